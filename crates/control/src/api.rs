@@ -1,7 +1,8 @@
-//! gRPC and REST requests arrive here. Each call is identified, counted and limited before an operation sees it.
+//! The gRPC and REST front ends. Each call is authenticated, counted and rate-limited before an operation sees it.
 //!
-//! A gRPC call passes `admission.rs`, which reads its [`call::Call`] and finds its [`caller::Caller`]. Then
-//! `services.rs` runs its [`operation::Operation`]. REST has its own routes between the same two ends.
+//! A gRPC call passes through `admission.rs`, which parses its [`call::Call`] and identifies its [`caller::Caller`].
+//! Then `services.rs` runs its [`operation::Operation`]. REST has its own routes, but shares admission and the
+//! operations.
 
 pub(crate) mod admission;
 pub(crate) mod call;

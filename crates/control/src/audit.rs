@@ -1,13 +1,12 @@
-//! This node's copy of the audit log. It is scanned and filtered here for `operations::audit`, and it gets notes of
+//! This node's replica of the audit log. This module scans and filters it for `operations::audit`, and adds notes of
 //! reads and rejections.
 //!
-//! A control node answers from its own copy, which is complete up to what the node has applied. The caller is first
-//! identified on the newest state. So the response includes everything that was acknowledged before the question. A
-//! caller sees an entry if it has the right [`state::Right::ReadAudit`] for what the entry is about
-//! ([`filter::reach`]).
+//! A control node serves queries from its own replica, which is complete up to what the node has applied. The caller is
+//! first identified on the newest state, so the response includes everything that was acknowledged before the request.
+//! A caller sees an entry if it has [`state::Right::ReadAudit`] for the entry's scope ([`filter::reach`]).
 //!
 //! **Invariants**
-//! 1. One scan of the log reads a bounded number of stored bytes. A caller who wants more comes back with the cursor.
+//! 1. One scan of the log reads a bounded number of stored bytes. The caller continues with the returned cursor.
 //! 2. An entry about something beyond the caller's reach is neither shown nor counted.
 //! 3. The disk is read off the async threads, and by a bounded number of callers at once.
 
@@ -38,15 +37,15 @@ pub(crate) use scan::{Page, Span, scan};
 pub(crate) use search::{SearchResult, search};
 pub use show::exported;
 
-pub(crate) fn acquire_reader_permit(places: &Arc<Semaphore>) -> Result<OwnedSemaphorePermit, PublicError> {
+pub(crate) fn acquire_reader_permit(semaphore: &Arc<Semaphore>) -> Result<OwnedSemaphorePermit, PublicError> {
     acquire_permit(
-        places,
+        semaphore,
         "too many clients are reading this node's audit log: try again in a moment",
         Duration::from_millis(250),
     )
 }
 
-/// Makes the response of a node that cannot read its copy of the log.
+/// Logs a failed read of the audit log, and returns the error for the caller.
 pub(crate) fn unread(error: &LogError) -> PublicError {
     tracing::error!(error = error as &dyn std::error::Error, "cannot read this node's audit log");
     PublicError::new(
@@ -55,28 +54,29 @@ pub(crate) fn unread(error: &LogError) -> PublicError {
     )
 }
 
-/// Reads the log on a thread for blocking work, if there is a place for one more reader.
+/// Reads the log on a blocking thread, if a reader permit is available.
 pub(crate) async fn read_log<T: Send + 'static>(
     core: &Arc<Core>,
     work: impl FnOnce(&AuditLog) -> Result<T, Arc<LogError>> + Send + 'static,
 ) -> Result<T, PublicError> {
-    read_log_at(core, acquire_reader_permit(&core.audit.readers)?, work).await
+    read_log_with_permit(core, acquire_reader_permit(&core.audit.readers)?, work).await
 }
 
-/// Reads the log at a place that the caller holds already. The place stays taken until the work is done, because the
-/// caller may have gone by then.
-async fn read_log_at<T: Send + 'static>(
+/// Reads the log with a permit that the caller already holds. The thread keeps the permit until it finishes, even if
+/// the caller is cancelled.
+async fn read_log_with_permit<T: Send + 'static>(
     core: &Arc<Core>,
-    place: impl Send + 'static,
+    permit: impl Send + 'static,
     work: impl FnOnce(&AuditLog) -> Result<T, Arc<LogError>> + Send + 'static,
 ) -> Result<T, PublicError> {
     let log = prepare_log(core);
     let work = tokio::task::spawn_blocking(move || {
-        let _place = place;
+        let _permit = permit;
         work(&log)
     });
-    let done = work.await.map_err(|_| PublicError::new(ErrorKind::Internal, "the audit log reader thread exited"))?;
-    done.map_err(|error| unread(&error))
+
+    let result = work.await.map_err(|_| PublicError::new(ErrorKind::Internal, "the audit log reader thread exited"))?;
+    result.map_err(|error| unread(&error))
 }
 
 /// Returns the log, ready for a search by time.

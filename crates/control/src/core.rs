@@ -37,9 +37,9 @@ pub(crate) struct Core {
     pub(crate) key_sources: Vec<runtime::config::KeySource>,
     pub(crate) consensus: Consensus,
     pub(crate) audit: Audit,
-    /// Calls to other control nodes go through this.
+    /// Connections to other control nodes.
     pub(crate) transport: Transport,
-    /// This token is cancelled when the node starts to serve the public.
+    /// Cancelled when the node starts serving the public API.
     pub(crate) opened: CancellationToken,
     pub(crate) ring: Arc<KeyRing>,
     pub(crate) node_keys: keeper::NodeKeys,
@@ -49,11 +49,11 @@ pub(crate) struct Core {
     /// The time when a leader was last confirmed, in milliseconds of the monotonic clock. At first, it is the time when
     /// the node started.
     pub(crate) leader_confirmed_ms: AtomicU64,
-    /// The last reports of other control nodes about themselves.
+    /// The last status report from each other control node.
     pub(crate) standings: Arc<Standings>,
     pub(crate) doctor: Memory,
     pub(crate) unregistered: Unregistered,
-    /// This is set if the configuration makes the node serve lookups.
+    /// Set if the node is configured to serve lookups.
     pub(crate) lookups: Option<Arc<Lookups>>,
     /// Browsers reach this node's dashboard at this origin, if it has one.
     pub(crate) dashboard: OnceLock<String>,
@@ -75,20 +75,21 @@ pub(crate) struct Core {
     /// Each backup in progress holds a permit.
     pub(crate) saves: Arc<Semaphore>,
     pub(crate) backups: Backups,
-    /// The node supports feature levels up to this one.
+    /// The highest feature level that this node supports.
     pub(crate) level_max: FeatureLevel,
     /// No read takes longer than this.
     pub(crate) request_timeout: Duration,
 }
 
 impl Core {
-    /// Passes a report on to the other control nodes, and returns those that did not take it within a second.
+    /// Forwards a report to the other control nodes, and returns those that did not accept it within a second.
     pub(crate) async fn forward_report<F: Future<Output = bool>>(
         &self,
         send: impl Fn(tonic::transport::Channel) -> F,
     ) -> Vec<NodeId> {
         let members = self.consensus.membership();
         let others = members.voters.into_iter().chain(members.learners).filter(|(node, _)| *node != self.node);
+
         let mut calls = Vec::new();
         for (node, address) in others {
             let call = self.transport.channel(node, &address).ok().map(&send);
@@ -97,12 +98,13 @@ impl Core {
                 (seams::timeout(&*self.clock, Duration::from_secs(1), call).await != Some(true)).then_some(node)
             });
         }
+
         futures::future::join_all(calls).await.into_iter().flatten().collect()
     }
 
-    /// Returns the time by which certificates and tokens are judged and dated. This is the node's wall clock, corrected
-    /// if it is known to differ from the clocks of a quorum of the voters. Log time would be wrong here: it stands
-    /// still without a quorum, so after days of downtime it would be days behind.
+    /// Returns the time used to issue and validate certificates and tokens. This is the node's wall clock, corrected if
+    /// it is known to differ from the clocks of a quorum of the voters. Log time would be wrong here: it stops without
+    /// a quorum, so after days of downtime it would be days behind.
     pub(crate) fn now(&self) -> UnixMillis {
         let wall = self.clock.wall();
         match self.consensus.clock_status() {
@@ -120,8 +122,8 @@ impl Core {
         Some((certificate.identity.node()?, certificate))
     }
 
-    /// Returns the leader, if it was confirmed within the time of an election. The leader that Raft names otherwise may
-    /// have died long ago.
+    /// Returns the leader, if it was confirmed within an election timeout. Raft's last known leader may have died long
+    /// ago.
     pub(crate) async fn leader(&self) -> Option<NodeId> {
         let leader = self.consensus.confirmed_leader().await?;
         self.leader_confirmed_ms.fetch_max(to_millis(self.clock.monotonic()), Ordering::Relaxed);
@@ -142,8 +144,7 @@ impl Core {
         self.tasks.spawn(name, Box::pin(task));
     }
 
-    /// Returns the runner for jobs that only the leader does. Two nodes that took the same step would only fill the
-    /// log.
+    /// Returns the runner for leader-only jobs. If several nodes ran them, they would only add duplicates to the log.
     pub(crate) fn leader_jobs(self: &Arc<Self>) -> Jobs {
         let core = self.clone();
         self.jobs.only_while(move || core.is_leader())
@@ -154,7 +155,7 @@ impl Core {
         timeout(&*self.clock, duration, self.tasks.token().cancelled()).await.is_none()
     }
 
-    /// Lets public services answer from now on.
+    /// Starts serving the public API.
     pub(crate) fn open(&self) {
         self.opened.cancel();
     }
@@ -163,7 +164,7 @@ impl Core {
         self.opened.is_cancelled()
     }
 
-    /// Waits until public services answer.
+    /// Waits until the node serves the public API.
     pub(crate) async fn opened(&self) {
         self.opened.cancelled().await;
     }

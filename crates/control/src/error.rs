@@ -1,5 +1,5 @@
-//! Converts inner errors to the public one. Apart from [`not_sealed`], no match has a wildcard arm, so that a new kind
-//! of inner error must be given a place here.
+//! Converts internal errors to [`PublicError`]. Except in [`not_sealed`], no match has a wildcard arm, so each new kind
+//! of error must be mapped here.
 
 use consensus::{ProposeError, ReadError};
 use seal::SealError;
@@ -10,7 +10,7 @@ const STOPPED: &str = "this control node has stopped: try another node, and chec
 
 /// Converts a rejection by `apply`.
 pub(crate) fn from_rejection(rejection: Rejection) -> PublicError {
-    // Below feature level 8, the log answers with a frozen sentence.
+    // Below feature level 8, the log returns a fixed message instead of a reason.
     let rejection = rejection.with_reason();
     let kind = match rejection.kind {
         RejectionKind::NotFound => ErrorKind::NotFound,
@@ -25,6 +25,7 @@ pub(crate) fn from_rejection(rejection: Rejection) -> PublicError {
         RejectionKind::RequestReused => ErrorKind::RequestReused,
         RejectionKind::Level => ErrorKind::Level,
     };
+
     let error = PublicError::new(kind, rejection.to_string());
     match rejection.reason() {
         Some((reason, arguments)) => error.with_reason(reason).with_arguments(arguments),
@@ -32,7 +33,7 @@ pub(crate) fn from_rejection(rejection: Rejection) -> PublicError {
     }
 }
 
-/// Reports that nothing was done, because there is no leader or too few control nodes answer.
+/// Reports that nothing was done, because there is no leader or no quorum.
 pub(crate) fn no_quorum(message: impl Into<String>) -> PublicError {
     PublicError::new(ErrorKind::Unavailable, message).with_reason(reason::NO_MAJORITY)
 }
@@ -101,8 +102,7 @@ pub(crate) fn corrupt(error: state::RecordError) -> PublicError {
     }
 }
 
-/// Reports a reply that does not belong to its command. Only a defect of Cinnabar can cause this, so the log gets an
-/// error.
+/// Reports a reply that does not match its command. Only a bug in Cinnabar can cause this, so it is logged as an error.
 pub(crate) fn unexpected() -> PublicError {
     tracing::error!("the Raft log returned a reply for a different command");
     PublicError::new(
@@ -120,9 +120,9 @@ mod tests {
 
     use super::*;
 
-    /// The page also shows in a review whether a released reason was changed.
+    /// The page's diff also shows reviewers whether a released reason was changed.
     #[test]
-    fn page_of_reasons_equals_the_tables() {
+    fn reasons_page_matches_reason_tables() {
         let list = |arguments: &[&str]| arguments.iter().map(|name| format!("`{name}`")).collect::<Vec<_>>().join(", ");
         let mut page = String::from(
             "# Reasons\n\nAn [error](errors.md#reasons) may include one of these reasons. This page is generated \
@@ -131,20 +131,22 @@ mod tests {
              about a Worker binding also has the argument\n`worker_binding`. Text in square brackets is omitted if \
              its argument is missing.\n\n| number | reason | kind | arguments | message |\n|---|---|---|---|---|\n",
         );
-        for one in Reason::ALL {
+        for info in Reason::ALL {
             page += &format!(
                 "| {} | `{}` | `{}` | {} | {} |\n",
-                one.number,
-                one.name(),
-                one.kind,
-                list(one.arguments),
-                one.wording
+                info.number,
+                info.name(),
+                info.kind,
+                list(info.arguments),
+                info.wording
             );
         }
+
         page += "\n## Other errors\n\n| reason | arguments | meaning |\n|---|---|---|\n";
         for (name, arguments, meaning) in reason::ALL {
             page += &format!("| `{name}` | {} | {meaning} |\n", list(arguments));
         }
+
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/reasons.md");
         if std::env::var_os("CINNABAR_REGENERATE").is_some() {
             std::fs::write(path, &page).unwrap();
@@ -156,7 +158,7 @@ mod tests {
         );
 
         let names =
-            Reason::ALL.iter().map(|one| one.name()).chain(reason::ALL.iter().map(|(name, ..)| (*name).to_owned()));
+            Reason::ALL.iter().map(|info| info.name()).chain(reason::ALL.iter().map(|(name, ..)| (*name).to_owned()));
         assert_eq!(
             names.collect::<BTreeSet<_>>().len(),
             Reason::ALL.len() + reason::ALL.len(),

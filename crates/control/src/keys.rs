@@ -29,7 +29,7 @@ use crate::{
     error::{corrupt, not_sealed},
 };
 
-/// Seals values of an account under its current data key in one key domain, or under a new one.
+/// Seals an account's values under its current data key in one key domain, or under a new data key.
 pub(crate) struct SealingKey {
     account: AccountId,
     domain: KeyDomain,
@@ -52,8 +52,8 @@ impl SealingKey {
         Self::choose(core, state, account, &state.domain_of_store(store).map_err(corrupt)?, uses)
     }
 
-    /// Chooses the account's current data key in this domain if it is young and has `uses` left. Otherwise makes a new
-    /// one.
+    /// Chooses the account's current data key in this domain if it is recent enough and has `uses` left. Otherwise
+    /// generates a new one.
     pub(crate) fn choose(
         core: &Core,
         state: &State,
@@ -65,8 +65,8 @@ impl SealingKey {
         let epoch = active_epoch(core, state, domain)?;
         match state.sealing_dek(account, domain, now(core, state)).map_err(corrupt)? {
             SealingDek::Use(dek) if Self::has_uses_left(state, &dek, uses)? => Self::from_record(&dek, domain),
-            SealingDek::Use(dek) => Self::mint(core, account, (domain, epoch), Some(dek.id)),
-            SealingDek::Mint { replaces } => Self::mint(core, account, (domain, epoch), replaces),
+            SealingDek::Use(dek) => Self::mint(core, account, domain, epoch, Some(dek.id)),
+            SealingDek::Mint { replaces } => Self::mint(core, account, domain, epoch, replaces),
         }
     }
 
@@ -79,6 +79,7 @@ impl SealingKey {
         let wrap = dek.wrap(domain).ok_or_else(|| {
             PublicError::new(ErrorKind::Locked, format!("data key {} is not wrapped for key domain {domain}", dek.id))
         })?;
+
         Ok(Self {
             account: dek.account,
             domain: domain.clone(),
@@ -92,7 +93,8 @@ impl SealingKey {
     fn mint(
         core: &Core,
         account: AccountId,
-        (domain, epoch): (&KeyDomain, KekEpoch),
+        domain: &KeyDomain,
+        epoch: KekEpoch,
         replaces: Option<DekId>,
     ) -> Result<Self, PublicError> {
         let minted = core.ring.mint_dek(&*core.entropy, domain, epoch, account).map_err(not_sealed)?;
@@ -142,8 +144,9 @@ pub(crate) fn active_epoch(core: &Core, state: &State, domain: &KeyDomain) -> Re
     let active = state.active_kek_epoch(domain).map_err(corrupt)?;
     let active =
         active.ok_or_else(|| PublicError::new(ErrorKind::Unavailable, "the cluster has no active key epoch yet"))?;
+
     if !core.ring.has_epoch(domain, active.n) {
-        // A new epoch comes together with its envelope for this node, so the ring may be able to take it now.
+        // A new epoch arrives with its envelope for this node, so the ring may be able to load it now.
         refresh_ring(core, state);
     }
     Ok(active.n)
@@ -162,11 +165,12 @@ pub(crate) fn lacks_active_epoch(core: &Core) -> bool {
     if !lacks() {
         return false;
     }
+
     refresh_ring(core, &state);
     lacks()
 }
 
-/// Finds an active epoch that this node does not hold. A control node needs that of every domain.
+/// Finds an active epoch that this node does not hold. A control node needs the active epoch of every domain.
 pub(crate) fn find_missing_epoch(core: &Core, state: &State) -> Result<Option<KekEpochRecord>, state::RecordError> {
     Ok(all_epochs(state)?
         .into_iter()
@@ -178,10 +182,13 @@ pub(crate) fn find_missing_epoch(core: &Core, state: &State) -> Result<Option<Ke
 pub(crate) fn unlock(core: &Core, root: Option<&dyn RootProvider>) -> Result<(), UnlockError> {
     let ring = &core.ring;
     let state = &core.consensus.local_state();
+
     for epoch in all_epochs(state)? {
         if epoch.state == KekState::Destroyed || ring.has_epoch(&epoch.domain, epoch.n) {
             continue;
         }
+
+        // Prefer the root key's envelope, and fall back to this node's.
         let commitment = Hash::from_bytes(epoch.commitment);
         if let Some(root) = root
             && let Some(envelope) = state.envelope(&epoch.domain, epoch.n, EnvelopeHolder::Root(root.root_key_id()))?
@@ -198,6 +205,7 @@ pub(crate) fn unlock(core: &Core, root: Option<&dyn RootProvider>) -> Result<(),
             )?;
         }
     }
+
     match find_missing_epoch(core, state)? {
         Some(active) => Err(UnlockError::NoKey {
             epoch: active.n,
@@ -209,22 +217,28 @@ pub(crate) fn unlock(core: &Core, root: Option<&dyn RootProvider>) -> Result<(),
     }
 }
 
-/// Makes the ring follow the state. It takes epochs that are sealed for this node, and drops destroyed ones. If an
-/// epoch cannot be opened, the node stays as locked as it was. The result says why, and [`epochs::start_jobs`] logs it.
+/// Syncs the ring with the state: loads epochs that are sealed for this node, and unloads destroyed ones. An epoch that
+/// cannot be opened is skipped. Returns the errors, which [`epochs::start_jobs`] logs.
 pub(crate) fn refresh_ring(core: &Core, state: &State) -> Vec<String> {
     let epochs = match all_epochs(state) {
         Ok(epochs) => epochs,
         Err(error) => return vec![types::with_causes(&error)],
     };
+
+    // Unload destroyed epochs.
     for (domain, epoch) in core.ring.epochs() {
         if KekEpochRecord::is_destroyed_among(&epochs, &domain, epoch) && core.ring.remove_kek(&domain, epoch) {
             tracing::info!(%domain, %epoch, "unloaded a destroyed key epoch");
         }
     }
+
+    // Load new epochs from this node's envelopes.
     let mut problems = Vec::new();
-    for epoch in
-        epochs.iter().filter(|epoch| epoch.state != KekState::Destroyed && !core.ring.has_epoch(&epoch.domain, epoch.n))
-    {
+    for epoch in &epochs {
+        if epoch.state == KekState::Destroyed || core.ring.has_epoch(&epoch.domain, epoch.n) {
+            continue;
+        }
+
         let envelope = match state.envelope(&epoch.domain, epoch.n, EnvelopeHolder::Node(core.node)) {
             Ok(Some(envelope)) => envelope,
             Ok(None) => continue,
@@ -233,6 +247,7 @@ pub(crate) fn refresh_ring(core: &Core, state: &State) -> Vec<String> {
                 continue;
             }
         };
+
         let key = &core.enrolment.envelope_key();
         let commitment = Hash::from_bytes(epoch.commitment);
         match core.ring.open_envelope(core.node, key, &epoch.domain, epoch.n, &commitment, &envelope.bytes) {
@@ -242,6 +257,7 @@ pub(crate) fn refresh_ring(core: &Core, state: &State) -> Vec<String> {
             }
         }
     }
+
     problems
 }
 
@@ -261,7 +277,7 @@ pub(crate) enum UnlockError {
     )]
     NoKey {
         epoch: KekEpoch,
-        /// The message names the root key that was tried, or says that there is none.
+        /// Describes the root key that was tried, or its absence.
         root: String,
     },
     #[error("cannot read the key epochs")]
@@ -294,7 +310,8 @@ pub(crate) fn open_value(
 ) -> Result<seal::Plaintext, PublicError> {
     let gone =
         || PublicError::new(ErrorKind::Precondition, "the source secret's value changed concurrently: try again");
-    open_sealed(core, state, record, value_id, &state.value(secret, value_id).map_err(corrupt)?.ok_or_else(gone)?)
+    let value = state.value(secret, value_id).map_err(corrupt)?.ok_or_else(gone)?;
+    open_sealed(core, state, record, value_id, &value)
 }
 
 fn open_sealed(
@@ -307,6 +324,7 @@ fn open_sealed(
     let dek = state.dek(record.account, value.dek).map_err(corrupt)?;
     let wrap = dek.as_ref().and_then(|dek| dek.wrap(&value.domain));
     let wrap = wrap.ok_or_else(|| PublicError::new(ErrorKind::Internal, "a value's data key is missing"))?;
+
     let context = ValueContext {
         account: record.account,
         store: record.store,
@@ -319,7 +337,7 @@ fn open_sealed(
     core.ring.open_value(&context, DekWrap { epoch: wrap.epoch, bytes: &wrap.bytes }, &value.sealed).map_err(not_sealed)
 }
 
-/// A new key epoch, with the key in the clear and in its envelopes for the root key, the nodes and the recovery key.
+/// A new key epoch: the plaintext KEK, and its envelopes for the root key, the nodes and the recovery key.
 pub(crate) struct NewKek {
     pub(crate) kek: Kek,
     pub(crate) commitment: [u8; 32],
@@ -327,7 +345,7 @@ pub(crate) struct NewKek {
 }
 
 impl NewKek {
-    /// Makes the key of the epoch `name`, and seals it for all recipients.
+    /// Generates the KEK of the epoch `name`, and seals it for all recipients.
     pub(crate) fn make(
         entropy: &dyn Entropy,
         root: Option<&dyn RootProvider>,
@@ -336,6 +354,7 @@ impl NewKek {
     ) -> Result<Self, SealError> {
         let kek = Kek::generate(entropy);
         let commitment = *seal::commitment(name, &kek)?.as_bytes();
+
         let mut envelopes = Vec::new();
         if let Some(root) = root {
             let wrapped = root.wrap_kek(entropy, name, &kek)?.as_bytes().to_vec();
@@ -345,11 +364,12 @@ impl NewKek {
             let bytes = seal::seal_envelope(entropy, name, recipient, &key, &kek)?;
             envelopes.push((stored_recipient(recipient), EnvelopeRecord { bytes }));
         }
+
         Ok(Self { kek, commitment, envelopes })
     }
 }
 
-/// Makes the epoch that follows the newest one of a domain, and returns it with its key.
+/// Generates a domain's next epoch, and returns it with its KEK.
 pub(crate) async fn make_next_epoch(
     core: &Core,
     state: &State,
@@ -362,8 +382,9 @@ pub(crate) async fn make_next_epoch(
         .filter(|epoch| epoch.domain == *domain)
         .map(|epoch| epoch.n)
         .max();
-    let full = || PublicError::new(ErrorKind::Precondition, "the cluster has run out of key epoch numbers");
-    let epoch = newest.map_or(Some(KekEpoch::new(1)), KekEpoch::next).ok_or_else(full)?;
+    let exhausted = || PublicError::new(ErrorKind::Precondition, "the cluster has run out of key epoch numbers");
+    let epoch = newest.map_or(Some(KekEpoch::new(1)), KekEpoch::next).ok_or_else(exhausted)?;
+
     let cluster = core.cluster;
     let entropy = core.entropy.clone();
     let root = root_key::open_for_sealing(core, state);
@@ -394,7 +415,7 @@ pub(crate) const fn stored_recipient(recipient: seal::Recipient) -> EnvelopeHold
     }
 }
 
-/// Returns the time for checks that this node makes before `apply` repeats them by log time.
+/// Returns the time for this node's pre-checks, which `apply` repeats using log time.
 pub(crate) fn now(core: &Core, state: &State) -> UnixMillis {
     core.consensus.time().max(state.last_time())
 }

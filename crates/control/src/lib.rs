@@ -4,7 +4,7 @@
 //! | directory | responsibility |
 //! |---|---|
 //! | `api` | gRPC and REST front ends, authentication, request metrics and rate limits |
-//! | `operations` | one declaration and one function per operation, shared by all protocols; `write.rs` proposes the resulting commands |
+//! | `operations` | a declaration and a function per operation, for all protocols; `write.rs` proposes the commands |
 //! | `keys` | selecting, decrypting, rotating and retiring data keys and key epochs |
 //! | `cluster` | bootstrap, enrolment, Raft RPCs, and tracking edge positions |
 //! | `node` | startup, readiness, housekeeping, backups and local lookups |

@@ -1,4 +1,4 @@
-//! This module starts and stops the node, and runs its background work.
+//! Node startup, shutdown and background jobs.
 
 pub(crate) mod backups;
 pub(crate) mod bring_up;

@@ -1,8 +1,8 @@
 //! Every request passes the admission layer before its body is read. [`admit`] takes three steps:
 //!
 //! 1. If this node does not know the request's token or session, it catches up with the cluster.
-//! 2. It rejects a sender to whom the service is not open ([`Access`]).
-//! 3. It limits the time in which the message must arrive.
+//! 2. It rejects a sender that may not use the service ([`Access`]).
+//! 3. It sets a timeout for receiving the body.
 
 use std::{net::IpAddr, sync::Arc};
 
@@ -25,13 +25,13 @@ use wire::{ErrorKind, PublicError};
 use crate::{
     api::{
         call::{Call, Credential, find_session, read_session, read_token},
-        caller::{Caller, token_in_force},
+        caller::{Caller, find_valid_token},
     },
     audit,
     core::Core,
 };
 
-/// These calls may go on sending for as long as they like. They notice a silent caller themselves.
+/// Client-streaming calls, which have no body timeout. They detect an idle caller themselves.
 const STREAMS: [&str; 2] = ["/cinnabar.internal.v1.Feed/Subscribe", "/cinnabar.internal.v1.Raft/Append"];
 /// A browser makes these calls before it has a credential.
 const SIGN_IN: [&str; 3] =
@@ -51,11 +51,11 @@ pub(crate) enum Access {
     Browsers,
     /// Nodes whose key is in the registry, once this node is up. The request gets a [`CallingNode`].
     Nodes,
-    /// Everybody, once this node is up. The service identifies its callers itself.
+    /// Anyone, once this node is up. The service authenticates its callers itself.
     AllOnceUp,
-    /// Everybody, at any time. The service identifies its callers itself, if it needs to.
+    /// Anyone, at any time. The service authenticates its callers itself, if it needs to.
     All,
-    /// Everybody, at any time. REST identifies its callers and limits the time for its bodies itself.
+    /// Anyone, at any time. REST handles its own authentication and body timeouts.
     Rest,
 }
 
@@ -90,6 +90,8 @@ async fn admit(State((core, access)): State<(Arc<Core>, Access)>, request: Reque
         // gRPC clients read this as PERMISSION_DENIED.
         return http::StatusCode::FORBIDDEN.into_response();
     }
+
+    // Authenticate the sender. Only an unknown token makes the node catch up first.
     if let Some(call) = read_call_of_known_caller(&core, access, &head) {
         head.extensions.insert(call);
     } else {
@@ -100,22 +102,25 @@ async fn admit(State((core, access)): State<(Arc<Core>, Access)>, request: Reque
             return Status::from(error).into_http();
         }
     }
-    // The route decides this. A caller chooses the content type, and gRPC services accept any.
-    let limits_itself = matches!(access, Access::Rest) || STREAMS.contains(&head.uri.path());
-    let body = if limits_itself { body } else { limit_arrival(&core, body) };
+    // Set the body timeout. The route decides this, because the caller chooses the content type and gRPC services
+    // accept any.
+    let has_own_timeout = matches!(access, Access::Rest) || STREAMS.contains(&head.uri.path());
+    let body = if has_own_timeout { body } else { with_body_timeout(&core, body) };
+
     next.run(Request::from_parts(head, body)).await
 }
 
 fn is_node_call(path: &str) -> bool {
     let call = path.strip_prefix("/cinnabar.internal.v1.").and_then(|rest| rest.split_once('/'));
-    call.is_some_and(|call| NODE_SERVICES.contains(&call.0) && call != ("Enrol", "Recover"))
+    call.is_some_and(|(service, method)| NODE_SERVICES.contains(&service) && (service, method) != ("Enrol", "Recover"))
 }
 
-/// Takes the first two steps at once for nearly all calls, so that their token is hashed and looked up only once.
+/// The fast path for nearly all calls. It combines steps 1 and 2, so that the token is hashed and looked up only once.
 fn read_call_of_known_caller(core: &Core, access: Access, head: &Parts) -> Option<Call> {
     if !matches!(access, Access::Callers) || !core.is_open() {
         return None;
     }
+
     let call = Call {
         resets_time: head.uri.path() == RESET_TIME,
         ..Call::from_grpc(core, &head.headers, head.extensions.get())
@@ -123,35 +128,43 @@ fn read_call_of_known_caller(core: &Core, access: Access, head: &Parts) -> Optio
     Caller::identify(&core.consensus.local_state(), &call, core.now()).is_ok().then_some(call)
 }
 
-/// An unknown token may have been made at another node a moment ago, and is then just as valid here. The rate limits
-/// bound how often this node catches up for one, and a caller above the limit is told to wait.
+/// An unknown token may have just been created on another node, and is then valid here too. Rate limits bound how often
+/// this node catches up for one. A caller over the limit gets a retry delay.
 ///
-/// An expired token takes the same path as an unknown one, so that the time until the rejection does not tell them
-/// apart.
+/// An expired token takes the same path as an unknown one, so that response time does not distinguish them.
 async fn catch_up_for_unknown_token(core: &Core, access: Access, head: &Parts) -> Result<(), PublicError> {
-    let Some(token) = read_token(&head.headers).filter(|_| core.is_open()) else { return Ok(()) };
+    let Some(token) = read_token(&head.headers) else { return Ok(()) };
+    if !core.is_open() {
+        return Ok(());
+    }
+
     let session = if matches!(access, Access::Browsers) { read_session(&head.headers) } else { None };
     let is_unknown = || match (&token, session) {
         (_, Some(session)) => find_session(core, session).is_none(),
         (Credential::Token(hash), None) => {
-            matches!(token_in_force(&core.consensus.local_state(), hash, core.now()), Ok(None))
+            matches!(find_valid_token(&core.consensus.local_state(), hash, core.now()), Ok(None))
         }
         _ => true,
     };
+
     if !is_unknown() {
         return Ok(());
     }
+
     core.limits.count_unknown_token(peer_ip(&head.extensions))?;
+
     if !core.is_leader()
         && (session.is_some() || matches!(token, Credential::Token(_)))
-        && let Some(_place) = core.limits.place_to_ask()
+        && let Some(_permit) = core.limits.place_to_ask()
     {
-        // Ignore an error: the admission layer decides with the state that this node has then.
+        // On error, admission decides on whatever state this node has by then.
         let _ = core.newest_state().await;
     }
+
     if is_unknown() {
         metrics::counter!("cinnabar_control_failed_logins_total").increment(1);
     }
+
     Ok(())
 }
 
@@ -189,49 +202,53 @@ pub(crate) fn check_open(core: &Core) -> Result<(), PublicError> {
     if core.is_open() {
         return Ok(());
     }
+
     Err(PublicError::new(
         ErrorKind::Unavailable,
         "this control node is not ready yet: try another node, or check its /readyz",
     ))
 }
 
-/// Rejects a caller whom this node's state does not know. Each operation identifies its caller again, on the state that
-/// it works with.
+/// Rejects a caller that is unknown to this node's local state. Each operation identifies its caller again, on the
+/// state that it works with.
 pub(crate) fn check_caller(core: &Core, call: &Call, extensions: &Extensions) -> Result<(), PublicError> {
     check_open(core)?;
     if let Some(OverLimit(error)) = extensions.get() {
         return Err(error.clone());
     }
-    let known = Caller::identify(&core.consensus.local_state(), call, core.now()).map(drop);
-    // Note rejections of expired tokens, because their owner is known. Unknown callers are not noted.
-    known.inspect_err(|error| audit::note_rejection(core, call, "door", error))
+
+    let result = Caller::identify(&core.consensus.local_state(), call, core.now()).map(drop);
+    // Rejections of expired tokens are audited, because their owner is known. Unknown callers are not.
+    result.inspect_err(|error| audit::note_rejection(core, call, "door", error))
 }
 
 fn identify_node(core: &Core, peer: Option<&Peer>) -> Option<CallingNode> {
     let (id, certificate) = core.certified_node(peer)?;
     let record = core.consensus.local_state().node(id).ok()??;
+
     let is_valid =
         !certificate.is_expired(core.now()) && record.revoked.is_none() && certificate.continues(&record.public_key);
     is_valid.then_some(CallingNode { id, role: record.role })
 }
 
-/// A caller may announce a message and then send it late, or never. So a message has as long to arrive as a request may
-/// take. After that the call is rejected, and its place and memory are free again.
-fn limit_arrival(core: &Core, body: Body) -> Body {
-    let within = core.request_timeout;
-    let late = move || {
+/// Fails a body that does not arrive within the request timeout. Otherwise a caller could hold a slot and memory by
+/// announcing a message and sending it late, or never.
+fn with_body_timeout(core: &Core, body: Body) -> Body {
+    let timeout = core.request_timeout;
+    let timeout_error = move || {
         let message = format!(
-            "the request was not received within {within:?}, so nothing was changed: try again. On a slow link, \
+            "the request was not received within {timeout:?}, so nothing was changed: try again. On a slow link, \
              send less data or raise `connections.request_timeout`"
         );
         axum::Error::new(Status::from(PublicError::new(ErrorKind::DeadlineExceeded, message)))
     };
-    let frames = stream::unfold(Some((body, core.clock.sleep(within))), move |left| async move {
-        let (mut body, mut end) = left?;
+
+    let frames = stream::unfold(Some((body, core.clock.sleep(timeout))), move |pending| async move {
+        let (mut body, mut deadline) = pending?;
         tokio::select! {
             biased;
-            frame = body.frame() => Some((frame?, Some((body, end)))),
-            () = &mut end => Some((Err(late()), None)),
+            frame = body.frame() => Some((frame?, Some((body, deadline)))),
+            () = &mut deadline => Some((Err(timeout_error()), None)),
         }
     });
     Body::new(StreamBody::new(frames))
@@ -248,16 +265,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn streams_are_all_calls_that_send_one_and_are_served_here() {
+    fn streams_lists_every_client_streaming_rpc() {
         let files = prost_types::FileDescriptorSet::decode(wire::DESCRIPTORS).unwrap().file;
-        let mut sending: Vec<_> = files
+        let mut client_streaming: Vec<_> = files
             .iter()
             .flat_map(|file| file.service.iter().map(move |service| (file, service)))
             .flat_map(|(file, service)| service.method.iter().map(move |method| (file, service, method)))
             .filter(|(_, service, method)| method.client_streaming() && service.name() != "Lookup")
             .map(|(file, service, method)| format!("/{}.{}/{}", file.package(), service.name(), method.name()))
             .collect();
-        sending.sort();
-        assert_eq!(sending, STREAMS);
+        client_streaming.sort();
+
+        assert_eq!(client_streaming, STREAMS);
     }
 }

@@ -1,5 +1,5 @@
-//! A [`Call`] says who calls, from where, how long the caller waits, and which label the response gets. All of this is
-//! known before any state is read.
+//! A [`Call`] is the context of a request: its credential, origin, deadline and response label. All of these are known
+//! before any state is read.
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
@@ -13,21 +13,21 @@ use zeroize::Zeroizing;
 
 use crate::{api::need::Need, core::Core};
 
-/// A request label from a client may have this many bytes. A longer one is replaced.
+/// The maximum size of a client's request label. A longer one is replaced.
 pub(crate) const LABEL_BYTES_MAX: usize = 64;
 
-/// The credential that a caller has shown. Nobody has compared it with the state yet.
+/// The credential that a caller presented, not yet checked against the state.
 #[derive(Clone)]
 pub(crate) enum Credential {
     None,
-    /// A bearer token was sent, but it does not have the form of one. This must not count as `None`: after a typing
-    /// mistake, the call would run as the node whose certificate the connection has.
+    /// A bearer token was sent, but cannot be parsed. This must not count as `None`: after a typo, the call would run
+    /// as the node whose certificate the connection has.
     Malformed,
     /// The hash of a bearer token.
     Token([u8; 32]),
     /// The connection has a node's certificate that has expired.
     Expired,
-    /// The connection has a valid certificate with this node's id and key.
+    /// The connection has a valid node certificate with this id and key.
     Node {
         node: NodeId,
         public_key: Vec<u8>,
@@ -38,7 +38,7 @@ pub(crate) enum Credential {
 #[derive(Clone)]
 pub(crate) struct IdempotentRequest {
     pub(crate) id: RequestId,
-    /// This is the name of the operation and the message without its id. It may hold a value, so it is wiped on drop.
+    /// The operation name and the message without its id. It may hold a secret value, so it is wiped on drop.
     pub(crate) content: Zeroizing<Vec<u8>>,
     pub(crate) holds_value: bool,
 }
@@ -46,7 +46,7 @@ pub(crate) struct IdempotentRequest {
 /// The sender of a call that came through the dashboard.
 #[derive(Clone, Copy)]
 pub(crate) struct Browser {
-    /// The hash of the session that it has shown. The call's credential is then the token of that session.
+    /// The hash of the presented session. The call's credential is then the token of that session.
     pub(crate) session: Option<[u8; 32]>,
 }
 
@@ -54,36 +54,36 @@ pub(crate) struct Browser {
 pub(crate) struct Call {
     pub(crate) credential: Credential,
     pub(crate) browser: Option<Browser>,
-    /// The limits for strangers count by this address.
+    /// The key for the rate limits on unauthenticated clients.
     pub(crate) address: Option<IpAddr>,
-    /// The operation that runs needs this. Before one runs, every check of a right rejects.
+    /// The permission that the running operation requires. Until it is set, every permission check fails.
     pub(crate) need: Option<Need>,
-    /// The audit log keeps this.
+    /// Recorded in the audit log.
     pub(crate) origin: Origin,
-    /// A front end sets this if it has found a request id outside the message.
+    /// A request id that the front end found outside the message.
     pub(crate) request_id: Option<RequestId>,
-    /// This is set once a change runs under a request id.
+    /// Set once a change runs under a request id.
     pub(crate) sent: Option<IdempotentRequest>,
-    /// The caller stops waiting at this time of the monotonic clock. `None` means that it has set no timeout.
+    /// When the caller stops waiting, on the monotonic clock. `None` if it set no timeout.
     pub(crate) deadline: Option<Duration>,
-    /// Another control node has handed this call over.
+    /// Whether another control node forwarded this call.
     pub(crate) handed_over: bool,
-    /// Clones of the call and its `Caller` share this.
+    /// Shared by clones of the call and its `Caller`.
     pub(crate) trace: Arc<Mutex<Trace>>,
-    /// This is known to be the first attempt. A response that is recorded under its id then belongs to another request.
+    /// Whether this is known to be the first attempt. A response recorded under its id then belongs to another request.
     pub(crate) first_try: bool,
     /// The call moves cluster time back, so only the clocks decide whether its token has expired.
     pub(crate) resets_time: bool,
-    /// Every command of this call carries these.
+    /// Attached to every command that this call proposes.
     pub(crate) modifiers: Vec<Modifier>,
 }
 
-/// The operation records here what the audit log needs to know about a call.
+/// What an operation records about its call for the audit log.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Trace {
-    /// The call is about this, or about something in it.
+    /// The scope that the call targets, or that contains its target.
     pub(crate) reach: Option<GrantScope>,
-    /// The call became a command or was handed over, so this node does not note it.
+    /// The call became a command or was forwarded, so this node writes no audit note for it.
     pub(crate) audited_elsewhere: bool,
 }
 
@@ -107,18 +107,19 @@ impl Call {
     }
 
     pub(crate) fn from_grpc(core: &Core, headers: &HeaderMap, peer: Option<&Peer>) -> Self {
-        let deadline = read_timeout(headers).map(|within| core.clock.monotonic().saturating_add(within));
+        let deadline = read_timeout(headers).map(|timeout| core.clock.monotonic().saturating_add(timeout));
         Self { deadline, ..Self::from_headers(core, headers, peer) }
     }
 
-    /// Reads a call that the dashboard makes for a browser. Only here does a session count, and a certificate never
-    /// does.
+    /// Parses a call that the dashboard makes for a browser. Sessions are accepted only here, and certificates are
+    /// ignored.
     pub(crate) fn from_dashboard(core: &Core, headers: &HeaderMap, peer: Option<&Peer>) -> Self {
         let browser = Browser { session: read_session(headers) };
         let credential = match browser.session {
             Some(session) => find_session(core, session).map_or(Credential::Malformed, Credential::Token),
             None => read_token(headers).unwrap_or(Credential::None),
         };
+
         let mut call = Self { credential, browser: Some(browser), ..Self::from_grpc(core, headers, peer) };
         call.origin.peer += " via dashboard";
         call
@@ -126,23 +127,24 @@ impl Call {
 
     /// Reads the sender of a request from its headers, for any protocol.
     pub(crate) fn from_headers(core: &Core, headers: &HeaderMap, peer: Option<&Peer>) -> Self {
-        let sent = headers.get(wire::REQUEST_ID_METADATA).and_then(|label| label.to_str().ok());
-        let usable = |label: &&str| {
+        let client_label = headers.get(wire::REQUEST_ID_METADATA).and_then(|label| label.to_str().ok());
+        let is_valid = |label: &&str| {
             !label.is_empty()
                 && label.len() <= LABEL_BYTES_MAX
                 && label.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-')
         };
-        let label =
-            sent.filter(usable).map_or_else(|| RequestId::from_bytes(core.entropy.id()).to_string(), str::to_owned);
+        let label = client_label
+            .filter(is_valid)
+            .map_or_else(|| RequestId::from_bytes(core.entropy.id()).to_string(), str::to_owned);
+
         let origin = Origin { peer: peer.map_or_else(|| "unknown".to_owned(), ToString::to_string), request: label };
         let address = peer.and_then(Peer::address).map(|address| address.ip());
         Self { address, ..Self::new(read_credential(core, headers, peer), origin) }
     }
 
-    /// Makes the call that another control node hands over, with the token, origin and remaining time of the original
-    /// one.
-    pub(crate) fn handed_over(core: &Core, token: [u8; 32], origin: Origin, within: Duration) -> Self {
-        let deadline = Some(core.clock.monotonic().saturating_add(within));
+    /// Creates a call forwarded by another control node, with the token, origin and remaining time of the original.
+    pub(crate) fn handed_over(core: &Core, token: [u8; 32], origin: Origin, timeout: Duration) -> Self {
+        let deadline = Some(core.clock.monotonic().saturating_add(timeout));
         Self { deadline, handed_over: true, ..Self::new(Credential::Token(token), origin) }
     }
 
@@ -156,6 +158,14 @@ impl Call {
         self.browser?.session
     }
 
+    /// Returns the request id if this call may be a retry, that is, unless it is known to be the first attempt.
+    pub(crate) fn retried_request_id(&self) -> Option<RequestId> {
+        if self.first_try {
+            return None;
+        }
+        self.sent.as_ref().map(|sent| sent.id)
+    }
+
     pub(crate) fn with_modifier(mut self, modifier: Modifier) -> Self {
         self.modifiers.push(modifier);
         self
@@ -165,8 +175,8 @@ impl Call {
         self.trace.lock()
     }
 
-    /// Counts a change against the limit of its token. A call that was handed over was already counted at the node that
-    /// received it.
+    /// Counts a change against its token's rate limit. A forwarded call was already counted by the node that received
+    /// it.
     pub(crate) fn count_change(&self, core: &Core) -> Result<(), PublicError> {
         match &self.credential {
             Credential::Token(token) if !self.handed_over => core.limits.count_write(token),
@@ -174,39 +184,40 @@ impl Call {
         }
     }
 
-    /// Returns the time that is left for the call: as long as the caller waits, but at most as long as a request may
-    /// take.
+    /// Returns the time until the caller's deadline, capped at the request timeout.
     pub(crate) fn time_left(&self, core: &Core) -> Duration {
-        let told = self.deadline.map_or(Duration::MAX, |deadline| deadline.saturating_sub(core.clock.monotonic()));
-        told.min(core.request_timeout)
+        let remaining = self.deadline.map_or(Duration::MAX, |deadline| deadline.saturating_sub(core.clock.monotonic()));
+        remaining.min(core.request_timeout)
     }
 }
 
-/// The node keeps a tenth of the caller's time for sending the response, but no more than this.
+/// The node reserves a tenth of the caller's timeout for sending the response, up to this limit.
 const RESPONSE_MARGIN_MAX: Duration = Duration::from_millis(100);
 
-/// Reads how long the caller waits, and subtracts the time for sending the response.
+/// Returns the caller's timeout, minus the margin for sending the response.
 fn read_timeout(headers: &HeaderMap) -> Option<Duration> {
-    let told = wire::read_grpc_timeout(headers)?;
-    Some(told - (told / 10).min(RESPONSE_MARGIN_MAX))
+    let timeout = wire::read_grpc_timeout(headers)?;
+    Some(timeout - (timeout / 10).min(RESPONSE_MARGIN_MAX))
 }
 
 fn read_credential(core: &Core, headers: &HeaderMap, peer: Option<&Peer>) -> Credential {
     if let Some(token) = read_token(headers) {
         return token;
     }
+
     let certificate =
         peer.and_then(Peer::certificate).filter(|certificate| certificate.identity.cluster() == core.cluster);
     // Check this at each call, because a connection may outlive the certificate that opened it.
     if certificate.is_some_and(|certificate| certificate.is_expired(core.now())) {
         return Credential::Expired;
     }
-    match certificate
-        .and_then(|certificate| certificate.identity.node().map(|node| (node, certificate.public_key.clone())))
+
+    if let Some(certificate) = certificate
+        && let Some(node) = certificate.identity.node()
     {
-        Some((node, public_key)) => Credential::Node { node, public_key },
-        None => Credential::None,
+        return Credential::Node { node, public_key: certificate.public_key.clone() };
     }
+    Credential::None
 }
 
 /// Returns `None` if no token was sent. The token is in the `authorization` header, or in `x-auth-key`. Older clients
@@ -236,7 +247,7 @@ fn read_bearer(header: &http::HeaderValue) -> Option<&str> {
     scheme.eq_ignore_ascii_case("bearer").then_some(token)
 }
 
-/// Makes a call for work that this node starts itself.
+/// Creates a call for work that this node starts itself.
 pub(crate) fn own_call(core: &Core) -> Call {
     Call::new(
         Credential::None,
@@ -249,13 +260,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn time_that_a_caller_gives_is_read_as_grpc_writes_it_and_a_little_less() {
-        let told = |text: &str| {
+    fn grpc_timeout_is_reduced_by_response_margin() {
+        let parse = |text: &str| {
             let mut headers = HeaderMap::new();
             headers.insert("grpc-timeout", text.parse().unwrap());
             read_timeout(&headers)
         };
         let ms = |ms| Some(Duration::from_millis(ms));
+
         for (text, expected) in [
             ("1S", ms(900)),
             ("500m", ms(450)),
@@ -265,11 +277,12 @@ mod tests {
             ("0m", ms(0)),
         ] {
             assert_eq!(
-                told(text).map(|told| told.as_millis()),
+                parse(text).map(|timeout| timeout.as_millis()),
                 expected.map(|expected| expected.as_millis()),
                 "{text}"
             );
         }
+
         assert_eq!(read_timeout(&HeaderMap::new()), None);
     }
 }

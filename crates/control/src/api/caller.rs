@@ -1,5 +1,5 @@
-//! Identifies callers, on a state that is new enough for the response. Only [`Caller::identify`] makes a [`Caller`], so
-//! code that has one knows that it was authenticated.
+//! Authenticates and authorizes callers, on a state that is fresh enough for the response. Only [`Caller::identify`]
+//! creates a [`Caller`], so holding one proves that the caller was authenticated.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -31,14 +31,14 @@ pub(crate) struct Caller {
     principal: Principal,
     rights: Rights,
     identity: CallerIdentity,
-    /// The operation that is called needs this right.
+    /// The permission that the called operation requires.
     needs: Option<Right>,
     trace: Arc<Mutex<Trace>>,
 }
 
 /// Looks up a token, and returns `None` if it is unknown or has expired. Both look the same, so that a caller cannot
 /// tell them apart.
-pub(crate) fn token_in_force(
+pub(crate) fn find_valid_token(
     state: &State,
     hash: &[u8; 32],
     now: UnixMillis,
@@ -57,78 +57,84 @@ pub(crate) enum CallerIdentity {
 }
 
 impl Caller {
-    /// Finds the caller's token or node in the state. A missing token, an unknown one and an expired one get the same
-    /// answer.
+    /// Looks up the caller's token or node in the state. Missing, unknown and expired tokens all get the same error.
     pub(crate) fn identify(state: &State, call: &Call, now: UnixMillis) -> Result<Self, PublicError> {
-        let needs = call.need.and_then(Need::right);
-        let trace = call.trace.clone();
         if let Some(session) = call.session()
             && state.token_of_session(SessionStage::SignedIn, session, now).map_err(error::corrupt)?.is_none()
         {
             return Err(PublicError::new(ErrorKind::Unauthenticated, "the session is no longer valid: sign in again"));
         }
+
         match &call.credential {
             Credential::None | Credential::Malformed => Err(Self::unknown()),
             Credential::Expired => Err(Self::expired()),
-            Credential::Token(hash) => {
-                let time = if call.resets_time { now } else { now.max(state.last_time()) };
-                let operator = find_token_at(state, hash, time).map_err(error::corrupt)?;
-                let Operator { token, rights, .. } = operator.ok_or_else(|| Self::reject_token(time.since(now)))?;
-                Self::confine_backup(&rights, call)?;
-                let identity =
-                    CallerIdentity::Operator { name: token.name, token: token.token_id, expires: token.expires };
-                Ok(Self { principal: Principal::Operator { token: *hash }, rights, identity, needs, trace })
-            }
-            // The key in the registry identifies a node. Only control nodes may read metadata.
-            Credential::Node { node, public_key } => match state.node(*node).map_err(error::corrupt)? {
-                Some(record)
-                    if record.revoked.is_none()
-                        && record.public_key == *public_key
-                        && record.role == NodeRole::Control =>
-                {
-                    let none = Rights::new(Permission::Read, Vec::new(), &[]);
-                    Ok(Self {
-                        principal: Principal::Node { node: *node },
-                        rights: none,
-                        identity: CallerIdentity::Node(*node),
-                        needs,
-                        trace,
-                    })
-                }
-                _ => Err(Self::unknown()),
-            },
+            Credential::Token(hash) => Self::identify_operator(state, call, hash, now),
+            Credential::Node { node, public_key } => Self::identify_node(state, call, *node, public_key),
         }
     }
 
-    /// Rejects a token that has no other role than `backup` before its call begins. Most operations look up their
-    /// target first, and count on every role to read metadata.
+    fn identify_operator(state: &State, call: &Call, hash: &[u8; 32], now: UnixMillis) -> Result<Self, PublicError> {
+        let time = if call.resets_time { now } else { now.max(state.last_time()) };
+        let operator = find_token_at(state, hash, time).map_err(error::corrupt)?;
+        let Operator { token, rights, .. } = operator.ok_or_else(|| Self::reject_token(time.since(now)))?;
+        Self::confine_backup(&rights, call)?;
+
+        Ok(Self {
+            principal: Principal::Operator { token: *hash },
+            rights,
+            identity: CallerIdentity::Operator { name: token.name, token: token.token_id, expires: token.expires },
+            needs: call.need.and_then(Need::right),
+            trace: call.trace.clone(),
+        })
+    }
+
+    /// Authenticates a node by its key in the registry. Only control nodes may read metadata.
+    fn identify_node(state: &State, call: &Call, node: NodeId, public_key: &[u8]) -> Result<Self, PublicError> {
+        let record = state.node(node).map_err(error::corrupt)?.ok_or_else(Self::unknown)?;
+        if record.revoked.is_some() || record.public_key != public_key || record.role != NodeRole::Control {
+            return Err(Self::unknown());
+        }
+
+        Ok(Self {
+            principal: Principal::Node { node },
+            rights: Rights::new(Permission::Read, Vec::new(), &[]),
+            identity: CallerIdentity::Node(node),
+            needs: call.need.and_then(Need::right),
+            trace: call.trace.clone(),
+        })
+    }
+
+    /// Denies a token whose only role is `backup` before its operation starts. Most operations look up their target
+    /// first, and assume that every role may read metadata.
     fn confine_backup(rights: &Rights, call: &Call) -> Result<(), PublicError> {
-        let only_saves =
+        let is_backup_only =
             !rights.grants().is_empty() && rights.grants().iter().all(|grant| grant.role == state::Role::Backup);
+
         match call.need {
-            Some(Need::Everywhere(right)) if only_saves && right != Right::SaveSnapshots => {
+            Some(Need::Everywhere(right)) if is_backup_only && right != Right::SaveSnapshots => {
                 Err(Self::rejection(right, "the whole cluster"))
             }
-            Some(Need::Of(right) | Need::Somewhere(right)) if only_saves => {
+            Some(Need::Of(right) | Need::Somewhere(right)) if is_backup_only => {
                 Err(Self::rejection(right, "the cluster, an account or a store"))
             }
             _ => Ok(()),
         }
     }
 
-    /// Makes the response to a node whose certificate has expired.
+    /// The error for a node whose certificate has expired.
     pub(crate) fn expired() -> PublicError {
-        let message = "the client certificate has expired. Nodes renew their certificates automatically: check the node's \
-             log for renewal errors, and check its clock";
+        let message = "the client certificate has expired. Nodes renew their certificates automatically: check the \
+             node's log for renewal errors, and check its clock";
         PublicError::new(ErrorKind::Unauthenticated, message)
     }
 
-    /// `lead` is how far cluster time is ahead. An operator whose token it has expired cannot run `doctor` to learn of
-    /// that.
+    /// `lead` is how far cluster time is ahead of the clock. The error mentions a large lead, because an operator whose
+    /// token expired early cannot run `doctor` to find out.
     fn reject_token(lead: Duration) -> PublicError {
         if lead < Duration::from_secs(60) {
             return Self::unknown();
         }
+
         let message = format!(
             "no valid token. Cluster time is {} ahead, which expires tokens early: an administrator can run \
              `cinnabar cluster reset-time`",
@@ -137,7 +143,7 @@ impl Caller {
         PublicError::new(ErrorKind::Unauthenticated, message)
     }
 
-    /// Makes the response to a caller who cannot be identified.
+    /// The error for a caller that cannot be authenticated.
     pub(crate) fn unknown() -> PublicError {
         PublicError::new(
             ErrorKind::Unauthenticated,
@@ -169,7 +175,7 @@ impl Caller {
         }
     }
 
-    /// Returns the rights that the caller's roles and the reach of its token have in common.
+    /// Returns the intersection of the caller's roles and its token's reach.
     pub(crate) fn grants(&self) -> &[Grant] {
         self.rights.grants()
     }
@@ -186,7 +192,7 @@ impl Caller {
         }
     }
 
-    /// Returns true if the caller has the right that its call needs on `target`.
+    /// Returns true if the caller has the operation's required permission on `target`.
     pub(crate) fn may_call(&self, target: GrantScope) -> bool {
         self.needs.is_some_and(|right| self.may(right, target))
     }
@@ -196,11 +202,12 @@ impl Caller {
         self.needs.ok_or_else(|| PublicError::new(ErrorKind::Internal, message))
     }
 
-    /// Rejects a caller who has the right that its call needs nowhere. For all others, a list shows what lies within
-    /// their reach.
+    /// Denies the call unless the caller has the required permission in at least one scope. Lists then show only what
+    /// is within its reach.
     pub(crate) fn require_somewhere(&self) -> Result<(), PublicError> {
         let right = self.needed_right()?;
         let is_relevant = |grant: &&Grant| self.may(right, grant.scope) || self.rights.has_role(right, grant.scope);
+
         match self.grants().iter().find(is_relevant) {
             Some(grant) => self.require(grant.scope),
             None if self.may(right, GrantScope::Cluster) => Ok(()),
@@ -211,18 +218,20 @@ impl Caller {
         }
     }
 
-    /// Rejects a caller who lacks the right that its call needs on `target`. For a change this only saves work, because
-    /// `apply` checks again. For a read it is the only check.
+    /// Denies the call unless the caller has the required permission on `target`. For a change this only saves work,
+    /// because `apply` checks again. For a read it is the only check.
     pub(crate) fn require(&self, target: GrantScope) -> Result<(), PublicError> {
         self.require_right(self.needed_right()?, target)
     }
 
-    /// Does the same for a second right, which only some requests of a call need.
+    /// Like [`Caller::require`], for an additional permission that only some requests need.
     pub(crate) fn require_right(&self, right: Right, target: GrantScope) -> Result<(), PublicError> {
         self.trace_reach(target);
         if self.may(right, target) {
             return Ok(());
         }
+
+        // The role would allow it, but the token is read-only.
         if matches!(self.identity, CallerIdentity::Operator { .. }) && self.rights.has_role(right, target) {
             let what = right.name();
             let needed = right.permission().name();
@@ -230,25 +239,26 @@ impl Caller {
                 format!("this token is read-only, so it may not {what}: use a token with the {needed} permission");
             return Err(PublicError::new(ErrorKind::Denied, message));
         }
-        let place = match target {
+
+        let scope = match target {
             GrantScope::Cluster => "the whole cluster",
             GrantScope::Account(_) => "this account",
             GrantScope::Store(..) => "this store",
         };
-        Err(Self::rejection(right, place))
+        Err(Self::rejection(right, scope))
     }
 
-    /// Says which role a caller lacks.
-    fn rejection(right: Right, place: &str) -> PublicError {
-        // The last role of the table that may do it has the least power.
+    /// Builds an error that names the role that the caller lacks.
+    fn rejection(right: Right, scope: &str) -> PublicError {
+        // The last role in the table is the least privileged one.
         let needed = right.roles().iter().last().map_or_else(
             || "only cluster nodes have this permission".to_owned(),
-            |role| format!("it needs the role {} for {place}", role.name()),
+            |role| format!("it needs the role {} for {scope}", role.name()),
         );
         PublicError::new(ErrorKind::Denied, format!("this token may not {}: {needed}", right.name()))
     }
 
-    /// Tells the audit log what the caller asks about.
+    /// Records the call's target scope for the audit log.
     pub(crate) fn trace_reach(&self, reach: GrantScope) {
         self.trace.lock().reach = Some(reach);
     }
@@ -273,13 +283,13 @@ impl Caller {
 }
 
 impl Core {
-    /// Identifies the caller and runs `find`. The local state comes first, because everything in it is committed. If
-    /// that rejects the request, the newest state decides, because something may be missing only here. A node without a
-    /// quorum does not know the newest state, and says so.
+    /// Identifies the caller and runs `find`. The local state is tried first, because everything in it is committed. If
+    /// that fails, the newest state decides, because this node may be behind. Without a quorum, the newest state is
+    /// unknown and the call fails.
     ///
-    /// The future is boxed, like all futures that operations await here. The compiler must prove for each operation
-    /// that its future can move between threads. Without a box it looks through all inner futures each time, and this
-    /// crate compiles half as long again.
+    /// The future is boxed, like all futures that operations await here. The compiler must prove that each operation's
+    /// future is `Send`. Without a box it inspects all inner futures each time, and this crate takes 50% longer to
+    /// compile.
     pub(crate) fn find<'a, T: Send + 'a>(
         &'a self,
         call: &'a Call,
@@ -287,20 +297,22 @@ impl Core {
     ) -> BoxFuture<'a, Result<T, PublicError>> {
         Box::pin(async move {
             require_credential(call)?;
-            let on = |state: &State| find(state, &Caller::identify(state, call, self.now())?);
-            // `apply` checks the token again, but it does not know the session. So only the newest state shows a
-            // sign-out elsewhere.
+            let find_in = |state: &State| find(state, &Caller::identify(state, call, self.now())?);
+
+            // `apply` checks the token again, but not the session. Only the newest state shows a sign-out on another
+            // node.
             if call.session().is_some() {
-                return on(&self.newest_state_for(call).await?);
+                return find_in(&self.newest_state_for(call).await?);
             }
-            match on(&self.consensus.local_state()) {
-                // The local state may be behind, so it rejects only requests that are wrong in themselves. A caller
-                // that it does not know may be known by now. One that it knows may be revoked, and must not learn from
-                // the error what this node holds.
+
+            match find_in(&self.consensus.local_state()) {
+                // The local state may be stale, so it may only reject requests that are invalid on any state. An
+                // unknown caller may exist by now. A known one may have been revoked, and must not learn from the error
+                // what this node holds.
                 Err(error) if !matches!(error.kind, ErrorKind::InvalidArgument | ErrorKind::TooLarge) => {
-                    on(&self.newest_state_for(call).await?)
+                    find_in(&self.newest_state_for(call).await?)
                 }
-                found => found,
+                result => result,
             }
         })
     }
@@ -317,8 +329,8 @@ impl Core {
         })
     }
 
-    /// Runs `read` on the newest state, and drops the state. While it exists, everything that later changes replace
-    /// stays in memory.
+    /// Runs `read` on the newest state, then drops the state. Holding a state keeps all records that later changes
+    /// replace in memory.
     pub(crate) fn read<'a, T: Send + 'a>(
         &'a self,
         call: &'a Call,
@@ -327,19 +339,19 @@ impl Core {
         Box::pin(async move { self.identify_on_newest(call).await.and_then(|(caller, state)| read(&state, &caller)) })
     }
 
-    /// Returns the caller and the newest state, if the caller has the right that its call needs in the whole cluster.
+    /// Returns the caller and the newest state, if the caller has the required permission cluster-wide.
     pub(crate) async fn require_everywhere(&self, call: &Call) -> Result<(Caller, State), PublicError> {
         let (caller, state) = self.identify_on_newest(call).await?;
         caller.require(GrantScope::Cluster)?;
         Ok((caller, state))
     }
 
-    /// Identifies a caller who asks about this node itself. If a leader with a quorum is heard, this needs the newest
-    /// state: while the node is behind, the caller waits, because a revocation may be on its way. Without such a
-    /// leader, the state that this node last heard of will do, but for no longer than the lease
-    /// ([`Core::state_within_lease`]).
+    /// Identifies the caller of a query about this node itself. If a leader with a quorum is reachable, this waits for
+    /// the newest state, because a revocation may be in flight. Otherwise it uses the local state, but only until the
+    /// lease expires ([`Core::state_within_lease`]).
     pub(crate) async fn identify_here(&self, call: &Call) -> Result<(Caller, State), PublicError> {
         require_credential(call)?;
+
         let mut newest = self.newest_state();
         let state = loop {
             match timeout(&*self.clock, NEWEST_TIMEOUT, &mut newest).await {
@@ -349,6 +361,7 @@ impl Core {
                 None => {}
             }
         };
+
         Ok((Caller::identify(&state, call, self.now())?, state))
     }
 
@@ -366,7 +379,7 @@ impl Core {
     }
 }
 
-/// Rejects a call without a usable credential, before it costs a look at the state or the log.
+/// Rejects a call without a usable credential, before any access to the state or the log.
 fn require_credential(call: &Call) -> Result<(), PublicError> {
     match call.credential {
         Credential::None | Credential::Malformed => Err(Caller::unknown()),

@@ -1,4 +1,4 @@
-//! Runs requests that another control node hands over because it cannot run them itself.
+//! Runs requests that another control node forwards because it cannot run them itself.
 
 use std::{sync::Arc, time::Duration};
 
@@ -19,28 +19,31 @@ use crate::{
     core::Core,
 };
 
-/// The origin of a caller may have this many bytes. It is an address and a port, or a user and a process, and may name
+/// The maximum size of a caller's origin: an address and port, or a user and process, possibly marked as coming from
 /// the dashboard.
 const PEER_BYTES_MAX: usize = 80;
 
-/// Runs a request that was handed over. The service in front of this has checked that the sender is a control node.
+/// Runs a forwarded request. The gRPC service has already checked that the sender is a control node.
 pub(crate) async fn take_over(core: &Arc<Core>, request: HandOverRequest) -> Result<HandOverReply, PublicError> {
     let token: [u8; 32] = request.token[..].try_into().map_err(|_| unknown_hand_over())?;
-    let named = |text: &str, most| {
-        !text.is_empty() && text.len() <= most && text.bytes().all(|byte| byte.is_ascii_graphic() || byte == b' ')
+    let is_valid = |text: &str, bytes_max| {
+        !text.is_empty() && text.len() <= bytes_max && text.bytes().all(|byte| byte.is_ascii_graphic() || byte == b' ')
     };
-    if !named(&request.peer, PEER_BYTES_MAX) || !named(&request.request, LABEL_BYTES_MAX) {
+    if !is_valid(&request.peer, PEER_BYTES_MAX) || !is_valid(&request.request, LABEL_BYTES_MAX) {
         return Err(unknown_hand_over());
     }
-    // The audit log names the node in between, too.
+
+    // The audit log also names the forwarding node.
     let origin =
         state::Origin { peer: format!("{} via node:{}", request.peer, request.from), request: request.request };
     let call = Call::handed_over(core, token, origin, Duration::from_millis(u64::from(request.within_ms)));
     let call = Call { first_try: request.first_try, ..call };
+
     // The encoded message is wiped once it is decoded. The operation that seals the value wipes the decoded one.
     let message = Bytes::from_owner(Zeroizing::new(request.message));
     let running =
         find_operation(&request.operation).and_then(|operation| operation.run_handed_over(core, call, message));
+
     let outcome = match running.ok_or_else(unknown_hand_over)?.await {
         Ok(reply) => Outcome::Reply(reply),
         Err(error) => Outcome::Error(error.detail().encode_to_vec().into()),

@@ -1,14 +1,13 @@
-//! Limits how often one caller may do something that costs others. Changes are counted by token. Unknown tokens are
-//! counted by the address that sends them, and all together.
+//! Rate limits. Changes are limited per token. Unknown tokens are limited per source address, and in total.
 //!
 //! Each limit is a leaky bucket (GCRA, from the library `governor`) in this node's memory alone, so a rejection touches
 //! neither the log nor another node. The library's own tables grow without bound, so the table is ours ([`Buckets`]).
 //!
 //! **Invariants**
 //! 1. A token that this node knows is never rejected because of unknown tokens, whoever sends those.
-//! 2. The tables are bounded. A full one forgets the half of its keys that have used least of their limit. The limit
-//!    for all addresses together still holds then.
-//! 3. A rejection says when to ask again.
+//! 2. The tables are bounded. A full table evicts the half of its keys that have used the least of their limit. The
+//!    total limit for all addresses still holds then.
+//! 3. Every rejection includes a retry delay.
 
 use std::{
     collections::BTreeMap,
@@ -30,32 +29,30 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 use types::{IssuerName, to_millis};
 use wire::{ErrorKind, PublicError};
 
-/// The changes of this many tokens are remembered, at 64 bytes each. Fewer tokens than that write within the same
-/// seconds.
+/// The maximum number of tracked tokens, at 64 bytes each. Fewer tokens than this write within the same few seconds.
 const TOKENS_MAX: usize = 16_384;
-/// This many addresses are remembered because they sent unknown tokens.
+/// The maximum number of tracked addresses that sent unknown tokens.
 const ADDRESSES_MAX: usize = 16_384;
 
 pub(crate) struct RateLimits {
     writes: Option<Limit<[u8; 32]>>,
-    strangers: Option<Limit<IpAddr>>,
-    all_strangers: Option<Limit<()>>,
-    places: Semaphore,
+    unknown_tokens: Option<Limit<IpAddr>>,
+    all_unknown_tokens: Option<Limit<()>>,
+    catch_ups: Semaphore,
     sign_ins: Arc<Semaphore>,
     key_fetches: Limit<IssuerName>,
-    key_fetch_turn: Semaphore,
+    key_fetch_lock: Semaphore,
 }
 
-/// The node asks the leader for at most this many callers with unknown tokens at once.
-const STRANGERS_MAX: usize = 64;
+/// The maximum number of concurrent leader queries on behalf of callers with unknown tokens.
+const CATCH_UPS_MAX: usize = 64;
 /// Anybody can use up a fetch, so the next one must come well within a reader's default timeout.
 const KEY_FETCHES_PER_MINUTE: NonZeroU32 = NonZeroU32::new(6).unwrap();
 /// At most this many sign-ins wait for a provider at once.
 const SIGN_INS_MAX: usize = 32;
 
-/// Shows counters that alarms watch before their first event. Prometheus sees an increase only if it knows the number
-/// from before.
-fn show_counters() {
+/// Exports the counters that alerts watch as zero. Prometheus detects an increase only if it has an earlier sample.
+fn register_counters() {
     for limit in ["writes", "failed_logins", "failed_logins_in_all"] {
         metrics::counter!("cinnabar_control_rate_limited_total", "limit" => limit).increment(0);
     }
@@ -67,28 +64,28 @@ impl RateLimits {
         let quota = |per: fn(NonZeroU32) -> Quota, number: u32| NonZeroU32::new(number).map(per);
         let writes = quota(Quota::per_second, rates.writes_per_second)
             .map(|quota| NonZeroU32::new(rates.writes_burst).map_or(quota, |burst| quota.allow_burst(burst)));
-        let strangers = quota(Quota::per_minute, rates.failed_logins_per_minute);
-        let all_strangers = quota(Quota::per_minute, rates.failed_logins_in_all_per_minute);
-        show_counters();
+        let unknown_tokens = quota(Quota::per_minute, rates.failed_logins_per_minute);
+        let all_unknown_tokens = quota(Quota::per_minute, rates.failed_logins_in_all_per_minute);
+
+        register_counters();
         Self {
             writes: writes.map(|quota| Limit::new(quota, TOKENS_MAX, clock)),
-            strangers: strangers.map(|quota| Limit::new(quota, ADDRESSES_MAX, clock)),
-            all_strangers: all_strangers.map(|quota| Limit::new(quota, 1, clock)),
-            places: Semaphore::new(STRANGERS_MAX),
+            unknown_tokens: unknown_tokens.map(|quota| Limit::new(quota, ADDRESSES_MAX, clock)),
+            all_unknown_tokens: all_unknown_tokens.map(|quota| Limit::new(quota, 1, clock)),
+            catch_ups: Semaphore::new(CATCH_UPS_MAX),
             sign_ins: Arc::new(Semaphore::new(SIGN_INS_MAX)),
             key_fetches: Limit::new(
                 Quota::per_minute(KEY_FETCHES_PER_MINUTE).allow_burst(NonZeroU32::MIN),
                 state::limits::ISSUERS_MAX,
                 clock,
             ),
-            key_fetch_turn: Semaphore::new(1),
+            key_fetch_lock: Semaphore::new(1),
         }
     }
 
-    /// Returns a place among the callers for whom the leader is asked. If all places are taken, the leader is not
-    /// asked.
+    /// Returns a permit to query the leader for an unknown caller. Without a permit, the leader must not be queried.
     pub(crate) fn place_to_ask(&self) -> Option<SemaphorePermit<'_>> {
-        self.places.try_acquire().ok()
+        self.catch_ups.try_acquire().ok()
     }
 
     pub(crate) fn acquire_sign_in_permit(&self) -> Result<OwnedSemaphorePermit, PublicError> {
@@ -99,40 +96,41 @@ impl RateLimits {
         )
     }
 
-    /// Waits until no other unknown key makes this node fetch keys.
+    /// Serializes the issuer key fetches that unknown keys trigger.
     pub(crate) async fn turn_to_fetch_keys(&self) -> Option<SemaphorePermit<'_>> {
-        self.key_fetch_turn.acquire().await.ok()
+        self.key_fetch_lock.acquire().await.ok()
     }
 
-    /// Counts a fetch of an issuer's keys because of an unknown one. Returns false if there was one within ten seconds.
+    /// Counts a key fetch triggered by an unknown key. Returns false if the issuer had one in the last ten seconds.
     pub(crate) fn may_fetch_keys(&self, issuer: &IssuerName) -> bool {
         self.key_fetches.count(issuer).is_ok()
     }
 
     /// Counts a change against the limit of its token.
     pub(crate) fn count_write(&self, token: &[u8; 32]) -> Result<(), PublicError> {
-        let over = "this token has reached the write rate limit on this node (`rates` in the node's configuration): \
+        let message = "this token has reached the write rate limit on this node (`rates` in the node's configuration): \
              wait, or batch changes into one request";
-        check_limit(self.writes.as_ref(), token, "writes", over)
+        check_limit(self.writes.as_ref(), token, "writes", message)
     }
 
-    /// Counts a token that this node does not know. This comes before any work for the caller.
+    /// Counts a token that this node does not know. Call this before doing any work for the caller.
     pub(crate) fn count_unknown_token(&self, from: Option<IpAddr>) -> Result<(), PublicError> {
         let from = from.map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), network);
-        let over = "too many unknown tokens from this address: check your token, and try again later";
-        check_limit(self.strangers.as_ref(), &from, "failed_logins", over)?;
-        let over = "this node has received too many unknown tokens: try again later, or use another control node";
-        check_limit(self.all_strangers.as_ref(), &(), "failed_logins_in_all", over)
+        let message = "too many unknown tokens from this address: check your token, and try again later";
+        check_limit(self.unknown_tokens.as_ref(), &from, "failed_logins", message)?;
+
+        let message = "this node has received too many unknown tokens: try again later, or use another control node";
+        check_limit(self.all_unknown_tokens.as_ref(), &(), "failed_logins_in_all", message)
     }
 }
 
-/// Takes one of a limited number of places, or rejects the call as busy.
+/// Acquires a permit without waiting, or rejects the call as busy.
 pub(crate) fn acquire_permit(
-    places: &Arc<Semaphore>,
+    semaphore: &Arc<Semaphore>,
     busy: &str,
     retry_after: Duration,
 ) -> Result<OwnedSemaphorePermit, PublicError> {
-    places
+    semaphore
         .clone()
         .try_acquire_owned()
         .map_err(|_| PublicError::new(ErrorKind::Busy, busy).with_retry_after(retry_after))
@@ -142,14 +140,15 @@ fn check_limit<K: Ord + Clone + Hash>(
     limit: Option<&Limit<K>>,
     key: &K,
     name: &'static str,
-    over: &str,
+    message: &str,
 ) -> Result<(), PublicError> {
     if mutation::is_on(Mutation::RateIgnored) {
         return Ok(());
     }
+
     limit.map_or(Ok(()), |limit| limit.count(key)).map_err(|wait| {
         metrics::counter!("cinnabar_control_rate_limited_total", "limit" => name).increment(1);
-        PublicError::new(ErrorKind::Busy, over).with_retry_after(wait)
+        PublicError::new(ErrorKind::Busy, message).with_retry_after(wait)
     })
 }
 
@@ -158,7 +157,7 @@ struct Limit<K: Ord + Clone>(RateLimiter<K, Buckets<K>, Monotonic, NoOpMiddlewar
 
 impl<K: Ord + Clone + Hash> Limit<K> {
     fn new(quota: Quota, keys_max: usize, clock: &Arc<dyn Clock>) -> Self {
-        let cells = Buckets { cells: Mutex::default(), most: keys_max };
+        let cells = Buckets { cells: Mutex::default(), capacity: keys_max };
         Self(RateLimiter::new(quota, cells, Monotonic(clock.clone())))
     }
 
@@ -171,7 +170,7 @@ impl<K: Ord + Clone + Hash> Limit<K> {
     }
 }
 
-/// Gives the library this node's clock.
+/// Adapts this node's clock for `governor`.
 #[derive(Clone)]
 struct Monotonic(Arc<dyn Clock>);
 
@@ -183,10 +182,10 @@ impl governor::clock::Clock for Monotonic {
     }
 }
 
-/// Maps each key to the time when its bucket is empty again. There are at most `most` keys.
+/// Maps each key to the time when its bucket is empty again. There are at most `capacity` keys.
 struct Buckets<K> {
     cells: Mutex<BTreeMap<K, Nanos>>,
-    most: usize,
+    capacity: usize,
 }
 
 impl<K: Ord + Clone> StateStore for Buckets<K> {
@@ -198,18 +197,19 @@ impl<K: Ord + Clone> StateStore for Buckets<K> {
     {
         let mut cells = self.cells.lock();
         let before = cells.get(key).copied();
-        let (response, after) = decide(before)?;
-        if before.is_none() && cells.len() >= self.most {
-            forget_half(&mut cells);
+        let (decision, after) = decide(before)?;
+
+        if before.is_none() && cells.len() >= self.capacity {
+            evict_half(&mut cells);
         }
         cells.insert(key.clone(), after);
-        Ok(response)
+        Ok(decision)
     }
 }
 
-/// Forgets the keys with the emptiest buckets, because a new key starts with an empty one. This looks at all keys, but
-/// only once for every half table of new ones, so the cost of each stays constant.
-fn forget_half<K: Ord>(cells: &mut BTreeMap<K, Nanos>) {
+/// Evicts the keys with the emptiest buckets, because a new key starts with an empty one. This scans all keys, but only
+/// once per half table of new keys, so the amortized cost is constant.
+fn evict_half<K: Ord>(cells: &mut BTreeMap<K, Nanos>) {
     let mut times: Vec<Nanos> = cells.values().copied().collect();
     let middle = times.len() / 2;
     let (_, middle, _) = times.select_nth_unstable(middle);
@@ -236,35 +236,38 @@ mod tests {
     }
 
     #[track_caller]
-    fn waits(result: Result<(), PublicError>) -> Duration {
+    fn expect_busy(result: Result<(), PublicError>) -> Duration {
         let rejected = result.unwrap_err();
         assert_eq!(rejected.kind, ErrorKind::Busy);
-        rejected.retry_after.expect("a refusal says when to ask again")
+        rejected.retry_after.expect("a rejection includes a retry delay")
     }
 
     #[test]
-    fn token_over_its_rate_waits_as_long_as_it_is_told_and_others_do_not() {
+    fn write_limit_is_per_token_and_refills_after_retry_delay() {
         let (limits, clock) = limits(Rates { writes_per_second: 10, writes_burst: 5, ..Rates::default() });
         let one = [1; 32];
         let other = [2; 32];
+
         for _ in 0..5 {
             limits.count_write(&one).unwrap();
         }
-        let wait = waits(limits.count_write(&one));
+        let wait = expect_busy(limits.count_write(&one));
         assert!(wait > Duration::from_millis(90) && wait <= Duration::from_millis(101), "{wait:?}");
         limits.count_write(&other).unwrap();
+
         clock.advance(wait);
         limits.count_write(&one).unwrap();
-        waits(limits.count_write(&one));
+        expect_busy(limits.count_write(&one));
+
         clock.advance(Duration::from_secs(1));
         for _ in 0..5 {
             limits.count_write(&one).unwrap();
         }
-        waits(limits.count_write(&one));
+        expect_busy(limits.count_write(&one));
     }
 
     #[test]
-    fn token_without_a_limit_never_waits() {
+    fn zero_rate_disables_limit() {
         let (limits, _) = limits(Rates { writes_per_second: 0, failed_logins_per_minute: 0, ..Rates::default() });
         for _ in 0..5000 {
             limits.count_write(&[1; 32]).unwrap();
@@ -273,34 +276,39 @@ mod tests {
     }
 
     #[test]
-    fn address_over_its_rate_waits_others_do_not_and_all_together_have_a_bound() {
+    fn unknown_tokens_are_limited_per_address_and_in_total() {
         let rates = Rates { failed_logins_per_minute: 3, failed_logins_in_all_per_minute: 8, ..Rates::default() };
         let (limits, clock) = limits(rates);
+
         for _ in 0..3 {
             limits.count_unknown_token(address(1)).unwrap();
         }
         for _ in 0..100 {
-            waits(limits.count_unknown_token(address(1)));
+            expect_busy(limits.count_unknown_token(address(1)));
         }
+
         // Attempts that were rejected for one address do not count towards the total.
         for number in 2..7 {
             limits.count_unknown_token(address(number)).unwrap();
         }
-        let wait = waits(limits.count_unknown_token(address(7)));
+        let wait = expect_busy(limits.count_unknown_token(address(7)));
         assert!(wait <= Duration::from_millis(7501), "{wait:?}");
+
         clock.advance(wait);
         limits.count_unknown_token(address(8)).unwrap();
     }
 
     #[test]
-    fn network_of_many_addresses_counts_as_one_address() {
+    fn ipv6_network_counts_as_one_address() {
         let (limits, _) = limits(Rates { failed_logins_per_minute: 2, ..Rates::default() });
-        let of = |network: u16, host: u16| Some(IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, network, 0, 0, 0, host)));
-        limits.count_unknown_token(of(0, 1)).unwrap();
-        limits.count_unknown_token(of(0, 2)).unwrap();
-        waits(limits.count_unknown_token(of(0, 3)));
-        limits.count_unknown_token(of(1, 1)).unwrap();
-        // A server that listens for both sees an IPv4 address in its IPv6 form.
+        let ipv6 = |network: u16, host: u16| Some(IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, network, 0, 0, 0, host)));
+
+        limits.count_unknown_token(ipv6(0, 1)).unwrap();
+        limits.count_unknown_token(ipv6(0, 2)).unwrap();
+        expect_busy(limits.count_unknown_token(ipv6(0, 3)));
+        limits.count_unknown_token(ipv6(1, 1)).unwrap();
+
+        // A dual-stack listener sees IPv4 addresses as IPv4-mapped IPv6 addresses.
         let mapped = |number: u32| Some(IpAddr::V6(Ipv4Addr::from(number).to_ipv6_mapped()));
         for number in 0..3 {
             limits.count_unknown_token(mapped(number)).unwrap();
@@ -308,13 +316,14 @@ mod tests {
     }
 
     #[test]
-    fn table_that_is_full_forgets_who_used_least() {
+    fn full_table_evicts_least_used_keys() {
         let (limits, clock) = limits(Rates { writes_per_second: 1, writes_burst: 3, ..Rates::default() });
         let token = |number: u32| {
             let mut token = [0; 32];
             token[..4].copy_from_slice(&number.to_be_bytes());
             token
         };
+
         for _ in 0..3 {
             limits.count_write(&token(0)).unwrap();
         }
@@ -322,7 +331,8 @@ mod tests {
             limits.count_write(&token(number)).unwrap();
             clock.advance(Duration::from_nanos(1));
         }
-        waits(limits.count_write(&token(0)));
+
+        expect_busy(limits.count_write(&token(0)));
         let held = limits.writes.unwrap().0.into_state_store().cells.into_inner().len();
         assert!(held <= TOKENS_MAX, "{held}");
     }

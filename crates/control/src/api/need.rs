@@ -1,27 +1,27 @@
-//! An operation declares the right that it needs. Its function then says only where the caller must have that right:
-//! `caller.require(store.reach())`. An operation that makes a command takes the right from the kind of that command, so
-//! it cannot differ from what `apply` demands.
+//! An operation declares the permission that it requires. Its function then only supplies the scope:
+//! `caller.require(store.reach())`. An operation that proposes a command takes the permission from the command's kind,
+//! so it cannot differ from what `apply` requires.
 //!
-//! `docs/reference/permissions.md` is made from the declarations, and `tests/tests/clients/matrix.rs` tries every call
-//! and route as every role.
+//! `docs/reference/permissions.md` is generated from the declarations, and `tests/tests/clients/matrix.rs` tests every
+//! call and route with every role.
 
 use state::Right;
 
-/// Says what a caller must have. If the caller may not know about an account, the response is always "not found".
+/// What an operation requires of its caller. An account that is hidden from the caller is always "not found".
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Need {
-    /// The caller needs this right within reach of what is touched.
+    /// This permission on the target.
     Of(Right),
-    /// The caller needs this right in the whole cluster.
+    /// This permission cluster-wide.
     Everywhere(Right),
-    /// The caller needs this right somewhere, and sees only what lies there. Without it, the node does not even look
-    /// for what the call names.
+    /// This permission in at least one scope. The caller sees only those scopes. Without it, the target is not even
+    /// looked up.
     Somewhere(Right),
-    /// Only callers with the first right find the target. They need the second right to change it.
+    /// The first permission to see the target, and the second to change it.
     OfSeen(Right, Right),
-    /// The caller needs a valid token, and sees what lies within its reach.
+    /// A valid token. The caller sees what is within its reach.
     Known,
-    /// The caller may be a stranger. The operation checks a proof of its own, such as a join token.
+    /// The caller may be unauthenticated. The operation checks its own proof, such as a join token.
     OwnProof,
 }
 

@@ -1,11 +1,12 @@
-//! An [`Operation`] is one thing that a caller can ask for. It is declared once, beside its function:
+//! An [`Operation`] is one action that a caller can request. It is declared once, next to its function:
 //!
 //! ```text
-//! pub(crate) static SHOW: Operation<v1::ShowStoreRequest, v1::Store> = Operation::read("stores.show", Need::Of(Right::ReadMetadata), &show);
+//! pub(crate) static SHOW: Operation<v1::ShowStoreRequest, v1::Store> =
+//!     Operation::read("stores.show", Need::Of(Right::ReadMetadata), &show);
 //! ```
 //!
 //! Every front end calls `stores::SHOW.run(&core, call, message)`. The function itself is private, so a front end
-//! cannot pair it with another right, or skip its limits, metrics and audit notes.
+//! cannot pair it with another permission, or skip its limits, metrics and audit notes.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -35,7 +36,7 @@ use crate::{
 
 pub(crate) type Pending<R> = BoxFuture<'static, Result<R, PublicError>>;
 
-/// Every `async fn(Arc<Core>, Call, M) -> Result<R, PublicError>` has this trait.
+/// Implemented by every `async fn(Arc<Core>, Call, M) -> Result<R, PublicError>`.
 pub(crate) trait Function<M, R>: Sync {
     fn start(&self, core: Arc<Core>, call: Call, message: M) -> Pending<R>;
 }
@@ -56,16 +57,16 @@ pub struct Declaration {
     /// Metrics and the audit log use this name, such as `stores.list_deleted`.
     pub name: &'static str,
     pub need: Need,
-    /// This is false if the operation only looks.
+    /// False for a read-only operation.
     pub changes: bool,
 }
 
-/// Says how a change depends on the cluster's keys.
+/// How a change depends on the cluster's keys.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct KeyUse {
     /// The message carries a secret's value, so only a keyed hash of it may be remembered.
     pub(crate) holds_value: bool,
-    /// A node that lacks the keys hands the message to one that has them.
+    /// A node that lacks the keys forwards the message to one that has them.
     pub(crate) needs_keys: bool,
 }
 
@@ -78,9 +79,9 @@ impl KeyUse {
 pub(crate) struct Operation<M: 'static, R: 'static> {
     pub(crate) declaration: Declaration,
     function: &'static dyn Function<M, R>,
-    /// This is [`run_attached`] or [`run_change`].
+    /// Either [`run_attached`] or [`run_change`].
     runner: Runner<M, R, M, R>,
-    /// This is set if another control node may hand the operation over.
+    /// Set if another control node may forward the operation.
     encoded_runner: Option<Runner<M, R, Bytes, Bytes>>,
     key_use: fn(&M) -> KeyUse,
     map_field: MapField<M>,
@@ -92,7 +93,7 @@ type MapField<M> = fn(&mut M) -> Option<&mut HashMap<String, String>>;
 type Runner<M, R, In, Out> = fn(&'static Operation<M, R>, Arc<Core>, Call, In) -> Pending<Out>;
 
 impl<M: Send, R: Send> Operation<M, R> {
-    /// Declares an operation that only looks. It ends when the caller hangs up, or when its time is over.
+    /// Declares a read-only operation. It is cancelled when the caller disconnects or the deadline passes.
     pub(crate) const fn read(name: &'static str, need: Need, function: &'static dyn Function<M, R>) -> Self {
         Self {
             declaration: Declaration { name, need, changes: false },
@@ -105,8 +106,8 @@ impl<M: Send, R: Send> Operation<M, R> {
         }
     }
 
-    /// Declares a change without a request id, which does nothing more when it is repeated. It ends with its caller as
-    /// a read does, so its function must pass to [`run_detached`] whatever may not stop halfway.
+    /// Declares an idempotent change, which needs no request id. It can be cancelled like a read, so its function must
+    /// pass any work that may not stop halfway to [`run_detached`].
     pub(crate) const fn repeatable_change(
         name: &'static str,
         need: Need,
@@ -115,8 +116,7 @@ impl<M: Send, R: Send> Operation<M, R> {
         Self { declaration: Declaration { name, need, changes: true }, ..Self::read(name, need, function) }
     }
 
-    /// Declares another form of this read, with the same name and right. REST, for example, numbers the pages of its
-    /// lists.
+    /// Declares another form of this read, with the same name and permission. REST, for example, uses numbered pages.
     pub(crate) const fn variant<N: Send, S: Send>(&self, function: &'static dyn Function<N, S>) -> Operation<N, S> {
         assert!(!self.declaration.changes, "only a read has variants");
         Operation {
@@ -125,8 +125,8 @@ impl<M: Send, R: Send> Operation<M, R> {
         }
     }
 
-    /// Keeps successful reads out of the audit log. Use it for calls that programs repeat to wait or to watch, and that
-    /// say nothing about the content of an account.
+    /// Keeps successful reads out of the audit log. Use it for calls that programs poll, and that reveal nothing about
+    /// an account's content.
     pub(crate) const fn polled(self) -> Self {
         Self { notes_success: false, ..self }
     }
@@ -135,8 +135,8 @@ impl<M: Send, R: Send> Operation<M, R> {
         self.declaration.name
     }
 
-    /// Runs the operation, whatever front end the call came by. The call is counted, its time is limited, its error is
-    /// labelled, and the audit log may get a note.
+    /// Runs the operation for any front end. Records metrics, enforces the deadline, labels errors and writes audit
+    /// notes.
     pub(crate) fn run(&'static self, core: &Arc<Core>, mut call: Call, message: M) -> Pending<R> {
         call.need = Some(self.declaration.need);
         (self.runner)(self, core.clone(), call, message)
@@ -155,7 +155,7 @@ impl<M: Message + Default, R: Message + Default> Operation<M, R> {
         Self { runner, ..Self::repeatable_change(name, need, function) }
     }
 
-    /// Says which messages of this change need the cluster's keys.
+    /// Declares which messages of this change need the cluster's keys.
     pub(crate) const fn with_keys(self, key_use: fn(&M) -> KeyUse) -> Self {
         Self { key_use, ..self.open_to_hand_over() }
     }
@@ -166,7 +166,7 @@ impl<M: Message + Default, R: Message + Default> Operation<M, R> {
         Self { map_field, ..self }
     }
 
-    /// Lets another control node ask for this operation in the name of its caller.
+    /// Allows another control node to forward this operation on behalf of its caller.
     pub(crate) const fn open_to_hand_over(self) -> Self {
         let runner: Runner<M, R, Bytes, Bytes> = |operation, core, call, message| match M::decode(message) {
             Ok(message) => operation.run(&core, call, message).map(|reply| Ok(reply?.encode_to_vec().into())).boxed(),
@@ -176,11 +176,11 @@ impl<M: Message + Default, R: Message + Default> Operation<M, R> {
     }
 }
 
-/// An operation whose messages the user of this trait does not know.
+/// An [`Operation`] with its message types erased.
 pub(crate) trait AnyOperation: Sync {
     fn declaration(&self) -> Declaration;
 
-    /// Runs an encoded message and encodes the reply. Returns `None` if the operation is not open to hand-over.
+    /// Runs an encoded message and encodes the reply. Returns `None` if the operation cannot be forwarded.
     fn run_handed_over(&'static self, core: &Arc<Core>, call: Call, message: Bytes) -> Option<Pending<Bytes>>;
 }
 
@@ -201,6 +201,7 @@ pub(crate) fn unknown_hand_over() -> PublicError {
     )
 }
 
+/// Runs an operation in the caller's task, so that it is cancelled with the call.
 async fn run_attached<M, R>(
     operation: &'static Operation<M, R>,
     core: Arc<Core>,
@@ -209,10 +210,12 @@ async fn run_attached<M, R>(
 ) -> Result<R, PublicError> {
     let name = operation.declaration.name;
     let started = core.clock.monotonic();
+
     let limit = call.time_left(&core);
     let work = operation.function.start(core.clone(), call.clone(), message);
-    let late = || Err(PublicError::new(ErrorKind::DeadlineExceeded, format!("no response within {limit:.1?}")));
-    let result = timeout(&*core.clock, limit, work).await.unwrap_or_else(late);
+    let timed_out = || Err(PublicError::new(ErrorKind::DeadlineExceeded, format!("no response within {limit:.1?}")));
+    let result = timeout(&*core.clock, limit, work).await.unwrap_or_else(timed_out);
+
     let result = record_outcome(&core, name, &call, started, result);
     match &result {
         Ok(_) if operation.notes_success => audit::note_read(&core, &call, name),
@@ -222,6 +225,7 @@ async fn run_attached<M, R>(
     result
 }
 
+/// Runs a change in its own task, on this node or on one that has the keys.
 async fn run_change<M: Change, R: Message + Default>(
     operation: &'static Operation<M, R>,
     core: Arc<Core>,
@@ -231,15 +235,21 @@ async fn run_change<M: Change, R: Message + Default>(
     let name = operation.declaration.name;
     let started = core.clock.monotonic();
     let received = call.clone();
+
     let result = async {
         call.count_change(&core)?;
-        let in_message = parse::request_id(&std::mem::take(message.request_id()))?;
-        let id = call.request_id.take().or(in_message);
+
+        // Record the request id and content, so that a retry can be recognised.
+        let id_in_message = parse::request_id(&std::mem::take(message.request_id()))?;
+        let id = call.request_id.take().or(id_in_message);
         let key_use = (operation.key_use)(&message);
         call.sent = id.map(|id| encode_request(id, name, &mut message, operation.map_field, key_use));
+
+        // Bound the number of concurrent changes. The task holds the permit until it finishes.
         let busy = "this node is busy with too many concurrent changes: try again in a moment";
-        let place = acquire_permit(&core.changes, busy, Duration::from_millis(50))?;
-        // A call that was handed over is not handed on, so that it cannot go in circles.
+        let permit = acquire_permit(&core.changes, busy, Duration::from_millis(50))?;
+
+        // Forward the change if this node lacks the keys. A call is forwarded at most once, so it cannot loop.
         let work = if key_use.needs_keys && !call.handed_over && keys::lacks_active_epoch(&core) {
             // Send the id along, so that the other node recognises a retry as this one would.
             *message.request_id() = id.map(|id| id.to_string()).unwrap_or_default();
@@ -247,9 +257,11 @@ async fn run_change<M: Change, R: Message + Default>(
         } else {
             operation.function.start(core.clone(), call, message)
         };
-        run_detached(&core, name, work.inspect(|_| drop(place)).boxed()).await
+
+        run_detached(&core, name, work.inspect(|_| drop(permit)).boxed()).await
     }
     .await;
+
     record_outcome(&core, name, &received, started, result)
         .inspect_err(|error| audit::note_rejection(&core, &received, name, error))
 }
@@ -264,27 +276,30 @@ fn encode_request<M: Message>(
     // A single entry stays in the message, so that older nodes compute the same fingerprint.
     let map = map_field(message).filter(|map| map.len() > 1).map(std::mem::take);
     let sorted = map.as_ref().map(|map| serde_json::json!(BTreeMap::from_iter(map)).to_string()).unwrap_or_default();
+
     let mut content = Zeroizing::new(Vec::with_capacity(operation.len() + sorted.len() + 1 + message.encoded_len()));
     content.extend_from_slice(operation.as_bytes());
     content.extend_from_slice(sorted.as_bytes());
     content.push(0);
     // The buffer has room for the message. So this cannot fail, and no copy of a value is left behind.
     let _ = message.encode(&mut *content);
+
+    // Put the map back into the message.
     if let (Some(map), Some(field)) = (map, map_field(message)) {
         *field = map;
     }
     IdempotentRequest { id, content, holds_value: key_use.holds_value }
 }
 
-/// Runs `work` in a tracked task and waits for its result. The work goes on if the caller hangs up.
+/// Runs `work` in a tracked task and waits for its result. The work continues if the caller disconnects.
 pub(crate) async fn run_detached<R: Send + 'static>(
     core: &Core,
     name: &'static str,
     work: BoxFuture<'static, Result<R, PublicError>>,
 ) -> Result<R, PublicError> {
-    let (send, response) = tokio::sync::oneshot::channel();
-    core.tasks.spawn(name, Box::pin(async move { drop(send.send(work.await)) }));
-    response.await.unwrap_or_else(|_| {
+    let (sender, receiver) = tokio::sync::oneshot::channel();
+    core.tasks.spawn(name, Box::pin(async move { drop(sender.send(work.await)) }));
+    receiver.await.unwrap_or_else(|_| {
         Err(PublicError::new(ErrorKind::Unavailable, "the node is shutting down: try another node"))
     })
 }
@@ -301,8 +316,9 @@ fn record_outcome<R>(
     metrics::counter!("cinnabar_control_calls_total", "operation" => operation, "outcome" => outcome).increment(1);
     metrics::histogram!("cinnabar_control_call_seconds", "operation" => operation)
         .record((core.clock.monotonic() - started).as_secs_f64());
+
     result.map_err(|error| {
-        // Log what a known caller was rejected. Rejections of strangers are only counted, because they would fill the
+        // Log denials of authenticated callers. Unauthenticated requests are only counted, because they would flood the
         // log.
         if error.kind == ErrorKind::Denied {
             tracing::info!(operation, request = call.origin.request, "permission denied");

@@ -1,20 +1,19 @@
-//! REST under `/client/v4`, in the form that Cloudflare's clients know. `docs/reference/rest.md` describes it for
-//! users.
+//! The Cloudflare-compatible REST API under `/client/v4`. `docs/reference/rest.md` describes it for users.
 //!
-//! A request gets a label, and its sender is identified, before its body is read (`ask.rs`). The handler turns the
-//! request into the message of one operation. It shows the result (`objects.rs`) in an envelope (`answer.rs`). One
-//! table gives each error its status, code and message (`codes.rs`). The routes and their description (`openapi.rs`)
-//! are made from the same attributes.
+//! A request is labelled and authenticated before its body is read (`request.rs`). The handler converts it into the
+//! message of one operation, and wraps the result (`objects.rs`) in an envelope (`response.rs`). One table gives each
+//! error its status, code and message (`codes.rs`). The routes and their description (`openapi.rs`) are generated from
+//! the same attributes.
 //!
 //! **Invariants**
-//! 1. Every answer carries the request's id. Except for the OpenAPI description, it is an envelope whose `success`
+//! 1. Every response carries the request's id. Except for the OpenAPI description, it is an envelope whose `success`
 //!    agrees with the status.
-//! 2. A path without a route gets 404 with code 7003, unless it belongs to a part of Cloudflare's platform that is
-//!    rejected by name. A node never answers 404 because it cannot know something.
+//! 2. A path without a route gets 404 with code 7003, unless it belongs to a Cloudflare feature that is rejected by
+//!    name. A node never returns 404 just because it cannot determine whether something exists.
 //! 3. No rule lives here: `operations` and `apply` decide what is allowed.
 //!
-//! **Failure**: the size of a request and the time to send it are limited. What exceeds a limit is rejected before it
-//! is parsed.
+//! **Failure**: requests have a size limit and a timeout. A request that exceeds either is rejected before it is
+//! parsed.
 
 mod advice;
 mod audit;
@@ -94,7 +93,7 @@ fn build_routes() -> OpenApiRouter<Arc<Core>> {
         .merge(workers::build_routes())
 }
 
-/// Answers requests under [`ROOT`], and all others that no gRPC service takes.
+/// Serves requests under [`ROOT`], and all others that match no gRPC service.
 pub(crate) fn router(core: &Arc<Core>) -> Router {
     let (routes, api) = build_routes().split_for_parts();
     let api = openapi::complete_description(api);
@@ -104,6 +103,7 @@ pub(crate) fn router(core: &Arc<Core>) -> Router {
         .method_not_allowed_fallback(no_method)
         .layer(middleware::from_fn_with_state(core.clone(), label_request))
         .with_state(core.clone());
+
     // Clients join a base URL and a path without checking their slashes.
     let routes = Router::new().fallback(move |mut request: Request| {
         if let Some(uri) = normalize_slashes(request.uri()) {
@@ -111,12 +111,13 @@ pub(crate) fn router(core: &Arc<Core>) -> Router {
         }
         routes.clone().oneshot(request)
     });
+
     // `RestRequest` checks the caller, so that a rejection comes in an envelope.
     guard_routes(core, Access::Rest, routes)
 }
 
-/// Answers a request that came by no connection.
-pub(crate) async fn answer_in_memory(router: Router, request: http::Request<Bytes>) -> http::Response<Bytes> {
+/// Serves a request without a network connection.
+pub(crate) async fn serve_in_memory(router: Router, request: http::Request<Bytes>) -> http::Response<Bytes> {
     let Ok(response) = router.oneshot(request.map(Body::from)).await;
     let (head, body) = response.into_parts();
     // The whole body is in memory already, so reading it cannot fail.
@@ -124,36 +125,40 @@ pub(crate) async fn answer_in_memory(router: Router, request: http::Request<Byte
     http::Response::from_parts(head, body)
 }
 
-/// Returns the address with single slashes and none at the end, or `None` if it has that form. A client that gets 404
-/// because of a slash would take the object for deleted.
+/// Removes repeated and trailing slashes, or returns `None` if there are none. A client that got 404 because of a slash
+/// would assume that the object was deleted.
 fn normalize_slashes(uri: &Uri) -> Option<Uri> {
     let path = uri.path();
     if path == "/" || !path.contains("//") && !path.ends_with('/') {
         return None;
     }
-    let mut single = String::with_capacity(path.len());
+
+    let mut normalized = String::with_capacity(path.len());
     for part in path.split('/').filter(|part| !part.is_empty()) {
-        single.push('/');
-        single.push_str(part);
+        normalized.push('/');
+        normalized.push_str(part);
     }
-    if single.is_empty() {
-        single.push('/');
+    if normalized.is_empty() {
+        normalized.push('/');
     }
     if let Some(query) = uri.query() {
-        single.push('?');
-        single.push_str(query);
+        normalized.push('?');
+        normalized.push_str(query);
     }
+
     let mut parts = uri.clone().into_parts();
-    parts.path_and_query = Some(PathAndQuery::try_from(single).ok()?);
+    parts.path_and_query = Some(PathAndQuery::try_from(normalized).ok()?);
     Uri::from_parts(parts).ok()
 }
 
-/// Labels a request and its response, and forbids caches to keep the response.
+/// Labels a request and its response, and disables caching of the response.
 async fn label_request(State(core): State<Arc<Core>>, mut request: Request, next: Next) -> Response {
     let call = Call::from_headers(&core, request.headers(), request.extensions().get());
     let label = HeaderValue::from_str(&call.origin.request).ok();
     request.extensions_mut().insert(call);
+
     let mut response = next.run(request).await;
+
     let headers = response.headers_mut();
     if let Some(label) = label {
         // Clients show this header in their error messages.
@@ -166,15 +171,13 @@ async fn label_request(State(core): State<Arc<Core>>, mut request: Request, next
 }
 
 async fn no_route(State(core): State<Arc<Core>>, request: Request) -> Response {
-    // Answer in the protocol that the caller speaks.
-    if request
-        .headers()
-        .get(http::header::CONTENT_TYPE)
-        .is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
-    {
+    // Respond in the caller's protocol.
+    let content_type = request.headers().get(http::header::CONTENT_TYPE);
+    if content_type.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc")) {
         return tonic::Status::unimplemented("this control node does not implement this gRPC method")
             .into_http::<axum::body::Body>();
     }
+
     let path = request.uri().path();
     let rejection = missing::reject_path(path).unwrap_or_else(|| Failure::no_route(path));
     body::discard(&core, request.into_body()).await;

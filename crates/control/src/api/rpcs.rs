@@ -8,7 +8,8 @@ use crate::{
 
 macro_rules! list_operations {
     ($($service:ident $module:ident $_server:ident $_client:path {
-        $($_doc:literal $_retry:ident $_method:ident = $rpc:ident $_function:ident $operation:ident($_request:ty) -> $_reply:ty;)*
+        $($_doc:literal $_retry:ident $_method:ident =
+            $rpc:ident $_function:ident $operation:ident($_request:ty) -> $_reply:ty;)*
     } streams {
         $($_stream:ident = $stream_rpc:ident $_start:ident $stream_operation:ident($_first:ty) -> $_part:ty;)*
     })*) => {
@@ -39,9 +40,11 @@ mod tests {
 
     macro_rules! list_retries {
         ($($_service:ident $module:ident $_server:ident $_client:path {
-            $($_doc:literal $retry:ident $_method:ident = $_rpc:ident $_function:ident $operation:ident($_request:ty) -> $_reply:ty;)*
+            $($_doc:literal $retry:ident $_method:ident =
+                $_rpc:ident $_function:ident $operation:ident($_request:ty) -> $_reply:ty;)*
         } streams $_streams:tt)*) => {
-            static RETRIES: &[(&str, &dyn AnyOperation)] = &[$($((stringify!($retry), &operations::$module::$operation),)*)*];
+            static RETRIES: &[(&str, &dyn AnyOperation)] =
+                &[$($((stringify!($retry), &operations::$module::$operation),)*)*];
         };
     }
 
@@ -54,14 +57,15 @@ mod tests {
         }
     }
 
-    /// Sessions, logins and read tokens are the exception: they need no right.
+    /// Sessions, logins and read tokens are the exception: they need no permission.
     #[test]
-    fn operation_with_a_request_id_or_a_right_to_change_is_declared_as_a_change() {
+    fn mutating_operations_are_declared_as_changes() {
         let needs_right = |name: &str| {
             !name.starts_with("sessions.")
                 && !name.starts_with("logins.")
                 && !["consumers.create_read_token", "tokens.log_out"].contains(&name)
         };
+
         for (retry, operation) in RETRIES.iter().filter(|(_, operation)| needs_right(operation.declaration().name)) {
             let Declaration { name, need, changes } = operation.declaration();
             let may_change = need.right().is_some_and(|right| right.permission() == Permission::Edit);

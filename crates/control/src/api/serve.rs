@@ -1,4 +1,4 @@
-//! Serves every gRPC service and REST on one port, all behind the admission layer. The feed in frames shares that port.
+//! Serves all gRPC services and REST on one port, behind the admission layer. The framed feed shares that port.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -35,21 +35,19 @@ use crate::{
 /// The server accepts this much unread data on an HTTP/2 stream, and on a whole connection.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
-/// When the node stops, open connections get this long to end by themselves. After that they are cut, even if a client
-/// keeps a stream open.
-const CONNECTIONS_END_TIMEOUT: Duration = Duration::from_secs(3);
-/// The server probes a connection that was silent for this long, and closes it if no response comes in the same time. A
-/// dead connection must end soon, because receipts wait for the edge behind it until it has connected elsewhere.
+/// The grace period for open connections at shutdown. After it they are closed, even if a client keeps a stream open.
+const SHUTDOWN_GRACE: Duration = Duration::from_secs(3);
+/// The keepalive interval and timeout. A dead connection must be closed quickly, because receipts wait for its edge
+/// until that edge has reconnected elsewhere.
 const KEEPALIVE: Duration = Duration::from_secs(5);
 
-/// A request to join or to log in may have this many bytes. A certificate request, two keys and a signed token need
-/// half of that.
+/// The maximum size of a join or login request. A certificate request, two keys and a signed token need half of it.
 const JOIN_BYTES_MAX: usize = 16 * 1024;
 
-/// Lists the services of the public API, without the admission layer.
+/// Builds the public API, without the admission layer.
 fn build_public_routes(core: &Arc<Core>) -> Router {
     let services = || Services(core.clone());
-    let usual = routes()
+    let general = routes()
         .add_service(v1::accounts_server::AccountsServer::new(services()))
         .add_service(v1::stores_server::StoresServer::new(services()))
         .add_service(v1::secrets_server::SecretsServer::new(services()).max_decoding_message_size(REQUEST_BYTES_MAX))
@@ -71,15 +69,16 @@ fn build_public_routes(core: &Arc<Core>) -> Router {
         .add_service(v1::issuers_server::IssuersServer::new(services()))
         .add_service(v1::status_server::StatusServer::new(services()))
         .add_service(v1::sessions_server::SessionsServer::new(services()));
+
     let workers = routes().add_service(
         v1::workers_server::WorkersServer::new(services()).max_decoding_message_size(scripts::MESSAGE_BYTES_MAX),
     );
     let workers =
         workers.into_axum_router().layer(axum::middleware::from_fn_with_state(core.clone(), super::large::limit_grpc));
-    usual.into_axum_router().merge(workers)
+    general.into_axum_router().merge(workers)
 }
 
-/// Lists the part of the public API that strangers may call, without the admission layer.
+/// Builds the unauthenticated part of the public API, without the admission layer.
 fn build_login_routes(core: &Arc<Core>) -> Routes {
     routes().add_service(
         v1::logins_server::LoginsServer::new(Services(core.clone())).max_decoding_message_size(JOIN_BYTES_MAX),
@@ -91,7 +90,7 @@ pub(crate) fn build_dashboard_routes(core: &Arc<Core>) -> Router {
     guard_routes(core, Access::Browsers, build_public_routes(core).merge(build_login_routes(core).into_axum_router()))
 }
 
-/// `Routes::default` has a fallback of its own, but REST answers all unknown paths.
+/// `Routes::default` has its own fallback, but REST must handle all unknown paths.
 fn routes() -> Routes {
     Routes::from(Router::new())
 }
@@ -103,6 +102,7 @@ fn build_reflection() -> Result<(Routes, Vec<String>), BoxError> {
     let own = api.file.iter().flat_map(|file| &file.service).map(|service| format!("cinnabar.v1.{}", service.name()));
     let standard = ["health.v1.Health", "reflection.v1.ServerReflection"].map(|name| format!("grpc.{name}"));
     let names: Vec<_> = own.filter(|name| name != v1::lookup_server::SERVICE_NAME).chain(standard).collect();
+
     let configure = || {
         names
             .iter()
@@ -115,7 +115,7 @@ fn build_reflection() -> Result<(Routes, Vec<String>), BoxError> {
     Ok((routes().add_service(configure().build_v1()?).add_service(configure().build_v1alpha()?), names))
 }
 
-/// Lists the services by the senders to whom they are open.
+/// Builds all services, grouped by who may call them.
 fn build_routes(
     core: &Arc<Core>,
     raft: RaftService,
@@ -124,6 +124,7 @@ fn build_routes(
 ) -> Result<Router, BoxError> {
     let services = || Services(core.clone());
     let (reflection, service_names) = build_reflection()?;
+
     let scripts = ScriptsServer::new(services())
         .max_decoding_message_size(scripts::MESSAGE_BYTES_MAX)
         .max_encoding_message_size(scripts::MESSAGE_BYTES_MAX);
@@ -132,17 +133,19 @@ fn build_routes(
         .add_service(RunnersServer::new(services()))
         .add_service(scripts);
     let for_nodes = for_nodes.add_service(UsageServer::new(services()));
+
     let feed = FeedServer::new(services())
         .max_decoding_message_size(FEED_MESSAGE_BYTES_MAX)
         .max_encoding_message_size(FEED_MESSAGE_BYTES_MAX);
     let for_all = routes()
         .add_service(peers.into_server())
-        // Strangers with a join token or the recovery key come here, and nodes whose certificate has expired. This
-        // answers before the node is up, if there is a quorum.
+        // For clients with a join token or the recovery key, and nodes whose certificate has expired. Available before
+        // the node is up, if there is a quorum.
         .add_service(EnrolServer::new(services()).max_decoding_message_size(JOIN_BYTES_MAX))
-        // This answers before the node is up, because no quorum can form without it.
+        // Available before the node is up, because no quorum can form without it.
         .add_service(raft.into_server())
         .add_service(lookup_server::HealthService::build_server(service_names, readiness, core.tasks.token().clone()));
+
     let guard = |access, routes: Routes| guard_routes(core, access, routes.into_axum_router());
     Ok(rest::router(core)
         .merge(guard(Access::Callers, reflection))
@@ -162,16 +165,19 @@ pub(crate) async fn serve(
 ) -> Result<(), BoxError> {
     let routes = build_routes(&core, raft, peers, readiness)?;
     let cancelled = core.tasks.token().clone();
-    let cut = CancellationToken::new();
-    let cutting = cut.clone();
-    let feeding = core.clone();
+    let force_close = CancellationToken::new();
+
+    // Framed feed connections bypass the HTTP server.
+    let close_signal = force_close.clone();
+    let feed_core = core.clone();
     let connections = connections.filter_map(move |connection| match connection {
         Ok(connection) if connection.is_feed() => {
-            serve_in_frames(&feeding, connection);
+            serve_in_frames(&feed_core, connection);
             None
         }
-        other => Some(other.map(|connection| connection.cut_by(cutting.clone()))),
+        other => Some(other.map(|connection| connection.cut_by(close_signal.clone()))),
     });
+
     let server = tonic::transport::Server::builder()
         .accept_http1(true)
         .http2_keepalive_interval(Some(KEEPALIVE))
@@ -184,13 +190,14 @@ pub(crate) async fn serve(
         .layer(MapResponseLayer::new(wire::add_error_details))
         .add_routes(routes.into())
         .serve_with_incoming_shutdown(connections, cancelled.clone().cancelled_owned());
+
     let mut server = std::pin::pin!(server);
     tokio::select! {
-        ended = &mut server => return Ok(ended?),
+        result = &mut server => return Ok(result?),
         () = async {
             cancelled.cancelled().await;
-            core.clock.sleep(CONNECTIONS_END_TIMEOUT).await;
-        } => cut.cancel(),
+            core.clock.sleep(SHUTDOWN_GRACE).await;
+        } => force_close.cancel(),
     }
     Ok(server.await?)
 }

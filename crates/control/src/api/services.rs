@@ -28,12 +28,12 @@ use crate::{
 pub(crate) struct Services(pub(crate) Arc<Core>);
 
 /// Runs the operation of a gRPC request, and labels the response.
-async fn answer_grpc<M: Send, R: Send>(
+async fn run_grpc<M: Send, R: Send>(
     core: &Arc<Core>,
     operation: &'static Operation<M, R>,
     mut request: Request<M>,
 ) -> Result<Response<R>, Status> {
-    // The admission layer has read the call, unless the service is open to strangers.
+    // The admission layer has parsed the call, unless the service accepts unauthenticated clients.
     let call = request.extensions_mut().remove::<Call>();
     let call = call.unwrap_or_else(|| Call::from_grpc(core, request.metadata().as_ref(), request.extensions().get()));
     let label = call.origin.request.parse();
@@ -41,36 +41,40 @@ async fn answer_grpc<M: Send, R: Send>(
         Credential::Token(hash) => core.consensus.local_state().operator_by_token(hash).ok().flatten(),
         _ => None,
     };
+
     let mut response = Response::new(operation.run(core, call, request.into_inner()).await?);
+
     if let Ok(label) = label {
         response.metadata_mut().insert(wire::REQUEST_ID_METADATA, label);
     }
     if let Some(left) = token.and_then(|token| expiry::check_long_lived(token.created, token.expires, core.now())) {
         response.metadata_mut().insert(wire::TOKEN_EXPIRY_METADATA, types::to_millis(left).into());
     }
-    // A client with an older list of authorities fetches the new one while the old one is still valid.
+    // Lets a client with an outdated CA bundle fetch the new one while the old one is still valid.
     if let Ok(Some(trust)) = core.consensus.local_state().trust() {
         response.metadata_mut().insert(wire::TRUST_METADATA, trust.version.into());
     }
+
     Ok(response)
 }
 
 macro_rules! serve {
     ($($service:ident $module:ident $server:ident $_client:path {
-        $($_doc:literal $_retry:ident $_method:ident = $_rpc:ident $function:ident $operation:ident($request:ident) -> $reply:ident;)*
+        $($_doc:literal $_retry:ident $_method:ident =
+            $_rpc:ident $function:ident $operation:ident($request:ident) -> $reply:ident;)*
     } streams {
         $($stream:ident = $_stream_rpc:ident $start:ident $stream_operation:ident($first:ident) -> $_part:ty;)*
     })*) => {$(
         #[async_trait]
         impl v1::$server::$service for Services {
             $(async fn $function(&self, request: Request<v1::$request>) -> Result<Response<v1::$reply>, Status> {
-                answer_grpc(&self.0, &operations::$module::$operation, request).await
+                run_grpc(&self.0, &operations::$module::$operation, request).await
             })*
 
             $(type $stream = operations::$module::Parts;
 
             async fn $start(&self, request: Request<v1::$first>) -> Result<Response<Self::$stream>, Status> {
-                answer_grpc(&self.0, &operations::$module::$stream_operation, request).await
+                run_grpc(&self.0, &operations::$module::$stream_operation, request).await
             })*
         }
     )*};

@@ -1,4 +1,4 @@
-//! When old entries are cut off the audit log, the node signs a record of the cut. It uses the key with which it signs
+//! When old entries are truncated from the audit log, the node signs a record of the cut, with the same key that signs
 //! the chain of changes.
 
 use std::sync::Arc;

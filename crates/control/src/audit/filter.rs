@@ -1,4 +1,4 @@
-//! A [`Filter`] selects the entries that are asked for, and a [`Sight`] those that the caller may see.
+//! A [`Filter`] selects the requested entries, and a [`Sight`] those that the caller may see.
 
 use state::{
     AuditEntry, AuditOutcome, AuditPrincipal, CallRow, CommandKind, GrantScope, NotedPrincipal, RejectionKind, State,
@@ -17,7 +17,7 @@ use crate::{api::caller::Caller, operations::resolve};
 pub(crate) struct Sight(Vec<GrantScope>);
 
 impl Sight {
-    /// Takes the scopes of those grants that allow the caller to read the log.
+    /// Collects the scopes of the grants that allow the caller to read the log.
     pub(crate) fn for_caller(caller: &Caller) -> Self {
         let scopes = caller.grants().iter().map(|grant| grant.scope);
         Self(scopes.filter(|scope| caller.may_call(*scope)).collect())
@@ -37,7 +37,7 @@ impl Sight {
         other.0.iter().all(|scope| self.covers(*scope))
     }
 
-    /// Returns true if the caller may see what is about `reach`.
+    /// Returns true if the caller may see entries in the scope `reach`.
     pub(crate) fn covers(&self, reach: GrantScope) -> bool {
         self.0.iter().any(|scope| scope.covers(reach))
     }
@@ -57,9 +57,9 @@ pub(crate) fn reach(entry: &AuditEntry) -> GrantScope {
     narrowest_scope(entry_account(entry), entry.target.store)
 }
 
-/// Returns the account that was acted on. Otherwise this is the home of the member, because before feature level 4
-/// nothing else in an entry said where a member's token belongs. Otherwise it is the account of the role that was
-/// granted or revoked.
+/// Returns the account that was acted on. Falls back to the member's home account, because before feature level 4 an
+/// entry had no other record of a member token's account. The last fallback is the account of the granted or revoked
+/// role.
 fn entry_account(entry: &AuditEntry) -> Option<AccountId> {
     let detail = entry.detail.as_ref();
     let home = detail.and_then(|detail| detail.member.as_ref()).and_then(|member| member.account);
@@ -108,7 +108,7 @@ impl Outcome {
     }
 }
 
-/// A filter whose form is checked, and whose names are not looked up yet.
+/// A parsed filter whose names are not yet resolved to ids.
 pub(crate) struct UnresolvedFilter {
     filter: Filter,
     account: Option<AccountTarget>,
@@ -136,8 +136,18 @@ fn non_empty(text: String) -> Option<String> {
     Some(text).filter(|text| !text.is_empty())
 }
 
-/// Returns an action together with the commands that do its work at higher feature levels, so that a search for it goes
-/// on finding them.
+fn parse_action(name: &str) -> Result<CommandKind, FieldError> {
+    CommandKind::ALL.iter().copied().find(|kind| kind.name() == name).ok_or_else(|| {
+        let kinds: Vec<_> = CommandKind::ALL.iter().map(|kind| kind.name()).collect();
+        FieldError::malformed(
+            "filter.actions",
+            format_args!("unknown action {name:?}; valid actions are {}", kinds.join(", ")),
+        )
+    })
+}
+
+/// Returns an action and the commands that replace it at higher feature levels, so that a search for it finds those
+/// too.
 fn with_successors(action: CommandKind) -> Vec<CommandKind> {
     let successors: &[CommandKind] = match action {
         CommandKind::SetValue => &[CommandKind::SetValues, CommandKind::SetValuesByPlan, CommandKind::SetVariables],
@@ -153,48 +163,39 @@ fn with_successors(action: CommandKind) -> Vec<CommandKind> {
 }
 
 impl UnresolvedFilter {
-    pub(crate) fn read(sent: v1::AuditFilter) -> Result<Self, FieldError> {
+    pub(crate) fn read(message: v1::AuditFilter) -> Result<Self, FieldError> {
+        let mut actions = Vec::new();
+        for name in &message.actions {
+            actions.extend(with_successors(parse_action(name)?));
+        }
+
         let time = |ms: u64| (ms > 0).then(|| UnixMillis::new(ms));
-        let action = |name: &String| {
-            CommandKind::ALL.iter().copied().find(|kind| kind.name() == name).ok_or_else(|| {
-                let kinds: Vec<_> = CommandKind::ALL.iter().map(|kind| kind.name()).collect();
-                FieldError::malformed(
-                    "filter.actions",
-                    format_args!("unknown action {name:?}; valid actions are {}", kinds.join(", ")),
-                )
-            })
-        };
         let filter = Filter {
-            since: time(sent.since_ms),
-            before: time(sent.before_ms),
-            actions: sent
-                .actions
-                .iter()
-                .map(action)
-                .collect::<Result<Vec<_>, _>>()?
-                .into_iter()
-                .flat_map(with_successors)
-                .collect(),
-            principal: non_empty(sent.principal),
-            token: non_empty(sent.token_id).map(|id| wire::parse::id("filter.token_id", &id)).transpose()?,
-            outcome: non_empty(sent.outcome).map(|text| Outcome::parse(&text)).transpose()?,
-            request: non_empty(sent.request_id).map(|id| wire::parse::id("filter.request_id", &id)).transpose()?,
-            origin: non_empty(sent.origin),
+            since: time(message.since_ms),
+            before: time(message.before_ms),
+            actions,
+            principal: non_empty(message.principal),
+            token: non_empty(message.token_id).map(|id| wire::parse::id("filter.token_id", &id)).transpose()?,
+            outcome: non_empty(message.outcome).map(|text| Outcome::parse(&text)).transpose()?,
+            request: non_empty(message.request_id).map(|id| wire::parse::id("filter.request_id", &id)).transpose()?,
+            origin: non_empty(message.origin),
             ..Filter::default()
         };
+
         Ok(Self {
             filter,
-            account: AccountTarget::parse_optional("filter.account", sent.account)?,
-            store: IdOrName::parse_optional("filter.store", sent.store)?,
-            secret: IdOrName::parse_optional("filter.secret", sent.secret)?,
+            account: AccountTarget::parse_optional("filter.account", message.account)?,
+            store: IdOrName::parse_optional("filter.store", message.store)?,
+            secret: IdOrName::parse_optional("filter.secret", message.secret)?,
         })
     }
 
-    /// Looks up the names in the filter. An id is taken as it is, because what had it may be gone. That betrays
-    /// nothing: entries beyond the caller's sight stay hidden.
+    /// Resolves the names in the filter. Ids are not checked, because their objects may have been deleted. That leaks
+    /// nothing: entries that the caller may not see stay hidden.
     pub(crate) fn resolve(&self, state: &State, caller: &Caller) -> Result<Filter, PublicError> {
         let account =
             self.account.as_ref().map(|account| resolve::account(state, caller, Some(account))).transpose()?;
+
         let store = match &self.store {
             Some(IdOrName { id: Some(id), .. }) => Some(*id),
             Some(named) => Some(
@@ -202,6 +203,7 @@ impl UnresolvedFilter {
             ),
             None => None,
         };
+
         let secret = match &self.secret {
             Some(IdOrName { id: Some(id), .. }) => Some(*id),
             Some(named) => {
@@ -210,17 +212,18 @@ impl UnresolvedFilter {
                 if target.store.is_none() {
                     return Err(FieldError::new("filter.store", "is required when filtering by secret").into());
                 }
-                // People also ask who has deleted a secret.
+                // Include deleted secrets, so that operators can find out who deleted one.
                 let deleted = |error| resolve::deleted(state, caller, &target).map(|(_, id)| id).map_err(|_| error);
                 Some(resolve::secret(state, caller, &target).map(|secret| secret.id).or_else(deleted)?)
             }
             None => None,
         };
+
         Ok(Filter { account, store, secret, ..self.filter.clone() })
     }
 }
 
-/// Returns true if a filter means this principal by `name`.
+/// Whether `name` in a filter refers to this principal.
 fn is_called(principal: &AuditPrincipal, name: &str) -> bool {
     match principal {
         AuditPrincipal::Operator { name: own, .. } => own.is_called(name),
@@ -243,13 +246,12 @@ fn holds_token(principal: &AuditPrincipal, wanted: TokenId) -> bool {
     matches!(principal, AuditPrincipal::Operator { token, .. } if *token == wanted)
 }
 
-/// Returns true if no value is wanted, or if the wanted one is there.
-fn matches_if_set<T: PartialEq>(wanted: Option<T>, there: Option<T>) -> bool {
-    wanted.is_none() || wanted == there
+fn matches_if_set<T: PartialEq>(wanted: Option<T>, actual: Option<T>) -> bool {
+    wanted.is_none() || wanted == actual
 }
 
 impl Filter {
-    /// Returns true if the filter leaves out no entry of its time.
+    /// Whether the filter matches every entry in its time range.
     pub(crate) fn is_whole(&self) -> bool {
         self.actions.is_empty()
             && self.principal.is_none()
@@ -262,34 +264,41 @@ impl Filter {
             && self.origin.is_none()
     }
 
-    /// Returns the entry if it is asked for and may be seen. A note keeps only the rows for which that is true.
+    /// Returns the entry if it matches and is visible. A note keeps only its matching, visible rows.
     pub(crate) fn pick(&self, sight: &Sight, entry: AuditEntry) -> Option<AuditEntry> {
-        self.pick_with_places(sight, entry).map(|(entry, _)| entry)
+        self.pick_with_row_indexes(sight, entry).map(|(entry, _)| entry)
     }
 
-    /// Does the same as [`Filter::pick`], and returns the place in the stored note for each row that is left.
-    pub(crate) fn pick_with_places(&self, sight: &Sight, mut entry: AuditEntry) -> Option<(AuditEntry, Vec<usize>)> {
+    /// Like [`Filter::pick`], but also returns each remaining row's index in the stored note.
+    pub(crate) fn pick_with_row_indexes(
+        &self,
+        sight: &Sight,
+        mut entry: AuditEntry,
+    ) -> Option<(AuditEntry, Vec<usize>)> {
         if !self.actions.is_empty() && !self.actions.contains(&entry.action) {
             return None;
         }
+
         if let AuditOutcome::Noted { notes, .. } = &mut entry.outcome {
             let whole = self.is_whole_but_actions() && sight.is_whole();
             let rows = std::mem::take(&mut notes.rows).into_iter().enumerate();
             let picked =
                 rows.filter(|(_, row)| sight.covers(narrowest_scope(row.account, row.store)) && self.matches_row(row));
-            let (places, rows): (Vec<_>, Vec<_>) = picked.unzip();
+            let (indexes, rows): (Vec<_>, Vec<_>) = picked.unzip();
             notes.rows = rows;
-            return (whole || !places.is_empty()).then_some((entry, places));
+            return (whole || !indexes.is_empty()).then_some((entry, indexes));
         }
+
         let sees_source = entry
             .copied_from()
             .is_some_and(|(store, _)| sight.covers(narrowest_scope(entry.target.account, Some(*store))));
-        ((sees_source || sight.covers(reach(&entry))) && self.matches(&entry)).then_some((entry, Vec::new()))
+        let is_visible = sees_source || sight.covers(reach(&entry));
+        (is_visible && self.matches(&entry)).then_some((entry, Vec::new()))
     }
 
     fn is_whole_but_actions(&self) -> bool {
-        let only_noted = self.outcome == Some(Outcome::Noted);
-        Self { actions: Vec::new(), outcome: self.outcome.filter(|_| !only_noted), ..self.clone() }.is_whole()
+        let outcome = self.outcome.filter(|outcome| *outcome != Outcome::Noted);
+        Self { actions: Vec::new(), outcome, ..self.clone() }.is_whole()
     }
 
     fn matches(&self, entry: &AuditEntry) -> bool {
@@ -299,16 +308,18 @@ impl Filter {
             AuditOutcome::Rejected(rejection) => Some(rejection.kind),
             AuditOutcome::Done { .. } | AuditOutcome::Noted { .. } => None,
         };
+
         let token = |wanted: TokenId| {
             holds_token(&entry.principal, wanted)
                 || target.token == Some(wanted)
-                || detail.is_some_and(|it| it.replaced == Some(wanted))
+                || detail.is_some_and(|detail| detail.replaced == Some(wanted))
         };
         let secret = |wanted: &SecretId| {
             target.secrets.contains(wanted)
                 || target.duplicated_from == Some(*wanted)
                 || entry.copied_from().is_some_and(|(_, sources)| sources.contains(wanted))
         };
+
         self.principal.as_ref().is_none_or(|name| is_called(&entry.principal, name))
             && self.token.is_none_or(token)
             && (matches_if_set(self.account, entry_account(entry))

@@ -1,4 +1,4 @@
-//! This is the node's own copy of the audit log. The number of callers who read it at once is limited.
+//! The node's audit log, with its limits on concurrent readers.
 
 use std::sync::Arc;
 
@@ -7,10 +7,9 @@ use tokio::sync::Semaphore;
 
 use super::table::Notes;
 
-/// This many callers may read the log at once. One more is rejected with `busy`.
+/// The maximum number of concurrent readers. Further readers are rejected with `busy`.
 const READERS_MAX: usize = 8;
-/// Exports, and searches that need more than one scan, go through much of the log. Only this many of the readers may do
-/// that.
+/// How many of the readers may be long-running: exports, and searches that need more than one scan.
 const LONG_MAX: usize = 4;
 
 pub(crate) struct Audit {
@@ -18,7 +17,7 @@ pub(crate) struct Audit {
     pub(crate) signer: Arc<dyn CutSigner>,
     pub(crate) readers: Arc<Semaphore>,
     pub(crate) long: Arc<Semaphore>,
-    /// These calls wait to be noted.
+    /// Calls that are not yet written to a note.
     pub(crate) notes: Notes,
 }
 

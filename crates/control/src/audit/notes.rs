@@ -1,5 +1,5 @@
-//! The audit log also says what known callers read, and what the admission layer rejected them. These calls make no
-//! command. So this node counts them, and writes the counts to the audit log as notes.
+//! The audit log also records authenticated callers' reads and rejected requests. These calls propose no command, so
+//! this node counts them and writes the counts to the audit log as notes.
 //!
 //! A call adds to a row of a bounded table in memory. The table becomes a note ([`CallNotes`]) once a second if a call
 //! was rejected, and once a minute if there were only reads. The notes of a node form a chain. A note is first appended
@@ -9,12 +9,12 @@
 //! **Invariants**
 //! 1. An unknown caller costs nothing here: no row, no note, and no entry in the Raft log.
 //! 2. The node proposes at most one such command a second, however many calls there were.
-//! 3. The table, the spool and a note are bounded. Calls for which there is no room are counted, and the next note says
-//!    how many they were.
+//! 3. The table, the spool and a note are bounded. Calls that do not fit are counted, and the next note reports their
+//!    number.
 //! 4. If a response is lost and the note is proposed again, its request id shows that the log already has it.
 //!
-//! **Failure**: if the spool cannot be written, the node logs an error and goes on without notes. Changes do not depend
-//! on them.
+//! **Failure**: if the spool cannot be written, the node logs an error and continues without notes. Changes do not
+//! depend on them.
 //!
 //! **Left out**: a crash loses the calls of the last minute.
 
@@ -29,22 +29,23 @@ use storage::{Drive, LogError, LogOptions, LogReader, LogWriter, completion};
 use types::{Hash, PrincipalName, RequestId, TokenId};
 use wire::{ErrorKind, PublicError};
 
+use super::table::RowKey;
 use crate::{
     api::call::{Call, Credential, Trace},
     core::Core,
 };
 
-/// The spool is this directory in the data directory.
+/// The spool's location within the data directory.
 const DIR: &str = "notes";
-/// The spool holds this many notes. For one more, the oldest is dropped. A note has a few hundred bytes, and 128 KiB at
-/// the very most.
+/// The spool's capacity in notes. When it is full, the oldest is dropped. A note is typically a few hundred bytes, and
+/// at most 128 KiB.
 const SPOOL_MAX: u64 = 512;
 /// The spool's segments are small, so that dropped notes free their space.
 const SEGMENT_BYTES: u64 = 256 << 10;
-/// The node waits this long between two notes while calls are rejected, and between two commands.
+/// The interval between notes while calls are being rejected, and between proposals.
 const NOTE_INTERVAL: Duration = Duration::from_secs(1);
-/// A note of reads alone waits for this many of those pauses, which is a minute.
-const READS_WAIT: u32 = 60;
+/// A note with only reads is written after this many intervals, which is one minute.
+const READ_NOTE_INTERVALS: u32 = 60;
 
 /// Selects the rejections that are noted: the caller may not do something, or may not know of it.
 const fn noted_rejection(kind: ErrorKind) -> Option<RejectionKind> {
@@ -71,42 +72,48 @@ fn principal(core: &Core, call: &Call) -> Option<NotedPrincipal> {
     }
 }
 
-/// Notes a successful call, unless it has made a command.
+/// Notes a successful call, unless it proposed a command.
 pub(crate) fn note_read(core: &Core, call: &Call, operation: &'static str) {
     count_call(core, call, operation, None);
 }
 
-/// Notes a rejection, unless the call has made a command. A command has an entry of its own.
+/// Notes a rejection, unless the call proposed a command, which has its own entry.
 pub(crate) fn note_rejection(core: &Core, call: &Call, operation: &'static str, error: &PublicError) {
     if let Some(kind) = noted_rejection(error.kind)
         && !mutation::is_on(Mutation::RefusalUnnoted)
     {
-        // Asking whether a visible secret has a rollout is an ordinary read.
-        count_call(
-            core,
-            call,
-            operation,
-            Some(kind).filter(|_| (operation, error.subject.as_str()) != ("rollouts.show", "rollout")),
-        );
+        // Checking whether a visible secret has a rollout is an ordinary read.
+        let is_rollout_check = operation == "rollouts.show" && error.subject == "rollout";
+        let rejected = if is_rollout_check { None } else { Some(kind) };
+        count_call(core, call, operation, rejected);
     }
 }
 
-/// Notes that the recovery key has opened this node's keys. A command would not do, because it needs a quorum at this
-/// moment, and a feature level that clusters reach only after they got their keepers.
+/// Notes that the recovery key unlocked this node's keys. This cannot be a command, which would need a quorum right
+/// now, and a feature level that clusters reach only after they have keepers.
 pub(crate) fn note_start_by_recovery_key(core: &Core) {
-    let row = (NotedPrincipal::Node { node: core.node }, "nodes.start_by_recovery_key", None, None, None);
+    let row = RowKey {
+        principal: NotedPrincipal::Node { node: core.node },
+        operation: "nodes.start_by_recovery_key",
+        account: None,
+        store: None,
+        rejected: None,
+    };
     core.audit.notes.count(row, core.clock.wall(), &crate::api::call::own_call(core).origin);
-    core.audit.notes.hurry();
+    core.audit.notes.mark_urgent();
 }
 
 /// Notes a person whom the provider has authenticated, but no rule admits. They have no token, so its id is zero.
 pub(crate) fn note_denied_sign_in(core: &Core, call: &Call, name: PrincipalName) {
     let principal = NotedPrincipal::Operator { token: TokenId::from_bytes([0; 16]), name };
-    core.audit.notes.count(
-        (principal, "logins.create", None, None, Some(RejectionKind::Denied)),
-        core.clock.wall(),
-        &call.origin,
-    );
+    let row = RowKey {
+        principal,
+        operation: "logins.create",
+        account: None,
+        store: None,
+        rejected: Some(RejectionKind::Denied),
+    };
+    core.audit.notes.count(row, core.clock.wall(), &call.origin);
 }
 
 fn count_call(core: &Core, call: &Call, operation: &'static str, rejected: Option<RejectionKind>) {
@@ -115,21 +122,22 @@ fn count_call(core: &Core, call: &Call, operation: &'static str, rejected: Optio
         return;
     }
     let Some(principal) = principal(core, call) else { return };
+
     let (account, store) = match reach {
         None | Some(GrantScope::Cluster) => (None, None),
         Some(GrantScope::Account(account)) => (Some(account), None),
         Some(GrantScope::Store(account, store)) => (Some(account), Some(store)),
     };
-    core.audit.notes.count((principal, operation, account, store, rejected), core.clock.wall(), &call.origin);
+    core.audit.notes.count(RowKey { principal, operation, account, store, rejected }, core.clock.wall(), &call.origin);
 }
 
-/// Notes that wait on this node's disk until the audit log takes them. Note `n` is at index `n - 1`.
+/// An on-disk queue of notes that are not yet in the audit log. Note `n` is at index `n - 1`.
 pub(crate) struct Spool {
     writer: LogWriter,
     reader: LogReader,
-    /// The next note names this hash of the newest one.
+    /// The hash of the newest note, which the next note links to.
     newest: Hash,
-    /// These calls were in notes that were dropped. The next note reports their number.
+    /// The number of calls in dropped notes, which the next note reports.
     dropped: u64,
 }
 
@@ -143,14 +151,16 @@ impl Spool {
             ..LogOptions::new(data.join(DIR))
         };
         let (writer, reader) = LogWriter::open(disk, options, Drive::Thread)?;
+
         let (held, note) = reader.bounds();
         let last = held.end.checked_sub(1).filter(|last| held.contains(last));
         let stored = last.map(|last| reader.read(last..last + 1, 1)).transpose().map_err(LogError::Stopped)?;
         let newest = match stored.and_then(|mut stored| stored.pop()) {
             Some((_, stored)) => CallNotes::hash_of(&stored),
-            // The audit log has taken all notes. The mark that was left in their place holds the hash of the last one.
+            // The spool is empty. Its purge marker holds the hash of the last note.
             None => note.as_ref().try_into().map_or(Hash::ZERO, Hash::from_bytes),
         };
+
         Ok(Self { writer, reader, newest, dropped: 0 })
     }
 
@@ -166,9 +176,11 @@ impl Spool {
             metrics::counter!("cinnabar_audit_notes_dropped_total").increment(1);
             self.drop_before(held.start + 1, CallNotes::hash_of(&oldest)).await?;
         }
+
         let left_out = left_out + std::mem::take(&mut self.dropped);
         let stored = CallNotes { number: held.end + 1, previous: self.newest, rows, left_out }.encode();
         self.newest = CallNotes::hash_of(&stored);
+
         let (done, durable) = completion();
         self.writer.append(held.end, vec![stored], done).await?;
         durable.await
@@ -188,27 +200,28 @@ impl Spool {
 
 pub(crate) async fn write_notes(core: Arc<Core>, mut spool: Spool) {
     let cancelled = core.tasks.token().clone();
-    let mut since_note = 0;
+    let mut intervals_since_note = 0;
     while !cancelled.is_cancelled() {
         if core.audit.notes.is_empty() && matches!(spool.oldest(), Ok(None)) {
             tokio::select! {
                 biased;
                 () = cancelled.cancelled() => break,
-                () = core.audit.notes.some.notified() => {}
+                () = core.audit.notes.row_added.notified() => {}
             }
         }
         if !core.pause(NOTE_INTERVAL).await {
             break;
         }
-        since_note += 1;
-        let turn = async {
-            if let Some((rows, left_out)) = core.audit.notes.take(since_note >= READS_WAIT) {
-                since_note = 0;
+
+        intervals_since_note += 1;
+        let flush = async {
+            if let Some((rows, left_out)) = core.audit.notes.take(intervals_since_note >= READ_NOTE_INTERVALS) {
+                intervals_since_note = 0;
                 spool.add(rows, left_out).await?;
             }
             propose_oldest(&core, &spool).await
         };
-        if let Err(error) = turn.await {
+        if let Err(error) = flush.await {
             tracing::error!(
                 error = &*error as &dyn std::error::Error,
                 "cannot spool audit events: reads and rejected requests will not be audited until this node is \
@@ -217,7 +230,8 @@ pub(crate) async fn write_notes(core: Arc<Core>, mut spool: Spool) {
             return;
         }
     }
-    // Keep what was counted for the next start.
+
+    // Spool the remaining counts, to be proposed after the next start.
     if let Some((rows, left_out)) = core.audit.notes.take(true)
         && let Err(error) = spool.add(rows, left_out).await
     {
@@ -234,11 +248,13 @@ async fn propose_oldest(core: &Core, spool: &Spool) -> Result<(), Arc<LogError>>
     let level =
         core.consensus.local_state().feature_level().ok().filter(|level| Feature::AuditedCalls.is_enabled_at(*level));
     let Some(level) = level else { return Ok(()) };
+
     let hash = CallNotes::hash_of(&stored);
     let Ok(notes) = CallNotes::decode(&stored) else {
         tracing::error!(index, "skipped an unreadable event in the audit spool");
         return spool.drop_before(index + 1, hash).await;
     };
+
     let id = hash.as_bytes().first_chunk().copied().unwrap_or_default();
     let command = Command {
         level,
@@ -249,6 +265,7 @@ async fn propose_oldest(core: &Core, spool: &Spool) -> Result<(), Arc<LogError>>
         modifiers: Vec::new(),
         body: CommandBody::NoteCalls(Box::new(notes)),
     };
+
     match core.consensus.propose_within(command, core.request_timeout).await.map_err(crate::error::not_proposed) {
         Ok(_) => {
             metrics::counter!("cinnabar_audit_notes_total").increment(1);

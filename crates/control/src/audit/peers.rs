@@ -23,6 +23,8 @@ pub(crate) async fn serve_entries(core: &Arc<Core>, range: Range<u64>) -> Result
         log.read(range, REPLY_BYTES)
     });
     let stored = read.await?;
+
+    // The reply has only one sequence number, so it stops at the first gap.
     let start = stored.first().map_or(0, |(sequence, _)| *sequence);
     let entries = stored
         .into_iter()
@@ -35,21 +37,27 @@ pub(crate) async fn serve_entries(core: &Arc<Core>, range: Range<u64>) -> Result
 /// Returns the earliest entries in `range` that any reachable member has. The caller must verify their hashes. Blocks.
 pub(crate) fn fetch_entries(core: &Core, range: Range<u64>) -> Vec<(u64, Bytes)> {
     let request = ReadAuditRequest { start: range.start, end: range.end };
-    let ask = async |node| {
+    let fetch_from = async |node| {
         let reply = core.peers_client(node).ok()?.read_audit(request).await;
         let reply = reply
             .inspect_err(|status| tracing::warn!(%node, reason = status.message(), "cannot fetch audit entries"))
             .ok()?;
         Some(reply.into_inner()).filter(|reply| !reply.entries.is_empty() && range.contains(&reply.start))
     };
+
     tokio::runtime::Handle::current().block_on(async {
-        let calls: FuturesUnordered<_> = core.other_members().into_iter().map(ask).collect();
+        let calls: FuturesUnordered<_> = core.other_members().into_iter().map(fetch_from).collect();
         let mut replies = std::pin::pin!(calls.take_until(core.pause(REPLY_TIMEOUT)));
+
         let mut earliest = ReadAuditReply { start: range.end, entries: Vec::new() };
         while earliest.start > range.start
             && let Some(reply) = replies.next().await
         {
-            earliest = reply.filter(|reply| reply.start < earliest.start).unwrap_or(earliest);
+            if let Some(reply) = reply
+                && reply.start < earliest.start
+            {
+                earliest = reply;
+            }
         }
         (earliest.start..range.end).zip(earliest.entries).collect()
     })

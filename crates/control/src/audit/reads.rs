@@ -1,7 +1,7 @@
 //! Nodes that serve lookups report about once a minute who has read which secrets.
 //!
-//! The state keeps only the day of a read ([`state::record::ReadersRecord`]). So most reports say nothing new, and
-//! these add nothing to the replicated log.
+//! The state keeps only the day of a read ([`state::record::ReadersRecord`]). So most reports contain nothing new, and
+//! add nothing to the replicated log.
 
 use state::{CommandBody, Feature, ReportedRead, limits::READS_NOTED_MAX};
 use types::{ConsumerKind, ConsumerName, NodeId, SecretId, StoreId};
@@ -13,7 +13,7 @@ use wire::{
 
 use crate::{core::Core, error::corrupt};
 
-/// A report may have this many reads.
+/// The maximum number of reads in a report.
 const REPORTED_MAX: usize = 1000;
 
 /// Checks a node's report, and notes its reads.
@@ -36,6 +36,7 @@ pub(crate) async fn note_all(core: &Core, reads: Vec<ReportedRead>) -> Result<()
                 Feature::ReadTracking,
             ));
         }
+
         let mut new = Vec::new();
         for read in reads {
             if state.is_new_read(&read).map_err(corrupt)? {
@@ -44,6 +45,7 @@ pub(crate) async fn note_all(core: &Core, reads: Vec<ReportedRead>) -> Result<()
         }
         new
     };
+
     for part in new.chunks(READS_NOTED_MAX) {
         core.propose_own(CommandBody::NoteReads { reads: part.to_vec() }).await?;
     }
@@ -55,6 +57,7 @@ fn parse(node: NodeId, read: SecretRead) -> Result<ReportedRead, FieldError> {
         <[u8; 16]>::try_from(bytes).map_err(|_| FieldError::new(field, "is not a 16-byte id"))
     };
     let kind = u8::try_from(read.consumer_kind).ok().and_then(|kind| ConsumerKind::try_from(kind).ok());
+
     Ok(ReportedRead {
         store: StoreId::from_bytes(id("store_id", &read.store_id)?),
         secret: SecretId::from_bytes(id("secret_id", &read.secret_id)?),

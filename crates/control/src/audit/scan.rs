@@ -1,4 +1,4 @@
-//! Goes through the log from either end, in bounded steps.
+//! Scans the audit log from either end, in bounded steps.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ const STEP: u64 = 64;
 const SEEN_BYTES_MAX: usize = 4 << 20;
 const KEPT_BYTES_MAX: usize = 1 << 20;
 
-/// Says which entries to scan, and in which order.
+/// The range and direction of a scan.
 #[derive(Clone, Debug)]
 pub(crate) struct Span {
     /// Entries of this time or later.
@@ -31,15 +31,15 @@ pub(crate) struct Span {
 
 pub(crate) struct Page<T> {
     pub(crate) items: Vec<T>,
-    /// The next call takes this as its cursor. There is none at the end.
+    /// The cursor for the next page, or `None` on the last page.
     pub(crate) next: Option<u64>,
-    /// This node has entries from this sequence on. It is 0 if there are none.
+    /// The first sequence number that this node has, or 0 if it has no entries.
     pub(crate) held_from: u64,
-    /// This node lacks these entries in the part that was scanned. Each pair names the first and the last.
+    /// The gaps that this node has in the scanned range, as inclusive bounds.
     pub(crate) missing: Vec<(u64, u64)>,
 }
 
-/// Scans entries until `select` has made enough items of them, or until enough bytes were read. Blocks.
+/// Scans entries until `select` has produced enough items, or a byte limit is reached. Blocks.
 pub(crate) fn scan<T>(
     log: &AuditLog,
     span: &Span,
@@ -50,9 +50,12 @@ pub(crate) fn scan<T>(
         offset: 0,
         detail: error.to_string(),
     })?;
+
     let (first, end) = log.bounds();
     let held_from = if first < end { first } else { 0 };
     let mut page = Page { items: Vec::new(), next: None, held_from, missing: Vec::new() };
+
+    // `low..high` is the range of sequence numbers left to scan.
     let mut low = span.since.map_or(Ok(first), |since| log.seek(since))?.max(first);
     let mut high =
         span.before.filter(|before| log.is_sorted_at(*before)).map_or(Ok(end), |before| log.seek(before))?.min(end);
@@ -61,6 +64,7 @@ pub(crate) fn scan<T>(
         Some(cursor) => low = low.max(cursor.saturating_add(1)),
         None => {}
     }
+
     let mut seen_bytes = 0;
     let mut kept_bytes = 0;
     while low < high {
@@ -69,7 +73,7 @@ pub(crate) fn scan<T>(
             false => log.read(low..high.min(low.saturating_add(STEP)), usize::MAX)?,
         };
         if entries.is_empty() && !span.newest_first {
-            // The gap is longer than a step, so look for the next entry behind it.
+            // The gap is longer than a step, so find the first entry after it.
             entries = log.read(low..high, 1)?;
         }
         if entries.is_empty() {
@@ -79,15 +83,18 @@ pub(crate) fn scan<T>(
         if span.newest_first {
             entries.reverse();
         }
+
         for (sequence, stored) in entries {
-            let gap = if span.newest_first { (sequence + 1, high) } else { (low, sequence) };
-            if gap.0 < gap.1 {
-                page.missing.push((gap.0, gap.1 - 1));
+            // Record any skipped entries, and move past this one.
+            let gap = if span.newest_first { sequence + 1..high } else { low..sequence };
+            if !gap.is_empty() {
+                page.missing.push((gap.start, gap.end - 1));
             }
             match span.newest_first {
                 true => high = sequence,
                 false => low = sequence + 1,
             }
+
             seen_bytes += stored.len();
             let entry = AuditEntry::decode(&stored).map_err(|error| LogError::Corrupt {
                 file: "audit".into(),
@@ -99,11 +106,13 @@ pub(crate) fn scan<T>(
                 kept_bytes += stored.len();
                 page.items.push(item);
             }
+
             if page.items.len() >= span.limit || seen_bytes >= SEEN_BYTES_MAX || kept_bytes >= KEPT_BYTES_MAX {
                 page.next = (low < high).then_some(sequence);
                 return Ok(page);
             }
         }
     }
+
     Ok(page)
 }

@@ -1,11 +1,11 @@
-//! Some clients take an empty page for the end of the log. For them, a search calls the bounded [`scan`] again and
-//! again, until there is something to show or the log ends.
+//! Some clients treat an empty page as the end of the log. For them, a search repeats the bounded [`scan`] until it has
+//! results or reaches the end.
 //!
-//! **Concurrency**: a search that needs more than one scan takes one of the few places for long readers, so that others
-//! find room for theirs.
+//! **Concurrency**: a search that needs more than one scan takes one of the few permits for long readers, so that it
+//! cannot starve short ones.
 //!
-//! **Failure**: a search that takes too long fails with an error that says how far it came. It never returns a page
-//! that looks like the end.
+//! **Failure**: a search that times out returns an error with the position that it reached. It never returns a page
+//! that looks like the last one.
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,47 +14,51 @@ use state::AuditEntry;
 use wire::{ErrorKind, PublicError};
 
 use super::{
-    acquire_reader_permit, read_log, read_log_at,
+    acquire_reader_permit, read_log, read_log_with_permit,
     scan::{Page, Span, scan},
 };
 use crate::{api::call::Call, core::Core};
 
-/// A search goes on for this long. That is enough for a log of 1 GiB, the usual bound, and clients wait for longer.
+/// Long enough to search a log of 1 GiB, the default limit, and shorter than clients' timeouts.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct SearchResult<T> {
     pub(crate) items: Vec<T>,
-    /// The next search takes this as its cursor. There is none at the end.
+    /// The cursor for the next search, or `None` at the end of the log.
     pub(crate) next: Option<u64>,
 }
 
-/// Searches the span until there are `least` items, or no more entries. `select` makes items of an entry, and the
-/// result has either all items of an entry or none.
+/// Searches the span until it has `count_min` items or runs out of entries. `select` converts an entry to items. The
+/// items of one entry are never split across results.
 pub(crate) async fn search<T: Send + 'static>(
     core: &Arc<Core>,
     call: &Call,
     span: Span,
-    least: usize,
+    count_min: usize,
     select: impl Fn(AuditEntry) -> Vec<T> + Clone + Send + 'static,
 ) -> Result<SearchResult<T>, PublicError> {
-    let within = TIMEOUT.min(call.time_left(core) / 4 * 3);
-    let mut search = Search { span, least, end: core.clock.monotonic().saturating_add(within), items: Vec::new() };
-    let mut places = None;
+    let timeout = TIMEOUT.min(call.time_left(core) / 4 * 3);
+    let mut search =
+        Search { span, count_min, deadline: core.clock.monotonic().saturating_add(timeout), items: Vec::new() };
+    let mut permits = None;
+
     loop {
         let select = select.clone();
         let span = search.span.clone();
         let work =
             move |log: &AuditLog| scan(log, &span, |entry, _| Some(select(entry)).filter(|items| !items.is_empty()));
-        let page = match &places {
+        let page = match &permits {
             None => read_log(core, work).await?,
-            Some(places) => read_log_at(core, Arc::clone(places), work).await?,
+            Some(permits) => read_log_with_permit(core, Arc::clone(permits), work).await?,
         };
-        if let Some(found) = search.take(page, core.clock.monotonic())? {
+        if let Some(found) = search.add_page(page, core.clock.monotonic())? {
             return Ok(found);
         }
-        if places.is_none() {
-            places =
+
+        // From the second scan on, this counts as a long reader.
+        if permits.is_none() {
+            permits =
                 Some(Arc::new((acquire_reader_permit(&core.audit.long)?, acquire_reader_permit(&core.audit.readers)?)));
         }
     }
@@ -62,21 +66,23 @@ pub(crate) async fn search<T: Send + 'static>(
 
 struct Search<T> {
     span: Span,
-    least: usize,
-    /// The search must end at this time of the monotonic clock.
-    end: Duration,
+    count_min: usize,
+    /// On the monotonic clock.
+    deadline: Duration,
     items: Vec<T>,
 }
 
 impl<T> Search<T> {
-    /// Adds what one scan has found. Returns the result, or `None` if the search has to go on.
-    fn take(&mut self, page: Page<Vec<T>>, now: Duration) -> Result<Option<SearchResult<T>>, PublicError> {
+    /// Adds the results of one scan. Returns the final result, or `None` if the search must continue.
+    fn add_page(&mut self, page: Page<Vec<T>>, now: Duration) -> Result<Option<SearchResult<T>>, PublicError> {
         let before = self.items.len();
         self.items.extend(page.items.into_iter().flatten());
-        let Some(next) = page.next.filter(|_| self.items.len() < self.least) else {
-            return Ok(Some(SearchResult { items: std::mem::take(&mut self.items), next: page.next }));
+
+        let next = match page.next {
+            Some(next) if self.items.len() < self.count_min => next,
+            next => return Ok(Some(SearchResult { items: std::mem::take(&mut self.items), next })),
         };
-        if now >= self.end {
+        if now >= self.deadline {
             return Err(PublicError::new(
                 ErrorKind::DeadlineExceeded,
                 format!(
@@ -85,6 +91,7 @@ impl<T> Search<T> {
                 ),
             ));
         }
+
         self.span.cursor = Some(next);
         self.span.limit = self.span.limit.saturating_sub(self.items.len() - before).max(1);
         Ok(None)
@@ -95,9 +102,9 @@ impl<T> Search<T> {
 mod tests {
     use super::*;
 
-    fn search(least: usize, limit: usize) -> Search<u32> {
+    fn search(count_min: usize, limit: usize) -> Search<u32> {
         let span = Span { since: None, before: None, cursor: None, newest_first: true, limit };
-        Search { span, least, end: Duration::from_secs(1), items: Vec::new() }
+        Search { span, count_min, deadline: Duration::from_secs(1), items: Vec::new() }
     }
 
     fn page(items: &[&[u32]], next: Option<u64>) -> Page<Vec<u32>> {
@@ -105,42 +112,43 @@ mod tests {
     }
 
     #[test]
-    fn search_goes_on_over_empty_looks_until_there_is_enough_or_the_end() {
+    fn search_continues_until_enough_items_or_end_of_log() {
         let now = Duration::ZERO;
         let mut one = search(1, 10);
-        assert_eq!(one.take(page(&[], Some(90)), now).unwrap(), None);
-        assert_eq!(one.span.cursor, Some(90), "it goes on where the last look ended");
-        assert_eq!(one.take(page(&[], Some(80)), now).unwrap(), None);
+        assert_eq!(one.add_page(page(&[], Some(90)), now).unwrap(), None);
+        assert_eq!(one.span.cursor, Some(90), "the next scan resumes after the last one");
+        assert_eq!(one.add_page(page(&[], Some(80)), now).unwrap(), None);
         assert_eq!(
-            one.take(page(&[&[7, 8]], Some(70)), now).unwrap(),
+            one.add_page(page(&[&[7, 8]], Some(70)), now).unwrap(),
             Some(SearchResult { items: vec![7, 8], next: Some(70) })
         );
 
         let mut several = search(4, 4);
-        assert_eq!(several.take(page(&[&[1], &[2]], Some(50)), now).unwrap(), None);
-        assert_eq!(several.take(page(&[&[3]], Some(40)), now).unwrap(), None);
-        assert_eq!((several.span.cursor, several.span.limit), (Some(40), 1), "no more than is missing still");
+        assert_eq!(several.add_page(page(&[&[1], &[2]], Some(50)), now).unwrap(), None);
+        assert_eq!(several.add_page(page(&[&[3]], Some(40)), now).unwrap(), None);
+        assert_eq!((several.span.cursor, several.span.limit), (Some(40), 1), "only the missing items are requested");
         assert_eq!(
-            several.take(page(&[], None), now).unwrap(),
+            several.add_page(page(&[], None), now).unwrap(),
             Some(SearchResult { items: vec![1, 2, 3], next: None }),
-            "the end is the end"
+            "the search stops at the end of the log"
         );
     }
 
     #[test]
-    fn search_that_takes_too_long_is_an_error_worth_repeating_and_no_empty_page() {
+    fn search_timeout_returns_retryable_error() {
         let late = Duration::from_secs(1);
-        let error = search(1, 10).take(page(&[], Some(90)), late).unwrap_err();
+        let error = search(1, 10).add_page(page(&[], Some(90)), late).unwrap_err();
         assert!(error.kind.retryable(), "{error}");
         assert!(error.message.contains("cursor=90"), "{error}");
-        search(2, 10).take(page(&[&[1]], Some(90)), late).expect_err("less than was asked for is no answer either");
+        search(2, 10).add_page(page(&[&[1]], Some(90)), late).expect_err("a partial page also times out");
+
         assert!(
-            search(1, 10).take(page(&[&[1]], Some(90)), late).unwrap().is_some(),
-            "what is there is shown, however late"
+            search(1, 10).add_page(page(&[&[1]], Some(90)), late).unwrap().is_some(),
+            "a complete page is returned even after the deadline"
         );
         assert!(
-            search(1, 10).take(page(&[], None), late).unwrap().is_some(),
-            "at the end there is nothing to go on with"
+            search(1, 10).add_page(page(&[], None), late).unwrap().is_some(),
+            "the last page is returned even after the deadline"
         );
     }
 }

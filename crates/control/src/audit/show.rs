@@ -15,12 +15,12 @@ fn text<T: ToString>(value: Option<T>) -> String {
     value.map(|value| value.to_string()).unwrap_or_default()
 }
 
-/// Converts stored bytes to an entry as an export shows it.
+/// Decodes a stored entry into its export format.
 pub fn exported(stored: &Bytes) -> Result<v1::AuditEntry, state::FormatError> {
     AuditEntry::decode(stored).map(|decoded| entry(&decoded, stored, true))
 }
 
-/// Converts an entry. If `with_stored` is set, the message also carries the stored bytes, of which the hash is made.
+/// Converts an entry. If `with_stored` is set, the message also carries the stored bytes that the hash covers.
 pub(crate) fn entry(entry: &AuditEntry, stored: &Bytes, with_stored: bool) -> v1::AuditEntry {
     let mut shown = v1::AuditEntry {
         sequence: entry.sequence,
@@ -37,6 +37,7 @@ pub(crate) fn entry(entry: &AuditEntry, stored: &Bytes, with_stored: bool) -> v1
         stored: if with_stored { stored.clone() } else { Bytes::new() },
         ..Default::default()
     };
+
     match &entry.outcome {
         AuditOutcome::Done { position } => {
             shown.outcome = "done".to_owned();
@@ -47,7 +48,8 @@ pub(crate) fn entry(entry: &AuditEntry, stored: &Bytes, with_stored: bool) -> v1
             shown.refusal = rejection.kind.name().to_owned();
             shown.message = rejection.to_string();
             if let Some((reason, arguments)) = rejection.reason() {
-                (shown.reason, shown.arguments) = (reason, arguments.clone());
+                shown.reason = reason;
+                shown.arguments = arguments.clone();
             }
         }
         AuditOutcome::Noted { position, notes } => {
@@ -79,6 +81,7 @@ fn target(target: &AuditTarget, detail: Option<&AuditDetail>) -> v1::AuditTarget
     let rights = detail.and_then(|detail| detail.rights.as_ref());
     let identity = detail.and_then(|detail| detail.identity.as_ref());
     let sources = detail.and_then(|detail| detail.copied_from.as_ref());
+
     v1::AuditTarget {
         rotation: text(detail.and_then(|detail| detail.rotation.as_ref())),
         source_store_id: text(sources.map(|(store, _)| store)),
@@ -118,13 +121,14 @@ fn target(target: &AuditTarget, detail: Option<&AuditDetail>) -> v1::AuditTarget
     }
 }
 
-/// Adds the present names of what an entry is about, because people know their secrets by name. A name that cannot be
-/// read is left out, as the entry has the ids too.
+/// Adds the current names of an entry's targets, because people know their secrets by name. A name that cannot be read
+/// is omitted; the entry still has the id.
 pub(crate) fn with_names(state: &State, target: &AuditTarget, mut shown: v1::AuditEntry) -> v1::AuditEntry {
     let Some(named) = &mut shown.target else { return shown };
     named.account_name = text(target.account.and_then(|id| state.account(id).ok()?).map(|account| account.name));
     named.source_store_name =
         text(named.source_store_id.parse().ok().and_then(|id| state.store(id).ok()?).map(|store| store.name));
+
     if let Some(store) = target.store {
         let deleted = || {
             target
@@ -133,6 +137,7 @@ pub(crate) fn with_names(state: &State, target: &AuditTarget, mut shown: v1::Aud
                 .map(|deleted| deleted.store.name)
         };
         named.store_name = text(state.store(store).ok().flatten().map(|record| record.name).or_else(deleted));
+
         let name = |id: &SecretId| {
             let deleted = || state.deleted_secret(store, *id).ok().flatten().map(|deleted| deleted.secret.name);
             text(state.secret(store, *id).ok().flatten().map(|record| record.name).or_else(deleted))

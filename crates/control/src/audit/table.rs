@@ -1,4 +1,4 @@
-//! Calls wait in this table until they are noted. Calls that are alike share a row with a count.
+//! Aggregates calls in memory until they are written to a note. Similar calls share a row with a count.
 
 use std::collections::BTreeMap;
 
@@ -7,12 +7,20 @@ use state::{CallRow, NOTE_ROWS_MAX, NOTE_TEXT_BYTES_MAX, NotedPrincipal, Origin,
 use tokio::sync::Notify;
 use types::{AccountId, StoreId, UnixMillis};
 
-/// Calls are alike if all of these are equal.
-pub(super) type RowKey = (NotedPrincipal, &'static str, Option<AccountId>, Option<StoreId>, Option<RejectionKind>);
+/// Calls with equal keys share a row. The field order determines the order of rows in a note.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct RowKey {
+    pub(super) principal: NotedPrincipal,
+    pub(super) operation: &'static str,
+    pub(super) account: Option<AccountId>,
+    pub(super) store: Option<StoreId>,
+    pub(super) rejected: Option<RejectionKind>,
+}
 
 struct Count {
     count: u64,
-    times: (UnixMillis, UnixMillis),
+    first: UnixMillis,
+    last: UnixMillis,
     peer: String,
     request: String,
 }
@@ -28,7 +36,7 @@ struct Table {
 #[derive(Default)]
 pub(crate) struct Notes {
     table: Mutex<Table>,
-    pub(super) some: Notify,
+    pub(super) row_added: Notify,
 }
 
 fn shorten(text: &str) -> String {
@@ -36,34 +44,38 @@ fn shorten(text: &str) -> String {
 }
 
 impl Notes {
-    /// Counts a call in the row of those that are alike, or begins that row.
-    pub(super) fn count(&self, alike: RowKey, now: UnixMillis, origin: &Origin) {
+    /// Counts a call in its row, creating the row if there is room.
+    pub(super) fn count(&self, key: RowKey, now: UnixMillis, origin: &Origin) {
         let mut table = self.table.lock();
-        table.is_urgent |= alike.4.is_some();
+        table.is_urgent |= key.rejected.is_some();
+
         let full = table.rows.len() >= NOTE_ROWS_MAX;
-        match table.rows.get_mut(&alike) {
+        match table.rows.get_mut(&key) {
             Some(row) => {
                 row.count += 1;
-                row.times.1 = now;
-                (row.peer, row.request) = (shorten(&origin.peer), shorten(&origin.request));
+                row.last = now;
+                row.peer = shorten(&origin.peer);
+                row.request = shorten(&origin.request);
             }
             None if full => table.left_out += 1,
             None => {
                 let count = Count {
                     count: 1,
-                    times: (now, now),
+                    first: now,
+                    last: now,
                     peer: shorten(&origin.peer),
                     request: shorten(&origin.request),
                 };
-                table.rows.insert(alike, count);
+                table.rows.insert(key, count);
             }
         }
+
         drop(table);
-        self.some.notify_one();
+        self.row_added.notify_one();
     }
 
     /// Makes the rows due at once.
-    pub(super) fn hurry(&self) {
+    pub(super) fn mark_urgent(&self) {
         self.table.lock().is_urgent = true;
     }
 
@@ -71,22 +83,23 @@ impl Notes {
         self.table.lock().rows.is_empty()
     }
 
-    /// Takes all rows out of the table if it is time for a note. That is at once after a rejection, and otherwise if
-    /// `reads` is set.
-    pub(super) fn take(&self, reads: bool) -> Option<(Vec<CallRow>, u64)> {
+    /// Drains the table if a note is due: immediately after a rejection, and otherwise if `reads_are_due`. Returns the
+    /// rows and the number of calls that did not fit.
+    pub(super) fn take(&self, reads_are_due: bool) -> Option<(Vec<CallRow>, u64)> {
         let mut table = self.table.lock();
-        if table.rows.is_empty() || !(reads || table.is_urgent) {
+        if table.rows.is_empty() || !(reads_are_due || table.is_urgent) {
             return None;
         }
+
         let Table { rows, left_out, .. } = std::mem::take(&mut *table);
-        let row = |((principal, call, account, store, rejected), count): (RowKey, Count)| CallRow {
-            principal,
-            call: call.to_owned(),
-            account,
-            store,
-            rejected,
+        let row = |(key, count): (RowKey, Count)| CallRow {
+            principal: key.principal,
+            call: key.operation.to_owned(),
+            account: key.account,
+            store: key.store,
+            rejected: key.rejected,
             count: count.count,
-            times: count.times,
+            times: (count.first, count.last),
             peer: count.peer,
             request: count.request,
         };

@@ -1,5 +1,5 @@
-//! Encrypts the client secrets of SSO issuers. Each is bound to its issuer's name, and has zeros in place of the ids of
-//! a value.
+//! Encrypts the client secrets of SSO issuers. Each is bound to its issuer's name, and uses zero for the account,
+//! store, secret and value ids.
 
 use state::{
     CommandBody, SealedInput, State,
@@ -28,8 +28,9 @@ pub(crate) fn encrypt(
 ) -> Result<ClientSecret, PublicError> {
     let domain = KeyDomain::global();
     let name = parse::name("name", issuer.to_string())?;
-    let key =
-        SealingKey::mint(core, AccountId::from_bytes(NO_ID), (&domain, active_epoch(core, state, &domain)?), None)?;
+    let epoch = active_epoch(core, state, &domain)?;
+    let key = SealingKey::mint(core, AccountId::from_bytes(NO_ID), &domain, epoch, None)?;
+
     let sealed = key.seal(core, locate(&name), ValueId::from_bytes(NO_ID), secret)?.sealed;
     Ok(ClientSecret { dek: key.id, wrap: WrappedDek { domain, epoch: key.epoch, bytes: key.wrapped }, sealed })
 }
@@ -39,6 +40,7 @@ pub(crate) fn decrypt(core: &Core, issuer: &IssuerName, secret: ClientSecret) ->
     if !core.ring.has_epoch(&domain, epoch) {
         super::refresh_ring(core, &core.consensus.local_state());
     }
+
     let key = SealingKey {
         account: AccountId::from_bytes(NO_ID),
         domain: domain.clone(),
@@ -51,7 +53,7 @@ pub(crate) fn decrypt(core: &Core, issuer: &IssuerName, secret: ClientSecret) ->
     key.open(core, locate(&parse::name("name", issuer.to_string())?), &value).map_err(not_sealed)
 }
 
-/// Makes the command for one of the client secrets that still depend on this epoch.
+/// Builds the command to reseal one client secret that still depends on this epoch, if there is one.
 pub(super) fn plan_reseal(
     core: &Core,
     state: &State,

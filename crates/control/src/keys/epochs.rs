@@ -1,9 +1,9 @@
-//! Keeps the key epochs of a running node: opens new ones, drops destroyed ones, and adds the envelopes that other
-//! nodes lack.
+//! Maintains the key epochs of a running node: loads new ones, unloads destroyed ones, and adds the envelopes that
+//! other nodes lack.
 //!
-//! Envelopes can be missing for several reasons. A node joined at a control node that did not hold every epoch. An
-//! epoch was made where there was no root key. Or there were more nodes than envelopes fit into one command. Any node
-//! that holds the epoch can add them, and usually the leader does.
+//! Envelopes can be missing because a node joined through a control node that did not hold every epoch, because an
+//! epoch was created on a node without the root key, or because the envelopes did not all fit into one command. Any
+//! node that holds the epoch can add them, and usually the leader does.
 
 use std::{sync::Arc, time::Duration};
 
@@ -25,16 +25,15 @@ use crate::{
     keys::{self, recipients},
 };
 
-/// Look at the state this often.
-const INTERVAL: Duration = Duration::from_millis(500);
-/// A follower looks for missing envelopes only every so many rounds. It is needed when the leader is locked.
-const ROUNDS_IF_NOT_LEADING: u32 = 60;
-/// After this many rounds, every node looks again, even if nothing seems to have changed.
-const ROUNDS_AT_MOST: u32 = 120;
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// A follower checks for missing envelopes only after this many rounds. It must step in when the leader is locked.
+const FOLLOWER_SCAN_ROUNDS: u32 = 60;
+/// After this many rounds, every node does a full scan, even if nothing seems to have changed.
+const FULL_SCAN_ROUNDS: u32 = 120;
 /// A command has at most this many envelopes, which take about 300 KiB.
 pub(super) const ENVELOPES_AT_A_TIME: usize = 256;
 
-/// Envelopes can be missing only after something in here has changed.
+/// A summary of nodes and epochs. Envelopes can only go missing when it changes.
 #[derive(PartialEq)]
 struct Inventory {
     /// The number of nodes that were ever registered.
@@ -50,8 +49,8 @@ impl Inventory {
         Some(Self { nodes: state.totals().ok()?.nodes, highest: state.highest_node().ok()?, epochs })
     }
 
-    /// Returns the id up to which all nodes still have their envelopes, given that nobody lacked one at `complete`. So
-    /// a join does not cost a scan of the fleet.
+    /// Returns the id up to which all nodes still have their envelopes, given that none was missing at `complete`. This
+    /// avoids scanning the whole fleet after each join.
     fn find_served_since(&self, complete: &Self) -> Option<NodeId> {
         let joined = u64::from(self.nodes.saturating_sub(complete.nodes));
         let has_only_grown =
@@ -62,21 +61,23 @@ impl Inventory {
 
 /// `unlocked` reports whether this node holds the active epochs.
 pub(crate) fn start_jobs(core: &Arc<Core>, unlocked: Check) {
-    let job = Job::new("distribute_keks", INTERVAL);
+    let job = Job::new("distribute_keks", POLL_INTERVAL);
     core.jobs.start(job, (core.clone(), None, 0), |(core, complete, rounds)| {
         step(distribute_if_due(core, complete, rounds))
     });
+
     let core = core.clone();
     let mut was_unlocked = None;
-    // These were found in the last round. Log each problem only once.
+    // The previous round's problems, so that each is logged only once.
     let mut problems: Vec<String> = Vec::new();
-    core.jobs.clone().watch(Job::new("unlock_keks", INTERVAL), move || {
+    core.jobs.clone().watch(Job::new("unlock_keks", POLL_INTERVAL), move || {
         let state = core.consensus.local_state();
         let found = keys::refresh_ring(&core, &state);
         for problem in found.iter().filter(|problem| !problems.contains(problem)) {
             tracing::error!(problem, "cannot decrypt a KEK wrapped for this node");
         }
         problems = found;
+
         let is_unlocked = holds_active(&core, &state);
         if was_unlocked != Some(is_unlocked) {
             was_unlocked = Some(is_unlocked);
@@ -85,24 +86,34 @@ pub(crate) fn start_jobs(core: &Arc<Core>, unlocked: Check) {
     });
 }
 
-/// `complete` is the inventory at which nobody lacked an envelope, and `rounds` counts the runs since the last look at
-/// all nodes.
+/// `complete` is the last inventory at which no envelope was missing. `rounds` counts the runs since the last full
+/// scan.
 async fn distribute_if_due(core: &Core, complete: &mut Option<Inventory>, rounds: &mut u32) -> Result<(), PublicError> {
     *rounds = rounds.saturating_add(1);
-    let leads = core.is_leader();
+    let is_leader = core.is_leader();
     let inventory = Inventory::read(&core.consensus.local_state());
-    let due = inventory != *complete && (leads || *rounds >= ROUNDS_IF_NOT_LEADING) || *rounds >= ROUNDS_AT_MOST;
-    if !due {
+    let is_full_scan_due = *rounds >= FULL_SCAN_ROUNDS;
+    let is_update_due = inventory != *complete && (is_leader || *rounds >= FOLLOWER_SCAN_ROUNDS);
+    if !is_update_due && !is_full_scan_due {
         return Ok(());
     }
+
     // The ring must hold the epochs of this inventory. The other job logs the problems.
     keys::refresh_ring(core, &core.consensus.local_state());
-    if holds_active(core, &core.consensus.local_state()) {
-        let since = inventory.as_ref().zip(complete.as_ref()).filter(|_| *rounds < ROUNDS_AT_MOST);
-        let served = since.and_then(|(now, complete)| now.find_served_since(complete));
-        complete_envelopes(core, served).await?;
-        // A look at the new nodes alone does not put off the next look at all of them.
-        (*complete, *rounds) = (inventory, if served.is_some() && leads { *rounds } else { 0 });
+    if !holds_active(core, &core.consensus.local_state()) {
+        return Ok(());
+    }
+
+    let served = match (inventory.as_ref(), complete.as_ref()) {
+        (Some(current), Some(complete)) if !is_full_scan_due => current.find_served_since(complete),
+        _ => None,
+    };
+    complete_envelopes(core, served).await?;
+
+    *complete = inventory;
+    // On the leader, scanning only the new nodes does not postpone the next full scan.
+    if served.is_none() || !is_leader {
+        *rounds = 0;
     }
     Ok(())
 }
@@ -112,12 +123,12 @@ pub(crate) fn holds_active(core: &Core, state: &State) -> bool {
     state.has_domain(&KeyDomain::global()) && matches!(keys::find_missing_epoch(core, state), Ok(None))
 }
 
-/// Adds all missing envelopes that this node can make, for the nodes with ids above `served`.
+/// Adds all missing envelopes that this node can create, for the nodes with ids above `served`.
 async fn complete_envelopes(core: &Core, served: Option<NodeId>) -> Result<(), PublicError> {
     for (domain, epoch) in core.ring.epochs() {
         let mut after = served;
         loop {
-            // Read the state anew for each command: `apply` rejects an envelope for a node that has left meanwhile.
+            // Reread the state for each command: `apply` rejects an envelope for a node that has left in the meantime.
             let state = core.consensus.local_state();
             if state
                 .kek_epoch(&domain, epoch)
@@ -126,18 +137,21 @@ async fn complete_envelopes(core: &Core, served: Option<NodeId>) -> Result<(), P
             {
                 break;
             }
-            let lacking = recipients::list_lacking(&state, (&domain, epoch), after, ENVELOPES_AT_A_TIME).await?;
+
+            let lacking = recipients::list_lacking(&state, &domain, epoch, after, ENVELOPES_AT_A_TIME).await?;
             let next = match lacking.last() {
                 Some((seal::Recipient::Node(node), _)) if lacking.len() == ENVELOPES_AT_A_TIME => Some(*node),
                 _ => None,
             };
             let for_root = missing_for_root(core, &state, &domain, epoch)?;
             drop(state);
+
             let mut envelopes = seal_envelopes(core, &domain, epoch, lacking).await?;
             envelopes.extend(for_root);
             if !envelopes.is_empty() {
                 add_envelopes(core, &domain, epoch, envelopes).await?;
             }
+
             if next.is_none() {
                 break;
             }
@@ -157,12 +171,13 @@ async fn seal_envelopes(
     let ring = core.ring.clone();
     let entropy = core.entropy.clone();
     let domain = domain.clone();
+
     let work = keys::run_blocking(move || {
-        let one = |(recipient, key): (seal::Recipient, NodePublicKey)| {
+        let seal_for = |(recipient, key): (seal::Recipient, NodePublicKey)| {
             let bytes = ring.seal_envelope(&*entropy, &domain, epoch, recipient, &key)?;
             Ok((keys::stored_recipient(recipient), EnvelopeRecord { bytes }))
         };
-        recipients.into_iter().map(one).collect::<Result<Vec<_>, SealError>>()
+        recipients.into_iter().map(seal_for).collect::<Result<Vec<_>, SealError>>()
     });
     work.await?.map_err(not_sealed)
 }
@@ -178,6 +193,7 @@ fn missing_for_root(
     if state.envelope(domain, epoch, EnvelopeHolder::Root(id)).map_err(corrupt)?.is_some() {
         return Ok(None);
     }
+
     let Some(root) = keys::root_key::open_for_sealing(core, state) else { return Ok(None) };
     let wrapped = core.ring.wrap_kek(&*core.entropy, &root, domain, epoch).map_err(not_sealed)?;
     Ok(Some((EnvelopeHolder::Root(root.root_key_id()), EnvelopeRecord { bytes: wrapped.as_bytes().to_vec() })))

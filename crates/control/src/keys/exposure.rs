@@ -1,13 +1,12 @@
-//! Lists the values that a node could open. They count as known to everyone who has that node.
+//! Lists the values that a node could decrypt. They must be considered known to anyone who controls that node.
 //!
-//! A node gets every key epoch of its domains that is not destroyed while it is a member. So it could open each
-//! plaintext that was sealed for one of these domains before its revocation, even if nobody ever asked it to. For a
-//! node that has left, that time ends only with the next epoch. The age of a value's data key says nothing about that:
-//! a copy, a reseal or a move to another domain seals the same plaintext under a new key. So the list goes by the
-//! value's origin.
+//! While it is a member, a node receives every undestroyed key epoch of its domains. So it could decrypt each plaintext
+//! that was sealed for one of these domains before its revocation, even if it never served that value. For a node that
+//! has left, the exposure lasts until the next epoch. The age of a value's data key is irrelevant: a copy, a reseal or
+//! a move to another domain seals the same plaintext under a new key. So the list is based on each value's origin.
 //!
-//! Deleted secrets that can be brought back are listed last, because they would return with these values. The node
-//! could also open values that are gone by now, but nothing is left of them to list.
+//! Recoverable deleted secrets are listed last, because recovering them restores these values. The node could also
+//! decrypt values that have since been destroyed, but no record of those remains.
 
 use std::collections::BTreeMap;
 
@@ -30,12 +29,14 @@ pub(crate) fn list_exposed(
     limit: usize,
 ) -> Result<(Vec<v1::ExposedSecret>, Option<Key>), PublicError> {
     let held = &state.domains_held_until(node).map_err(corrupt)?;
-    let some = |versions: Vec<u64>| Some(versions).filter(|versions| !versions.is_empty());
-    let deleted_before = after.filter(|key| matches!(key.decode(), Ok(TypedKey::Deleted { .. })));
+    let non_empty = |versions: Vec<u64>| Some(versions).filter(|versions| !versions.is_empty());
+    let deleted_cursor = after.filter(|key| matches!(key.decode(), Ok(TypedKey::Deleted { .. })));
     let mut exposed = Vec::new();
-    if deleted_before.is_none() {
+
+    // List live secrets first, unless the cursor is already past them.
+    if deleted_cursor.is_none() {
         let page = state.all_secrets(after, limit, |secret, record| {
-            list_exposed_versions(state, record, held, |value| state.value(secret, value)).map(some)
+            list_exposed_versions(state, record, held, |value| state.value(secret, value)).map(non_empty)
         });
         let page = page.map_err(corrupt)?;
         let last =
@@ -43,16 +44,19 @@ pub(crate) fn list_exposed(
         for (secret, record, versions) in page.items {
             exposed.push(show_exposed(state, runners, secret, &record, versions, None)?);
         }
+
         if page.next.is_some() {
             return Ok((exposed, page.next));
         }
-        // The page is full. The next page begins behind its last secret, with the deleted ones.
+        // The page is full. The next page starts after its last secret, with the deleted ones.
         if exposed.len() >= limit {
             return Ok((exposed, last.map(|key| key.encode())));
         }
     }
-    let page = state.all_deleted_secrets(deleted_before, limit - exposed.len(), |secret, record| {
-        list_exposed_versions(state, &record.secret, held, |value| state.deleted_value(secret, value)).map(some)
+
+    // Fill the rest of the page with deleted secrets.
+    let page = state.all_deleted_secrets(deleted_cursor, limit - exposed.len(), |secret, record| {
+        list_exposed_versions(state, &record.secret, held, |value| state.deleted_value(secret, value)).map(non_empty)
     });
     let page = page.map_err(corrupt)?;
     for (secret, record, versions) in page.items {
@@ -85,6 +89,7 @@ fn show_exposed(
         Some(store) => Some(store),
         None => state.deleted_store_record(record.account, record.store).map_err(corrupt)?.map(|deleted| deleted.store),
     };
+
     Ok(v1::ExposedSecret {
         account_id: record.account.to_string(),
         account_name: state
@@ -105,15 +110,15 @@ fn show_exposed(
     })
 }
 
-/// The domains that a node holds or held, each with the time at which that ended.
-type Held = BTreeMap<KeyDomain, Option<UnixMillis>>;
+/// The domains that a node holds or held, each with the time when it lost access.
+type HeldDomains = BTreeMap<KeyDomain, Option<UnixMillis>>;
 
 /// Lists the versions whose plaintext was sealed for a domain while the node held it, or before. `sealed` finds the
 /// value of a version.
 fn list_exposed_versions(
     state: &State,
     record: &SecretRecord,
-    held: &Held,
+    held: &HeldDomains,
     sealed: impl Fn(ValueId) -> Result<Option<ValueRecord>, state::RecordError>,
 ) -> Result<Vec<u64>, state::RecordError> {
     let mut versions = Vec::new();
@@ -131,14 +136,14 @@ fn list_exposed_versions(
     Ok(versions)
 }
 
-/// Counts the secrets with a value in use that a revoked node could open, up to `most`. The counts are by the last
-/// revoked node that could. Nodes that have left in good faith do not count.
+/// Counts the secrets with a value in use that a revoked node could decrypt, up to `limit`. Each is attributed to the
+/// most recently revoked such node. Nodes that left voluntarily are ignored.
 pub(crate) fn count_exposed(
     state: &State,
     runners: &Runners,
-    most: usize,
+    limit: usize,
 ) -> Result<BTreeMap<NodeId, usize>, state::RecordError> {
-    // The node that lost a domain last could open all that the ones before it could.
+    // The last node to lose a domain could decrypt everything that earlier ones could.
     let mut last_holders = BTreeMap::new();
     for domain in state.domains() {
         last_holders.extend(state.last_revoked(&domain)?.map(|last| (domain, (last.until, last.node))));
@@ -154,10 +159,12 @@ pub(crate) fn count_exposed(
             *last = (revoked, node).max(*last);
         }
     }
+
     let mut counts = BTreeMap::new();
     if last_holders.is_empty() {
         return Ok(counts);
     }
+
     let find_holder = |secret: SecretId, record: &SecretRecord| {
         let mut last = None;
         for entry in
@@ -173,7 +180,8 @@ pub(crate) fn count_exposed(
         }
         Ok(last.map(|(_, node)| *node))
     };
-    for exposed in state::read_all_pages(|after| state.all_secrets(after, PAGE_MAX, find_holder)).take(most) {
+
+    for exposed in state::read_all_pages(|after| state.all_secrets(after, PAGE_MAX, find_holder)).take(limit) {
         *counts.entry(exposed?.2).or_default() += 1;
     }
     Ok(counts)

@@ -1,7 +1,6 @@
-//! Runs the leader's work on keys: it rotates KEKs, retires old epochs, seals values again, and deletes unused data
-//! keys.
+//! The leader's key jobs: rotating KEKs, retiring old epochs, resealing values, and deleting unused data keys.
 //!
-//! All progress is in the state. Each job looks at the state and proposes at most one command. So after a crash or a
+//! All progress is in the state. Each run reads the state and proposes at most one command. So after a crash or a
 //! change of leader, the new leader simply takes the next step.
 
 use std::{sync::Arc, time::Duration};
@@ -18,19 +17,20 @@ use crate::{
     keys::{self, reseal, retire, rotate},
 };
 
-/// The node looks for work this often.
+/// How often the jobs poll for work.
 const INTERVAL: Duration = Duration::from_millis(500);
-/// After a step, the jobs rest as long as the step took, and at least this long. That leaves half of the log's time to
-/// other writers.
-const REST_MIN: Duration = Duration::from_millis(25);
-/// Looking for unused data keys reads the head of every value, so it is done seldom.
+/// After a step, the jobs pause for as long as the step took, and at least this long. That leaves half of the log's
+/// capacity to other writers.
+const PAUSE_MIN: Duration = Duration::from_millis(25);
+/// Finding unused data keys reads the header of every value, so it runs rarely.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(60 * 60);
 const BACKOFF: Backoff = Backoff::new(INTERVAL, Duration::from_secs(60));
 
 pub(crate) fn start(core: &Arc<Core>) {
     let jobs = core.leader_jobs();
-    let work = Arc::new(KeyWork { core: core.clone(), turn: Mutex::new(()) });
+    let work = Arc::new(KeyWork { core: core.clone(), step_lock: Mutex::new(()) });
     let job = |name, interval| Job { delay: INTERVAL, backoff: BACKOFF, ..Job::new(name, interval) };
+
     jobs.start(job("rotate_kek", INTERVAL), work.clone(), |work| {
         step(work.take_step(rotate::propose_next_step(&work.core)))
     });
@@ -43,13 +43,14 @@ pub(crate) fn start(core: &Arc<Core>) {
     jobs.start(job("delete_data_keys", SWEEP_INTERVAL), work.clone(), |work| {
         step(work.take_step(delete_unused(&work.core)))
     });
+
     core.jobs.watch(job("key_metrics", INTERVAL), move || report_metrics(&work.core));
 }
 
 struct KeyWork {
     core: Arc<Core>,
-    /// The jobs change the same keys, so they take turns.
-    turn: Mutex<()>,
+    /// Serializes the jobs, because they change the same keys.
+    step_lock: Mutex<()>,
 }
 
 impl KeyWork {
@@ -58,13 +59,15 @@ impl KeyWork {
         &self,
         propose: impl Future<Output = Result<bool, PublicError>>,
     ) -> Result<Outcome, PublicError> {
-        let (_turn, clock) = (self.turn.lock().await, &self.core.clock);
+        let _guard = self.step_lock.lock().await;
+        let clock = &self.core.clock;
         let began = clock.monotonic();
+
         match propose.await {
             Ok(false) => return Ok(Outcome::Done),
             // `Reseal` means that a writer has replaced the data key at the same moment. The next step uses that key.
             Err(error) if error.kind != ErrorKind::Reseal => return Err(error),
-            _ => clock.sleep(clock.monotonic().saturating_sub(began).clamp(REST_MIN, INTERVAL)).await,
+            _ => clock.sleep(clock.monotonic().saturating_sub(began).clamp(PAUSE_MIN, INTERVAL)).await,
         }
         Ok(Outcome::RunAgainIn(Duration::ZERO))
     }
@@ -76,23 +79,27 @@ async fn delete_unused(core: &Core) -> Result<bool, PublicError> {
     if !state.supports(Feature::UnusedDekDeletion).map_err(corrupt)? {
         return Ok(false);
     }
+
     let unused = keys::run_blocking(move || state.find_unused(1)).await?.map_err(corrupt)?;
     if unused.deks.is_empty() && unused.origins.is_empty() {
         return Ok(false);
     }
+
     core.propose_own(CommandBody::DeleteUnusedDeks).await?;
     Ok(true)
 }
 
-/// Every control node reports these, so that an alarm also fires if the leader is the one that is stuck.
+/// Every control node reports these, so that an alert also fires if the leader itself is stuck.
 fn report_metrics(core: &Core) {
     let state = core.consensus.local_state();
     let (Ok(rotation), Ok(reseals)) = (state.kek_rotation(), state.reseals()) else { return };
+
     let age = |began: Option<_>| began.map_or(0.0, |began| keys::now(core, &state).since(began).as_secs_f64());
     let oldest_reseal = reseals.iter().filter(|(_, job)| job.ended.is_none()).map(|(_, job)| job.began).min();
     metrics::gauge!("cinnabar_control_key_job_seconds", "kind" => "rotation")
         .set(age(rotation.map(|rotation| rotation.began)));
     metrics::gauge!("cinnabar_control_key_job_seconds", "kind" => "reseal").set(age(oldest_reseal));
+
     let unreadable: u64 = reseals.iter().map(|(_, job)| job.values_unreadable).sum();
     metrics::gauge!("cinnabar_control_values_unreadable").set(unreadable as f64);
 }

@@ -1,8 +1,8 @@
-//! Looks after this node's keepers, and shows how each node keeps its private keys, from the node's last report.
+//! Maintains this node's keepers, and summarises how each node protects its private keys, based on its last report.
 //!
-//! An edge reports on its feed stream, and control nodes pass that on with its acknowledgements. A control node reports
-//! with its standing. Reports stay in memory. So a node that is down keeps its last report only until all control nodes
-//! have restarted.
+//! An edge reports on its feed stream, and control nodes forward that with its acknowledgements. A control node
+//! includes the report in its status. Reports are kept only in memory, so that of a node that is down is lost once all
+//! control nodes have restarted.
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
@@ -18,20 +18,21 @@ use wire::{PublicError, internal::KeeperReport, v1};
 
 use crate::{audit, core::Core, error::corrupt, keys::run_blocking};
 
-/// An overview names this many edges for each kind of trouble.
+/// An overview lists this many edges for each kind of problem.
 const TROUBLED_SHOWN_MAX: u32 = 10;
 /// An overview lists all nodes of a cluster that has at most this many.
 const FEW_NODES: usize = 20;
-/// A list of all nodes ends here, so that it fits into one reply.
+/// Caps the list of all nodes, so that it fits into one reply.
 const NODES_SHOWN_MAX: usize = 10_000;
-/// An edge that was seen this recently may only be reconnecting, as it does after it has taken its first keeper.
+/// An edge that was seen this recently may just be reconnecting, as it does after adopting its first keeper.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Starts to test this node's keepers, to follow rotations of the root, and to report about both.
+/// Starts the task that tests this node's keepers, applies root rotations, and reports on both.
 pub(crate) fn start_upkeep(core: &Arc<Core>, readiness: Readiness, root_key: PathBuf) {
     if core.node_keys.report().opened_by_recovery_key {
         audit::note_start_by_recovery_key(core);
     }
+
     let reading = core.clone();
     let standings = core.standings.clone();
     let node = core.node;
@@ -45,10 +46,11 @@ pub(crate) fn start_upkeep(core: &Arc<Core>, readiness: Readiness, root_key: Pat
         read_rotation: Box::new(move || reading.consensus.local_state().root_rotation().ok().flatten()),
         publish: Box::new(move |report| standings.record_keepers(node, Some(report))),
     });
+
     core.spawn("look after keepers", upkeep.run(core.tasks.token().child_token()));
 }
 
-/// Lists the nodes that are not revoked, by rising id. This reads the whole registry.
+/// Lists the nodes that are not revoked, in ascending id order. This reads the whole registry.
 pub(crate) fn list_nodes(core: &Core, state: &State) -> Result<Vec<v1::NodeKeepers>, PublicError> {
     describe_nodes(core, state, state.each_node())
 }
@@ -66,6 +68,7 @@ fn describe_nodes(
     let acks = core.publisher.acks();
     let mut nodes = Vec::new();
     let is_connected = |node| acks.row(node).is_some_and(|AckRow { connected, .. }| connected);
+
     for node in records {
         let (node, record) = node.map_err(corrupt)?;
         let (role, connected, report) = match record.role {
@@ -78,8 +81,9 @@ fn describe_nodes(
             NodeRole::Edge => (v1::NodeRole::Edge, is_connected(node), acks.keepers(node)),
             NodeRole::Relay => (v1::NodeRole::Relay, is_connected(node), acks.keepers(node)),
         };
+
         let replacement = find_replacement_step(state, node, &record, report.as_deref()).map_err(corrupt)?.into();
-        let named = v1::NodeKeepers {
+        let base = v1::NodeKeepers {
             replacement,
             node_id: node.get(),
             node_name: record.name.to_string(),
@@ -88,7 +92,7 @@ fn describe_nodes(
             ..Default::default()
         };
         nodes.push(match report {
-            None => v1::NodeKeepers { lags: rotation > 0, ..named },
+            None => v1::NodeKeepers { lags: rotation > 0, ..base },
             Some(report) => v1::NodeKeepers {
                 reported: true,
                 keepers: report.keepers.clone(),
@@ -100,14 +104,14 @@ fn describe_nodes(
                 ),
                 locked_ms: report.locked_ms,
                 has_root_key: report.has_root_key,
-                ..named
+                ..base
             },
         });
     }
     Ok(nodes)
 }
 
-/// A node without keepers needs no root, but a running one may be taking its first keeper.
+/// A node without keepers needs no root, but a running one may be adopting its first keeper.
 fn is_lagging(report: &KeeperReport, rotation_ms: u64, unseen_for: Option<Duration>) -> bool {
     report.rotation_ms < rotation_ms
         && (!report.keepers.is_empty() || unseen_for.is_some_and(|time| time < RECONNECT_TIMEOUT))
@@ -118,7 +122,7 @@ pub(crate) fn is_clear(node: &v1::NodeKeepers) -> bool {
     node.reported && node.keepers.is_empty()
 }
 
-/// Makes the overview on a thread that may block, because it looks at every node.
+/// Builds the overview on a blocking thread, because it reads every node's record.
 pub(crate) async fn take_overview(
     core: &Arc<Core>,
     state: &State,
@@ -129,11 +133,12 @@ pub(crate) async fn take_overview(
     run_blocking(move || list_nodes(&core, &state).map(|nodes| summarize(nodes, all))).await?
 }
 
-/// Counts the nodes by their trouble. Of a large cluster, it lists the control nodes and the first edges with each kind
-/// of trouble, unless `all` is set.
+/// Counts the nodes by problem. For a large cluster, lists only the control nodes and the first few edges with each
+/// problem, unless `all` is set.
 fn summarize(nodes: Vec<v1::NodeKeepers>, all: bool) -> v1::KeeperOverview {
     let all = all || nodes.len() <= FEW_NODES;
     let mut overview = v1::KeeperOverview { total: nodes.len() as u32, ..Default::default() };
+
     for node in nodes {
         let mut is_shown = all || node.role() == v1::NodeRole::Control;
         for (count, applies) in [
@@ -147,6 +152,7 @@ fn summarize(nodes: Vec<v1::NodeKeepers>, all: bool) -> v1::KeeperOverview {
             *count += u32::from(applies);
             is_shown |= applies && *count <= TROUBLED_SHOWN_MAX;
         }
+
         for keeper in &node.keepers {
             *overview.in_use.entry(keeper.clone()).or_default() += 1;
         }
@@ -170,12 +176,14 @@ pub(crate) fn find_replacement_step(
     if report.is_some_and(is_unprotected) || state.key_request(node)?.is_some() {
         return Ok(v1::KeyReplacement::NodeKeys);
     }
+
     let Some(replaced) = state.replaced_keys(node)? else { return Ok(v1::KeyReplacement::Unspecified) };
     for (domain, epoch) in &replaced.epochs {
         if state.active_kek_epoch(domain)?.is_some_and(|active| active.n <= *epoch) {
             return Ok(v1::KeyReplacement::Keks);
         }
     }
+
     let oldest = state.trust()?.map_or(1, |trust| trust.former.first().map_or(trust.issuing, |former| former.number));
     Ok(if replaced.authority >= Some(oldest) { v1::KeyReplacement::Authority } else { v1::KeyReplacement::Unspecified })
 }
@@ -185,7 +193,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn overview_of_a_thousand_edges_counts_all_and_names_a_few_of_each_trouble() {
+    fn large_overview_counts_all_nodes_and_lists_few_per_problem() {
         let edge = |node_id| v1::NodeKeepers {
             node_id,
             role: v1::NodeRole::Edge.into(),
@@ -196,7 +204,9 @@ mod tests {
         };
         let control = v1::NodeKeepers { role: v1::NodeRole::Control.into(), ..edge(1000) };
         let nodes: Vec<_> = (0..1000).map(edge).chain([control]).collect();
+
         let overview = summarize(nodes.clone(), false);
+
         assert_eq!((overview.total, overview.clear, overview.failing, overview.unreported), (1001, 500, 1, 1));
         assert_eq!(overview.in_use, [("tpm".to_owned(), 501)].into());
         let named: Vec<_> = overview.nodes.iter().map(|node| node.node_id).collect();
@@ -205,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn edge_without_a_keeper_lags_while_it_reconnects_and_not_once_it_is_down() {
+    fn edge_without_keeper_lags_only_while_recently_seen() {
         let lags = |seconds: Option<u64>| is_lagging(&KeeperReport::default(), 1, seconds.map(Duration::from_secs));
         assert_eq!([Some(0), Some(2), Some(60), None].map(lags), [true, true, false, false]);
     }

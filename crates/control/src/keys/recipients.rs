@@ -1,7 +1,7 @@
 //! Finds who gets an envelope of a key epoch: the control nodes, the edges of the epoch's domain, and the recovery key.
 //!
-//! A fleet can have more edges than one command has room for. So a new epoch comes with the first of them, and
-//! [`epochs`](super::epochs) adds those that still lack it.
+//! A fleet can have more edges than fit into one command. So a new epoch includes envelopes for the first edges only,
+//! and [`epochs`](super::epochs) adds the rest.
 
 use seal::{NodePublicKey, Recipient};
 use state::{
@@ -19,24 +19,27 @@ pub(crate) type Addressee = (Recipient, NodePublicKey);
 /// Lists the recipients of a new epoch: the control nodes, up to `edges_max` edges of the domain, and the recovery key.
 pub(crate) fn list_first(state: &State, domain: &KeyDomain, edges_max: usize) -> Result<Vec<Addressee>, RecordError> {
     let controls = state.control_nodes()?;
-    let mut found: Vec<_> =
+    let mut recipients: Vec<_> =
         controls.iter().filter_map(|(node, record)| read_key(Recipient::Node(*node), &record.envelope_key)).collect();
+
     let others =
         state.list_node_ids(None).into_iter().filter(|node| controls.iter().all(|(control, _)| control != node));
     for edge in others.filter_map(|node| find_node(state, node, domain).transpose()).take(edges_max) {
-        found.push(edge?);
+        recipients.push(edge?);
     }
-    found.extend(find_recovery(state)?);
-    Ok(found)
+
+    recipients.extend(find_recovery(state)?);
+    Ok(recipients)
 }
 
-/// Lists up to `most` recipients that lack their envelope: nodes with ids above `after` in rising order, and then the
-/// recovery key.
+/// Lists up to `limit` recipients that lack their envelope: nodes with ids above `after` in ascending order, and then
+/// the recovery key.
 pub(super) async fn list_lacking(
     state: &State,
-    (domain, epoch): (&KeyDomain, KekEpoch),
+    domain: &KeyDomain,
+    epoch: KekEpoch,
     after: Option<NodeId>,
-    most: usize,
+    limit: usize,
 ) -> Result<Vec<Addressee>, PublicError> {
     let state = state.clone();
     let domain = domain.clone();
@@ -46,24 +49,26 @@ pub(super) async fn list_lacking(
             if state.envelope(&domain, epoch, EnvelopeHolder::Node(node))?.is_none() {
                 lacking.extend(find_node(&state, node, &domain)?);
             }
-            if lacking.len() >= most {
+            if lacking.len() >= limit {
                 return Ok(lacking);
             }
         }
+
         if state.envelope(&domain, epoch, EnvelopeHolder::Recovery)?.is_none() {
             lacking.extend(find_recovery(&state)?);
         }
         Ok(lacking)
     };
+
     keys::run_blocking(list).await?.map_err(corrupt)
 }
 
 /// Returns true if every recipient of the epoch has its envelope.
 pub(super) async fn has_all_envelopes(state: &State, epoch: &KekEpochRecord) -> Result<bool, PublicError> {
-    Ok(list_lacking(state, (&epoch.domain, epoch.n), None, 1).await?.is_empty())
+    Ok(list_lacking(state, &epoch.domain, epoch.n, None, 1).await?.is_empty())
 }
 
-/// Returns none if the node may not hold this domain.
+/// Returns `None` if the node may not hold this domain.
 fn find_node(state: &State, node: NodeId, domain: &KeyDomain) -> Result<Option<Addressee>, RecordError> {
     let Some(record) = state.node(node)?.filter(|record| record.revoked.is_none()) else { return Ok(None) };
     if record.role != NodeRole::Control && !state.domains_of_node(node)?.contains(domain) {
@@ -76,7 +81,7 @@ fn find_recovery(state: &State) -> Result<Option<Addressee>, RecordError> {
     Ok(state.recovery()?.and_then(|recovery| read_key(Recipient::Recovery, &recovery.envelope_key)))
 }
 
-/// A node whose key cannot be read gets no epoch. It must not hold up the others, least of all during a revocation.
+/// A node whose key cannot be parsed gets no epoch. It must not block the others, especially during a revocation.
 fn read_key(of: Recipient, bytes: &[u8]) -> Option<Addressee> {
     let key = NodePublicKey::decode(bytes)
         .inspect_err(|error| tracing::error!(?of, %error, "cannot parse an envelope key in the node registry"));

@@ -1,9 +1,10 @@
-//! Takes the steps of a reseal: opens the next values of a job, and seals them under the current data key of their
+//! Runs the steps of a reseal. Each decrypts the job's next values, and seals them under the current data key of their
 //! store's domain.
 //!
 //! **Invariants**
 //! 1. A new sealed value replaces the only copy of the old one. So it is opened and compared before it is proposed.
-//! 2. A value that does not open stays as it is, with its data key. The job counts it, logs its secret, and goes on.
+//! 2. A value that cannot be opened keeps its ciphertext and data key. The job counts it, logs its secret, and
+//!    continues.
 
 use std::sync::Arc;
 
@@ -24,17 +25,18 @@ use crate::{
 /// milliseconds.
 const VALUES_AT_A_TIME: usize = 250;
 const BYTES_AT_A_TIME: usize = 1 << 20;
-/// One step looks at no more secrets than this, even if none of them needs anything.
+/// One step examines at most this many secrets, even if none of them needs resealing.
 const SECRETS_AT_A_TIME: u32 = 2_000;
 
 /// Proposes one command. Returns false if no job is open.
 pub(super) async fn propose_next_step(core: &Arc<Core>) -> Result<bool, PublicError> {
     let state = core.consensus.local_state();
-    // The job of a store goes first, because edges of its new domain wait for it.
+    // A per-store job has priority, because the edges of the store's new domain are waiting for it.
     let Some((within, job)) = state.reseals().map_err(corrupt)?.into_iter().rfind(|(_, job)| job.ended.is_none())
     else {
         return Ok(false);
     };
+
     let values = job.values_resealed;
     let unreadable = job.values_unreadable;
     let planner = core.clone();
@@ -61,10 +63,12 @@ fn plan_step(
     let Some(mut secret) = state.next_kept_secret(within, job.cursor).map_err(corrupt)? else {
         return Ok(CommandBody::FinishReseal(from));
     };
+
     let account = secret.record.account;
     let store = secret.record.store;
     let domain = state.domain_of_store(store).map_err(corrupt)?;
     let key = SealingKey::choose(core, state, account, &domain, VALUES_AT_A_TIME)?;
+
     let step = ResealStep {
         from,
         account,
@@ -80,11 +84,12 @@ fn plan_step(
         let Some(next) = state.next_kept_secret(Some(store), Some((store, secret.id))).map_err(corrupt)? else { break };
         secret = next;
     }
-    let new_dek = plan.key.new_dek.filter(|_| !plan.step.values.is_empty());
+
+    let new_dek = if plan.step.values.is_empty() { None } else { plan.key.new_dek };
     Ok(CommandBody::ResealValues(Box::new(ResealStep { new_dek, ..plan.step })))
 }
 
-/// A step while its values are collected.
+/// A step under construction.
 struct Plan<'a> {
     core: &'a Core,
     state: &'a State,
@@ -96,7 +101,7 @@ struct Plan<'a> {
 }
 
 impl Plan<'_> {
-    /// Adds the values of a secret that need it. Returns false if the step is full before all of them are in it.
+    /// Adds a secret's values that need resealing. Returns false if the step fills up before all are added.
     fn add_secret(&mut self, secret: &KeptSecret) -> Result<bool, PublicError> {
         let mut unreadable = 0;
         for (id, value) in &secret.values {
@@ -107,12 +112,14 @@ impl Plan<'_> {
             if self.step.values.len() >= VALUES_AT_A_TIME || self.bytes >= BYTES_AT_A_TIME {
                 return Ok(false);
             }
-            match self.seal_again(secret, *id, value)? {
+
+            match self.reseal_value(secret, *id, value)? {
                 Some(resealed) => self.step.values.push(resealed),
                 None => unreadable += 1,
             }
             self.bytes += value.sealed.plaintext_len();
         }
+
         self.step.last_done = Some(secret.id);
         self.step.secrets_done += 1;
         self.step.values_unreadable += unreadable;
@@ -121,7 +128,7 @@ impl Plan<'_> {
 
     /// Returns `None` if the value is corrupt. If only this node lacks its key, that is an error, and the step is tried
     /// again.
-    fn seal_again(
+    fn reseal_value(
         &self,
         secret: &KeptSecret,
         id: ValueId,
@@ -142,9 +149,10 @@ impl Plan<'_> {
                 return Ok(None);
             }
         };
-        let place = (secret.record.store, secret.id, &secret.record.name);
-        let sealed = self.key.seal(self.core, place, id, plaintext.expose())?;
-        if self.key.open(self.core, place, &sealed).map_err(not_sealed)?.expose() != plaintext.expose() {
+
+        let location = (secret.record.store, secret.id, &secret.record.name);
+        let sealed = self.key.seal(self.core, location, id, plaintext.expose())?;
+        if self.key.open(self.core, location, &sealed).map_err(not_sealed)?.expose() != plaintext.expose() {
             return Err(PublicError::new(
                 ErrorKind::Internal,
                 "a re-encrypted value does not decrypt to its original plaintext",

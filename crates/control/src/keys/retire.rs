@@ -1,4 +1,4 @@
-//! Retires old key epochs: wraps their data keys again under the active epoch, then destroys them.
+//! Retires old key epochs: rewraps their data keys under the active epoch, then destroys the epochs.
 //!
 //! Each rotation, and each revocation of a node that holds keys, starts a new epoch, but a node can hold at most
 //! [`OPEN_EPOCHS_MAX`]. Retiring an epoch does not protect old values from the revoked node, which had their data keys,
@@ -13,7 +13,7 @@
 use state::{
     CommandBody, KekStep, Rewrap, State,
     limits::{OPEN_EPOCHS_MAX, REQUEST_AGE},
-    record::{KekEpochRecord, KekState, WrappedDek},
+    record::{DekRecord, KekEpochRecord, KekState, WrappedDek},
 };
 use wire::PublicError;
 
@@ -29,8 +29,8 @@ use crate::{
 const SETTLED_MS: u64 = 5_000;
 /// If more epochs than this are open, do not wait until their requests are forgotten.
 const CROWDED: usize = OPEN_EPOCHS_MAX / 2;
-/// A changing fleet retires an epoch each hour, with an envelope for every node. The oldest goes early if the later
-/// ones have more envelopes than this, which take 60 MB.
+/// A fleet with churn retires an epoch every hour, with an envelope for every node. The oldest is destroyed early if
+/// the later ones have more envelopes than this, which take 60 MB.
 const RETIRED_ENVELOPES_MAX: u64 = 50_000;
 /// A command has at most this many data keys, which take about 100 KiB.
 const KEYS_AT_A_TIME: usize = 500;
@@ -39,46 +39,68 @@ const KEYS_AT_A_TIME: usize = 500;
 pub(super) async fn propose_next_step(core: &Core) -> Result<bool, PublicError> {
     let state = core.consensus.local_state();
     let epochs = keys::all_epochs(&state).map_err(corrupt)?;
-    // The envelopes of a large fleet go in several steps.
-    if let Some(left) =
+
+    // Finish destroying an epoch first. Deleting a large fleet's envelopes takes several steps.
+    if let Some(destroyed) =
         epochs.iter().find(|epoch| epoch.state == KekState::Destroyed && state.has_envelopes(&epoch.domain, epoch.n))
     {
         drop(state);
-        core.propose_own(CommandBody::KekEpoch { domain: left.domain.clone(), epoch: left.n, step: KekStep::Destroy })
-            .await?;
+        core.propose_own(CommandBody::KekEpoch {
+            domain: destroyed.domain.clone(),
+            epoch: destroyed.n,
+            step: KekStep::Destroy,
+        })
+        .await?;
         return Ok(true);
     }
-    let Some((over, active)) = find_due(core, &state, &epochs).await? else { return Ok(false) };
-    if let Some(body) = client_secrets::plan_reseal(core, &state, &over)? {
+
+    let Some((retired, active)) = find_due(core, &state, &epochs).await? else { return Ok(false) };
+    if let Some(body) = client_secrets::plan_reseal(core, &state, &retired)? {
         drop(state);
         return core.propose_own(body).await.map(|_| true);
     }
-    let keys = state.deks_under(&over.domain, over.n, KEYS_AT_A_TIME).map_err(corrupt)?;
+
+    // Rewrap the next batch of data keys, or destroy the epoch if none is left.
+    let keys = state.deks_under(&retired.domain, retired.n, KEYS_AT_A_TIME).map_err(corrupt)?;
     let body = if keys.is_empty() {
-        CommandBody::KekEpoch { domain: over.domain.clone(), epoch: over.n, step: KekStep::Destroy }
+        CommandBody::KekEpoch { domain: retired.domain.clone(), epoch: retired.n, step: KekStep::Destroy }
     } else {
-        let anew = |dek: &state::record::DekRecord| -> Result<Option<Rewrap>, PublicError> {
-            let Some(wrap) = dek.wrap(&over.domain) else { return Ok(None) };
-            let name = seal::DekName { account: dek.account, dek: dek.id };
-            let from = seal::DekWrap { epoch: wrap.epoch, bytes: &wrap.bytes };
-            let wrapped = core.ring.rewrap_dek(&*core.entropy, name, (&over.domain, from), (&over.domain, active.n));
-            let bytes = wrapped.map_err(not_sealed)?.as_bytes().to_vec();
-            let wrap = WrappedDek { domain: over.domain.clone(), epoch: active.n, bytes };
-            Ok(Some(Rewrap { account: dek.account, dek: dek.id, from: over.n, wrap }))
-        };
-        let items = keys.iter().filter_map(|dek| anew(dek).transpose()).collect::<Result<_, _>>()?;
+        let items = keys
+            .iter()
+            .filter_map(|dek| rewrap_dek(core, dek, &retired, &active).transpose())
+            .collect::<Result<_, _>>()?;
         CommandBody::RewrapDeks { items }
     };
     drop(state);
     core.propose_own(body).await?;
-    let domain = &over.domain;
-    let epoch = over.n;
+
+    let domain = &retired.domain;
+    let epoch = retired.n;
     if keys.is_empty() {
         tracing::info!(%domain, %epoch, "destroyed an old key epoch");
     } else {
         tracing::info!(%domain, %epoch, keys = keys.len(), under = %active.n, "rewrapped data keys");
     }
     Ok(true)
+}
+
+/// Rewraps a data key under the active epoch. Returns `None` if it is not wrapped for the retired epoch's domain.
+fn rewrap_dek(
+    core: &Core,
+    dek: &DekRecord,
+    retired: &KekEpochRecord,
+    active: &KekEpochRecord,
+) -> Result<Option<Rewrap>, PublicError> {
+    let domain = &retired.domain;
+    let Some(wrap) = dek.wrap(domain) else { return Ok(None) };
+
+    let name = seal::DekName { account: dek.account, dek: dek.id };
+    let from = seal::DekWrap { epoch: wrap.epoch, bytes: &wrap.bytes };
+    let wrapped = core.ring.rewrap_dek(&*core.entropy, name, (domain, from), (domain, active.n));
+    let bytes = wrapped.map_err(not_sealed)?.as_bytes().to_vec();
+
+    let wrap = WrappedDek { domain: domain.clone(), epoch: active.n, bytes };
+    Ok(Some(Rewrap { account: dek.account, dek: dek.id, from: retired.n, wrap }))
 }
 
 /// Finds the oldest epoch that is due, and the active epoch of its domain. A domain is skipped while one of its nodes
@@ -91,6 +113,7 @@ async fn find_due(
     let now = keys::now(core, state);
     let crowded = is_crowded(epochs);
     let rotation = state.kek_rotation().map_err(corrupt)?.unwrap_or_default();
+
     let mut due = Vec::new();
     for epoch in epochs.iter().filter(|epoch| epoch.state == KekState::Retired) {
         let next = epochs.iter().find(|next| next.domain == epoch.domain && next.n > epoch.n);
@@ -100,21 +123,25 @@ async fn find_due(
         let later = later.count() as u64;
         let is_too_costly =
             later > 0 && later * u64::from(state.count_members().map_err(corrupt)?) > RETIRED_ENVELOPES_MAX;
-        let is_over = next.is_some_and(|next| crowded || is_too_costly || next.created.plus(REQUEST_AGE) <= now);
+        let is_expired = next.is_some_and(|next| crowded || is_too_costly || next.created.plus(REQUEST_AGE) <= now);
+
         // A rotation moves the data keys at once, although their epoch is kept.
         let is_rotated = rotation.replaces_epoch(&epoch.domain, epoch.n);
-        if is_over || is_rotated && state.epoch_uses(&epoch.domain, epoch.n).map_err(corrupt)? > 0 {
+        if is_expired || is_rotated && state.epoch_uses(&epoch.domain, epoch.n).map_err(corrupt)? > 0 {
             due.push(epoch);
         }
     }
-    due.dedup_by_key(|over| over.domain.clone());
-    due.sort_by_key(|over| over.domain.is_global());
+
+    // Keep the oldest due epoch of each domain, and handle `global` last.
+    due.dedup_by_key(|retired| retired.domain.clone());
+    due.sort_by_key(|retired| retired.domain.is_global());
+
     let held = |epoch: &KekEpochRecord| core.ring.has_epoch(&epoch.domain, epoch.n);
-    for over in due {
-        let Some(active) = state.active_kek_epoch(&over.domain).map_err(corrupt)? else { continue };
+    for retired in due {
+        let Some(active) = state.active_kek_epoch(&retired.domain).map_err(corrupt)? else { continue };
         let is_settled = now.get().saturating_sub(active.created.get()) >= SETTLED_MS;
-        if is_settled && held(&active) && held(over) && recipients::has_all_envelopes(state, &active).await? {
-            return Ok(Some((over.clone(), active)));
+        if is_settled && held(&active) && held(retired) && recipients::has_all_envelopes(state, &active).await? {
+            return Ok(Some((retired.clone(), active)));
         }
     }
     Ok(None)

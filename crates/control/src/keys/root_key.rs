@@ -1,10 +1,10 @@
-//! Ends the use of root key files once keepers have taken their place.
+//! Retires root key files once keepers have replaced them.
 //!
-//! A root key file (`keys.root`) lies on a control node's disk and opens every epoch, so it defeats that node's keeper.
-//! But a cluster without keepers relies on it as a spare, which unlocks a node that lacks an envelope. So the leader
-//! retires the root key only when every control node is running with keepers that work. `apply` then checks that no
-//! epoch needs the root key any more. The log still holds the envelopes for the root key, so [`rotate`](super::rotate)
-//! then replaces the KEKs.
+//! A root key file (`keys.root`) is stored on a control node's disk and opens every epoch, so it defeats that node's
+//! keeper. But a cluster without keepers relies on it to unlock a node that lacks an envelope. So the leader retires
+//! the root key only when every control node is running with working keepers. `apply` then checks that no epoch still
+//! needs the root key. The log still holds the root key's envelopes, so [`rotate`](super::rotate) then replaces the
+//! KEKs.
 
 use seal::FileRoot;
 use state::{CommandBody, Feature, Principal, State};
@@ -17,13 +17,12 @@ use crate::{
     operations::write::convert_judgement,
 };
 
-/// Opens this node's root key file, so that an epoch can be sealed for it. Returns none if there is none, or if it is
-/// retired. A control node's key replacement also ends its use, because the file may have leaked with that node's old
-/// keys.
+/// Opens this node's root key file, so that an epoch can be sealed for it. Returns `None` if it is missing or retired,
+/// or if a control node has replaced its keys, because the file may have leaked with the old ones.
 pub(crate) fn open_for_sealing(core: &Core, state: &State) -> Option<FileRoot> {
     let is_unexposed =
         state.control_nodes().ok()?.iter().all(|(node, _)| matches!(state.replaced_keys(*node), Ok(None)));
-    (is_unexposed && matches!(state.root_key_retired(), Ok(None))).then(|| core.enrolment.root())?
+    if is_unexposed && matches!(state.root_key_retired(), Ok(None)) { core.enrolment.root() } else { None }
 }
 
 /// Counts the epochs that a root key file opens.
@@ -35,6 +34,7 @@ pub(crate) fn count_epochs(state: &State) -> Result<usize, PublicError> {
 /// Lists the reasons why the root key cannot be retired yet.
 pub(crate) fn list_blockers(core: &Core, state: &State) -> Result<Vec<String>, PublicError> {
     let mut blockers: Vec<_> = keepers::list_control_nodes(core, state)?.iter().filter_map(describe_blocker).collect();
+
     let level = state.feature_level().map_err(corrupt)?;
     let needed = Feature::RootKeyRetirement.level();
     if level < needed {
@@ -58,14 +58,15 @@ fn describe_blocker(node: &v1::NodeKeepers) -> Option<String> {
     Some(format!("{} {why}", node.node_name))
 }
 
-/// Retires the root key if nothing stands in the way. Only the leader calls this, again and again.
+/// Retires the root key if nothing blocks it. The leader calls this periodically.
 pub(crate) async fn retire_if_due(core: &Core) -> Result<(), PublicError> {
     let state = core.consensus.local_state();
-    // Look at this node first, because a cluster without keepers comes here twice a second for ever.
+    // Do the cheap local check first, because a cluster without keepers runs this twice a second forever.
     let has_keeper = core.standings.keepers(core.node).is_some_and(|report| !report.keepers.is_empty());
     if !has_keeper || count_epochs(&state)? == 0 || !list_blockers(core, &state)?.is_empty() {
         return Ok(());
     }
+
     drop(state);
     core.propose_own(CommandBody::RetireRootKey).await?;
     tracing::info!("every control node has a keeper, so the cluster no longer uses root key files: destroy them");

@@ -1,5 +1,5 @@
-//! Replaces KEKs while the cluster serves: when an operator asks for it, when a KEK has reached its age, after edges
-//! have left, and after the root key was retired.
+//! Rotates KEKs online: on an operator's request, when a KEK reaches its maximum age, after edges have left, and after
+//! the root key is retired.
 //!
 //! 1. The leader announces a new epoch, with envelopes. [`epochs`](super::epochs) adds those that did not fit.
 //! 2. When every node has an envelope, and has had the time to open it, the leader activates the epoch. From then on,
@@ -7,11 +7,10 @@
 //! 3. [`retire`] wraps the existing data keys under the new epoch. That ends the rotation.
 //! 4. A day later, `retire` destroys the old epoch.
 //!
-//! Departures need only steps 1, 2 and 4. The edges that left had the data keys, so it gains nothing to wrap these
-//! anew.
+//! Departures need only steps 1, 2 and 4. The edges that left had the data keys, so rewrapping them gains nothing.
 //!
-//! An edge that is away holds nothing up. Its envelope is in the state, and reaches it before any change that needs the
-//! key. If it has missed an epoch that is destroyed by now, it gets a snapshot instead of the changes.
+//! An offline edge does not block a rotation. Its envelope is in the state, and reaches it before any change that needs
+//! the key. If it missed an epoch that has since been destroyed, it gets a snapshot instead of the changes.
 
 use std::time::Duration;
 
@@ -31,7 +30,7 @@ use crate::{
 
 /// An epoch is announced for this long before it becomes active. By then, the control nodes have opened it.
 const ANNOUNCED_MS: u64 = 2_000;
-/// Key replacements cause one epoch in this time for each node of the cluster.
+/// Multiplied by the number of nodes, this is the minimum interval between epochs caused by node key replacements.
 const PAUSE_PER_NODE: Duration = Duration::from_millis(50);
 
 /// Proposes one command. Returns false if there is nothing to do now.
@@ -40,6 +39,7 @@ pub(super) async fn propose_next_step(core: &Core) -> Result<bool, PublicError> 
     if !state.supports(Feature::KekRotation).map_err(corrupt)? {
         return Ok(false);
     }
+
     let epochs = keys::all_epochs(&state).map_err(corrupt)?;
     let urgent = match advance_announced(core, &state, &epochs).await? {
         None => follow_departures(core, &state, &epochs).await?,
@@ -51,6 +51,7 @@ pub(super) async fn propose_next_step(core: &Core) -> Result<bool, PublicError> 
         (None, None) => request_if_due(core, &state, &epochs)?,
     };
     drop(state);
+
     let Some(body) = body else { return Ok(false) };
     let kind = body.kind();
     core.propose_own(body).await?;
@@ -58,17 +59,17 @@ pub(super) async fn propose_next_step(core: &Core) -> Result<bool, PublicError> 
     Ok(true)
 }
 
-/// Activates an announced epoch that is ready. Retires one that a revocation or a restore has overtaken, because the
-/// nodes that were shut out may have it.
+/// Activates an announced epoch that is ready. Retires one that a revocation or a restore has superseded, because the
+/// revoked nodes may have it.
 async fn advance_announced(
     core: &Core,
     state: &State,
     epochs: &[KekEpochRecord],
 ) -> Result<Option<CommandBody>, PublicError> {
     for announced in epochs.iter().filter(|epoch| epoch.state == KekState::Announced) {
-        let is_overtaken = epochs.iter().any(|other| other.domain == announced.domain && other.n > announced.n);
+        let is_superseded = epochs.iter().any(|other| other.domain == announced.domain && other.n > announced.n);
         let has_waited = keys::now(core, state).get().saturating_sub(announced.created.get()) >= ANNOUNCED_MS;
-        let step = if is_overtaken {
+        let step = if is_superseded {
             KekStep::Retire
         } else if has_waited && recipients::has_all_envelopes(state, announced).await? {
             KekStep::Activate
@@ -97,8 +98,7 @@ async fn follow_departures(
     Ok(None)
 }
 
-/// Returns when the leader announces the epoch that the departures from a domain share, or none if no departure waits
-/// for one.
+/// Returns when the leader will announce the shared epoch for a domain's departures, or `None` if none is pending.
 pub(crate) fn find_departures_due(state: &State, domain: &KeyDomain) -> Result<Option<UnixMillis>, PublicError> {
     let waiting = state.list_waiting_departures(domain).map_err(corrupt)?;
     Ok(waiting.iter().map(|(_, departures)| departures.first.plus(DEPARTURES_SHARED_FOR)).min())
@@ -111,7 +111,7 @@ async fn announce_next(core: &Core, state: &State, domain: &KeyDomain) -> Result
     Ok(CommandBody::KekEpoch { domain, epoch, step: KekStep::Announce { commitment, envelopes } })
 }
 
-/// Announces the next epoch that the rotation needs, or ends the rotation when all is done.
+/// Announces the next epoch that the rotation needs, or finishes the rotation.
 async fn continue_rotation(
     core: &Core,
     state: &State,
@@ -120,19 +120,22 @@ async fn continue_rotation(
 ) -> Result<Option<CommandBody>, PublicError> {
     for (domain, replaces) in &rotation.replaces {
         let newest = epochs.iter().rfind(|epoch| epoch.domain == *domain);
-        // A node has replaced its keys. While a fleet does that, each new epoch is outdated at once, and costs an
-        // envelope for every node.
+
+        // Throttle epochs caused by node key replacements. While a whole fleet replaces its keys, each new epoch is
+        // outdated at once, and costs an envelope for every node.
         let pause = PAUSE_PER_NODE.saturating_mul(state.count_members().map_err(corrupt)?).min(DEPARTURES_SHARED_FOR);
         if newest.is_some_and(|newest| newest.n < *replaces && keys::now(core, state) < newest.created.plus(pause)) {
             continue;
         }
-        // While the epochs are crowded, the room that is left belongs to revocations.
+
+        // When many epochs are open, the remaining capacity is reserved for revocations.
         if newest.is_some_and(|newest| newest.n <= *replaces && newest.state != KekState::Announced)
             && !retire::is_crowded(epochs)
         {
             return announce_next(core, state, domain).await.map(Some);
         }
     }
+
     Ok(state.find_unfinished_domain(rotation).map_err(corrupt)?.is_none().then_some(CommandBody::FinishKekRotation))
 }
 
@@ -140,33 +143,38 @@ fn request_if_due(core: &Core, state: &State, epochs: &[KekEpochRecord]) -> Resu
     let now = keys::now(core, state);
     let due = list_due_times(state, epochs)?.into_iter().filter(|(_, at)| *at <= now);
     let mut domains: Vec<_> = due.map(|(domain, _)| domain).collect();
-    if let Some(retired) =
-        state.root_key_retired().map_err(corrupt)?.filter(|retired| domains.is_empty() && *retired <= now)
+
+    // Also rotate the KEKs that the retired root key could open.
+    if let Some(retired) = state.root_key_retired().map_err(corrupt)?
+        && domains.is_empty()
+        && retired <= now
     {
         let exposed = epochs.iter().filter(|epoch| epoch.state == KekState::Active && epoch.created <= retired);
         domains.extend(exposed.map(|epoch| epoch.domain.clone()));
     }
+
     Ok((!domains.is_empty()).then_some(CommandBody::RotateKek { domains, reseal: false }))
 }
 
-/// Lists the times at which the leader will replace the active KEKs. The list is empty if it does not do that.
+/// Lists when the leader will rotate each active KEK. The list is empty if scheduled rotation is off.
 pub(crate) fn list_due_times(
     state: &State,
     epochs: &[KekEpochRecord],
 ) -> Result<Vec<(KeyDomain, UnixMillis)>, PublicError> {
     let settings = state.key_settings().map_err(corrupt)?;
-    let Some(every) = settings.kek_every_ms else { return Ok(Vec::new()) };
-    // Departures and revocations bring new epochs without a reseal. They must not put off the rotation that brings one.
+    let Some(interval_ms) = settings.kek_every_ms else { return Ok(Vec::new()) };
+
+    // Departures and revocations create epochs without a reseal. They must not postpone the rotation that includes one.
     let resealed = if settings.reseal_after_rotation { find_last_reseal(state).map_err(corrupt)? } else { None };
     let find_due = |epoch: &KekEpochRecord| {
         let since = resealed.map_or(epoch.created, |resealed| resealed.min(epoch.created));
-        (epoch.domain.clone(), UnixMillis::new(since.get().saturating_add(every)))
+        (epoch.domain.clone(), UnixMillis::new(since.get().saturating_add(interval_ms)))
     };
     Ok(epochs.iter().filter(|epoch| epoch.state == KekState::Active).map(find_due).collect())
 }
 
-/// Returns when the last reseal of all values began. If there was none, the founding counts: the registry keeps the
-/// first control node.
+/// Returns when the last reseal of all values began. If there was none, returns the bootstrap time, which is when the
+/// first control node was registered.
 fn find_last_reseal(state: &State) -> Result<Option<UnixMillis>, RecordError> {
     match state.reseals()?.first() {
         Some((None, job)) => Ok(Some(job.began)),

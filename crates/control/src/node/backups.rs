@@ -1,11 +1,10 @@
-//! Remembers the backups of this node. The state has the cluster's newest one, but only from feature level 8 on.
+//! Tracks this node's own backups. The state records the cluster's newest backup, but only from feature level 8.
 
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use state::record::LastBackupRecord;
 
-/// The facts about backups that this node has seen by itself.
 pub(crate) struct Backups {
     /// The interval of the schedule, if there is one.
     pub(crate) every: Option<Duration>,
@@ -22,7 +21,7 @@ impl Backups {
         *self.own.lock()
     }
 
-    /// Remembers a backup of this node, unless it knows a newer one.
+    /// Records a backup by this node, unless a newer one is known.
     pub(crate) fn remember(&self, backup: LastBackupRecord) {
         let mut own = self.own.lock();
         if own.is_none_or(|own| (own.index, own.saved) <= (backup.index, backup.saved)) {

@@ -1,9 +1,9 @@
-//! Brings a node from an open port to service. It waits for the log, bootstraps or recognises the cluster, unlocks the
-//! keys, and registers nodes.
+//! The second phase of startup, after the port is open. The node waits for the log, bootstraps or verifies the cluster,
+//! unlocks its keys, and registers the configured nodes.
 //!
-//! The port is open before that. A voter needs the others to confirm its log, so they must reach it. And a node that
-//! waits to be added must hear when it was. Until all is done, public services answer `unavailable`, and `/readyz` says
-//! what the node is waiting for.
+//! The port must be open first: other voters need to reach this one to confirm its log, and a joining node needs to
+//! learn that it was added. Until startup completes, public services return `unavailable`, and `/readyz` reports what
+//! the node is waiting for.
 
 use std::{sync::Arc, time::Duration};
 
@@ -34,10 +34,10 @@ use crate::{
 /// The node's membership and other conditions are checked this often.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Bringing a node up needs these parts beside [`Core`].
+/// What [`bring_up`] needs in addition to [`Core`].
 pub(crate) struct Startup {
     pub(crate) config: ControlConfig,
-    /// This is `None` on a node without a root key.
+    /// `None` on a node without a root key.
     pub(crate) root: Option<FileRoot>,
     pub(crate) signing_key: [u8; 32],
     pub(crate) register: Vec<NewNode>,
@@ -50,22 +50,28 @@ pub(crate) struct Checks {
     pub(crate) quorum: Check,
     pub(crate) progress: Check,
     pub(crate) clock: Check,
-    pub(crate) accepting: (Check, Entrance),
+    pub(crate) accepting: Check,
+    /// The source of the connection rejections that `accepting` reports.
+    pub(crate) entrance: Entrance,
     pub(crate) snapshot_file: Check,
     pub(crate) replayed: Check,
     pub(crate) unlocked: Check,
     pub(crate) serving: Check,
 }
 
-/// Brings the node up. This takes as long as others need to answer. It returns an error only if waiting cannot help.
+/// Brings the node up, waiting for its peers for as long as necessary. Fails only if waiting cannot help.
 pub(crate) async fn bring_up(core: &Arc<Core>, parts: Startup) -> Result<(), ControlError> {
     let Startup { config, root, signing_key, register, checks } = parts;
-    let Checks { member, quorum, progress, clock, accepting, snapshot_file, replayed, unlocked, serving } = checks;
+    let Checks { member, quorum, progress, clock, accepting, entrance, snapshot_file, replayed, unlocked, serving } =
+        checks;
+
     membership::watch(core, member.clone());
     quorum::watch(core, quorum.clone());
     progress::watch(core, progress);
     clock::watch(core.clone(), clock);
-    watch_trouble(core.clone(), accepting, snapshot_file);
+    watch_resources(core.clone(), accepting, entrance, snapshot_file);
+
+    // Wait until the log is replayed and confirmed by a quorum.
     loop {
         match core.consensus.recovered().await {
             Ok(()) => break,
@@ -73,12 +79,15 @@ pub(crate) async fn bring_up(core: &Arc<Core>, parts: Startup) -> Result<(), Con
             Err(error @ ReadError::Stopped(_)) => return Err(error.into()),
         }
     }
+
     // A quorum has just confirmed a leader.
     replayed.ready();
     quorum.ready();
     if core.consensus.membership().is_member(core.node) {
         member.ready();
     }
+
+    // Verify the existing cluster, or bootstrap a new one.
     match core.consensus.local_state().settings()? {
         Some(settings) if settings.cluster != core.cluster => {
             let path = config.node.data_dir.clone();
@@ -98,8 +107,8 @@ pub(crate) async fn bring_up(core: &Arc<Core>, parts: Startup) -> Result<(), Con
                     .duration()
                     .map(|duration| duration.as_millis() as u64),
                 lease_ms: config.cluster.lease.as_millis() as u64,
-                // This is the highest level that the founding nodes support, because there is only this one. The feed
-                // checks the level of edges that come later.
+                // This is the only node at bootstrap, so use its highest level. The feed checks the level of edges that
+                // join later.
                 feature_level: core.level_max,
                 ..SettingsRecord::defaults(core.cluster)
             };
@@ -113,7 +122,8 @@ pub(crate) async fn bring_up(core: &Arc<Core>, parts: Startup) -> Result<(), Con
         }
     }
     add_recovery_slot(core).await;
-    // A node that can open no epoch still serves metadata and the feed, and says that it is locked.
+
+    // Unlock the keys. A locked node still serves metadata and the feed.
     let provider = root.as_ref().map(|root| root as &dyn RootProvider);
     match keys::unlock(core, provider) {
         Ok(()) => unlocked.ready(),
@@ -127,6 +137,7 @@ pub(crate) async fn bring_up(core: &Arc<Core>, parts: Startup) -> Result<(), Con
     }
     // Only unlocking needed the root key (P10).
     drop(root);
+
     while let Err(error) = bootstrap::register(core, &register).await {
         // With other voters, the log may have no leader at the moment. A single voter gains nothing by waiting.
         if core.consensus.membership().voters.len() < 2 {
@@ -136,9 +147,12 @@ pub(crate) async fn bring_up(core: &Arc<Core>, parts: Startup) -> Result<(), Con
         serving.not_ready("cannot register the configured nodes yet: see this node's log");
         core.clock.sleep(POLL_INTERVAL).await;
     }
+
     // If this fails, a job retries it and logs the error.
     let _ = housekeeping::report_address_and_level(core).await;
     core.publisher.acks().expect_nodes(list_subscribers(&core.consensus.local_state())?);
+
+    // Start the background jobs.
     let file = config.node.data_dir.join("marks");
     chain_points::restore(&core.publisher, &file);
     chain_points::start_job(core, file);
@@ -156,20 +170,22 @@ pub(crate) async fn bring_up(core: &Arc<Core>, parts: Startup) -> Result<(), Con
     Ok(())
 }
 
-/// Lists the keys of `[cluster]` that differ from both their default and the value in force, with that value.
+/// Lists the `[cluster]` keys that differ from both their default and the effective value, with the effective value.
 fn list_ignored_settings(config: &NewCluster, settings: &SettingsRecord) -> Vec<(&'static str, String)> {
-    let usual = NewCluster::default();
+    let defaults = NewCluster::default();
     let keys = [
         (
             "cluster.edge_offline_max",
             config.edge_offline_max.duration(),
-            usual.edge_offline_max.duration(),
+            defaults.edge_offline_max.duration(),
             settings.edge_offline_max_ms,
         ),
-        ("cluster.lease", Some(config.lease), Some(usual.lease), Some(settings.lease_ms)),
+        ("cluster.lease", Some(config.lease), Some(defaults.lease), Some(settings.lease_ms)),
     ];
-    let ignored =
-        keys.into_iter().filter(|(_, set, usual, in_force)| set != usual && set.map(types::to_millis) != *in_force);
+
+    let ignored = keys
+        .into_iter()
+        .filter(|(_, set, defaults, in_force)| set != defaults && set.map(types::to_millis) != *in_force);
     ignored
         .map(|(key, .., in_force)| {
             (key, in_force.map(Duration::from_millis).map_or("never".to_owned(), types::roughly))
@@ -177,8 +193,8 @@ fn list_ignored_settings(config: &NewCluster, settings: &SettingsRecord) -> Vec<
         .collect()
 }
 
-/// Lets the recovery key open this node's locked keys. A node that has joined, or has just got a keeper, finds that key
-/// only in the state.
+/// Lets the recovery key decrypt this node's key file. A node that has just joined, or just adopted a keeper, can get
+/// that key only from the state.
 async fn add_recovery_slot(core: &Core) {
     let add = async || -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
         let Some(recovery) = core.consensus.local_state().recovery()? else { return Ok(()) };
@@ -192,14 +208,14 @@ async fn add_recovery_slot(core: &Core) {
     }
 }
 
-/// Shows in `/readyz` when callers are turned away, and when no snapshot file can be written. The node goes on in both
-/// cases.
-fn watch_trouble(core: Arc<Core>, (accepting, entrance): (Check, Entrance), snapshot_file: Check) {
+/// Reports rejected connections and failed snapshot writes in `/readyz`. The node stays ready in both cases.
+fn watch_resources(core: Arc<Core>, accepting: Check, entrance: Entrance, snapshot_file: Check) {
     core.jobs.clone().watch(Job::new("check_resources", POLL_INTERVAL), move || {
         match entrance.describe_recent_rejections() {
             None => accepting.ready(),
             Some(why) => accepting.ready_with_limits(why),
         }
+
         match core.consensus.status().snapshot_trouble {
             None => snapshot_file.ready(),
             Some(trouble) => snapshot_file
@@ -223,7 +239,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn changed_cluster_setting_is_listed_and_an_omitted_one_is_not() {
+    fn only_changed_cluster_settings_are_reported_as_ignored() {
         let settings =
             SettingsRecord { lease_ms: 5000, ..SettingsRecord::defaults(types::ClusterId::from_bytes([1; 16])) };
         let config = NewCluster { edge_offline_max: "30d".parse().unwrap(), ..NewCluster::default() };

@@ -1,5 +1,5 @@
-//! Keeps sparse chain points in a file. With them the node notices an edge whose history differs from its own (a fork),
-//! even after a restart, or if the edge is too old for the window of recent changes.
+//! Persists sparse chain points. They let the node detect an edge whose history has forked from its own, even after a
+//! restart, or if the edge is behind the window of recent changes.
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
@@ -8,11 +8,10 @@ use runtime::jobs::{Job, Outcome};
 
 use crate::{core::Core, keys::run_blocking};
 
-/// New chain points are written this often. A crash loses the newest ones, and the replayed log makes them again.
+/// How often chain points are saved. A crash loses the newest ones, but log replay recreates them.
 const INTERVAL: Duration = Duration::from_secs(60);
 
-/// Gives the publisher the chain points from before the restart. A corrupt file does not stop the node: the log names
-/// it, and new chain points replace it.
+/// Loads the saved chain points into the publisher. A corrupt file is not fatal: it is logged, and later overwritten.
 pub(crate) fn restore(publisher: &Publisher, file: &PathBuf) {
     let bytes = match std::fs::read(file) {
         Ok(bytes) => bytes,
@@ -25,11 +24,16 @@ pub(crate) fn restore(publisher: &Publisher, file: &PathBuf) {
             );
         }
     };
+
     match feed::decode_chain_points(&bytes) {
         Ok(chain_points) => publisher.restore_chain_points(chain_points),
         Err(error) => {
-            tracing::error!(file = %file.display(), %error, "the saved change chain markers are corrupt; an edge with a diverged history may go undetected \
-                 until new markers are saved")
+            tracing::error!(
+                file = %file.display(),
+                %error,
+                "the saved change chain markers are corrupt; an edge with a diverged history may go undetected \
+                 until new markers are saved"
+            )
         }
     }
 }

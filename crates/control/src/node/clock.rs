@@ -1,9 +1,9 @@
 //! Compares this node's wall clock with those of a quorum of the voters, for `/readyz`.
 //!
-//! A wrong clock harms neither the log ([`consensus::Clocks`]) nor the judgement of tokens and the certificates that
-//! this node issues ([`Core::now`]). But handshakes and the age of what it serves depend on the node's own clock. So
-//! callers should ask another node until the clock is right. If no quorum agrees, nobody knows who is wrong. Then all
-//! nodes stay ready, and a metric and the log report it.
+//! A wrong clock affects neither the log ([`consensus::Clocks`]) nor token validation and certificate issuance
+//! ([`Core::now`]). But TLS handshakes and the age of served data depend on the node's own clock, so callers should use
+//! another node until it is corrected. If no quorum agrees, the wrong clock cannot be identified. Then all nodes stay
+//! ready, and a metric and the log report it.
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,12 +14,11 @@ use types::roughly;
 
 use crate::core::Core;
 
-/// The clock is checked this often, and must be wrong this many times in a row. A clock that was just set is not yet
-/// known to be right.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-const LOOKS: u32 = 3;
+/// The clock must be wrong in this many consecutive checks, because a correction takes a moment to be confirmed.
+const SKEWED_CHECKS_MIN: u32 = 3;
 
-/// A smaller lead of cluster time passes before anybody could act on it.
+/// If cluster time is ahead by less than this, the clocks catch up before anyone could react.
 const LEAD_MIN: Duration = Duration::from_secs(5);
 
 impl Core {
@@ -41,18 +40,19 @@ impl Core {
 
 /// Shows in `/readyz` whether this node's clock or cluster time is wrong.
 pub(crate) fn watch(core: Arc<Core>, check: Check) {
-    let mut wrong = 0;
+    let mut skewed_checks = 0;
     check.ready();
+
     core.jobs.clone().watch(Job::new("check_clock", POLL_INTERVAL), move || {
         match core.consensus.clocks().standing {
             ClockStatus::Differs { ahead_ms } => {
-                wrong += 1;
-                if wrong >= LOOKS {
+                skewed_checks += 1;
+                if skewed_checks >= SKEWED_CHECKS_MIN {
                     check.not_ready(describe_skew(ahead_ms));
                 }
             }
             ClockStatus::Agrees | ClockStatus::Split => {
-                wrong = 0;
+                skewed_checks = 0;
                 // The node stays ready, because the fix must get through a load balancer.
                 match core.describe_time_lead(&core.consensus.local_state()) {
                     Some(lead) => check
@@ -67,9 +67,9 @@ pub(crate) fn watch(core: Arc<Core>, check: Check) {
 }
 
 fn describe_skew(ahead_ms: i64) -> String {
-    let way = if ahead_ms < 0 { "behind" } else { "ahead of" };
+    let direction = if ahead_ms < 0 { "behind" } else { "ahead of" };
     let seconds = ahead_ms.unsigned_abs() / 1000;
-    format!("this node's clock is {seconds} s {way} the clocks of most control nodes: correct it")
+    format!("this node's clock is {seconds} s {direction} the clocks of most control nodes: correct it")
 }
 
 #[cfg(test)]
@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn obstacle_says_which_way_and_how_far() {
+    fn skew_message_includes_direction_and_size() {
         assert_eq!(
             describe_skew(3_600_400),
             "this node's clock is 3600 s ahead of the clocks of most control nodes: correct it"

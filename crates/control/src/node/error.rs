@@ -1,4 +1,4 @@
-//! [`ControlError`] says why a control node did not start.
+//! Startup errors of a control node.
 
 use std::{io, path::PathBuf};
 
@@ -27,7 +27,10 @@ pub enum ControlError {
     #[error("cannot use this node's keys")]
     Keeper(#[from] keeper::KeeperError),
     /// A key file is corrupt.
-    #[error("cannot use the key file {}: restore the file; if it is lost, revoke the node and rejoin it", path.display())]
+    #[error(
+        "cannot use the key file {}: restore the file; if it is lost, revoke the node and rejoin it",
+        path.display()
+    )]
     Key {
         path: PathBuf,
         #[source]
@@ -36,12 +39,7 @@ pub enum ControlError {
     /// The certificate and the configuration name different nodes.
     #[error("the certificate {} is for {certificate}, but the configuration is for {configured}: use the certificate \
         issued for this node", path.display())]
-    Identity {
-        path: PathBuf,
-        certificate: String,
-        /// The configuration names this node.
-        configured: String,
-    },
+    Identity { path: PathBuf, certificate: String, configured: String },
     #[error("cannot set up TLS")]
     Tls(#[from] runtime::tls::TlsError),
     #[error("cannot open the audit log")]
@@ -57,7 +55,7 @@ pub enum ControlError {
          `data_dir` to this node's own data", path.display())]
     OtherCluster {
         path: PathBuf,
-        /// The data belongs to this cluster.
+        /// The cluster that the data belongs to.
         held: ClusterId,
         certificate: ClusterId,
     },

@@ -1,5 +1,5 @@
-//! Some work is left for later, and done in bounded steps: clearing what a deleted store or secret held. This
-//! node also reports its address and feature level when the registry has others.
+//! Background jobs that do deferred work in bounded steps, such as purging a deleted store or secret. One also keeps
+//! this node's address and feature level up to date in the registry.
 
 use std::{sync::Arc, time::Duration};
 
@@ -9,19 +9,22 @@ use wire::PublicError;
 
 use crate::{cluster::enrol::replace, core::Core, keys::root_key};
 
-/// The node looks for open jobs this often.
+/// How often the jobs poll for work.
 const INTERVAL: Duration = Duration::from_millis(500);
 
-/// At most this many reminders are counted. A larger number would say no more.
+/// Caps the count of overdue reminders. A larger number would not be more useful.
 const OVERDUE_MAX: usize = 10_000;
 
 pub(crate) fn start_jobs(core: &Arc<Core>) {
-    let (core, leader, job) =
-        (core.clone(), core.leader_jobs(), |name| Job { delay: INTERVAL, ..Job::new(name, INTERVAL) });
+    let core = core.clone();
+    let leader = core.leader_jobs();
+    let job = |name| Job { delay: INTERVAL, ..Job::new(name, INTERVAL) };
+
     leader.start(job("purge_deleted"), core.clone(), |core| step(purge_deleted(core)));
     leader.start(job("reset_time"), core.clone(), |core| step(continue_time_reset(core)));
     leader.start(job("rotate_ca"), core.clone(), |core| step(replace::maintain_authorities(core)));
     leader.start(job("retire_root_key"), core.clone(), |core| step(root_key::retire_if_due(core)));
+
     core.jobs.start(job("update_registry"), core.clone(), |core| step(report_address_and_level(core)));
     core.jobs.start(job("record_certificate"), core.clone(), |core| step(replace::note_own_certificate(core)));
     core.jobs.clone().watch(job("count_overdue"), move || count_overdue(&core));
@@ -51,8 +54,8 @@ fn count_overdue(core: &Core) {
     }
 }
 
-/// Reports this node's address and feature level if the registry has others, for example after an update. A node that
-/// is not registered reports nothing.
+/// Updates this node's address and feature level in the registry if they changed, for example after an upgrade. Does
+/// nothing on an unregistered node.
 pub(crate) async fn report_address_and_level(core: &Core) -> Result<(), PublicError> {
     let Some(record) = core.consensus.local_state().node(core.node).ok().flatten() else { return Ok(()) };
     let node = core.node;
@@ -61,5 +64,6 @@ pub(crate) async fn report_address_and_level(core: &Core) -> Result<(), PublicEr
     if record.revoked.is_some() || record.address == address && record.feature_level == feature_level {
         return Ok(());
     }
+
     core.propose_own(CommandBody::UpdateNode { node, address, feature_level }).await.map(drop)
 }

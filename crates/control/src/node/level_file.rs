@@ -18,18 +18,16 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The file only improves an error message, so a missing or corrupt one is ignored.
 fn read_level(data: &Path) -> Option<FeatureLevel> {
-    String::from_utf8(runtime::read_checked_file(&data.join(FILE)).ok()?)
-        .ok()?
-        .trim()
-        .parse()
-        .ok()
-        .map(FeatureLevel::new)
+    let bytes = runtime::read_checked_file(&data.join(FILE)).ok()?;
+    let text = String::from_utf8(bytes).ok()?;
+    text.trim().parse().ok().map(FeatureLevel::new)
 }
 
 pub(super) fn require_supported(data: &Path) -> Result<(), ControlError> {
-    read_level(data)
-        .filter(|level| *level > FEATURE_LEVEL_MAX)
-        .map_or(Ok(()), |level| Err(ControlError::TooOld { level }))
+    match read_level(data) {
+        Some(level) if level > FEATURE_LEVEL_MAX => Err(ControlError::TooOld { level }),
+        _ => Ok(()),
+    }
 }
 
 pub(super) fn start_job(core: &Arc<Core>, data: &Path) {

@@ -1,10 +1,9 @@
-//! A control node can serve lookups too, if it is configured to. It follows the path of crate `lookup` over its own
-//! state.
+//! A control node can be configured to serve lookups too. It runs the `lookup` crate over its own state.
 //!
-//! An edge serves only what a verified signature covers. A control node has judged its state itself, so it serves what
-//! it has applied, with its own keys. The age of the state counts from the last tick that was applied, as an edge
-//! counts from a checkpoint. Ticks are commands, so a node that is cut off from its quorum applies none. Its state
-//! grows old, and the node obeys `max_age` and `edge_offline_max` like any edge (P5, P7).
+//! An edge serves only what a verified signature covers. A control node computed its state itself, so it serves what it
+//! has applied, with its own keys. The state's age is measured from the last applied tick, as an edge's is from a
+//! checkpoint. Ticks are commands, so a node that is cut off from the quorum applies none. Its state becomes stale, and
+//! the node enforces `max_age` and `edge_offline_max` like any edge (P5, P7).
 //!
 //! **Invariants**
 //! 1. Nothing is served before the log is replayed and a quorum has confirmed it (`open_when_recovered`). From then on
@@ -16,11 +15,10 @@
 //! **Concurrency**: the task that applies commands calls [`Lookups::applied`] and [`Lookups::ticked`], so these return
 //! at once.
 //!
-//! **Failure**: a locked node answers "unavailable". An error at one listener ends only that listener, and the log
-//! names it.
+//! **Failure**: a locked node returns "unavailable". A listener error is logged, and stops only that listener.
 //!
 //! **Left out**: an edge can serve after a restart without a quorum, but a control node cannot. Before the restart it
-//! may have shown a newer state than its log is known to have committed.
+//! may have served a newer state than its log is known to have committed.
 
 mod listeners;
 
@@ -41,7 +39,7 @@ pub(crate) use self::listeners::{bind, open};
 pub(crate) struct Lookups {
     node: NodeId,
     serving: Arc<Serving>,
-    /// This is false until the state may be shown.
+    /// False until the state may be served.
     open: Mutex<bool>,
     /// Lookups over TLS are served at this address.
     pub(crate) address: OnceLock<SocketAddr>,
@@ -49,7 +47,7 @@ pub(crate) struct Lookups {
 }
 
 impl Lookups {
-    /// Makes lookups that serve nothing yet.
+    /// Nothing is served until [`Lookups::open`] is called.
     pub(crate) fn new(node: NodeId, clock: Arc<dyn Clock>, keys: Arc<KeyRing>) -> Self {
         let serving = Arc::new(Serving::new(clock, keys));
         Self { node, serving, open: Mutex::new(false), address: OnceLock::new(), access_log: OnceLock::new() }
@@ -59,30 +57,30 @@ impl Lookups {
         &self.serving
     }
 
-    /// Shows the state after a batch was applied, or after the whole state was replaced.
+    /// Publishes the state after a batch was applied, or after the whole state was replaced.
     pub(crate) fn applied(&self, state: &State) {
         let open = self.open.lock();
         if *open {
-            self.show(state);
+            self.publish(state);
         }
     }
 
-    /// Takes the time of a tick that was applied. The age counts from it.
+    /// Records the time of an applied tick, from which the state's age is measured.
     pub(crate) fn ticked(&self, time: UnixMillis) {
         if *self.open.lock() {
             self.serving.record_checkpoint(Checkpoint::received(time, &**self.serving.clock()));
         }
     }
 
-    /// Shows the state from now on. `local` returns the newest one. It is called under the lock, so that it cannot
-    /// replace a newer batch that was shown meanwhile.
+    /// Starts serving. `local` returns the newest state. It is called under the lock, so that its result cannot
+    /// overwrite a newer batch that was published in the meantime.
     pub(super) fn open(&self, local: impl FnOnce() -> State) {
         let mut open = self.open.lock();
         *open = true;
-        self.show(&local());
+        self.publish(&local());
     }
 
-    fn show(&self, state: &State) {
+    fn publish(&self, state: &State) {
         match state.node(self.node) {
             Ok(Some(record)) if record.revoked.is_some() => {
                 if !self.serving.is_revoked() {
@@ -93,6 +91,7 @@ impl Lookups {
             Ok(_) => {}
             Err(error) => tracing::error!(%error, "cannot read this node's record: the state is corrupt"),
         }
+
         self.serving.publish_own(state.propagated().clone());
     }
 }

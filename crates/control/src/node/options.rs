@@ -1,4 +1,4 @@
-//! A control node is started with these options.
+//! Options for starting a control node.
 
 use std::sync::Arc;
 
@@ -7,31 +7,29 @@ use runtime::{config::ControlConfig, telemetry::Metrics};
 use seams::{Clock, Disk, Entropy};
 use types::{FeatureLevel, Position};
 
-/// Hears of positions as they are applied, for measurements. Each call comes on the thread that does the work, so it
-/// must return at once.
+/// Observes positions as they are applied, for measurements. It is called on the apply thread, so it must not block.
 pub trait ControlObserver: Send + Sync + 'static {
-    /// Everything up to `position` is committed and applied here. The feed and the lookups hear of it after this.
+    /// Everything up to `position` is committed and applied here. Called before the feed and lookups are notified.
     fn applied(&self, position: Position);
 }
 
 /// The process itself handles logging, the recorder of metrics, and signals.
 pub struct ControlOptions {
-    /// The configuration has been checked. If a port is 0, the system chooses one, and [`crate::Control::address`]
-    /// returns it.
+    /// A validated configuration. If a port is 0, the system chooses one, and [`crate::Control::address`] returns it.
     pub config: ControlConfig,
-    /// The node's private keys. Without them, the start makes one attempt to open them.
+    /// The node's private keys. If `None`, startup makes one attempt to open them.
     pub keys: Option<NodeKeys>,
     pub clock: Arc<dyn Clock>,
-    /// Ids, keys and nonces are made from this.
+    /// The source of randomness for ids, keys and nonces.
     pub entropy: Arc<dyn Entropy>,
     /// The log and the snapshot files are on this disk.
     pub disk: Arc<dyn Disk>,
-    /// `/metrics` shows these.
+    /// Served at `/metrics`.
     pub metrics: Metrics,
     /// Only measurements need this.
     pub observer: Option<Arc<dyn ControlObserver>>,
-    /// The node supports feature levels up to this one, and no more than its build does. If it is `None`, the
-    /// environment sets the limit ([`runtime::feature_level_max`]).
+    /// Caps the supported feature level, which never exceeds the build's. If `None`, the environment sets the cap
+    /// ([`runtime::feature_level_max`]).
     pub level_max: Option<FeatureLevel>,
 }
 

@@ -1,4 +1,4 @@
-//! Tells the feed, this node's lookups and an observer what the log has applied.
+//! Fans out applied changes to the feed, this node's lookups and an optional observer.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use crate::{
 pub(crate) struct AppliedFanOut {
     pub(crate) publisher: Arc<Publisher>,
     pub(crate) recent: Arc<RecentChanges>,
-    /// This is set if the node serves lookups.
+    /// Set if the node serves lookups.
     pub(crate) lookups: Option<Arc<Lookups>>,
     pub(crate) observer: Option<Arc<dyn ControlObserver>>,
 }
@@ -31,16 +31,22 @@ impl Applied for AppliedFanOut {
     }
 
     fn applied(&self, sets: &[Arc<ChangeSet>], state: &State) {
-        if let Some(observer) = self.observer.as_ref().filter(|_| !sets.is_empty()) {
+        let has_changes = !sets.is_empty();
+        if has_changes && let Some(observer) = &self.observer {
             observer.applied(state.position());
         }
+
+        // Record which secrets are now pending.
         for set in sets {
             self.recent.applied(set);
         }
+
+        // Publish to the edges, then to local lookups.
         self.publisher.applied(sets, state);
-        if let Some(lookups) = self.lookups.as_ref().filter(|_| !sets.is_empty()) {
+        if has_changes && let Some(lookups) = &self.lookups {
             lookups.applied(state);
         }
+
         metrics::gauge!("cinnabar_control_revision").set(state.position().revision.get() as f64);
     }
 
@@ -54,7 +60,8 @@ impl Applied for AppliedFanOut {
 
 pub(crate) fn build_publisher(
     config: &ControlConfig,
-    (cluster, node): (ClusterId, NodeId),
+    cluster: ClusterId,
+    node: NodeId,
     signing: SigningKey,
     clock: &Arc<dyn seams::Clock>,
 ) -> Arc<Publisher> {
@@ -63,6 +70,7 @@ pub(crate) fn build_publisher(
     options.subscribers_max = config.limits.subscribers_max;
     options.cuts_max = config.limits.snapshots_sent_max;
     options.is_sealed_at_ticks_only = true;
+
     let parts = PublisherParts {
         clock: clock.clone(),
         offload: Arc::new(tokio::runtime::Handle::current()),

@@ -1,4 +1,4 @@
-//! Remembers at which position a secret was changed lately. The secret is `pending` until every edge has reached that
+//! Tracks the position of each recently changed secret. The secret is `pending` until every edge has reached that
 //! position.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use state::{ChangeSet, TypedKey};
 use types::{Position, SecretId};
 
-/// This many secrets are remembered. For one more, the oldest change is forgotten, and all forgotten secrets count as
+/// The maximum number of tracked secrets. Beyond it the oldest change is evicted, and all untracked secrets count as
 /// changed at its position.
 const SECRETS_MAX: usize = 16_384;
 
@@ -23,7 +23,7 @@ struct Inner {
 }
 
 impl RecentChanges {
-    /// Starts at a state whose single changes are not known.
+    /// Resets to a state whose individual changes are unknown.
     pub(crate) fn start_at(&self, position: Position) {
         *self.lock() = Inner { floor: position, ..Inner::default() };
     }
@@ -32,6 +32,7 @@ impl RecentChanges {
     pub(crate) fn applied(&self, set: &ChangeSet) {
         let position = set.position();
         let mut inner = self.lock();
+
         for change in &set.changes {
             let secret = match change.key.decode() {
                 Ok(TypedKey::Secret { secret, .. } | TypedKey::Value { secret, .. }) => secret,
@@ -45,6 +46,7 @@ impl RecentChanges {
             }
             inner.by_position.insert((position, secret));
         }
+
         while inner.changed.len() > SECRETS_MAX {
             let Some((oldest, secret)) = inner.by_position.pop_first() else { break };
             inner.changed.remove(&secret);

@@ -66,10 +66,11 @@ use crate::{
     operations::{snapshots::SAVES_MAX, sorted::SortCache},
 };
 
-/// These are in heartbeats. A node that hears nothing waits for the longer one (the leader's lease), and then for a
-/// random time between the two, before it asks for votes. Together that is 5 to 6 heartbeats, which by default are 2 to
-/// 2.4 s.
-const ELECTION: (u32, u32) = (2, 3);
+/// The election timeout range, in heartbeats. A node that receives no heartbeat waits for the maximum (the leader's
+/// lease), plus a random time in this range, before it requests votes. That totals 5 to 6 heartbeats, or 2 to 2.4 s by
+/// default.
+const ELECTION_HEARTBEATS_MIN: u32 = 2;
+const ELECTION_HEARTBEATS_MAX: u32 = 3;
 
 /// A running control node.
 pub struct Control {
@@ -77,22 +78,22 @@ pub struct Control {
     address: SocketAddr,
     health: SocketAddr,
     readiness: Readiness,
-    /// This says why the node was not brought up, if that happened after [`Control::start`].
+    /// The error, if startup failed after [`Control::start`] returned.
     failed: watch::Receiver<Option<String>>,
     rules: lookup_server::Rules,
     _lock: DataLock,
 }
 
 impl Control {
-    /// Starts the node. If it needs no other node, it serves when this returns. If it has to wait for others, or to be
-    /// added to the cluster, only its port is open by then. [`Control::readiness`] says what it is waiting for, and
-    /// [`Control::ready`] waits with it.
+    /// Starts the node. If it needs no other node, it is serving when this returns. If it must wait for peers, or to be
+    /// added to the cluster, only its port is open. [`Control::readiness`] reports what it is waiting for, and
+    /// [`Control::ready`] waits until it serves.
     ///
     /// # Errors
-    /// [`ControlError`] names the file, port or key that stands in the way.
+    /// [`ControlError`] names the file, port or key that prevents startup.
     pub fn start(options: ControlOptions) -> BoxFuture<'static, Result<Self, ControlError>> {
-        // The future is boxed, so that the server is compiled in this crate. Every crate that awaits an `async fn`
-        // compiles it anew.
+        // The future is boxed, so that the server is compiled in this crate. An `async fn` is compiled again in every
+        // crate that awaits it.
         Box::pin(Self::open(options))
     }
 
@@ -101,15 +102,18 @@ impl Control {
         let level_max = level_max
             .map_or_else(|| runtime::feature_level_max(FEATURE_LEVEL_MAX), |level| Ok(level.min(FEATURE_LEVEL_MAX)))?;
         let tasks = Arc::new(TokioSpawn::new(tokio::runtime::Handle::current(), CancellationToken::new()));
-        // If the start fails, the tasks that already run must end, too. Otherwise they would keep their ports.
-        let failing = tasks.token().clone().drop_guard();
+        // If startup fails, cancel the tasks that are already running. Otherwise they would keep their ports.
+        let cancel_on_failure = tasks.token().clone().drop_guard();
+
+        // Serve health checks first.
         let readiness = Readiness::new();
         // This check comes first, so that the node never looks ready while the others are being added.
         let serving = readiness.check("serving");
         let (health, health_listener) = listen(config.listen.health, "health").await?;
         let health_task = health::serve(health_listener, readiness.clone(), metrics, tasks.token().clone());
-        tasks.spawn("health", Box::pin(async move { log_end("health", health_task.await) }));
+        tasks.spawn("health", Box::pin(async move { log_listener_exit("health", health_task.await) }));
 
+        // Lock the data directory.
         let data = &config.node.data_dir;
         disk.create_dir_all(data).map_err(|source| ControlError::Io {
             operation: "create",
@@ -118,6 +122,8 @@ impl Control {
         })?;
         let lock = DataLock::acquire(data)?;
         level_file::require_supported(data)?;
+
+        // Load the node's keys and identity.
         let node_keys = match keys {
             Some(keys) => keys,
             None => Box::pin(KeyStore::control(&config).open()).await?,
@@ -145,43 +151,55 @@ impl Control {
         let signing_public = signing.public();
         let ring = Arc::new(KeyRing::with_cache(cluster, config.limits.deks_cached_max));
 
+        // Set up the receivers of applied changes.
         let recent = Arc::new(RecentChanges::default());
-        let publisher = build_publisher(&config, (cluster, node), signing, &clock);
-        previous.into_iter().for_each(|key| publisher.signers().add(key));
+        let publisher = build_publisher(&config, cluster, node, signing, &clock);
+        for key in previous {
+            publisher.signers().add(key);
+        }
         publisher.acks().accept_reports(entropy.clone(), runtime::tls::is_signed_by_node);
         let lookups = config.lookups.enabled().then(|| Arc::new(Lookups::new(node, clock.clone(), ring.clone())));
+
+        // Open the audit log and the other files.
         prepare_room(data);
-        let kept = AuditOptions {
+        let audit_options = AuditOptions {
             dir: data.join("audit"),
             bytes_max: config.audit.bytes_max.bytes(),
             age_max: config.audit.age_max.duration(),
         };
         let cuts = Arc::new(Cuts { cluster, node, keys: publisher.signers().clone() });
-        let audit =
-            Arc::new(AuditLog::open_signing(disk.clone(), kept, Some(cuts.clone())).map_err(ControlError::Audit)?);
+        let audit = Arc::new(
+            AuditLog::open_signing(disk.clone(), audit_options, Some(cuts.clone())).map_err(ControlError::Audit)?,
+        );
         let script_files = ScriptFiles::new(disk.clone(), data.join("scripts"));
         let spool = Spool::open(disk.clone(), data).map_err(ControlError::Audit)?;
-        let unbound = |runtime::listen::BindError { key, address, source }| ControlError::Io {
+
+        // Bind the listeners.
+        let bind_error = |runtime::listen::BindError { key, address, source }| ControlError::Io {
             operation: "listen on",
             what: format!("{address} ({key})"),
             source,
         };
         let rules = lookup_server::Rules::new(&config.peer, &[]);
-        let listeners = lookups::bind(&config, rules.clone()).await.map_err(unbound)?;
+        let listeners = lookups::bind(&config, rules.clone()).await.map_err(bind_error)?;
         let (address, listener) = listen(config.listen.grpc, "gRPC").await?;
-        let told = Peers::read(&data.join(IDENTITY_DIR).join("peers"))?;
+
+        let join_peers = Peers::read(&data.join(IDENTITY_DIR).join("peers"))?;
         // A node that knows others waits to be added or repaired. Any other node needs a log, or must bootstrap the
         // cluster.
         let bootstraps = node_keys.get(KeyName::Bootstrap).is_ok();
-        let saved_peers = integrity::read_saved_peers(&config, &told);
+        let saved_peers = integrity::read_saved_peers(&config, &join_peers);
         let integrity = integrity::build_options(&config, node, &saved_peers, &audit);
         if integrity.peers.is_empty() && !bootstraps {
             bootstrap::require_log(data)?;
         }
+
         // If the system chose the port, it is known only now.
         let advertised = config.listen.advertise.as_ref().map_or_else(|| address.to_string(), ToString::to_string);
         let registry = Arc::new(Registry::new(cluster, saved_peers, config.voters.moved.clone()));
         let transport = Transport::new(cluster, identity.clone(), registry.clone(), clock.clone());
+
+        // Start Raft.
         let heartbeat = config.voters.heartbeat;
         let consensus = Consensus::start(Options {
             node,
@@ -201,14 +219,14 @@ impl Control {
             integrity,
             timing: Timing {
                 heartbeat,
-                election_min: heartbeat * ELECTION.0,
-                election_max: heartbeat * ELECTION.1,
+                election_min: heartbeat * ELECTION_HEARTBEATS_MIN,
+                election_max: heartbeat * ELECTION_HEARTBEATS_MAX,
                 ..Timing::default()
             },
             limits: Limits {
                 proposals_max: config.limits.proposals_queued_max,
                 snapshot_entries: config.limits.snapshot_entries,
-                // Keep some entries, so that a node that was away for a little while needs no snapshot.
+                // Keep some entries, so that a node that was briefly offline needs no snapshot.
                 keep_entries: config.limits.snapshot_entries / 5,
                 segment_bytes: config.limits.log_segment_bytes.bytes(),
                 level_max,
@@ -216,6 +234,7 @@ impl Control {
             },
         })
         .await?;
+
         let core = Arc::new(Core {
             jobs: Jobs::new(config.node.name.to_string(), (*tasks).clone(), clock.clone(), entropy.clone()),
             cluster,
@@ -254,11 +273,13 @@ impl Control {
             level_max,
             request_timeout: config.connections.request_timeout,
         });
+
+        // Start the services and jobs that need no quorum.
         registry.watch(&core);
         tls.set_registry(registry.clone());
         let raft = RaftService::start(core.clone(), registry);
-        if let Some(serves) = &core.lookups {
-            lookups::open(&core, serves, listeners, &config, tls.clone(), &readiness);
+        if let Some(local_lookups) = &core.lookups {
+            lookups::open(&core, local_lookups, listeners, &config, tls.clone(), &readiness);
         }
         runners::start_jobs(&core);
         usage::start_job(&core);
@@ -266,42 +287,49 @@ impl Control {
         scripts::start_job(&core);
         core.jobs.watch_for_hangs(readiness.clone());
         keepers::start_upkeep(&core, readiness.clone(), config.keys.root.clone());
+
+        // Exchange status with the other control nodes.
         let exchange = Exchange::new(&core, tls.clone());
         let listening =
             watermarks::listen(exchange.clone(), core.clone(), core.entropy.clone(), core.tasks.token().clone());
         core.spawn("listen to control nodes", listening);
-        let remembering = core.clone();
+        let recall_core = core.clone();
         let recalling = watermarks::recall(exchange.clone(), core.clone());
         core.spawn("ask when edges were seen", async move {
-            let stop = remembering.tasks.token().clone();
-            // The node does not know its edges before that.
-            let asked = async {
-                remembering.opened().await;
+            let stop = recall_core.tasks.token().clone();
+            // The node does not know its edges until it is open.
+            let recall_when_open = async {
+                recall_core.opened().await;
                 recalling.await;
             };
-            stop.run_until_cancelled(asked).await;
+            stop.run_until_cancelled(recall_when_open).await;
         });
+
         if config.join.voter {
-            crate::cluster::enrol::voting::start_job(&core, told.clone(), readiness.check("voter"));
+            crate::cluster::enrol::voting::start_job(&core, join_peers.clone(), readiness.check("voter"));
         }
         let renewal =
-            crate::cluster::enrol::set_up_renewal(&core, &config, identity, tls.clone(), told, readiness.clone());
+            crate::cluster::enrol::set_up_renewal(&core, &config, identity, tls.clone(), join_peers, readiness.clone());
         core.spawn("renew", renewal.run(core.tasks.token().child_token()));
         core.spawn("note calls", audit::write_notes(core.clone(), spool));
+
+        // Accept connections.
         let limits = AcceptLimits::from(&config.connections);
         let entrance = limits.entrance.clone();
         doctor::start(&core, &config, tls.clone(), entrance.clone());
         let connections = accept_tls(listener, tls.with_http1().with_feed().with_node_calls(), limits, &core.tasks);
         let peers = PeersService { core: core.clone(), exchange };
         let server = serve(core.clone(), raft, peers, readiness.clone(), connections, config.connections.clone());
-        core.spawn("grpc", async move { log_end("gRPC", server.await) });
+        core.spawn("grpc", async move { log_listener_exit("gRPC", server.await) });
         core.spawn("watch the voter", watch_voter(core.clone(), serving.clone()));
+
         let checks = Checks {
             member: readiness.check("member of the cluster"),
             quorum: readiness.check("majority"),
             progress: readiness.check("progress"),
             clock: readiness.check("clock"),
-            accepting: (readiness.check("accepting"), entrance),
+            accepting: readiness.check("accepting"),
+            entrance,
             snapshot_file: readiness.check("snapshot file"),
             replayed: readiness.check("log replayed"),
             unlocked: readiness.check("keys unlocked"),
@@ -309,13 +337,15 @@ impl Control {
         };
         let deadline = config.shutdown.deadline;
         let parts = Startup { config, root, signing_key: signing_public, register, checks };
+
+        // A sole voter completes startup here. Any other node waits for its peers in the background.
         let (failure, failed) = watch::channel(None);
         let voters = core.consensus.membership().voters;
-        // The founding node is the only voter, even if its log does not say so yet.
+        // The bootstrapping node is the only voter, even if its log does not record that yet.
         let alone = bootstraps || !voters.is_empty() && voters.iter().all(|(voter, _)| *voter == node);
         if alone && core.consensus.is_intact() {
             if let Err(error) = bring_up(&core, parts).await {
-                // All tasks must end before the lock on the data directory is released.
+                // All tasks must exit before the lock on the data directory is released.
                 let _ = core.tasks.drain(deadline).await;
                 core.consensus.shutdown().await;
                 return Err(error);
@@ -329,17 +359,18 @@ impl Control {
             );
         } else {
             tracing::info!(%node, %address, %health, "the control node is waiting for its peers");
-            let waiting = core.clone();
+            let startup_core = core.clone();
             core.spawn("bring up", async move {
-                let cancelled = waiting.tasks.token().clone();
-                let brought = cancelled.run_until_cancelled(bring_up(&waiting, parts)).await;
-                if let Some(Err(error)) = brought {
+                let cancelled = startup_core.tasks.token().clone();
+                let result = cancelled.run_until_cancelled(bring_up(&startup_core, parts)).await;
+                if let Some(Err(error)) = result {
                     tracing::error!(error = &error as &dyn std::error::Error, "node startup failed");
                     failure.send_replace(Some(types::with_causes(&error)));
                 }
             });
         }
-        failing.disarm();
+
+        cancel_on_failure.disarm();
         Ok(Self { core, address, health, readiness, failed, rules, _lock: lock })
     }
 
@@ -348,12 +379,12 @@ impl Control {
         self.address
     }
 
-    /// Answers REST requests that came by no connection, and so from no address. Only tests need this.
+    /// Serves REST requests in memory, without a connection or peer address. Only tests need this.
     pub fn rest(
         &self,
     ) -> impl Fn(http::Request<Bytes>) -> BoxFuture<'static, http::Response<Bytes>> + Send + Sync + use<> {
         let router = rest::router(&self.core);
-        move |request| Box::pin(rest::answer_in_memory(router.clone(), request))
+        move |request| Box::pin(rest::serve_in_memory(router.clone(), request))
     }
 
     /// Returns the public gRPC services for a dashboard in this process. They accept sessions and tokens, but no
@@ -379,7 +410,7 @@ impl Control {
         self.health
     }
 
-    /// Says whether the node is ready, and if not, why.
+    /// Returns the node's readiness checks.
     pub fn readiness(&self) -> &Readiness {
         &self.readiness
     }
@@ -389,8 +420,7 @@ impl Control {
         self.core.consensus.local_state().position()
     }
 
-    /// Waits until the voter stops by itself, or cannot be brought up, and returns the reason. The process should then
-    /// end.
+    /// Waits until the voter stops by itself or startup fails, and returns the reason. The process should then exit.
     pub async fn stopped(&self) -> String {
         let mut failed = self.failed.clone();
         tokio::select! {
@@ -412,16 +442,18 @@ impl Control {
         }
     }
 
-    /// Hands leadership over, rejects new work, ends streams, and waits up to `deadline` for work that was accepted.
-    /// Then stops the voter and its disk threads. Returns true if everything ended in time.
+    /// Transfers leadership, rejects new work, closes streams, and waits up to `deadline` for accepted work. Then stops
+    /// the voter and its disk threads. Returns true if everything finished in time.
     pub async fn shutdown(&self, deadline: Duration) -> bool {
         doctor::wait_for_last_report(&self.core).await;
-        // Do this while the node still answers, because the next leader may need its vote.
+        // Do this while the node still responds, because the next leader may need its vote.
         self.core.consensus.step_down().await;
+
         let drained = self.core.tasks.drain(deadline).await;
         if let Err(undrained) = &drained {
             tracing::warn!(?undrained, "cancelled tasks that did not finish before the shutdown deadline");
         }
+
         if let Some(log) = self.core.lookups.as_ref().and_then(|lookups| lookups.access_log.get()) {
             log.close().await;
         }
@@ -436,12 +468,13 @@ async fn listen(at: SocketAddr, what: &'static str) -> Result<(SocketAddr, TcpLi
     Ok((bound, listener))
 }
 
-/// The certificate says which cluster and node this is. If the configuration names them, it has to agree.
+/// Reads the cluster and node ids from the certificate. If the configuration also sets them, they must match.
 fn own_identity(config: &ControlConfig, tls: &ServerTls) -> Result<(ClusterId, NodeId), ControlError> {
     let own = tls.own_certificate().identity;
     let cluster = config.node.cluster.unwrap_or(own.cluster());
     let node = config.node.id.or(own.node()).unwrap_or_default();
     let configured = PeerIdentity::Node { cluster, node };
+
     if own != configured {
         return Err(ControlError::Identity {
             path: config.tls.cert.clone(),
@@ -465,7 +498,7 @@ fn parse_key<T, E: std::error::Error + Send + Sync + 'static>(
     parse(keys.get(name)?.expose()).map_err(key_error(&keys.path(name)))
 }
 
-fn log_end(what: &str, result: Result<(), impl Into<Box<dyn std::error::Error + Send + Sync>>>) {
+fn log_listener_exit(what: &str, result: Result<(), impl Into<Box<dyn std::error::Error + Send + Sync>>>) {
     if let Err(error) = result {
         tracing::error!(what, error = types::with_causes(&*error.into()), "a listener stopped with an error");
     }

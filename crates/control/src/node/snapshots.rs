@@ -1,5 +1,5 @@
-//! A control node makes backups on request (`Snapshots.Save`), and by the schedule in `[snapshots]`. Crate `backup`
-//! defines their file.
+//! A control node creates backups on request (`Snapshots.Save`), and on the schedule in `[snapshots]`. The `backup`
+//! crate defines the file format.
 
 mod age;
 mod schedule;

@@ -1,8 +1,8 @@
-//! Words errors for the clients of REST. The caller is usually wrangler, so the advice names its commands.
+//! Error messages for REST clients. The caller is usually wrangler, so the advice names its commands.
 
 use wire::{PublicError, reason};
 
-/// Each row has a reason, and the advice that follows the message.
+/// Maps a reason to the advice that is appended to its message.
 const ADVICE: &[(&str, &str)] = &[
     ("scope_missing", ADD_SCOPE),
     (reason::SCOPE_NEEDED, ADD_SCOPE),
@@ -30,9 +30,9 @@ const ADVICE: &[(&str, &str)] = &[
 const ADD_SCOPE: &str = "Update the secret, and send that scope in addition to its current scopes";
 const LIST_VERSIONS: &str = "`wrangler versions list` shows the retained versions";
 
-/// Returns the messages for an error. That is one, except that each binding which cannot be inherited gets its own.
+/// Returns the messages for an error: normally one, but one per binding for bindings that cannot be inherited.
 pub(super) fn explain(error: &PublicError) -> Vec<String> {
-    // Wrangler reads the names from the exact words of the first two.
+    // Wrangler parses names out of the first two messages, so their wording must not change.
     match error.reason.as_str() {
         "nothing_to_inherit" if let Some(bindings) = error.argument("bindings") => bindings
             .split(", ")
@@ -59,22 +59,24 @@ mod tests {
     use crate::{api::rest::codes::WORKER_CODES, error::from_rejection};
 
     #[test]
-    fn tables_name_only_reasons_that_exist() {
+    fn tables_list_only_existing_reasons() {
         for name in ADVICE.iter().map(|(name, _)| *name).chain(WORKER_CODES.map(|(name, ..)| name)) {
             assert!(
-                Reason::ALL.iter().any(|one| one.name() == name) || reason::ALL.iter().any(|(one, ..)| *one == name),
+                Reason::ALL.iter().any(|known| known.name() == name)
+                    || reason::ALL.iter().any(|(known, ..)| *known == name),
                 "{name}"
             );
         }
     }
 
     #[test]
-    fn wrangler_gets_the_words_that_it_reads_names_from() {
+    fn messages_match_patterns_that_wrangler_parses() {
         let inherited = explain(&from_rejection(Reason::NothingToInherit { bindings: List::new(["A", "B"]) }.into()));
         assert!(
             matches!(&inherited[..], [a, b] if a.starts_with("inherit binding 'A' is invalid") && b.contains("'B'")),
             "{inherited:?}"
         );
+
         let changed = explain(&from_rejection(Reason::SecretsChanged { secrets: List::new(["A", "B"]) }.into()));
         assert!(changed[0].ends_with("The following secrets have changed: A, B"), "{changed:?}");
     }

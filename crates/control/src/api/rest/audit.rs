@@ -1,4 +1,4 @@
-//! Shows the audit log in the two forms that Cloudflare's API has: see `docs/reference/audit-events.md`.
+//! Serves the audit log in both of Cloudflare's API formats: see `docs/reference/audit-events.md`.
 //!
 //! An entry is one event, but a note of calls has one event for each of its rows. Cloudflare's events also have a
 //! method, path, status and user agent. The log does not keep these, so they are left out.
@@ -14,7 +14,7 @@ use utoipa::ToSchema;
 use wire::{ErrorKind, PublicError, parse::FieldError, v1};
 
 use super::{
-    codes::Said,
+    codes::ErrorEntry,
     instant::{Instant, instant_in_query},
     objects::time,
     request::RestRequest,
@@ -29,28 +29,34 @@ use crate::{
     operations::audit::{AuditQuery, LIST, resolve_query},
 };
 
-/// A page has this many events if the query does not say, and at most `LIMIT_MAX`.
+/// The default page size.
 const LIMIT: u64 = 100;
 const LIMIT_MAX: u64 = 1000;
-/// The older form can page through this many events. It has no cursor, so each page searches from the beginning.
+/// How many events the older format can page through. It has no cursor, so each page searches from the start.
 const DEPTH_MAX: u64 = 10_000;
 const PRODUCT: &str = "secrets_store";
 
-/// Says which entries of an account are wanted.
+/// Selects audit events of one account.
 struct EventQuery {
     account: String,
     span: Span,
-    /// A page with fewer events is not shown, unless the log has no more. Libraries take an empty page for the end, and
-    /// the older form counts pages by full ones.
-    least: usize,
-    form: Form,
+    /// The minimum page size, unless the log is exhausted. SDKs treat an empty page as the last one, and the older
+    /// format numbers pages assuming that they are full.
+    count_min: usize,
+    format: Format,
     filters: Vec<FieldFilter>,
-    /// For a history, the event with this entry number and id names the resource.
-    history_of: Option<(u64, String)>,
+    /// Restricts the results to the history of this event's resource.
+    history_of: Option<EventRef>,
+}
+
+struct EventRef {
+    /// The sequence number of the audit entry that contains the event.
+    sequence: u64,
+    id: String,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Form {
+enum Format {
     V1,
     V2,
 }
@@ -59,29 +65,32 @@ enum Form {
 struct FieldFilter {
     pointer: String,
     values: Vec<String>,
-    not: bool,
+    negated: bool,
 }
 
 impl FieldFilter {
     fn from_query(request: &RestRequest, fields: &[(&str, &str)]) -> Vec<Self> {
-        let one = |(name, pointer): &(&str, &str)| {
-            let filter =
-                |key: String, not: bool| Self { pointer: (*pointer).to_owned(), values: request.query.all(&key), not };
+        let filters_for = |(name, pointer): &(&str, &str)| {
+            let filter = |key: String, negated: bool| Self {
+                pointer: (*pointer).to_owned(),
+                values: request.query.all(&key),
+                negated,
+            };
             [filter((*name).to_owned(), false), filter(format!("{name}.not"), true)]
         };
-        fields.iter().flat_map(one).filter(|filter| !filter.values.is_empty()).collect()
+        fields.iter().flat_map(filters_for).filter(|filter| !filter.values.is_empty()).collect()
     }
 
     fn matches(&self, event: &Value) -> bool {
         let text =
             event.pointer(&self.pointer).map(|value| value.as_str().map_or_else(|| value.to_string(), str::to_owned));
-        let there = text.is_some_and(|text| self.values.iter().any(|wanted| wanted.eq_ignore_ascii_case(&text)));
-        there != self.not
+        let is_listed = text.is_some_and(|text| self.values.iter().any(|wanted| wanted.eq_ignore_ascii_case(&text)));
+        is_listed != self.negated
     }
 }
 
-/// Maps each filter to a field of an event. No event has the fields that the log does not keep. A condition on one
-/// finds nothing, and its opposite finds everything.
+/// Maps each query parameter to a field of an event. Fields that the log does not record are absent from all events: a
+/// filter on one matches nothing, and its negation matches everything.
 const FIELDS_V2: [(&str, &str); 22] = [
     ("id", "/id"),
     ("audit_log_id", "/id"),
@@ -117,39 +126,45 @@ async fn check_filter(core: Arc<Core>, call: Call, filter: v1::AuditFilter) -> R
     resolve_query(&core, &call, Some(filter)).await.map(drop)
 }
 
-async fn search_events(core: Arc<Core>, call: Call, wanted: EventQuery) -> Result<SearchResult<Value>, PublicError> {
-    let named = v1::AuditFilter { account: wanted.account.clone(), ..Default::default() };
-    let AuditQuery { sight, filter, state } = resolve_query(&core, &call, Some(named)).await?;
+async fn search_events(core: Arc<Core>, call: Call, query: EventQuery) -> Result<SearchResult<Value>, PublicError> {
+    let account_filter = v1::AuditFilter { account: query.account.clone(), ..Default::default() };
+    let AuditQuery { sight, filter, state } = resolve_query(&core, &call, Some(account_filter)).await?;
     let account = filter.account.ok_or_else(|| PublicError::new(ErrorKind::NotFound, "no account"))?;
-    let about = Arc::new(AccountEvents { account, name: account_name(&state, account)? });
+    let renderer = Arc::new(AccountEvents { account, name: account_name(&state, account)? });
     drop(state);
-    let EventQuery { mut span, form, mut filters, history_of, .. } = wanted;
-    if let Some((sequence, id)) = history_of {
-        let about = about.clone();
+
+    let EventQuery { mut span, format, mut filters, history_of, .. } = query;
+    if let Some(EventRef { sequence, id }) = history_of {
+        // Read the event to find its resource.
+        let renderer = renderer.clone();
         let sight = sight.clone();
         let filter = filter.clone();
-        let one =
+        let single_entry =
             Span { cursor: Some(sequence.saturating_add(1)), newest_first: true, limit: 1, since: None, before: None };
         let Page { items, .. } = audit::read_log(&core, move |log| {
-            audit::scan(log, &one, |entry, _| {
+            audit::scan(log, &single_entry, |entry, _| {
                 Some(if entry.sequence == sequence {
-                    about.events(&filter, &sight, entry, Form::V2)
+                    renderer.events(&filter, &sight, entry, Format::V2)
                 } else {
                     Vec::new()
                 })
             })
         })
         .await?;
+
         let event = items.into_iter().flatten().find(|event| event["id"] == id.as_str());
         let resource = event.and_then(|event| event["resource"]["id"].as_str().map(str::to_owned));
         let resource = resource.ok_or_else(|| no_event(&id))?;
-        filters.push(FieldFilter { pointer: "/resource/id".to_owned(), values: vec![resource], not: false });
+
+        // Match that resource's events, up to and including this one.
+        filters.push(FieldFilter { pointer: "/resource/id".to_owned(), values: vec![resource], negated: false });
         let last = sequence.saturating_add(1);
         span.cursor = Some(span.cursor.map_or(last, |cursor| cursor.min(last)));
     }
+
     let filters = Arc::new(filters);
-    audit::search(&core, &call, span, wanted.least, move |entry| {
-        let mut events = about.events(&filter, &sight, entry, form);
+    audit::search(&core, &call, span, query.count_min, move |entry| {
+        let mut events = renderer.events(&filter, &sight, entry, format);
         events.retain(|event| filters.iter().all(|filter| filter.matches(event)));
         events
     })
@@ -164,33 +179,34 @@ fn account_name(state: &State, account: AccountId) -> Result<String, PublicError
     Ok(state.account(account).map_err(corrupt)?.map(|record| record.name.to_string()).unwrap_or_default())
 }
 
-/// Events are shown for this account.
+/// Renders the events of one account.
 struct AccountEvents {
     account: AccountId,
     name: String,
 }
 
-/// An event has these parts in either form.
+/// The parts of an event that both formats share.
 struct Event<'a> {
     id: String,
     when: UnixMillis,
     kind: &'static str,
     description: String,
-    done: bool,
+    succeeded: bool,
     principal: &'a AuditPrincipal,
     peer: &'a str,
     label: &'a str,
-    resource: (String, &'static str),
+    resource_id: String,
+    resource_type: &'static str,
     details: Map<String, Value>,
 }
 
-/// Derives the kind of action from the beginning of the last part of a command's or change's name.
+/// Derives the action type from the verb in a command's or operation's name.
 fn classify_action(name: &str) -> &'static str {
     let verb = name.rsplit('.').next().unwrap_or(name);
-    let begins = |all: &[&str]| all.iter().any(|one| verb.starts_with(one));
-    if begins(&["create", "duplicate", "copy", "bind", "enrol", "register", "init", "mint", "admit", "login"]) {
+    let has_prefix = |prefixes: &[&str]| prefixes.iter().any(|prefix| verb.starts_with(prefix));
+    if has_prefix(&["create", "duplicate", "copy", "bind", "enrol", "register", "init", "mint", "admit", "login"]) {
         "create"
-    } else if begins(&["delete", "destroy", "revoke", "unbind"]) {
+    } else if has_prefix(&["delete", "destroy", "revoke", "unbind"]) {
         "delete"
     } else if verb == "save" {
         "view"
@@ -199,8 +215,8 @@ fn classify_action(name: &str) -> &'static str {
     }
 }
 
-/// Returns the kind of a call in a note. A change is there only if it was rejected, because otherwise it has an entry
-/// of its own.
+/// Returns the action type of a call in a note. Notes contain only rejected changes, because an accepted change has its
+/// own entry.
 fn classify_call(row: &CallRow) -> &'static str {
     let changes =
         row.rejected.is_some() && find_operation(&row.call).is_some_and(|operation| operation.declaration().changes);
@@ -208,21 +224,22 @@ fn classify_call(row: &CallRow) -> &'static str {
 }
 
 impl AccountEvents {
-    /// Shows what the caller asked for of an entry, and may see. The id of a row has its place in the stored note, so
-    /// that each event has the same id for every caller.
-    fn events(&self, filter: &audit::Filter, sight: &Sight, entry: AuditEntry, form: Form) -> Vec<Value> {
-        let Some((entry, places)) = filter.pick_with_places(sight, entry) else { return Vec::new() };
-        let show = |event: Event<'_>| match form {
-            Form::V1 => self.v1(event),
-            Form::V2 => self.v2(event),
+    /// Renders the parts of an entry that match the filter and are visible to the caller. An event's id includes its
+    /// row index in the stored note, so it is the same for every caller.
+    fn events(&self, filter: &audit::Filter, sight: &Sight, entry: AuditEntry, format: Format) -> Vec<Value> {
+        let Some((entry, row_indexes)) = filter.pick_with_row_indexes(sight, entry) else { return Vec::new() };
+        let show = |event: Event<'_>| match format {
+            Format::V1 => self.v1(event),
+            Format::V2 => self.v2(event),
         };
+
         match &entry.outcome {
             AuditOutcome::Noted { notes, .. } => {
-                let row = |(place, row): (&usize, &CallRow)| {
+                let row = |(index, row): (&usize, &CallRow)| {
                     let principal = audit::filter::row_principal(row);
-                    show(call_event(entry.sequence, *place, row, &principal))
+                    show(call_event(entry.sequence, *index, row, &principal))
                 };
-                places.iter().zip(&notes.rows).map(row).collect()
+                row_indexes.iter().zip(&notes.rows).map(row).collect()
             }
             AuditOutcome::Done { .. } | AuditOutcome::Rejected(_) => vec![show(command_event(&entry))],
         }
@@ -231,12 +248,13 @@ impl AccountEvents {
     fn v2(&self, event: Event<'_>) -> Value {
         let actor = Actor::from_event(&event);
         let account = json!({"id": self.account.to_string(), "name": self.name});
+
         json!({
             "id": event.id,
             "account": account,
             "action": {
                 "description": event.description,
-                "result": if event.done { "success" } else { "failure" },
+                "result": if event.succeeded { "success" } else { "failure" },
                 "time": time(event.when.get()),
                 "type": event.kind,
             },
@@ -251,12 +269,12 @@ impl AccountEvents {
             },
             "raw": {"cf_ray_id": event.label},
             "resource": {
-                "id": event.resource.0,
+                "id": event.resource_id,
                 "product": PRODUCT,
                 "request": event.details,
                 "response": {},
                 "scope": "accounts",
-                "type": event.resource.1,
+                "type": event.resource_type,
             },
         })
     }
@@ -266,9 +284,9 @@ impl AccountEvents {
         json!({
             "id": event.id,
             "when": time(event.when.get()),
-            "action": {"type": event.kind, "result": event.done},
+            "action": {"type": event.kind, "result": event.succeeded},
             "actor": {"id": actor.id, "email": actor.name, "ip": actor.ip, "type": actor.kind},
-            "resource": {"id": event.resource.0, "type": event.resource.1},
+            "resource": {"id": event.resource_id, "type": event.resource_type},
             "owner": {"id": self.account.to_string()},
             "interface": "API",
             "metadata": event.details,
@@ -278,7 +296,7 @@ impl AccountEvents {
     }
 }
 
-/// Says who acted, in the terms of Cloudflare's API.
+/// Who acted, in the terms of Cloudflare's API.
 struct Actor {
     id: String,
     name: String,
@@ -301,6 +319,7 @@ impl Actor {
                 ("recovery-key".to_owned(), String::new(), String::new(), "system", "api_key")
             }
         };
+
         // If the peer is an address, leave out its port.
         let peer = event.peer.split(' ').next().unwrap_or_default();
         let ip =
@@ -312,73 +331,79 @@ impl Actor {
 fn command_event(entry: &AuditEntry) -> Event<'_> {
     let target = &entry.target;
     let mut details = Map::new();
-    let mut say = |name: &str, value: Value| drop(details.insert(name.to_owned(), value));
-    say("action", json!(entry.action.name()));
+    let mut add_detail = |name: &str, value: Value| drop(details.insert(name.to_owned(), value));
+
+    add_detail("action", json!(entry.action.name()));
     if let Some(store) = target.store {
-        say("store_id", json!(store.to_string()));
+        add_detail("store_id", json!(store.to_string()));
     }
     if target.secrets.len() > 1 {
-        say("secret_ids", json!(target.secrets.iter().map(ToString::to_string).collect::<Vec<_>>()));
+        add_detail("secret_ids", json!(target.secrets.iter().map(ToString::to_string).collect::<Vec<_>>()));
     }
     if let Some(source) = target.duplicated_from {
-        say("duplicated_from_id", json!(source.to_string()));
+        add_detail("duplicated_from_id", json!(source.to_string()));
     }
     if target.value_modified {
-        say("value_modified", json!(true));
+        add_detail("value_modified", json!(true));
     }
     if let Some(name) = &target.binding {
-        say("binding", json!(name.to_string()));
+        add_detail("binding", json!(name.to_string()));
     }
     if let Some(identity) = entry.detail.as_ref().and_then(|detail| detail.identity.as_ref()) {
-        say("identity", json!(identity));
+        add_detail("identity", json!(identity));
     }
     if let Some(request) = entry.request {
-        say("request_id", json!(request.to_string()));
+        add_detail("request_id", json!(request.to_string()));
     }
     if let Some(detail) = entry.detail.as_ref().filter(|detail| !detail.rollouts.is_empty()) {
-        say(
+        add_detail(
             "rollouts",
             json!(detail.rollouts.iter().map(crate::operations::rollouts::wording::describe_event).collect::<Vec<_>>()),
         );
     }
-    let done = match &entry.outcome {
+
+    let succeeded = match &entry.outcome {
         AuditOutcome::Done { .. } | AuditOutcome::Noted { .. } => true,
         AuditOutcome::Rejected(rejection) => {
-            say("refused", json!(rejection.kind.name()));
-            say("message", json!(rejection.to_string()));
+            add_detail("refused", json!(rejection.kind.name()));
+            add_detail("message", json!(rejection.to_string()));
             if let Some((reason, arguments)) = rejection.reason() {
-                say("reason", json!(reason));
-                say("arguments", json!(arguments));
+                add_detail("reason", json!(reason));
+                add_detail("arguments", json!(arguments));
             }
             false
         }
     };
+
     let consumer = target.consumer.as_ref().map(|consumer| format!("{}/{}", consumer.kind, consumer.name));
-    let resource = match (target.secrets.first(), consumer, target.token, target.node, target.store, target.account) {
-        (_, Some(consumer), ..) => (consumer, if target.binding.is_some() { "binding" } else { "consumer" }),
-        (Some(secret), ..) => (secret.to_string(), "secret"),
-        (_, _, Some(token), ..) => (token.to_string(), "token"),
-        (_, _, _, Some(node), ..) => (node.to_string(), "node"),
-        (_, _, _, _, Some(store), _) => (store.to_string(), "store"),
-        (.., Some(account)) => (account.to_string(), "account"),
-        _ => (String::new(), "cluster"),
-    };
+    let (resource_id, resource_type) =
+        match (target.secrets.first(), consumer, target.token, target.node, target.store, target.account) {
+            (_, Some(consumer), ..) => (consumer, if target.binding.is_some() { "binding" } else { "consumer" }),
+            (Some(secret), ..) => (secret.to_string(), "secret"),
+            (_, _, Some(token), ..) => (token.to_string(), "token"),
+            (_, _, _, Some(node), ..) => (node.to_string(), "node"),
+            (_, _, _, _, Some(store), _) => (store.to_string(), "store"),
+            (.., Some(account)) => (account.to_string(), "account"),
+            _ => (String::new(), "cluster"),
+        };
+
     Event {
         id: entry.sequence.to_string(),
         when: entry.time,
         kind: classify_action(entry.action.name()),
         description: entry.action.name().replace('-', " "),
-        done,
+        succeeded,
         principal: &entry.principal,
         peer: &entry.origin.peer,
         label: &entry.origin.request,
-        resource,
+        resource_id,
+        resource_type,
         details,
     }
 }
 
-/// Makes the event of one row of a note.
-fn call_event<'a>(sequence: u64, place: usize, row: &'a CallRow, principal: &'a AuditPrincipal) -> Event<'a> {
+/// Builds the event for one row of a note.
+fn call_event<'a>(sequence: u64, index: usize, row: &'a CallRow, principal: &'a AuditPrincipal) -> Event<'a> {
     let mut details = Map::new();
     details.insert("call".to_owned(), json!(row.call));
     details.insert("count".to_owned(), json!(row.count));
@@ -386,21 +411,24 @@ fn call_event<'a>(sequence: u64, place: usize, row: &'a CallRow, principal: &'a 
     if let Some(rejected) = row.rejected {
         details.insert("refused".to_owned(), json!(rejected.name()));
     }
-    let resource = match (row.store, row.account) {
+
+    let (resource_id, resource_type) = match (row.store, row.account) {
         (Some(store), _) => (store.to_string(), "store"),
         (None, Some(account)) => (account.to_string(), "account"),
         (None, None) => (String::new(), "cluster"),
     };
+
     Event {
-        id: format!("{sequence}.{place}"),
+        id: format!("{sequence}.{index}"),
         when: row.times.1,
         kind: classify_call(row),
         description: row.call.replace(['.', '_'], " "),
-        done: row.rejected.is_none(),
+        succeeded: row.rejected.is_none(),
         principal,
         peer: &row.peer,
         label: &row.request,
-        resource,
+        resource_id,
+        resource_type,
         details,
     }
 }
@@ -415,8 +443,8 @@ pub(super) struct Logged(Value);
 #[derive(Serialize, ToSchema)]
 pub(super) struct Log<I> {
     success: bool,
-    errors: Vec<Said>,
-    messages: Vec<Said>,
+    errors: Vec<ErrorEntry>,
+    messages: Vec<ErrorEntry>,
     result: Vec<Logged>,
     result_info: I,
 }
@@ -454,7 +482,7 @@ impl<I: Serialize> Log<I> {
     }
 }
 
-/// Makes the envelope of a list with a cursor, in both of the forms that clients read.
+/// Builds a list response, with the cursor in both formats that clients read.
 fn respond_with_cursor(SearchResult { items: events, next }: SearchResult<Value>) -> Response {
     let cursor = next.map(|next| next.to_string()).unwrap_or_default();
     let cursors = Cursors { after: cursor.clone(), before: String::new() };
@@ -469,19 +497,29 @@ fn respond_with_cursor(SearchResult { items: events, next }: SearchResult<Value>
         ("since" = Instant, Query, description = "Only events at or after this time (a date or an RFC 3339 timestamp)"),
         ("before" = Instant, Query, description = "Only events before this time"),
         ("limit" = Option<u64>, Query, description = "Page size (default 100, maximum 1000)"),
-        ("cursor" = Option<String>, Query, pattern = "^[0-9]{1,19}$", description = "The cursor returned with the previous page"),
-        ("direction" = Option<String>, Query, pattern = "^(asc|desc)$", description = "Sort direction: desc (default) or asc"),
-        ("action_type" = Option<String>, Query, description = "Filter by this or another field with FIELD=VALUE or FIELD.not=VALUE; docs/reference/audit-events.md \
-             lists the fields"),
+        (
+            "cursor" = Option<String>, Query, pattern = "^[0-9]{1,19}$",
+            description = "The cursor returned with the previous page",
+        ),
+        (
+            "direction" = Option<String>, Query, pattern = "^(asc|desc)$",
+            description = "Sort direction: desc (default) or asc",
+        ),
+        (
+            "action_type" = Option<String>, Query,
+            description = "Filter by this or another field with FIELD=VALUE or FIELD.not=VALUE; \
+                docs/reference/audit-events.md lists the fields",
+        ),
     ),
     responses((status = 200, body = Log<Further>)),
 )]
 pub(super) async fn list(request: RestRequest) -> Result<Response, Failure> {
-    let need = |key: &str| -> Result<UnixMillis, FieldError> {
+    let required = |key: &str| -> Result<UnixMillis, FieldError> {
         instant_in_query(key, request.query.get(key).ok_or_else(|| FieldError::missing(key))?)
     };
-    let since = need("since")?;
-    let before = need("before")?;
+    let since = required("since")?;
+    let before = required("before")?;
+
     let span = Span {
         since: Some(since),
         before: Some(before),
@@ -489,15 +527,16 @@ pub(super) async fn list(request: RestRequest) -> Result<Response, Failure> {
         newest_first: is_newest_first(&request)?,
         limit: parse_limit(&request)?,
     };
-    let wanted = EventQuery {
+
+    let query = EventQuery {
         account: request.param("account_id"),
         span,
-        least: 1,
-        form: Form::V2,
+        count_min: 1,
+        format: Format::V2,
         filters: FieldFilter::from_query(&request, &FIELDS_V2),
         history_of: None,
     };
-    Ok(respond_with_cursor(request.run(&SEARCH_EVENTS, wanted).await?))
+    Ok(respond_with_cursor(request.run(&SEARCH_EVENTS, query).await?))
 }
 
 fn is_newest_first(request: &RestRequest) -> Result<bool, PublicError> {
@@ -522,13 +561,17 @@ fn parse_limit(request: &RestRequest) -> Result<usize, PublicError> {
     params(
         ("audit_log_id" = String, Path, description = "The event's id"),
         ("limit" = Option<u64>, Query, description = "Page size (default 100, maximum 1000)"),
-        ("cursor" = Option<String>, Query, pattern = "^[0-9]{1,19}$", description = "The cursor returned with the previous page"),
+        (
+            "cursor" = Option<String>, Query, pattern = "^[0-9]{1,19}$",
+            description = "The cursor returned with the previous page",
+        ),
     ),
     responses((status = 200, body = Log<Further>)),
 )]
 pub(super) async fn history(request: RestRequest) -> Result<Response, Failure> {
     let id = request.param("audit_log_id");
     let sequence = id.split('.').next().and_then(|id| id.parse().ok()).ok_or_else(|| no_event(&id))?;
+
     let span = Span {
         since: None,
         before: None,
@@ -536,15 +579,16 @@ pub(super) async fn history(request: RestRequest) -> Result<Response, Failure> {
         newest_first: true,
         limit: parse_limit(&request)?,
     };
-    let wanted = EventQuery {
+
+    let query = EventQuery {
         account: request.param("account_id"),
         span,
-        least: 1,
-        form: Form::V2,
+        count_min: 1,
+        format: Format::V2,
         filters: Vec::new(),
-        history_of: Some((sequence, id)),
+        history_of: Some(EventRef { sequence, id }),
     };
-    Ok(respond_with_cursor(request.run(&SEARCH_EVENTS, wanted).await?))
+    Ok(respond_with_cursor(request.run(&SEARCH_EVENTS, query).await?))
 }
 
 /// Lists the products that have events in the log.
@@ -562,13 +606,22 @@ pub(super) async fn product_categories(request: RestRequest) -> Result<RestRespo
 #[utoipa::path(
     get, path = "/accounts/{account_id}/audit_logs", tag = "audit",
     params(
-        ("since" = Option<Instant>, Query, description = "Only events at or after this time (a date or an RFC 3339 timestamp)"),
+        (
+            "since" = Option<Instant>, Query,
+            description = "Only events at or after this time (a date or an RFC 3339 timestamp)",
+        ),
         ("before" = Option<Instant>, Query, description = "Only events before this time"),
         ("page" = Option<u64>, Query, description = "Page number, starting at 1"),
         ("per_page" = Option<u64>, Query, description = "Page size (default 20, maximum 100)"),
-        ("direction" = Option<String>, Query, pattern = "^(asc|desc)$", description = "Sort direction: desc (default) or asc"),
-        ("action.type" = Option<String>, Query, description = "Filter by action: create, delete, update or view. You can also filter by actor.email, actor.ip and \
-             id"),
+        (
+            "direction" = Option<String>, Query, pattern = "^(asc|desc)$",
+            description = "Sort direction: desc (default) or asc",
+        ),
+        (
+            "action.type" = Option<String>, Query,
+            description = "Filter by action: create, delete, update or view. You can also filter by actor.email, \
+                actor.ip and id",
+        ),
         ("hide_user_logs" = Option<bool>, Query, description = "Only actions performed by nodes"),
     ),
     responses((status = 200, body = Log<LogPage>)),
@@ -576,13 +629,15 @@ pub(super) async fn product_categories(request: RestRequest) -> Result<RestRespo
 pub(super) async fn list_v1(request: RestRequest) -> Result<Response, Failure> {
     let page = request.query.page;
     let per_page = request.query.per_page;
-    let reach = page.saturating_mul(per_page);
+    let depth = page.saturating_mul(per_page);
     let bound = |key: &str| request.query.get(key).map(|text| instant_in_query(key, text)).transpose();
+
     let mut filters = FieldFilter::from_query(&request, &FIELDS_V1);
     if request.query.flag("hide_user_logs")? {
-        filters.push(FieldFilter { pointer: "/actor/type".to_owned(), values: vec!["user".to_owned()], not: true });
+        filters.push(FieldFilter { pointer: "/actor/type".to_owned(), values: vec!["user".to_owned()], negated: true });
     }
-    let limit = usize::try_from(reach.min(DEPTH_MAX)).unwrap_or(usize::MAX);
+
+    let limit = usize::try_from(depth.min(DEPTH_MAX)).unwrap_or(usize::MAX);
     let span = Span {
         since: bound("since")?,
         before: bound("before")?,
@@ -590,24 +645,26 @@ pub(super) async fn list_v1(request: RestRequest) -> Result<Response, Failure> {
         newest_first: is_newest_first(&request)?,
         limit,
     };
-    let wanted = EventQuery {
+    let query = EventQuery {
         account: request.param("account_id"),
         span,
-        least: limit,
-        form: Form::V1,
+        count_min: limit,
+        format: Format::V1,
         filters,
         history_of: None,
     };
-    let SearchResult { items: events, next } = request.run(&SEARCH_EVENTS, wanted).await?;
-    let wanted_from = usize::try_from(reach - per_page).unwrap_or(usize::MAX);
-    // A page past the end of the log is empty. While the log goes on, an empty page would wrongly look like its end.
-    if reach > DEPTH_MAX && next.is_some() {
+
+    let SearchResult { items: events, next } = request.run(&SEARCH_EVENTS, query).await?;
+    let offset = usize::try_from(depth - per_page).unwrap_or(usize::MAX);
+    // A page past the end of the log is empty. If more events exist, an empty page would wrongly signal the end.
+    if depth > DEPTH_MAX && next.is_some() {
         let text = format!(
             "is too high: paging reaches at most {DEPTH_MAX} events; narrow `since` and `before`, or use logs/audit"
         );
         return Err(FieldError::new("page", text).into());
     }
-    let shown: Vec<Value> = events.into_iter().skip(wanted_from).take(usize::try_from(per_page).unwrap_or(1)).collect();
+
+    let shown: Vec<Value> = events.into_iter().skip(offset).take(usize::try_from(per_page).unwrap_or(1)).collect();
     let info = LogPage { page, per_page, count: shown.len() };
     Ok(Log::respond(shown, info))
 }

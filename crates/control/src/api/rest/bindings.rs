@@ -92,7 +92,8 @@ impl From<v1::Binding> for Binding {
     get, path = "/accounts/{account_id}/secrets_store/bindings", tag = "beyond Cloudflare",
     params(
         (
-            "consumer" = Option<String>, Query, pattern = "^(worker|gateway|dex|access|container|websearch)/[A-Za-z0-9_-][A-Za-z0-9_.-]*$",
+            "consumer" = Option<String>, Query,
+            pattern = "^(worker|gateway|dex|access|container|websearch)/[A-Za-z0-9_-][A-Za-z0-9_.-]*$",
             description = "KIND/NAME, such as worker/shop",
         ),
         ("page" = Option<u64>, Query, description = "Page number, starting at 1"),
@@ -103,12 +104,12 @@ impl From<v1::Binding> for Binding {
 pub(super) async fn list(request: RestRequest) -> Result<RestResponse<Vec<Binding>>, Failure> {
     let account = request.param("account_id");
     let consumer = request.query.get("consumer").map(|text| parse_consumer(text, account.clone())).transpose()?;
-    let wanted = lists::BindingsQuery { account, consumer, window: request.window()? };
-    let found = request.run(&operations::bindings::LIST_NUMBERED, wanted).await?;
-    Ok(RestResponse::from_page(&request.query, found, Binding::from))
+    let query = lists::BindingsQuery { account, consumer, window: request.window()? };
+    let page = request.run(&operations::bindings::LIST_NUMBERED, query).await?;
+    Ok(RestResponse::from_page(&request.query, page, Binding::from))
 }
 
-/// Parses a consumer as a query names it, such as `worker/shop`.
+/// Parses a consumer from a query parameter, such as `worker/shop`.
 pub(super) fn parse_consumer(text: &str, account: String) -> Result<v1::ConsumerRef, FieldError> {
     let (kind, name) = text.split_once('/').ok_or_else(|| FieldError::new("consumer", "must be KIND/NAME"))?;
     Consumer { kind: kind.to_owned(), name: name.to_owned() }.parse(account)
@@ -126,7 +127,6 @@ pub(super) async fn create(request: RestRequest) -> Result<RestResponse<Binding>
     Ok(RestResponse::new(reply.binding.unwrap_or_default().into()).with_receipt(reply.receipt))
 }
 
-/// Reads the binding that a body asks for.
 pub(super) fn read_binding(account: String, body: &[u8]) -> Result<v1::BindRequest, PublicError> {
     let NewBinding { consumer, name, store_id: store, secret_name } = body::json(body)?;
     let target = match secret_name {
@@ -151,18 +151,20 @@ pub(super) async fn delete(mut request: RestRequest) -> Result<RestResponse<Noth
     let kind = request.param("kind");
     let name = request.param("name");
     let consumer = Consumer { kind, name: request.param("consumer") };
-    let said = [consumer.kind.clone(), consumer.name.clone(), name.clone()];
+    let names = [consumer.kind.clone(), consumer.name.clone(), name.clone()];
     let consumer = consumer
         .parse(account.clone())
         .map_err(|error| Failure::for_operation(operations::bindings::UNBIND.name(), error))?;
+
     request
         .recognise_retry(
             operations::bindings::UNBIND.name(),
             &[&account],
-            &said,
+            &names,
             Effect::Unbound(consumer.clone(), name.clone()),
         )
         .await?;
+
     let message = v1::UnbindRequest { consumer: Some(consumer), name, ..Default::default() };
     let reply = request.run(&operations::bindings::UNBIND, message).await?;
     Ok(RestResponse::new(Nothing).with_receipt(reply.receipt))

@@ -1,4 +1,4 @@
-//! Reads bodies as JSON, whatever their content type says.
+//! Reads request bodies and parses them as JSON, regardless of their content type.
 
 use std::{sync::Arc, time::Duration};
 
@@ -19,48 +19,51 @@ use crate::core::Core;
 /// A body must arrive within this time. A slower client can send less at once.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Makes the error for a body that cannot be parsed.
 pub(super) fn malformed(reason: impl std::fmt::Display) -> PublicError {
     PublicError::new(ErrorKind::InvalidArgument, format!("the request body is not valid: {reason}"))
         .with_subject("body")
 }
 
-/// At most this much more is read of a body that is too large.
-const DROPPED_MAX: usize = 64 << 20;
-/// At most this much is read of a body for which there is no handler.
-const PASSED_MAX: usize = 64 << 10;
-/// Reading the rest of a body that is too large takes at most this time.
-const DROPPED_TIMEOUT: Duration = Duration::from_secs(5);
+/// How much more of an oversized body is drained.
+const DRAIN_BYTES_MAX: usize = 64 << 20;
+/// How much is drained of a body that has no handler.
+const UNROUTED_DRAIN_BYTES_MAX: usize = 64 << 10;
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Reads a whole body, within the limits of time and size. The copy is wiped on drop.
-pub(super) async fn read(core: &Arc<Core>, mut body: Body, most: usize) -> Result<Zeroizing<Vec<u8>>, PublicError> {
-    let Some(read) = timeout(&*core.clock, TIMEOUT, collect_body(&mut body, most)).await else {
+/// Reads a whole body, with a timeout and a size limit. The buffer is wiped on drop.
+pub(super) async fn read(
+    core: &Arc<Core>,
+    mut body: Body,
+    bytes_max: usize,
+) -> Result<Zeroizing<Vec<u8>>, PublicError> {
+    let Some(read) = timeout(&*core.clock, TIMEOUT, collect_body(&mut body, bytes_max)).await else {
         let message = format!(
             "the request body was not received within {TIMEOUT:?}, so nothing was changed: try again, or send a \
              smaller request"
         );
         return Err(PublicError::new(ErrorKind::DeadlineExceeded, message));
     };
+
     if read.as_ref().is_err_and(|error| error.kind == ErrorKind::TooLarge) {
-        timeout(&*core.clock, DROPPED_TIMEOUT, drop_rest(&mut body, DROPPED_MAX)).await;
+        timeout(&*core.clock, DRAIN_TIMEOUT, drain(&mut body, DRAIN_BYTES_MAX)).await;
     }
     read
 }
 
 /// Discards the body of a request that has no handler. Its sender is unknown, so only a little is read.
 pub(super) async fn discard(core: &Core, mut body: Body) {
-    timeout(&*core.clock, DROPPED_TIMEOUT, drop_rest(&mut body, PASSED_MAX)).await;
+    timeout(&*core.clock, DRAIN_TIMEOUT, drain(&mut body, UNROUTED_DRAIN_BYTES_MAX)).await;
 }
 
 /// Discards the body of an upload that is rejected. Its sender is known.
 pub(super) async fn discard_large(core: &Core, mut body: Body) {
-    timeout(&*core.clock, DROPPED_TIMEOUT, drop_rest(&mut body, DROPPED_MAX)).await;
+    timeout(&*core.clock, DRAIN_TIMEOUT, drain(&mut body, DRAIN_BYTES_MAX)).await;
 }
 
-/// Reads on without keeping anything. Many clients report a broken connection if the response comes while they still
-/// send.
-async fn drop_rest(body: &mut Body, most: usize) {
-    let mut left = most;
+/// Reads and discards the rest of a body. Many clients report a broken connection if the response arrives while they
+/// are still sending.
+async fn drain(body: &mut Body, bytes_max: usize) {
+    let mut left = bytes_max;
     while let Some(Ok(frame)) = body.frame().await {
         let length = frame.data_ref().map_or(0, bytes::Bytes::len);
         let Some(rest) = left.checked_sub(length) else { return };
@@ -68,16 +71,20 @@ async fn drop_rest(body: &mut Body, most: usize) {
     }
 }
 
-async fn collect_body(body: &mut Body, most: usize) -> Result<Zeroizing<Vec<u8>>, PublicError> {
+async fn collect_body(body: &mut Body, bytes_max: usize) -> Result<Zeroizing<Vec<u8>>, PublicError> {
     let too_large = || {
-        PublicError::new(ErrorKind::TooLarge, format!("the body is larger than {most} bytes: send a smaller request"))
+        PublicError::new(
+            ErrorKind::TooLarge,
+            format!("the body is larger than {bytes_max} bytes: send a smaller request"),
+        )
     };
-    let told = HttpBody::size_hint(&*body).lower();
-    if told > most as u64 {
+    let announced = HttpBody::size_hint(&*body).lower();
+    if announced > bytes_max as u64 {
         return Err(too_large());
     }
+
     // Reserve the announced size at once, because a buffer that grows leaves copies of a value behind.
-    let mut bytes = Zeroizing::new(Vec::with_capacity(usize::try_from(told).unwrap_or_default()));
+    let mut bytes = Zeroizing::new(Vec::with_capacity(usize::try_from(announced).unwrap_or_default()));
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|_| {
             PublicError::new(
@@ -87,11 +94,12 @@ async fn collect_body(body: &mut Body, most: usize) -> Result<Zeroizing<Vec<u8>>
             .with_subject("body")
         })?;
         let Ok(data) = frame.into_data() else { continue };
-        if bytes.len() + data.len() > most {
+        if bytes.len() + data.len() > bytes_max {
             return Err(too_large());
         }
         bytes.extend_from_slice(&data);
     }
+
     Ok(bytes)
 }
 
@@ -99,33 +107,36 @@ pub(super) fn json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, PublicError> 
     if is_empty(bytes) {
         return Err(malformed("it is empty"));
     }
+
     let mut deserializer = serde_json::Deserializer::from_slice(bytes);
     let parsed = serde_path_to_error::deserialize(&mut deserializer).map_err(|error| {
         let path = error.path().to_string();
-        malformed(describe_fault(&path, &error.into_inner()))
+        malformed(describe_parse_error(&path, &error.into_inner()))
     })?;
-    deserializer.end().map_err(|error| malformed(describe_fault(".", &error)))?;
+    deserializer.end().map_err(|error| malformed(describe_parse_error(".", &error)))?;
     Ok(parsed)
 }
 
-/// Says where a body is wrong. The parser's own message may quote the body, so only names of fields are taken from it.
-fn describe_fault(path: &str, error: &serde_json::Error) -> String {
-    let place = format!("(line {}, column {})", error.line(), error.column());
+/// Describes where a body is invalid. The parser's message may quote the body, so only field names are taken from it.
+fn describe_parse_error(path: &str, error: &serde_json::Error) -> String {
+    let location = format!("(line {}, column {})", error.line(), error.column());
     if error.classify() != serde_json::error::Category::Data {
-        return format!("it is not valid JSON {place}");
+        return format!("it is not valid JSON {location}");
     }
-    let said = error.to_string();
-    let named = |start: &str| said.strip_prefix(start).and_then(|rest| rest.split('`').next()).map(str::to_owned);
+
+    let message = error.to_string();
+    let field_after =
+        |start: &str| message.strip_prefix(start).and_then(|rest| rest.split('`').next()).map(str::to_owned);
     let within = if path == "." { String::new() } else { format!(" in `{path}`") };
-    match (named("missing field `"), named("duplicate field `")) {
-        (Some(field), _) => format!("the field `{field}` is missing{within} {place}"),
-        (None, Some(field)) => format!("the field `{field}` appears twice{within} {place}"),
-        (None, None) if path == "." => format!("it has the wrong type {place}"),
-        (None, None) => format!("the field `{path}` has the wrong type {place}"),
+    match (field_after("missing field `"), field_after("duplicate field `")) {
+        (Some(field), _) => format!("the field `{field}` is missing{within} {location}"),
+        (None, Some(field)) => format!("the field `{field}` appears twice{within} {location}"),
+        (None, None) if path == "." => format!("it has the wrong type {location}"),
+        (None, None) => format!("the field `{path}` has the wrong type {location}"),
     }
 }
 
-/// Parses a body that may be left out. Without one, or with `null`, returns the default.
+/// Parses an optional body. Returns the default if it is empty or `null`.
 pub(super) fn json_if_any<T: DeserializeOwned + Default>(bytes: &[u8]) -> Result<T, PublicError> {
     if is_empty(bytes) {
         return Ok(T::default());
@@ -133,8 +144,8 @@ pub(super) fn json_if_any<T: DeserializeOwned + Default>(bytes: &[u8]) -> Result
     Ok(json::<Option<T>>(bytes)?.unwrap_or_default())
 }
 
-/// Parses a body that is a list, if it is no longer than any call takes. The entries are counted first, because an
-/// empty one takes three bytes in a body, but a hundred in memory.
+/// Parses a list of at most `ITEMS_MAX` entries. They are counted first, because an empty entry takes three bytes in a
+/// body, but a hundred in memory.
 pub(super) fn list<T: DeserializeOwned>(bytes: &[u8]) -> Result<Vec<T>, PublicError> {
     let entries = json::<Vec<IgnoredAny>>(bytes)?.len();
     if entries > ITEMS_MAX {
@@ -178,7 +189,7 @@ pub(super) enum Id {
 /// The secrets to delete, in any of the accepted forms.
 #[derive(ToSchema)]
 #[serde(untagged)]
-#[expect(dead_code, reason = "it is described and never made")]
+#[expect(dead_code, reason = "only used in the OpenAPI description")]
 pub(super) enum IdsInAnyForm {
     /// An object.
     Named(Ids),
@@ -186,14 +197,15 @@ pub(super) enum IdsInAnyForm {
     Listed(Vec<Id>),
 }
 
-/// Reads the ids of what is to be deleted. A body without ids never means all.
+/// Parses the ids to delete. A body without ids never means "delete all".
 pub(super) fn ids(bytes: &[u8]) -> Result<Ids, PublicError> {
     if !is_list(bytes) {
         return json(bytes);
     }
+
     let list: Vec<Id> = list(bytes)?;
-    let one = |one| match one {
+    let into_id = |entry| match entry {
         Id::Text(id) | Id::Object { id } => id,
     };
-    Ok(Ids { ids: list.into_iter().map(one).collect() })
+    Ok(Ids { ids: list.into_iter().map(into_id).collect() })
 }

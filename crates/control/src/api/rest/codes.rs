@@ -1,5 +1,5 @@
-//! Each error gets a status, a code and a message from one table. Clients of Cloudflare's API tell errors apart by
-//! these. Our own message stands beside them.
+//! Maps each error to the status, code and message that Cloudflare's clients use to identify it. Our own message is
+//! sent alongside.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,8 @@ use super::advice;
 
 /// An error.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
-pub(super) struct Said {
+#[schema(as = Said)]
+pub(super) struct ErrorEntry {
     /// The Cloudflare API error code.
     code: u32,
     /// The Cloudflare API error name if there is one, otherwise a description of the error.
@@ -36,12 +37,12 @@ pub(super) struct Detail {
     message: String,
 }
 
-impl Said {
+impl ErrorEntry {
     /// Returns the errors of a response. Each has the code of `row`.
     pub(super) fn list(row: &RestCode, error: &PublicError) -> Vec<Self> {
         // Only the first error gets the arguments, because they may list what all the others are about.
         let mut arguments = error.arguments.clone();
-        let say = |detail: String| {
+        let to_entry = |detail: String| {
             let (message, error_chain) = match &row.name {
                 Some(name) => (name.clone(), vec![Detail { code: row.code, message: detail }]),
                 None => (detail, Vec::new()),
@@ -54,7 +55,8 @@ impl Said {
                 arguments: std::mem::take(&mut arguments),
             }
         };
-        advice::explain(error).into_iter().map(say).collect()
+
+        advice::explain(error).into_iter().map(to_entry).collect()
     }
 }
 
@@ -62,7 +64,7 @@ impl Said {
 pub(super) struct RestCode {
     pub(super) status: u16,
     code: u32,
-    /// The message that clients expect. Without one, our own message takes its place.
+    /// The message that clients expect. If `None`, our own message is used.
     name: Option<String>,
 }
 
@@ -90,8 +92,7 @@ fn not_found() -> RestCode {
     RestCode::new(404, 1000, "not_found")
 }
 
-/// The token may not see the account, if there is one. After this code wrangler tells its user to check the account's
-/// id.
+/// The account is hidden from the token, or does not exist. On this code, wrangler advises checking the account id.
 fn hidden_account() -> RestCode {
     RestCode::new(403, 10000, "Authentication error")
 }
@@ -123,17 +124,18 @@ pub(super) const WORKER_CODES: [(&str, u16, u32); 6] = [
 /// Looks up how an error of `operation` is reported.
 pub(super) fn classify_error(operation: &str, error: &PublicError) -> RestCode {
     use ErrorKind as K;
+
     let field = error.subject.rsplit('.').next().unwrap_or_default();
-    let of_store = operation == "stores.create";
-    let of_bind = operation == "bindings.bind";
-    let of_workers = operation.starts_with("workers.");
-    let of_secrets = matches!(operation, "secrets.create" | "secrets.duplicate");
-    // The thing may exist, so the status is 403. Clients that manage resources, such as Terraform, forget whatever gets
-    // a 404.
+    let creates_store = operation == "stores.create";
+    let is_bind = operation == "bindings.bind";
+    let is_worker_call = operation.starts_with("workers.");
+    let creates_secrets = matches!(operation, "secrets.create" | "secrets.duplicate");
+    // The object may exist, so the status is 403. Clients such as Terraform drop a resource from their state on 404.
     let may_be_hidden = error.reason == reason::ABSENT_OR_HIDDEN;
     let empty = error.reason == reason::FIELD_EMPTY;
+
     match (error.kind, field) {
-        _ if of_workers
+        _ if is_worker_call
             && let Some((_, status, code)) = WORKER_CODES.into_iter().find(|(reason, ..)| *reason == error.reason) =>
         {
             RestCode::unnamed(status, code)
@@ -149,23 +151,23 @@ pub(super) fn classify_error(operation: &str, error: &PublicError) -> RestCode {
             | K::QuotaExceeded
             | K::Unsupported,
             _,
-        ) if of_workers && field != "account" => RestCode::unnamed(400, 10021),
-        // A missing account is reported as everywhere else, so it is no match here.
-        (K::NotFound | K::Denied | K::Precondition | K::ScopeNotAllowed, _) if of_bind && field != "account" => {
+        ) if is_worker_call && field != "account" => RestCode::unnamed(400, 10021),
+        // A missing account falls through, and is reported the same way as for other operations.
+        (K::NotFound | K::Denied | K::Precondition | K::ScopeNotAllowed, _) if is_bind && field != "account" => {
             not_bound()
         }
-        (K::InvalidArgument, "store" | "secret") if of_bind => not_bound(),
-        (K::AlreadyExists, _) if of_bind => RestCode::unnamed(409, 10021),
+        (K::InvalidArgument, "store" | "secret") if is_bind => not_bound(),
+        (K::AlreadyExists, _) if is_bind => RestCode::unnamed(409, 10021),
         (K::InvalidArgument, "kind" | "name") if operation == "bindings.unbind" => not_found(),
         (K::InvalidArgument, "name") if operation.starts_with("bindings.") => RestCode::unnamed(400, 1001),
-        // Clients expect exactly this answer about an invalid token. From any other they conclude that it is a token of
-        // another kind.
+        // Clients expect exactly this response for an invalid token. On any other, they assume a different kind of
+        // token.
         (K::Unauthenticated | K::Revoked, _) if operation == "tokens.verify" => {
             RestCode::new(401, 1000, "Invalid API Token")
         }
         (K::InvalidArgument, "body") => RestCode::new(400, 1001, "invalid_json_body"),
-        (K::InvalidArgument, "name") if of_store && empty => RestCode::new(400, 1001, "store_name_empty"),
-        (K::InvalidArgument, "name") if of_store => RestCode::new(400, 1001, "store_name_invalid"),
+        (K::InvalidArgument, "name") if creates_store && empty => RestCode::new(400, 1001, "store_name_empty"),
+        (K::InvalidArgument, "name") if creates_store => RestCode::new(400, 1001, "store_name_invalid"),
         (K::InvalidArgument, "name") if empty => RestCode::new(400, 1001, "secret_name_empty"),
         (K::InvalidArgument, "name") => RestCode::new(400, 1001, "secret_name_invalid"),
         (K::InvalidArgument, "scopes") => RestCode::new(400, 1001, "secret_scopes_empty"),
@@ -183,13 +185,13 @@ pub(super) fn classify_error(operation: &str, error: &PublicError) -> RestCode {
         (K::TooLarge, "") if operation.starts_with("secrets.") => RestCode::new(400, 1001, "secret_value_too_long"),
         (K::TooLarge, "value") => RestCode::new(400, 1001, "secret_value_too_long"),
         (K::TooLarge, _) => RestCode::unnamed(413, 1001),
-        (K::QuotaExceeded, _) if of_store => RestCode::new(400, 1003, "maximum_stores_exceeded"),
-        (K::QuotaExceeded, _) if of_secrets => {
+        (K::QuotaExceeded, _) if creates_store => RestCode::new(400, 1003, "maximum_stores_exceeded"),
+        (K::QuotaExceeded, _) if creates_secrets => {
             RestCode::new(400, 1003, format!("maximum_secrets_exceeded: max {}", error.subject))
         }
         (K::QuotaExceeded, _) => RestCode::unnamed(400, 1003),
-        (K::AlreadyExists, _) if of_store => RestCode::new(409, 1003, "store_name_already_exists"),
-        (K::AlreadyExists, _) if of_secrets => {
+        (K::AlreadyExists, _) if creates_store => RestCode::new(409, 1003, "store_name_already_exists"),
+        (K::AlreadyExists, _) if creates_secrets => {
             RestCode::new(409, 1003, format!("secret_name_already_exists: {}", error.subject))
         }
         (K::AlreadyExists, _) => RestCode::unnamed(409, 1003),
@@ -216,8 +218,8 @@ pub(super) fn classify_error(operation: &str, error: &PublicError) -> RestCode {
     }
 }
 
-/// Returns the seconds to wait before the next attempt, if the response should name them.
+/// Returns the value of the `retry-after` header in seconds, if the response needs one.
 pub(super) fn retry_after(error: &PublicError, status: u16) -> Option<u64> {
-    let told = error.retry_after.map(|after| after.as_secs() + u64::from(after.subsec_nanos() > 0));
-    told.or_else(|| matches!(status, 429 | 503).then_some(1))
+    let seconds = error.retry_after.map(|after| after.as_secs() + u64::from(after.subsec_nanos() > 0));
+    seconds.or_else(|| matches!(status, 429 | 503).then_some(1))
 }

@@ -1,4 +1,4 @@
-//! Deleted secrets can be brought back for a while, or destroyed. These routes are not in Cloudflare's API.
+//! Routes to list, recover and destroy deleted secrets. They are not in Cloudflare's API.
 
 use serde::Deserialize;
 use utoipa::ToSchema;
@@ -30,21 +30,28 @@ pub(super) struct Destruction {
     responses((status = 200, body = Envelope<Vec<Secret>>)),
 )]
 pub(super) async fn list(request: RestRequest) -> Result<RestResponse<Vec<Secret>>, Failure> {
-    let wanted = lists::DeletedQuery { store: request.store(), window: request.window()? };
-    let found = request.run(&operations::secrets::deleted::LIST_NUMBERED, wanted).await?;
-    Ok(RestResponse::from_page(&request.query, found, Secret::from))
+    let query = lists::DeletedQuery { store: request.store(), window: request.window()? };
+    let page = request.run(&operations::secrets::deleted::LIST_NUMBERED, query).await?;
+    Ok(RestResponse::from_page(&request.query, page, Secret::from))
 }
 
 /// Recovers a deleted secret with its id and versions. Its bindings work again.
 #[utoipa::path(
-    post, path = "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets/{secret_id}/undelete", tag = "beyond Cloudflare",
-    params(("secret_id" = String, Path, description = "The deleted secret's id, or its name if no other deleted secret has that name")),
+    post, path = "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets/{secret_id}/undelete",
+    tag = "beyond Cloudflare",
+    params(
+        (
+            "secret_id" = String, Path,
+            description = "The deleted secret's id, or its name if no other deleted secret has that name",
+        ),
+    ),
     responses((status = 200, body = Envelope<Secret>)),
 )]
 pub(super) async fn undelete(mut request: RestRequest) -> Result<RestResponse<Secret>, Failure> {
     request
         .recognise_secret_retry(operations::secrets::UNDELETE.name(), &[], Effect::Versions(request.secret()))
         .await?;
+
     let message = v1::UndeleteSecretRequest { secret: Some(request.secret()), ..Default::default() };
     let reply = request.run(&operations::secrets::UNDELETE, message).await?;
     Ok(RestResponse::new(reply.secret.unwrap_or_default().into()).with_receipt(reply.receipt))
@@ -52,8 +59,14 @@ pub(super) async fn undelete(mut request: RestRequest) -> Result<RestResponse<Se
 
 /// Permanently destroys a deleted secret or an older version of a secret.
 #[utoipa::path(
-    post, path = "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets/{secret_id}/destroy", tag = "beyond Cloudflare",
-    params(("secret_id" = String, Path, description = "The secret's id or name. Use the id if several deleted secrets share the name")),
+    post, path = "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets/{secret_id}/destroy",
+    tag = "beyond Cloudflare",
+    params(
+        (
+            "secret_id" = String, Path,
+            description = "The secret's id or name. Use the id if several deleted secrets share the name",
+        ),
+    ),
     request_body = Option<Destruction>,
     responses((status = 200, body = Envelope<Nothing>)),
 )]
@@ -62,6 +75,7 @@ pub(super) async fn destroy(mut request: RestRequest) -> Result<RestResponse<Not
         Destruction { version: Some(0) } => return Err(FieldError::new("version", "must be 1 or higher").into()),
         Destruction { version } => version.unwrap_or_default(),
     };
+
     request
         .recognise_secret_retry(
             operations::secrets::DESTROY.name(),
@@ -69,6 +83,7 @@ pub(super) async fn destroy(mut request: RestRequest) -> Result<RestResponse<Not
             Effect::Destroyed(request.secret(), version),
         )
         .await?;
+
     let message = v1::DestroySecretRequest { secret: Some(request.secret()), version, ..Default::default() };
     let reply = request.run(&operations::secrets::DESTROY, message).await?;
     Ok(RestResponse::new(Nothing).with_receipt(reply.receipt))

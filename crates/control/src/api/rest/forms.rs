@@ -1,4 +1,4 @@
-//! Gives tests the functions that read the parts of a REST request, so that they can feed them with anything.
+//! Exposes the parsers of REST requests for fuzzing.
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Uri};
 use serde::Serialize;
@@ -20,19 +20,19 @@ use crate::{
     operations::resolve::parse_required,
 };
 
-/// A part of a request, with the function that reads it.
+/// A part of a request, with its parser.
 #[derive(Clone, Copy, Debug)]
 pub struct Form {
     pub name: &'static str,
-    /// Reads the part, or says what is wrong with it.
+    /// Parses the part, or returns an error message.
     pub read: fn(&[u8]) -> Result<Read, String>,
 }
 
 #[derive(Debug)]
 pub struct Read {
-    /// A response may show all of this. It never holds a value.
+    /// A summary of the parsed input. A response may show all of it, so it never holds a secret value.
     pub said: String,
-    /// A client that sends back what a response shows would send this. Reading it gives the same `said`.
+    /// The input re-encoded as a client would echo it from a response. Parsing it gives the same `said`.
     pub again: Option<Vec<u8>>,
 }
 
@@ -66,8 +66,8 @@ fn read(said: String, again: &Value) -> Read {
 }
 
 fn store(bytes: &[u8]) -> Result<Read, PublicError> {
-    let (_, wanted) = stores::read_new_store(bytes)?;
-    let name: StoreName = parse::name("name", wanted.name)?;
+    let (_, parsed) = stores::read_new_store(bytes)?;
+    let name: StoreName = parse::name("name", parsed.name)?;
     let response = objects::Store::from(v1::Store { name: name.to_string(), ..Default::default() });
     Ok(read(name.to_string(), &to_json(response)))
 }
@@ -89,10 +89,11 @@ fn json_scopes(scopes: SecretScopes) -> Value {
 }
 
 fn new_secrets(bytes: &[u8]) -> Result<Read, PublicError> {
-    let (_, wanted) = secrets::read_new_secrets(bytes)?;
+    let (_, parsed) = secrets::read_new_secrets(bytes)?;
+
     let mut all = String::new();
     let mut again = Vec::new();
-    for message in secrets::new_secrets(wanted)? {
+    for message in secrets::new_secrets(parsed)? {
         let (new, value) = parse::new_secret(message)?;
         drop(Zeroizing::new(value));
         let (said, mut response) = secret(&new.name, new.scopes, &new.comment);
@@ -113,6 +114,7 @@ fn edits(bytes: &[u8]) -> Result<Read, PublicError> {
         .map(secrets::parse_expiry)
         .transpose()?
         .map(|end| if end == 0 { String::new() } else { objects::time(end) });
+
     let said = format!("{scopes:?} {comment:?} {expect_version:?} {expires:?} {rotate_every_ms:?}");
     let mut again = json!({ "expect_version": expect_version, "expires": expires, "rotate_every_ms": rotate_every_ms });
     // A `null` would change these, so leave them out.
@@ -152,6 +154,7 @@ fn binding(bytes: &[u8]) -> Result<Read, PublicError> {
         }
         None => return Err(parse::FieldError::missing("target").into()),
     };
+
     let said = format!("{}/{} {name} {store_id} {secret_name:?}", consumer.kind, consumer.name);
     let mut response = to_json(bindings::Binding::from(v1::Binding {
         consumer_kind: v1::ConsumerKind::from(consumer.kind).into(),
@@ -165,33 +168,37 @@ fn binding(bytes: &[u8]) -> Result<Read, PublicError> {
 }
 
 fn rollback(bytes: &[u8]) -> Result<Read, PublicError> {
-    let wanted: versions::Rollback = body::json_if_any(bytes)?;
-    Ok(read(format!("{wanted:?}"), &json!({ "version": wanted.version })))
+    let parsed: versions::Rollback = body::json_if_any(bytes)?;
+    Ok(read(format!("{parsed:?}"), &json!({ "version": parsed.version })))
 }
 
-/// Reads everything that any route asks of a query.
+/// Parses every query parameter that any route uses.
 fn query(bytes: &[u8]) -> Result<Read, PublicError> {
     let query = Query::from_text(&String::from_utf8_lossy(bytes))?;
-    let falls = query.is_descending()?;
+    let descending = query.is_descending()?;
     let force = query.flag("force")?;
     let numbers = [query.number("limit")?, query.number("wait_seconds")?];
     let instants = [query.get("since"), query.get("before")]
         .map(|text| text.map(|text| instant_in_query("since", text)).transpose());
     let [since, before] = instants;
     let times = [since?, before?].map(|time| time.map(|time| objects::time(time.get())));
+
     let consumer = query.get("consumer").map(|text| bindings::parse_consumer(text, String::new())).transpose()?;
     let consumer = consumer.map(|named| parse_required::<ConsumerTarget, _>("consumer", Some(named))).transpose()?;
     let consumer = consumer.map(|named| format!("{}/{}", named.kind, named.name));
+
     let order = query.get("order");
     let search = query.get("search");
     let scopes = query.all("scopes");
     let page = query.page;
     let per_page = query.per_page;
-    let said =
-        format!("{page} {per_page} {falls} {force} {numbers:?} {times:?} {consumer:?} {order:?} {search:?} {scopes:?}");
+    let said = format!(
+        "{page} {per_page} {descending} {force} {numbers:?} {times:?} {consumer:?} {order:?} {search:?} {scopes:?}"
+    );
+
     let mut again = form_urlencoded::Serializer::new(String::new());
     again
-        .append_pair("direction", if falls { "desc" } else { "asc" })
+        .append_pair("direction", if descending { "desc" } else { "asc" })
         .append_pair("force", if force { "true" } else { "false" });
     let [limit, wait] = numbers.map(|number| number.map(|number| number.to_string()));
     let [since, before] = times;
@@ -204,6 +211,7 @@ fn query(bytes: &[u8]) -> Result<Read, PublicError> {
     let texts = [("since", since), ("before", before), ("consumer", consumer)];
     let others = [("order", order.map(str::to_owned)), ("search", search.map(str::to_owned))];
     let scopes = scopes.into_iter().map(|scope| ("scopes", Some(scope)));
+
     for (key, text) in numbers.into_iter().chain(texts).chain(others).chain(scopes) {
         if let Some(text) = text {
             again.append_pair(key, &text);
@@ -222,12 +230,14 @@ fn headers(bytes: &[u8]) -> Result<Read, PublicError> {
             map.append(name, value);
         }
     }
+
     let RetryHeaders { id, count } = RetryHeaders::from_headers(&map)?;
     let token = match read_token(&map) {
         None => "no token",
         Some(Credential::Token(_)) => "a token",
         Some(_) => "no good token",
     };
+
     let mut again = Vec::new();
     let ids = id.map(|id| format!("idempotency-key: {id}\n"));
     let counts = count.map(|count| format!("x-stainless-retry-count: {count}\n"));
@@ -238,7 +248,7 @@ fn headers(bytes: &[u8]) -> Result<Read, PublicError> {
     Ok(Read { said: format!("{id:?} {count:?} {token}"), again })
 }
 
-/// Joins repeated slashes. Joining them again changes nothing.
+/// Normalizes slashes, which is idempotent.
 fn address(bytes: &[u8]) -> Result<Read, String> {
     let uri = Uri::try_from(bytes).map_err(|error| error.to_string())?;
     let single = normalize_slashes(&uri).unwrap_or(uri).to_string();

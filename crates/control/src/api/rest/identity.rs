@@ -1,4 +1,4 @@
-//! These routes show who the caller is, and which accounts it sees.
+//! Routes for the caller's identity and its visible accounts.
 
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -136,15 +136,18 @@ pub(super) async fn verify(request: RestRequest) -> Result<RestResponse<Verified
     params(
         ("page" = Option<u64>, Query, description = "Page number, starting at 1"),
         ("per_page" = Option<u64>, Query, description = "Page size (default 20, maximum 100)"),
-        ("direction" = Option<String>, Query, pattern = "^(asc|desc)$", description = "Sort direction, by name: asc or desc"),
+        (
+            "direction" = Option<String>, Query, pattern = "^(asc|desc)$",
+            description = "Sort direction, by name: asc or desc",
+        ),
         ("name" = Option<String>, Query, description = "Only the account with this name"),
     ),
     responses((status = 200, body = Envelope<Vec<Account>>)),
 )]
 pub(super) async fn accounts(request: RestRequest) -> Result<RestResponse<Vec<Account>>, Failure> {
-    let wanted = AccountsQuery { name: request.query.get("name").map(str::to_owned), window: request.window()? };
-    let found = request.run(&identity::ACCOUNTS, wanted).await?;
-    Ok(RestResponse::from_page(&request.query, found, |seat| Account::new(seat.account, seat.quota)))
+    let query = AccountsQuery { name: request.query.get("name").map(str::to_owned), window: request.window()? };
+    let page = request.run(&identity::ACCOUNTS, query).await?;
+    Ok(RestResponse::from_page(&request.query, page, |visible| Account::new(visible.account, visible.quota)))
 }
 
 /// Returns an account.
@@ -153,8 +156,8 @@ pub(super) async fn accounts(request: RestRequest) -> Result<RestResponse<Vec<Ac
     responses((status = 200, body = Envelope<Account>)),
 )]
 pub(super) async fn account(request: RestRequest) -> Result<RestResponse<Account>, Failure> {
-    let seat = request.run(&identity::ACCOUNT, request.param("account_id")).await?;
-    Ok(RestResponse::new(Account::new(seat.account, seat.quota)))
+    let visible = request.run(&identity::ACCOUNT, request.param("account_id")).await?;
+    Ok(RestResponse::new(Account::new(visible.account, visible.quota)))
 }
 
 /// Lists the caller's account memberships.
@@ -163,20 +166,24 @@ pub(super) async fn account(request: RestRequest) -> Result<RestResponse<Account
     params(
         ("page" = Option<u64>, Query, description = "Page number, starting at 1"),
         ("per_page" = Option<u64>, Query, description = "Page size (default 20, maximum 100)"),
-        ("direction" = Option<String>, Query, pattern = "^(asc|desc)$", description = "Sort direction, by account name: asc or desc"),
+        (
+            "direction" = Option<String>, Query, pattern = "^(asc|desc)$",
+            description = "Sort direction, by account name: asc or desc",
+        ),
     ),
     responses((status = 200, body = Envelope<Vec<Membership>>)),
 )]
 pub(super) async fn memberships(request: RestRequest) -> Result<RestResponse<Vec<Membership>>, Failure> {
-    let wanted = AccountsQuery { name: None, window: request.window()? };
-    let found = request.run(&identity::ACCOUNTS, wanted).await?;
+    let query = AccountsQuery { name: None, window: request.window()? };
+    let page = request.run(&identity::ACCOUNTS, query).await?;
+
     let membership = |VisibleAccount { account, roles, .. }: VisibleAccount| Membership {
         id: account.id.clone(),
         status: "accepted".to_owned(),
         account: Account::new(account, None),
         roles,
     };
-    Ok(RestResponse::from_page(&request.query, found, membership))
+    Ok(RestResponse::from_page(&request.query, page, membership))
 }
 
 /// Returns an account's quotas and usage.
@@ -185,6 +192,6 @@ pub(super) async fn memberships(request: RestRequest) -> Result<RestResponse<Vec
     responses((status = 200, body = Envelope<Quota>)),
 )]
 pub(super) async fn quota(request: RestRequest) -> Result<RestResponse<Quota>, Failure> {
-    let wanted = v1::ShowQuotaRequest { account: request.param("account_id") };
-    Ok(RestResponse::new(request.run(&operations::accounts::SHOW_QUOTA, wanted).await?.into()))
+    let query = v1::ShowQuotaRequest { account: request.param("account_id") };
+    Ok(RestResponse::new(request.run(&operations::accounts::SHOW_QUOTA, query).await?.into()))
 }

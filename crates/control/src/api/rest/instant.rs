@@ -1,4 +1,4 @@
-//! Reads the times in bodies and queries, and describes them in the OpenAPI document.
+//! Parses timestamps in bodies and queries, and describes them in the OpenAPI document.
 
 use types::UnixMillis;
 use utoipa::{
@@ -22,7 +22,7 @@ pub(super) fn instant_in_query(key: &str, text: &str) -> Result<UnixMillis, Fiel
     })
 }
 
-/// The description of the routes shows an instant like this.
+/// The OpenAPI schema of a timestamp.
 pub(super) enum Instant {}
 
 impl PartialSchema for Instant {

@@ -1,11 +1,11 @@
-//! Rejects what Cloudflare's platform has and Cinnabar lacks. Each rejection names the feature and the way out.
+//! Rejects Cloudflare features that Cinnabar lacks. Each error names the feature and a workaround.
 
 use serde_json::Value;
 use wire::{ErrorKind, PublicError};
 
 use super::response::Failure;
 
-/// Wrangler asks for these features below `/accounts/ID/`. A `*` stands for the name of a worker.
+/// The paths that wrangler requests for these features, below `/accounts/ID/`. A `*` matches a Worker's name.
 const PATHS: [(&str, &str); 13] = [
     ("storage/kv", "Workers KV"),
     ("d1", "D1"),
@@ -22,7 +22,7 @@ const PATHS: [(&str, &str); 13] = [
     ("workers/scripts/*/assets-upload-session", "static assets"),
 ];
 
-pub(super) const WAY_OUT: &str =
+pub(super) const WORKAROUND: &str =
     "run this Worker in your own workerd, and connect it to your secrets with `cinnabar worker config`";
 
 pub(super) fn unsupported(message: String) -> Failure {
@@ -32,7 +32,7 @@ pub(super) fn unsupported(message: String) -> Failure {
 pub(super) fn reject_feature(feature: &str) -> Failure {
     unsupported(format!(
         "Cinnabar does not support {feature}. Remove it from the configuration. For KV and D1, you can instead \
-         use Miniflare (docs/reference/workers.md#kv-and-d1); for other features, {WAY_OUT}"
+         use Miniflare (docs/reference/workers.md#kv-and-d1); for other features, {WORKAROUND}"
     ))
 }
 
@@ -46,7 +46,7 @@ pub(super) fn reject_path(path: &str) -> Option<Failure> {
     PATHS.into_iter().find(|(start, _)| begins_with(start)).map(|(_, feature)| reject_feature(feature))
 }
 
-/// Returns whether a field asks for anything. Clients send many fields empty.
+/// Whether a field requests a feature. Clients send many fields empty.
 pub(super) fn is_requested(value: &Value) -> bool {
     match value {
         Value::Null | Value::Bool(false) => false,

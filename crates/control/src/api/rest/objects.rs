@@ -1,4 +1,4 @@
-//! Answers show these objects. None of them has a field for a secret's value.
+//! The objects in REST responses. None of them has a field for a secret's value.
 
 use serde::Serialize;
 use utoipa::{
@@ -94,10 +94,12 @@ impl From<v1::Secret> for Secret {
             v1::SecretStatus::Deleted => "deleted",
             v1::SecretStatus::Pending | v1::SecretStatus::Unspecified => "pending",
         };
+
         let mut scopes = secret.scopes;
         scopes.sort_unstable();
-        let noted = |ms: u64| (ms > 0).then(|| time(ms));
-        let due = noted(secret.due_ms);
+        let time_if_set = |ms: u64| (ms > 0).then(|| time(ms));
+        let due = time_if_set(secret.due_ms);
+
         Self {
             status,
             id: secret.id,
@@ -111,16 +113,16 @@ impl From<v1::Secret> for Secret {
             staged_version: (secret.staged_version > 0).then_some(secret.staged_version),
             rollout: Some(secret.rollout).filter(|state| !state.is_empty()),
             tag: format!("{:016x}", secret.tag),
-            expires: noted(secret.expires_ms),
+            expires: time_if_set(secret.expires_ms),
             rotate_every_ms: (secret.rotate_every_ms > 0).then_some(secret.rotate_every_ms),
             overdue: due.is_some().then_some(secret.overdue),
             due,
-            undelete_until: noted(secret.undelete_until_ms),
+            undelete_until: time_if_set(secret.undelete_until_ms),
         }
     }
 }
 
-/// The description of the routes shows the name of a scope like this.
+/// The OpenAPI schema of a scope name.
 pub(super) enum ScopeName {}
 
 impl PartialSchema for ScopeName {

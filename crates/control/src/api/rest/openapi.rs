@@ -1,4 +1,4 @@
-//! The OpenAPI description of the routes is made from the code.
+//! Generates the OpenAPI description from the routes.
 
 use std::sync::Arc;
 
@@ -31,15 +31,18 @@ pub(super) fn describe_api() -> OpenApi {
     let mut license = License::new("Apache-2.0");
     license.identifier = Some("Apache-2.0".to_owned());
     info.license = Some(license);
+
     let token = SecurityScheme::Http(Http::new(HttpAuthScheme::Bearer));
     let key = ApiKeyValue::with_description(
         "X-Auth-Key",
         "The same token as for bearer authentication. `X-Auth-Email` is accepted and ignored.",
     );
     let key = SecurityScheme::ApiKey(ApiKey::Header(key));
-    // Only parameters refer to this schema, and that alone does not add it.
+
+    // Only parameters refer to this schema, which does not register it automatically.
     let components = utoipa::openapi::ComponentsBuilder::new().schema("Instant", Instant::schema());
     let components = components.security_scheme("token", token).security_scheme("key", key).build();
+
     OpenApiBuilder::new()
         .info(info)
         .servers(Some([Server::new(ROOT)]))
@@ -60,29 +63,30 @@ const REJECTED: [(&str, &str); 8] = [
     ("503", "The node is temporarily unavailable; retry after the delay in `retry-after`"),
 ];
 const CHANGE_REJECTED: (&str, &str) = ("409", "The request conflicts with the current state; retrying does not help");
-/// A rejection has this schema: an envelope without a result.
+/// The schema of an error response: an envelope without a result.
 const REJECTION: &str = "Envelope_Nothing";
 
-/// These bodies may be lists, with at most so many entries. None of the lists may be empty.
+/// The bodies that may be lists, with their maximum lengths. None of the lists may be empty.
 const LISTS: [(&str, usize); 3] =
     [("InKind_NewStore", 1), ("InKind_NewSecret", ITEMS_MAX), ("IdsInAnyForm", ITEMS_MAX)];
 
 /// Sets the bounds of the lists. The library has no attribute for that on a variant.
 fn bound_lists(api: &mut OpenApi) {
     let Some(components) = &mut api.components else { return };
-    for (name, most) in LISTS {
+    for (name, items_max) in LISTS {
         let Some(RefOr::T(Schema::OneOf(forms))) = components.schemas.get_mut(name) else { continue };
         for form in &mut forms.items {
             if let RefOr::T(Schema::Array(list)) = form {
-                (list.min_items, list.max_items) = (Some(1), Some(most));
+                list.min_items = Some(1);
+                list.max_items = Some(items_max);
             }
         }
     }
 }
 
-/// Makes the name of an operation from that of its function. Several functions are called `list`, but
-/// generators of clients need a name of its own for each operation. So such a verb gets the last word of the
-/// path: `list_stores`, `show_store`. Workers' scripts have secrets and versions, too: `list_script_secrets`.
+/// Derives the operation id from the handler's name. Several handlers are called `list`, but client generators need
+/// unique ids. So generic verbs get the last path segment appended: `list_stores`, `show_store`. Worker scripts also
+/// have secrets and versions, hence `list_script_secrets`.
 fn name_operation(path: &str, operation: &mut Operation) {
     let name = operation.operation_id.take().unwrap_or_default();
     let (verb, object) = name.split_once('_').unwrap_or((&name, ""));
@@ -90,18 +94,18 @@ fn name_operation(path: &str, operation: &mut Operation) {
         operation.operation_id = Some(name);
         return;
     }
+
     let last = path.rsplit('/').find(|part| !part.starts_with('{')).unwrap_or_default();
     let object = match object {
         "" if verb == "list" => last,
         "" => last.trim_end_matches('s'),
         object => object,
     };
-    let of = if path.contains("/scripts/") { "script_" } else { "" };
-    operation.operation_id = Some(format!("{verb}_{of}{object}"));
+    let prefix = if path.contains("/scripts/") { "script_" } else { "" };
+    operation.operation_id = Some(format!("{verb}_{prefix}{object}"));
 }
 
-/// These parameters of paths mean the same in every route that does not describe them itself. They are in the order of
-/// the paths.
+/// Default descriptions of path parameters, in the order in which they appear in paths.
 const PATH_PARAMETERS: [(&str, &str); 4] = [
     ("account_id", "The account's id or name"),
     ("store_id", "The store's id or name"),
@@ -130,7 +134,6 @@ fn describe_success(operation: &mut Operation) {
     }
 }
 
-/// Describes the header that keeps a change from being done twice.
 fn idempotency_key() -> Parameter {
     let text =
         "A retry with the same key returns the original response and is not applied again. See docs/reference/rest.md";
@@ -144,9 +147,15 @@ fn idempotency_key() -> Parameter {
         .build()
 }
 
-/// Adds the rejections, and whatever else is the same for several operations.
+fn add_error_response(operation: &mut Operation, status: &str) {
+    let response = RefOr::Ref(Ref::from_response_name(format!("Refused{status}")));
+    operation.responses.responses.entry(status.to_owned()).or_insert(response);
+}
+
+/// Adds the error responses, and everything else that several operations share.
 pub(super) fn complete_description(mut api: OpenApi) -> OpenApi {
     bound_lists(&mut api);
+
     let mut names = REJECTED.to_vec();
     names.push(CHANGE_REJECTED);
     let components = api.components.get_or_insert_default();
@@ -156,28 +165,24 @@ pub(super) fn complete_description(mut api: OpenApi) -> OpenApi {
         response.content.insert("application/json".to_owned(), RefOr::T(content));
         components.responses.insert(format!("Refused{status}"), RefOr::T(response));
     }
-    let name = |(status, _): (&str, &str)| {
-        (status.to_owned(), RefOr::Ref(Ref::from_response_name(format!("Refused{status}"))))
-    };
+
     for (path, item) in &mut api.paths.paths {
         let PathItem { get, post, put, patch, delete, .. } = item;
         for operation in [&mut *get, &mut *post, &mut *put, &mut *patch, &mut *delete].into_iter().flatten() {
             name_operation(path, operation);
             describe_path_parameters(path, operation);
             describe_success(operation);
-        }
-        let reject = |operation: &mut Operation, changes: bool| {
-            for rejection in REJECTED.into_iter().chain(changes.then_some(CHANGE_REJECTED)) {
-                let (status, response) = name(rejection);
-                operation.responses.responses.entry(status).or_insert(response);
+            for (status, _) in REJECTED {
+                add_error_response(operation, status);
             }
-        };
-        get.iter_mut().for_each(|operation| reject(operation, false));
+        }
+
         for operation in [post, put, patch, delete].into_iter().flatten() {
-            reject(operation, true);
+            add_error_response(operation, CHANGE_REJECTED.0);
             operation.parameters.get_or_insert_default().push(idempotency_key().into());
         }
     }
+
     api
 }
 
@@ -187,12 +192,12 @@ pub(super) fn text(api: &OpenApi) -> String {
     api.to_pretty_json().map(|text| text + "\n").unwrap_or_default()
 }
 
-/// Serves the description. It needs no token, because it says nothing about the cluster.
+/// Serves the description. It needs no token, because it reveals nothing about the cluster.
 pub(super) fn route(api: &OpenApi) -> OpenApiRouter<Arc<Core>> {
     let text: Arc<str> = text(api).into();
-    let response = move || {
+    let handler = move || {
         let text = text.to_string();
         async move { ([(header::CONTENT_TYPE, HeaderValue::from_static("application/json"))], text).into_response() }
     };
-    OpenApiRouter::new().route("/openapi.json", get(response))
+    OpenApiRouter::new().route("/openapi.json", get(handler))
 }

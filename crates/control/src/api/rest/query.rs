@@ -1,8 +1,8 @@
-//! Reads the query of a request, which follows the question mark.
+//! Parses the query string of a request.
 
 use wire::{PublicError, parse::FieldError};
 
-/// A page has this many entries if the query does not say, and at most `PER_PAGE_MAX`.
+/// The default page size.
 const PER_PAGE: u64 = 20;
 const PER_PAGE_MAX: u64 = 100;
 
@@ -34,7 +34,7 @@ impl Query {
             .filter(|value| !value.is_empty())
     }
 
-    /// Returns all values of a parameter that may be repeated, or have several values between commas.
+    /// Returns all values of a parameter that may be repeated or comma-separated.
     pub(super) fn all(&self, key: &str) -> Vec<String> {
         let values = self.pairs.iter().filter(|(name, _)| name.strip_suffix("[]").unwrap_or(name) == key);
         values
@@ -45,7 +45,7 @@ impl Query {
             .collect()
     }
 
-    /// Reads a parameter that is true or false. If it is left out, it is false.
+    /// Parses a boolean parameter, which defaults to false.
     pub(super) fn flag(&self, key: &str) -> Result<bool, PublicError> {
         match self.get(key) {
             None | Some("false" | "0") => Ok(false),
@@ -54,16 +54,13 @@ impl Query {
         }
     }
 
-    /// Reads a number. One that is too large for `u64` counts as the largest: such a page is past the end, and such a
-    /// size is above all limits.
+    /// Parses a number, saturating at `u64::MAX`: such a page is past the end, and such a size is above all limits.
     pub(super) fn number(&self, key: &str) -> Result<Option<u64>, PublicError> {
-        let parse = |text: &str| {
-            let digits = text.bytes().all(|byte| byte.is_ascii_digit());
-            digits
-                .then(|| text.parse().unwrap_or(u64::MAX))
-                .ok_or_else(|| FieldError::new(key, "must be a non-negative integer").into())
-        };
-        self.get(key).map(parse).transpose()
+        let Some(text) = self.get(key) else { return Ok(None) };
+        if !text.bytes().all(|byte| byte.is_ascii_digit()) {
+            return Err(FieldError::new(key, "must be a non-negative integer").into());
+        }
+        Ok(Some(text.parse().unwrap_or(u64::MAX)))
     }
 
     pub(super) fn is_descending(&self) -> Result<bool, PublicError> {

@@ -1,4 +1,4 @@
-//! A handler gets its request as an [`RestRequest`]. This node's state knows the sender, and the body has been read.
+//! Handlers receive a [`RestRequest`]: a request that was authenticated on the local state, with its body read.
 
 use crate::{
     api::{admission, call::Call, large, operation::Operation},
@@ -24,7 +24,7 @@ use zeroize::Zeroizing;
 
 use super::{body, headers::RetryHeaders, query::Query, response::Failure};
 
-/// An upload of up to this size does not wait for a turn.
+/// An upload of up to this size needs no permit.
 const SMALL_UPLOAD_BYTES_MAX: u64 = 1 << 20;
 
 pub(super) struct RestRequest {
@@ -32,7 +32,6 @@ pub(super) struct RestRequest {
     pub(super) call: Call,
     pub(super) query: Query,
     pub(super) body: Zeroizing<Vec<u8>>,
-    /// These headers say whether the request was sent before.
     pub(super) retry: RetryHeaders,
     params: RawPathParams,
     pub(super) content_type: String,
@@ -46,7 +45,9 @@ impl RestRequest {
         message: M,
     ) -> Result<R, Failure> {
         let changes = operation.declaration.changes;
-        let call = Call { request_id: self.retry.id.filter(|_| changes), ..self.call.clone() };
+        let request_id = if changes { self.retry.id } else { None };
+        let call = Call { request_id, ..self.call.clone() };
+
         operation.run(&self.core, call, message).await.map_err(|mut error| {
             if changes && error.kind == ErrorKind::DeadlineExceeded {
                 error.message.push_str(match self.retry.id {
@@ -60,7 +61,7 @@ impl RestRequest {
         })
     }
 
-    /// Tells whether a change was already made under this request's id.
+    /// Whether a change was already applied under this request's id.
     pub(super) async fn is_remembered(&self) -> Result<bool, PublicError> {
         let Some(id) = self.retry.id else { return Ok(false) };
         self.core
@@ -70,8 +71,8 @@ impl RestRequest {
             .await
     }
 
-    /// Some clients do not send a request id, but count how often they have sent a request. If the change must not be
-    /// done twice, this finds an id under which a repetition is recognised: see `operations::retries`.
+    /// Some clients send a retry count instead of a request id. For a change that must not be applied twice, this
+    /// derives an id that identifies the retry: see `operations::retries`.
     pub(super) async fn recognise_retry(
         &mut self,
         operation: &'static str,
@@ -79,7 +80,11 @@ impl RestRequest {
         names: &[String],
         effect: Effect,
     ) -> Result<(), Failure> {
-        let Some(count) = self.retry.count.filter(|_| self.retry.id.is_none()) else { return Ok(()) };
+        if self.retry.id.is_some() {
+            return Ok(());
+        }
+        let Some(count) = self.retry.count else { return Ok(()) };
+
         let what = [operation]
             .into_iter()
             .chain(target.iter().copied())
@@ -87,12 +92,13 @@ impl RestRequest {
             .chain(names.iter().cloned())
             .collect();
         let again = count > 0;
+
         self.retry.id = self.run(&retries::FIND_REQUEST_ID, CountedRequest { what, again, effect }).await?;
         self.call.first_try = !again && self.retry.id.is_some();
         Ok(())
     }
 
-    /// Does the same as [`RestRequest::recognise_retry`], for a change of the secret in the path.
+    /// Like [`RestRequest::recognise_retry`], for a change to the secret in the path.
     pub(super) async fn recognise_secret_retry(
         &mut self,
         operation: &'static str,
@@ -103,7 +109,7 @@ impl RestRequest {
         self.recognise_retry(operation, &[&account, &store, &secret], names, effect).await
     }
 
-    /// Returns the part of a list that the query asks for.
+    /// Returns the page and sort order that the query selects.
     pub(super) fn window(&self) -> Result<Window, PublicError> {
         let Query { page, per_page, .. } = self.query;
         let descending = self.query.is_descending()?;
@@ -132,34 +138,36 @@ impl FromRequest<Arc<Core>> for RestRequest {
     type Rejection = Failure;
 
     async fn from_request(http_request: Request, core: &Arc<Core>) -> Result<Self, Failure> {
-        let (mut request, sent) = Self::read_head(http_request, core).await?;
-        request.read_body(sent, REQUEST_BYTES_MAX).await?;
+        let (mut request, http_body) = Self::read_head(http_request, core).await?;
+        request.read_body(http_body, REQUEST_BYTES_MAX).await?;
         Ok(request)
     }
 }
 
-/// The upload of a script. Its body may be large, so it is read only when the sender is known to be allowed to deploy.
-pub(super) struct LargeAsk {
+/// A script upload. Its body may be large, so it is read only after checking that the sender may deploy.
+pub(super) struct UploadRequest {
     pub(super) request: RestRequest,
-    _turn: Option<OwnedSemaphorePermit>,
+    _permit: Option<OwnedSemaphorePermit>,
 }
 
-impl FromRequest<Arc<Core>> for LargeAsk {
+impl FromRequest<Arc<Core>> for UploadRequest {
     type Rejection = Failure;
 
     async fn from_request(http_request: Request, core: &Arc<Core>) -> Result<Self, Failure> {
-        let (mut request, sent) = RestRequest::read_head(http_request, core).await?;
-        let is_small = sent.size_hint().upper().is_some_and(|bytes| bytes <= SMALL_UPLOAD_BYTES_MAX);
+        let (mut request, http_body) = RestRequest::read_head(http_request, core).await?;
+        let is_small = http_body.size_hint().upper().is_some_and(|bytes| bytes <= SMALL_UPLOAD_BYTES_MAX);
         let admit = async {
             request.run(&workers::ADMIT, request.param("account_id")).await?;
-            Ok(if is_small { None } else { Some(large::wait_for_turn(core).await?) })
+            Ok(if is_small { None } else { Some(large::acquire_upload_permit(core).await?) })
         };
+
         match admit.await {
-            Ok(turn) => {
-                request.read_body(sent, scripts::MESSAGE_BYTES_MAX).await.map(|()| Self { request, _turn: turn })
-            }
+            Ok(permit) => request
+                .read_body(http_body, scripts::MESSAGE_BYTES_MAX)
+                .await
+                .map(|()| Self { request, _permit: permit }),
             Err(rejection) => {
-                body::discard_large(core, sent).await;
+                body::discard_large(core, http_body).await;
                 Err(rejection)
             }
         }
@@ -169,29 +177,35 @@ impl FromRequest<Arc<Core>> for LargeAsk {
 impl RestRequest {
     /// Identifies the sender, and returns the body unread.
     async fn read_head(http_request: Request, core: &Arc<Core>) -> Result<(Self, Body), Failure> {
-        let (mut parts, sent) = http_request.into_parts();
+        let (mut parts, http_body) = http_request.into_parts();
         let call = parts.extensions.get::<Call>().cloned().ok_or_else(|| Failure::no_route(parts.uri.path()))?;
         let label = call.origin.request.clone();
         let operation =
             if parts.uri.path().ends_with("/user/tokens/verify") { identity::VERIFY_TOKEN.name() } else { "" };
         let labelled = |error: PublicError| Failure::for_operation(operation, error.with_request_id(label.clone()));
-        // Reject strangers before anything of the request is read.
+
+        // Reject unauthenticated clients before parsing anything else.
         admission::check_caller(core, &call, &parts.extensions).map_err(labelled)?;
         if let Some(peer) = parts.extensions.get::<Peer>() {
             let token = parts.headers.get("authorization").or_else(|| parts.headers.get("x-auth-key"));
             peer.keep_slot_of(token.map(|token| token.as_bytes()));
         }
+
         let no_route = Failure::no_route(parts.uri.path());
         let params = RawPathParams::from_request_parts(&mut parts, core).await.map_err(|_| no_route)?;
         let query = Query::from_text(parts.uri.query().unwrap_or_default()).map_err(labelled)?;
         let retry = RetryHeaders::from_headers(&parts.headers).map_err(labelled)?;
         let content_type =
             parts.headers.get("content-type").and_then(|kind| kind.to_str().ok()).unwrap_or_default().to_owned();
-        Ok((Self { core: core.clone(), call, query, body: Zeroizing::default(), retry, params, content_type }, sent))
+
+        Ok((
+            Self { core: core.clone(), call, query, body: Zeroizing::default(), retry, params, content_type },
+            http_body,
+        ))
     }
 
-    async fn read_body(&mut self, sent: Body, most: usize) -> Result<(), Failure> {
-        self.body = body::read(&self.core, sent, most)
+    async fn read_body(&mut self, http_body: Body, bytes_max: usize) -> Result<(), Failure> {
+        self.body = body::read(&self.core, http_body, bytes_max)
             .await
             .map_err(|error| error.with_request_id(self.call.origin.request.clone()))?;
         Ok(())

@@ -1,4 +1,4 @@
-//! Every answer comes in an envelope: a result, or an error and its reasons.
+//! Every response is an envelope that holds either a result or errors.
 
 use axum::{
     body::Body,
@@ -17,7 +17,7 @@ use utoipa::{
 use wire::{PublicError, v1};
 
 use super::{
-    codes::{self, Said},
+    codes::{self, ErrorEntry},
     query::Query,
 };
 use crate::operations::lists::CountedPage;
@@ -25,7 +25,7 @@ use crate::operations::lists::CountedPage;
 /// This header names the position at which a change was made: see `docs/reference/rest.md`.
 const RECEIPT_HEADER: &str = "cinnabar-receipt";
 
-/// A request that succeeds gets this answer.
+/// A successful response.
 pub(super) struct RestResponse<T> {
     status: StatusCode,
     result: T,
@@ -33,7 +33,7 @@ pub(super) struct RestResponse<T> {
     receipt: Option<Position>,
 }
 
-/// The result of an operation that has nothing to show. It is `null`.
+/// An empty result, serialized as `null`.
 #[derive(Serialize)]
 pub(super) struct Nothing;
 
@@ -66,9 +66,9 @@ pub(super) struct Envelope<T> {
     /// True if the request succeeded. Consistent with the HTTP status.
     success: bool,
     /// The errors, if the request failed. Empty on success.
-    errors: Vec<Said>,
+    errors: Vec<ErrorEntry>,
     /// Always empty.
-    messages: Vec<Said>,
+    messages: Vec<ErrorEntry>,
     /// This is `null` after an error.
     result: T,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -86,20 +86,21 @@ impl<T> RestResponse<T> {
         Self { status, ..self }
     }
 
-    /// Adds the receipt of a change. With its position a client can wait until the change has arrived.
+    /// Adds the receipt of a change, which lets a client wait until the change has replicated.
     pub(super) fn with_receipt(self, receipt: Option<v1::Receipt>) -> Self {
         Self { receipt: receipt.and_then(|receipt| receipt.position).map(Position::from), ..self }
     }
 }
 
 impl<T> RestResponse<T> {
-    /// Shows a short list that is in memory: all of it, or the page that `query` names. `show` puts the entries into
-    /// the result.
+    /// Responds with a short in-memory list: all of it, or the page that `query` selects. `show` builds the result from
+    /// the entries.
     pub(super) fn from_list<E>(query: &Query, all: Vec<E>, show: impl FnOnce(Vec<E>) -> T) -> Self {
         let total_count = all.len() as u64;
         let per_page = if query.get("per_page").is_some() { query.per_page } else { total_count.max(query.per_page) };
         let skip = usize::try_from((query.page - 1).saturating_mul(per_page)).unwrap_or(usize::MAX);
         let items: Vec<E> = all.into_iter().skip(skip).take(per_page as usize).collect();
+
         let info = ResultInfo {
             page: query.page,
             per_page,
@@ -112,7 +113,7 @@ impl<T> RestResponse<T> {
 }
 
 impl<T> RestResponse<Vec<T>> {
-    /// Shows the page of a list that `query` asked for.
+    /// Responds with a page that was already selected according to `query`.
     pub(super) fn from_page<E>(
         query: &Query,
         CountedPage { items, total }: CountedPage<E>,
@@ -140,6 +141,7 @@ impl<T: Serialize> IntoResponse for RestResponse<T> {
             result_info: self.info,
         };
         let mut response = respond(self.status, &envelope);
+
         let receipt = self.receipt.and_then(|receipt| HeaderValue::try_from(receipt.to_string()).ok());
         if let Some(receipt) = receipt {
             response.headers_mut().insert(RECEIPT_HEADER, receipt);
@@ -148,7 +150,7 @@ impl<T: Serialize> IntoResponse for RestResponse<T> {
     }
 }
 
-/// A request that fails gets this answer.
+/// An error response.
 #[derive(Debug)]
 pub(super) struct Failure {
     error: PublicError,
@@ -156,7 +158,6 @@ pub(super) struct Failure {
 }
 
 impl Failure {
-    /// Makes a failure from the row of the table that fits the error.
     pub(super) const fn new(error: PublicError, row: codes::RestCode) -> Self {
         Self { error, row }
     }
@@ -206,14 +207,15 @@ impl IntoResponse for Failure {
     fn into_response(self) -> Response<Body> {
         let status = StatusCode::from_u16(self.row.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
         let retry_after = codes::retry_after(&self.error, self.row.status);
-        let errors = Said::list(&self.row, &self.error);
+        let errors = ErrorEntry::list(&self.row, &self.error);
         let mut response =
             respond(status, &Envelope { success: false, errors, messages: Vec::new(), result: (), result_info: None });
+
         let headers = response.headers_mut();
         if let Some(seconds) = retry_after {
             headers.insert(header::RETRY_AFTER, seconds.into());
         }
-        // By themselves, the SDKs would send a rejected request twice more, even one that must not be sent again.
+        // By default, the SDKs would retry twice, even a request that must not be retried.
         if !self.error.kind.retryable() {
             headers.insert("x-should-retry", HeaderValue::from_static("false"));
         }
@@ -221,7 +223,7 @@ impl IntoResponse for Failure {
     }
 }
 
-/// Makes a JSON response from any envelope.
+/// Builds a JSON response from any envelope.
 pub(super) fn respond(status: StatusCode, envelope: &impl Serialize) -> Response<Body> {
     // An envelope holds only plain values, so this cannot fail.
     let body = serde_json::to_vec(envelope).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! The routes for secrets take values, but never show one.
+//! Routes for secrets. They accept values, but never return one.
 
 use axum::http::StatusCode;
 use serde::{Deserialize, Deserializer};
@@ -20,7 +20,7 @@ use super::{
 };
 use crate::operations::{self, lists, retries::Effect};
 
-/// A secret's value, as text. It is wiped on drop, and nothing can show it.
+/// A secret's value, as text. It is wiped on drop and cannot be printed.
 struct PlaintextValue(Zeroizing<String>);
 
 impl PlaintextValue {
@@ -85,13 +85,13 @@ pub(super) struct Edits {
     store_id: Option<String>,
 }
 
-/// Reads a text that was sent. `null` clears it. If the field is left out, this is not called and the text stays.
+/// Deserializes `null` as an empty string. This is not called for an omitted field, which leaves the text unchanged.
 fn cleared<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String>, D::Error> {
     Ok(Some(Option::deserialize(deserializer)?.unwrap_or_default()))
 }
 
-/// Converts scopes to the form that messages have. If they are left out or `null`, the secret follows its store. With
-/// an empty list no service may use it.
+/// Converts scopes to their gRPC form. If they are omitted or `null`, the secret inherits its store's scopes. With an
+/// empty list no service may use it.
 pub(super) fn scope_names(scopes: Option<Vec<String>>) -> Vec<String> {
     match scopes {
         None => vec![SCOPES_OF_STORE.to_owned()],
@@ -100,7 +100,7 @@ pub(super) fn scope_names(scopes: Option<Vec<String>>) -> Vec<String> {
     }
 }
 
-/// Reads scopes that were sent. If the field is left out, this is not called and the scopes stay.
+/// This is not called for an omitted field, which leaves the scopes unchanged.
 fn changed_scopes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Vec<String>>, D::Error> {
     Ok(Some(scope_names(Option::deserialize(deserializer)?)))
 }
@@ -127,22 +127,31 @@ pub(super) struct DuplicateBody {
     params(
         ("page" = Option<u64>, Query, description = "Page number, starting at 1"),
         ("per_page" = Option<u64>, Query, description = "Page size (default 20, maximum 100)"),
-        ("order" = Option<String>, Query, pattern = "^(name|comment|created|modified|status)$", description = "Sort field: name, comment, created, modified or status"),
+        (
+            "order" = Option<String>, Query, pattern = "^(name|comment|created|modified|status)$",
+            description = "Sort field: name, comment, created, modified or status",
+        ),
         ("direction" = Option<String>, Query, pattern = "^(asc|desc)$", description = "Sort direction: asc or desc"),
-        ("search" = Option<String>, Query, description = "Text to find in the name or comment; an exact name match is listed first"),
-        ("scopes" = Option<Vec<ScopeName>>, Query, description = "Only secrets with one of these scopes; repeat the parameter or separate values with commas"),
+        (
+            "search" = Option<String>, Query,
+            description = "Text to find in the name or comment; an exact name match is listed first",
+        ),
+        (
+            "scopes" = Option<Vec<ScopeName>>, Query,
+            description = "Only secrets with one of these scopes; repeat the parameter or separate values with commas",
+        ),
     ),
     responses((status = 200, body = Envelope<Vec<Secret>>)),
 )]
 pub(super) async fn list(request: RestRequest) -> Result<RestResponse<Vec<Secret>>, Failure> {
-    let wanted = lists::SecretsQuery {
+    let query = lists::SecretsQuery {
         store: request.store(),
         window: request.window()?,
         search: request.query.get("search").unwrap_or_default().to_owned(),
         scopes: request.query.all("scopes"),
     };
-    let found = request.run(&operations::secrets::LIST_NUMBERED, wanted).await?;
-    Ok(RestResponse::from_page(&request.query, found, Secret::from))
+    let page = request.run(&operations::secrets::LIST_NUMBERED, query).await?;
+    Ok(RestResponse::from_page(&request.query, page, Secret::from))
 }
 
 /// Creates secrets atomically.
@@ -152,7 +161,8 @@ pub(super) async fn list(request: RestRequest) -> Result<RestResponse<Vec<Secret
     responses((status = 200, body = Envelope<InKind<Secret>>)),
 )]
 pub(super) async fn create(mut request: RestRequest) -> Result<RestResponse<InKind<Secret>>, Failure> {
-    let (many, wanted) = read_new_secrets(&request.body)?;
+    let (is_list, wanted) = read_new_secrets(&request.body)?;
+
     let names: Vec<String> = wanted.iter().map(|secret| secret.name.clone()).collect();
     let account = request.param("account_id");
     let store = request.param("store_id");
@@ -164,31 +174,33 @@ pub(super) async fn create(mut request: RestRequest) -> Result<RestResponse<InKi
             Effect::Created(Some(request.store())),
         )
         .await?;
+
     let message =
         v1::CreateSecretsRequest { store: Some(request.store()), secrets: new_secrets(wanted)?, ..Default::default() };
     let reply = request.run(&operations::secrets::CREATE, message).await?;
-    let mut made = reply.secrets.into_iter().map(Secret::from);
-    let made = match many {
-        true => InKind::Many(made.collect()),
-        false => InKind::One(made.next().unwrap_or_else(|| v1::Secret::default().into())),
+
+    let mut created = reply.secrets.into_iter().map(Secret::from);
+    let created = match is_list {
+        true => InKind::Many(created.collect()),
+        false => InKind::One(created.next().unwrap_or_else(|| v1::Secret::default().into())),
     };
-    Ok(RestResponse::new(made).with_receipt(reply.receipt))
+    Ok(RestResponse::new(created).with_receipt(reply.receipt))
 }
 
-/// Reads the secrets that a body asks for. The flag says whether the body is a list.
+/// Parses the secrets to create. The flag is true if the body is a list.
 pub(super) fn read_new_secrets(body: &[u8]) -> Result<(bool, Vec<NewSecret>), PublicError> {
-    let many = body::is_list(body);
-    Ok((many, if many { body::list(body)? } else { vec![body::json(body)?] }))
+    let is_list = body::is_list(body);
+    Ok((is_list, if is_list { body::list(body)? } else { vec![body::json(body)?] }))
 }
 
-pub(super) fn new_secrets(wanted: Vec<NewSecret>) -> Result<Vec<v1::NewSecret>, FieldError> {
-    let one = |(place, secret): (usize, NewSecret)| -> Result<v1::NewSecret, FieldError> {
-        let value = secret.value.ok_or_else(|| FieldError::missing(format!("secrets[{place}].value")))?;
+pub(super) fn new_secrets(secrets: Vec<NewSecret>) -> Result<Vec<v1::NewSecret>, FieldError> {
+    let to_message = |(index, secret): (usize, NewSecret)| -> Result<v1::NewSecret, FieldError> {
+        let value = secret.value.ok_or_else(|| FieldError::missing(format!("secrets[{index}].value")))?;
         let name = secret.name;
         let scopes = scope_names(secret.scopes);
         Ok(v1::NewSecret { name, value: value.into_bytes(), scopes, comment: secret.comment.unwrap_or_default() })
     };
-    wanted.into_iter().enumerate().map(one).collect()
+    secrets.into_iter().enumerate().map(to_message).collect()
 }
 
 /// Deletes secrets atomically.
@@ -216,6 +228,7 @@ async fn delete_secrets(request: &mut RestRequest, secrets: Vec<String>) -> Resu
             Effect::Deleted(store.clone(), secrets.clone()),
         )
         .await?;
+
     let message = v1::DeleteSecretsRequest { store: Some(store), secrets, force, ..Default::default() };
     Ok(request.run(&operations::secrets::DELETE, message).await?.receipt)
 }
@@ -226,8 +239,8 @@ async fn delete_secrets(request: &mut RestRequest, secrets: Vec<String>) -> Resu
     responses((status = 200, body = Envelope<Secret>)),
 )]
 pub(super) async fn show(request: RestRequest) -> Result<RestResponse<Secret>, Failure> {
-    let wanted = v1::ShowSecretRequest { secret: Some(request.secret()) };
-    Ok(RestResponse::new(request.run(&operations::secrets::SHOW, wanted).await?.into()))
+    let message = v1::ShowSecretRequest { secret: Some(request.secret()) };
+    Ok(RestResponse::new(request.run(&operations::secrets::SHOW, message).await?.into()))
 }
 
 /// Updates a secret.
@@ -240,9 +253,11 @@ pub(super) async fn edit(mut request: RestRequest) -> Result<RestResponse<Secret
     let Edits { value, expect_version, now, expires, rotate_every_ms, scopes, comment, name, store_id } =
         body::json(&request.body)?;
     reject_moves(&request, name, store_id).await?;
+
     let expires_ms = expires.as_deref().map(parse_expiry).transpose()?;
     let secret = Some(request.secret());
     let scopes = scopes.map(|scopes| v1::ScopeList { scopes });
+
     let (changed, receipt) = match value {
         // This would take two commands, and one of them could fail alone.
         Some(_) if expires_ms.is_some() || rotate_every_ms.is_some() => {
@@ -263,6 +278,7 @@ pub(super) async fn edit(mut request: RestRequest) -> Result<RestResponse<Secret
                     )
                     .await?;
             }
+
             let value = value.into_bytes();
             let plan = (now == Some(true)).then(v1::RolloutPlan::default);
             let message =
@@ -280,23 +296,26 @@ pub(super) async fn edit(mut request: RestRequest) -> Result<RestResponse<Secret
             (reply.secret, reply.receipt)
         }
     };
+
     Ok(RestResponse::new(changed.unwrap_or_default().into()).with_receipt(receipt))
 }
 
-/// Rejects a request that would give a secret another name or store. Some
-/// clients send the whole object back, so the present ones may be sent.
+/// Rejects a change of a secret's name or store. Some clients send the whole object back, so the current values are
+/// accepted.
 async fn reject_moves(request: &RestRequest, name: Option<String>, store_id: Option<String>) -> Result<(), Failure> {
     // A retry has passed this check before, and the secret may be gone by now.
     if name.is_none() && store_id.is_none() || request.is_remembered().await? {
         return Ok(());
     }
-    let now = request.run(&operations::secrets::SHOW, v1::ShowSecretRequest { secret: Some(request.secret()) }).await?;
-    if name.is_some_and(|name| name != now.name) {
+
+    let current =
+        request.run(&operations::secrets::SHOW, v1::ShowSecretRequest { secret: Some(request.secret()) }).await?;
+    if name.is_some_and(|name| name != current.name) {
         let reason =
             "cannot be changed: copy the secret under the new name with `POST …/duplicate`, and delete this one";
         return Err(FieldError::new("name", reason).into());
     }
-    if store_id.is_some_and(|store| store != now.store_id) {
+    if store_id.is_some_and(|store| store != current.store_id) {
         return Err(FieldError::new(
             "store_id",
             "cannot be changed: create the secret in the other store, and delete this one",
@@ -306,10 +325,10 @@ async fn reject_moves(request: &RestRequest, name: Option<String>, store_id: Opt
     Ok(())
 }
 
-/// Reads when a value ends. An empty text gives 0, which removes the reminder. The beginning of 1970 gives 1, because
-/// it must not remove it.
+/// Parses an expiry time. An empty string gives 0, which removes the reminder. The Unix epoch gives 1, so that it does
+/// not.
 pub(super) fn parse_expiry(text: &str) -> Result<u64, FieldError> {
-    if text.is_empty() { Ok(0) } else { instant("expires", text).map(|end| end.get().max(1)) }
+    if text.is_empty() { Ok(0) } else { instant("expires", text).map(|expiry| expiry.get().max(1)) }
 }
 
 /// Deletes a secret.
@@ -325,7 +344,8 @@ pub(super) async fn delete(mut request: RestRequest) -> Result<RestResponse<Noth
 
 /// Copies a secret, with its value, under a new name in the same store.
 #[utoipa::path(
-    post, path = "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets/{secret_id}/duplicate", tag = "secrets",
+    post, path = "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets/{secret_id}/duplicate",
+    tag = "secrets",
     params(("secret_id" = String, Path, description = "The source secret's id or name")),
     request_body = DuplicateBody,
     responses((status = 200, body = Envelope<Secret>)),
@@ -334,8 +354,10 @@ pub(super) async fn duplicate(mut request: RestRequest) -> Result<RestResponse<S
     let DuplicateBody { name, scopes, comment } = body::json(&request.body)?;
     let scopes = scope_names(scopes);
     let comment = comment.unwrap_or_default();
+
     let effect = Effect::Created(Some(request.store()));
     request.recognise_secret_retry(operations::secrets::DUPLICATE.name(), std::slice::from_ref(&name), effect).await?;
+
     let message =
         v1::DuplicateSecretRequest { source: Some(request.secret()), name, scopes, comment, ..Default::default() };
     let reply = request.run(&operations::secrets::DUPLICATE, message).await?;

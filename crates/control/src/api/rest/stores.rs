@@ -1,4 +1,4 @@
-//! These routes list, make, show and delete stores.
+//! Routes to list, create, show and delete stores.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -37,15 +37,18 @@ pub(super) enum InKind<T> {
     params(
         ("page" = Option<u64>, Query, description = "Page number, starting at 1"),
         ("per_page" = Option<u64>, Query, description = "Page size (default 20, maximum 100)"),
-        ("order" = Option<String>, Query, pattern = "^(name|created|modified)$", description = "Sort field: name, created or modified"),
+        (
+            "order" = Option<String>, Query, pattern = "^(name|created|modified)$",
+            description = "Sort field: name, created or modified",
+        ),
         ("direction" = Option<String>, Query, pattern = "^(asc|desc)$", description = "Sort direction: asc or desc"),
     ),
     responses((status = 200, body = Envelope<Vec<Store>>)),
 )]
 pub(super) async fn list(request: RestRequest) -> Result<RestResponse<Vec<Store>>, Failure> {
-    let wanted = lists::StoresQuery { account: request.param("account_id"), window: request.window()? };
-    let found = request.run(&operations::stores::LIST_NUMBERED, wanted).await?;
-    Ok(RestResponse::from_page(&request.query, found, Store::from))
+    let query = lists::StoresQuery { account: request.param("account_id"), window: request.window()? };
+    let page = request.run(&operations::stores::LIST_NUMBERED, query).await?;
+    Ok(RestResponse::from_page(&request.query, page, Store::from))
 }
 
 /// Creates a store.
@@ -55,7 +58,7 @@ pub(super) async fn list(request: RestRequest) -> Result<RestResponse<Vec<Store>
     responses((status = 200, body = Envelope<InKind<Store>>)),
 )]
 pub(super) async fn create(mut request: RestRequest) -> Result<RestResponse<InKind<Store>>, Failure> {
-    let (many, NewStore { name }) = read_new_store(&request.body)?;
+    let (is_list, NewStore { name }) = read_new_store(&request.body)?;
     let account = request.param("account_id");
     request
         .recognise_retry(
@@ -65,21 +68,25 @@ pub(super) async fn create(mut request: RestRequest) -> Result<RestResponse<InKi
             Effect::Created(None),
         )
         .await?;
+
     let message = v1::CreateStoreRequest { account, name, ..Default::default() };
     let reply = request.run(&operations::stores::CREATE, message).await?;
-    let made = Store::from(reply.store.unwrap_or_default());
-    Ok(RestResponse::new(if many { InKind::Many(vec![made]) } else { InKind::One(made) }).with_receipt(reply.receipt))
+
+    let created = Store::from(reply.store.unwrap_or_default());
+    Ok(RestResponse::new(if is_list { InKind::Many(vec![created]) } else { InKind::One(created) })
+        .with_receipt(reply.receipt))
 }
 
-/// Reads the store that a body asks for. The flag says whether the body is a list.
+/// Parses the store to create. The flag is true if the body is a list.
 pub(super) fn read_new_store(body: &[u8]) -> Result<(bool, NewStore), PublicError> {
     if !body::is_list(body) {
         return Ok((false, body::json(body)?));
     }
+
     let list: Vec<NewStore> = body::list(body)?;
-    let [wanted] = <[NewStore; 1]>::try_from(list)
+    let [store] = <[NewStore; 1]>::try_from(list)
         .map_err(|_| body::malformed("the list may contain only one new store: send one request per store"))?;
-    Ok((true, wanted))
+    Ok((true, store))
 }
 
 /// Returns a store.
@@ -88,14 +95,19 @@ pub(super) fn read_new_store(body: &[u8]) -> Result<(bool, NewStore), PublicErro
     responses((status = 200, body = Envelope<Store>)),
 )]
 pub(super) async fn show(request: RestRequest) -> Result<RestResponse<Store>, Failure> {
-    let wanted = v1::ShowStoreRequest { store: Some(request.store()) };
-    Ok(RestResponse::new(request.run(&operations::stores::SHOW, wanted).await?.into()))
+    let message = v1::ShowStoreRequest { store: Some(request.store()) };
+    Ok(RestResponse::new(request.run(&operations::stores::SHOW, message).await?.into()))
 }
 
 /// Deletes an empty store. With `force`, deletes a store and everything in it.
 #[utoipa::path(
     delete, path = "/accounts/{account_id}/secrets_store/stores/{store_id}", tag = "stores",
-    params(("force" = Option<bool>, Query, description = "Delete the store even if it contains secrets or they have bindings")),
+    params(
+        (
+            "force" = Option<bool>, Query,
+            description = "Delete the store even if it contains secrets or they have bindings",
+        ),
+    ),
     responses((status = 200, body = Envelope<Nothing>)),
 )]
 pub(super) async fn delete(mut request: RestRequest) -> Result<RestResponse<Nothing>, Failure> {
@@ -109,6 +121,7 @@ pub(super) async fn delete(mut request: RestRequest) -> Result<RestResponse<Noth
             Effect::StoreDeleted(store.clone()),
         )
         .await?;
+
     let message = v1::DeleteStoreRequest { store: Some(store), force, ..Default::default() };
     let reply = request.run(&operations::stores::DELETE, message).await?;
     Ok(RestResponse::new(Nothing).with_receipt(reply.receipt))

@@ -4,23 +4,30 @@ use super::*;
 use crate::api::rest::{query::Query, response::Failure};
 
 #[test]
-fn description_in_the_docs_is_the_one_that_is_served() {
+fn openapi_json_matches_served_description() {
     let (_, api) = build_routes().split_for_parts();
     let text = openapi::text(&openapi::complete_description(api));
     let file = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/openapi.json");
     if std::env::var_os("CINNABAR_REGENERATE").is_some() {
         std::fs::write(&file, &text).unwrap();
     }
-    let kept = std::fs::read_to_string(&file).unwrap_or_default();
-    assert!(kept == text, "docs/openapi.json is not what the code says: CINNABAR_REGENERATE=1 writes it anew");
+
+    let committed = std::fs::read_to_string(&file).unwrap_or_default();
+    assert!(committed == text, "docs/openapi.json is out of date: CINNABAR_REGENERATE=1 regenerates it");
+
     // No response in the description may have a value.
     let api: serde_json::Value = serde_json::from_str(&text).unwrap();
     assert!(api["components"]["schemas"]["Secret"]["properties"]["value"].is_null());
-    for (name, most) in [("InKind_NewStore", 1), ("InKind_NewSecret", 1000), ("IdsInAnyForm", 1000)] {
+    for (name, items_max) in [("InKind_NewStore", 1), ("InKind_NewSecret", 1000), ("IdsInAnyForm", 1000)] {
         let list = &api["components"]["schemas"][name]["oneOf"][1];
-        assert_eq!((&list["minItems"], &list["maxItems"]), (&json!(1), &json!(most)), "{name}: nothing ever means all");
+        assert_eq!(
+            (&list["minItems"], &list["maxItems"]),
+            (&json!(1), &json!(items_max)),
+            "{name}: nothing ever means all"
+        );
     }
-    // OpenAPI demands a name of its own for each operation, and a description of each answer.
+
+    // OpenAPI requires a unique id for each operation, and a description of each response.
     let operations =
         || api["paths"].as_object().unwrap().values().flat_map(|methods| methods.as_object().unwrap().values());
     let names: std::collections::BTreeSet<_> =
@@ -29,14 +36,15 @@ fn description_in_the_docs_is_the_one_that_is_served() {
     for response in operations().flat_map(|operation| operation["responses"].as_object().unwrap().values()) {
         assert!(response["$ref"].is_string() || response["description"].is_string(), "{response}");
     }
-    // Everything that is referred to must exist.
+
+    // Every reference must resolve.
     for reference in text.split("\"#/").skip(1).filter_map(|rest| rest.split('"').next()) {
         assert!(api.pointer(&format!("/{reference}")).is_some(), "{reference}");
     }
 }
 
 #[test]
-fn slashes_are_joined_and_nothing_else_is() {
+fn normalize_slashes_changes_only_path_slashes() {
     let cases = [
         ("/client/v4//accounts", Some("/client/v4/accounts")),
         ("//client///v4/accounts//?page=1&search=a//b", Some("/client/v4/accounts?page=1&search=a//b")),
@@ -48,22 +56,26 @@ fn slashes_are_joined_and_nothing_else_is() {
         ("/client/v4/accounts/%2F%2F/secrets_store", None),
         ("/client/v4/../v4/user", None),
     ];
+
     for (sent, expected) in cases {
         assert_eq!(normalize_slashes(&sent.parse().unwrap()).map(|uri| uri.to_string()).as_deref(), expected, "{sent}");
     }
 }
 
 #[test]
-fn query_takes_both_forms_of_a_list_and_bounds_a_page() {
+fn query_parses_lists_and_clamps_pagination() {
     let query =
         Query::from_text("scopes=workers&scopes=ai_gateway,dex&scopes[]=access&page=0&per_page=100000&search=a+b%20c")
             .unwrap();
     assert_eq!(query.all("scopes"), ["workers", "ai_gateway", "dex", "access"]);
     assert_eq!((query.page, query.per_page, query.get("search")), (1, 100, Some("a b c")));
+
     let query = Query::from_text("").unwrap();
     assert_eq!((query.page, query.per_page, query.get("search")), (1, 20, None));
+
     let query = Query::from_text("page=18446744073709551616&per_page=99999999999999999999999").unwrap();
-    assert_eq!((query.page, query.per_page), (u64::MAX, 100), "as great as a number can be");
+    assert_eq!((query.page, query.per_page), (u64::MAX, 100), "numbers saturate");
+
     for wrong in ["page=x", "per_page=-1", "page=1e3", "page=%2B1"] {
         assert!(Query::from_text(wrong).is_err(), "{wrong}");
     }
@@ -72,23 +84,24 @@ fn query_takes_both_forms_of_a_list_and_bounds_a_page() {
 }
 
 #[test]
-fn body_that_is_wrong_is_rejected_with_the_name_of_its_field_and_nothing_of_its_text() {
-    for (text, words) in [
+fn invalid_body_error_names_field_without_quoting_content() {
+    for (text, expected) in [
         (r#"[{"name":"A","value":"s3cret","scopes":"workers"}]"#, "`[0].scopes` has the wrong type"),
         (r#"[{"name":"A","name":"s3cret"}]"#, "`name` appears twice in `[0]`"),
         (r#"[{"name":"A","comment":{"s3cret":1}}]"#, "`[0].comment` has the wrong type"),
         (r#"[{"name":"A","value":"s3cret"},]"#, "it is not valid JSON"),
         (r#"[{"name":"A","value":"s3cret"}] s3cret"#, "it is not valid JSON"),
     ] {
-        let said = secrets::read_new_secrets(text.as_bytes()).map(drop).unwrap_err().message;
-        assert!(said.contains(words) && !said.contains("s3cret"), "{text}: {said}");
+        let message = secrets::read_new_secrets(text.as_bytes()).map(drop).unwrap_err().message;
+        assert!(message.contains(expected) && !message.contains("s3cret"), "{text}: {message}");
     }
 }
 
 #[tokio::test]
-async fn failure_says_in_its_header_whether_to_send_it_again() {
+async fn error_response_headers_match_retryability() {
     let kinds =
         wire::ErrorKind::all().map(|kind| (kind, Failure::from(wire::PublicError::new(kind, "text")).into_response()));
+
     for (kind, response) in kinds {
         let status = response.status().as_u16();
         let headers = response.headers();
@@ -98,6 +111,7 @@ async fn failure_says_in_its_header_whether_to_send_it_again() {
         // Terraform forgets a resource that is not found, so such a response must be final.
         assert!(status != 404 || !kind.retryable(), "{kind:?}");
         assert!(status != 409 || headers.contains_key("x-should-retry"), "{kind:?}");
+
         let body = http_body_util::BodyExt::collect(response.into_body()).await.unwrap().to_bytes();
         let body: serde_json::Value = serde_json::from_slice(&body).unwrap();
         assert_eq!(

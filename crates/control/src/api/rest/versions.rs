@@ -1,5 +1,4 @@
-//! These routes show and change the versions of a secret, and say where a change has arrived. They are not in
-//! Cloudflare's API.
+//! Routes for a secret's versions and for the replication status of a change. They are not in Cloudflare's API.
 
 use std::time::Duration;
 
@@ -37,6 +36,23 @@ pub(super) struct Version {
     dropped_until: Option<String>,
 }
 
+impl From<v1::SecretVersion> for Version {
+    fn from(message: v1::SecretVersion) -> Self {
+        let v1::SecretVersion { version, created_ms, current, previous, candidate, tag, dropped_until_ms, author: _ } =
+            message;
+        let dropped_until = (dropped_until_ms > 0).then(|| time(dropped_until_ms));
+        Self {
+            version,
+            tag: format!("{tag:016x}"),
+            created: time(created_ms),
+            current,
+            previous,
+            candidate,
+            dropped_until,
+        }
+    }
+}
+
 /// Selects the version to roll back to.
 #[derive(Debug, Default, Deserialize, ToSchema)]
 pub(super) struct Rollback {
@@ -59,46 +75,40 @@ pub(super) struct Arrival {
 
 /// Lists a secret's versions, newest first.
 #[utoipa::path(
-    get, path = "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets/{secret_id}/versions", tag = "beyond Cloudflare",
+    get, path = "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets/{secret_id}/versions",
+    tag = "beyond Cloudflare",
     responses((status = 200, body = Envelope<Vec<Version>>)),
 )]
 pub(super) async fn list(request: RestRequest) -> Result<RestResponse<Vec<Version>>, Failure> {
-    let wanted = v1::ListVersionsRequest { secret: Some(request.secret()) };
-    let reply = request.run(&operations::secrets::VERSIONS, wanted).await?;
-    let shown = |one: v1::SecretVersion| {
-        let v1::SecretVersion { version, created_ms, current, previous, candidate, tag, dropped_until_ms, author: _ } =
-            one;
-        let dropped_until = (dropped_until_ms > 0).then(|| time(dropped_until_ms));
-        Version {
-            version,
-            tag: format!("{tag:016x}"),
-            created: time(created_ms),
-            current,
-            previous,
-            candidate,
-            dropped_until,
-        }
-    };
-    Ok(RestResponse::new(reply.versions.into_iter().map(shown).collect()))
+    let message = v1::ListVersionsRequest { secret: Some(request.secret()) };
+    let reply = request.run(&operations::secrets::VERSIONS, message).await?;
+    Ok(RestResponse::new(reply.versions.into_iter().map(Version::from).collect()))
 }
 
 /// Rolls a secret back to an older version.
 #[utoipa::path(
-    post, path = "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets/{secret_id}/rollback", tag = "beyond Cloudflare",
+    post, path = "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets/{secret_id}/rollback",
+    tag = "beyond Cloudflare",
     request_body = Option<Rollback>,
     responses((status = 200, body = Envelope<Secret>)),
 )]
 pub(super) async fn rollback(mut request: RestRequest) -> Result<RestResponse<Secret>, Failure> {
     let Rollback { version } = body::json_if_any(&request.body)?;
     if version.is_none() {
-        // Current and previous version change places. If that is done twice, nothing has changed.
+        // This swaps the current and previous versions, so an unrecognised retry would undo it.
         request
             .recognise_secret_retry(operations::secrets::MOVE_POINTER.name(), &[], Effect::Versions(request.secret()))
             .await?;
     }
-    let (way, version) = version.map_or((v1::PointerMove::Revert, 0), |version| (v1::PointerMove::Rollback, version));
-    let message =
-        v1::MovePointerRequest { secret: Some(request.secret()), r#move: way.into(), version, ..Default::default() };
+
+    let (pointer_move, version) =
+        version.map_or((v1::PointerMove::Revert, 0), |version| (v1::PointerMove::Rollback, version));
+    let message = v1::MovePointerRequest {
+        secret: Some(request.secret()),
+        r#move: pointer_move.into(),
+        version,
+        ..Default::default()
+    };
     let reply = request.run(&operations::secrets::MOVE_POINTER, message).await?;
     Ok(RestResponse::new(reply.secret.unwrap_or_default().into()).with_receipt(reply.receipt))
 }
@@ -107,10 +117,19 @@ pub(super) async fn rollback(mut request: RestRequest) -> Result<RestResponse<Se
 #[utoipa::path(
     get, path = "/receipts/{position}", tag = "beyond Cloudflare",
     params(
-        ("position" = String, Path, pattern = "^[0-9]{1,9}[.][0-9]{1,9}$", description = "The value of the `cinnabar-receipt` response header, such as 1.42"),
-        ("wait_seconds" = Option<u64>, Query, description = "How long to wait; by default, the request returns immediately"),
+        (
+            "position" = String, Path, pattern = "^[0-9]{1,9}[.][0-9]{1,9}$",
+            description = "The value of the `cinnabar-receipt` response header, such as 1.42",
+        ),
+        (
+            "wait_seconds" = Option<u64>, Query,
+            description = "How long to wait; by default, the request returns immediately",
+        ),
         ("store_id" = Option<String>, Query, description = "Count only the edges in this store's key domain"),
-        ("account_id" = Option<String>, Query, description = "The store's account; not needed if the token is limited to one account"),
+        (
+            "account_id" = Option<String>, Query,
+            description = "The store's account; not needed if the token is limited to one account",
+        ),
     ),
     responses((status = 200, body = Envelope<Arrival>)),
 )]
@@ -121,8 +140,10 @@ pub(super) async fn receipt(request: RestRequest) -> Result<RestResponse<Arrival
     let deadline_ms = to_millis(wait);
     let account = request.query.get("account_id").unwrap_or_default().to_owned();
     let store = request.query.get("store_id").map(|store| v1::StoreRef { account, store: store.to_owned() });
-    let wanted = v1::WaitLiveRequest { position: Some(position.into()), deadline_ms, store };
-    let reply = request.run(&operations::receipts::WAIT_LIVE, wanted).await?;
+
+    let message = v1::WaitLiveRequest { position: Some(position.into()), deadline_ms, store };
+    let reply = request.run(&operations::receipts::WAIT_LIVE, message).await?;
+
     let live = reply.is_everywhere();
     let v1::WaitLiveReply { edges_live, edges_known, .. } = reply;
     Ok(RestResponse::new(Arrival { position: position.to_string(), live, edges_live, edges_known }))

@@ -1,7 +1,7 @@
-//! Deploys: the routes of Cloudflare's API that `wrangler deploy` and its relatives use.
+//! The routes of Cloudflare's API that `wrangler deploy` and related commands use.
 //!
-//! They follow what wrangler 4 sends and reads. Each of them calls an operation of `operations::workers`; what Cinnabar
-//! does not have is answered as empty, or rejected with a text that wrangler prints.
+//! They follow what wrangler 4 sends and reads. Each calls an operation in `operations::workers`. Features that
+//! Cinnabar lacks return an empty result, or an error that wrangler prints.
 
 mod bindings;
 mod parts;
@@ -78,12 +78,12 @@ pub(super) fn build_routes() -> OpenApiRouter<Arc<Core>> {
 
 type JsonResult = Result<RestResponse<Free>, Failure>;
 
-fn answer(value: Value) -> RestResponse<Free> {
+fn json_response(value: Value) -> RestResponse<Free> {
     RestResponse::new(Free(value))
 }
 
-/// Answers with the page of a list that the query names. `wrap` puts the entries into the result.
-fn answer_list(
+/// Responds with the page of a list that the query selects. `wrap` builds the result from the entries.
+fn list_response(
     request: &RestRequest,
     all: impl IntoIterator<Item = Value>,
     wrap: impl FnOnce(Vec<Value>) -> Value,
@@ -100,8 +100,8 @@ async fn read_worker(request: &RestRequest) -> Result<v1::Worker, Failure> {
 }
 
 async fn read_newest_script(request: &RestRequest) -> Result<v1::WorkerScript, Failure> {
-    let wanted = v1::ListWorkerVersionsRequest { worker: Some(worker_in_path(request)) };
-    let v1::ListWorkerVersionsReply { versions, newest_id } = request.run(&workers::VERSIONS, wanted).await?;
+    let message = v1::ListWorkerVersionsRequest { worker: Some(worker_in_path(request)) };
+    let v1::ListWorkerVersionsReply { versions, newest_id } = request.run(&workers::VERSIONS, message).await?;
     Ok(versions
         .into_iter()
         .find(|version| version.id == newest_id)
@@ -110,8 +110,8 @@ async fn read_newest_script(request: &RestRequest) -> Result<v1::WorkerScript, F
 }
 
 async fn read_versions(request: &RestRequest) -> Result<Vec<v1::WorkerVersion>, Failure> {
-    let wanted = v1::ListWorkerVersionsRequest { worker: Some(worker_in_path(request)) };
-    Ok(request.run(&workers::VERSIONS, wanted).await?.versions)
+    let message = v1::ListWorkerVersionsRequest { worker: Some(worker_in_path(request)) };
+    Ok(request.run(&workers::VERSIONS, message).await?.versions)
 }
 
 /// Lists an account's Workers.
@@ -120,22 +120,23 @@ async fn read_versions(request: &RestRequest) -> Result<Vec<v1::WorkerVersion>, 
     responses((status = 200, body = Envelope<Free>)),
 )]
 async fn list_scripts(request: RestRequest) -> JsonResult {
-    let wanted = v1::ListWorkersRequest { account: request.param("account_id") };
-    let workers = request.run(&workers::LIST, wanted).await?.workers;
-    let render = |worker: v1::Worker| {
-        let modified_ms = worker.deployments.first().map_or(worker.created_ms, |deployment| deployment.created_ms);
-        let routes = worker.routes.iter().map(|route| json!({ "id": route, "pattern": route, "script": worker.name }));
-        json!({
-            "id": worker.name,
-            "tag": worker.name,
-            "tags": worker.tags,
-            "created_on": time(worker.created_ms),
-            "modified_on": time(modified_ms),
-            "has_modules": true,
-            "routes": routes.collect::<Vec<_>>(),
-        })
-    };
-    Ok(answer_list(&request, workers.into_iter().map(render), Value::from))
+    let message = v1::ListWorkersRequest { account: request.param("account_id") };
+    let workers = request.run(&workers::LIST, message).await?.workers;
+    Ok(list_response(&request, workers.into_iter().map(render_worker), Value::from))
+}
+
+fn render_worker(worker: v1::Worker) -> Value {
+    let modified_ms = worker.deployments.first().map_or(worker.created_ms, |deployment| deployment.created_ms);
+    let routes = worker.routes.iter().map(|route| json!({ "id": route, "pattern": route, "script": worker.name }));
+    json!({
+        "id": worker.name,
+        "tag": worker.name,
+        "tags": worker.tags,
+        "created_on": time(worker.created_ms),
+        "modified_on": time(modified_ms),
+        "has_modules": true,
+        "routes": routes.collect::<Vec<_>>(),
+    })
 }
 
 /// Checks whether a Worker exists. Wrangler calls this before each deploy.
@@ -146,7 +147,7 @@ async fn list_scripts(request: RestRequest) -> JsonResult {
 async fn show_service(request: RestRequest) -> JsonResult {
     let worker = read_worker(&request).await?;
     let script = json!({ "tag": worker.name, "tags": worker.tags, "last_deployed_from": "wrangler" });
-    Ok(answer(json!({ "default_environment": { "environment": "production", "script": script } })))
+    Ok(json_response(json!({ "default_environment": { "environment": "production", "script": script } })))
 }
 
 /// Deletes a Worker with all its versions and its own secrets.
@@ -184,7 +185,7 @@ async fn delete_by_name(request: RestRequest) -> Result<RestResponse<Nothing>, F
 async fn settings(request: RestRequest) -> JsonResult {
     let worker = read_worker(&request).await?;
     let script = read_newest_script(&request).await?;
-    Ok(answer(json!({
+    Ok(json_response(json!({
         "bindings": render_bindings(&script),
         "compatibility_date": script.compatibility_date,
         "compatibility_flags": script.compatibility_flags,
@@ -198,7 +199,7 @@ async fn settings(request: RestRequest) -> JsonResult {
     responses((status = 200, body = Envelope<Free>)),
 )]
 async fn script_settings(request: RestRequest) -> JsonResult {
-    Ok(answer(json!({ "logpush": false, "tags": read_worker(&request).await?.tags, "tail_consumers": null })))
+    Ok(json_response(json!({ "logpush": false, "tags": read_worker(&request).await?.tags, "tail_consumers": null })))
 }
 
 #[derive(Default, Deserialize, ToSchema)]
@@ -215,14 +216,15 @@ pub(super) struct ScriptSettings {
 )]
 async fn edit_settings(request: RestRequest) -> JsonResult {
     let ScriptSettings { tags } = body::json_if_any(&request.body)?;
-    let Some(labels) = tags else { return Ok(answer(json!({}))) };
+    let Some(labels) = tags else { return Ok(json_response(json!({}))) };
+
     let message = v1::EditWorkerRequest {
         worker: Some(worker_in_path(&request)),
         tags: Some(v1::WorkerLabels { labels }),
         ..Default::default()
     };
     let reply = request.run(&workers::EDIT, message).await?;
-    Ok(answer(json!({ "tags": reply.worker.unwrap_or_default().tags })).with_receipt(reply.receipt))
+    Ok(json_response(json!({ "tags": reply.worker.unwrap_or_default().tags })).with_receipt(reply.receipt))
 }
 
 /// Lists a Worker's versions.
@@ -232,7 +234,7 @@ async fn edit_settings(request: RestRequest) -> JsonResult {
 )]
 async fn list_versions(request: RestRequest) -> JsonResult {
     let versions = read_versions(&request).await?;
-    Ok(answer_list(&request, versions.iter().map(render_version), |items| json!({ "items": items })))
+    Ok(list_response(&request, versions.iter().map(render_version), |items| json!({ "items": items })))
 }
 
 /// Returns a Worker version.
@@ -242,8 +244,8 @@ async fn list_versions(request: RestRequest) -> JsonResult {
     responses((status = 200, body = Envelope<Free>)),
 )]
 async fn show_version(request: RestRequest) -> JsonResult {
-    let wanted = request.param("version").replace('-', "");
-    let found = read_versions(&request).await?.into_iter().find(|version| version.id == wanted);
+    let id = request.param("version").replace('-', "");
+    let found = read_versions(&request).await?.into_iter().find(|version| version.id == id);
     let found = found.ok_or_else(|| {
         let error = PublicError::new(
             ErrorKind::NotFound,
@@ -251,7 +253,7 @@ async fn show_version(request: RestRequest) -> JsonResult {
         );
         Failure::for_operation(workers::VERSIONS.name(), error.with_subject("worker"))
     })?;
-    Ok(answer(render_version(&found)))
+    Ok(json_response(render_version(&found)))
 }
 
 /// A version, as wrangler reads it.
@@ -272,7 +274,11 @@ fn render_version(version: &v1::WorkerVersion) -> Value {
         "resources": {
             "script": { "etag": version.id, "handlers": ["fetch"], "last_deployed_from": "wrangler" },
             "bindings": render_bindings(&script),
-            "script_runtime": { "compatibility_date": script.compatibility_date, "compatibility_flags": script.compatibility_flags, "usage_model": "standard" },
+            "script_runtime": {
+                "compatibility_date": script.compatibility_date,
+                "compatibility_flags": script.compatibility_flags,
+                "usage_model": "standard",
+            },
         },
     })
 }
@@ -284,7 +290,11 @@ fn render_version(version: &v1::WorkerVersion) -> Value {
 )]
 async fn list_deployments(request: RestRequest) -> JsonResult {
     let worker = read_worker(&request).await?;
-    Ok(answer_list(&request, worker.deployments.iter().map(render_deployment), |items| json!({ "deployments": items })))
+    Ok(list_response(
+        &request,
+        worker.deployments.iter().map(render_deployment),
+        |items| json!({ "deployments": items }),
+    ))
 }
 
 fn render_deployment(deployment: &v1::WorkerDeployment) -> Value {
@@ -296,6 +306,7 @@ fn render_deployment(deployment: &v1::WorkerDeployment) -> Value {
     };
     let annotations =
         if deployment.message.is_empty() { json!({}) } else { json!({ "workers/message": deployment.message }) };
+
     json!({
         "id": uuid_of(&deployment.id),
         "source": "wrangler",
@@ -327,31 +338,41 @@ pub(super) struct NewShare {
     percentage: f64,
 }
 
+impl NewShare {
+    fn into_message(self) -> Result<v1::WorkerShare, FieldError> {
+        let hundredths = (self.percentage * 100.0).round();
+        let is_valid = (0.0..=10_000.0).contains(&hundredths) && (hundredths - self.percentage * 100.0).abs() < 1e-6;
+        if !is_valid {
+            return Err(FieldError::new("percentage", "must be 0 to 100, with at most two decimals"));
+        }
+
+        // The range check above makes the cast lossless.
+        Ok(v1::WorkerShare { version_id: self.version_id, basis_points: hundredths as u32 })
+    }
+}
+
 /// Creates a deployment, which sets the versions that serve requests.
 #[utoipa::path(
     post, path = "/accounts/{account_id}/workers/scripts/{worker}/deployments", tag = "workers",
-    params(("force" = Option<bool>, Query, description = "Deploy an older version even if the Worker's own secrets have changed since")),
+    params(
+        (
+            "force" = Option<bool>, Query,
+            description = "Deploy an older version even if the Worker's own secrets have changed since",
+        ),
+    ),
     request_body = NewDeployment,
     responses((status = 200, body = Envelope<Free>)),
 )]
 async fn deploy(request: RestRequest) -> JsonResult {
     let NewDeployment { versions, annotations } = body::json(&request.body)?;
-    let share = |share: NewShare| {
-        let hundredths = (share.percentage * 100.0).round();
-        let is_share = (0.0..=10_000.0).contains(&hundredths) && (hundredths - share.percentage * 100.0).abs() < 1e-6;
-        // It lies between 0 and 10,000.
-        let basis_points = is_share
-            .then_some(hundredths as u32)
-            .ok_or_else(|| FieldError::new("percentage", "must be 0 to 100, with at most two decimals"))?;
-        Ok(v1::WorkerShare { version_id: share.version_id, basis_points })
-    };
-    let shares = versions.into_iter().map(share).collect::<Result<Vec<_>, FieldError>>()?;
+    let shares = versions.into_iter().map(NewShare::into_message).collect::<Result<Vec<_>, _>>()?;
     let message = annotations.get("workers/message").cloned().flatten().unwrap_or_default();
     let worker = Some(worker_in_path(&request));
     let force = request.query.flag("force")?;
+
     let message = v1::DeployWorkerRequest { worker, shares, message, force, ..Default::default() };
     let deployed = request.run(&workers::DEPLOY, message).await?;
-    Ok(answer(render_deployment(&deployed.deployment.unwrap_or_default())).with_receipt(deployed.receipt))
+    Ok(json_response(render_deployment(&deployed.deployment.unwrap_or_default())).with_receipt(deployed.receipt))
 }
 
 /// Uploads a version, and returns it with the receipt.

@@ -17,7 +17,7 @@ use wire::{
 };
 use zeroize::Zeroize;
 
-use super::{Services, answer_grpc};
+use super::{Services, run_grpc};
 use crate::{
     api::{
         call::Call,
@@ -41,17 +41,19 @@ async fn join(core: Arc<Core>, call: Call, mut message: JoinRequest) -> Result<J
         text => Some(Proof::from_pod_token(&core, &call, text).await?),
     };
     message.token.zeroize();
+
     let visitors = &core.enrolment.visitors;
     let now = core.clock.monotonic();
     let _permit = match proof.as_ref().filter(|proof| proof.is_of_pod() || is_usable(&core, proof.hash)) {
         Some(proof) => visitors.enter_with_token(proof.hash, now)?,
         None => visitors.enter(call.address, now)?,
     };
+
     // This future is boxed because it is large.
     Box::pin(enrol::join::join(&core, &call, &proof.ok_or_else(no_token)?, message)).await
 }
 
-/// Asks only this node's own state, so that a stranger causes no work elsewhere.
+/// Checks only the local state, so that an unauthenticated client causes no work on other nodes.
 fn is_usable(core: &Core, token: [u8; 32]) -> bool {
     matches!(core.consensus.local_state().join_token(token), Ok(Some(record)) if record.is_usable(core.now()))
 }
@@ -67,6 +69,7 @@ async fn describe(core: Arc<Core>, call: Call, message: DescribeJoinRequest) -> 
         Some(token) => visitors.enter_with_token(token, now)?,
         None => visitors.enter(call.address, now)?,
     };
+
     enrol::describe::describe(&core, token.ok_or_else(no_token)?).await
 }
 
@@ -120,11 +123,11 @@ async fn leave(core: Arc<Core>, call: Call, peer: Option<Peer>) -> Result<LeaveR
 #[async_trait]
 impl Enrol for Services {
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinReply>, Status> {
-        answer_grpc(&self.0, &JOIN, request).await
+        run_grpc(&self.0, &JOIN, request).await
     }
 
     async fn describe(&self, request: Request<DescribeJoinRequest>) -> Result<Response<DescribeJoinReply>, Status> {
-        answer_grpc(&self.0, &DESCRIBE, request).await
+        run_grpc(&self.0, &DESCRIBE, request).await
     }
 
     async fn become_member(
@@ -132,16 +135,16 @@ impl Enrol for Services {
         request: Request<BecomeMemberRequest>,
     ) -> Result<Response<BecomeMemberReply>, Status> {
         let peer = request.extensions().get::<Peer>().cloned();
-        answer_grpc(&self.0, &BECOME_MEMBER, request.map(|message| (peer, message))).await
+        run_grpc(&self.0, &BECOME_MEMBER, request.map(|message| (peer, message))).await
     }
 
     async fn recover(&self, request: Request<RecoverRequest>) -> Result<Response<RecoverReply>, Status> {
-        answer_grpc(&self.0, &RECOVER, request).await
+        run_grpc(&self.0, &RECOVER, request).await
     }
 
     async fn renew(&self, request: Request<RenewRequest>) -> Result<Response<RenewReply>, Status> {
         let peer = request.extensions().get::<Peer>().cloned();
-        answer_grpc(&self.0, &RENEW, request.map(|message| (peer, message))).await
+        run_grpc(&self.0, &RENEW, request.map(|message| (peer, message))).await
     }
 
     async fn register_keys(
@@ -149,11 +152,11 @@ impl Enrol for Services {
         request: Request<RegisterKeysRequest>,
     ) -> Result<Response<RegisterKeysReply>, Status> {
         let peer = request.extensions().get::<Peer>().cloned();
-        answer_grpc(&self.0, &REGISTER_KEYS, request.map(|message| (peer, message))).await
+        run_grpc(&self.0, &REGISTER_KEYS, request.map(|message| (peer, message))).await
     }
 
     async fn leave(&self, request: Request<LeaveRequest>) -> Result<Response<LeaveReply>, Status> {
         let peer = request.extensions().get::<Peer>().cloned();
-        answer_grpc(&self.0, &LEAVE, request.map(|_| peer)).await
+        run_grpc(&self.0, &LEAVE, request.map(|_| peer)).await
     }
 }

@@ -1,5 +1,5 @@
-//! `Feed`: an edge subscribes to changes. This file connects its stream with the crate `feed`. The stream is a
-//! connection in frames, or for an older edge a gRPC call. Both have the same checks and the same end.
+//! `Feed`: an edge subscribes to changes. This file connects its stream to the `feed` crate. The stream is a framed
+//! connection, or a gRPC call for an older edge. Both have the same admission checks and expiry.
 
 use std::{sync::Arc, time::Duration};
 
@@ -29,11 +29,11 @@ use crate::{
 const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 /// A subscriber that leaves a frame unread for this long loses its stream. It can resume from where it was.
 const SEND_TIMEOUT: Duration = Duration::from_secs(30);
-/// This many messages wait for the gRPC call of one subscriber. When the queue is full the sender waits, so a slow edge
-/// falls behind but takes no more memory.
+/// The send queue length for one gRPC subscriber. The sender waits when it is full, so a slow edge falls behind without
+/// using more memory.
 const MESSAGES_MAX: usize = 4;
 
-/// Serves a connection whose handshake has chosen frames, in a task of its own.
+/// Spawns a task to serve a connection that negotiated the framed protocol.
 pub(crate) fn serve_in_frames(core: &Arc<Core>, connection: TlsConnection) {
     let stop = core.tasks.token().child_token();
     let serving = serve_connection(core.clone(), connection);
@@ -43,12 +43,13 @@ pub(crate) fn serve_in_frames(core: &Arc<Core>, connection: TlsConnection) {
 async fn serve_connection(core: Arc<Core>, connection: TlsConnection) {
     let peer = connection.peer().clone();
     let server = FrameServer::new(connection, Arc::new(RealClock::new()));
+
     match Box::pin(admit(&core, Some(&peer))).await {
-        Ok((session, ends)) => {
+        Ok((session, expires)) => {
             let node = session.node;
             peer.keep_slot();
             let stream = serve_subscriber(server.link(peer.to_string()), core.publisher.clone(), session);
-            serve_until_expiry(&core, node, ends, stream).await;
+            serve_until_expiry(&core, node, expires, stream).await;
             server.close().await;
         }
         Err(error) => {
@@ -72,33 +73,35 @@ impl Feed for Services {
     ) -> Result<Response<Self::SubscribeStream>, Status> {
         let core = self.0.clone();
         let peer = request.extensions().get::<Peer>().cloned();
-        let (session, ends) = admit(&core, peer.as_ref()).await?;
+        let (session, expires) = admit(&core, peer.as_ref()).await?;
         let node = session.node;
+
         let (sender, messages) = mpsc::channel(MESSAGES_MAX);
         let peer = peer.map_or_else(String::new, |peer| peer.to_string());
         let link: Link<SubscribeDown, SubscribeUp> =
             Link { sender: Box::new(GrpcSender(sender)), receiver: Box::new(GrpcReceiver(request.into_inner())), peer };
+
         self.0.spawn("feed subscriber", async move {
             let stream = serve_subscriber(link, core.publisher.clone(), session);
-            core.tasks.token().run_until_cancelled(serve_until_expiry(&core, node, ends, stream)).await;
+            core.tasks.token().run_until_cancelled(serve_until_expiry(&core, node, expires, stream)).await;
         });
         Ok(Response::new(ReceiverStream::new(messages)))
     }
 }
 
-/// Returns the subscriber, and the end of its certificate.
+/// Authenticates a subscriber. Returns its session and its certificate's expiry time.
 async fn admit(core: &Arc<Core>, peer: Option<&Peer>) -> Result<(Session, UnixMillis), PublicError> {
     check_open(core)?;
-    let (node, key, ends) = identify_subscriber(core, peer).await?;
-    core.standings.record_certificate(node, Some(ends));
-    Ok((Session { node, public_key: Some(key), hello_timeout: HELLO_TIMEOUT, send_timeout: SEND_TIMEOUT }, ends))
+    let (node, key, expires) = identify_subscriber(core, peer).await?;
+    core.standings.record_certificate(node, Some(expires));
+    Ok((Session { node, public_key: Some(key), hello_timeout: HELLO_TIMEOUT, send_timeout: SEND_TIMEOUT }, expires))
 }
 
-/// A subscriber that has renewed its certificate goes on with a new stream.
-async fn serve_until_expiry(core: &Core, node: NodeId, ends: UnixMillis, stream: impl Future<Output = ServeEnd>) {
+/// Runs the stream until the subscriber's certificate expires. A subscriber that has renewed it then reconnects.
+async fn serve_until_expiry(core: &Core, node: NodeId, expires: UnixMillis, stream: impl Future<Output = ServeEnd>) {
     tokio::select! {
         biased;
-        () = sleep_until(&*core.clock, || core.now(), ends) => tracing::info!(
+        () = sleep_until(&*core.clock, || core.now(), expires) => tracing::info!(
             %node,
             "closed a replication stream because the subscriber's certificate has expired"
         ),
@@ -126,15 +129,17 @@ mod tests {
     const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
     #[test]
-    fn stream_ends_with_its_certificate_also_when_the_clock_is_set_meanwhile() {
+    fn certificate_expiry_timer_follows_wall_clock_jump() {
         let clock = ManualClock::at(UnixMillis::new(0));
         let day = UnixMillis::new(24 * 3600 * 1000);
-        let mut end = Box::pin(sleep_until(&clock, || clock.wall(), day));
-        assert!(end.as_mut().now_or_never().is_none());
+        let mut expiry = Box::pin(sleep_until(&clock, || clock.wall(), day));
+        assert!(expiry.as_mut().now_or_never().is_none());
+
         clock.advance(POLL_INTERVAL);
-        assert!(end.as_mut().now_or_never().is_none(), "most of the day is left");
+        assert!(expiry.as_mut().now_or_never().is_none(), "most of the day is left");
+
         clock.set_wall(day);
         clock.advance(POLL_INTERVAL);
-        assert!(end.as_mut().now_or_never().is_some());
+        assert!(expiry.as_mut().now_or_never().is_some());
     }
 }

@@ -1,4 +1,4 @@
-//! `Reads`: edges report who has read which secrets, and how the candidates of rollouts fare.
+//! `Reads`: edges report secret reads and rollout health.
 
 use tonic::{Request, Response, Status, async_trait};
 use wire::internal::{ReadsReport, ReadsReported, TrialsReport, reads_server::Reads};

@@ -12,7 +12,8 @@ impl Runners for Services {
     async fn report(&self, request: Request<RunnerReport>) -> Result<Response<RunnerReported>, Status> {
         let sender = CallingNode::from_request(&request)?;
         let report = request.into_inner();
-        // Only a control node may speak for an edge, and what it passes on goes no further.
+
+        // Only a control node may forward an edge's report, and a forwarded report is not forwarded again.
         Ok(Response::new(match sender.role {
             NodeRole::Control => runners::keep_report(&self.0, &report)?,
             _ => runners::take_from_edge(&self.0, sender.id, report).await?,

@@ -1,5 +1,4 @@
-//! The gRPC service `Scripts`: hands out the files of scripts to nodes, and takes those that another control node has
-//! received.
+//! `Scripts`: serves script files to nodes, and stores those that another control node replicates.
 
 use state::record::NodeRole;
 use tonic::{Request, Response, Status, async_trait};
@@ -18,7 +17,8 @@ impl Scripts for Services {
         let is_control = CallingNode::from_request(&request)?.role == NodeRole::Control;
         let hash = <[u8; 32]>::try_from(&request.get_ref().hash[..]).map(Hash::from_bytes);
         let hash = hash.map_err(|_| PublicError::new(ErrorKind::InvalidArgument, "the hash must be 32 bytes long"))?;
-        // A control node asks each of the others itself, so nobody asks in circles.
+
+        // A control node queries each peer itself, so it gets only local files. That prevents request loops.
         let content = if is_control { self.0.scripts.read_local(hash).await? } else { self.0.script(hash).await? };
         Ok(Response::new(ScriptFile { content }))
     }

@@ -15,7 +15,8 @@ impl Usage for Services {
     async fn report(&self, request: Request<UsageReport>) -> Result<Response<UsageReported>, Status> {
         let sender = CallingNode::from_request(&request)?;
         let report = request.into_inner();
-        // Only a control node may speak for an edge, and what it passes on goes no further.
+
+        // Only a control node may forward an edge's report, and a forwarded report is not forwarded again.
         match sender.role {
             NodeRole::Control => usage::keep(&self.0, report)?,
             _ => usage::publish(&self.0, sender.id, report).await?,

@@ -19,9 +19,9 @@ use wire::PublicError;
 use super::Lookups;
 use crate::{audit::reads, cluster::usage, core::Core};
 
-/// Readiness and metrics are updated this often, because ticks come this often.
+/// How often readiness and metrics are updated. This matches the tick interval.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
-/// If no quorum was found in time, the node pauses for this long and then tries again.
+/// The delay before retrying after the wait for a quorum times out.
 const RECOVERY_PAUSE: Duration = Duration::from_secs(1);
 
 /// Binds the sockets in the configuration.
@@ -36,7 +36,7 @@ pub(crate) async fn bind(config: &ControlConfig, rules: Rules) -> Result<lookup_
     .await
 }
 
-/// Opens the listeners. They answer "not synced" until the state may be shown.
+/// Opens the listeners. They return "not synced" until the state may be served.
 pub(crate) fn open(
     core: &Arc<Core>,
     lookups: &Arc<Lookups>,
@@ -48,12 +48,14 @@ pub(crate) fn open(
     if let Some(address) = listeners.address() {
         let _ = lookups.address.set(address);
     }
+
     // A node that has just joined has no state, so it cannot have served anything.
     let serving = lookups.serving();
     let served_until = (core.consensus.local_state().applied_index().get() > 0).then(|| core.clock.wall());
     let log =
         AccessLog::start(&config.access_log, (&config.node, "control"), serving.clone(), served_until, &core.jobs);
     let _ = lookups.access_log.set(log);
+
     let lookup = Arc::new(Lookup::new(serving.clone(), &core.name));
     let limits = LookupLimits {
         watches_max: config.lookups.watches_max,
@@ -62,32 +64,37 @@ pub(crate) fn open(
     };
     let authenticator = listeners.rules().authenticator();
     let stop = core.tasks.token().child_token();
-    if let Some(every) = config.lookups.reads_every.duration() {
+
+    if let Some(interval) = config.lookups.reads_every.duration() {
         let state = (core.clone(), lookup.clone(), Vec::new());
-        core.jobs.start(Job::new("report_reads", every), state, |(core, lookup, waiting)| {
+        core.jobs.start(Job::new("report_reads", interval), state, |(core, lookup, waiting)| {
             step(report_reads(core, lookup, waiting))
         });
-        let state = (core.clone(), HolderReports::new(serving.clone(), every));
+
+        let state = (core.clone(), HolderReports::new(serving.clone(), interval));
         core.jobs.start(Job::new("report_holders", WATCH_INTERVAL), state, |(core, reports)| {
             step(reports.send_if_due(|report| usage::publish(core, core.node, report).map_err(|error| error.message)))
         });
     }
+
     core.spawn("wipe keys", lookups.serving().clone().wipe_useless_keys(stop.clone()));
     let offer = Offer::lookups(lookup, authenticator, core.name.clone(), limits, readiness.clone(), stop);
     let entrance = listeners.entrance();
     listeners.open(offer, &config.connections, tls, &core.tasks, &core.clock);
+
     let ready = readiness.check("lookups");
     core.spawn("open lookups", open_when_recovered(core.clone(), lookups.clone()));
     core.spawn("watch lookups", watch(core.clone(), lookups.clone(), entrance, ready));
 }
 
-/// Notes who has read which secrets here, as edges report it for theirs.
+/// Records the secret reads on this node, as edges do with their reports.
 async fn report_reads(core: &Core, lookup: &Arc<Lookup>, waiting: &mut Vec<SecretReader>) -> Result<(), PublicError> {
     lookup.queue_readers(waiting).await;
     let read = |row: &SecretReader| {
         let ConsumerRef { kind, name, .. } = row.reader.clone();
         ReportedRead { store: row.store, secret: row.secret, kind, name, node: core.node }
     };
+
     if !waiting.is_empty() {
         reads::note_all(core, waiting.iter().map(read).collect()).await?;
         waiting.clear();
@@ -95,7 +102,7 @@ async fn report_reads(core: &Core, lookup: &Arc<Lookup>, waiting: &mut Vec<Secre
     Ok(())
 }
 
-/// Shows the state once the log is replayed and confirmed, however long there is no quorum.
+/// Starts serving once the log is replayed and confirmed. Waits for a quorum indefinitely.
 async fn open_when_recovered(core: Arc<Core>, lookups: Arc<Lookups>) {
     let stop = core.tasks.token().clone();
     loop {
@@ -107,6 +114,7 @@ async fn open_when_recovered(core: Arc<Core>, lookups: Arc<Lookups>) {
                 Err(error) => tracing::debug!(%error, "waiting for a quorum before serving lookups"),
             },
         }
+
         if !core.pause(RECOVERY_PAUSE).await {
             return;
         }
@@ -119,6 +127,7 @@ async fn watch(core: Arc<Core>, lookups: Arc<Lookups>, entrance: Entrance, ready
     let mut positions = serving.watch_position();
     loop {
         crate::cluster::issuers::request_keys(&core, serving.take_outdated_issuers());
+
         let synced = serving.position().is_some();
         let fresh = serving.fresh_enough();
         let revoked = serving.is_revoked();
@@ -133,9 +142,11 @@ async fn watch(core: Arc<Core>, lookups: Arc<Lookups>, entrance: Entrance, ready
             }
             _ => ready.ready(),
         }
+
         metrics::gauge!("cinnabar_control_lookups_serving").set(f64::from(u8::from(synced && fresh && !revoked)));
         metrics::gauge!("cinnabar_control_lookups_age_seconds")
             .set(serving.age().millis().map_or(f64::INFINITY, |age| age as f64 / 1000.0));
+
         tokio::select! {
             biased;
             () = core.tasks.token().cancelled() => return,

@@ -1,5 +1,5 @@
-//! Says how old the cluster's newest backup is. From feature level 8 on the state has that, so every control node knows
-//! it.
+//! Reports the age of the cluster's newest backup. From feature level 8 it is recorded in the state, so every control
+//! node knows it.
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,12 +14,13 @@ const UNSCHEDULED_AGE_MAX: Duration = Duration::from_secs(7 * 86_400);
 /// With any schedule, a backup may get this old, because a save or an election takes time.
 const SCHEDULED_AGE_MIN: Duration = Duration::from_secs(60);
 
-/// Records that this node has saved the state at `index`, and tells the other control nodes.
+/// Records that this node has saved the state at `index`, and replicates that to the other control nodes.
 pub(crate) fn note_saved(core: &Arc<Core>, index: LogIndex) {
     core.backups.remember(LastBackupRecord { index, saved: core.now() });
     if !core.consensus.local_state().supports(Feature::BackupTracking).unwrap_or(false) {
         return;
     }
+
     let noting = core.clone();
     core.spawn("note an archive", async move {
         if let Err(error) = noting.propose_own(CommandBody::NoteBackup { index }).await {
@@ -41,6 +42,7 @@ pub(crate) fn describe(core: &Core, state: &State) -> Result<v1::ArchiveStatus, 
     let saved = known.iter().flatten().map(|backup| backup.saved).max();
     let index = known.iter().flatten().map(|backup| backup.index).max();
     let age_max = backups.every.map_or(UNSCHEDULED_AGE_MAX, |every| (2 * every).max(SCHEDULED_AGE_MIN));
+
     Ok(v1::ArchiveStatus {
         saved_ms: saved.map_or(0, UnixMillis::get),
         every_ms: backups.every.map_or(0, to_millis),

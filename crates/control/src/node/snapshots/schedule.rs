@@ -1,12 +1,13 @@
-//! Backups are also saved by a schedule. The leader saves one when the newest in its directory is old enough, reads it
-//! back, and removes the oldest.
+//! Scheduled backups. The leader saves one when the newest in its directory is old enough, verifies it, and removes the
+//! oldest.
 //!
-//! After a change that [outdates backups](State::last_outdating), the leader saves an extra one at once. Extra backups
-//! do not count for `snapshots.keep`, or a row of revocations would push out the backups of two weeks. Each stays only
-//! until there is a newer backup of the same history. So the last backup from before a restore is never removed.
+//! After a change that [outdates backups](State::last_outdating), the leader saves an extra one immediately. Extra
+//! backups do not count towards `snapshots.keep`, or a series of revocations would evict two weeks of backups. Each is
+//! kept only until there is a newer backup of the same history, so the last backup from before a restore is never
+//! removed.
 //!
-//! A file with a date in the future was saved under a wrong clock. It counts for nothing, or it would stop the schedule
-//! until that date.
+//! A file dated in the future was saved with a wrong clock. It is ignored, or it would stop the schedule until that
+//! date.
 
 use std::{
     io,
@@ -35,13 +36,13 @@ use crate::{core::Core, error::corrupt, keys::run_blocking};
 /// The node checks this often whether a backup is due.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// After a failure, the next attempt waits at most this long, or for the interval of the schedule if that is shorter.
-const AGAIN_AFTER: Duration = Duration::from_secs(300);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(300);
 
-/// After a save, an extra backup waits this many times as long as that took. So a row of revocations cannot keep the
-/// leader busy.
-const REST_TIMES: u32 = 10;
+/// After a save, an extra backup waits for this multiple of the save's duration, so that a series of revocations cannot
+/// keep the leader busy.
+const COOLDOWN_FACTOR: u32 = 10;
 /// The time in a file's name may differ this much from the time of the log.
-const NAME_INEXACT: Duration = Duration::from_secs(5);
+const NAME_TIME_TOLERANCE: Duration = Duration::from_secs(5);
 
 /// A backup in the directory. They sort by age, the oldest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -53,7 +54,7 @@ struct BackupFile {
 
 impl BackupFile {
     fn is_future(&self, now: UnixMillis) -> bool {
-        self.saved > now.plus(NAME_INEXACT)
+        self.saved > now.plus(NAME_TIME_TOLERANCE)
     }
 }
 
@@ -75,20 +76,24 @@ enum ScheduleError {
 /// Starts the scheduled backups, if they are on.
 pub(crate) fn start_jobs(core: &Arc<Core>, config: SnapshotsConfig) {
     let Some(every) = config.every.duration() else { return };
-    // An alarm sees the first failure only if it knows the number from before.
+
+    // An alert detects the first failure only if the counter was exported before.
     for outcome in ["ok", "failed"] {
         metrics::counter!("cinnabar_control_snapshots_saved_total", "outcome" => outcome).increment(0);
     }
+
+    // Resume from the newest backup on disk.
     let mut warned = Vec::new();
     let mut covered = LogIndex::new(0);
     if let Some(found) = list_past_backups(&config.folder, core.clock.wall(), &mut warned).pop() {
-        let older = find_outdating(core).filter(|change| change.time.plus(NAME_INEXACT) < found.saved);
+        let older = find_outdating(core).filter(|change| change.time.plus(NAME_TIME_TOLERANCE) < found.saved);
         covered = older.map_or(covered, |change| change.index);
         core.backups.remember(LastBackupRecord { index: covered, saved: found.saved });
     }
+
     let core = core.clone();
     let newest = Arc::<Mutex<_>>::default();
-    let retry = AGAIN_AFTER.min(every);
+    let retry = RETRY_DELAY_MAX.min(every);
     let job = Job {
         delay: POLL_INTERVAL,
         backoff: Backoff::new(retry / 8, retry),
@@ -101,12 +106,13 @@ pub(crate) fn start_jobs(core: &Arc<Core>, config: SnapshotsConfig) {
         config,
         every,
         covered,
-        rest_until: Duration::ZERO,
+        cooldown_until: Duration::ZERO,
         warned,
         newest: newest.clone(),
     };
     core.leader_jobs().start(job, schedule, |schedule| step(schedule.save_if_due()));
-    // The directory may go away or hang. The age of the last backup that was seen there must grow all the same.
+
+    // The directory may disappear or hang. The reported age of the last known backup must keep growing regardless.
     core.jobs.clone().watch(Job::new("backup_age", POLL_INTERVAL), move || {
         if let Some(saved) = *newest.lock() {
             let age = if core.is_leader() { core.clock.wall().since(saved).as_secs_f64() } else { f64::NAN };
@@ -121,7 +127,7 @@ struct Schedule {
     every: Duration,
     /// The newest backup in the directory holds the log up to this index, or further.
     covered: LogIndex,
-    rest_until: Duration,
+    cooldown_until: Duration,
     warned: Vec<BackupFile>,
     newest: Arc<Mutex<Option<UnixMillis>>>,
 }
@@ -131,6 +137,7 @@ impl Schedule {
         let core = &self.core;
         let now = core.clock.wall();
         let began = core.clock.monotonic();
+
         // A network mount can block for any length of time.
         let dir = self.config.folder.clone();
         let mut warned = self.warned.clone();
@@ -139,42 +146,49 @@ impl Schedule {
         if let Some(file) = files.last() {
             *self.newest.lock() = Some(file.saved);
         }
+
         let is_due = files.iter().rfind(|file| !file.is_extra).is_none_or(|file| now.since(file.saved) >= self.every);
-        if is_due || began >= self.rest_until && find_outdating(core).is_some_and(|change| change.index > self.covered)
-        {
-            // The node leads, so apart from changes in progress its own state is the newest.
-            let saving = core.clone();
-            let config = self.config.clone();
-            let state = core.consensus.local_state();
-            let index = state.applied_index();
-            let saved = run_blocking(move || save_file(&saving, &config, state, !is_due)).await?;
-            metrics::counter!(
-                "cinnabar_control_snapshots_saved_total",
-                "outcome" => if saved.is_ok() { "ok" } else { "failed" }
-            )
-            .increment(1);
-            // Released alert rules tell operators to search for this line.
-            let (path, position) = saved.inspect_err(|error| {
-                tracing::error!(
-                    error = types::with_causes(error),
-                    "scheduled backup failed: no snapshot was saved; retrying"
-                );
-            })?;
-            tracing::info!(path = %path.display(), %position, "saved and verified a scheduled backup");
-            (self.covered, self.rest_until) =
-                (index, began + core.clock.monotonic().saturating_sub(began) * REST_TIMES);
-            note_saved(core, index);
+        let is_extra_due = !is_due
+            && began >= self.cooldown_until
+            && find_outdating(core).is_some_and(|change| change.index > self.covered);
+        if !is_due && !is_extra_due {
+            return Ok(Outcome::Done);
         }
+
+        // This node is the leader, so its local state is the newest, apart from changes in flight.
+        let saving = core.clone();
+        let config = self.config.clone();
+        let state = core.consensus.local_state();
+        let index = state.applied_index();
+        let saved = run_blocking(move || save_file(&saving, &config, state, is_extra_due)).await?;
+
+        metrics::counter!(
+            "cinnabar_control_snapshots_saved_total",
+            "outcome" => if saved.is_ok() { "ok" } else { "failed" }
+        )
+        .increment(1);
+        // Released alert rules tell operators to search for this line.
+        let (path, position) = saved.inspect_err(|error| {
+            tracing::error!(
+                error = types::with_causes(error),
+                "scheduled backup failed: no snapshot was saved; retrying"
+            );
+        })?;
+        tracing::info!(path = %path.display(), %position, "saved and verified a scheduled backup");
+
+        self.covered = index;
+        self.cooldown_until = began + core.clock.monotonic().saturating_sub(began) * COOLDOWN_FACTOR;
+        note_saved(core, index);
         Ok(Outcome::Done)
     }
 }
 
-/// `corrupt` logs an error, and the regular backups go on.
+/// On error, `corrupt` logs it and regular backups continue.
 fn find_outdating(core: &Core) -> Option<OutdatingRecord> {
     core.consensus.local_state().last_outdating().map_err(corrupt).ok().flatten()
 }
 
-/// Lists the backups that count, oldest first. Warns once of each file with a date in the future.
+/// Lists backups, oldest first. Skips files dated in the future, and warns once about each.
 fn list_past_backups(dir: &Path, now: UnixMillis, warned: &mut Vec<BackupFile>) -> Vec<BackupFile> {
     let (future, past): (Vec<_>, Vec<_>) =
         list_backups(dir).unwrap_or_default().into_iter().partition(|file| file.is_future(now));
@@ -185,6 +199,7 @@ fn list_past_backups(dir: &Path, now: UnixMillis, warned: &mut Vec<BackupFile>) 
             "ignoring a backup dated in the future: check the clocks, and move the file elsewhere"
         );
     }
+
     *warned = future;
     past
 }
@@ -196,21 +211,20 @@ fn list_backups(dir: &Path) -> io::Result<Vec<BackupFile>> {
     Ok(found)
 }
 
-/// Returns the newest backup of a schedule in `dir`, if it is newer than one that was `saved` at `position`. It goes by
-/// the names.
+/// Returns the newest scheduled backup in `dir`, if it is newer than one that was `saved` at `position`. Only file
+/// names are compared.
 pub fn find_newer_backup(dir: &Path, position: Position, saved: UnixMillis) -> Option<PathBuf> {
     let newest = list_backups(dir).ok()?.into_iter().max_by_key(|file| (file.position, file.saved))?;
     ((newest.position, newest.saved) > (position, saved)).then(|| dir.join(file_name(newest)))
 }
 
-/// Chooses the backups that can go now that `new` is there: the extra ones that it continues, and the oldest regular
-/// ones.
-fn choose_old(all: Vec<BackupFile>, new: BackupFile, keep: u32) -> Vec<BackupFile> {
+/// Selects the backups that `new` makes obsolete: extra ones of the same history, and the oldest regular ones.
+fn select_obsolete(all: Vec<BackupFile>, new: BackupFile, keep: u32) -> Vec<BackupFile> {
     let (mut old, regular): (Vec<_>, Vec<_>) =
         all.into_iter().filter(|file| !file.is_future(new.saved)).partition(|file| file.is_extra);
-    let is_continued =
+    let is_superseded =
         |file: &BackupFile| file.position.generation == new.position.generation && file.position <= new.position;
-    old.retain(|file| is_continued(file) && file_name(*file) != file_name(new));
+    old.retain(|file| is_superseded(file) && file_name(*file) != file_name(new));
     old.extend(regular.iter().take(regular.len().saturating_sub(keep as usize)));
     old
 }
@@ -229,50 +243,56 @@ fn save_file(
     };
     let draft = draft_backup(core, state)?;
     let position = draft.header().position;
+
+    // Remove partial files left by a crash.
     disk.create_dir_all(&config.folder).map_err(failed("create", &config.folder))?;
     for left in
         disk.list(&config.folder).map_err(failed("list", &config.folder))?.iter().filter(|name| is_left_over(name))
     {
         remove_old(&*disk, &config.folder.join(left));
     }
+
     let new = BackupFile { saved: draft.header().created, position, is_extra };
     let path = config.folder.join(file_name(new));
     let mut file = PendingFile::create(disk.clone(), &path).map_err(failed("create", &path))?;
     draft.write(&mut |bytes| file.write(&bytes).map_err(BackupError::io("write")))?;
     file.finish().map_err(failed("finish", &path))?;
+
+    // Read the backup back to verify it.
     let written = disk.open(&path, seams::OpenMode::Read).map_err(failed("read back", &path))?;
     let opened =
-        backup::open(FromStart { file: &*written, offset: 0 }, &core.enrolment.envelope_key(), Origin::Unproven)
+        backup::open(SequentialReader { file: &*written, offset: 0 }, &core.enrolment.envelope_key(), Origin::Unproven)
             .map_err(ScheduleError::from);
     let checked = opened.and_then(|opened| match opened.checked.header.position {
         read if read == position => Ok(()),
         read => Err(ScheduleError::Other { written: position, read }),
     });
     if let Err(error) = checked {
-        // A backup that fails the check must not look like a backup, or push one out.
+        // A file that fails verification must not be mistaken for a backup, or evict a good one.
         let _ = disk.remove_file(&path);
         return Err(error);
     }
+
     let all = list_backups(&config.folder).map_err(failed("list", &config.folder))?;
-    for old in choose_old(all, new, config.keep) {
+    for old in select_obsolete(all, new, config.keep) {
         remove_old(&*disk, &config.folder.join(file_name(old)));
     }
     Ok((path, position))
 }
 
-/// Removes a file that is not needed any more. If that fails, the new backup is a good backup all the same.
+/// Removes an obsolete file. A failure is only logged, because the new backup is still valid.
 fn remove_old(disk: &dyn Disk, path: &Path) {
     if let Err(error) = disk.remove_file(path) {
         tracing::warn!(path = %path.display(), %error, "cannot remove an old backup; retrying after the next backup");
     }
 }
 
-struct FromStart<'a> {
+struct SequentialReader<'a> {
     file: &'a dyn seams::DiskFile,
     offset: u64,
 }
 
-impl io::Read for FromStart<'_> {
+impl io::Read for SequentialReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let left = self.file.len()?.saturating_sub(self.offset);
         let bytes = buffer.len().min(usize::try_from(left).unwrap_or(usize::MAX));
@@ -286,13 +306,13 @@ const PREFIX: &str = "cinnabar-";
 const EXTRA: &str = "-extra";
 const SUFFIX: &str = ".cbsnap";
 
-/// Makes the name of a backup from the time in UTC and the position, such as `cinnabar-20261122T154500Z-1.42.cbsnap`.
+/// Builds a backup's file name from its UTC time and position, such as `cinnabar-20261122T154500Z-1.42.cbsnap`.
 fn file_name(BackupFile { saved, position, is_extra }: BackupFile) -> String {
     let time = runtime::date(saved.get()).replace(['-', ':'], "");
     format!("{PREFIX}{time}-{position}{}{SUFFIX}", if is_extra { EXTRA } else { "" })
 }
 
-/// Returns true if a crash has left this file behind. Names differ by the second, so no other attempt would replace it.
+/// Whether this is a partial file left by a crash. Names include the time, so no later attempt would overwrite it.
 fn is_left_over(name: &str) -> bool {
     name.strip_prefix('.').and_then(|name| name.strip_suffix(".part")).is_some_and(|name| parse(name).is_some())
 }
@@ -301,7 +321,7 @@ fn parse(name: &str) -> Option<BackupFile> {
     let (time, position) = name.strip_prefix(PREFIX)?.strip_suffix(SUFFIX)?.split_once('-')?;
     let (position, is_extra) = position.strip_suffix(EXTRA).map_or((position, false), |position| (position, true));
     let file = BackupFile { saved: runtime::parse_time(time).ok()?, position: position.parse().ok()?, is_extra };
-    // Old backups are deleted, so a file counts only if this node would have given it this very name.
+    // Old backups are deleted, so accept only the exact name that this node would generate.
     (file_name(file) == name).then_some(file)
 }
 
@@ -312,7 +332,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn name_says_when_and_what_and_reads_back() {
+    fn backup_file_name_round_trips() {
         let saved = UnixMillis::new(1_763_826_300_999);
         let position = Position::new(Generation::new(2), Revision::new(42));
         let text = file_name(BackupFile { saved, position, is_extra: false });
@@ -321,8 +341,10 @@ mod tests {
             parse(&text),
             Some(BackupFile { saved: UnixMillis::new(1_763_826_300_000), position, is_extra: false })
         );
+
         assert!(is_left_over(".cinnabar-20251122T154500Z-2.42.cbsnap.part"));
         assert!(!is_left_over(&text) && !is_left_over(".notes.part"));
+
         for other in [
             "cinnabar-20251122T154500Z-2.42.cbsnap.part",
             "notes.cbsnap",
@@ -334,21 +356,23 @@ mod tests {
     }
 
     #[test]
-    fn extra_backup_replaces_the_last_extra_one_and_pushes_out_no_regular_one() {
+    fn extra_backup_evicts_only_earlier_extra_backups() {
         let file = |second: u64, is_extra| BackupFile {
             saved: UnixMillis::new(second * 1000),
             position: Position::default(),
             is_extra,
         };
         assert_eq!(parse(&file_name(file(1, true))), Some(file(1, true)));
+
         let all = [file(1, false), file(2, false), file(3, true)];
-        let old_after = |new| choose_old([&all[..], &[new]].concat(), new, 2);
+        let old_after = |new| select_obsolete([&all[..], &[new]].concat(), new, 2);
         assert_eq!(old_after(file(4, true)), [file(3, true)]);
         assert_eq!(old_after(file(4, false)), [file(3, true), file(1, false)]);
+
         let restored = BackupFile { position: Position::new(Generation::new(2), Revision::new(9)), ..file(4, true) };
-        assert!(old_after(restored).is_empty(), "the last archive of the lost history stays");
+        assert!(old_after(restored).is_empty(), "the last backup of the lost history stays");
         assert!(
-            choose_old(vec![file(1, false), file(2, false), file(60, false)], file(2, false), 2).is_empty(),
+            select_obsolete(vec![file(1, false), file(2, false), file(60, false)], file(2, false), 2).is_empty(),
             "a future one does not count"
         );
     }

@@ -1,4 +1,4 @@
-//! Reads and shows the bindings of a worker in the form of Cloudflare's API.
+//! Converts a Worker's bindings to and from Cloudflare's API format.
 
 use std::collections::BTreeMap;
 
@@ -22,21 +22,24 @@ pub(super) struct Binding {
 }
 
 impl Binding {
-    /// Converts a binding of an edit, where one with only a name and a type stays as it is. An own secret stays in any
-    /// case, so it is left out then. A text without a type is a secret.
+    /// Converts a binding in an edit. A binding with only a name and a type is inherited, except that an own secret is
+    /// omitted, because those are always kept. A text without a type is a secret.
     pub(super) fn into_edit(mut self, account: &str) -> Option<Result<v1::WorkerBinding, Failure>> {
         if self.fields.values().all(Value::is_null) {
-            return (self.kind != "secret_text")
-                .then_some(Ok(v1::WorkerBinding { name: self.name, target: Some(Target::Inherited(true)) }));
+            if self.kind == "secret_text" {
+                return None;
+            }
+            return Some(Ok(v1::WorkerBinding { name: self.name, target: Some(Target::Inherited(true)) }));
         }
+
         if self.kind.is_empty() {
             self.kind = "secret_text".to_owned();
         }
         Some(self.into_message(account))
     }
 
-    /// Converts the binding. A type or a field that Cinnabar cannot honour is rejected, because the script would miss
-    /// it later.
+    /// Converts the binding. Unsupported types and fields are rejected, because the script would fail without them
+    /// later.
     pub(super) fn into_message(mut self, account: &str) -> Result<v1::WorkerBinding, Failure> {
         let target = match self.kind.clone().as_str() {
             "plain_text" => Target::Text(self.take_text("text")?.unwrap_or_default()),
@@ -46,8 +49,7 @@ impl Binding {
                 let secret = self.take_text("secret_name")?.unwrap_or_default();
                 Target::Secret(v1::SecretRef { account: account.to_owned(), store, secret })
             }
-            // The API shows a secret without its value. A client that sends this back means the secret as it is, and
-            // not an empty one.
+            // The API returns a secret without its value. A client that sends it back means "unchanged", not "empty".
             "secret_text" => match self.take_text("text")? {
                 Some(text) => Target::OwnValue(v1::WorkerValue { value: text.into_bytes() }),
                 None => Target::Inherited(true),
@@ -73,6 +75,7 @@ impl Binding {
                 )));
             }
         };
+
         if let Some((field, _)) = self.fields.iter().find(|(_, value)| is_requested(value)) {
             return Err(self.reject_field(field, "is not supported by Cinnabar: remove it"));
         }
@@ -87,9 +90,9 @@ impl Binding {
         }
     }
 
-    /// Drops a field if it has the only value that Cinnabar knows.
-    fn skip_if(&mut self, field: &str, usual: &str) {
-        self.fields.retain(|name, value| name != field || value != usual);
+    /// Drops a field if it has the only value that Cinnabar supports.
+    fn skip_if(&mut self, field: &str, supported: &str) {
+        self.fields.retain(|name, value| name != field || value != supported);
     }
 
     fn reject_field(&self, field: &str, reason: &str) -> Failure {
@@ -103,37 +106,39 @@ impl Binding {
 
 /// Lists the bindings in `env`, as wrangler shows them. This never includes values of secrets.
 pub(super) fn render_bindings(script: &v1::WorkerScript) -> Vec<Value> {
+    script.bindings.iter().map(render_binding).collect()
+}
+
+fn render_binding(binding: &v1::WorkerBinding) -> Value {
     let parse = |text: &str| serde_json::from_str::<Value>(text).unwrap_or_default();
-    let shown = |binding: &v1::WorkerBinding| {
-        let name = &binding.name;
-        match &binding.target {
-            Some(Target::Secret(secret)) => {
-                json!({
-                    "name": name,
-                    "type": "secrets_store_secret",
-                    "store_id": secret.store,
-                    "secret_name": secret.secret
-                })
-            }
-            Some(Target::OwnSecret(_) | Target::OwnValue(_)) => render_own_secret(name),
-            Some(Target::Text(text)) => json!({ "name": name, "type": "plain_text", "text": text }),
-            Some(Target::Json(text)) => json!({ "name": name, "type": "json", "json": parse(text) }),
-            Some(Target::Worker(other)) => {
-                let mut shown =
-                    json!({ "name": name, "type": "service", "service": other.name, "environment": "production" });
-                if !other.entrypoint.is_empty() {
-                    shown["entrypoint"] = other.entrypoint.as_str().into();
-                }
-                if !other.props.is_empty() {
-                    shown["props"] = parse(&other.props);
-                }
-                shown
-            }
-            Some(Target::VersionMetadata(_)) => json!({ "name": name, "type": "version_metadata" }),
-            Some(Target::Inherited(_)) | None => json!({ "name": name, "type": "inherit" }),
+    let name = &binding.name;
+
+    match &binding.target {
+        Some(Target::Secret(secret)) => {
+            json!({
+                "name": name,
+                "type": "secrets_store_secret",
+                "store_id": secret.store,
+                "secret_name": secret.secret
+            })
         }
-    };
-    script.bindings.iter().map(shown).collect()
+        Some(Target::OwnSecret(_) | Target::OwnValue(_)) => render_own_secret(name),
+        Some(Target::Text(text)) => json!({ "name": name, "type": "plain_text", "text": text }),
+        Some(Target::Json(text)) => json!({ "name": name, "type": "json", "json": parse(text) }),
+        Some(Target::Worker(other)) => {
+            let mut rendered =
+                json!({ "name": name, "type": "service", "service": other.name, "environment": "production" });
+            if !other.entrypoint.is_empty() {
+                rendered["entrypoint"] = other.entrypoint.as_str().into();
+            }
+            if !other.props.is_empty() {
+                rendered["props"] = parse(&other.props);
+            }
+            rendered
+        }
+        Some(Target::VersionMetadata(_)) => json!({ "name": name, "type": "version_metadata" }),
+        Some(Target::Inherited(_)) | None => json!({ "name": name, "type": "inherit" }),
+    }
 }
 
 pub(super) fn render_own_secret(name: &str) -> Value {

@@ -23,32 +23,34 @@ const HEAD_BYTES_MAX: usize = 1 << 20;
 
 pub(super) struct Part {
     pub(super) name: String,
-    /// The name of its file. It may be empty.
+    /// May be empty.
     pub(super) file_name: String,
     pub(super) content_type: String,
     pub(super) content: Bytes,
 }
 
-/// Reads the parts of a request, and takes its body for that. Returns the part that has the name `head` as JSON, and
-/// the others.
+/// Consumes a request's multipart body. Returns the part named `head`, parsed as JSON, and the other parts.
 pub(super) async fn read<T: DeserializeOwned>(
     request: &mut RestRequest,
     head: &str,
 ) -> Result<(T, Vec<Part>), Failure> {
-    let broken = |error: multer::Error| Failure::from(body::malformed(error));
+    let invalid = |error: multer::Error| Failure::from(body::malformed(error));
     let too_large = |message: String| Failure::from(PublicError::new(ErrorKind::TooLarge, message));
-    let boundary = multer::parse_boundary(&request.content_type).map_err(broken)?;
+
+    let boundary = multer::parse_boundary(&request.content_type).map_err(invalid)?;
     let content = Bytes::from_owner(std::mem::take(&mut request.body));
     let mut fields =
         Multipart::new(stream::once(std::future::ready(Ok::<_, std::convert::Infallible>(content))), boundary);
+
     let mut parsed = None;
     let mut parts = Vec::new();
-    while let Some(field) = fields.next_field().await.map_err(broken)? {
+    while let Some(field) = fields.next_field().await.map_err(invalid)? {
         if field.index() > PARTS_MAX {
             return Err(too_large(format!(
                 "the script has too many modules; at most {WORKER_MODULES_MAX} are allowed"
             )));
         }
+
         let content_type = field
             .headers()
             .get(header::CONTENT_TYPE)
@@ -56,7 +58,8 @@ pub(super) async fn read<T: DeserializeOwned>(
             .unwrap_or_default()
             .to_owned();
         let [name, file_name] = [field.name(), field.file_name()].map(|name| name.unwrap_or_default().to_owned());
-        let content = field.bytes().await.map_err(broken)?;
+        let content = field.bytes().await.map_err(invalid)?;
+
         if name != head {
             parts.push(Part { name, file_name, content_type, content });
         } else if content.len() > HEAD_BYTES_MAX {
@@ -68,11 +71,12 @@ pub(super) async fn read<T: DeserializeOwned>(
             parsed = Some(body::json(&content)?);
         }
     }
+
     Ok((parsed.ok_or_else(|| body::malformed(format_args!("the part `{head}` is missing")))?, parts))
 }
 
-/// Answers with parts, one of which is the main module.
-pub(super) fn answer(main: &str, parts: &[Part]) -> Response<Body> {
+/// Builds a multipart response in which the part `main` is the main module.
+pub(super) fn build_response(main: &str, parts: &[Part]) -> Response<Body> {
     let mut body = Vec::new();
     for Part { name, content_type, content, .. } in parts {
         // Escape the name as browsers do.
@@ -88,9 +92,10 @@ pub(super) fn answer(main: &str, parts: &[Part]) -> Response<Body> {
         body.extend_from_slice(b"\r\n");
     }
     body.extend_from_slice(format!("--{BOUNDARY}--\r\n").as_bytes());
-    let mut answer = Response::new(Body::from(body));
+
+    let mut response = Response::new(Body::from(body));
     let kind = HeaderValue::try_from(format!("multipart/form-data; boundary={BOUNDARY}"));
-    answer.headers_mut().extend(kind.ok().map(|kind| (header::CONTENT_TYPE, kind)));
-    answer.headers_mut().extend(HeaderValue::try_from(main).ok().map(|main| (ENTRYPOINT, main)));
-    answer
+    response.headers_mut().extend(kind.ok().map(|kind| (header::CONTENT_TYPE, kind)));
+    response.headers_mut().extend(HeaderValue::try_from(main).ok().map(|main| (ENTRYPOINT, main)));
+    response
 }

@@ -1,7 +1,7 @@
-//! The own secrets of a worker: `wrangler secret` and `wrangler versions secret`.
+//! Per-Worker secrets: `wrangler secret` and `wrangler versions secret`.
 //!
-//! Each of them is a secret in the store `worker-secrets`, sealed like any other. A version of the worker names a
-//! version of the value, so going back to an older version of the worker brings back its secrets, too.
+//! Each is a secret in the store `worker-secrets`, encrypted like any other. A Worker version refers to a specific
+//! version of the value, so rolling back the Worker also rolls back its secrets.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,9 +13,9 @@ use utoipa::ToSchema;
 use wire::v1::{self, worker_binding::Target};
 
 use super::{
-    JsonResult, answer, answer_list,
+    JsonResult,
     bindings::{Binding, render_bindings, render_own_secret},
-    parts, read_newest_script, upload_version,
+    json_response, list_response, parts, read_newest_script, upload_version,
 };
 use crate::api::rest::{
     body,
@@ -58,7 +58,7 @@ struct Settings {
     responses((status = 200, body = Envelope<super::Free>)),
 )]
 pub(super) async fn list_secrets(request: RestRequest) -> JsonResult {
-    Ok(answer_list(
+    Ok(list_response(
         &request,
         read_secret_names(&request).await?.iter().map(|name| render_own_secret(name)),
         Value::from,
@@ -74,8 +74,9 @@ pub(super) async fn list_secrets(request: RestRequest) -> JsonResult {
 pub(super) async fn show_secret(request: RestRequest) -> JsonResult {
     let name = request.param("name");
     if read_secret_names(&request).await?.contains(&name) {
-        return Ok(answer(render_own_secret(&name)));
+        return Ok(json_response(render_own_secret(&name)));
     }
+
     let rejection = Reason::NoOwnSecret { binding: name.escape_debug().to_string() };
     Err(Failure::for_operation(
         crate::operations::workers::VERSIONS.name(),
@@ -98,10 +99,10 @@ async fn read_secret_names(request: &RestRequest) -> Result<BTreeSet<String>, Fa
 )]
 pub(super) async fn put_secret(request: RestRequest) -> JsonResult {
     let secret: OwnSecret = body::json(&request.body)?;
-    let shown = render_own_secret(&secret.name);
+    let rendered = render_own_secret(&secret.name);
     let changes = Changes { secrets: [(secret.name.clone(), Some(secret))].into(), annotations: BTreeMap::new() };
     let (_, receipt) = apply_changes(&request, changes, true).await?;
-    Ok(answer(shown).with_receipt(receipt))
+    Ok(json_response(rendered).with_receipt(receipt))
 }
 
 /// Removes a secret and deploys a Worker version without it.
@@ -113,7 +114,7 @@ pub(super) async fn put_secret(request: RestRequest) -> JsonResult {
 pub(super) async fn delete_secret(request: RestRequest) -> JsonResult {
     let changes = Changes { secrets: [(request.param("name"), None)].into(), annotations: BTreeMap::new() };
     let (_, receipt) = apply_changes(&request, changes, true).await?;
-    Ok(answer(Value::Null).with_receipt(receipt))
+    Ok(json_response(Value::Null).with_receipt(receipt))
 }
 
 /// Sets and removes secrets in bulk, and deploys a Worker version with these changes.
@@ -125,7 +126,7 @@ pub(super) async fn delete_secret(request: RestRequest) -> JsonResult {
 pub(super) async fn change_secrets(request: RestRequest) -> JsonResult {
     let changes = body::json(&request.body)?;
     let (_, receipt) = apply_changes(&request, changes, true).await?;
-    Ok(answer(json!({})).with_receipt(receipt))
+    Ok(json_response(json!({})).with_receipt(receipt))
 }
 
 /// Creates a version with updated secrets, without deploying it.
@@ -137,30 +138,32 @@ pub(super) async fn change_secrets(request: RestRequest) -> JsonResult {
 pub(super) async fn patch_latest(request: RestRequest) -> JsonResult {
     let changes = body::json(&request.body)?;
     let (changed, _) = apply_changes(&request, changes, false).await?;
-    Ok(answer(json!({ "id": uuid_of(&changed.id), "number": changed.number })))
+    Ok(json_response(json!({ "id": uuid_of(&changed.id), "number": changed.number })))
 }
 
 /// Replaces a Worker's bindings and deploys a new version. A binding with only a name and a type is unchanged. The
 /// Worker's own secrets are kept even if omitted.
 #[utoipa::path(
     patch, path = "/accounts/{account_id}/workers/scripts/{worker}/settings", tag = "workers",
-    request_body(content_type = "multipart/form-data", description = "The `settings` part is JSON with a `bindings` list"),
+    request_body(
+        content_type = "multipart/form-data", description = "The `settings` part is JSON with a `bindings` list"
+    ),
     responses((status = 200, body = Envelope<super::Free>)),
 )]
 pub(super) async fn edit_bindings(mut request: RestRequest) -> JsonResult {
     let (Settings { bindings }, _) = parts::read(&mut request, "settings").await?;
     let account = request.param("account_id");
-    let wanted = bindings.into_iter().filter_map(|binding| binding.into_edit(&account));
-    let script = Some(v1::WorkerScript { bindings: wanted.collect::<Result<_, _>>()?, ..Default::default() });
-    // The client has read its list a moment ago. A secret that somebody has set since is not in it, and must not get
-    // lost.
+    let edits = bindings.into_iter().filter_map(|binding| binding.into_edit(&account));
+    let script = Some(v1::WorkerScript { bindings: edits.collect::<Result<_, _>>()?, ..Default::default() });
+
+    // The client's list may be stale. A secret that was set since the client read it must not be lost.
     let keep_bindings = vec![BindingKind::OwnSecret.name().to_owned()];
     let message = v1::UploadWorkerRequest { script, patch: true, keep_bindings, deploy: true, ..Default::default() };
     let (version, receipt) = upload_version(&request, message).await?;
-    Ok(answer(json!({ "bindings": render_bindings(&version.script.unwrap_or_default()) })).with_receipt(receipt))
+    Ok(json_response(json!({ "bindings": render_bindings(&version.script.unwrap_or_default()) })).with_receipt(receipt))
 }
 
-/// Adds a version of the worker with other secrets, and may deploy it.
+/// Creates a Worker version with changed secrets, and optionally deploys it.
 async fn apply_changes(
     request: &RestRequest,
     Changes { secrets, annotations }: Changes,
@@ -179,6 +182,7 @@ async fn apply_changes(
             None => removed_own_secrets.push(name),
         }
     }
+
     let annotations = annotations.into_iter().filter_map(|(name, note)| Some((name, note?))).collect();
     let script = Some(v1::WorkerScript { annotations, bindings, ..Default::default() });
     upload_version(

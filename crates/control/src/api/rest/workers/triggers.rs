@@ -1,6 +1,7 @@
-//! These routes say where a worker answers: at its routes and domains. Wrangler also asks for zones and the like.
+//! Configures where a Worker is reachable: its routes and domains. Also serves wrangler's queries for zones and related
+//! resources.
 //!
-//! Cinnabar has no zones: whoever runs an edge sends the requests there. So every domain belongs to one zone, which is
+//! Cinnabar has no zones: the operator of an edge directs requests to it. So every domain belongs to one zone, which is
 //! the account itself.
 
 use serde::{Deserialize, de::IgnoredAny};
@@ -9,18 +10,18 @@ use state::WorkerEdit;
 use utoipa::ToSchema;
 use wire::{ErrorKind, PublicError, v1};
 
-use super::{JsonResult, answer, answer_list, read_worker, worker_in_path};
+use super::{JsonResult, json_response, list_response, read_worker, worker_in_path};
 use crate::{
     api::rest::{
         body,
-        missing::{WAY_OUT, unsupported},
+        missing::{WORKAROUND, unsupported},
         request::RestRequest,
         response::{Envelope, Failure},
     },
     operations::{accounts, workers},
 };
 
-/// The name that stands where Cloudflare has the subdomain of an account.
+/// A placeholder for Cloudflare's per-account subdomain.
 const SUBDOMAIN: &str = "cinnabar";
 
 /// A route.
@@ -42,11 +43,11 @@ pub(super) struct Domains {
     origins: Vec<Domain>,
 }
 
-/// Gives a response that is the same for all accounts, if the caller may see this one.
-async fn answer_if_account_visible(request: &RestRequest, value: Value) -> JsonResult {
+/// Returns a fixed response, if the caller may see the account.
+async fn respond_if_account_visible(request: &RestRequest, value: Value) -> JsonResult {
     let account = v1::ShowAccountRequest { account: request.param("account_id") };
     request.run(&accounts::SHOW, account).await?;
-    Ok(answer(value))
+    Ok(json_response(value))
 }
 
 /// Returns the subdomain at which Workers are reachable without routes.
@@ -55,7 +56,7 @@ async fn answer_if_account_visible(request: &RestRequest, value: Value) -> JsonR
     responses((status = 200, body = Envelope<super::Free>)),
 )]
 pub(super) async fn account_subdomain(request: RestRequest) -> JsonResult {
-    answer_if_account_visible(&request, json!({ "subdomain": SUBDOMAIN })).await
+    respond_if_account_visible(&request, json!({ "subdomain": SUBDOMAIN })).await
 }
 
 /// Returns whether a Worker is reachable by name, that is, at any hostname that begins with its name.
@@ -65,7 +66,7 @@ pub(super) async fn account_subdomain(request: RestRequest) -> JsonResult {
 )]
 pub(super) async fn show_worker(request: RestRequest) -> JsonResult {
     let worker = read_worker(&request).await?;
-    Ok(answer(json!({ "id": worker.name, "name": worker.name, "subdomain": render_subdomain(&worker) })))
+    Ok(json_response(json!({ "id": worker.name, "name": worker.name, "subdomain": render_subdomain(&worker) })))
 }
 
 fn render_subdomain(worker: &v1::Worker) -> Value {
@@ -78,7 +79,7 @@ fn render_subdomain(worker: &v1::Worker) -> Value {
     responses((status = 200, body = Envelope<super::Free>)),
 )]
 pub(super) async fn show_subdomain(request: RestRequest) -> JsonResult {
-    Ok(answer(render_subdomain(&read_worker(&request).await?)))
+    Ok(json_response(render_subdomain(&read_worker(&request).await?)))
 }
 
 /// The `workers_dev` setting.
@@ -111,8 +112,8 @@ pub(super) async fn disable_subdomain(request: RestRequest) -> JsonResult {
 async fn set_private(request: &RestRequest, private: bool) -> JsonResult {
     let worker =
         match edit_worker(request, v1::EditWorkerRequest { private: Some(private), ..Default::default() }).await {
-            // Wrangler sends this before the routes of every worker that has any. Those deploys must go on working
-            // until the level is raised.
+            // Wrangler sends this before setting a Worker's routes. Those deploys must keep working until the feature
+            // level is raised.
             Err(failure) if failure.kind() == ErrorKind::Level => {
                 tracing::warn!(
                     worker = request.param("worker"),
@@ -122,7 +123,7 @@ async fn set_private(request: &RestRequest, private: bool) -> JsonResult {
             }
             edited => edited?,
         };
-    Ok(answer(render_subdomain(&worker)))
+    Ok(json_response(render_subdomain(&worker)))
 }
 
 /// Lists a Worker's cron triggers. Always empty.
@@ -132,7 +133,7 @@ async fn set_private(request: &RestRequest, private: bool) -> JsonResult {
 )]
 pub(super) async fn list_schedules(request: RestRequest) -> JsonResult {
     read_worker(&request).await?;
-    Ok(answer(json!({ "schedules": [] })))
+    Ok(json_response(json!({ "schedules": [] })))
 }
 
 /// Accepts only an empty list, because cron triggers are not supported.
@@ -143,12 +144,13 @@ pub(super) async fn list_schedules(request: RestRequest) -> JsonResult {
 pub(super) async fn set_schedules(request: RestRequest) -> JsonResult {
     read_worker(&request).await?;
     if body::list::<IgnoredAny>(&request.body)?.is_empty() {
-        return Ok(answer(json!({ "schedules": [] })));
+        return Ok(json_response(json!({ "schedules": [] })));
     }
+
     Err(unsupported(format!(
         "Cinnabar does not support cron triggers. The Worker's code is deployed and live, but its schedule is \
          not. Remove `triggers.crons` from the configuration and call the Worker from an external scheduler, or \
-         {WAY_OUT}"
+         {WORKAROUND}"
     )))
 }
 
@@ -159,15 +161,16 @@ pub(super) async fn set_schedules(request: RestRequest) -> JsonResult {
     responses((status = 200, body = Envelope<super::Free>)),
 )]
 pub(super) async fn routes(request: RestRequest) -> JsonResult {
-    let wanted: Vec<Route> = body::list(&request.body)?;
-    // A pattern without a slash is a domain to us.
+    let requested: Vec<Route> = body::list(&request.body)?;
+    // Cinnabar would treat a pattern without a slash as a domain.
     let pattern = |route: Route| {
         if WorkerEdit::is_domain(&route.pattern) { format!("{}/", route.pattern) } else { route.pattern }
     };
-    let path_routes = Some(v1::WorkerLabels { labels: wanted.into_iter().map(pattern).collect() });
+    let path_routes = Some(v1::WorkerLabels { labels: requested.into_iter().map(pattern).collect() });
     let worker = edit_worker(&request, v1::EditWorkerRequest { path_routes, ..Default::default() }).await?;
+
     let shown = worker.routes.iter().filter(|route| !WorkerEdit::is_domain(route));
-    Ok(answer(
+    Ok(json_response(
         shown.map(|route| json!({ "id": route, "pattern": route, "script": worker.name })).collect::<Vec<_>>().into(),
     ))
 }
@@ -178,7 +181,7 @@ pub(super) async fn routes(request: RestRequest) -> JsonResult {
     responses((status = 200, body = Envelope<super::Free>)),
 )]
 pub(super) async fn domains(request: RestRequest) -> JsonResult {
-    answer_if_account_visible(&request, json!({ "added": [], "removed": [], "updated": [], "conflicting": [] })).await
+    respond_if_account_visible(&request, json!({ "added": [], "removed": [], "updated": [], "conflicting": [] })).await
 }
 
 /// Sets a Worker's domains. Its routes are unchanged.
@@ -189,9 +192,9 @@ pub(super) async fn domains(request: RestRequest) -> JsonResult {
 )]
 pub(super) async fn domain_records(request: RestRequest) -> JsonResult {
     let Domains { origins } = body::json(&request.body)?;
-    let wanted = Some(v1::WorkerLabels { labels: origins.into_iter().map(|domain| domain.hostname).collect() });
-    edit_worker(&request, v1::EditWorkerRequest { domains: wanted, ..Default::default() }).await?;
-    Ok(answer(Value::Null))
+    let requested = Some(v1::WorkerLabels { labels: origins.into_iter().map(|domain| domain.hostname).collect() });
+    edit_worker(&request, v1::EditWorkerRequest { domains: requested, ..Default::default() }).await?;
+    Ok(json_response(Value::Null))
 }
 
 async fn edit_worker(request: &RestRequest, message: v1::EditWorkerRequest) -> Result<v1::Worker, Failure> {
@@ -202,13 +205,16 @@ async fn edit_worker(request: &RestRequest, message: v1::EditWorkerRequest) -> R
 /// Returns a domain's zone, which is always the account.
 #[utoipa::path(
     get, path = "/zones", tag = "workers",
-    params(("name" = Option<String>, Query, description = "The domain"), ("account.id" = Option<String>, Query, description = "The account")),
+    params(
+        ("name" = Option<String>, Query, description = "The domain"),
+        ("account.id" = Option<String>, Query, description = "The account"),
+    ),
     responses((status = 200, body = Envelope<super::Free>)),
 )]
 pub(super) async fn zones(request: RestRequest) -> JsonResult {
     let name = request.query.get("name").unwrap_or_default();
     let account = request.query.get("account.id").unwrap_or_default();
-    Ok(answer_list(
+    Ok(list_response(
         &request,
         [json!({ "id": account, "name": name, "status": "active", "account": { "id": account } })],
         Value::from,
@@ -222,10 +228,11 @@ pub(super) async fn zones(request: RestRequest) -> JsonResult {
     responses((status = 200, body = Envelope<super::Free>)),
 )]
 pub(super) async fn zone_routes(request: RestRequest) -> JsonResult {
-    let wanted = v1::ListWorkersRequest { account: request.param("account_id") };
-    let workers = request.run(&workers::LIST, wanted).await?.workers;
+    let message = v1::ListWorkersRequest { account: request.param("account_id") };
+    let workers = request.run(&workers::LIST, message).await?.workers;
+
     let all = workers.iter().flat_map(|worker| worker.routes.iter().map(move |route| (route, &worker.name)));
-    Ok(answer_list(
+    Ok(list_response(
         &request,
         all.map(|(route, worker)| json!({ "id": route, "pattern": route, "script": worker })),
         Value::from,
@@ -241,7 +248,7 @@ pub(super) async fn references(request: RestRequest) -> JsonResult {
     let callers = read_worker(&request).await?.callers;
     let incoming: Vec<_> =
         callers.iter().map(|caller| json!({ "service": caller, "environment": "production" })).collect();
-    Ok(answer(json!({ "services": { "incoming": incoming } })))
+    Ok(json_response(json!({ "services": { "incoming": incoming } })))
 }
 
 /// Lists Tail Workers. Always empty.
@@ -250,7 +257,7 @@ pub(super) async fn references(request: RestRequest) -> JsonResult {
     responses((status = 200, body = Envelope<super::Free>)),
 )]
 pub(super) async fn tails(request: RestRequest) -> JsonResult {
-    answer_if_account_visible(&request, json!([])).await
+    respond_if_account_visible(&request, json!([])).await
 }
 
 /// Always fails, because tailing a Worker's log is not supported.
@@ -259,7 +266,7 @@ pub(super) async fn tails(request: RestRequest) -> JsonResult {
     responses((status = 400, body = Envelope<super::Free>)),
 )]
 pub(super) async fn tail(request: RestRequest) -> JsonResult {
-    answer_if_account_visible(&request, Value::Null).await?;
+    respond_if_account_visible(&request, Value::Null).await?;
     let message =
         "`wrangler tail` does not work with Cinnabar: Worker output is in the `cinnabar worker run` log on each edge";
     Err(Failure::for_operation("workers.tail", PublicError::new(ErrorKind::Unsupported, message)))
@@ -271,7 +278,7 @@ pub(super) async fn tail(request: RestRequest) -> JsonResult {
     responses((status = 200, body = Envelope<super::Free>)),
 )]
 pub(super) async fn namespaces(request: RestRequest) -> JsonResult {
-    answer_if_account_visible(&request, json!([])).await
+    respond_if_account_visible(&request, json!([])).await
 }
 
 /// Lists Workers KV namespaces. Always empty.
@@ -280,5 +287,5 @@ pub(super) async fn namespaces(request: RestRequest) -> JsonResult {
     responses((status = 200, body = Envelope<super::Free>)),
 )]
 pub(super) async fn buckets(request: RestRequest) -> JsonResult {
-    answer_if_account_visible(&request, json!([])).await
+    respond_if_account_visible(&request, json!([])).await
 }

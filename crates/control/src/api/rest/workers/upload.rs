@@ -9,8 +9,9 @@ use serde_json::{Value, json};
 use wire::v1;
 
 use super::{
-    JsonResult, answer,
+    JsonResult,
     bindings::Binding,
+    json_response,
     parts::{self, Part},
     render_version, upload_version, worker_in_path,
 };
@@ -18,7 +19,7 @@ use crate::{
     api::rest::{
         missing::{is_requested, reject_feature, unsupported},
         objects::time,
-        request::{LargeAsk, RestRequest},
+        request::{RestRequest, UploadRequest},
         response::{Envelope, Failure},
     },
     operations::workers,
@@ -42,7 +43,7 @@ struct Metadata {
 }
 
 impl Metadata {
-    /// Rejects a script that asks for something that Cinnabar lacks, because it would fail later.
+    /// Rejects a script that needs a feature that Cinnabar lacks, because it would fail later.
     fn check_features(&self) -> Result<(), Failure> {
         let features = [
             (&self.assets, "static assets (`assets`)"),
@@ -51,23 +52,27 @@ impl Metadata {
             (&self.tail_consumers, "Tail Workers (`tail_consumers`)"),
             (&self.streaming_tail_consumers, "Tail Workers (`streaming_tail_consumers`)"),
         ];
-        features
-            .into_iter()
-            .find(|(value, _)| is_requested(value))
-            .map_or(Ok(()), |(_, feature)| Err(reject_feature(feature)))
+
+        match features.into_iter().find(|(value, _)| is_requested(value)) {
+            Some((_, feature)) => Err(reject_feature(feature)),
+            None => Ok(()),
+        }
     }
 }
 
 /// Uploads a version and routes all traffic to it. Wrangler uses this for a Worker's first deploy.
 #[utoipa::path(
     put, path = "/accounts/{account_id}/workers/scripts/{worker}", tag = "workers",
-    request_body(content_type = "multipart/form-data", description = "The `metadata` part is JSON; every other part is a module"),
+    request_body(
+        content_type = "multipart/form-data", description = "The `metadata` part is JSON; every other part is a module"
+    ),
     responses((status = 200, body = Envelope<super::Free>)),
 )]
-pub(super) async fn upload(mut large: LargeAsk) -> JsonResult {
+pub(super) async fn upload(mut large: UploadRequest) -> JsonResult {
     let (uploaded, receipt) = add_version(&mut large.request, true).await?;
+
     let script = uploaded.script.unwrap_or_default();
-    let shown = json!({
+    let rendered = json!({
         "id": large.request.param("worker"),
         "etag": uploaded.id,
         "tag": uploaded.id,
@@ -77,18 +82,20 @@ pub(super) async fn upload(mut large: LargeAsk) -> JsonResult {
         "compatibility_flags": script.compatibility_flags,
         "has_modules": true,
     });
-    Ok(answer(shown).with_receipt(receipt))
+    Ok(json_response(rendered).with_receipt(receipt))
 }
 
 /// Uploads a version without deploying it.
 #[utoipa::path(
     post, path = "/accounts/{account_id}/workers/scripts/{worker}/versions", tag = "workers",
-    request_body(content_type = "multipart/form-data", description = "The `metadata` part is JSON; every other part is a module"),
+    request_body(
+        content_type = "multipart/form-data", description = "The `metadata` part is JSON; every other part is a module"
+    ),
     responses((status = 200, body = Envelope<super::Free>)),
 )]
-pub(super) async fn create_version(mut large: LargeAsk) -> JsonResult {
+pub(super) async fn create_version(mut large: UploadRequest) -> JsonResult {
     let (uploaded, receipt) = add_version(&mut large.request, false).await?;
-    Ok(answer(render_version(&uploaded)).with_receipt(receipt))
+    Ok(json_response(render_version(&uploaded)).with_receipt(receipt))
 }
 
 async fn add_version(
@@ -102,6 +109,7 @@ async fn add_version(
             "this script uses the old syntax with `addEventListener`: export a default object with `fetch` instead";
         return Err(unsupported(message.to_owned()));
     };
+
     let account = request.param("account_id");
     let keep_bindings = metadata.keep_bindings.unwrap_or_default();
     let script = v1::WorkerScript {
@@ -123,11 +131,12 @@ async fn add_version(
             .collect::<Result<_, _>>()?,
         ..Default::default()
     };
-    // An upload keeps the own secrets, whether it asks for that or not. The one exception is
-    // `wrangler versions secret delete` of 4.86: it lists the secrets that stay, and asks to keep the other type of
-    // secrets only.
-    let asks_for = |kind: &str| keep_bindings.iter().any(|kept| kept == kind);
-    let keep_own_secrets = deploy || asks_for("secret_text") || !asks_for("secret_key");
+
+    // An upload keeps the own secrets, whether or not it requests that. The one exception is
+    // `wrangler versions secret delete` in 4.86: it lists the remaining secrets, and requests to keep only the other
+    // type of secret.
+    let keeps = |kind: &str| keep_bindings.iter().any(|kept| kept == kind);
+    let keep_own_secrets = deploy || keeps("secret_text") || !keeps("secret_key");
     upload_version(
         request,
         v1::UploadWorkerRequest { script: Some(script), keep_own_secrets, keep_bindings, deploy, ..Default::default() },
@@ -135,9 +144,9 @@ async fn add_version(
     .await
 }
 
-/// Names and types the modules. Cloudflare's libraries send all of them in fields named `files`, so the name of the
-/// file counts. If a field is named after the main module, the client names modules by their fields: curl, for one,
-/// cuts the directories off a file's name.
+/// Converts parts to modules. Cloudflare's SDKs send all modules in fields named `files`, so the file name is used. But
+/// if a field is named after the main module, field names are used: curl, for example, strips directories from file
+/// names.
 fn read_modules(parts: Vec<Part>, main_module: &str) -> Result<Vec<v1::WorkerModule>, Failure> {
     let by_field = parts.iter().any(|part| part.name == main_module);
     let read = |Part { name, file_name, content_type, content }| {
@@ -149,11 +158,12 @@ fn read_modules(parts: Vec<Part>, main_module: &str) -> Result<Vec<v1::WorkerMod
             ..Default::default()
         })
     };
-    // Nobody reads source maps here.
+
+    // Source maps are not used.
     parts.into_iter().filter(|part| part.content_type != "application/source-map").map(read).collect()
 }
 
-/// The kinds of modules, and the content types in which clients send them. Answers have the first type of each kind.
+/// Module kinds, and the content types that clients send for them. Responses use the first type of each kind.
 const MODULES: [(&str, &str); 8] = [
     ("esm", "application/javascript+module"),
     ("commonjs", "application/javascript"),
@@ -166,22 +176,28 @@ const MODULES: [(&str, &str); 8] = [
 ];
 
 fn module_kind(name: &str, content_type: &str) -> Result<&'static str, Failure> {
-    let plain = content_type.split(';').next().unwrap_or_default().trim();
-    let known = MODULES.into_iter().find(|(_, known)| *known == plain);
+    let media_type = content_type.split(';').next().unwrap_or_default().trim();
+    let known = MODULES.into_iter().find(|(_, known)| *known == media_type);
     known
         .map(|(kind, _)| kind)
-        .ok_or_else(|| unsupported(format!("the module {name} has type {plain}, which Cinnabar cannot run")))
+        .ok_or_else(|| unsupported(format!("the module {name} has type {media_type}, which Cinnabar cannot run")))
 }
 
 /// Returns a version's modules. Wrangler 4.86 re-uploads them when it changes secrets.
 #[utoipa::path(
     get, path = "/accounts/{account_id}/workers/scripts/{worker}/content/v2", tag = "workers",
     params(("version" = Option<String>, Query, description = "The version id (default: the latest version)")),
-    responses((status = 200, content_type = "multipart/form-data", description = "Each part is a module; the `cf-entrypoint` header names the main module")),
+    responses(
+        (
+            status = 200, content_type = "multipart/form-data",
+            description = "Each part is a module; the `cf-entrypoint` header names the main module"
+        )
+    ),
 )]
 pub(super) async fn content(request: RestRequest) -> Result<Response<Body>, Failure> {
-    let wanted = (Some(worker_in_path(&request)), request.query.get("version").unwrap_or_default().to_owned());
-    let script = request.run(&workers::CONTENT, wanted).await?;
+    let query = (Some(worker_in_path(&request)), request.query.get("version").unwrap_or_default().to_owned());
+    let script = request.run(&workers::CONTENT, query).await?;
+
     let part = |module: v1::WorkerModule| {
         let content_type = MODULES
             .into_iter()
@@ -190,13 +206,18 @@ pub(super) async fn content(request: RestRequest) -> Result<Response<Body>, Fail
             .unwrap_or_default();
         Part { name: module.name, file_name: String::new(), content_type, content: module.content }
     };
-    Ok(parts::answer(&script.main_module, &script.modules.into_iter().map(part).collect::<Vec<_>>()))
+    Ok(parts::build_response(&script.main_module, &script.modules.into_iter().map(part).collect::<Vec<_>>()))
 }
 
 /// Returns the latest version's modules. Cloudflare's SDKs use this to download a Worker.
 #[utoipa::path(
     get, path = "/accounts/{account_id}/workers/scripts/{worker}", tag = "workers",
-    responses((status = 200, content_type = "multipart/form-data", description = "Each part is a module; the `cf-entrypoint` header names the main module")),
+    responses(
+        (
+            status = 200, content_type = "multipart/form-data",
+            description = "Each part is a module; the `cf-entrypoint` header names the main module"
+        )
+    ),
 )]
 pub(super) async fn download(request: RestRequest) -> Result<Response<Body>, Failure> {
     content(request).await
