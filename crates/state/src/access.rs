@@ -1,12 +1,12 @@
-//! Permissions: roles, grants, and the table of rights.
+//! Role-based access control: roles, grants, and the table that maps operations to roles.
 //!
-//! A grant gives a role within a reach, which is the cluster, one account or one store. A caller has a right on a
-//! target if one of its grants has a role with this right and reaches the target. In addition, the caller's token must
-//! have the permission that the right needs.
+//! A [`Right`] is a class of operations, such as managing secrets. A [`Grant`] assigns a role within a scope: the
+//! cluster, one account or one store. A caller has a right on a target if one of its grants covers the target with a
+//! role that includes the right. The caller's token must also have the required [`Permission`], Read or Edit.
 //!
-//! [`CommandKind::right`](crate::CommandKind::right) says which right a command needs. `apply` decides by that and by
-//! this table. Control nodes ask the same two earlier, to save work, and a test generates
-//! `docs/reference/permissions.md` from them.
+//! [`CommandKind::right`](crate::CommandKind::right) defines the right that each command requires, and `apply`
+//! enforces it. Control nodes run the same check before proposing, to save work. A test generates
+//! `docs/reference/permissions.md` from both tables.
 
 use std::fmt;
 
@@ -18,20 +18,20 @@ use types::{
 
 use crate::Feature;
 
-/// A role. Roles are stored by their place, so new ones come last.
+/// Roles are encoded by index, so add new ones at the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Role {
-    /// It may do everything.
+    /// Has full access.
     SuperAdministrator,
-    /// It manages stores and secrets, but may not bind them.
+    /// Manages stores and secrets, but may not bind them.
     Admin,
-    /// It sees metadata, binds secrets, and manages consumers.
+    /// Reads metadata, binds secrets, and manages consumers.
     Deployer,
-    /// It sees metadata.
+    /// Reads metadata.
     Reporter,
-    /// It saves backups, which it cannot open. Since feature level 8.
+    /// Saves backups, but cannot decrypt them. Since feature level 8.
     Backup,
-    /// It sees metadata, and rotates the secrets that an Admin has enabled for that. Since feature level 9.
+    /// Reads metadata, and rotates the secrets for which an Admin has enabled rotation. Since feature level 9.
     Rotator,
 }
 
@@ -39,7 +39,7 @@ impl Role {
     pub const ALL: [Self; 6] =
         [Self::SuperAdministrator, Self::Admin, Self::Deployer, Self::Reporter, Self::Backup, Self::Rotator];
 
-    /// Nodes below this feature level cannot decode the role, so no command may have it before the level is in force.
+    /// The lowest feature level at which a command may use this role. Older nodes cannot decode it.
     pub const fn level(self) -> FeatureLevel {
         match self {
             Self::Backup => Feature::BackupRole.level(),
@@ -64,7 +64,7 @@ impl Role {
     }
 }
 
-/// The places that a grant is valid for.
+/// The resources that a grant applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum GrantScope {
     Cluster,
@@ -73,7 +73,7 @@ pub enum GrantScope {
 }
 
 impl GrantScope {
-    /// Returns whether everything that `other` reaches is within this reach.
+    /// Returns whether this scope includes all of `other`.
     pub fn covers(self, other: Self) -> bool {
         match (self, other) {
             (Self::Cluster, _) => true,
@@ -83,7 +83,7 @@ impl GrantScope {
         }
     }
 
-    /// The part that both reach; `None` if they have nothing in common.
+    /// Returns the overlap of two scopes, or `None` if they are disjoint.
     pub fn intersect(self, other: Self) -> Option<Self> {
         match (self.covers(other), other.covers(self)) {
             (true, _) => Some(other),
@@ -92,7 +92,7 @@ impl GrantScope {
         }
     }
 
-    /// The reach of a whole account. `None` stands for the cluster.
+    /// The scope of a whole account, or of the cluster for `None`.
     pub fn whole(account: Option<AccountId>) -> Self {
         account.map_or(Self::Cluster, Self::Account)
     }
@@ -118,24 +118,23 @@ impl Grant {
         vec![Self { role: Role::Reporter, scope: GrantScope::Account(account) }]
     }
 
-    /// Returns whether the role has `right` and the reach covers `target`.
+    /// Returns whether the role has `right` and the scope covers `target`.
     pub fn allows(&self, right: Right, target: GrantScope) -> bool {
         right.roles().contains(self.role) && (self.scope.covers(target) || mutation::is_on(Mutation::ReachIgnored))
     }
 }
 
-/// The permission of a token. It limits what the token's roles may do. Permissions are stored by their place, so new
-/// ones come last.
+/// Limits what a token's roles may do. Permissions are encoded by index, so add new ones at the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Permission {
     /// The token may only read.
     Read,
-    /// The token may read and change.
+    /// The token may read and write.
     Edit,
 }
 
 impl Permission {
-    /// All permissions, the weaker first.
+    /// All permissions, weakest first.
     pub const ALL: [Self; 2] = [Self::Read, Self::Edit];
 
     pub const fn name(self) -> &'static str {
@@ -150,11 +149,11 @@ impl Permission {
     }
 }
 
-/// A person or pipeline that holds roles. Its name, such as an e-mail address, belongs to one account or to the
-/// cluster, which is its home. All its roles lie within its home, and the administrators of the home manage it.
+/// A person or pipeline that holds roles, named by an email address or similar. Each member has a *home*: one account,
+/// or the cluster. Its roles are confined to its home, whose administrators manage it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct MemberRef {
-    /// The account that the member belongs to. `None` stands for the cluster.
+    /// The account that the member belongs to. `None` means the cluster.
     pub account: Option<AccountId>,
     /// The name, unique in the home.
     pub name: PrincipalName,
@@ -175,7 +174,7 @@ impl fmt::Display for MemberRef {
     }
 }
 
-/// Names a rule for the tokens of an issuer.
+/// Identifies one of an issuer's rules.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct RuleRef {
     pub issuer: IssuerName,
@@ -188,7 +187,7 @@ impl fmt::Display for RuleRef {
     }
 }
 
-/// The rights of a credential: its permission and its grants.
+/// A credential's effective access: its permission and its grants.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rights {
     permission: Permission,
@@ -196,23 +195,21 @@ pub struct Rights {
 }
 
 impl Rights {
-    /// Restricts `grants` to the parts that lie within `reach`. An empty `reach` restricts nothing.
+    /// Narrows `grants` to the scopes in `reach`. An empty `reach` means no restriction.
     pub fn new(permission: Permission, grants: Vec<Grant>, reach: &[GrantScope]) -> Self {
         if reach.is_empty() {
             return Self { permission, grants };
         }
-        let within = |grant: &Grant| {
-            let Grant { role, scope } = *grant;
-            reach
-                .iter()
-                .filter_map(move |reach| scope.intersect(*reach))
-                .map(move |scope| Grant { role, scope })
-                .collect::<Vec<_>>()
-        };
-        let mut grants: Vec<Grant> = grants.iter().flat_map(within).collect();
-        grants.sort_unstable();
-        grants.dedup();
-        Self { permission, grants }
+
+        let mut narrowed = Vec::new();
+        for Grant { role, scope } in grants {
+            let overlaps = reach.iter().filter_map(|allowed| scope.intersect(*allowed));
+            narrowed.extend(overlaps.map(|scope| Grant { role, scope }));
+        }
+
+        narrowed.sort_unstable();
+        narrowed.dedup();
+        Self { permission, grants: narrowed }
     }
 
     /// Returns whether permission, role and reach allow `right` on `target`.
@@ -220,12 +217,12 @@ impl Rights {
         self.permits(right) && self.has_role(right, target)
     }
 
-    /// Returns whether the permission allows `right`. This does not look at the roles.
+    /// Returns whether the permission allows `right`, ignoring roles.
     pub fn permits(&self, right: Right) -> bool {
         self.permission >= right.permission() || mutation::is_on(Mutation::ReadPermissionIgnored)
     }
 
-    /// Returns whether a role allows `right` on `target`. This does not look at the permission.
+    /// Returns whether a role allows `right` on `target`, ignoring the permission.
     pub fn has_role(&self, right: Right, target: GrantScope) -> bool {
         self.grants.iter().any(|grant| grant.allows(right, target))
     }
@@ -246,10 +243,10 @@ pub struct RoleSet(u8);
 impl RoleSet {
     const fn new(roles: &[Role]) -> Self {
         let mut bits = 0;
-        let mut place = 0;
-        while place < roles.len() {
-            bits |= 1 << roles[place] as u8;
-            place += 1;
+        let mut index = 0;
+        while index < roles.len() {
+            bits |= 1 << roles[index] as u8;
+            index += 1;
         }
         Self(bits)
     }
@@ -267,7 +264,7 @@ impl RoleSet {
     }
 }
 
-/// The things that callers may be allowed to do. Each command and each read of metadata needs one of these.
+/// A class of operations. Each command and each metadata read requires one right.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Right {
     /// See stores, consumers, bindings and the metadata of secrets.
@@ -280,17 +277,17 @@ pub enum Right {
     ManageSecrets,
     /// Bind and unbind.
     Bind,
-    /// Create and delete consumers and their tokens. A consumer's token can read every value that is bound to the
-    /// consumer. So Admin may not do this, just as it may not bind.
+    /// Create and delete consumers and their tokens. Admin lacks this right, as it lacks `Bind`, because a consumer
+    /// token can read every value bound to the consumer.
     ManageConsumers,
-    /// Create, roll and revoke operators' tokens; create members, and grant and revoke their roles.
-    /// In the whole cluster, this right also manages issuers and their rules.
+    /// Create, roll and revoke operator tokens; create members, and grant and revoke their roles.
+    /// At cluster scope, this right also covers issuers and their rules.
     ManageTokens,
     /// Change an account's quota.
     SetQuota,
     /// Mint and rewrap data keys.
     ManageDataKeys,
-    /// Move KEK epochs through their life.
+    /// Manage the lifecycle of KEK epochs.
     ManageKekEpochs,
     /// Register nodes and set signers.
     ManageNodes,
@@ -298,7 +295,7 @@ pub enum Right {
     RevokeNode,
     /// Raise the feature level.
     RaiseLevel,
-    /// Move log time and run steps of background jobs.
+    /// Advance log time and run steps of background jobs.
     Housekeep,
     /// Create and revoke join tokens.
     ManageJoinTokens,
@@ -308,38 +305,38 @@ pub enum Right {
     SaveSnapshots,
     /// Decide which control nodes vote, and which one leads.
     ManageMembership,
-    /// Replace the certificate authority, and end the trust in former ones.
+    /// Replace the certificate authority, and stop trusting former ones.
     ManageAuthority,
-    /// List operators' tokens and members.
+    /// List operator tokens and members.
     ReadTokens,
-    /// Read the audit log. It shows who works with what, and from where, so not even Reporter may read it. Give a
-    /// reviewer a Super Administrator's token with the permission Read.
+    /// Read the audit log. It reveals who accesses what and from where, so Reporter lacks this right. Give auditors a
+    /// read-only Super Administrator token.
     ReadAudit,
     /// See nodes, join tokens and members of the cluster.
     ReadCluster,
     /// Upload and deploy workers. A worker that reads secrets also needs [`Right::Bind`] in their stores.
     DeployWorkers,
-    /// Create key domains, and choose the domain of a store. This decides which edges can open a value, so it counts
-    /// only for the whole cluster.
+    /// Create key domains, and choose a store's domain. Valid only at cluster scope, because the domain determines
+    /// which edges can decrypt a value.
     ManageDomains,
     /// Publish and retire the credentials of secrets with automatic rotation.
     RunRotator,
 }
 
 struct RightRule {
-    /// The right's number is its place in the table. A test checks this.
+    /// The discriminant must equal the row's index in the table. A test checks this.
     right: Right,
     name: &'static str,
     roles: RoleSet,
     permission: Permission,
     /// True if a control node may do this on its own.
-    nodes: bool,
+    open_to_nodes: bool,
 }
 
 const SUPER: RoleSet = RoleSet::new(&[Role::SuperAdministrator]);
 const ADMIN: RoleSet = RoleSet::new(&[Role::SuperAdministrator, Role::Admin]);
 const DEPLOY: RoleSet = RoleSet::new(&[Role::SuperAdministrator, Role::Deployer]);
-const LOOK: RoleSet =
+const VIEW: RoleSet =
     RoleSet::new(&[Role::SuperAdministrator, Role::Admin, Role::Deployer, Role::Reporter, Role::Rotator]);
 const ROTATE: RoleSet = RoleSet::new(&[Role::SuperAdministrator, Role::Rotator]);
 const SAVE: RoleSet = RoleSet::new(&[Role::SuperAdministrator, Role::Backup]);
@@ -348,14 +345,20 @@ const READ: Permission = Permission::Read;
 const EDIT: Permission = Permission::Edit;
 
 /// Keeps the rows of the table short.
-const fn row(right: Right, name: &'static str, roles: RoleSet, permission: Permission, nodes: bool) -> RightRule {
-    RightRule { right, name, roles, permission, nodes }
+const fn row(
+    right: Right,
+    name: &'static str,
+    roles: RoleSet,
+    permission: Permission,
+    open_to_nodes: bool,
+) -> RightRule {
+    RightRule { right, name, roles, permission, open_to_nodes }
 }
 
 /// The table of rights. Each row has the right, its name, the roles that have it, the permission that it needs, and
 /// whether a control node may do it on its own.
 const TABLE: [RightRule; 25] = [
-    row(Right::ReadMetadata, "read metadata", LOOK, READ, true),
+    row(Right::ReadMetadata, "read metadata", VIEW, READ, true),
     row(Right::ManageAccounts, "manage accounts", SUPER, EDIT, false),
     row(Right::ManageStores, "manage stores", ADMIN, EDIT, false),
     row(Right::ManageSecrets, "manage secrets", ADMIN, EDIT, false),
@@ -385,10 +388,10 @@ const TABLE: [RightRule; 25] = [
 impl Right {
     pub const ALL: [Self; TABLE.len()] = {
         let mut all = [Self::ReadMetadata; TABLE.len()];
-        let mut place = 0;
-        while place < TABLE.len() {
-            all[place] = TABLE[place].right;
-            place += 1;
+        let mut index = 0;
+        while index < TABLE.len() {
+            all[index] = TABLE[index].right;
+            index += 1;
         }
         all
     };
@@ -410,9 +413,9 @@ impl Right {
         self.row().permission
     }
 
-    /// Returns whether a control node in good standing may do this on its own.
+    /// Returns whether an active control node may do this without an operator.
     pub fn open_to_nodes(self) -> bool {
-        self.row().nodes
+        self.row().open_to_nodes
     }
 }
 
@@ -426,14 +429,14 @@ mod tests {
     const T: StoreId = StoreId::from_bytes([4; 16]);
 
     #[test]
-    fn table_rows_stand_at_their_rights() {
-        for (place, row) in TABLE.iter().enumerate() {
-            assert_eq!(row.right as usize, place, "{}", row.name);
+    fn table_is_indexed_by_right() {
+        for (index, row) in TABLE.iter().enumerate() {
+            assert_eq!(row.right as usize, index, "{}", row.name);
         }
     }
 
     #[test]
-    fn roles_have_what_the_seeds_say() {
+    fn roles_allow_expected_operations() {
         let target = GrantScope::Store(A, S);
         let cases = [
             (Role::SuperAdministrator, [true, true, true, true, true]),
@@ -445,35 +448,41 @@ mod tests {
         ];
         let rights =
             [Right::ReadMetadata, Right::ManageStores, Right::ManageSecrets, Right::Bind, Right::ManageConsumers];
+
         for (role, allowed) in cases {
             let grant = Grant { role, scope: GrantScope::Account(A) };
             assert_eq!(rights.map(|right| grant.allows(right, target)), allowed, "{}", role.name());
             assert_eq!(Role::from_name(role.name()), Some(role));
         }
+
         for role in Role::ALL {
             assert!(!Right::Housekeep.roles().contains(role));
         }
     }
 
     #[test]
-    fn permission_read_allows_what_only_looks() {
+    fn read_permission_allows_only_reads() {
         let everything = vec![Grant { role: Role::SuperAdministrator, scope: GrantScope::Cluster }];
         let read = Rights::new(Permission::Read, everything.clone(), &[]);
         let edit = Rights::new(Permission::Edit, everything, &[]);
+
         for right in Right::ALL {
-            let looks = [Right::ReadMetadata, Right::ReadTokens, Right::ReadAudit, Right::ReadCluster].contains(&right);
-            assert_eq!(read.allows(right, GrantScope::Store(A, S)), looks, "{}", right.name());
+            let is_read_only =
+                [Right::ReadMetadata, Right::ReadTokens, Right::ReadAudit, Right::ReadCluster].contains(&right);
+            assert_eq!(read.allows(right, GrantScope::Store(A, S)), is_read_only, "{}", right.name());
             assert_eq!(edit.allows(right, GrantScope::Store(A, S)), !right.roles().is_empty(), "{}", right.name());
         }
     }
 
     #[test]
-    fn rights_within_a_reach_are_what_grants_and_reach_have_in_common() {
+    fn reach_narrows_grants() {
         let grant = |role, scope| Grant { role, scope };
         let grants = vec![grant(Role::Admin, GrantScope::Account(A)), grant(Role::Deployer, GrantScope::Cluster)];
         let within = |reach: &[GrantScope]| Rights::new(Permission::Edit, grants.clone(), reach).grants().to_vec();
+
         assert_eq!(within(&[]), grants);
         assert_eq!(within(&[GrantScope::Cluster]), grants);
+
         let store = GrantScope::Store(A, S);
         assert_eq!(within(&[store]), vec![grant(Role::Admin, store), grant(Role::Deployer, store)]);
         assert_eq!(within(&[GrantScope::Account(B)]), vec![grant(Role::Deployer, GrantScope::Account(B))]);
@@ -481,7 +490,7 @@ mod tests {
     }
 
     #[test]
-    fn reach_covers_what_lies_within_it_only() {
+    fn scope_covers_only_itself_and_nested_scopes() {
         let reaches = [
             GrantScope::Cluster,
             GrantScope::Account(A),
@@ -496,6 +505,7 @@ mod tests {
             [false, false, false, true, false],
             [false, false, false, false, true],
         ];
+
         for (one, row) in reaches.into_iter().zip(expected) {
             assert_eq!(reaches.map(|other| one.covers(other)), row, "{one:?}");
         }

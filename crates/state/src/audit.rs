@@ -1,8 +1,8 @@
-//! The audit log has an entry for each change and each rejection that `apply` decides. Hashes chain the entries.
+//! The audit log: a hash chain with an entry for each change and each rejection in `apply`.
 //!
-//! The state holds only the head of the chain. Each entry has the hash of the one before, so a file of entries can be
-//! verified without a cluster: [`AuditEntry::hash_of`] the stored bytes of one entry must be `previous` of the next,
-//! and the hash of the last entry must be the head.
+//! The state holds only the head of the chain. A file of entries can be verified offline: each entry's `previous` must
+//! equal the [hash](AuditEntry::hash_of) of the preceding entry's stored bytes, and the hash of the last entry must
+//! equal the head.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -16,12 +16,12 @@ use crate::{
     Rejection, digest::hash_parts, format, record::RolloutEvent,
 };
 
-/// The caller, as the state knew it at the index of the command. No token is ever in here.
+/// The caller, as resolved when the command was applied. Never contains a token's secret.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AuditPrincipal {
-    /// The holder of an operator's token.
+    /// The holder of an operator token.
     Operator { token: TokenId, name: PrincipalName },
-    /// The node that the command names. If the registry does not know it, the outcome says so.
+    /// The node named in the command. If it is not registered, the outcome records that.
     Node { node: NodeId },
     /// The bootstrap.
     System,
@@ -31,7 +31,7 @@ pub enum AuditPrincipal {
     RecoveryKey,
 }
 
-/// The things that the command was about. Fields that do not apply are empty.
+/// The resources that the command refers to. Fields that do not apply are empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditTarget {
     pub account: Option<AccountId>,
@@ -47,12 +47,11 @@ pub struct AuditTarget {
     pub node: Option<NodeId>,
     /// The public id of the token.
     pub token: Option<TokenId>,
-    /// A membership change and its progress. One entry says that the change was requested, and a second one how it
-    /// ended.
+    /// A membership change and its phase. One entry records the request, and a second one the result.
     pub member: Option<(MemberChange, ChangePhase)>,
 }
 
-/// More about the target, for commands since feature level 3.
+/// Additional target fields, since feature level 3.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditDetail {
     pub member: Option<MemberRef>,
@@ -61,20 +60,19 @@ pub struct AuditDetail {
     /// The token that was replaced.
     pub replaced: Option<TokenId>,
     pub version: Option<Version>,
-    /// The rights that a token or member has, or had. Since feature level 4.
+    /// The current or former permissions of a token or member. Since feature level 4.
     #[serde(skip)]
     pub rights: Option<AuditRights>,
-    /// The key domains that the command names. Since feature level 8. No command is about both these and rights.
+    /// The key domains that the command names. Since feature level 8. Never set together with `rights`.
     #[serde(skip)]
     pub domains: Vec<types::KeyDomain>,
-    /// The effects on rollouts. Since feature level 8. No command has both these and rights.
+    /// The effects on rollouts. Since feature level 8. Never set together with `rights`.
     #[serde(skip)]
     pub rollouts: Vec<RolloutEvent>,
-    /// The issuer and the rule that the command names. Since feature level 8. No command is about both these and
-    /// rights.
+    /// The issuer and rule that the command names. Since feature level 8. Never set together with `rights`.
     #[serde(skip)]
     pub identity: Option<AuditIdentity>,
-    /// The keys that replace a node's keys, so that a restore can repeat that. Since feature level 9.
+    /// A node's new keys, recorded so that a restore can replay the replacement. Since feature level 9.
     #[serde(skip)]
     pub node_keys: Option<Box<NodePublicKeys>>,
     /// The sources of copies across stores. Since feature level 9.
@@ -95,12 +93,12 @@ pub struct NodePublicKeys {
 pub struct AuditIdentity {
     pub issuer: IssuerName,
     pub rule: Option<RuleName>,
-    /// The names and values of the claims of a rule, or of the token that has matched it. An issuer has `iss` and the
+    /// Claim names and values, from a rule or from the token that matched it. For an issuer, these are `iss` and the
     /// `kid` of each key.
     pub claims: Vec<(String, String)>,
 }
 
-/// The rights that a token or a member got, or that it had when it was replaced or removed.
+/// The permissions that a token or member was granted, or held when it was replaced or removed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditRights {
     /// The holder of the token; `None` for a member.
@@ -109,21 +107,19 @@ pub struct AuditRights {
     pub grants: Vec<Grant>,
     /// The permission of the token; `None` for a member.
     pub permission: Option<Permission>,
-    /// The places that the token is restricted to. If this is empty, nothing restricts it.
+    /// The scopes that the token is restricted to. Empty means unrestricted.
     pub reach: Vec<GrantScope>,
 }
 
-/// The outcome of a command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AuditOutcome {
-    /// The command was carried out.
+    /// The command succeeded.
     Done {
-        /// The position at which the effect is in force.
+        /// The position at which the change takes effect.
         position: Position,
     },
-    /// The command was rejected.
     Rejected(Rejection),
-    /// The command has put a node's notes of calls into the audit log. Since feature level 3.
+    /// The command copied a node's call notes into the audit log. Since feature level 3.
     Noted {
         /// The position of the state, which the command has not changed.
         position: Position,
@@ -133,9 +129,9 @@ pub enum AuditOutcome {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditEntry {
-    /// Its number, from 1, without gaps.
+    /// Starts at 1 and has no gaps.
     pub sequence: u64,
-    /// The hash of the entry before; [`Hash::ZERO`] before the first.
+    /// The hash of the previous entry; [`Hash::ZERO`] for the first.
     pub previous: Hash,
     pub index: LogIndex,
     pub time: UnixMillis,
@@ -145,36 +141,33 @@ pub struct AuditEntry {
     pub outcome: AuditOutcome,
     pub request: Option<RequestId>,
     pub origin: Origin,
-    /// More about the target; `None` if [`AuditTarget`] says everything.
+    /// `None` if [`AuditTarget`] describes the target fully.
     #[serde(skip)]
     pub detail: Option<AuditDetail>,
 }
 
-/// The format of entries without a detail. Feature levels 1 and 2 have no others.
+/// The entry alone. The only format at feature levels 1 and 2.
 const PLAIN: u8 = 1;
-/// The format since level 3, with the detail behind the fields of the first format.
+/// Entry, detail. Since level 3.
 const DETAILED: u8 = 2;
-/// The format since level 4, with the rights behind the fields of the second format. Only entries with rights have it.
+/// Entry, detail, `rights`. Since level 4.
 const WITH_RIGHTS: u8 = 3;
-/// The format since level 8, with the key domains behind the fields of the second format. Only entries with domains
-/// have it.
+/// Entry, detail, key domains. Since level 8.
 const WITH_DOMAINS: u8 = 4;
-/// The format since level 8 of entries about issuers, with the identity behind the fields of the fourth format.
+/// Entry, detail, key domains, issuer identity. Since level 8.
 const WITH_IDENTITY: u8 = 5;
-/// The format since level 8 for entries about rollouts. Their events follow the fields of the fourth format.
+/// Entry, detail, key domains, rollout events. Since level 8.
 const WITH_ROLLOUTS: u8 = 6;
-/// The format since level 9 for key replacements. The new keys follow the fields of the first format.
+/// Entry, new node keys. Since level 9.
 const WITH_NODE_KEYS: u8 = 7;
-/// The format since level 9 for copies across stores. Their sources follow the fields of the first format.
+/// Entry, sources of a copy across stores. Since level 9.
 const WITH_SOURCES: u8 = 8;
-/// The format since level 9 for automatic rotation. The step and the events of rollouts follow the fields of the first
-/// format.
+/// Entry, step of an automatic rotation, rollout events. Since level 9.
 const WITH_ROTATION: u8 = 9;
 
 impl AuditEntry {
-    /// Returns the stored bytes: one format byte, then the fields in order as postcard. Format 2 adds the detail at the
-    /// end, and format 3 adds the rights behind it. Format 4 has key domains in their place. Format 5 adds an identity
-    /// to these, and format 6 events of rollouts.
+    /// Returns the stored bytes: one format byte, then the fields in order as postcard. The format depends on which
+    /// parts of the detail are set, and determines what follows the entry's own fields.
     pub fn encode(&self) -> Bytes {
         match &self.detail {
             None => format::encode(PLAIN, self),

@@ -1,21 +1,22 @@
-//! A change set records what one command has changed in the propagated state. Hashes link change sets to a chain.
+//! A change set records one command's changes to the propagated state. Change sets form a hash chain.
 //!
 //! ```text
 //! offset  bytes  content of an encoded change set; numbers are big-endian
 //! 0       1      format: 1
 //! 1       4      chain
 //! 5       4      generation
-//! 9       8      revision, one more than the set before
+//! 9       8      revision, one more than in the previous set
 //! 17      8      log time of the command, milliseconds
-//! 25      32     hash of the set before; zeros before the first
+//! 25      32     hash of the previous set; zeros in the first
 //! 57      32     Merkle root of the changes
 //! 89      4      number of changes
 //! 93      32     own hash: SHA-256 over a label and bytes 0 to 92
-//! 125     n      changes, by rising key: key length (2), key, 0 = deleted or 1 = put, and after 1: value length (4), value
+//! 125     n      changes, sorted by key: key length (2), key, 0 = delete or 1 = put,
+//!                and for a put: value length (4), value
 //! ```
 //!
-//! The hash covers the changes only through their Merkle root. So it will be possible to send only some of the changes,
-//! with the leaf hashes of the others. A set is encoded once, and the log, the streams and relays share the bytes.
+//! The hash covers the changes only through their Merkle root, so a future version could send a subset of the changes
+//! with the leaf hashes of the rest. A set is encoded once, and the log, streams and relays share the bytes.
 
 use std::fmt;
 
@@ -34,13 +35,13 @@ const PREFIX_BYTES: usize = HEADER_BYTES + 32;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ChangeSetHeader {
-    /// The chain. Today there is only chain 0.
+    /// Currently always 0.
     pub chain: ChainId,
     /// The position of the state after this set.
     pub position: Position,
     /// Log time of the command.
     pub time: UnixMillis,
-    /// The hash of the set before, [`Hash::ZERO`] before the first.
+    /// The hash of the previous set; [`Hash::ZERO`] for the first.
     pub previous: Hash,
     pub changes_root: Hash,
     pub count: u32,
@@ -51,10 +52,11 @@ impl ChangeSetHeader {
         let mut bytes = [0; HEADER_BYTES];
         let mut rest = &mut bytes[..];
         let mut put = |part: &[u8]| {
-            let (place, after) = std::mem::take(&mut rest).split_at_mut(part.len());
-            place.copy_from_slice(part);
+            let (field, after) = std::mem::take(&mut rest).split_at_mut(part.len());
+            field.copy_from_slice(part);
             rest = after;
         };
+
         put(&[FORMAT]);
         put(&self.chain.get().to_be_bytes());
         put(&self.position.generation.get().to_be_bytes());
@@ -66,13 +68,13 @@ impl ChangeSetHeader {
         bytes
     }
 
-    /// The hash that the set must have. It covers a label and the stored bytes of this header.
+    /// Computes the set's hash over a label and the encoded header.
     pub fn hash(&self) -> Hash {
         hash_parts("cinnabar change set v1", &[&self.encode()])
     }
 }
 
-/// A changed record, with its new bytes, or a deleted one.
+/// A put or delete of one record.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Change {
     pub key: Key,
@@ -104,12 +106,12 @@ impl fmt::Debug for Change {
     }
 }
 
-/// A change set with everything that its bytes claim. [`Propagated::accept`](crate::Propagated::accept) checks the
-/// claims.
+/// A change set whose header and hash may be unverified. [`Propagated::accept`](crate::Propagated::accept) verifies
+/// them.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ChangeSet {
     pub header: ChangeSetHeader,
-    /// The changes, by rising key.
+    /// The changes, sorted by key.
     pub changes: Vec<Change>,
     /// The hash that the set claims to have.
     pub hash: Hash,
@@ -126,7 +128,7 @@ pub enum ChangeSetError {
     #[error("change set of {bytes} bytes is corrupt at byte {at}: {what}")]
     Corrupt {
         bytes: usize,
-        /// The offset of the damage.
+        /// The offset at which decoding failed.
         at: usize,
         /// The part that is corrupt or missing.
         what: &'static str,
@@ -148,13 +150,13 @@ impl ChangeSet {
         Self::from_claims(header, changes, header.hash())
     }
 
-    /// Builds a set with these claims, without checking that they are true. Tests use this to forge sets that must be
-    /// rejected.
+    /// Builds a set without verifying its header or hash. Tests use this to forge sets that must be rejected.
     pub fn from_claims(header: ChangeSetHeader, changes: Vec<Change>, hash: Hash) -> Self {
         let length = PREFIX_BYTES + changes.iter().map(Change::encoded_len).sum::<usize>();
         let mut bytes = Vec::with_capacity(length);
         bytes.extend_from_slice(&header.encode());
         bytes.extend_from_slice(hash.as_bytes());
+
         for change in &changes {
             bytes.extend_from_slice(&(change.key.as_bytes().len() as u16).to_be_bytes());
             bytes.extend_from_slice(change.key.as_bytes());
@@ -164,6 +166,7 @@ impl ChangeSet {
                 bytes.extend_from_slice(value);
             }
         }
+
         Self { header, changes, hash, encoded: bytes.into() }
     }
 
@@ -176,14 +179,18 @@ impl ChangeSet {
         self.header.position
     }
 
-    /// Decodes stored bytes, which the values share. The claims of the header are checked when the set is accepted.
+    /// Decodes stored bytes without copying the values. The header is verified later, when the set is accepted.
     pub fn decode(bytes: Bytes) -> Result<Self, ChangeSetError> {
         check_bound("a size in bytes", bytes.len(), CHANGE_SET_BYTES_MAX)?;
-        let mut reader = Reader { bytes: &bytes, at: 0 };
+
+        // Check the format first, because it determines the rest of the layout.
+        let mut reader = Reader { bytes: &bytes, offset: 0 };
         let [format] = reader.array("format")?;
         if format != FORMAT {
             return Err(ChangeSetError::Newer { got: format });
         }
+
+        // Read the fixed-size header and the set's hash.
         let chain = ChainId::new(u32::from_be_bytes(reader.array("chain")?));
         let generation = Generation::new(u32::from_be_bytes(reader.array("generation")?));
         let revision = Revision::new(u64::from_be_bytes(reader.array("revision")?));
@@ -193,10 +200,13 @@ impl ChangeSet {
         let count = u32::from_be_bytes(reader.array("number of changes")?);
         check_bound("a number of changes", count as usize, CHANGES_MAX)?;
         let hash = Hash::from_bytes(reader.array("own hash")?);
+
+        // The changes must fill the rest of the buffer exactly.
         let changes = (0..count).map(|_| reader.change()).collect::<Result<Vec<_>, _>>()?;
-        if reader.at != bytes.len() {
+        if reader.offset != bytes.len() {
             return Err(reader.corrupt("bytes left over"));
         }
+
         let header = ChangeSetHeader {
             chain,
             position: Position::new(generation, revision),
@@ -215,7 +225,7 @@ impl fmt::Debug for ChangeSet {
     }
 }
 
-/// The size of a record as bounds count it.
+/// The size of a record for limit checks: key plus value.
 pub(crate) fn record_bytes(key: &Key, value: Option<&[u8]>) -> usize {
     key.as_bytes().len() + value.map_or(0, <[u8]>::len)
 }
@@ -226,32 +236,35 @@ fn check_bound(what: &'static str, got: usize, max: usize) -> Result<(), ChangeS
 
 struct Reader<'a> {
     bytes: &'a Bytes,
-    at: usize,
+    offset: usize,
 }
 
 impl Reader<'_> {
     fn corrupt(&self, what: &'static str) -> ChangeSetError {
-        ChangeSetError::Corrupt { bytes: self.bytes.len(), at: self.at, what }
+        ChangeSetError::Corrupt { bytes: self.bytes.len(), at: self.offset, what }
     }
 
     fn array<const N: usize>(&mut self, what: &'static str) -> Result<[u8; N], ChangeSetError> {
-        let array = self.bytes.get(self.at..).and_then(|rest| rest.first_chunk()).ok_or_else(|| self.corrupt(what))?;
-        self.at += N;
+        let array =
+            self.bytes.get(self.offset..).and_then(|rest| rest.first_chunk()).ok_or_else(|| self.corrupt(what))?;
+        self.offset += N;
         Ok(*array)
     }
 
     fn slice(&mut self, length: usize, what: &'static str) -> Result<Bytes, ChangeSetError> {
-        if self.bytes.len() - self.at < length {
+        if self.bytes.len() - self.offset < length {
             return Err(self.corrupt(what));
         }
-        let slice = self.bytes.slice(self.at..self.at + length);
-        self.at += length;
+
+        let slice = self.bytes.slice(self.offset..self.offset + length);
+        self.offset += length;
         Ok(slice)
     }
 
     fn change(&mut self) -> Result<Change, ChangeSetError> {
         let length = u16::from_be_bytes(self.array("key length")?);
         let key = Key::from_bytes(self.slice(usize::from(length), "key")?);
+
         let value = match self.array("kind of change")? {
             [0] => None,
             [1] => {

@@ -1,4 +1,4 @@
-//! Commands are the entries of the replicated log. [`State::apply`](crate::State::apply) carries them out.
+//! Commands are the entries of the replicated log. [`State::apply`](crate::State::apply) executes them.
 //!
 //! ```text
 //! offset  bytes  content of an encoded command
@@ -54,7 +54,7 @@ use crate::{FEATURE_LEVEL_MAX, format, format::FormatError, limits::CHANGE_SET_B
 /// The caller, as the proposer authenticated it. `apply` looks it up again, because the state may have changed since.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Principal {
-    /// The holder of an operator's token.
+    /// The holder of an operator token.
     Operator {
         /// SHA-256 of the token.
         token: [u8; 32],
@@ -97,20 +97,19 @@ pub struct Origin {
 
 #[derive(Clone, PartialEq, Eq)]
 pub struct Command {
-    /// The feature level that the proposer assumed to be in force.
+    /// The feature level that the proposer assumed to be in effect.
     pub level: FeatureLevel,
     pub principal: Principal,
     /// The time stamp, which the leader sets.
     pub stamp: UnixMillis,
-    /// Tells a retry from a new request.
+    /// Distinguishes a retry from a new request.
     pub request: Option<RequestKey>,
     pub origin: Origin,
     pub body: CommandBody,
     pub modifiers: Vec<Modifier>,
 }
 
-/// The bytes are no command that this build can apply. A node that finds them in its log must stop before it applies
-/// them.
+/// A log entry that this build cannot apply. The node must stop before applying it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CommandError {
     #[error(
@@ -133,15 +132,16 @@ const WITH_MODIFIERS: u8 = 2;
 const WHAT: &str = "a command";
 
 impl Command {
-    /// Returns the bytes of the log entry, in the layout of the module's header.
+    /// Returns the bytes of the log entry, in the layout described in the module docs.
     pub fn encode(&self) -> Bytes {
         let [l0, l1, l2, l3] = self.level.get().to_be_bytes();
         let [k0, k1] = self.body.kind().number().to_be_bytes();
         let rest = (self.principal, self.stamp, self.request, &self.origin, &self.body);
+
         if self.modifiers.is_empty() {
-            format::encode_behind(&[FORMAT, l0, l1, l2, l3, k0, k1], &rest).into()
+            format::encode_with_header(&[FORMAT, l0, l1, l2, l3, k0, k1], &rest).into()
         } else {
-            format::encode_behind(&[WITH_MODIFIERS, l0, l1, l2, l3, k0, k1], &(rest, &self.modifiers)).into()
+            format::encode_with_header(&[WITH_MODIFIERS, l0, l1, l2, l3, k0, k1], &(rest, &self.modifiers)).into()
         }
     }
 
@@ -153,19 +153,24 @@ impl Command {
         if bytes.len() > CHANGE_SET_BYTES_MAX {
             return Err(CommandError::TooLarge { bytes: bytes.len() });
         }
+
         let corrupt = |detail: String| FormatError::Corrupt { what: WHAT, bytes: bytes.len(), detail };
         let (head, rest) =
             bytes.split_first_chunk::<HEADER_BYTES>().ok_or_else(|| corrupt("it is truncated".into()))?;
         let [format, l0, l1, l2, l3, k0, k1] = *head;
+
         if !matches!(format, FORMAT | WITH_MODIFIERS) {
             return Err(FormatError::Newer { what: WHAT, got: format, known: WITH_MODIFIERS }.into());
         }
+
         let level = FeatureLevel::new(u32::from_be_bytes([l0, l1, l2, l3]));
         if level > FEATURE_LEVEL_MAX {
             return Err(CommandError::Level { got: level });
         }
+
         let number = u16::from_be_bytes([k0, k1]);
         let kind = CommandKind::from_number(number).ok_or(CommandError::Kind { number })?;
+
         let ((principal, stamp, request, origin, body), modifiers): ((_, _, _, _, CommandBody), _) = match format {
             FORMAT => (format::decode_body(WHAT, bytes.len(), rest)?, Vec::new()),
             _ => format::decode_body(WHAT, bytes.len(), rest)?,
@@ -173,6 +178,7 @@ impl Command {
         if body.kind() != kind {
             return Err(corrupt(format!("the header is {kind}, but the body is {}", body.kind())).into());
         }
+
         Ok(Self { level, principal, stamp, request, origin, body, modifiers })
     }
 }

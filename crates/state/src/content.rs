@@ -1,4 +1,4 @@
-//! A record as the state holds it: its key, its hash, and its bytes or a handle to them.
+//! The in-memory form of a record: its key, its hash, and its bytes or a handle to them.
 //!
 //! The map and the hash buckets both point to the same [`Content`], and so do all versions of the state. Most records
 //! take one allocation, with 60 bytes for the key and the counts:
@@ -7,8 +7,8 @@
 //! | reference counts 16 | key 40 | bucket 2 | length 2 | hash 32, if the record is propagated | unused | bytes |
 //! ```
 //!
-//! Safe Rust can make such an allocation only in sizes that the compiler knows, so there is a list of sizes. A longer
-//! record keeps its bytes in a second allocation, or in a backend for [`LargeValues`].
+//! Safe Rust can create such an allocation only in sizes known at compile time, so records use fixed size classes. A
+//! longer record keeps its bytes in a second allocation, or in a [`LargeValues`] backend.
 
 use std::{
     fmt,
@@ -25,9 +25,10 @@ use crate::{
 };
 
 const HASH_BYTES: usize = 32;
-/// Every room has this byte. It is 79 bytes behind the reference counts, in the cache line that has most of the hash.
-const PREFETCHED: usize = 19;
-/// The bucket of a record that was not hashed. Its bucket and its hash are computed whenever somebody asks.
+/// An offset that is valid in every size class. It is 79 bytes into the allocation, in the cache line that holds most
+/// of the hash.
+const PREFETCH_OFFSET: usize = 19;
+/// Marks a record that has not been hashed. Its bucket and hash are computed on every access.
 const UNHASHED: u16 = u16::MAX;
 
 /// A record with its key. A clone shares it.
@@ -40,21 +41,21 @@ enum Repr {
     Long(Arc<Long>),
 }
 
-struct Short<Room: ?Sized> {
+struct Short<Buffer: ?Sized> {
     key: Key,
     bucket: u16,
     len: u16,
-    room: Room,
+    buffer: Buffer,
 }
 
 struct Long {
     key: Key,
     bucket: u16,
     leaf: OnceLock<Hash>,
-    place: Place,
+    location: Location,
 }
 
-enum Place {
+enum Location {
     Memory(Bytes),
     Backend(Arc<LargeValue>),
 }
@@ -62,28 +63,28 @@ enum Place {
 impl Short<[u8]> {
     #[inline]
     fn bytes(&self) -> &[u8] {
-        &self.room[self.room.len() - usize::from(self.len)..]
+        &self.buffer[self.buffer.len() - usize::from(self.len)..]
     }
 }
 
 impl Long {
     fn leaf(&self) -> Hash {
-        match &self.place {
-            Place::Memory(bytes) => *self.leaf.get_or_init(|| leaf(&self.key, bytes)),
-            Place::Backend(large) => large.leaf(),
+        match &self.location {
+            Location::Memory(bytes) => *self.leaf.get_or_init(|| leaf(&self.key, bytes)),
+            Location::Backend(large) => large.leaf(),
         }
     }
 }
 
-fn allocate_short<const ROOM: usize>(key: Key, bytes: &[u8]) -> Repr {
-    let mut room = [0; ROOM];
-    room[ROOM - bytes.len()..].copy_from_slice(bytes);
-    Repr::Short(Arc::new(Short { key, bucket: UNHASHED, len: bytes.len() as u16, room }))
+fn allocate_short<const CAPACITY: usize>(key: Key, bytes: &[u8]) -> Repr {
+    let mut buffer = [0; CAPACITY];
+    buffer[CAPACITY - bytes.len()..].copy_from_slice(bytes);
+    Repr::Short(Arc::new(Short { key, bucket: UNHASHED, len: bytes.len() as u16, buffer }))
 }
 
 impl Content {
-    /// Makes the record under `key`. If it is a sealed value above the bound of `backend`, it is stored there.
-    /// Otherwise the bytes are copied, because they may be a slice that keeps a whole change set in memory.
+    /// Creates a record. A sealed value above the size threshold of `backend` is stored there. Other bytes are copied,
+    /// because they may be a slice that keeps a whole change set in memory.
     pub fn new(key: &Key, bytes: Bytes, backend: Option<&Arc<dyn LargeValues>>) -> Self {
         match backend.filter(|backend| is_large(key, bytes.len(), backend.bound())) {
             Some(backend) => Self::from_large(key.clone(), Arc::clone(backend).keep(leaf(key, &bytes), bytes)),
@@ -91,20 +92,20 @@ impl Content {
         }
     }
 
-    /// Makes a record that holds a copy of `bytes` in memory.
+    /// Creates a record that holds a copy of `bytes` in memory.
     pub fn copied(key: Key, bytes: &[u8]) -> Self {
         let mut content = Self::unhashed(key, bytes);
         content.store_hashes();
         content
     }
 
-    /// Makes a record whose bytes are in a backend already.
+    /// Creates a record whose bytes are already in a backend.
     pub fn from_large(key: Key, large: Arc<LargeValue>) -> Self {
         Self(Repr::Long(Arc::new(Long {
             bucket: bucket_of(&key),
             key,
             leaf: OnceLock::new(),
-            place: Place::Backend(large),
+            location: Location::Backend(large),
         })))
     }
 
@@ -112,33 +113,36 @@ impl Content {
     pub(crate) fn unhashed(key: Key, bytes: &[u8]) -> Self {
         let needed = bytes.len() + if key.is_propagated() { HASH_BYTES } else { 0 };
         macro_rules! smallest_of {
-            ($($room:literal),*) => {
-                $(if needed <= $room {
-                    return Self(allocate_short::<$room>(key, bytes));
+            ($($capacity:literal),*) => {
+                $(if needed <= $capacity {
+                    return Self(allocate_short::<$capacity>(key, bytes));
                 })*
             };
         }
-        // With the 60 bytes before them, these fill the allocator's blocks. Unless the size of a block is a power of
-        // two, 8 bytes must stay free: mimalloc adds 7 for alignment, and would take the next larger block.
+
+        // With the 60-byte header, these sizes fill the allocator's blocks. Unless the block size is a power of two, 8
+        // bytes must stay free: mimalloc adds 7 for alignment, and would use the next larger block.
         smallest_of!(28, 44, 68, 92, 124, 156, 196, 252, 316, 380, 452, 572, 700, 828, 964);
+
         Self(Repr::Long(Arc::new(Long {
             key,
             bucket: UNHASHED,
             leaf: OnceLock::new(),
-            place: Place::Memory(Bytes::copy_from_slice(bytes)),
+            location: Location::Memory(Bytes::copy_from_slice(bytes)),
         })))
     }
 
-    /// Computes the bucket and the hash of a propagated record, and keeps them. Call it before the record is shared.
+    /// Computes and caches the bucket and hash of a propagated record. Call this before the record is shared.
     pub(crate) fn store_hashes(&mut self) {
         if !self.key().is_propagated() || self.stored_bucket().is_some() {
             return;
         }
+
         match &mut self.0 {
             Repr::Short(short) => {
                 if let Some(short) = Arc::get_mut(short) {
                     let hash = leaf(&short.key, short.bytes());
-                    short.room[..HASH_BYTES].copy_from_slice(hash.as_bytes());
+                    short.buffer[..HASH_BYTES].copy_from_slice(hash.as_bytes());
                     short.bucket = bucket_of(&short.key);
                 }
             }
@@ -146,8 +150,9 @@ impl Content {
                 if let Some(long) = Arc::get_mut(long) {
                     long.bucket = bucket_of(&long.key);
                 }
-                // A secret's record is long if it has many versions. It is then likely to change again before anybody
-                // needs the state root.
+
+                // Hash long secret records lazily. They have many versions, so they are likely to change again before
+                // the state root is needed.
                 if long.key.keyspace() != Some(Keyspace::Secret) {
                     long.leaf();
                 }
@@ -155,12 +160,11 @@ impl Content {
         }
     }
 
-    /// Moves the bytes to `backend` if they belong there.
+    /// Moves the bytes to `backend` if they are a large value that is still in memory.
     pub(crate) fn moved_to(self, backend: Option<&Arc<dyn LargeValues>>) -> Self {
-        let belongs_there = |backend: &&Arc<dyn LargeValues>| {
-            self.inline().is_some() && is_large(self.key(), self.len(), backend.bound())
-        };
-        if let Some(backend) = backend.filter(belongs_there)
+        if let Some(backend) = backend
+            && self.inline().is_some()
+            && is_large(self.key(), self.len(), backend.bound())
             && let Ok(bytes) = self.bytes(self.key())
         {
             return Self::from_large(self.key().clone(), Arc::clone(backend).keep(self.leaf(), bytes));
@@ -191,17 +195,17 @@ impl Content {
     pub(crate) fn locate(&self) -> Result<&[u8], &LargeValue> {
         match &self.0 {
             Repr::Short(short) => Ok(short.bytes()),
-            Repr::Long(long) => match &long.place {
-                Place::Memory(bytes) => Ok(bytes),
-                Place::Backend(large) => Err(large),
+            Repr::Long(long) => match &long.location {
+                Location::Memory(bytes) => Ok(bytes),
+                Location::Backend(large) => Err(large),
             },
         }
     }
 
-    /// Returns the bytes. Those of a short record are copied. This may block for a disk if they are elsewhere.
+    /// Returns the bytes, copying them for a short record. May block on disk I/O if they are in a backend.
     pub fn bytes(&self, key: &Key) -> Result<Bytes, Unreadable> {
         match &self.0 {
-            Repr::Long(long) if let Place::Memory(bytes) = &long.place => Ok(bytes.clone()),
+            Repr::Long(long) if let Location::Memory(bytes) = &long.location => Ok(bytes.clone()),
             _ => self.locate().map(Bytes::copy_from_slice).or_else(|large| large.read(key)),
         }
     }
@@ -215,21 +219,21 @@ impl Content {
         self.len() == 0
     }
 
-    /// The memory that the record counts as, without its key.
+    /// The record's accounted memory usage, excluding its key.
     pub fn weight(&self) -> u64 {
         self.inline().map_or(LARGE_VALUE_WEIGHT, |bytes| bytes.len() as u64)
     }
 
-    /// Brings records into the processor's cache. A loop that does nothing else waits for many of them at once. One
-    /// that clones or hashes them waits for each in turn.
+    /// Loads records into the CPU cache. In this tight loop the cache misses overlap, whereas a loop that clones or
+    /// hashes the records would stall on each one.
     pub(crate) fn prefetch<'a>(records: impl IntoIterator<Item = &'a Self>) {
-        let mut seen = 0;
+        let mut checksum = 0;
         for record in records {
             if let Repr::Short(short) = &record.0 {
-                seen ^= Arc::strong_count(short) ^ usize::from(short.room[PREFETCHED]);
+                checksum ^= Arc::strong_count(short) ^ usize::from(short.buffer[PREFETCH_OFFSET]);
             }
         }
-        std::hint::black_box(seen);
+        std::hint::black_box(checksum);
     }
 
     fn stored_bucket(&self) -> Option<u16> {
@@ -249,7 +253,7 @@ impl Content {
         match &self.0 {
             Repr::Short(short)
                 if short.bucket != UNHASHED
-                    && let Some(hash) = short.room.first_chunk() =>
+                    && let Some(hash) = short.buffer.first_chunk() =>
             {
                 Hash::from_bytes(*hash)
             }
@@ -259,7 +263,7 @@ impl Content {
     }
 }
 
-/// Compares the bytes, wherever they are. Bytes that cannot be read are equal to nothing. This may block for a disk.
+/// Compares the bytes, wherever they are stored. Unreadable bytes compare unequal. May block on disk I/O.
 impl PartialEq for Content {
     fn eq(&self, other: &Self) -> bool {
         match (self.locate(), other.locate()) {
@@ -284,7 +288,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn content_of_any_length_has_its_bytes_and_its_hash() {
+    fn content_keeps_bytes_and_hash_at_every_length() {
         let all: Vec<u8> = (0..1100_u32).map(|number| (number % 251) as u8).collect();
         for key in [Key::from_bytes([0x09, 1]), Key::from_bytes([0x84, 1])] {
             for bytes in (0..all.len()).map(|len| &all[..len]) {
@@ -297,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn content_fills_a_block_of_the_allocator() {
+    fn content_size_matches_allocator_block() {
         assert_eq!((size_of::<Content>(), 16 + size_of::<Short<[u8; 380]>>()), (16, 448 - 8));
     }
 }

@@ -54,19 +54,19 @@ pub(crate) fn encode<T: Serialize>(format: u8, value: &T) -> Bytes {
     let mut short = [format; STACK_BYTES];
     match postcard::to_slice(value, &mut short[1..]).map(|body| body.len()) {
         Ok(len) => Bytes::copy_from_slice(&short[..=len]),
-        Err(_) => encode_behind(&[format], value).into_boxed_slice().into(),
+        Err(_) => encode_with_header(&[format], value).into_boxed_slice().into(),
     }
 }
 
-/// Encodes a value as postcard behind the bytes of `head`.
-pub(crate) fn encode_behind<T: Serialize>(head: &[u8], value: &T) -> Vec<u8> {
+/// Returns `header` followed by the value as postcard.
+pub(crate) fn encode_with_header<T: Serialize>(header: &[u8], value: &T) -> Vec<u8> {
     let mut buffer = Vec::with_capacity(BUFFER_BYTES);
-    buffer.extend_from_slice(head);
+    buffer.extend_from_slice(header);
     // Postcard fails here only for sequences of unknown length, and none of our types has one.
     postcard::serialize_with_flavor(value, Buffer(buffer)).unwrap_or_default()
 }
 
-/// Checks the format byte, decodes the body and rejects bytes after it.
+/// Checks the format byte, decodes the body and rejects trailing bytes.
 pub(crate) fn decode<T: DeserializeOwned>(what: &'static str, known: u8, bytes: &[u8]) -> Result<T, FormatError> {
     match bytes.split_first() {
         None => Err(FormatError::Empty { what }),
@@ -78,7 +78,7 @@ pub(crate) fn decode<T: DeserializeOwned>(what: &'static str, known: u8, bytes: 
     }
 }
 
-/// Decodes postcard and rejects bytes after it. `bytes` is the length that errors report.
+/// Decodes postcard and rejects trailing bytes. `bytes` is the length that errors report.
 pub(crate) fn decode_body<T: DeserializeOwned>(
     what: &'static str,
     bytes: usize,

@@ -7,7 +7,7 @@
 //!
 //! ```text
 //! g.r          the backup that was restored
-//! g+1.n        first change set: nodes, signers and other records from the restorer; the statement covers the state here
+//! g+1.n        first change set: new nodes, signers and other records; the statement covers this state
 //! g+1.n+1      second change set: the statement itself
 //! ```
 //!
@@ -43,8 +43,8 @@ use crate::{
     statement::Fields,
 };
 
-/// Says that the chain continues at `begins` with these signers, and from which backup. Only the offline recovery key
-/// signs this.
+/// Attests that the chain continues from a given backup, at `begins` and with new signers. Only the offline recovery
+/// key signs this.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GenerationStatement {
     pub cluster: ClusterId,
@@ -113,7 +113,7 @@ pub struct SignedGeneration {
 }
 
 impl SignedGeneration {
-    /// Returns the stored bytes, in the layout of the module's header.
+    /// Returns the stored bytes, in the layout described in the module docs.
     pub fn encode(&self) -> Bytes {
         let mut bytes = Vec::with_capacity(242);
         bytes.extend_from_slice(&[1, GenerationStatement::TYPE]);
@@ -125,7 +125,7 @@ impl SignedGeneration {
     /// Decodes stored bytes. This does not verify the signature.
     pub fn decode(bytes: &[u8]) -> Result<Self, StatementError> {
         let length = StatementError::Length { bytes: bytes.len() };
-        let mut fields = Fields::behind_header::<GenerationStatement>(bytes)?;
+        let mut fields = Fields::after_header::<GenerationStatement>(bytes)?;
         let statement = GenerationStatement::read(&mut fields).ok_or(length)?;
         let signature = fields.take().ok_or(length)?;
         if fields.is_empty() { Ok(Self { statement, signature }) } else { Err(length) }
@@ -143,19 +143,19 @@ impl Propagated {
     /// The first signer set of the current generation; `None` in an empty state. A node that joins pins this set, and
     /// follows the chain of signer sets from there.
     pub fn first_signer_set(&self) -> Result<Option<SignerSetRecord>, RecordError> {
-        let begun =
+        let signed_generation =
             self.generation_record(self.generation())?.and_then(|record| SignedGeneration::decode(&record.signed).ok());
-        self.signer_set_by_version(begun.map_or(1, |signed| signed.statement.signer_set))
+        self.signer_set_by_version(signed_generation.map_or(1, |signed| signed.statement.signer_set))
     }
 }
 
 /// The input for a new generation.
 #[derive(Clone, Debug, Default)]
 pub struct GenerationPlan {
-    /// The time, by the clock of the machine that restores.
+    /// The time on the machine that runs the restore.
     pub time: UnixMillis,
     /// The highest revision that any edge may hold. The new generation begins above it and above the restored revision.
-    /// If nobody knows this revision, take the restored one plus [`REVISIONS_SPARED`].
+    /// If this revision is unknown, use the restored one plus [`REVISIONS_SPARED`].
     pub above: Revision,
     /// The newest generation that edges may have followed, if an earlier restore began one above the restored state.
     pub supersedes: Generation,
@@ -163,17 +163,17 @@ pub struct GenerationPlan {
     pub nodes: Vec<NewNode>,
     /// Nodes to remove. They are marked as revoked, and their envelopes are deleted.
     pub remove: Vec<NodeId>,
-    /// The first signers: control nodes, by rising id. The previous signer set does not have to sign for them.
+    /// The first signers: control nodes, sorted by id. The previous signer set does not have to sign for them.
     pub signers: Vec<MemberKey>,
     /// How many of them must sign the next set.
     pub threshold: u32,
-    /// More records to write, such as envelopes and a first operator's token. They may be propagated or not. The head,
+    /// More records to write, such as envelopes and a first operator token. They may be propagated or not. The head,
     /// the settings, nodes, signers and generations cannot be written here.
     pub writes: Vec<Write>,
 }
 
-/// How far above the restored revision a new generation begins if nobody knows what edges hold. No control plane makes
-/// so many revisions between two backups.
+/// The number of revisions to skip if the edges' revisions are unknown. This is more than any control plane produces
+/// between two backups.
 pub const REVISIONS_SPARED: u64 = 1 << 32;
 
 /// The first state of a new generation.
@@ -185,8 +185,8 @@ pub struct NewGeneration {
     pub signed: SignedGeneration,
     /// The first two change sets: the records from the restorer, then the statement.
     pub sets: [Arc<ChangeSet>; 2],
-    /// The audit entry about the new generation. The audit head in the state counts it already, so the entry must be on
-    /// disk before the state is.
+    /// The audit entry for the new generation. The state's audit head already includes it, so it must be persisted
+    /// before the state.
     pub audit: AuditEntry,
 }
 
@@ -214,44 +214,51 @@ pub enum GenerationError {
     TooLarge { changes: usize, bytes: usize },
 }
 
-/// Moves a restored state into the next generation. `sign` must return the recovery key's signature over the bytes that
-/// it gets.
+/// Moves a restored state into the next generation. `sign` must sign its input with the recovery key.
 ///
 /// # Errors
-/// [`GenerationError`]. `sign` has not been called then.
+/// Returns a [`GenerationError`] without calling `sign`.
 pub fn begin_generation(
     restored: &State,
-    beginning: &GenerationPlan,
+    plan: &GenerationPlan,
     sign: impl FnOnce(&[u8]) -> [u8; 64],
 ) -> Result<NewGeneration, GenerationError> {
     let settings = restored.settings()?.ok_or(GenerationError::Empty)?;
     if restored.recovery()?.is_none() {
         return Err(GenerationError::NoRecoveryKey);
     }
+
+    // Choose positions above any that an edge can hold.
     let from = restored.head();
     let exhausted = || GenerationError::Exhausted(from.position);
-    let generation = from.position.generation.max(beginning.supersedes).next().ok_or_else(exhausted)?;
-    let first = from.position.revision.max(beginning.above).next().ok_or_else(exhausted)?;
+    let generation = from.position.generation.max(plan.supersedes).next().ok_or_else(exhausted)?;
+    let first = from.position.revision.max(plan.above).next().ok_or_else(exhausted)?;
     let second = first.next().ok_or_else(exhausted)?;
-    let time = restored.last_time().max(beginning.time);
+    let time = restored.last_time().max(plan.time);
 
+    // Build the first change set from the propagated records.
     let mut state = restored.clone();
-    let (records, set) = collect_records(restored, beginning, &settings, time)?;
+    let (records, set) = collect_records(restored, plan, &settings, time)?;
     let begins = Position::new(generation, first);
     let propagated = records.iter().filter(|(key, _)| key.is_propagated());
     let changes: Vec<Change> =
         propagated.map(|(key, value)| Change { key: key.clone(), value: value.clone() }).collect();
-    let begin = ChangeSet::new(from.chain, begins, time, from.hash, changes);
-    let count = begin.changes.len();
-    let bytes = begin.encoded().len();
+    let first_set = ChangeSet::new(from.chain, begins, time, from.hash, changes);
+
+    let count = first_set.changes.len();
+    let bytes = first_set.encoded().len();
     if count > CHANGES_MAX || bytes > CHANGE_SET_BYTES_MAX {
         return Err(GenerationError::TooLarge { changes: count, bytes });
     }
-    state.propagated.advance(&begin);
+
+    // Apply it, and write the control-only records.
+    state.propagated.advance(&first_set);
     for (key, value) in records.into_iter().filter(|(key, _)| !key.is_propagated()) {
         state.control.set(key, value);
     }
     state.time = time;
+
+    // Append the restore to the audit chain.
     let head = restored.audit_head()?;
     let audit = AuditEntry {
         sequence: head.sequence + 1,
@@ -260,7 +267,7 @@ pub fn begin_generation(
         time,
         principal: AuditPrincipal::RecoveryKey,
         action: CommandKind::BeginGeneration,
-        target: AuditTarget { node: beginning.signers.first().map(|member| member.node), ..AuditTarget::default() },
+        target: AuditTarget { node: plan.signers.first().map(|member| member.node), ..AuditTarget::default() },
         outcome: AuditOutcome::Done { position: Position::new(generation, second) },
         request: None,
         origin: Origin { peer: "offline".to_owned(), request: String::new() },
@@ -269,23 +276,28 @@ pub fn begin_generation(
     let head = AuditHeadRecord { sequence: audit.sequence, hash: AuditEntry::hash_of(&audit.encode()) };
     state.control.set(TypedKey::AuditHead.encode(), Some(head.encode()));
 
+    // Sign the resulting state.
     let statement = GenerationStatement {
         cluster: settings.cluster,
         chain: from.chain,
         begins,
         restored: from.position,
         restored_hash: from.hash,
-        chain_hash: begin.hash,
+        chain_hash: first_set.hash,
         state_root: state.state_root(),
         signer_set: set.version,
         signer_set_hash: set.hash(settings.cluster),
     };
     let signed = SignedGeneration { statement, signature: sign(&statement.signing_bytes()) };
+
+    // Publish the signed statement in the second change set.
     let record = GenerationRecord { signed: signed.encode().to_vec() };
     let change = Change { key: TypedKey::Generation { generation }.encode(), value: Some(record.encode()) };
-    let says = ChangeSet::new(from.chain, Position::new(generation, second), time, begin.hash, vec![change]);
-    state.propagated.advance(&says);
-    Ok(NewGeneration { state, signed, sets: [Arc::new(begin), Arc::new(says)], audit })
+    let statement_set =
+        ChangeSet::new(from.chain, Position::new(generation, second), time, first_set.hash, vec![change]);
+    state.propagated.advance(&statement_set);
+
+    Ok(NewGeneration { state, signed, sets: [Arc::new(first_set), Arc::new(statement_set)], audit })
 }
 
 type Records = BTreeMap<Key, Option<Bytes>>;
@@ -293,55 +305,64 @@ type Records = BTreeMap<Key, Option<Bytes>>;
 /// All records that change before the statement is added, and the new signer set.
 fn collect_records(
     restored: &State,
-    beginning: &GenerationPlan,
+    plan: &GenerationPlan,
     settings: &SettingsRecord,
     time: UnixMillis,
 ) -> Result<(Records, SignerSetRecord), GenerationError> {
     let mut records = Records::new();
-    for write in &beginning.writes {
+    for write in &plan.writes {
         let keyspace = write.key.keyspace();
-        let own = [Keyspace::Head, Keyspace::Settings, Keyspace::SignerSet, Keyspace::Node, Keyspace::Generation];
-        if keyspace.is_none_or(|keyspace| own.contains(&keyspace)) || write.key.decode().is_err() {
+        let reserved = [Keyspace::Head, Keyspace::Settings, Keyspace::SignerSet, Keyspace::Node, Keyspace::Generation];
+        if keyspace.is_none_or(|keyspace| reserved.contains(&keyspace)) || write.key.decode().is_err() {
             return Err(GenerationError::Record(write.key.clone()));
         }
         records.insert(write.key.clone(), write.value.clone());
     }
-    let nodes = collect_nodes(restored, beginning, time)?;
-    let set = build_signer_set(beginning, settings, &nodes)?;
+
+    let nodes = collect_nodes(restored, plan, time)?;
+    let set = build_signer_set(plan, settings, &nodes)?;
     for (node, record) in nodes {
         records.insert(TypedKey::Node { node }.encode(), Some(record.encode()));
     }
+
+    // Delete the envelopes of removed nodes.
     let envelopes = Prefix::keyspace(Keyspace::Envelope);
     for (key, _) in restored.scan_control(&envelopes) {
         if let Ok(TypedKey::Envelope { recipient: EnvelopeHolder::Node(node), .. }) = key.decode()
-            && beginning.remove.contains(&node)
+            && plan.remove.contains(&node)
         {
             records.insert(key.clone(), None);
         }
     }
-    // The indexes of the registry lack the new nodes. Without the summary, `apply` completes them.
+
+    // The registry indexes lack the new nodes. Deleting the summary makes `apply` complete them.
     records.insert(TypedKey::Registry.encode(), None);
-    note_replaced_epochs(restored, &mut records, time)?;
-    // The backup may hold sessions and logins that have ended since.
+    mark_epochs_replaced(restored, &mut records, time)?;
+
+    // The backup may hold sessions and logins that have since been revoked.
     for keyspace in [Keyspace::Session, Keyspace::SessionOf, Keyspace::SessionUntil, Keyspace::RuleLogins] {
         records.extend(restored.scan_control(&Prefix::keyspace(keyspace)).map(|(key, _)| (key.clone(), None)));
     }
     records.extend(restored.keys(&Prefix::keyspace(Keyspace::ReadToken)).map(|key| (key.encode(), None)));
+
     let mut totals = restored.totals()?;
-    totals.nodes = totals.nodes.saturating_add(u32::try_from(beginning.nodes.len()).unwrap_or(u32::MAX));
+    totals.nodes = totals.nodes.saturating_add(u32::try_from(plan.nodes.len()).unwrap_or(u32::MAX));
     records.insert(TypedKey::Totals.encode(), Some(totals.encode()));
     records.insert(TypedKey::SignerSet { version: set.version }.encode(), Some(set.encode()));
+
     // Removed nodes may know the current data keys, so no new value may be sealed with those.
-    let dek_era = settings.dek_era.saturating_add(u32::from(!beginning.remove.is_empty()));
+    let dek_era = settings.dek_era.saturating_add(u32::from(!plan.remove.is_empty()));
     let settings = SettingsRecord { signer_set: set.version, dek_era, ..settings.clone() };
     records.insert(TypedKey::Settings.encode(), Some(settings.encode()));
+
     Ok((records, set))
 }
 
-/// Notes that the restorer's new epochs are unknown to the nodes that had left.
-fn note_replaced_epochs(restored: &State, records: &mut Records, time: UnixMillis) -> Result<(), RecordError> {
+/// Marks the epochs known to departed nodes as replaced by the restore's new epochs.
+fn mark_epochs_replaced(restored: &State, records: &mut Records, time: UnixMillis) -> Result<(), RecordError> {
     let epochs = records.iter().filter(|(key, _)| key.keyspace() == Some(Keyspace::KekEpoch));
     let epochs: Vec<_> = epochs.filter_map(|(_, value)| KekEpochRecord::decode(value.as_ref()?).ok()).collect();
+
     for active in epochs.iter().filter(|epoch| epoch.state == KekState::Active) {
         for (epoch, departures) in
             restored.list_waiting_departures(&active.domain)?.into_iter().filter(|(epoch, _)| *epoch < active.n)
@@ -359,17 +380,18 @@ fn note_replaced_epochs(restored: &State, records: &mut Records, time: UnixMilli
 /// The node records that change, and those of the signers.
 fn collect_nodes(
     restored: &State,
-    beginning: &GenerationPlan,
+    plan: &GenerationPlan,
     time: UnixMillis,
 ) -> Result<BTreeMap<NodeId, NodeRecord>, GenerationError> {
     let mut nodes = BTreeMap::new();
-    for node in &beginning.remove {
+    for node in &plan.remove {
         let Some(record) = restored.node(*node)? else {
             return Err(GenerationError::Nodes(format!("node {node}, which is to be removed, is not registered")));
         };
         nodes.insert(*node, NodeRecord { revoked: record.revoked.or(Some(time)), ..record });
     }
-    for new in &beginning.nodes {
+
+    for new in &plan.nodes {
         if restored.node_even_former(new.id)?.is_some() || nodes.insert(new.id, new.to_record(time)).is_some() {
             return Err(GenerationError::Nodes(format!(
                 "node {} is already registered; node ids are never reused",
@@ -377,24 +399,27 @@ fn collect_nodes(
             )));
         }
     }
-    for signer in &beginning.signers {
+
+    for signer in &plan.signers {
         if !nodes.contains_key(&signer.node)
             && let Some(record) = restored.node(signer.node)?
         {
             nodes.insert(signer.node, record);
         }
     }
+
     Ok(nodes)
 }
 
 fn build_signer_set(
-    beginning: &GenerationPlan,
+    plan: &GenerationPlan,
     settings: &SettingsRecord,
     nodes: &BTreeMap<NodeId, NodeRecord>,
 ) -> Result<SignerSetRecord, GenerationError> {
     let reject = |detail: String| Err(GenerationError::Signers(detail));
-    let keys = &beginning.signers;
-    let threshold = beginning.threshold;
+    let keys = &plan.signers;
+    let threshold = plan.threshold;
+
     if !SignerSetRecord::is_well_formed(keys, threshold) {
         return reject(format!(
             "a signer set needs 1 to {SIGNERS_MAX} members in ascending id order, and a threshold between 1 and \
@@ -405,6 +430,7 @@ fn build_signer_set(
     {
         return reject(format!("signer {} is revoked, or is not a control node", member.node));
     }
+
     let Some(version) = settings.signer_set.checked_add(1) else {
         return reject("the signer set version overflowed".into());
     };

@@ -62,10 +62,10 @@ pub enum EnvelopeHolder {
     Recovery,
 }
 
-/// The caller of a remembered request. Each caller has request ids of its own.
+/// The caller of a cached request. Request ids are scoped to their caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum RequestOwner {
-    /// An operator's token, by its public id.
+    /// An operator token, by its public id.
     Token(TokenId),
     Node(NodeId),
 }
@@ -107,25 +107,25 @@ pub enum KeyError {
     Part { bytes: usize, part: &'static str },
 }
 
-/// An encoded key. Keys sort by their bytes. Most keys are so short that they are stored in place. Creating, copying
-/// and comparing them then needs no allocation and follows no pointer.
+/// An encoded key. Keys sort by their bytes. Most keys are short enough to be stored inline, so creating, copying and
+/// comparing them needs no allocation or indirection.
 #[derive(Clone)]
 pub struct Key(Repr);
 
-/// The most bytes of a short key. This is enough for two ids, or for one id and names of usual length. With the length
-/// byte and the tag of the enum, a key takes 40 bytes.
+/// Maximum length of an inline key: enough for two ids, or for one id and typical names. With the length byte and the
+/// enum tag, a key takes 40 bytes.
 const SHORT_MAX: usize = 38;
 
 #[derive(Clone)]
 enum Repr {
     /// The bytes, then zeros, then the length in the last byte. Short keys thus compare as arrays of one fixed length.
-    /// If a key continues another one with zeros only, the length still puts the shorter one first.
+    /// If two keys differ only in trailing zeros, the length byte sorts the shorter one first.
     Short([u8; SHORT_MAX + 1]),
     Long(Arc<[u8]>),
 }
 
 impl Key {
-    /// Takes stored bytes without checking them. [`Key::decode`] does that.
+    /// Wraps stored bytes without validation. Use [`Key::decode`] to validate them.
     pub fn from_bytes(bytes: impl AsRef<[u8]>) -> Self {
         Writer::empty().put_bytes(bytes.as_ref()).end()
     }
@@ -142,8 +142,8 @@ impl Key {
         self.as_bytes().first().and_then(|number| Keyspace::from_number(*number))
     }
 
-    /// Returns whether edges hold the record too. The first bit says so, also for keyspaces that this build does not
-    /// know.
+    /// Returns whether the record is replicated to edges. This depends only on the first bit, so it also works for
+    /// unknown keyspaces.
     pub fn is_propagated(&self) -> bool {
         self.as_bytes().first().is_some_and(|number| *number < 0x80)
     }
@@ -151,7 +151,7 @@ impl Key {
     /// Decodes the parts of the key.
     ///
     /// # Errors
-    /// [`KeyError`] for an unknown keyspace, and for parts that are missing, too many or not allowed.
+    /// [`KeyError`] for an unknown keyspace, and for missing, extra or invalid parts.
     pub fn decode(&self) -> Result<TypedKey, KeyError> {
         codec::decode(self.as_bytes())
     }
@@ -182,7 +182,7 @@ impl PartialOrd for Key {
 impl Ord for Key {
     #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
-        // Comparing arrays would call `memcmp`, which costs more than the few comparisons that decide.
+        // Compare word by word. Comparing arrays would call `memcmp`, which is slower at this size.
         let word = |bytes: &[u8; SHORT_MAX + 1], at: usize| bytes[at..].first_chunk().copied().map(u64::from_be_bytes);
         match (&self.0, &other.0) {
             (Repr::Short(own), Repr::Short(other)) => [0, 8, 16, 24, SHORT_MAX - 7]
@@ -204,7 +204,7 @@ impl Hash for Key {
 impl fmt::Debug for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.decode() {
-            // The hash of a token does not let anybody in, but it stays out of logs all the same.
+            // A token's hash grants no access, but keep it out of logs anyway.
             Ok(TypedKey::ConsumerToken { .. } | TypedKey::OperatorToken { .. } | TypedKey::JoinToken { .. })
             | Err(_) => {
                 write!(

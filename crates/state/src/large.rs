@@ -1,9 +1,9 @@
 //! Sealed values that are stored outside memory.
 //!
-//! An edge holds many values, but is asked for few of them. So it gives its state a backend for [`LargeValues`]. For
-//! each sealed value above the backend's bound, the state then holds only a [`LargeValue`], with the length and the
-//! hash of the record. The hash finds the bytes and proves that they are the right ones. The state root covers the same
-//! hash in both cases, so it does not depend on where the bytes are.
+//! An edge holds many values but serves few of them, so it offloads large ones to a [`LargeValues`] backend. For each
+//! sealed value above the backend's size threshold, the state holds only a [`LargeValue`] with the record's length and
+//! hash. The hash both locates and verifies the bytes. The state root covers the same hash either way, so it does not
+//! depend on where the bytes are.
 //!
 //! **Invariants**
 //! 1. [`LargeValue::read`] returns bytes with the hash that the state root covers, or an error. It never returns
@@ -11,7 +11,7 @@
 //! 2. A [`LargeValue`] can be read as long as it exists. Its backend may delete the bytes only after the last handle to
 //!    them was dropped.
 //!
-//! **Left out**: This module knows no disks. The crates that do implement the backend.
+//! **Out of scope**: Disk I/O. Other crates implement the backend.
 
 use std::{fmt, sync::Arc};
 
@@ -20,17 +20,16 @@ use types::Hash;
 
 use crate::{Key, Keyspace, digest::leaf};
 
-/// Sealed values with more bytes than this are usually kept outside memory. Reading one from disk costs little compared
-/// to decrypting it.
+/// The default size above which sealed values are kept on disk. Reading such a value is cheap compared to decrypting
+/// it.
 pub const LARGE_VALUE_BYTES: usize = 2048;
 
-/// The memory that a value outside memory counts as: its handle, the backend's entry for it, and the reference in the
-/// map.
+/// The accounted memory usage of an offloaded value: its handle, its backend entry, and the reference in the map.
 pub const LARGE_VALUE_WEIGHT: u64 = 256;
 
-/// Stores the bytes of large values. Every method but [`LargeValues::keep`] may block for a disk.
+/// Stores the bytes of large values. Every method but [`LargeValues::keep`] may block on disk I/O.
 pub trait LargeValues: Send + Sync {
-    /// The largest sealed value that stays in memory. Values with more bytes belong here.
+    /// Maximum size of a sealed value that stays in memory. Larger values go to this backend.
     fn bound(&self) -> usize;
 
     /// Stores the bytes of the record with this hash. They can be read at once, and until the last clone of the handle
@@ -40,15 +39,14 @@ pub trait LargeValues: Send + Sync {
     /// Returns the bytes that were stored under a hash. The caller must check that they have not changed.
     fn read(&self, leaf: &Hash) -> Result<Bytes, Unreadable>;
 
-    /// Reports that the bytes under this hash are not those that were stored.
+    /// Reports that the bytes under this hash failed verification.
     fn corrupt(&self, leaf: &Hash);
 
-    /// Reports that a handle was dropped. This is called once for each handle that [`LargeValue::new`] made.
+    /// Reports that a handle was dropped. Called once for each handle created by [`LargeValue::new`].
     fn released(&self, leaf: &Hash);
 }
 
-/// The reason why a large value cannot be read now. The value is not lost, because the owner of the state rebuilds the
-/// backend.
+/// A large value is temporarily unreadable. It is not lost, because the state's owner rebuilds the backend.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{detail}")]
 pub struct Unreadable {
@@ -82,20 +80,21 @@ impl LargeValue {
         self.len == 0
     }
 
-    /// Reads the bytes of the record under `key`. This may block for a disk.
+    /// Reads the bytes of the record under `key`. This may block on disk I/O.
     ///
     /// # Errors
-    /// [`Unreadable`], also if the bytes are not those that were stored.
+    /// [`Unreadable`] if the read fails or the bytes are corrupt.
     pub fn read(&self, key: &Key) -> Result<Bytes, Unreadable> {
         let bytes = self.backend.read(&self.leaf)?;
         if bytes.len() == self.len as usize && leaf(key, &bytes) == self.leaf {
             return Ok(bytes);
         }
+
         self.backend.corrupt(&self.leaf);
         Err(Unreadable { detail: "the stored value is corrupt: its bytes have changed".to_owned() })
     }
 
-    /// Returns whether the backend has exactly these bytes. This may block for a disk.
+    /// Returns whether the backend has exactly these bytes. This may block on disk I/O.
     pub(crate) fn holds(&self, bytes: &[u8]) -> bool {
         self.backend.read(&self.leaf).is_ok_and(|read| read == bytes)
     }
@@ -118,7 +117,7 @@ pub(crate) fn is_large(key: &Key, len: usize, bound: usize) -> bool {
     len > bound && key.keyspace() == Some(Keyspace::Value)
 }
 
-/// The memory that a record of `len` bytes counts as, if sealed values above `bound` are kept elsewhere.
+/// The accounted memory usage of a record of `len` bytes, if sealed values above `bound` are offloaded.
 pub fn record_weight(key: &Key, len: usize, bound: usize) -> u64 {
     key.as_bytes().len() as u64 + if is_large(key, len, bound) { LARGE_VALUE_WEIGHT } else { len as u64 }
 }

@@ -2,20 +2,17 @@
 //! old state while a new one is built. The map holds only a pointer to each record, a [`Content`], which knows its own
 //! key.
 //!
-//! The map is a B+ tree. Leaves hold the records, by rising key. A branch holds its children and, between each two of
-//! them, a key that separates them ([`Branch::bounds`]). All leaves have the same depth. A write copies the nodes on
-//! its path that are shared, one for each level, and changes the others in place. A read, and the start of a scan,
-//! visit one node for each level. A branch knows how many records are under it, so counting the records under a prefix,
-//! or skipping many of them, is as cheap.
+//! The map is a copy-on-write B+ tree. Leaves hold the records, sorted by key, and are all at the same depth. A branch
+//! holds its children and the separator keys between them ([`Branch::bounds`]). A write copies the shared nodes on its
+//! path, and updates the others in place. A read or the start of a scan visits one node per level. Each branch stores
+//! its record count, so counting or skipping records is equally cheap.
 //!
 //! **Invariants**
-//! 1. Keys rise within a leaf. All keys under a child are at or above its lower bound, and below the next bound.
+//! 1. Keys are sorted within a leaf. All keys under a child are at or above its lower bound, and below the next bound.
 //! 2. [`Branch::records`] is the number of records under the branch.
-//! 3. Only the root may be empty. Small neighbours are joined, so that the tree becomes shallow again after many
-//!    deletions.
+//! 3. Only the root may be empty. Small siblings are merged, so the tree shrinks again after many deletions.
 //!
-//! **Left out**: Only pairs of neighbours are joined, and the tree is not balanced in any other way. Speed depends on
-//! the depth, which stays between 3 and 6.
+//! Merging pairs of siblings is the only rebalancing. Performance depends on the depth, which stays between 3 and 6.
 
 use std::{
     ops::Bound,
@@ -27,15 +24,15 @@ use bytes::Bytes;
 
 use crate::{Content, Key, reads};
 
-/// The most records in a leaf, and the most children of a branch. A write after a clone copies one node for each level,
-/// so nodes should be small. A read visits one node for each level, so there should be few levels.
+/// Maximum number of records per leaf, and of children per branch. This trades write cost (one node copied per level
+/// after a clone) against read cost (one node visited per level).
 const NODE_MAX: usize = 24;
-/// A node with fewer entries than this is joined to a neighbour, if the joined node has room to grow.
-const NODE_SMALL: usize = NODE_MAX / 4;
-/// The most entries of a joined node. The rest is room to grow before it must be split again.
-const NODE_JOINED: usize = NODE_MAX * 3 / 4;
+/// A node with fewer entries is merged with a sibling, if the result has room to grow.
+const MERGE_THRESHOLD: usize = NODE_MAX / 4;
+/// Maximum number of entries in a merged node, so that it does not split again immediately.
+const MERGED_NODE_MAX: usize = NODE_MAX * 3 / 4;
 
-/// Keys and contents, by rising key.
+/// Keys and contents, sorted by key.
 #[derive(Clone)]
 pub(crate) struct Records {
     root: Arc<Node>,
@@ -50,8 +47,7 @@ enum Node {
 
 #[derive(Clone)]
 struct Branch {
-    /// The keys between the children, one fewer than there are children. Copies of a branch share them as long as they
-    /// are equal.
+    /// The separator keys, one fewer than the children. Copies of a branch share them until they change.
     bounds: Arc<Vec<Key>>,
     children: Vec<Arc<Node>>,
     records: usize,
@@ -68,7 +64,7 @@ impl Default for Records {
 }
 
 impl Records {
-    /// Prepares records for [`Records::from_sorted`]. Of two with the same key, it keeps the later one.
+    /// Sorts records for [`Records::from_sorted`]. For duplicate keys, the last record wins.
     pub(crate) fn sort(records: &mut Vec<Content>) {
         if !records.is_sorted_by(|one, next| one.key() < next.key()) {
             records.reverse();
@@ -78,7 +74,7 @@ impl Records {
         }
     }
 
-    /// Builds the tree from the bottom up, from records with rising keys.
+    /// Builds the tree bottom-up from records sorted by key.
     pub(crate) fn from_sorted(records: impl ExactSizeIterator<Item = Content>) -> Self {
         let len = records.len();
         let mut bytes = 0;
@@ -86,6 +82,7 @@ impl Records {
             bytes += records.iter().map(weigh).sum::<u64>();
             (records[0].key().clone(), Node::Leaf(records))
         });
+
         while level.len() > 1 {
             level = fill_nodes(level.into_iter(), |nodes| {
                 let lowest = nodes[0].0.clone();
@@ -94,15 +91,17 @@ impl Records {
                 (lowest, Node::Branch(Branch { bounds, records: count_records(&children), children }))
             });
         }
+
         level.pop().map_or_else(Self::default, |(_, root)| Self { root, len, bytes })
     }
 
     pub(crate) fn get(&self, key: &Key) -> Option<&Content> {
-        reads::note(false, key.as_bytes());
+        reads::record_read(false, key.as_bytes());
+
         let mut node = &*self.root;
         loop {
             match node {
-                Node::Leaf(records) => return find(records, key).ok().and_then(|at| records.get(at)),
+                Node::Leaf(records) => return find(records, key).ok().and_then(|index| records.get(index)),
                 Node::Branch(branch) => node = branch.children.get(branch.child_index(key))?,
             }
         }
@@ -119,14 +118,16 @@ impl Records {
     /// Adds a record, or replaces the one with the same key.
     pub(crate) fn insert(&mut self, content: Content) {
         self.bytes += weigh(&content);
-        let (before, split) = insert(Arc::make_mut(&mut self.root), content);
+        let (previous, split) = insert(Arc::make_mut(&mut self.root), content);
+
         if let Some((bound, upper)) = split {
             let children = vec![self.root.clone(), upper];
             let records = count_records(&children);
             self.root = Arc::new(Node::Branch(Branch { bounds: Arc::new(vec![bound]), children, records }));
         }
-        match before {
-            Some(before) => self.bytes -= weigh(&before),
+
+        match previous {
+            Some(previous) => self.bytes -= weigh(&previous),
             None => self.len += 1,
         }
     }
@@ -134,11 +135,12 @@ impl Records {
     pub(crate) fn remove(&mut self, key: &Key) -> Option<Content> {
         // Check first that the record exists. Otherwise the removal of a missing one would copy nodes.
         self.get(key)?;
-        let before = remove(Arc::make_mut(&mut self.root), key)?;
+
+        let previous = remove(Arc::make_mut(&mut self.root), key)?;
         self.shrink();
         self.len -= 1;
-        self.bytes -= weigh(&before);
-        Some(before)
+        self.bytes -= weigh(&previous);
+        Some(previous)
     }
 
     /// Replaces a root that has a single child with that child.
@@ -163,13 +165,13 @@ impl Records {
         RecordIter::from(&self.root, Bound::Unbounded)
     }
 
-    /// Returns the records whose keys start with `prefix`. With `after`, it starts behind that key.
+    /// Returns the records whose keys start with `prefix`. With `after`, it starts after that key.
     pub(crate) fn scan<'a>(
         &'a self,
         prefix: &'a [u8],
         after: Option<&'a [u8]>,
     ) -> impl Iterator<Item = (&'a Key, &'a Content)> {
-        reads::note(true, prefix);
+        reads::record_read(true, prefix);
         let start = match after {
             Some(after) if after >= prefix => Bound::Excluded(after),
             _ => Bound::Included(prefix),
@@ -177,7 +179,7 @@ impl Records {
         RecordIter::from(&self.root, start).take_while(move |(key, _)| key.as_bytes().starts_with(prefix))
     }
 
-    /// Counts the records from `first` up to just before `end`, without visiting them.
+    /// Counts the records in `first..end` without visiting them.
     pub(crate) fn count_between(&self, first: &Key, end: &Key) -> usize {
         self.root.count_below(end.as_bytes()).saturating_sub(self.root.count_below(first.as_bytes()))
     }
@@ -188,7 +190,7 @@ impl Records {
         prefix: &'a [u8],
         skip: usize,
     ) -> (usize, impl Iterator<Item = (&'a Key, &'a Content)>) {
-        reads::note(true, prefix);
+        reads::record_read(true, prefix);
         let first = self.root.count_below(prefix);
         let end = prefix_end(prefix).map_or(self.len, |end| self.root.count_below(&end));
         let skipped = skip.min(end - first);
@@ -208,7 +210,7 @@ fn weigh(content: &Content) -> u64 {
     content.key().as_bytes().len() as u64 + content.weight()
 }
 
-/// Spreads entries evenly over as few nodes as possible. `build` makes one node, and names the lowest key under it.
+/// Spreads entries evenly over as few nodes as possible. `build` returns one node with its lowest key.
 fn fill_nodes<T>(
     mut entries: impl ExactSizeIterator<Item = T>,
     mut build: impl FnMut(Vec<T>) -> (Key, Node),
@@ -221,8 +223,8 @@ fn fill_nodes<T>(
     nodes.collect()
 }
 
-/// The capacity of a leaf with `len` records. It has room for one more, but never for twice as many, because leaves
-/// take much memory.
+/// The capacity for a leaf with `len` records. Reserves room for an insert but avoids doubling, because leaves use a
+/// lot of memory.
 const fn leaf_capacity(len: usize) -> usize {
     (len + 1).next_multiple_of(4)
 }
@@ -231,33 +233,32 @@ fn count_records(children: &[Arc<Node>]) -> usize {
     children.iter().map(|child| child.records()).sum()
 }
 
-/// The place of a key, or the place where it would have to be inserted.
+/// Returns the index of a key, or `Err` with its insertion point.
 fn find(records: &[Content], key: &Key) -> Result<usize, usize> {
-    // Compare one key after the other. The processor then fetches several records at once, which a binary search would
-    // wait for in turn.
-    let at = records.iter().position(|own| own.key() >= key).unwrap_or(records.len());
-    if records.get(at).is_some_and(|own| own.key() == key) { Ok(at) } else { Err(at) }
+    // Search linearly, so that the CPU fetches several records at once. A binary search would stall on each.
+    let index = records.iter().position(|record| record.key() >= key).unwrap_or(records.len());
+    if records.get(index).is_some_and(|record| record.key() == key) { Ok(index) } else { Err(index) }
 }
 
 fn insert(node: &mut Node, content: Content) -> (Option<Content>, Split) {
     match node {
         Node::Leaf(records) => match find(records, content.key()) {
-            Ok(at) => (Some(std::mem::replace(&mut records[at], content)), None),
-            Err(at) => {
+            Ok(index) => (Some(std::mem::replace(&mut records[index], content)), None),
+            Err(index) => {
                 records.reserve_exact(leaf_capacity(records.len()) - records.len());
-                records.insert(at, content);
+                records.insert(index, content);
                 (None, split_leaf(records))
             }
         },
         Node::Branch(branch) => {
-            let at = branch.child_index(content.key());
-            let (before, split) = insert(Arc::make_mut(&mut branch.children[at]), content);
+            let index = branch.child_index(content.key());
+            let (previous, split) = insert(Arc::make_mut(&mut branch.children[index]), content);
             if let Some((bound, upper)) = split {
-                Arc::make_mut(&mut branch.bounds).insert(at, bound);
-                branch.children.insert(at + 1, upper);
+                Arc::make_mut(&mut branch.bounds).insert(index, bound);
+                branch.children.insert(index + 1, upper);
             }
-            branch.records += usize::from(before.is_none());
-            (before, branch.split())
+            branch.records += usize::from(previous.is_none());
+            (previous, branch.split())
         }
     }
 }
@@ -266,13 +267,13 @@ fn insert(node: &mut Node, content: Content) -> (Option<Content>, Split) {
 /// [`Branch::rebalance_child`].
 fn remove(node: &mut Node, key: &Key) -> Option<Content> {
     match node {
-        Node::Leaf(records) => find(records, key).ok().map(|at| records.remove(at)),
+        Node::Leaf(records) => find(records, key).ok().map(|index| records.remove(index)),
         Node::Branch(branch) => {
-            let at = branch.child_index(key);
-            let before = remove(Arc::make_mut(&mut branch.children[at]), key);
-            branch.records -= usize::from(before.is_some());
-            branch.rebalance_child(at);
-            before
+            let index = branch.child_index(key);
+            let previous = remove(Arc::make_mut(&mut branch.children[index]), key);
+            branch.records -= usize::from(previous.is_some());
+            branch.rebalance_child(index);
+            previous
         }
     }
 }
@@ -281,6 +282,7 @@ fn split_leaf(records: &mut Vec<Content>) -> Split {
     if records.len() <= NODE_MAX {
         return None;
     }
+
     let upper = records.split_off(records.len() / 2);
     records.shrink_to_fit();
     let bound = upper.first()?.key().clone();
@@ -297,31 +299,33 @@ impl Branch {
         if self.children.len() <= NODE_MAX {
             return None;
         }
+
         let half = self.children.len() / 2;
         let children = self.children.split_off(half);
         let bounds = Arc::make_mut(&mut self.bounds);
         let upper = bounds.split_off(half);
         // The key between the two halves moves up to the parent.
         let bound = bounds.pop()?;
+
         let records = count_records(&children);
         self.records -= records;
         Some((bound, Arc::new(Node::Branch(Self { bounds: Arc::new(upper), children, records }))))
     }
 
-    /// Removes the child at `at` if it is empty, and joins it to a neighbour if it is small.
-    fn rebalance_child(&mut self, at: usize) {
-        let len = self.children[at].len();
+    /// Removes the child at `index` if it is empty, or merges it with a sibling if it is small.
+    fn rebalance_child(&mut self, index: usize) {
+        let len = self.children[index].len();
         if len == 0 {
-            self.children.remove(at);
+            self.children.remove(index);
             if !self.bounds.is_empty() {
-                Arc::make_mut(&mut self.bounds).remove(at.saturating_sub(1));
+                Arc::make_mut(&mut self.bounds).remove(index.saturating_sub(1));
             }
-        } else if len < NODE_SMALL && self.children.len() > 1 {
-            let left = at.saturating_sub(1);
-            if self.children[left].len() + self.children[left + 1].len() <= NODE_JOINED {
+        } else if len < MERGE_THRESHOLD && self.children.len() > 1 {
+            let left = index.saturating_sub(1);
+            if self.children[left].len() + self.children[left + 1].len() <= MERGED_NODE_MAX {
                 let bound = Arc::make_mut(&mut self.bounds).remove(left);
                 let right = self.children.remove(left + 1);
-                Arc::make_mut(&mut self.children[left]).join(bound, Arc::unwrap_or_clone(right));
+                Arc::make_mut(&mut self.children[left]).merge(bound, Arc::unwrap_or_clone(right));
             }
         }
     }
@@ -349,19 +353,21 @@ impl Node {
         let mut node = self;
         loop {
             match node {
-                Self::Leaf(records) => return below + records.partition_point(|own| own.key().as_bytes() < start),
+                Self::Leaf(records) => {
+                    return below + records.partition_point(|record| record.key().as_bytes() < start);
+                }
                 Self::Branch(branch) => {
-                    let at = branch.bounds.partition_point(|bound| bound.as_bytes() <= start);
-                    below += count_records(&branch.children[..at]);
-                    let Some(child) = branch.children.get(at) else { return below };
+                    let index = branch.bounds.partition_point(|bound| bound.as_bytes() <= start);
+                    below += count_records(&branch.children[..index]);
+                    let Some(child) = branch.children.get(index) else { return below };
                     node = child;
                 }
             }
         }
     }
 
-    /// Appends the right neighbour. `bound` is the key that separated the two.
-    fn join(&mut self, bound: Key, right: Self) {
+    /// Appends the right sibling. `bound` is the key that separated the two.
+    fn merge(&mut self, bound: Key, right: Self) {
         match (self, right) {
             (Self::Leaf(records), Self::Leaf(mut more)) => records.append(&mut more),
             (Self::Branch(branch), Self::Branch(mut more)) => {
@@ -371,15 +377,14 @@ impl Node {
                 branch.children.append(&mut more.children);
                 branch.records += more.records;
             }
-            // This cannot happen, because neighbours have the same depth.
+            // Unreachable: siblings have the same depth.
             (Self::Leaf(_), Self::Branch(_)) | (Self::Branch(_), Self::Leaf(_)) => {}
         }
     }
 }
 
 impl Clone for Node {
-    /// A leaf is copied so that it can be changed, mostly by adding a record. Reserve room for that, or the records
-    /// would be copied twice.
+    /// Leaves are mostly cloned for an insert, so reserve room for it to avoid a second copy.
     fn clone(&self) -> Self {
         match self {
             Self::Leaf(records) => {
@@ -393,36 +398,37 @@ impl Clone for Node {
     }
 }
 
-/// An iterator over the records by rising key.
+/// Iterates over records in key order.
 struct RecordIter<'a> {
-    /// For each branch on the path to the current leaf, the children that are still to come.
+    /// The unvisited children of each branch on the path to the current leaf.
     above: Vec<slice::Iter<'a, Arc<Node>>>,
     leaf: slice::Iter<'a, Content>,
 }
 
 impl<'a> RecordIter<'a> {
     fn from(root: &'a Node, start: Bound<&[u8]>) -> Self {
-        let before = |key: &Key| match start {
+        let is_before_start = |key: &Key| match start {
             Bound::Included(start) => key.as_bytes() < start,
             Bound::Excluded(start) => key.as_bytes() <= start,
             Bound::Unbounded => false,
         };
+
         let mut above = Vec::new();
         let mut node = root;
         loop {
             match node {
                 Node::Leaf(records) => {
-                    let leaf = records[records.partition_point(|own| before(own.key()))..].iter();
+                    let leaf = records[records.partition_point(|record| is_before_start(record.key()))..].iter();
                     return Self { above, leaf };
                 }
                 Node::Branch(branch) => {
-                    let at = match start {
+                    let index = match start {
                         Bound::Included(start) | Bound::Excluded(start) => {
                             branch.bounds.partition_point(|bound| bound.as_bytes() <= start)
                         }
                         Bound::Unbounded => 0,
                     };
-                    let mut children = branch.children[at..].iter();
+                    let mut children = branch.children[index..].iter();
                     let Some(child) = children.next() else { return Self { above, leaf: [].iter() } };
                     above.push(children);
                     node = child;
@@ -431,7 +437,7 @@ impl<'a> RecordIter<'a> {
         }
     }
 
-    /// Starts behind the first `skip` records.
+    /// Starts after the first `skip` records.
     fn skipping(root: &'a Node, mut skip: usize) -> Self {
         let mut above = Vec::new();
         let mut node = root;
@@ -440,12 +446,13 @@ impl<'a> RecordIter<'a> {
                 Node::Leaf(records) => return Self { above, leaf: records.get(skip..).unwrap_or_default().iter() },
                 Node::Branch(branch) => {
                     let mut children = branch.children.iter();
-                    let child = children.find(|child| {
-                        let within = skip < child.records();
-                        skip -= if within { 0 } else { child.records() };
-                        within
-                    });
-                    let Some(child) = child else { return Self { above, leaf: [].iter() } };
+                    let child = loop {
+                        let Some(child) = children.next() else { return Self { above, leaf: [].iter() } };
+                        if skip < child.records() {
+                            break child;
+                        }
+                        skip -= child.records();
+                    };
                     above.push(children);
                     node = child;
                 }
@@ -500,7 +507,7 @@ mod tests {
         u16::from_be_bytes([key[0], key[1]])
     }
 
-    fn held(content: Option<&Content>) -> Option<&[u8]> {
+    fn inline_bytes(content: Option<&Content>) -> Option<&[u8]> {
         content.and_then(Content::inline)
     }
 
@@ -509,9 +516,10 @@ mod tests {
     }
 
     /// Checks invariants 1 to 3, and that all leaves have the same depth, which it returns.
-    fn check(node: &Node, low: Option<&Key>, high: Option<&Key>, root: bool) -> usize {
+    fn check_invariants(node: &Node, low: Option<&Key>, high: Option<&Key>, root: bool) -> usize {
         assert!(root || node.len() > 0);
         assert!(node.len() <= NODE_MAX);
+
         match node {
             Node::Leaf(records) => {
                 assert!(records.is_sorted_by(|one, next| one.key() < next.key()));
@@ -526,10 +534,11 @@ mod tests {
             Node::Branch(branch) => {
                 assert_eq!(branch.bounds.len() + 1, branch.children.len());
                 assert_eq!(branch.records, count_records(&branch.children));
-                let bound = |at: usize| branch.bounds.get(at);
-                let depths = branch.children.iter().enumerate().map(|(at, child)| {
-                    let low = if at == 0 { low } else { bound(at - 1) };
-                    check(child, low, bound(at).or(high), false)
+
+                let bound = |index: usize| branch.bounds.get(index);
+                let depths = branch.children.iter().enumerate().map(|(index, child)| {
+                    let low = if index == 0 { low } else { bound(index - 1) };
+                    check_invariants(child, low, bound(index).or(high), false)
                 });
                 let depths: Vec<_> = depths.collect();
                 assert!(depths.iter().all(|depth| *depth == depths[0]));
@@ -548,35 +557,40 @@ mod tests {
     }
 
     #[test]
-    fn records_stay_shallow_while_filled_in_any_order_and_emptied_again() {
+    fn tree_stays_shallow_after_inserts_and_deletes() {
         for spread in [1, 40_503] {
             let mut records = filled(20_000, spread);
             assert_eq!((records.len(), records.bytes()), (20_000, 80_000));
-            assert!(check(&records.root, None, None, true) <= 4);
+            assert!(check_invariants(&records.root, None, None, true) <= 4);
+
             for number in 0..19_990_u16 {
                 records.set(key(number.wrapping_mul(spread)), None);
             }
-            assert!(check(&records.root, None, None, true) <= 2, "joins make it shallow again");
+            assert!(check_invariants(&records.root, None, None, true) <= 2, "joins make it shallow again");
             assert_eq!((records.len(), records.bytes()), (10, 40));
         }
     }
 
     #[test]
-    fn records_old_clones_keep_what_they_held() {
+    fn clone_is_unaffected_by_later_writes() {
         let mut records = filled(1000, 1);
         let old = records.clone();
+
         for number in 0..1000 {
             records.set(key(number), (number % 2 == 0).then(|| Bytes::from_static(b"new")));
         }
+
         assert_eq!((old.len(), records.len()), (1000, 500));
-        assert!((0..1000_u16).all(|number| held(old.get(&key(number))).unwrap()[..] == number.to_be_bytes()));
+        assert!((0..1000_u16).all(|number| inline_bytes(old.get(&key(number))).unwrap()[..] == number.to_be_bytes()));
     }
 
     #[test]
-    fn records_deleting_what_is_not_there_copies_nothing() {
+    fn removing_missing_key_copies_no_nodes() {
         let mut records = filled(1000, 1);
         let old = records.clone();
+
         records.set(key(5000), None);
+
         assert!(Arc::ptr_eq(&records.root, &old.root));
     }
 
@@ -584,32 +598,38 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(48))]
 
         #[test]
-        fn records_agree_with_an_ordered_map(
+        fn records_match_btree_map_model(
             steps in proptest::collection::vec((0_u16..600, any::<bool>()), 0..3000),
             prefix in proptest::collection::vec(any::<u8>(), 0..2),
             after in 0_u16..700,
         ) {
-            let (mut records, mut plain) = (Records::default(), BTreeMap::new());
-            let mut kept = Vec::new();
-            for (place, (number, there)) in steps.iter().enumerate() {
-                let value = there.then(|| Bytes::copy_from_slice(&place.to_be_bytes()));
+            let mut records = Records::default();
+            let mut model = BTreeMap::new();
+            let mut snapshots = Vec::new();
+
+            for (step, (number, is_put)) in steps.iter().enumerate() {
+                let value = is_put.then(|| Bytes::copy_from_slice(&step.to_be_bytes()));
                 records.set(key(*number), value.clone());
                 match value {
-                    Some(value) => drop(plain.insert(key(*number), value)),
-                    None => drop(plain.remove(&key(*number))),
+                    Some(value) => drop(model.insert(key(*number), value)),
+                    None => drop(model.remove(&key(*number))),
                 }
                 // Clone now and then, so that both shared and unshared nodes are written to.
-                if place % 97 == 0 {
-                    kept.push((records.clone(), plain.clone()));
+                if step % 97 == 0 {
+                    snapshots.push((records.clone(), model.clone()));
                 }
             }
-            kept.push((Records::from_sorted(records.iter().map(|(_, content)| content.clone()).collect::<Vec<_>>().into_iter()), plain.clone()));
-            kept.push((records, plain));
-            for (records, plain) in &kept {
-                check(&records.root, None, None, true);
-                prop_assert_eq!(records.len(), plain.len());
-                let all = plain.iter().map(|(key, value)| (key, &value[..]));
+
+            let sorted: Vec<_> = records.iter().map(|(_, content)| content.clone()).collect();
+            snapshots.push((Records::from_sorted(sorted.into_iter()), model.clone()));
+            snapshots.push((records, model));
+
+            for (records, model) in &snapshots {
+                check_invariants(&records.root, None, None, true);
+                prop_assert_eq!(records.len(), model.len());
+                let all = model.iter().map(|(key, value)| (key, &value[..]));
                 prop_assert!(bytes(records.iter()).eq(all.clone()));
+
                 let after = key(after);
                 let after = after.as_bytes();
                 let scanned = all.filter(|(key, _)| key.as_bytes().starts_with(&prefix));
@@ -619,8 +639,13 @@ mod tests {
                     prop_assert_eq!(skipped, skip.min(scanned.clone().count()));
                     prop_assert!(bytes(rest).eq(scanned.clone().skip(skip)));
                 }
-                prop_assert!(bytes(records.scan(&prefix, Some(after))).eq(scanned.filter(|(key, _)| key.as_bytes() > after)));
-                prop_assert!((0..700_u16).all(|number| held(records.get(&key(number))) == plain.get(&key(number)).map(|value| &value[..])));
+                let expected = scanned.filter(|(key, _)| key.as_bytes() > after);
+                prop_assert!(bytes(records.scan(&prefix, Some(after))).eq(expected));
+
+                for number in 0..700_u16 {
+                    let expected = model.get(&key(number)).map(|value| &value[..]);
+                    prop_assert_eq!(inline_bytes(records.get(&key(number))), expected);
+                }
             }
         }
     }

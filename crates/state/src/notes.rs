@@ -1,7 +1,6 @@
-//! Notes of calls that produced no command: reads by known callers, and calls that a control node rejected before it
-//! made a command.
+//! Audit notes for API calls that produce no command: authenticated reads, and requests rejected before proposal.
 //!
-//! Each control node counts similar calls together and stores its notes in a hash chain of its own.
+//! Each control node aggregates similar calls, and stores the resulting notes in its own hash chain.
 //! [`CommandBody::NoteCalls`](crate::CommandBody::NoteCalls) then copies a note into the audit log, so one command
 //! covers many calls.
 
@@ -10,22 +9,22 @@ use types::{AccountId, Hash, NodeId, PrincipalName, StoreId, TokenId, UnixMillis
 
 use crate::{RejectionKind, digest::hash_parts, format::stored};
 
-/// The most rows in one note.
+/// Maximum number of rows in one note.
 pub const NOTE_ROWS_MAX: usize = 256;
-/// The most bytes in each text of a row.
+/// Maximum length of each string in a row.
 pub const NOTE_TEXT_BYTES_MAX: usize = 128;
 
 /// The calls that one control node saw in a period of time. Notes are numbered and chained by hashes, so a missing note
 /// is noticed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CallNotes {
-    /// Counts the node's notes from 1. A gap means that the node had no room to store a note.
+    /// The node's sequence number, starting at 1. A gap means that the node had no space to store a note.
     pub number: u64,
     /// The hash of the node's previous note; [`Hash::ZERO`] for the first.
     pub previous: Hash,
-    /// Similar calls, counted together. There are at most [`NOTE_ROWS_MAX`] rows.
+    /// Aggregated calls, in at most [`NOTE_ROWS_MAX`] rows.
     pub rows: Vec<CallRow>,
-    /// How many calls are missing: those that found no free row, and those in dropped notes.
+    /// The number of calls omitted because the rows were full or a note was dropped.
     pub left_out: u64,
 }
 stored!(CallNotes, "a note of calls");
@@ -39,7 +38,7 @@ pub struct CallRow {
     /// The account that the calls were about, if it was known.
     pub account: Option<AccountId>,
     pub store: Option<StoreId>,
-    /// Why the calls were rejected; `None` if they were answered.
+    /// Why the calls were rejected; `None` if they succeeded.
     pub rejected: Option<RejectionKind>,
     pub count: u64,
     /// The times of the first and the last call, by the node's clock.
@@ -62,7 +61,7 @@ impl CallNotes {
         hash_parts("cinnabar note of calls v1", &[stored])
     }
 
-    /// Checks that the number of rows and the lengths of texts are within their bounds.
+    /// Returns whether the row count and string lengths are within their limits.
     pub fn is_within_bounds(&self) -> bool {
         let fits =
             |row: &CallRow| [&row.call, &row.peer, &row.request].iter().all(|text| text.len() <= NOTE_TEXT_BYTES_MAX);

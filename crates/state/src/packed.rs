@@ -7,9 +7,9 @@ use std::fmt;
 
 use serde::{Deserializer, Serializer, de};
 
-struct Visit<T>(fn(&[u8]) -> Result<T, String>);
+struct BytesVisitor<T>(fn(&[u8]) -> Result<T, String>);
 
-impl<'de, T> de::Visitor<'de> for Visit<T> {
+impl<'de, T> de::Visitor<'de> for BytesVisitor<T> {
     type Value = T;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -23,14 +23,14 @@ impl<'de, T> de::Visitor<'de> for Visit<T> {
 
 /// For fields of type `Vec<u8>`.
 pub(crate) mod vec {
-    use super::{Deserializer, Serializer, Visit};
+    use super::{BytesVisitor, Deserializer, Serializer};
 
     pub(crate) fn serialize<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_bytes(bytes)
     }
 
     pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>, D::Error> {
-        deserializer.deserialize_bytes(Visit(|bytes| Ok(bytes.to_vec())))
+        deserializer.deserialize_bytes(BytesVisitor(|bytes| Ok(bytes.to_vec())))
     }
 }
 
@@ -38,14 +38,14 @@ pub(crate) mod vec {
 pub(crate) mod sealed {
     use types::SealedValue;
 
-    use super::{Deserializer, Serializer, Visit};
+    use super::{BytesVisitor, Deserializer, Serializer};
 
     pub(crate) fn serialize<S: Serializer>(sealed: &SealedValue, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_bytes(sealed.as_bytes())
     }
 
     pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<SealedValue, D::Error> {
-        deserializer.deserialize_bytes(Visit(|bytes| {
+        deserializer.deserialize_bytes(BytesVisitor(|bytes| {
             SealedValue::from_bytes(bytes.to_vec()).map_err(|error| error.to_string())
         }))
     }
@@ -55,7 +55,7 @@ pub(crate) mod sealed {
 pub(crate) mod versions {
     use types::{UnixMillis, ValueId, Version};
 
-    use super::{Deserializer, Serializer, Visit};
+    use super::{BytesVisitor, Deserializer, Serializer};
     use crate::record::VersionEntry;
 
     const ENTRY_BYTES: usize = 32;
@@ -71,33 +71,33 @@ pub(crate) mod versions {
     }
 
     pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<VersionEntry>, D::Error> {
-        deserializer.deserialize_bytes(Visit(|bytes| {
+        deserializer.deserialize_bytes(BytesVisitor(|bytes| {
             let (entries, rest) = bytes.as_chunks::<ENTRY_BYTES>();
             if !rest.is_empty() {
                 return Err("a version is truncated".to_owned());
             }
+
             // Leave room for one more: most records are decoded so that a version can be added.
             let mut versions = Vec::with_capacity(entries.len() + 1);
-            versions.extend(entries.iter().map(entry));
+            versions.extend(entries.iter().map(read_entry));
             Ok(versions)
         }))
     }
 
     #[inline]
-    fn entry(bytes: &[u8; ENTRY_BYTES]) -> VersionEntry {
-        let [version, created] = [0, 24].map(|at| number(bytes, at));
-        let value_id = &bytes[8..24];
-        let mut id = [0; 16];
-        id.copy_from_slice(value_id);
+    fn read_entry(bytes: &[u8; ENTRY_BYTES]) -> VersionEntry {
+        let mut value_id = [0; 16];
+        value_id.copy_from_slice(&bytes[8..24]);
+
         VersionEntry {
-            version: Version::new(version),
-            value_id: ValueId::from_bytes(id),
-            created: UnixMillis::new(created),
+            version: Version::new(read_u64(bytes, 0)),
+            value_id: ValueId::from_bytes(value_id),
+            created: UnixMillis::new(read_u64(bytes, 24)),
         }
     }
 
     #[inline]
-    fn number(bytes: &[u8; ENTRY_BYTES], at: usize) -> u64 {
+    fn read_u64(bytes: &[u8; ENTRY_BYTES], at: usize) -> u64 {
         let mut number = [0; 8];
         number.copy_from_slice(&bytes[at..at + 8]);
         u64::from_be_bytes(number)

@@ -1,17 +1,16 @@
 //! The propagated part of the state, which control nodes and edges both hold.
 //!
-//! It has the records, a tree of [hash buckets](buckets) over them, and the head of the chain of change sets. The root
-//! of the tree is the state root. `apply` moves the state of a control node forward, and [`Propagated::accept`] moves
-//! that of an edge, with the same change sets.
+//! It consists of the records, a Merkle tree of [hash buckets](buckets) whose root is the state root, and the head of
+//! the change set chain. The same change sets advance it through `apply` on control nodes, and through
+//! [`Propagated::accept`] on edges.
 //!
 //! **Invariants**
 //! 1. The state root depends on the records alone, and not on the order of the changes that led to them.
 //! 2. A change set is accepted as a whole or rejected as a whole.
 //! 3. Readers treat records that are marked as deleting as gone.
 //!
-//! Edges give their state a backend for [`LargeValues`]. It then holds only references to sealed values above a bound
-//! (see `large.rs`). Control nodes hold everything in memory, because `apply` must not read a disk. Quotas limit how
-//! much that is.
+//! Edges offload large sealed values to a [`LargeValues`] backend (see `large.rs`). Control nodes hold everything in
+//! memory, bounded by quotas, because `apply` must not read from disk.
 //!
 //! **Concurrency**: A clone is cheap, because it shares all records with the original.
 
@@ -86,7 +85,7 @@ impl Propagated {
         Self { backend: self.backend.clone(), ..Self::empty() }
     }
 
-    /// Returns a record in the way in which this state holds it: a large value moves to the backend.
+    /// Prepares a record for this state by moving a large value to the backend.
     pub fn hold(&self, content: Content) -> Content {
         content.moved_to(self.backend.as_ref())
     }
@@ -113,13 +112,13 @@ impl Propagated {
         self.head
     }
 
-    /// The root of the Merkle tree over all records. The first call after a change hashes the buckets that have
-    /// changed, for all clones.
+    /// The root of the Merkle tree over all records. The first call after a change rehashes the modified buckets, and
+    /// all clones share the result.
     pub fn state_root(&self) -> Hash {
         self.buckets.state_root()
     }
 
-    /// The memory for all keys and values, without the map around them. A value that is stored elsewhere counts as
+    /// The size of all keys and values, excluding map overhead. An offloaded value counts as
     /// [`LARGE_VALUE_WEIGHT`](crate::LARGE_VALUE_WEIGHT).
     pub const fn bytes(&self) -> u64 {
         self.records.bytes()
@@ -137,12 +136,12 @@ impl Propagated {
         self.records.get(key)
     }
 
-    /// Records whose keys start with `prefix`, by rising key.
+    /// Records whose keys start with `prefix`, sorted by key.
     pub fn scan<'a>(&'a self, prefix: &'a Prefix) -> impl Iterator<Item = (&'a Key, &'a Content)> {
         self.records.scan(prefix.as_bytes(), None)
     }
 
-    /// Like [`Propagated::scan`], but starts behind the key `after`.
+    /// Like [`Propagated::scan`], but starts after the key `after`.
     pub fn scan_after<'a>(
         &'a self,
         prefix: &'a Prefix,
@@ -160,7 +159,7 @@ impl Propagated {
         self.records.scan_skipping(prefix.as_bytes(), skip)
     }
 
-    /// All records, by rising key.
+    /// All records, sorted by key.
     pub fn records(&self) -> impl Iterator<Item = (&Key, &Content)> {
         self.records.iter()
     }
@@ -191,21 +190,20 @@ impl Propagated {
         self.head = head;
     }
 
-    /// Applies a change set that was checked, or that `apply` has just made.
+    /// Applies a change set that has been verified, or that `apply` has just produced.
     pub(crate) fn advance(&mut self, set: &ChangeSet) {
         for change in &set.changes {
-            self.change(
-                &change.key,
-                change.value.clone().map(|value| Content::new(&change.key, value, self.backend.as_ref())),
-            );
+            let content = change.value.clone().map(|value| Content::new(&change.key, value, self.backend.as_ref()));
+            self.change(&change.key, content);
         }
+
         let header = &set.header;
         self.head = ChainHead { chain: header.chain, position: header.position, hash: set.hash, time: header.time };
     }
 
     /// Sets the record under `key`. `None` removes it.
     fn change(&mut self, key: &Key, content: Option<Content>) {
-        self.changed.note(key);
+        self.changed.record_change(key);
         if let Some(content) = content {
             self.buckets.bucket_mut(content.bucket()).insert(content.clone());
             self.records.insert(content);

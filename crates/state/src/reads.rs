@@ -1,15 +1,15 @@
-//! Notes which records a query reads: to keep its result for as long as they stay the same ([`Basis`](crate::Basis)),
-//! and for tests that compare two queries. A thread that notes nothing pays a nanosecond for each read.
+//! Traces which records a query reads, for cache invalidation ([`Basis`](crate::Basis)) and for tests that compare two
+//! queries. With tracing off, the overhead is about a nanosecond per read.
 
 use std::{
     cell::{Cell, RefCell},
     hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
 };
 
-/// One look into the state.
+/// One traced read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Read {
-    /// It listed all records with a prefix, and did not ask for a single one.
+    /// Whether this was a prefix scan instead of a point read.
     pub is_scan: bool,
     /// The first byte of the key or prefix.
     pub keyspace: u8,
@@ -17,38 +17,38 @@ pub struct Read {
 }
 
 thread_local! {
-    static IS_NOTING: Cell<bool> = const { Cell::new(false) };
-    static NOTED: RefCell<Vec<Read>> = const { RefCell::new(Vec::new()) };
+    static IS_TRACING: Cell<bool> = const { Cell::new(false) };
+    static TRACED_READS: RefCell<Vec<Read>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Ends the noting, also if the query panics.
-struct Noting;
+/// Stops tracing on drop, even if the query panics.
+struct TraceGuard;
 
-impl Drop for Noting {
+impl Drop for TraceGuard {
     fn drop(&mut self) {
-        IS_NOTING.set(false);
+        IS_TRACING.set(false);
     }
 }
 
-/// Runs `query`, and returns its result with every read that it did on this thread. Queries that are noted do not nest.
+/// Runs `query`, and returns its result with all its reads on this thread. Calls must not be nested.
 pub fn trace_reads<T>(query: impl FnOnce() -> T) -> (T, Vec<Read>) {
-    NOTED.with_borrow_mut(Vec::clear);
-    IS_NOTING.set(true);
-    let noting = Noting;
+    TRACED_READS.with_borrow_mut(Vec::clear);
+    IS_TRACING.set(true);
+    let guard = TraceGuard;
     let result = query();
-    drop(noting);
-    (result, NOTED.take())
+    drop(guard);
+    (result, TRACED_READS.take())
 }
 
 #[inline]
-pub(crate) fn note(is_scan: bool, key: &[u8]) {
-    if IS_NOTING.get() {
+pub(crate) fn record_read(is_scan: bool, key: &[u8]) {
+    if IS_TRACING.get() {
         let read = Read { is_scan, keyspace: key.first().copied().unwrap_or_default(), hash: hash_of(key) };
-        NOTED.with_borrow_mut(|noted| noted.push(read));
+        TRACED_READS.with_borrow_mut(|reads| reads.push(read));
     }
 }
 
-/// Returns the same number for the same key as long as the process runs.
+/// Hashes a key. The result is stable for the lifetime of the process.
 pub(crate) fn hash_of(key: &[u8]) -> u64 {
     BuildHasherDefault::<DefaultHasher>::default().hash_one(key)
 }

@@ -1,4 +1,4 @@
-//! The records that keys lead to. Each is stored as one format byte and its fields as postcard.
+//! The record types. Each is stored as one format byte, followed by its fields as postcard.
 
 mod access;
 mod control;

@@ -1,21 +1,24 @@
-//! A rejection says why a command was not carried out. It is data: a kind, the number of a [`Reason`], and arguments.
+//! A rejection explains why a command failed, as structured data: a kind, the number of a [`Reason`], and arguments.
 //!
-//! | kind | reason | arguments | today's wording |
-//! |---|---|---|---|
-//! | `precondition` | 106, `store_not_empty` | `store` = `web` | the store web is not empty; delete its secrets first, or use force |
+//! | part | example |
+//! |---|---|
+//! | kind | `precondition` |
+//! | reason | 106, `store_not_empty` |
+//! | arguments | `store` = `web` |
+//! | current wording | the store web is not empty; delete its secrets first, or use force |
 //!
-//! A rejection is part of the replicated result. The audit chain hashes it, nodes remember it for retries, and the
-//! leader sends it to the node that took the request. Since feature level 8 the wording is in none of these, so it can
-//! change with any build.
+//! A rejection is part of the replicated result. The audit chain hashes it, nodes cache it for retries, and the leader
+//! sends it to the node that received the request. Since feature level 8, none of these include the wording, so any
+//! build can change it.
 //!
 //! Below level 8, nodes store and send a sentence instead. Those sentences are frozen, and [`Rejection::with_reason`]
-//! turns one back into its reason. So callers get the same answer at every level, even if the leader runs an older
-//! build.
+//! parses one back into its reason. Callers therefore get the same response at every level, even if the leader runs an
+//! older build.
 //!
 //! | form | bytes, as postcard |
 //! |---|---|
-//! | sentence | the kind's place, the sentence |
-//! | reason | 64 + the kind's place, the number, the arguments as a map from name to text |
+//! | sentence | the kind's index, the sentence |
+//! | reason | 64 + the kind's index, the number, the arguments as a map from name to text |
 
 mod frozen;
 mod kind;
@@ -32,16 +35,15 @@ use crate::Feature;
 pub use kind::RejectionKind;
 pub use reasons::Reason;
 
-/// The first byte of a stored reason is at least this.
+/// Added to the first byte to distinguish a stored reason from a sentence.
 const REASON_TAG: u8 = 64;
-/// Any rejection has this argument if it is about one binding of a worker.
+/// An extra argument on any rejection that concerns one binding of a worker.
 const WORKER_BINDING: &str = "worker_binding";
 
 /// The arguments of a reason, by name. They hold names, ids and numbers, but never values.
 pub type Arguments = BTreeMap<String, String>;
 
-/// The response to a command that was not carried out. No part of the command has taken effect. `Display` words it for
-/// people.
+/// The response to a failed command. No part of the command has taken effect. `Display` renders the error message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rejection {
     pub kind: RejectionKind,
@@ -60,7 +62,7 @@ impl Rejection {
     }
 
     /// Returns the stable name of the reason, and its arguments. A rejection that is stored as a sentence has neither.
-    /// A reason of a newer build has its number for a name.
+    /// An unknown reason from a newer build is named by its number.
     pub fn reason(&self) -> Option<(String, &Arguments)> {
         let Form::Reason(number, arguments) = &self.form else { return None };
         Some((Declaration::find(*number).map_or_else(|| number.to_string(), Declaration::name), arguments))
@@ -74,7 +76,7 @@ impl Rejection {
         frozen::read(sentence).map_or(self, |(number, arguments)| Self::new(kind, number, arguments))
     }
 
-    /// Returns the form in which nodes store and send this rejection while `level` is in force.
+    /// Returns the form in which nodes store and send this rejection while `level` is in effect.
     pub(crate) fn for_level(self, level: FeatureLevel) -> Self {
         match &self.form {
             Form::Reason(number, arguments)
@@ -87,12 +89,12 @@ impl Rejection {
         }
     }
 
-    /// Replaces the kind, for a reason that asks different callers for different reactions.
+    /// Overrides the kind, for a reason that different callers must handle differently.
     pub(crate) fn with_kind(self, kind: RejectionKind) -> Self {
         Self { kind, ..self }
     }
 
-    /// Says which binding of a worker the rejection is about.
+    /// Adds the worker binding that the rejection concerns.
     pub(crate) fn in_worker_binding(mut self, binding: &str) -> Self {
         if let Form::Reason(_, arguments) = &mut self.form {
             arguments.insert(WORKER_BINDING.to_owned(), binding.to_owned());
@@ -107,6 +109,7 @@ impl fmt::Display for Rejection {
             Form::Reason(number, arguments) => (*number, arguments),
             Form::Sentence(sentence) => return f.write_str(sentence),
         };
+
         if let Some(binding) = arguments.get(WORKER_BINDING) {
             write!(f, "the binding {binding}: ")?;
         }
@@ -146,17 +149,18 @@ impl<'de> de::Visitor<'de> for RejectionVisitor {
     }
 
     fn visit_seq<A: de::SeqAccess<'de>>(self, mut fields: A) -> Result<Rejection, A::Error> {
-        let malformed = || de::Error::custom("a refusal is malformed");
+        let malformed = || <A::Error as de::Error>::custom("a refusal is malformed");
         let tag: u8 = fields.next_element()?.ok_or_else(malformed)?;
-        let (place, form) = match tag.checked_sub(REASON_TAG) {
-            Some(place) => (place, fields.next_element()?.map(|(number, arguments)| Form::Reason(number, arguments))),
+        let (kind_index, form) = match tag.checked_sub(REASON_TAG) {
+            Some(kind_index) => {
+                (kind_index, fields.next_element()?.map(|(number, arguments)| Form::Reason(number, arguments)))
+            }
             None => (tag, fields.next_element()?.map(Form::Sentence)),
         };
-        RejectionKind::ALL
-            .get(usize::from(place))
-            .zip(form)
-            .map(|(&kind, form)| Rejection { kind, form })
-            .ok_or_else(malformed)
+
+        let kind = *RejectionKind::ALL.get(usize::from(kind_index)).ok_or_else(malformed)?;
+        let form = form.ok_or_else(malformed)?;
+        Ok(Rejection { kind, form })
     }
 }
 
@@ -176,11 +180,14 @@ impl Declaration {
 
     /// Returns the name that callers see, such as `store_not_empty`.
     pub fn name(&self) -> String {
-        let words = self
-            .variant
-            .chars()
-            .flat_map(|c| c.is_ascii_uppercase().then_some('_').into_iter().chain([c.to_ascii_lowercase()]));
-        words.skip(1).collect()
+        let mut name = String::new();
+        for character in self.variant.chars() {
+            if character.is_ascii_uppercase() && !name.is_empty() {
+                name.push('_');
+            }
+            name.push(character.to_ascii_lowercase());
+        }
+        name
     }
 }
 

@@ -1,14 +1,14 @@
-//! The response to a command that succeeded. It is part of the replicated result, so every node gives the same one.
+//! Responses to successful commands. They are part of the replicated result, so all nodes return the same one.
 
 use serde::{Deserialize, Serialize};
 use types::{AccountId, DekId, NodeId, Position, SecretId, StoreId, TokenId, UnixMillis, Version, WorkerVersionId};
 
 use crate::{JobId, record::BindingTarget};
 
-/// The response to a command that succeeded. A retry with the same request id gets the same answer.
+/// The response to a successful command. A retry with the same request id gets the same response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reply {
-    /// The position at which the effect is in force. Wait until an edge has reached it to see the effect there.
+    /// The position at which the change takes effect. An edge serves the change once it has reached this position.
     pub position: Position,
     pub time: UnixMillis,
     pub body: ReplyBody,
@@ -29,7 +29,7 @@ pub enum ReplyBody {
     SecretsCreated { secrets: Vec<(SecretId, Version)> },
     /// A value was added.
     ValueSet { version: Version },
-    /// The secret has the scopes and comment that were asked for. It may have had them before.
+    /// The secret has the requested scopes and comment, possibly unchanged.
     SecretEdited,
     /// The secrets are deleted. If there is a job, it removes their data in the background.
     SecretsDeleted { job: Option<JobId> },
@@ -45,29 +45,29 @@ pub enum ReplyBody {
     ConsumerTokenCreated { token: TokenId },
     /// A consumer's token was revoked.
     ConsumerTokenRevoked,
-    /// The name is bound to this target. It may have been bound to it before.
+    /// The name is bound to this target, possibly unchanged.
     Bound { target: BindingTarget },
     /// A binding was removed.
     Unbound,
     /// The data key is the current one now.
     DekMinted { dek: DekId },
-    /// This many data keys were wrapped again. The others had moved to another epoch already.
+    /// The number of data keys rewrapped. The others had already moved to another epoch.
     DeksRewrapped { count: u32 },
-    /// The KEK epoch has moved one step on.
+    /// The KEK epoch has advanced by one step.
     KekEpochMoved,
     /// A node was registered.
     NodeRegistered { node: NodeId },
     /// A node was revoked.
     NodeRevoked,
-    /// The signer set is in force.
+    /// The signer set is in effect.
     SignerSetAdopted { version: u32 },
-    /// An operator's token was created.
+    /// An operator token was created.
     OperatorTokenCreated { token: TokenId },
-    /// An operator's token was revoked.
+    /// An operator token was revoked.
     OperatorTokenRevoked,
-    /// The new quota is in force.
+    /// The new quota is in effect.
     QuotaSet,
-    /// The new feature level is in force.
+    /// The new feature level is in effect.
     LevelRaised,
     /// Log time is now the `time` of this reply.
     Ticked,
@@ -98,42 +98,42 @@ pub enum ReplyBody {
     /// The member no longer has the role.
     RoleRevoked,
     /// A new token has replaced the old one. `check` is the start of the new token's hash. Several rolls can keep the
-    /// same id, and `check` tells their answers apart.
+    /// same id, and `check` distinguishes their responses.
     OperatorTokenRolled { token: TokenId, check: u64 },
-    /// The new limits are in force.
+    /// The new limits are in effect.
     LimitsSet,
     /// A deleted secret was undeleted.
     SecretUndeleted { current: Version },
-    /// A deleted secret, or one version of a secret, is destroyed for good.
+    /// A deleted secret, or one version of a secret, was permanently destroyed.
     SecretDestroyed,
     /// The note is in the audit log.
     CallsNoted,
     /// A deleted store was undeleted.
     StoreUndeleted { store: StoreId },
-    /// The store has the scopes that were asked for.
+    /// The store has the requested scopes.
     StoreEdited,
     /// The reads are recorded.
     ReadsNoted,
-    /// A version of a worker is there, by this command or by an earlier one.
+    /// The worker version was created, by this command or an earlier one.
     WorkerUploaded { number: u32 },
-    /// Other versions of a worker answer requests.
+    /// The deployment's versions now serve requests.
     WorkerDeployed,
-    /// A worker is gone, with all its versions.
+    /// A worker was deleted, with all its versions.
     WorkerDeleted,
     /// A worker has these labels and routes.
     WorkerEdited,
     /// The secrets with their current versions, in the order of the command. `modified` is false if no secret got a new
     /// version.
     ValuesSet { values: Vec<(SecretId, Version)>, created: Vec<(SecretId, Version)>, modified: bool },
-    /// This is the newest version of the worker. It may have been that before.
+    /// The worker's newest version, possibly unchanged.
     WorkerChanged { version: WorkerVersionId, number: u32 },
     /// The key domain exists, and its first epoch is active.
     DomainCreated,
-    /// Nodes lock their keys anew, unless they have done so for this time.
+    /// Nodes will rewrap their keys, unless they have already done so for this rotation.
     RootRotationBegun { began: UnixMillis },
     /// No epoch is sealed for a root key file any more.
     RootKeyRetired,
-    /// The new settings of key rotation are in force.
+    /// The new settings of key rotation are in effect.
     KeySettingsChanged,
     /// The leader will replace the KEKs.
     KekRotationRequested,
@@ -141,19 +141,19 @@ pub enum ReplyBody {
     KekRotationFinished,
     /// A job will seal all values again.
     ResealStarted,
-    /// A reseal has moved one step on.
+    /// A reseal has advanced by one step.
     ResealStepped,
     /// This many data keys were deleted.
     UnusedDeksDeleted { count: u32 },
-    /// The state names this backup as the newest, or a newer one.
+    /// This backup, or a newer one, is recorded as the latest.
     BackupNoted,
     /// The code can start a session until this time.
     SignInCodeCreated { expires: UnixMillis },
     /// The code is spent, and the session lasts until this time.
     SessionStarted { expires: UnixMillis },
-    /// The session has ended. It may have ended before.
+    /// The session is closed, by this command or earlier.
     SessionEnded,
-    /// The node has no identity any more. It may have lost it before.
+    /// The node was removed, by this command or earlier.
     NodeRemoved { node: NodeId },
     /// This many former nodes were deleted from the registry.
     NodesUnlisted { count: u32 },
@@ -172,7 +172,7 @@ pub enum ReplyBody {
     IssuersChanged,
     /// The login is valid until this time.
     LoggedIn { expires: UnixMillis },
-    /// Log time was this before it was moved back.
+    /// Log time was moved back. `from` is its previous value.
     TimeReset { from: UnixMillis },
     /// The node will replace its keys when it sees this change.
     NodeKeysRequested { node: NodeId },

@@ -8,7 +8,8 @@
 //! ```text
 //! offset  bytes  content of an encoded signed statement; numbers are big-endian
 //! 0       1      format: 1
-//! 1       1      type: 1 batch, 2 checkpoint, 5 backup, 6 access, 7 revocation (3 is reserved; 4 is in `generation.rs`)
+//! 1       1      type: 1 batch, 2 checkpoint, 5 backup, 6 access, 7 revocation
+//!                (3 is reserved; 4 is in `generation.rs`)
 //! 2       n      fields: cluster 16, chain 4, generation 4, revision 8, hash 32, and then
 //!                batch: state root 32; checkpoint: state root 32, time 8;
 //!                backup: state root 32, header 32
@@ -27,15 +28,15 @@ use crate::record::SignerSetRecord;
 
 /// A type of statement.
 pub trait Statement: Sized + Copy {
-    /// Tells this type from all others in the signed bytes.
+    /// Provides domain separation in the signed bytes.
     const LABEL: &'static str;
-    /// Tells this type from all others in the stored bytes. 3 is free: a type that was never stored had it.
+    /// The type tag in the stored bytes. 3 is unused: it belonged to a type that was never stored.
     const TYPE: u8;
 
     /// Calls `field` with each field's bytes, in order.
     fn fields(&self, field: &mut dyn FnMut(&[u8]));
 
-    /// Reads the fields from stored bytes. Returns `None` if they are cut off.
+    /// Reads the fields from stored bytes. Returns `None` if they are truncated.
     fn read(fields: &mut Fields<'_>) -> Option<Self>;
 
     /// The bytes that are signed.
@@ -57,13 +58,13 @@ fn push_part(bytes: &mut Vec<u8>, part: &[u8]) {
     bytes.extend_from_slice(part);
 }
 
-/// The bytes of a statement that are still to be read.
+/// A cursor over the unread bytes of a statement.
 #[derive(Debug)]
 pub struct Fields<'a>(&'a [u8]);
 
 impl<'a> Fields<'a> {
     /// Checks the format and the type of a stored statement, and returns the rest.
-    pub(crate) const fn behind_header<T: Statement>(bytes: &'a [u8]) -> Result<Self, StatementError> {
+    pub(crate) const fn after_header<T: Statement>(bytes: &'a [u8]) -> Result<Self, StatementError> {
         match bytes {
             [] | [_] => Err(StatementError::Length { bytes: bytes.len() }),
             [1, kind, rest @ ..] if *kind == T::TYPE => Ok(Self(rest)),
@@ -132,8 +133,8 @@ impl Statement for BatchStatement {
     }
 }
 
-/// A batch statement with a time: it states that the state was still this one at that log time. Only checkpoints show
-/// how old a copy is, and renew leases.
+/// A batch statement with a timestamp, attesting that the state was still current at that log time. Only checkpoints
+/// establish a replica's age and renew leases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CheckpointStatement {
     pub cluster: ClusterId,
@@ -143,7 +144,7 @@ pub struct CheckpointStatement {
     pub chain_hash: Hash,
     /// The state root there.
     pub state_root: Hash,
-    /// Log time, as a tick has moved it.
+    /// Log time, as advanced by a tick.
     pub time: UnixMillis,
 }
 
@@ -228,10 +229,9 @@ impl Statement for RevocationStatement {
     }
 }
 
-/// States that the holder of a token may administer the cluster. The offline recovery key signs this when nobody can
-/// get into the cluster any more. It is sent, but never stored. It does not name the cluster, because each cluster is
-/// bootstrapped with its own recovery key. Only a restored copy of a cluster has the same key, and accepts the same
-/// statements.
+/// States that the holder of a token may administer the cluster. The offline recovery key signs this when all operators
+/// are locked out. It is sent, but never stored. It omits the cluster id, because each cluster is bootstrapped with its
+/// own recovery key. Only a restored copy of a cluster has the same key, and accepts the same statements.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AccessStatement {
     pub token: TokenId,
@@ -301,7 +301,7 @@ pub enum StatementError {
 }
 
 impl<T: Statement> Signed<T> {
-    /// Returns the stored bytes, in the layout of the module's header.
+    /// Returns the stored bytes, in the layout described in the module docs.
     pub fn encode(&self) -> Bytes {
         let mut bytes = Vec::with_capacity(256);
         bytes.extend_from_slice(&[1, T::TYPE]);
@@ -315,17 +315,18 @@ impl<T: Statement> Signed<T> {
     /// Decodes stored bytes. This does not verify the signature.
     pub fn decode(bytes: &[u8]) -> Result<Self, StatementError> {
         let length = StatementError::Length { bytes: bytes.len() };
-        let mut fields = Fields::behind_header::<T>(bytes)?;
-        let read = |fields: &mut Fields<'_>| {
-            Some(Self {
-                statement: T::read(fields)?,
-                signer: NodeId::new(fields.u64()?),
-                signer_set: fields.u32()?,
-                signature: fields.take()?,
-            })
-        };
-        let signed = read(&mut fields).ok_or(length)?;
+        let mut fields = Fields::after_header::<T>(bytes)?;
+        let signed = Self::read_fields(&mut fields).ok_or(length)?;
         if fields.is_empty() { Ok(signed) } else { Err(length) }
+    }
+
+    fn read_fields(fields: &mut Fields<'_>) -> Option<Self> {
+        Some(Self {
+            statement: T::read(fields)?,
+            signer: NodeId::new(fields.u64()?),
+            signer_set: fields.u32()?,
+            signature: fields.take()?,
+        })
     }
 }
 
@@ -359,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn signed_round_trips_at_its_stated_length() {
+    fn signed_statement_round_trips_with_documented_length() {
         assert_eq!(Signed::decode(&signed(batch()).encode()), Ok(signed(batch())));
         assert_eq!(Signed::decode(&signed(checkpoint()).encode()), Ok(signed(checkpoint())));
         assert_eq!(signed(batch()).encode().len(), 2 + 96 + 76);
@@ -367,9 +368,10 @@ mod tests {
     }
 
     #[test]
-    fn signed_of_another_type_or_length_rejected() {
+    fn decode_rejects_wrong_type_length_or_format() {
         let bytes = signed(batch()).encode();
         assert_eq!(Signed::<CheckpointStatement>::decode(&bytes), Err(StatementError::Type { got: 1, expected: 2 }));
+
         for length in 0..bytes.len() {
             assert_eq!(
                 Signed::<BatchStatement>::decode(&bytes[..length]),
@@ -377,17 +379,20 @@ mod tests {
                 "{length}"
             );
         }
+
         let mut long = bytes.to_vec();
         long.push(0);
         assert!(Signed::<BatchStatement>::decode(&long).is_err());
+
         long[0] = 2;
         assert_eq!(Signed::<BatchStatement>::decode(&long), Err(StatementError::Newer { got: 2 }));
     }
 
     #[test]
-    fn signing_bytes_differ_by_label_and_every_field() {
+    fn signing_bytes_cover_label_and_every_field() {
         let base = batch().signing_bytes();
         assert!(base.starts_with(b"\0\0\0\x10cinnabar seal v1\0\0\0\x10"));
+
         let others = [
             BatchStatement { cluster: ClusterId::from_bytes([2; 16]), ..batch() },
             BatchStatement { chain: ChainId::new(1), ..batch() },
@@ -399,6 +404,7 @@ mod tests {
         for other in others {
             assert_ne!(other.signing_bytes(), base, "{other:?}");
         }
+
         assert!(!checkpoint().signing_bytes().starts_with(&base));
         assert_eq!(checkpoint().batch(), batch());
     }

@@ -1,5 +1,4 @@
-//! The parts of commands about tokens, issuers and logins. `apply` verifies no signed identity token: the proposer has
-//! done that.
+//! Payloads of commands about tokens, issuers and logins. The proposer verifies JWTs; `apply` does not.
 
 use serde::{Deserialize, Serialize};
 use types::{LogIndex, PrincipalName, TokenId, UnixMillis};
@@ -9,20 +8,20 @@ use crate::{
     record::{Claims, ClientSecret},
 };
 
-/// Says that a valid token has matched a rule.
+/// The proposer's assertion that a valid token matched a rule.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RuleMatch {
     pub rule: RuleRef,
-    /// The [`made`](crate::record::RuleRecord::made) of the rule.
+    /// The rule's [creation index](crate::record::RuleRecord::made).
     pub made: LogIndex,
-    /// The audit log keeps these claims of the token.
+    /// The token's claims, for the audit log.
     pub claims: Claims,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewLogin {
     pub matched: RuleMatch,
-    /// This must be the member that the rule gives.
+    /// Must be the member that the rule maps to.
     pub member: MemberRef,
     pub token: TokenId,
     pub hash: [u8; 32],
@@ -48,7 +47,7 @@ pub enum IssuerEdit {
     IdentifyingClaims(Vec<String>),
 }
 
-/// Decides which roles an operator's token has.
+/// The source of an operator token's roles.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TokenHolder {
     /// The token has the roles that this member has at the moment of use.

@@ -1,7 +1,7 @@
-//! The edits of an account's settings.
+//! Edits to an account's settings.
 //!
-//! [`CommandBody::ChangeAccount`](crate::CommandBody::ChangeAccount) carries a list of them, so a new setting is a new
-//! variant and no new command.
+//! [`CommandBody::ChangeAccount`](crate::CommandBody::ChangeAccount) carries a list of edits, so a new setting needs
+//! only a new variant instead of a new command.
 
 use serde::{Deserialize, Serialize};
 use types::KeyDomain;
@@ -10,46 +10,46 @@ use types::KeyDomain;
 /// cannot decode a new variant: propose it only at the feature level that adds it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AccountEdit {
-    /// Sets the most bytes of all modules of one version of a worker.
+    /// Sets the maximum size of all modules of one version of a worker.
     WorkerVersionBytes(u64),
-    /// Sets the most versions that are kept of one worker.
+    /// Sets the maximum number of versions that are kept of one worker.
     WorkerVersions(u32),
-    /// Sets the most bytes of all scripts together.
+    /// Sets the maximum size of all scripts together.
     ScriptBytes(u64),
     /// Sets the key domain of new stores. Existing stores stay where they are.
     DefaultDomain(KeyDomain),
 }
 
-/// Limits to change. `None` leaves a limit as it is.
+/// Limits to change. `None` leaves a limit unchanged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LimitsEdit {
-    /// The most stores. This limit and the next two can only be set for one account, not as a default.
+    /// Maximum number of stores. This limit and the next two can only be set for one account, not as a default.
     pub stores: Option<u32>,
-    /// The most secrets in all stores together.
+    /// Maximum number of secrets in all stores together.
     pub secrets: Option<u32>,
-    /// The most bytes of one value.
+    /// Maximum size of one value.
     pub value_bytes: Option<u32>,
-    /// The most operator tokens that reach only this account.
+    /// Maximum number of operator tokens that reach only this account.
     pub tokens: Option<u32>,
-    /// Deleted secrets can be undeleted for this time. 0 turns this off.
+    /// How long deleted secrets can be undeleted. 0 disables undelete.
     pub undelete_window_ms: Option<u64>,
-    /// The most deleted secrets that are kept.
+    /// Maximum number of deleted secrets that are kept.
     pub undelete_secrets: Option<u32>,
-    /// The most bytes of their sealed values.
+    /// Maximum size of their sealed values.
     pub undelete_bytes: Option<u64>,
 }
 
-/// Limits of workers to change. `None` leaves a limit as it is.
+/// Limits of workers to change. `None` leaves a limit unchanged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkerLimitsEdit {
-    /// The most bytes of all modules of one version.
+    /// Maximum size of all modules of one version.
     pub version_bytes: Option<u64>,
-    /// The most versions that are kept of one worker.
+    /// Maximum number of versions that are kept of one worker.
     pub versions: Option<u32>,
 }
 
 impl WorkerLimitsEdit {
-    /// Translates the command of feature level 7.
+    /// Converts the level 7 command to an edit list.
     pub fn to_edits(self) -> Vec<AccountEdit> {
         self.version_bytes
             .map(AccountEdit::WorkerVersionBytes)

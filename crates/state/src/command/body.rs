@@ -1,4 +1,4 @@
-//! The bodies of commands: each variant of [`CommandBody`] is one change that somebody can ask for.
+//! Command bodies: each variant of [`CommandBody`] is one change that a caller can request.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -26,7 +26,7 @@ use crate::{
 };
 
 /// A command without its caller and time stamp. The proposer chooses all new ids. `account` must own everything else
-/// that the command names: whatever belongs to another account is answered as unknown.
+/// that the command names: another account's resources are reported as not found.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CommandBody {
     /// Sets up an empty cluster.
@@ -53,8 +53,8 @@ pub enum CommandBody {
         comment: Option<Comment>,
         new_dek: Option<NewDek>,
     },
-    /// Changes scopes or comment. `None` leaves a field as it is. From feature level 8 on, nodes propose `ChangeSecret`
-    /// instead.
+    /// Changes scopes or comment. `None` leaves a field unchanged. From feature level 8 on, nodes propose
+    /// `ChangeSecret` instead.
     EditSecret {
         account: AccountId,
         store: StoreId,
@@ -92,7 +92,7 @@ pub enum CommandBody {
     DeleteConsumer { consumer: ConsumerRef },
     /// Creates a consumer's token. `hash` is the SHA-256 of the token.
     CreateConsumerToken { consumer: ConsumerRef, token: TokenId, hash: [u8; 32], expires: Option<UnixMillis> },
-    /// Creates a consumer's token to replace another. The old one ends at `old_until`, or at once.
+    /// Replaces a consumer token. The old token expires at `old_until`, or immediately.
     RollConsumerToken {
         consumer: ConsumerRef,
         replaces: TokenId,
@@ -105,24 +105,24 @@ pub enum CommandBody {
     RevokeConsumerToken { consumer: ConsumerRef, token: TokenId },
     /// Binds a name of a consumer to a secret or store. `replace` is needed if the name is bound to something else.
     Bind { consumer: ConsumerRef, name: BindingName, store: StoreId, target: BoundTo, replace: bool },
-    /// Removes a binding. The secret or store behind it stays.
+    /// Removes a binding, but not its target secret or store.
     Unbind { consumer: ConsumerRef, name: BindingName },
     /// Makes a data key the current one. With `grace`, the old key is still accepted for
     /// [`DEK_GRACE`](crate::limits::DEK_GRACE).
     MintDek { account: AccountId, dek: NewDek, grace: bool },
-    /// Wraps data keys again, under the active epochs.
+    /// Rewraps data keys under the active epochs.
     RewrapDeks { items: Vec<Rewrap> },
-    /// Moves a KEK epoch one step on.
+    /// Advances a KEK epoch by one lifecycle step.
     KekEpoch { domain: KeyDomain, epoch: KekEpoch, step: KekStep },
     /// Registers a node without a join token. Nodes that join by themselves use [`CommandBody::EnrolNode`].
     RegisterNode { node: NewNode },
-    /// Revokes a node. Its envelopes are deleted, and no current data key may seal anything more. `epochs` must bring a
-    /// new epoch for each domain whose active epoch the node could open. `signer_set` must be the set without the node,
-    /// if the node is a signer. A node that has left can still be revoked.
+    /// Revokes a node, deletes its envelopes, and stops all current data keys from sealing new values. `epochs` must
+    /// include a new epoch for each domain whose active epoch the node could open. If the node is a signer,
+    /// `signer_set` must be the set without it. A node that has left can still be revoked.
     RevokeNode { node: NodeId, epochs: Vec<NewEpoch>, signer_set: Option<NewSignerSet> },
     /// Adopts the next signer set.
     SetSignerSet { set: NewSignerSet },
-    /// Creates an operator's token. `hash` is the SHA-256 of the token.
+    /// Creates an operator token. `hash` is the SHA-256 of the token.
     CreateOperatorToken {
         token: TokenId,
         hash: [u8; 32],
@@ -130,14 +130,14 @@ pub enum CommandBody {
         grants: Vec<Grant>,
         expires: Option<UnixMillis>,
     },
-    /// Revokes an operator's token at once.
+    /// Revokes an operator token at once.
     RevokeOperatorToken { token: TokenId },
     /// Sets an account's whole quota; `None` returns to the cluster's default. Nodes propose this only below feature
     /// level 2, where [`CommandBody::EditQuota`] does not exist.
     SetQuota { account: AccountId, quota: Option<Quota> },
-    /// Raises the feature level by one. Every control node in good standing must have reported that it knows the new
-    /// level. The proposer has checked the connected edges, because the state does not know them. An edge that does not
-    /// know the level stops following.
+    /// Raises the feature level by one. Every active control node must have reported support for the new level. The
+    /// proposer checks the connected edges, because the state does not track them. An edge that does not support the
+    /// level stops replicating.
     RaiseFeatureLevel { to: FeatureLevel },
     /// Moves log time forward.
     Tick,
@@ -152,30 +152,29 @@ pub enum CommandBody {
     /// Updates what a node reports about itself when it starts: its address, and the highest feature level that it
     /// supports.
     UpdateNode { node: NodeId, address: Option<String>, feature_level: FeatureLevel },
-    /// Changes an account's quota. `None` leaves a limit as it is when the command is applied. Since feature level 2.
+    /// Changes an account's quota. `None` leaves a limit unchanged when the command is applied. Since feature level 2.
     EditQuota { account: AccountId, stores: Option<u32>, secrets: Option<u32>, value_bytes: Option<u32> },
     /// Replaces the certificate authority. The old one stays trusted for a while. All join tokens are revoked, because
-    /// they pin the old authority. A node may propose this on its own only after a node was revoked that had the
-    /// authority's key.
+    /// they pin the old authority. A node may propose this without an operator only after the revocation of a node that
+    /// held the CA key.
     RotateAuthority(Box<RotateAuthority>),
-    /// Ends the trust in former authorities. `number` must be the issuing one. An operator drops all former ones, and
-    /// needs `force` while some nodes have no certificate by the new authority. A node drops only those whose time is
-    /// over.
+    /// Stops trusting former CAs. `number` must be the issuing CA. An operator drops all former CAs, and needs `force`
+    /// while any node lacks a certificate from the new one. A node drops only those that are due for removal.
     FinishAuthority { number: u32, force: bool },
     /// Records which authority issued a node's certificate.
     NoteCertificate { node: NodeId, authority: u32 },
     /// Writes a note of a membership change to the audit log. The command changes nothing else.
     NoteMembership(Box<MemberNote>),
-    /// Creates a member with its first roles. Since feature level 3, like all commands below that name no later level.
+    /// Creates a member with its initial roles. This and the following commands need feature level 3 or later.
     CreateMember { member: MemberRef, grants: Vec<Grant> },
     /// Deletes a member and revokes its tokens.
     DeleteMember { member: MemberRef },
-    /// Gives a member one more role, which all its tokens have at once.
+    /// Grants a role to a member. Takes effect immediately for all its tokens.
     GrantRole { member: MemberRef, grant: Grant },
-    /// Takes a role from a member, and so from all its tokens at once.
+    /// Revokes a role from a member. Takes effect immediately for all its tokens.
     RevokeRole { member: MemberRef, grant: Grant },
-    /// Creates an operator's token with a permission. `hash` is the SHA-256 of the token. `reach` restricts the token
-    /// to these places; if it is empty, nothing is restricted.
+    /// Creates an operator token with a permission. `hash` is the SHA-256 of the token. `reach` restricts the token to
+    /// these scopes; empty means unrestricted.
     CreateToken {
         token: TokenId,
         hash: [u8; 32],
@@ -184,9 +183,8 @@ pub enum CommandBody {
         reach: Vec<GrantScope>,
         expires: Option<UnixMillis>,
     },
-    /// Creates a token that replaces another and has the same rights. It can keep the id of the old one or have a new
-    /// id. The old token ends at once, or at `old_until` if the new one has a new id. Without `expires`, the new token
-    /// expires when the old one would have.
+    /// Replaces a token with one that has the same permissions, under the same id or a new one. The old token expires
+    /// immediately, or at `old_until` if the id changes. Without `expires`, the new token inherits the old expiry.
     RollOperatorToken {
         replaces: TokenId,
         token: TokenId,
@@ -199,8 +197,8 @@ pub enum CommandBody {
     EditLimits { account: Option<AccountId>, edit: LimitsEdit },
     /// Undeletes a secret with its id, versions and pointers. Its name must be free.
     Undelete { account: AccountId, store: StoreId, secret: SecretId },
-    /// Destroys a deleted secret for good. With `version`, it destroys one version of an existing secret, but never the
-    /// current one.
+    /// Permanently destroys a deleted secret. With `version`, destroys one version of an existing secret, which must
+    /// not be the current version.
     Destroy { account: AccountId, store: StoreId, secret: SecretId, version: Option<Version> },
     /// Creates all these secrets or none, each with its reminder.
     CreateWithReminders {
@@ -210,7 +208,7 @@ pub enum CommandBody {
         new_dek: Option<NewDek>,
         reminders: Vec<Reminder>,
     },
-    /// Does the same as `EditSecret`, and changes the reminder.
+    /// Like `EditSecret`, but also changes the reminder.
     EditWithReminder {
         account: AccountId,
         store: StoreId,
@@ -219,8 +217,7 @@ pub enum CommandBody {
         comment: Option<Comment>,
         reminder: ReminderEdit,
     },
-    /// Writes a note of calls to the audit log. Such calls produced no command of their own. The command changes
-    /// nothing else.
+    /// Adds a summary of API calls that produced no command to the audit log. Changes nothing else.
     NoteCalls(Box<CallNotes>),
     /// Revokes a control node like [`CommandBody::RevokeNode`], but keeps the certificate authority, whose key the node
     /// could open. The operator asserts that the node's disk is lost and that nobody has it.
@@ -228,19 +225,19 @@ pub enum CommandBody {
     /// Undeletes a store with its id. Its secrets stay deleted until each is undeleted. The store's name must be free,
     /// or `name` must give a free one. Since feature level 4.
     UndeleteStore { account: AccountId, store: StoreId, name: Option<StoreName> },
-    /// Changes the scopes of a store. Secrets without scopes of their own follow. Since feature level 5, like the next
+    /// Changes a store's scopes, which secrets without their own scopes inherit. Since feature level 5, like the next
     /// command.
     EditStore { account: AccountId, store: StoreId, scopes: ScopeSet },
     /// Creates a Super Administrator's token for the holder of the recovery key. A control node proposes this after it
     /// has verified the signature of the recovery key.
     RecoverAccess { token: TokenId, hash: [u8; 32], expires: UnixMillis },
-    /// Records which consumers have read which secrets, as reported by the nodes that serve lookups. Nobody manages
-    /// these records, so a successful report is not in the audit log. Since feature level 6.
+    /// Records which consumers have read which secrets, as reported by the nodes that serve lookups. This is not an
+    /// operator action, so a successful report is not audited. Since feature level 6.
     NoteReads { reads: Vec<ReportedRead> },
     /// Adds a version to a worker. Creates the worker if this is its first version. Since feature level 7, like the
     /// commands below.
     UploadWorker { account: AccountId, worker: WorkerName, version: WorkerVersionId, content: Box<WorkerContent> },
-    /// Decides which versions of a worker answer requests.
+    /// Sets which versions of a worker serve requests.
     DeployWorker { account: AccountId, worker: WorkerName, deployment: NewDeployment },
     /// Deletes a worker with all its versions.
     DeleteWorker { account: AccountId, worker: WorkerName },
@@ -256,69 +253,65 @@ pub enum CommandBody {
         create: Vec<NewSecret>,
         new_dek: Option<NewDek>,
     },
-    /// Adds a version of a worker that builds on its newest one. It may set own secrets, and deploy the version.
+    /// Adds a worker version based on the newest one. May also set per-Worker secrets and deploy the version.
     ChangeWorker { account: AccountId, worker: WorkerName, upload: Box<WorkerUpload> },
-    /// Does the same as `DeployWorker`, but is rejected if it would undo a change of own secrets.
+    /// Like `DeployWorker`, but rejected if it would undo a change to per-Worker secrets.
     DeployKeepingSecrets { account: AccountId, worker: WorkerName, deployment: NewDeployment },
-    /// Changes how a worker is labelled and reached.
+    /// Changes a worker's tags, routes and visibility.
     ConfigureWorker { account: AccountId, worker: WorkerName, edit: WorkerEdit },
-    /// Takes the identity from replaced versions of a worker, and notes which others still answer at some runner.
+    /// Revokes the identity of replaced worker versions, and records which others some runner is still serving.
     RetireWorkerVersions {
         account: AccountId,
         worker: WorkerName,
         retired: Vec<WorkerVersionId>,
         standing_in: Vec<WorkerVersionId>,
     },
-    /// Changes settings of an account. The edits are applied in order: all of them, or none.
+    /// Changes an account's settings. The edits are applied atomically, in order.
     ChangeAccount { account: AccountId, edits: Vec<AccountEdit> },
-    /// Edits a secret's metadata. The edits are applied in order: all of them, or none.
+    /// Edits a secret's metadata. The edits are applied atomically, in order.
     ChangeSecret { account: AccountId, store: StoreId, secret: SecretId, edits: Vec<SecretEdit> },
     /// Creates a key domain with its first epoch.
     CreateDomain { epoch: NewEpoch },
-    /// Does the same as `CreateStore`, but chooses the store's key domain.
+    /// Like `CreateStore`, but chooses the store's key domain.
     CreateStoreInDomain { account: AccountId, store: StoreId, name: StoreName, domain: KeyDomain },
-    /// Does the same as `CreateJoinToken`, for edges that hold these key domains instead of `global`.
+    /// Like `CreateJoinToken`, for edges that hold these key domains instead of `global`.
     CreateJoinTokenForDomains { token: NewJoinToken, hash: [u8; 32], domains: DomainSet },
-    /// Moves a store to another key domain. New values are sealed there at once, and a background job seals the others
-    /// again.
+    /// Moves a store to another key domain. New values use it immediately, and a background job reseals the rest.
     MoveStore { account: AccountId, store: StoreId, domain: KeyDomain },
-    /// Asks every node to lock its keys anew, with the keepers that its configuration names now.
+    /// Requests that every node rewrap its keys with its currently configured keepers.
     RotateRoot,
-    /// Deletes the envelopes for root key files, and ends their use.
+    /// Stops using root key files, and deletes their envelopes.
     RetireRootKey,
-    /// Changes the settings of key rotation. The edits are applied in order: all of them, or none.
+    /// Changes the key rotation settings. The edits are applied atomically, in order.
     ChangeKeySettings { edits: Vec<KeyEdit> },
     /// Requests new KEKs for these domains, or for all if the list is empty. With `reseal`, a reseal follows.
     RotateKek { domains: Vec<KeyDomain>, reseal: bool },
-    /// Ends the rotation, once new KEKs are active and wrap all data keys.
+    /// Completes the rotation, once new KEKs are active and wrap all data keys.
     FinishKekRotation,
     /// Retires all data keys, and starts the job that seals every value under a new one.
     StartReseal,
     /// Takes one step of a reseal.
     ResealValues(Box<ResealStep>),
-    /// Ends a reseal after its last step.
+    /// Completes a reseal after its last step.
     FinishReseal(ResealCursor),
     /// Deletes data keys that no value needs.
     DeleteUnusedDeks,
-    /// Records that the state at this index of the log was saved to a backup. A note that succeeds is not in the audit
-    /// log.
+    /// Records that the state at this log index was backed up. Not audited on success.
     NoteBackup { index: types::LogIndex },
     /// Stores the SHA-256 of a code that starts one session of the caller's token.
     CreateSignInCode { code: [u8; 32] },
-    /// Spends a code of the caller's token, and stores a session. Both are given by their SHA-256.
+    /// Redeems a sign-in code of the caller's token, and stores a session. Both are identified by their SHA-256.
     StartSession { code: [u8; 32], session: [u8; 32] },
-    /// Ends a session of the caller's token, if it has not ended yet.
+    /// Closes a session of the caller's token. Idempotent.
     EndSession { session: [u8; 32] },
-    /// Ends the identity of an edge or relay that is no longer needed. The leader replaces the epochs that it knows
-    /// within an hour.
+    /// Decommissions an edge or relay. Within an hour, the leader replaces the epochs that the node held.
     RemoveNode { node: NodeId },
-    /// Does the same as `RemoveNode`, because the node itself has asked. The proposer has checked that it holds the
-    /// registered key.
+    /// Like `RemoveNode`, but requested by the node itself. The proposer has checked that it holds the registered key.
     LeaveCluster { node: NodeId },
-    /// Deletes edges and relays from the registry that left or were revoked a day ago. Control nodes go on knowing
+    /// Deletes edges and relays from the registry a day after they left or were revoked. Control nodes keep a record of
     /// them.
     UnlistNodes { nodes: Vec<NodeId> },
-    /// Does the same as `SetValues`, but follows this plan instead of the store's default.
+    /// Like `SetValues`, but follows this plan instead of the store's default.
     SetValuesByPlan {
         account: AccountId,
         store: StoreId,
@@ -334,35 +327,32 @@ pub enum CommandBody {
     /// Takes the step that [`State::find_rollout_step`](crate::State::find_rollout_step) finds when the command is
     /// applied.
     StepRollout { account: AccountId, rollout: Position },
-    /// Records an edge's reports about rollouts. The proposer has them from that edge itself. They are not in the audit
-    /// log.
+    /// Records rollout health reports, which the proposer received directly from the edge. Not audited.
     RecordRolloutHealth { node: NodeId, trials: Vec<HealthReport> },
     /// Removes labels of a node, and then sets others.
     LabelNode { node: NodeId, set: BTreeMap<String, String>, remove: Vec<String> },
-    /// Adds an issuer of signed identities. With `replace`, an issuer of this name gets other keys and settings, and
-    /// keeps its rules.
+    /// Adds an OIDC issuer. With `replace`, an existing issuer gets the new keys and settings, and keeps its rules.
     PutIssuer { issuer: IssuerName, settings: Box<IssuerSettings>, published: IssuerKeys, replace: bool },
-    /// Stores the keys that a node has fetched, if the issuer's record still has the time `modified`.
+    /// Stores the keys that a node has fetched, unless the issuer's record has changed since `modified`.
     NoteIssuerKeys { issuer: IssuerName, published: IssuerKeys, modified: UnixMillis },
     /// Deletes an issuer with its rules.
     DeleteIssuer { issuer: IssuerName },
     /// Adds a rule for the tokens of an issuer.
     CreateRule { rule: RuleRef, claims: Claims, result: RuleResult },
-    /// Deletes a rule, which ends its logins.
+    /// Deletes a rule and revokes its logins.
     DeleteRule { rule: RuleRef },
     /// Stores a short-lived token of a member.
     LogIn(Box<NewLogin>),
-    /// Does the same as `EnrolNode`, for an edge that has shown the token of its pod. `enrol.token` is the hash of that
-    /// token's id.
+    /// Like `EnrolNode`, for an edge that presented its pod's token. `enrol.token` is the hash of that token's id.
     AdmitEdge { admission: Box<Admission>, enrol: Box<EnrolNode> },
     /// Moves log time back to the time on which the voters' clocks agree.
     ResetTime { to: UnixMillis },
     /// Corrects more of the future timestamps that did not fit into `ResetTime`.
     ContinueTimeReset,
-    /// Asks a node to replace its private keys.
+    /// Requests that a node replace its private keys.
     RequestNodeKeys { node: NodeId },
-    /// Registers a node's new keys, if its identity key is still `replaces`. A control node brings the signer set with
-    /// its new key.
+    /// Registers a node's new keys, if its identity key is still `replaces`. A control node must include a signer set
+    /// with its new key.
     ReplaceNodeKeys {
         node: NodeId,
         replaces: Vec<u8>,
@@ -370,7 +360,7 @@ pub enum CommandBody {
         envelope_key: Vec<u8>,
         signer_set: Option<NewSignerSet>,
     },
-    /// Records that somebody has claimed to be this node with a key that was replaced.
+    /// Records that a peer presented one of this node's replaced keys.
     NoteOldNodeKey { node: NodeId },
     /// Applies the leader's decision, unless the stage, its start or the number of failed edges has changed since.
     DecideRollout {
@@ -398,7 +388,14 @@ pub enum CommandBody {
     /// Stores a short-lived consumer token for the calling login.
     CreateReadToken { consumer: ConsumerRef, hash: [u8; 32] },
     /// Creates secrets in `store` with the values of secrets in `from`.
-    CopySecrets { account: AccountId, from: StoreId, store: StoreId, items: Vec<CopiedSecret>, new_dek: Option<NewDek> },
+    CopySecrets {
+        account: AccountId,
+        from: StoreId,
+        store: StoreId,
+        /// Each item names its source secret and version.
+        items: Vec<CopiedSecret>,
+        new_dek: Option<NewDek>,
+    },
     /// Changes the options of an issuer.
     EditIssuer { issuer: IssuerName, edits: Vec<IssuerEdit> },
     /// Moves a client secret to the active KEK, unless it was replaced since.

@@ -1,4 +1,4 @@
-//! The parts of the commands that rotate keys and seal values again.
+//! Payloads of the KEK rotation and reseal commands.
 
 use serde::{Deserialize, Serialize};
 use types::{AccountId, DekId, LogIndex, SecretId, StoreId};
@@ -10,14 +10,14 @@ use super::{NewDek, SealedInput};
 pub enum KeyEdit {
     /// Sets the age in milliseconds at which the leader replaces a KEK. `None` turns that off.
     KekEvery(Option<u64>),
-    /// Decides whether a reseal follows each rotation.
+    /// Sets whether a reseal follows each rotation.
     ResealAfterRotation(bool),
 }
 
-/// The job that a step belongs to, and the place from which the step continues it.
+/// Identifies a reseal job, and the point from which a step resumes it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ResealCursor {
-    /// The store whose job this is; `None` for the job that covers all values.
+    /// The store being resealed; `None` for the job that covers all values.
     pub job: Option<StoreId>,
     pub id: LogIndex,
     pub cursor: Option<(StoreId, SecretId)>,
@@ -31,8 +31,7 @@ pub struct ResealStep {
     pub store: StoreId,
     pub new_dek: Option<NewDek>,
     pub values: Vec<ResealedValue>,
-    /// The last secret that is done after this step. It is `None` if the first secret has more values than one step
-    /// takes.
+    /// The last secret that this step completes. `None` if the first secret has more values than fit into one step.
     pub last_done: Option<SecretId>,
     pub secrets_done: u32,
     /// The number of values of these secrets that could not be opened.

@@ -1,4 +1,4 @@
-//! The parts of commands about data keys and KEK epochs.
+//! Payloads of commands about data keys and KEK epochs.
 
 use serde::{Deserialize, Serialize};
 use types::{AccountId, DekId, KekEpoch, KeyDomain};
@@ -40,10 +40,10 @@ pub struct NewEpoch {
     pub envelopes: Vec<(EnvelopeHolder, EnvelopeRecord)>,
 }
 
-/// A step in the life of a KEK epoch. An epoch is announced, becomes active, retires and is destroyed, in this order.
+/// A lifecycle step of a KEK epoch. An epoch is announced, activated, retired and destroyed, in that order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum KekStep {
-    /// Makes a new epoch known, so that nodes can fetch their envelopes.
+    /// Publishes a new epoch, so that nodes can fetch their envelopes.
     Announce {
         /// Lets a node check the key that it opened.
         commitment: [u8; 32],
@@ -54,7 +54,7 @@ pub enum KekStep {
         /// One envelope per recipient.
         envelopes: Vec<(EnvelopeHolder, EnvelopeRecord)>,
     },
-    /// New data keys are wrapped under it from now on. The epoch that was active retires.
+    /// Starts wrapping new data keys under this epoch, and retires the previously active one.
     Activate,
     /// Retires an epoch that was announced but never activated.
     Retire,

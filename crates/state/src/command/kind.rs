@@ -21,15 +21,14 @@ macro_rules! kinds {
         impl CommandKind {
             pub const ALL: &'static [Self] = &[$(Self::$kind,)*];
 
-            /// The feature level that must be in force before the command may be used.
+            /// The feature level that must be in effect before the command may be used.
             pub const fn level(self) -> FeatureLevel {
                 match self {
                     $(Self::$kind => FeatureLevel::new($level),)*
                 }
             }
 
-            /// Returns the right that the caller must have. `apply` and the early checks of control nodes both ask
-            /// here.
+            /// The right that the caller must have. Used by both `apply` and the proposer's early check.
             pub const fn right(self) -> Right {
                 match self {
                     $(Self::$kind => Right::$right,)*
@@ -142,8 +141,7 @@ kinds! {
     RemoveNode = 93, "remove-node", level 8, needs ManageNodes;
     LeaveCluster = 94, "leave-cluster", level 8, needs EnrolNodes;
     UnlistNodes = 95, "unlist-former-nodes", level 8, needs Housekeep;
-    // These three touch only the caller's own token. They have no reach, so every valid token passes the check of
-    // rights.
+    // These three affect only the caller's own token. They have no target scope, so any valid token is allowed.
     CreateSignInCode = 100, "create-sign-in-code", level 8, needs ReadMetadata;
     StartSession = 101, "sign-in", level 8, needs ReadMetadata;
     EndSession = 102, "sign-out", level 8, needs ReadMetadata;
@@ -170,7 +168,7 @@ kinds! {
     PurgeCandidates = 137, "purge-candidates", level 9, needs Housekeep;
     CreateReadGrant = 138, "create-read-grant", level 9, needs ManageConsumers;
     RevokeReadGrant = 139, "revoke-read-grant", level 9, needs ManageConsumers;
-    // This has no reach, because it needs a read grant instead of a role.
+    // No target scope: requires a read grant instead of a role.
     CreateReadToken = 140, "create-read-token", level 9, needs ReadMetadata;
     // The audit log shows a write of plain variables as this kind. No command has it.
     #[cfg(false)]
@@ -179,7 +177,7 @@ kinds! {
     EditIssuer = 143, "edit-issuer", level 9, needs ManageTokens;
     ResealClientSecret = 144, "reseal-client-secret", level 9, needs Housekeep;
     RevokeLogins = 145, "revoke-logins", level 9, needs ManageTokens;
-    // This has no reach, because it touches only the caller's token.
+    // No target scope: affects only the caller's token.
     LogOut = 146, "logout", level 9, needs ReadMetadata;
     ChangeRotator = 147, "change-rotator", level 9, needs ManageSecrets;
     StepRotator = 148, "step-rotator", level 9, needs RunRotator;

@@ -11,7 +11,8 @@ use super::access::{IssuerEdit, RuleMatch};
 /// Variants are stored by position, so new ones come last.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Modifier {
-    /// A deletion or an edit may cut off only the consumers with this [tag](crate::State::tag_lost_access), or none.
+    /// A deletion or edit may remove access only from the set of consumers with this
+    /// [tag](crate::State::tag_lost_access), or from none.
     ExpectLostAccess(u64),
     /// A Worker upload must not replace a binding.
     OnlyNewBindings,

@@ -1,4 +1,4 @@
-//! The parts of commands about nodes: bootstrap, enrolment, signers, the certificate authority and Raft membership.
+//! Payloads of commands about nodes: bootstrap, enrolment, signers, the certificate authority and Raft membership.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +25,7 @@ pub struct NewNode {
     #[serde(with = "crate::packed::vec")]
     pub envelope_key: Vec<u8>,
     pub labels: BTreeMap<String, String>,
-    /// The address at which others reach it, `host:port`. Only control nodes have one.
+    /// The advertised address, `host:port`. Only control nodes have one.
     pub address: Option<String>,
     /// The highest feature level that it supports.
     pub feature_level: FeatureLevel,
@@ -44,14 +44,13 @@ pub struct NewJoinToken {
     pub id: TokenId,
     /// The role of the nodes that join with it.
     pub role: NodeRole,
-    /// The name that the node gets, whatever name it asks for. It requires `uses` to be 1. With `None`, the node
-    /// chooses its name.
+    /// Overrides the name that the node requests, and requires `uses` to be 1. With `None`, the node chooses its name.
     pub name: Option<NodeName>,
     /// The labels that the nodes get.
     pub labels: BTreeMap<String, String>,
     /// The number of nodes that may join with it.
     pub uses: u32,
-    /// The token is rejected from this moment of log time on.
+    /// The token expires at this log time.
     pub expires: UnixMillis,
 }
 
@@ -67,11 +66,11 @@ pub struct NodeEnvelope {
 /// who verifies the chain of signer sets later.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewSignerSet {
-    /// One more than the version in force.
+    /// One more than the version in effect.
     pub version: u32,
     /// The number of members that must sign the next set.
     pub threshold: u32,
-    /// The members, by rising node id.
+    /// The members, sorted by node id.
     pub keys: Vec<MemberKey>,
     /// Signatures by members of the current set, at least as many as its threshold.
     pub signatures: Vec<SetSignature>,
@@ -90,19 +89,19 @@ pub struct AuthorityShare {
 pub struct RotateAuthority {
     /// One more than the number of the issuing authority.
     pub number: u32,
-    /// Its certificate, and its private key encrypted for every control node in good standing and for the recovery key.
+    /// Its certificate, and its private key encrypted for every active control node and for the recovery key.
     pub authority: AuthorityRecord,
     /// A certificate for the new authority's key, signed by the old one, in DER. With it, clients that know only the
     /// old authority can trust the new authority too.
     #[serde(with = "crate::packed::vec")]
     pub crossed: Vec<u8>,
-    /// The old authority stays trusted for at least this time, in log time. An operator can end this earlier.
+    /// Minimum log time for which the old authority stays trusted. An operator can drop it earlier.
     pub keep_ms: u64,
     /// The old authority is dropped after this time, even if nodes still need it.
     pub drop_after_ms: Option<u64>,
 }
 
-/// Everything that is needed for a node to join.
+/// A joining node, with its token and keys.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EnrolNode {
     /// The hash of the join token that the node presented.
@@ -117,17 +116,17 @@ pub struct EnrolNode {
     pub signer_set: Option<NewSignerSet>,
 }
 
-/// The first content of a new cluster.
+/// The initial state of a new cluster.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InitCluster {
     /// The cluster's id, which never changes. It must equal the one in `settings`.
     pub cluster: ClusterId,
     pub settings: SettingsRecord,
-    /// The members of signer set 1, by rising node id.
+    /// The members of signer set 1, sorted by node id.
     pub signers: Vec<MemberKey>,
     /// The number of members that must sign the next set.
     pub threshold: u32,
-    /// SHA-256 of the first operator's token. The token gets the role Super Administrator for the whole cluster.
+    /// SHA-256 of the first operator token. The token gets the role Super Administrator for the whole cluster.
     pub operator_token: [u8; 32],
     pub operator_token_id: TokenId,
     pub operator: PrincipalName,
@@ -142,8 +141,8 @@ pub struct InitCluster {
     pub recovery: Option<RecoveryRecord>,
 }
 
-/// A change of the Raft membership, or of the leader. Raft makes the change with log entries of its own, so the state
-/// holds nothing of it.
+/// A change of Raft membership or leadership. Raft applies it through its own log entries, so it is not part of this
+/// state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MemberChange {
     /// Adds a node as a learner, or changes its address.
@@ -165,7 +164,7 @@ pub enum MemberChange {
 /// The progress of a membership change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ChangePhase {
-    /// Somebody asked for the change. It starts only after this note is in the log.
+    /// The change was requested. It starts only after this note is in the log.
     Asked,
     Done,
     /// The change failed, or its outcome is unknown.

@@ -1,4 +1,4 @@
-//! The parts of commands about rollouts.
+//! Payloads of commands about rollouts.
 
 use serde::{Deserialize, Serialize};
 use types::{AccountId, NodeId, Position};
@@ -7,7 +7,7 @@ use crate::record::HealthOutcome;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RolloutAction {
-    /// The rollout stays at its stage. Failures still end it.
+    /// Holds the rollout at its current stage. Failures still roll it back.
     Pause,
     Resume,
     /// The candidates become current everywhere.

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use types::{SecretId, UnixMillis};
 
-use super::body::{NewDek, SealedInput};
+use super::{NewDek, SealedInput};
 use crate::record::RotatorSchedule;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -17,7 +17,7 @@ pub enum RotatorChange {
     Rotate {
         is_leaked: bool,
     },
-    /// Retires a user whoever holds it.
+    /// Retires a user, even if it still has holders.
     Retire {
         user: String,
     },
@@ -71,7 +71,8 @@ impl RotatorChange {
                 format!("enable every={}s overlap={}s{deadline}", every_ms / 1000, overlap_ms / 1000)
             }
             Self::Disable => "disable".to_owned(),
-            Self::Rotate { is_leaked } => if *is_leaked { "rotate leaked" } else { "rotate" }.to_owned(),
+            Self::Rotate { is_leaked: true } => "rotate leaked".to_owned(),
+            Self::Rotate { is_leaked: false } => "rotate".to_owned(),
             Self::Retire { user } => format!("retire {user}"),
         }
     }

@@ -1,8 +1,7 @@
-//! The edits of a secret's metadata.
+//! Edits to a secret's metadata.
 //!
-//! [`CommandBody::ChangeSecret`](crate::CommandBody::ChangeSecret) carries a list of them, so a new option is a new
-//! variant and no new command. Older commands have a field for each option, and `apply` translates these into the same
-//! list.
+//! [`CommandBody::ChangeSecret`](crate::CommandBody::ChangeSecret) carries a list of edits, so a new option needs only
+//! a new variant instead of a new command. Older commands have one field per option, which `apply` converts to edits.
 
 use serde::{Deserialize, Serialize};
 use types::{Comment, ScopeSet, SecretScopes, UnixMillis};
@@ -12,8 +11,8 @@ use types::{Comment, ScopeSet, SecretScopes, UnixMillis};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SecretEdit {
     SetScopes(SecretScopes),
-    /// Adds to the scopes that the secret has when the edit is applied. If one is new, the secret stops following its
-    /// store.
+    /// Adds to the scopes that the secret has when the edit is applied. If any scope is new, the secret stops
+    /// inheriting its store's scopes.
     AddScopes(ScopeSet),
     /// Removes scopes in the same way. The command is rejected if the secret lacks one of them.
     RemoveScopes(ScopeSet),
@@ -27,13 +26,13 @@ pub enum SecretEdit {
 }
 
 impl SecretEdit {
-    /// Translates the fields of a command in which `None` leaves a field as it is.
+    /// Converts an older command's optional fields to edits. `None` leaves a field unchanged.
     pub fn from_fields(scopes: Option<SecretScopes>, comment: Option<&Comment>) -> Vec<Self> {
         scopes.map(Self::SetScopes).into_iter().chain(comment.cloned().map(Self::SetComment)).collect()
     }
 }
 
-/// A change of a reminder. `None` leaves a field as it is, and `Some(None)` removes it.
+/// A change of a reminder. `None` leaves a field unchanged, and `Some(None)` removes it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReminderEdit {
     pub expires: Option<Option<UnixMillis>>,

@@ -1,4 +1,4 @@
-//! The parts of commands about secrets and their values.
+//! Payloads of commands about secrets and their values.
 
 use serde::{Deserialize, Serialize};
 use types::{
@@ -51,12 +51,12 @@ pub struct NewValue {
     pub comment: Option<Comment>,
 }
 
-/// Decides whether a new value is served at once.
+/// Whether a new value is served immediately.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Stage {
-    /// It becomes current. If the store has a default plan, that happens in stages.
+    /// The value becomes current, in stages if the store has a default plan.
     Current,
-    /// It becomes the candidate and waits to be promoted. It replaces an older candidate.
+    /// The value becomes the candidate, replacing any older one, and awaits promotion.
     Candidate,
 }
 
@@ -67,13 +67,13 @@ pub enum PointerMove {
     Rollback { to: Version },
     /// The candidate becomes current.
     Promote,
-    /// The current and the previous version change places. During a rollout, only its candidates are dropped.
+    /// Swaps the current and previous versions. During a rollout, only drops the rollout's candidates.
     Revert,
     /// The candidate is dropped. Since feature level 5, its value is deleted if it was never live.
     DropCandidate,
 }
 
-/// When people want to be reminded of a secret. A reminder never changes or disables the secret.
+/// Expiry and rotation reminders. A reminder never changes or disables the secret.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reminder {
     /// When the value stops working at the service that issued it.

@@ -1,7 +1,7 @@
-//! The parts of commands that change a worker, and the rule by which an upload builds on the worker's newest version.
+//! Payloads of worker commands, and the rules for merging an upload with the worker's newest version.
 //!
-//! An upload names only what its sender knows. The rest comes from the version that is newest when the command is
-//! applied. So two callers who each add a secret at the same time both end up in the worker.
+//! An upload is a partial update. The rest comes from the version that is newest when the command is applied, so if two
+//! callers each add a secret concurrently, the worker gets both.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,8 +14,8 @@ use crate::{
     record::{BindingKind, VersionShare, WorkerBinding, WorkerContent, WorkerModule, WorkerTarget},
 };
 
-/// Since this day scripts can call the methods of other workers, and a secret in `env` is such a worker.
-const CALLS_SINCE: &str = "2024-04-03";
+/// The compatibility date that enables RPC between workers. Secret bindings in `env` are implemented with RPC.
+const RPC_COMPATIBILITY_DATE: &str = "2024-04-03";
 
 /// A new version of a worker, given as its difference from the newest one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,13 +26,13 @@ pub struct WorkerUpload {
     pub code: Option<WorkerCode>,
     pub annotations: BTreeMap<String, String>,
     pub bindings: Vec<NewBinding>,
-    /// The newest version's bindings of these kinds stay.
+    /// The kinds of bindings to keep from the newest version.
     pub keep: Vec<BindingKind>,
-    /// These bindings do not stay, whatever their kind.
+    /// Bindings to remove, regardless of their kind.
     pub removed: Vec<String>,
-    /// These own secrets do not stay. Any other name here is rejected.
+    /// Per-Worker secrets to remove. Any other name is rejected.
     pub removed_secrets: Vec<String>,
-    /// If this is set, the version answers all requests at once.
+    /// If set, the version is immediately deployed to serve all requests.
     pub deploy: Option<DeploymentId>,
     pub new_dek: Option<NewDek>,
 }
@@ -57,7 +57,7 @@ pub enum BindingSource {
     Target(WorkerTarget),
     /// The newest version's binding of the same name.
     Inherited,
-    /// A new value for an own secret. The secret and its store are created if they are missing.
+    /// A new value for a per-Worker secret. The secret and its store are created if they are missing.
     Value {
         store: StoreId,
         secret: SecretId,
@@ -66,7 +66,7 @@ pub enum BindingSource {
     },
 }
 
-/// Changes how a worker is labelled and reached. `None` leaves a field as it is.
+/// Changes a worker's tags, routes and visibility. `None` leaves a field unchanged.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkerEdit {
     pub tags: Option<Vec<String>>,
@@ -84,18 +84,21 @@ impl WorkerEdit {
     }
 
     /// Returns the routes after this edit, or `None` if it leaves them alone.
-    pub fn merge_routes(&self, known: &[String]) -> Option<Vec<String>> {
-        self.path_routes.as_ref().or(self.domains.as_ref())?;
-        let choose = |new: &Option<Vec<String>>, domains: bool| {
-            new.clone()
-                .unwrap_or_else(|| known.iter().filter(|route| Self::is_domain(route) == domains).cloned().collect())
-        };
-        Some([choose(&self.path_routes, false), choose(&self.domains, true)].concat())
+    pub fn merge_routes(&self, existing: &[String]) -> Option<Vec<String>> {
+        if self.path_routes.is_none() && self.domains.is_none() {
+            return None;
+        }
+
+        let (domains, path_routes): (Vec<String>, Vec<String>) =
+            existing.iter().cloned().partition(|route| Self::is_domain(route));
+        let mut routes = self.path_routes.clone().unwrap_or(path_routes);
+        routes.extend(self.domains.clone().unwrap_or(domains));
+        Some(routes)
     }
 }
 
 impl WorkerUpload {
-    /// The own secrets that get a new value.
+    /// The per-Worker secrets that get a new value.
     pub(crate) fn written_secrets(&self) -> impl Iterator<Item = (StoreId, SecretId)> + '_ {
         self.bindings.iter().filter_map(|binding| match binding.source {
             BindingSource::Value { store, secret, .. } => Some((store, secret)),
@@ -103,15 +106,16 @@ impl WorkerUpload {
         })
     }
 
-    /// Returns the content of the new version. An own secret that gets a new value has the version 0 in it, until that
-    /// value is stored.
+    /// Returns the content of the new version. A per-Worker secret with a new value has the placeholder version 0 until
+    /// that value is stored.
     pub fn build_on(&self, newest: Option<&WorkerContent>) -> Result<WorkerContent, Rejection> {
-        let known = newest.map_or(&[][..], |newest| &newest.bindings);
-        let mut bindings = self.resolve_bindings(known)?;
-        let kept = self.keep_bindings(known, &bindings)?;
+        let existing = newest.map_or(&[][..], |newest| &newest.bindings);
+        let mut bindings = self.resolve_bindings(existing)?;
+        let kept = self.keep_bindings(existing, &bindings)?;
         bindings.extend(kept);
-        // With one order for all, the same bindings always make the same content.
+        // Sort, so that the same bindings always produce the same content.
         bindings.sort_by(|one, other| one.name.cmp(&other.name));
+
         let annotations = self.annotations.clone();
         let content = match (self.code.clone(), newest) {
             (Some(WorkerCode { main_module, modules, compatibility_date, compatibility_flags }), _) => {
@@ -120,31 +124,35 @@ impl WorkerUpload {
             (None, Some(newest)) => WorkerContent { annotations, bindings, ..newest.clone() },
             (None, None) => return Err(Reason::NothingToBuildOn.into()),
         };
-        check_date(&content)?;
+
+        check_compatibility_date(&content)?;
         Ok(content)
     }
 
     /// Returns the bindings that the upload names.
-    fn resolve_bindings(&self, known: &[WorkerBinding]) -> Result<Vec<WorkerBinding>, Rejection> {
+    fn resolve_bindings(&self, existing: &[WorkerBinding]) -> Result<Vec<WorkerBinding>, Rejection> {
         let mut bindings = Vec::new();
         let mut names = BTreeSet::new();
         let mut missing = Vec::new();
+
         for NewBinding { name, source } in &self.bindings {
             if !names.insert(name) {
                 return Err(Reason::BindingNamedTwice { binding: name.escape_debug().to_string() }.into());
             }
+
             let target = match source {
                 BindingSource::Target(target) => Some(target.clone()),
                 BindingSource::Value { store, secret, .. } => {
                     Some(WorkerTarget::OwnSecret { store: *store, secret: *secret, version: Version::new(0) })
                 }
-                BindingSource::Inherited => find_visible(known, name).map(|binding| binding.target.clone()),
+                BindingSource::Inherited => find_visible(existing, name).map(|binding| binding.target.clone()),
             };
             match target {
                 Some(target) => bindings.push(WorkerBinding { name: name.clone(), target }),
                 None => missing.push(name.escape_debug()),
             }
         }
+
         if missing.is_empty() {
             Ok(bindings)
         } else {
@@ -152,21 +160,28 @@ impl WorkerUpload {
         }
     }
 
-    /// Returns the bindings of the newest version that stay beside the `named` ones.
-    fn keep_bindings(&self, known: &[WorkerBinding], named: &[WorkerBinding]) -> Result<Vec<WorkerBinding>, Rejection> {
-        let is_own_secret =
-            |name: &String| known.iter().any(|binding| binding.name == *name && binding.target.own_value().is_some());
+    /// Returns the newest version's bindings that are kept in addition to the `named` ones.
+    fn keep_bindings(
+        &self,
+        existing: &[WorkerBinding],
+        named: &[WorkerBinding],
+    ) -> Result<Vec<WorkerBinding>, Rejection> {
+        let is_own_secret = |name: &String| {
+            existing.iter().any(|binding| binding.name == *name && binding.target.own_value().is_some())
+        };
         if let Some(name) = self.removed_secrets.iter().find(|name| !is_own_secret(name)) {
             return Err(Reason::NoOwnSecret { binding: name.escape_debug().to_string() }.into());
         }
+
         let mut kept = Vec::new();
         let mut own_secrets = Vec::new();
-        for binding in known.iter().filter(|binding| !self.removed.contains(&binding.name)) {
+        for binding in existing.iter().filter(|binding| !self.removed.contains(&binding.name)) {
             let kind = binding.target.kind();
             // An upload cannot name a hidden secret, so leaving it out does not remove it.
             if !self.keep.contains(&kind) && !binding.target.is_hidden() {
                 continue;
             }
+
             let replacement = find_visible(named, &binding.name).map(|named| named.target.kind());
             match (binding.target.own_value(), replacement) {
                 (Some(_), Some(BindingKind::OwnSecret)) => {}
@@ -179,6 +194,8 @@ impl WorkerUpload {
                 (None, None) => kept.push(binding.clone()),
             }
         }
+
+        // A per-Worker secret is hidden while another binding has its name.
         for (name, (store, secret, version)) in own_secrets {
             let target = match find_visible(named, &name).or(find_visible(&kept, &name)) {
                 Some(_) => WorkerTarget::HiddenSecret { store, secret, version },
@@ -186,6 +203,7 @@ impl WorkerUpload {
             };
             kept.push(WorkerBinding { name, target });
         }
+
         Ok(kept)
     }
 }
@@ -194,16 +212,16 @@ fn find_visible<'a>(bindings: &'a [WorkerBinding], name: &str) -> Option<&'a Wor
     bindings.iter().find(|binding| binding.name == name && !binding.target.is_hidden())
 }
 
-fn check_date(content: &WorkerContent) -> Result<(), Rejection> {
-    let calls = content.compatibility_date.as_str() >= CALLS_SINCE
+fn check_compatibility_date(content: &WorkerContent) -> Result<(), Rejection> {
+    let supports_rpc = content.compatibility_date.as_str() >= RPC_COMPATIBILITY_DATE
         || content.compatibility_flags.iter().any(|flag| flag == "rpc");
-    if calls || content.bindings.iter().all(|binding| binding.target.kind() != BindingKind::Secret) {
+    if supports_rpc || content.bindings.iter().all(|binding| binding.target.kind() != BindingKind::Secret) {
         return Ok(());
     }
-    Err(Reason::CompatibilityDateTooOld { earliest: CALLS_SINCE }.into())
+    Err(Reason::CompatibilityDateTooOld { earliest: RPC_COMPATIBILITY_DATE }.into())
 }
 
-/// A deployment to be made.
+/// A deployment to create.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewDeployment {
     /// Random, chosen by the proposer.

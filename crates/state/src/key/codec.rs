@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{MemberRef, RuleRef};
 
-/// A key that is being written. It stays inline as long as it is short.
+/// Builds a key, inline for as long as it fits.
 pub(super) struct Writer {
     short: [u8; SHORT_MAX + 1],
     len: usize,
@@ -37,15 +37,17 @@ impl Writer {
     #[inline]
     pub(super) fn put_bytes(mut self, bytes: &[u8]) -> Self {
         let end = self.len + bytes.len();
-        match self.short.get_mut(self.len..end).filter(|_| end <= SHORT_MAX) {
-            Some(place) => place.copy_from_slice(bytes),
-            None => {
+        match self.short.get_mut(self.len..end) {
+            Some(slot) if end <= SHORT_MAX => slot.copy_from_slice(bytes),
+            _ => {
+                // On the first overflow, move the inline bytes to the heap.
                 if self.len <= SHORT_MAX {
                     self.long.extend_from_slice(self.short.get(..self.len).unwrap_or_default());
                 }
                 self.long.extend_from_slice(bytes);
             }
         }
+
         self.len = end;
         self
     }
@@ -61,7 +63,7 @@ impl Writer {
         }
     }
 
-    /// Ends a prefix. A name at its end gets its zero byte, so that the prefix does not match longer names.
+    /// Finishes a prefix. A trailing name is zero-terminated, so that the prefix does not match longer names.
     pub(super) fn end_prefix(self) -> Key {
         self.close_name().end()
     }
@@ -102,15 +104,15 @@ impl TypedKey {
 
 /// A key that is being decoded.
 pub(super) struct Reader<'a> {
-    all: usize,
+    total_len: usize,
     rest: &'a [u8],
     after_name: bool,
 }
 
 impl Reader<'_> {
-    /// Reads the next part. An error calls it `part`.
+    /// Reads the next part. `part` is its name in errors.
     pub(super) fn part<T: Part>(&mut self, part: &'static str) -> Result<T, KeyError> {
-        self.next().ok_or(KeyError::Part { bytes: self.all, part })
+        self.next().ok_or(KeyError::Part { bytes: self.total_len, part })
     }
 
     fn next<T: Part>(&mut self) -> Option<T> {
@@ -128,7 +130,8 @@ impl Reader<'_> {
 
     fn name<T: FromStr>(&mut self) -> Option<T> {
         let (name, rest) = self.rest.split_at(self.rest.iter().position(|byte| *byte == 0).unwrap_or(self.rest.len()));
-        (self.rest, self.after_name) = (rest, true);
+        self.rest = rest;
+        self.after_name = true;
         std::str::from_utf8(name).ok()?.parse().ok()
     }
 
@@ -140,7 +143,8 @@ impl Reader<'_> {
 pub(super) fn decode(bytes: &[u8]) -> Result<TypedKey, KeyError> {
     let (&number, rest) = bytes.split_first().ok_or(KeyError::Part { bytes: 0, part: "keyspace" })?;
     let keyspace = Keyspace::from_number(number).ok_or(KeyError::Keyspace { number })?;
-    let mut reader = Reader { all: bytes.len(), rest, after_name: false };
+
+    let mut reader = Reader { total_len: bytes.len(), rest, after_name: false };
     let key = keyspace.read_parts(&mut reader)?;
     if reader.rest.is_empty() { Ok(key) } else { Err(KeyError::Part { bytes: bytes.len(), part: "the end" }) }
 }
@@ -169,30 +173,51 @@ macro_rules! parts {
     };
 }
 
-parts!(u8, u32, u64: |number, key| key.put_bytes(&number.to_be_bytes()), |key| key.take_bytes().map(Self::from_be_bytes));
+parts!(
+    u8, u32, u64:
+    |number, key| key.put_bytes(&number.to_be_bytes()),
+    |key| key.take_bytes().map(Self::from_be_bytes)
+);
 parts!([u8; 32]: |hash, key| key.put_bytes(hash), |key| key.take_bytes());
-parts!(Generation, KekEpoch, LogIndex, NodeId, Revision, UnixMillis, Version: |number, key| key.part(&number.get()), |key| key.next().map(Self::new));
-parts!(Position: |at, key| key.part(&at.generation).part(&at.revision), |key| Some(Self::new(key.next()?, key.next()?)));
+parts!(
+    Generation, KekEpoch, LogIndex, NodeId, Revision, UnixMillis, Version:
+    |number, key| key.part(&number.get()),
+    |key| key.next().map(Self::new)
+);
+parts!(
+    Position: |at, key| key.part(&at.generation).part(&at.revision),
+    |key| Some(Self::new(key.next()?, key.next()?))
+);
 parts!(JobId: |job, key| key.part(&job.index()), |key| key.next().map(Self::new));
 parts!(
     AccountId, DekId, RequestId, SecretId, StoreId, TokenId, ValueId, WorkerVersionId:
     |id, key| key.put_bytes(id.as_bytes()), |key| key.take_bytes().map(Self::from_bytes)
 );
 parts!(
-    BindingName, ConsumerName, IssuerName, KeyDomain, NodeName, PrincipalName, RuleName, SecretName, StoreName, WorkerName:
+    BindingName, ConsumerName, IssuerName, KeyDomain, NodeName, PrincipalName, RuleName, SecretName, StoreName,
+    WorkerName:
     |name, key| key.name(name.as_str()), |key| key.name()
 );
 parts!(ConsumerKind: |kind, key| key.part(&u8::from(*kind)), |key| Self::try_from(key.next::<u8>()?).ok());
-parts!(ReminderKind: |kind, key| key.part(&(*kind as u8)), |key| Self::ALL.get(usize::from(key.next::<u8>()?)).copied());
+parts!(
+    ReminderKind: |kind, key| key.part(&(*kind as u8)),
+    |key| Self::ALL.get(usize::from(key.next::<u8>()?)).copied()
+);
 parts!(
     ConsumerRef: |consumer, key| key.part(&consumer.account).part(&consumer.kind).part(&consumer.name),
     |key| Some(Self { account: key.next()?, kind: key.next()?, name: key.next()? })
 );
-parts!(MemberRef: |member, key| key.part(&member.account).part(&member.name), |key| Some(Self { account: key.next()?, name: key.next()? }));
-parts!(RuleRef: |rule, key| key.part(&rule.issuer).part(&rule.name), |key| Some(Self { issuer: key.next()?, name: key.next()? }));
+parts!(
+    MemberRef: |member, key| key.part(&member.account).part(&member.name),
+    |key| Some(Self { account: key.next()?, name: key.next()? })
+);
+parts!(
+    RuleRef: |rule, key| key.part(&rule.issuer).part(&rule.name),
+    |key| Some(Self { issuer: key.next()?, name: key.next()? })
+);
 
-/// The content of a variant that has none.
-const NOTHING: [u8; 16] = [0; 16];
+/// Padding for a variant without a payload.
+const NO_PAYLOAD: [u8; 16] = [0; 16];
 
 /// Pads a node's number to the width of an id.
 fn widen(node: NodeId) -> [u8; 16] {
@@ -205,18 +230,18 @@ fn narrow(bytes: [u8; 16]) -> Option<NodeId> {
 
 macro_rules! optional_ids {
     ($($id:ident),*) => {$(
-        /// `None` stands for the cluster.
+        /// `None` means the cluster.
         impl Part for Option<$id> {
             fn write(&self, key: Writer) -> Writer {
                 match self {
-                    None => key.variant(0, &NOTHING),
+                    None => key.variant(0, &NO_PAYLOAD),
                     Some(id) => key.variant(1, id.as_bytes()),
                 }
             }
 
             fn read(key: &mut Reader<'_>) -> Option<Self> {
                 match key.variant()? {
-                    (0, NOTHING) => Some(None),
+                    (0, NO_PAYLOAD) => Some(None),
                     (1, id) => Some(Some($id::from_bytes(id))),
                     _ => None,
                 }
@@ -265,7 +290,7 @@ impl Part for EnvelopeHolder {
         match self {
             Self::Root(root) => key.variant(0, root.as_bytes()),
             Self::Node(node) => key.variant(1, &widen(*node)),
-            Self::Recovery => key.variant(2, &NOTHING),
+            Self::Recovery => key.variant(2, &NO_PAYLOAD),
         }
     }
 
@@ -273,7 +298,7 @@ impl Part for EnvelopeHolder {
         match key.variant()? {
             (0, root) => Some(Self::Root(RootKeyId::from_bytes(root))),
             (1, node) => narrow(node).map(Self::Node),
-            (2, NOTHING) => Some(Self::Recovery),
+            (2, NO_PAYLOAD) => Some(Self::Recovery),
             _ => None,
         }
     }

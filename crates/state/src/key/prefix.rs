@@ -1,4 +1,4 @@
-//! The prefixes by which related records are listed.
+//! Key prefixes for scanning related records.
 
 use std::fmt;
 
@@ -54,7 +54,7 @@ impl Prefix {
         Self(Writer::new(Keyspace::Worker).part(&account).end_prefix())
     }
 
-    /// The bytes that each worker of an account holds.
+    /// The storage usage of each worker in an account.
     pub fn worker_usages(account: AccountId) -> Self {
         Self(Writer::new(Keyspace::WorkerUsage).part(&account).end_prefix())
     }
@@ -89,12 +89,12 @@ impl Prefix {
         Self(Writer::new(Keyspace::BoundBy).part(&target).end_prefix())
     }
 
-    /// All sessions and codes of an operator's token, the oldest first.
+    /// All sessions and codes of an operator token, the oldest first.
     pub fn sessions_of(token: TokenId) -> Self {
         Self(Writer::new(Keyspace::SessionOf).part(&token).end_prefix())
     }
 
-    /// All members of an account, by name. `None` stands for the members of the cluster.
+    /// All members of an account, by name. `None` means the members of the cluster.
     pub fn members(account: Option<AccountId>) -> Self {
         Self(Writer::new(Keyspace::Member).part(&account).end_prefix())
     }
@@ -124,7 +124,7 @@ impl Prefix {
         Self(Writer::new(Keyspace::Rollout).part(&account).end_prefix())
     }
 
-    /// The ended rollouts of an account, in the order in which they began.
+    /// The finished rollouts of an account, in start order.
     pub fn ended_rollouts(account: AccountId) -> Self {
         Self(Writer::new(Keyspace::EndedRollout).part(&account).end_prefix())
     }
@@ -134,7 +134,7 @@ impl Prefix {
         Self(Writer::new(Keyspace::Dropped).part(&secret).end_prefix())
     }
 
-    /// All reports about a rollout.
+    /// All health reports for a rollout.
     pub fn trials(rollout: Position) -> Self {
         Self(Writer::new(Keyspace::RolloutHealth).part(&rollout).end_prefix())
     }

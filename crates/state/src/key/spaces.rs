@@ -1,8 +1,8 @@
 //! Declares each keyspace once: its number, the parts of its keys, and the type of its records.
 //!
-//! A row makes a variant of [`Keyspace`], a variant of [`TypedKey`], and a struct of the same name. Code reads and
-//! writes with the struct, as in `view.put(key::Store { store }, &record)`. The struct names the type of the record, so
-//! a record of another type does not compile.
+//! Each row generates a [`Keyspace`] variant, a [`TypedKey`] variant, and a struct of the same name. Code reads and
+//! writes with the struct, as in `view.put(key::Store { store }, &record)`. The struct determines the record type, so
+//! using the wrong type is a compile error.
 
 use bytes::Bytes;
 use types::{
@@ -30,7 +30,7 @@ pub(crate) trait RecordKey: Into<TypedKey> + Clone {
 
 macro_rules! keyspaces {
     ($($(#[$doc:meta])* $number:literal => $name:ident $({ $($part:ident: $type:ty),* })?: $record:ty,)*) => {
-        /// The kind of record that a key leads to, and the first byte of the key.
+        /// The first byte of a key, which identifies the record type.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
         #[repr(u8)]
         pub enum Keyspace {
@@ -138,15 +138,16 @@ keyspaces! {
     /// Sealed values.
     0x0b => Value { secret: SecretId, value: ValueId }: record::ValueRecord,
     0x0c => Consumer { consumer: ConsumerRef }: record::ConsumerRecord,
-    /// Consumers' tokens by hash.
+    /// Consumer tokens by hash.
     0x0d => ConsumerToken { hash: [u8; 32] }: record::ConsumerTokenRecord,
     0x0e => Binding { consumer: ConsumerRef, name: BindingName }: record::BindingRecord,
     /// The public halves of the offline recovery key, one record.
     0x0f => Recovery: record::RecoveryRecord,
     0x10 => Worker { account: AccountId, worker: WorkerName }: record::WorkerRecord,
     /// Versions of workers.
-    0x11 => WorkerVersion { account: AccountId, worker: WorkerName, version: WorkerVersionId }: record::WorkerVersionRecord,
-    /// How workers are reached, and their replaced versions that still run.
+    0x11 => WorkerVersion { account: AccountId, worker: WorkerName, version: WorkerVersionId }:
+        record::WorkerVersionRecord,
+    /// Each worker's visibility, and its replaced versions that are still running.
     0x12 => WorkerServing { account: AccountId, worker: WorkerName }: record::WorkerServingRecord,
     /// The edges at which a secret's candidate is current.
     0x13 => Staged { secret: SecretId }: record::StagedRecord,
@@ -162,31 +163,31 @@ keyspaces! {
     0x22 => StoreScopes { store: StoreId }: ScopeSet,
     /// The key domains of edges whose join token named some. Other edges hold `global`.
     0x23 => NodeDomains { node: NodeId }: record::DomainSet,
-    /// Issuers of signed identities.
+    /// OIDC issuers.
     0x24 => Issuer { issuer: IssuerName }: record::IssuerRecord,
-    /// Copies of the rules that give a consumer.
+    /// Copies of the rules that map to a consumer.
     0x25 => LookupRule { rule: RuleRef }: record::RuleRecord,
-    /// The last change of these two keyspaces, one record.
+    /// The last change to `Issuer` or `LookupRule`, one record.
     0x26 => IssuersEdition: record::IssuersEdition,
     /// The last rotation of the root, one record.
     0x2c => RootRotation: record::RootRotationRecord,
     /// The last reset of log time, one record.
     0x2d => TimeReset: record::TimeResetRecord,
-    /// The nodes that an operator has asked to replace their keys.
+    /// Nodes with a pending key replacement request.
     0x2e => KeysRequested { node: NodeId }: (),
     /// The consumer tokens of logins.
     0x2f => ReadToken { hash: [u8; 32] }: record::ReadTokenRecord,
     /// Applied index, log time and head of the chain, one record.
     0x80 => Head: record::HeadRecord,
-    /// Operators' tokens by hash.
+    /// Operator tokens by hash.
     0x81 => OperatorToken { hash: [u8; 32] }: record::OperatorTokenRecord,
-    /// Hashes of operators' tokens by token id.
+    /// Hashes of operator tokens by token id.
     0x82 => OperatorTokenId { token: TokenId }: [u8; 32],
     /// Head of the audit chain, one record.
     0x83 => AuditHead: record::AuditHeadRecord,
-    /// Remembered requests.
+    /// Cached request results, for retries.
     0x84 => Request { owner: RequestOwner, request: RequestId }: record::RequestRecord,
-    /// Remembered requests by age.
+    /// Cached requests by age.
     0x85 => RequestAge { index: LogIndex }: record::RequestAgeRecord,
     /// Envelopes of KEK epochs, one per recipient.
     0x86 => Envelope { domain: KeyDomain, epoch: types::KekEpoch, recipient: EnvelopeHolder }: record::EnvelopeRecord,
@@ -206,7 +207,7 @@ keyspaces! {
     0x8d => BoundBy { target: BoundTo, consumer: ConsumerRef, name: BindingName }: (),
     /// The number of bindings and tokens that a consumer has.
     0x8e => ConsumerUsage { consumer: ConsumerRef }: record::ConsumerUsageRecord,
-    /// Hashes of consumers' tokens by consumer and token id.
+    /// Hashes of consumer tokens by consumer and token id.
     0x8f => ConsumerTokenId { consumer: ConsumerRef, token: TokenId }: [u8; 32],
     /// The cluster's certificate authority, one record.
     0x90 => Authority: record::AuthorityRecord,
@@ -220,7 +221,7 @@ keyspaces! {
     0x94 => Member { member: MemberRef }: record::MemberRecord,
     /// Tokens of members.
     0x95 => MemberToken { member: MemberRef, token: TokenId }: (),
-    /// The member, the permission and the reach of operators' tokens.
+    /// The member, the permission and the reach of operator tokens.
     0x96 => TokenTerms { token: TokenId }: record::TokenTermsRecord,
     /// Limits that were set for an account, or as the default for all accounts.
     0x97 => Limits { account: Option<AccountId> }: record::LimitsRecord,
@@ -234,7 +235,7 @@ keyspaces! {
     0x9b => DeletedUntil { until: UnixMillis, store: StoreId, secret: SecretId }: (),
     /// Deleted secrets of an account, by age.
     0x9c => DeletedOf { account: AccountId, index: LogIndex, store: StoreId, secret: SecretId }: (),
-    /// When people want to be reminded of a secret.
+    /// Expiry and rotation reminders.
     0x9d => Reminder { store: StoreId, secret: SecretId }: record::ReminderRecord,
     /// Reminders by the time at which they are due.
     0x9e => Due { at: UnixMillis, kind: ReminderKind, store: StoreId, secret: SecretId }: (),
@@ -242,17 +243,17 @@ keyspaces! {
     0x9f => DeletedStore { account: AccountId, store: StoreId }: record::DeletedStoreRecord,
     /// Scopes of deleted stores, unless they are the default.
     0xa0 => DeletedStoreScopes { store: StoreId }: ScopeSet,
-    /// The consumers that read a secret lately.
+    /// The consumers that recently read a secret.
     0xa1 => Readers { store: StoreId, secret: SecretId }: record::ReadersRecord,
     /// The time since which these readers are recorded, one record.
     0xa2 => ReadersSince: record::ReadersSinceRecord,
     /// Limits of workers that differ from the default.
     0xa3 => WorkerLimits { account: AccountId }: record::WorkerLimitsRecord,
-    /// The workers that own secrets belong to.
+    /// The worker that owns each per-Worker secret.
     0xa4 => SecretOwner { secret: SecretId }: WorkerName,
-    /// The bytes that workers hold.
+    /// The storage usage of workers.
     0xa5 => WorkerUsage { account: AccountId, worker: WorkerName }: record::WorkerUsageRecord,
-    /// The most bytes of all scripts of an account, unless that is the default.
+    /// Maximum size of all scripts of an account, unless that is the default.
     0xa6 => ScriptQuota { account: AccountId }: u64,
     /// The key domains of stores, unless that is `global`. A deleted store keeps its domain while it can be undeleted.
     0xa7 => StoreDomain { store: StoreId }: KeyDomain,
@@ -266,7 +267,7 @@ keyspaces! {
     0xb0 => KeySettings: record::KeySettingsRecord,
     /// The rotation of KEKs that is in progress, one record.
     0xb1 => KekRotation: record::KekRotationRecord,
-    /// Jobs that seal values again: all of them, or those of one store.
+    /// Reseal jobs, for all values or for one store.
     0xb2 => Reseal { store: Option<StoreId> }: record::ResealRecord,
     /// The origins of values that were copied, or that changed their domain.
     0xb3 => Origin { secret: SecretId, value: ValueId }: record::OriginRecord,
@@ -284,7 +285,7 @@ keyspaces! {
     0xca => SessionUntil { until: UnixMillis, hash: [u8; 32] }: (),
     /// The summary of the node registry, one record.
     0xd0 => Registry: record::RegistryRecord,
-    /// The nodes in good standing by name.
+    /// The active nodes by name.
     0xd1 => NodeName { name: types::NodeName }: NodeId,
     /// All nodes that were ever registered, by the hash of their identity key.
     0xd2 => NodeKey { hash: [u8; 32] }: record::NodeKeyRecord,
@@ -296,9 +297,9 @@ keyspaces! {
     0xd5 => LastRevoked { domain: KeyDomain }: record::LastRevokedRecord,
     /// All rules of issuers.
     0xd6 => Rule { rule: RuleRef }: record::RuleRecord,
-    /// The number of logins that rules have given.
+    /// The number of logins per rule.
     0xd7 => RuleLogins { rule: RuleRef }: record::RuleLoginsRecord,
-    /// The operators' tokens that are logins.
+    /// The operator tokens that are logins.
     0xd8 => Login { token: TokenId }: record::LoginRecord,
     /// Logins by the time at which they expire.
     0xd9 => LoginUntil { until: UnixMillis, token: TokenId }: (),
@@ -308,11 +309,11 @@ keyspaces! {
     0xdb => NodeMachine { node: NodeId }: [u8; 32],
     /// The machines that are not admitted again, each with the edge that was revoked there.
     0xdc => BarredMachine { machine: [u8; 32] }: NodeId,
-    /// The ids and versions in the responses to remembered requests.
+    /// The ids and versions in the responses to cached requests.
     0xdf => RequestOutcome { owner: RequestOwner, request: RequestId }: record::OutcomeRecord,
     /// The rollouts that are running. The id of each is the position of the write that started it.
     0xe0 => Rollout { account: AccountId, rollout: Position }: record::RolloutRecord,
-    /// The last rollouts of an account that have ended.
+    /// An account's most recently finished rollouts.
     0xe1 => EndedRollout { account: AccountId, rollout: Position }: record::RolloutRecord,
     /// The reports of edges about running rollouts.
     0xe2 => RolloutHealth { rollout: Position, node: NodeId }: record::RolloutHealthRecord,
@@ -336,7 +337,7 @@ keyspaces! {
     0xf6 => JoinedRules { token: TokenId }: record::JoinedRules,
     /// The groups of secrets with automatic rotation, each under its first secret.
     0xf7 => Rotator { store: StoreId, secret: SecretId }: record::RotatorRecord,
-    /// Leads from each of these secrets to the first of its group.
+    /// Maps each rotated secret to the first secret of its group.
     0xf8 => Rotated { secret: SecretId }: SecretId,
 }
 

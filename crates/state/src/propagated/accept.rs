@@ -1,4 +1,4 @@
-//! The checks that an edge makes before it accepts a change set.
+//! Validates change sets before an edge applies them.
 
 use types::{
     ChainId, FeatureLevel, Generation, Hash, Position,
@@ -30,7 +30,7 @@ pub enum ChainError {
     #[error("fork: change set {got} follows {previous}, but this replica's chain ends at {own}")]
     Previous {
         got: Position,
-        /// The hash that it follows.
+        /// The previous hash in the set's header.
         previous: Hash,
         /// The hash of the state's last set.
         own: Hash,
@@ -65,22 +65,25 @@ pub enum ChainError {
 }
 
 impl Propagated {
-    /// Accepts the next change set, as a whole.
+    /// Validates and atomically applies the next change set.
     ///
-    /// This checks the chain, the generation, the previous hash, the set's own hash, its Merkle root and all bounds. It
-    /// also checks that no revision is missing, and that the keys are propagated, known and sorted. It does not prove
-    /// that the set comes from the control plane. Only a verified signature does that, for the resulting position, hash
-    /// and [state root](Propagated::state_root). So accept sets on a clone, and drop the clone unless such a signature
-    /// covers it.
+    /// This checks the chain, generation, revision, previous hash, own hash, Merkle root and size limits, and that the
+    /// keys are propagated, known and sorted.
+    ///
+    /// It does **not** authenticate the set. That requires a verified signature over the resulting position, hash and
+    /// [state root](Propagated::state_root). Accept sets on a clone, and discard it unless such a signature covers it.
     ///
     /// # Errors
-    /// [`ChainError`]. Nothing has changed then.
+    /// Returns a [`ChainError`] and leaves the state unchanged.
     pub fn accept(&mut self, set: &ChangeSet) -> Result<(), ChainError> {
         if !mutation::is_on(Mutation::ChainUnchecked) {
             self.check_follows(set)?;
         }
-        check_claims(set)?;
-        set.changes.iter().try_for_each(|change| check_change(set, change))?;
+        check_integrity(set)?;
+        for change in &set.changes {
+            check_change(set, change)?;
+        }
+
         self.advance(set);
         Ok(())
     }
@@ -90,20 +93,24 @@ impl Propagated {
         let header = &set.header;
         let have = self.head.position;
         let got = set.header.position;
+
         if header.chain != self.head.chain {
             return Err(ChainError::Chain { got, chain: header.chain, own: self.head.chain });
         }
+
         // An empty state has no generation yet, so it may start in any.
-        let begins = have == Position::default();
-        if got.generation != have.generation && !(begins && got.generation > have.generation) {
+        let is_empty = have == Position::default();
+        if got.generation != have.generation && !(is_empty && got.generation > have.generation) {
             return Err(ChainError::Generation { got, own: have.generation });
         }
+
         if got.revision <= have.revision {
             return Err(ChainError::Repeat { have, got });
         }
         if Some(got.revision) != have.revision.next() {
             return Err(ChainError::Gap { have, got });
         }
+
         if header.previous != self.head.hash {
             return Err(ChainError::Previous { got, previous: header.previous, own: self.head.hash });
         }
@@ -111,8 +118,8 @@ impl Propagated {
     }
 }
 
-/// Checks that the set is what its header claims, and within all bounds.
-fn check_claims(set: &ChangeSet) -> Result<(), ChainError> {
+/// Checks the set's size limits, hashes and key order.
+fn check_integrity(set: &ChangeSet) -> Result<(), ChainError> {
     let got = set.header.position;
     for (what, size, max) in [
         ("a size in bytes", set.encoded().len(), CHANGE_SET_BYTES_MAX),
@@ -122,13 +129,16 @@ fn check_claims(set: &ChangeSet) -> Result<(), ChainError> {
             return Err(ChainError::Oversize { got, what, size, max });
         }
     }
+
     if set.header.hash() != set.hash {
         return Err(ChainError::OwnHash { got });
     }
+
     let leaves: Vec<Hash> = set.changes.iter().map(Change::leaf).collect();
     if merkle(&leaves) != set.header.changes_root || set.changes.len() != set.header.count as usize {
         return Err(ChainError::ChangesRoot { got });
     }
+
     if !set.changes.is_sorted_by(|one, next| one.key < next.key) {
         return Err(ChainError::Order { got });
     }
@@ -143,10 +153,12 @@ fn check_change(set: &ChangeSet, change: &Change) -> Result<(), ChainError> {
         return Err(ChainError::ControlOnly { got, keyspace });
     }
     let typed = change.key.decode().map_err(|source| ChainError::Key { got, source })?;
+
     let size = record_bytes(&change.key, change.value.as_deref());
     if size > RECORD_BYTES_MAX {
         return Err(ChainError::Oversize { got, what: "a record in bytes", size, max: RECORD_BYTES_MAX });
     }
+
     if let (TypedKey::Settings, Some(value)) = (typed, &change.value) {
         let settings = SettingsRecord::decode(value).map_err(|source| ChainError::Settings { got, source })?;
         if settings.feature_level > FEATURE_LEVEL_MAX {

@@ -1,18 +1,16 @@
 //! A Merkle tree over the propagated records. Its root is the state root.
 //!
-//! The first 12 bits of a key's SHA-256 choose one of 4,096 buckets. The hash of a bucket covers the hashes of its
-//! records, by rising key. Three levels of nodes, with 16 children each, lead from the buckets to the state root. A
-//! change therefore affects one bucket and the three nodes above it.
+//! The first 12 bits of a key's SHA-256 select one of 4,096 buckets. A bucket's hash covers the hashes of its records,
+//! in key order. Three levels of nodes, with 16 children each, connect the buckets to the state root. A change
+//! therefore affects one bucket and the three nodes above it.
 //!
-//! The number of buckets is a compromise. To hash a bucket again takes 32 bytes for each of its records: 2 KiB in a
-//! state of 100,000 secrets, and 23 KiB with a million. But the hashes of all buckets are sent before a snapshot. They
-//! take 128 KiB, and would take 2 MiB with 65,536 buckets.
+//! The bucket count is a trade-off. Rehashing a bucket processes 32 bytes per record: 2 KiB with 100,000 secrets, and
+//! 23 KiB with a million. But all bucket hashes are sent before a snapshot: 128 KiB now, and 2 MiB with 65,536 buckets.
 //!
-//! A bucket is a small map that points to the same records as the large one, so a change copies only a path through it.
+//! Each bucket is a small copy-on-write map that shares its records with the main map.
 //!
-//! **Concurrency**: Most records are hashed when they change. Buckets and nodes are hashed only when somebody needs the
-//! state root, because only the root after the last of several change sets is signed or compared. Each keeps its hash,
-//! and all clones share that.
+//! **Concurrency**: Most records are hashed when they change. Buckets and nodes are hashed lazily, because only the
+//! root at the end of a batch is signed or compared. Their hashes are cached and shared by all clones.
 
 use std::{
     array, mem,
@@ -26,7 +24,7 @@ use crate::{Content, Key, digest::hash_list, map::Records, parallel};
 
 /// The number of buckets. The state root depends on it, so it can never change.
 pub const BUCKETS: u16 = 4096;
-const FAN: usize = 16;
+const FANOUT: usize = 16;
 
 /// The hash of a bucket with these records, which must be sorted by key.
 pub fn bucket_hash<'a>(records: impl IntoIterator<Item = &'a Content>) -> Hash {
@@ -40,9 +38,10 @@ pub fn state_root_of_buckets(hashes: &[Hash]) -> Option<Hash> {
     if hashes.len() != usize::from(BUCKETS) {
         return None;
     }
-    let up =
-        |hashes: &[Hash]| hashes.chunks(FAN).map(|children| node_hash(children.iter().copied())).collect::<Vec<_>>();
-    up(&up(&up(hashes))).first().copied()
+
+    let parent_hashes =
+        |hashes: &[Hash]| hashes.chunks(FANOUT).map(|children| node_hash(children.iter().copied())).collect::<Vec<_>>();
+    parent_hashes(&parent_hashes(&parent_hashes(hashes))).first().copied()
 }
 
 fn hash_of_leaves(count: usize, leaves: impl IntoIterator<Item = Hash>) -> Hash {
@@ -54,49 +53,55 @@ fn node_hash(children: impl Iterator<Item = Hash>) -> Hash {
 }
 
 /// A bucket or a node.
-trait Part: Clone {
+trait Subtree: Clone {
     fn compute_hash(&self) -> Hash;
 }
 
-impl Part for Records {
+impl Subtree for Records {
     fn compute_hash(&self) -> Hash {
         hash_of_leaves(self.len(), self.iter().map(|(_, content)| content.leaf()))
     }
 }
 
-type Node<T> = [Hashed<T>; FAN];
+type Node<T> = [Hashed<T>; FANOUT];
 
-impl<T: Part> Part for Node<T> {
+impl<T: Subtree> Subtree for Node<T> {
     fn compute_hash(&self) -> Hash {
         node_hash(self.iter().map(Hashed::hash))
     }
 }
 
-/// A part of the tree, with its hash once somebody has asked for it. A clone shares both.
+/// A part of the tree with its lazily computed hash. A clone shares both.
 #[derive(Clone)]
-struct Hashed<T>(Arc<(T, OnceLock<Hash>)>);
+struct Hashed<T>(Arc<HashedInner<T>>);
 
-impl<T: Part> Hashed<T> {
+#[derive(Clone)]
+struct HashedInner<T> {
+    part: T,
+    hash: OnceLock<Hash>,
+}
+
+impl<T: Subtree> Hashed<T> {
     fn new(part: T) -> Self {
-        Self(Arc::new((part, OnceLock::new())))
+        Self(Arc::new(HashedInner { part, hash: OnceLock::new() }))
     }
 
     fn part(&self) -> &T {
-        &self.0.0
+        &self.0.part
     }
 
-    /// Returns the part for a change, and forgets its hash. A part that is shared is copied first.
+    /// Returns the part for modification and invalidates its hash. A shared part is copied first.
     fn part_mut(&mut self) -> &mut T {
-        let (part, hash) = Arc::make_mut(&mut self.0);
+        let HashedInner { part, hash } = Arc::make_mut(&mut self.0);
         hash.take();
         part
     }
 
     fn hash(&self) -> Hash {
-        *self.0.1.get_or_init(|| self.part().compute_hash())
+        *self.0.hash.get_or_init(|| self.part().compute_hash())
     }
 
-    /// A node that has this as each of its children.
+    /// Returns a node whose children are all clones of `self`.
     fn repeated(self) -> Hashed<Node<T>> {
         Hashed::new(array::from_fn(|_| self.clone()))
     }
@@ -112,7 +117,7 @@ impl Default for Buckets {
     }
 }
 
-/// The places that lead to a bucket, one for each of the three levels of nodes.
+/// The child index at each of the three levels above a bucket.
 fn path(bucket: u16) -> (usize, usize, usize) {
     let bucket = usize::from(bucket);
     (bucket >> 8, bucket >> 4 & 0xf, bucket & 0xf)
@@ -121,25 +126,35 @@ fn path(bucket: u16) -> (usize, usize, usize) {
 impl Buckets {
     /// Builds the tree over records that are sorted by key, and hashes it.
     pub(super) fn from_sorted(records: &[Content]) -> Self {
+        // Group the records by bucket. Indexes take a quarter of the memory of pointers, which matters because the
+        // allocator retains that memory after startup.
         let mut members = vec![Vec::new(); usize::from(BUCKETS)];
-        // Note only the places of the members. That takes a quarter of the memory, which the allocator keeps after a
-        // start.
-        (0_u32..).zip(records).for_each(|(place, content)| members[usize::from(content.bucket())].push(place));
+        for (index, content) in (0_u32..).zip(records) {
+            members[usize::from(content.bucket())].push(index);
+        }
+
+        // Build the root's subtrees in parallel.
         let mut buckets = Self::default();
-        let tops = buckets.0.part_mut().iter_mut().zip(members.chunks_mut(FAN * FAN));
-        parallel::for_each(records.len(), tops, |(top, members)| {
-            for (at, members) in
-                members.iter_mut().map(mem::take).enumerate().filter(|(_, members)| !members.is_empty())
-            {
-                let members = members.iter().map(|place| &records[*place as usize]);
-                Content::prefetch(members.clone());
-                let bucket = Hashed::new(Records::from_sorted(members.cloned()));
-                // Hash it now, while its records are in the cache.
-                bucket.hash();
-                top.part_mut()[at / FAN].part_mut()[at % FAN] = bucket;
-            }
-        });
+        let tops = buckets.0.part_mut().iter_mut().zip(members.chunks_mut(FANOUT * FANOUT));
+        parallel::for_each(records.len(), tops, |(top, members)| Self::fill_subtree(top, members, records));
         buckets
+    }
+
+    /// Builds the buckets under one child of the root. `members` holds each bucket's indexes into `records`.
+    fn fill_subtree(top: &mut Hashed<Node<Node<Records>>>, members: &mut [Vec<u32>], records: &[Content]) {
+        for (slot, indexes) in members.iter_mut().map(mem::take).enumerate() {
+            if indexes.is_empty() {
+                continue;
+            }
+
+            let contents = indexes.iter().map(|index| &records[*index as usize]);
+            Content::prefetch(contents.clone());
+            let bucket = Hashed::new(Records::from_sorted(contents.cloned()));
+
+            // Hash the bucket now, while its records are in the CPU cache.
+            bucket.hash();
+            top.part_mut()[slot / FANOUT].part_mut()[slot % FANOUT] = bucket;
+        }
     }
 
     pub(super) fn state_root(&self) -> Hash {
@@ -158,7 +173,7 @@ impl Buckets {
         })
     }
 
-    /// Returns the records of a bucket for a change.
+    /// Returns a bucket's records for modification, and invalidates the hashes above it.
     pub(super) fn bucket_mut(&mut self, bucket: u16) -> &mut Records {
         let (top, middle, low) = path(bucket);
         self.0.part_mut()[top].part_mut()[middle].part_mut()[low].part_mut()
@@ -174,23 +189,26 @@ mod tests {
     }
 
     #[test]
-    fn buckets_have_the_same_state_root_whenever_they_were_hashed() {
-        let mut asked = Buckets::default();
-        let mut late = Buckets::default();
-        let mut before = Vec::new();
+    fn lazy_and_eager_hashing_give_same_state_root() {
+        let mut eager = Buckets::default();
+        let mut lazy = Buckets::default();
+        let mut snapshots = Vec::new();
+
         for round in 0..20 {
             for content in (round * 7..round * 11 + 3).map(|number| record(number, &[round as u8])) {
-                asked.bucket_mut(content.bucket()).insert(content.clone());
-                late.bucket_mut(content.bucket()).insert(content);
+                eager.bucket_mut(content.bucket()).insert(content.clone());
+                lazy.bucket_mut(content.bucket()).insert(content);
             }
-            before.push((late.clone(), asked.state_root()));
+            snapshots.push((lazy.clone(), eager.state_root()));
         }
-        for (late, state_root) in before.iter().rev() {
-            assert_eq!((late.state_root(), state_root_of_buckets(&late.hashes())), (*state_root, Some(*state_root)));
+
+        for (lazy, state_root) in snapshots.iter().rev() {
+            assert_eq!((lazy.state_root(), state_root_of_buckets(&lazy.hashes())), (*state_root, Some(*state_root)));
         }
+
         for content in (0..300).map(|number| record(number, b"")) {
-            late.bucket_mut(content.bucket()).remove(content.key());
+            lazy.bucket_mut(content.bucket()).remove(content.key());
         }
-        assert_eq!(late.state_root(), Buckets::default().state_root());
+        assert_eq!(lazy.state_root(), Buckets::default().state_root());
     }
 }

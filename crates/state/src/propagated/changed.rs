@@ -1,13 +1,14 @@
-//! Says whether the result of a query is still right. A query that reads a few records costs microseconds, mostly to
-//! decode them. So its result may be kept together with its [`Basis`], and is right in each later state in which
-//! nothing of the basis has changed.
+//! Invalidation for cached query results.
 //!
-//! The records are spread over [`PARTS`] by a hash of their keys, and each part remembers its last change. So a result
-//! is sometimes given up because of another record in the same part, but never kept too long.
+//! A query that reads a few records costs microseconds, mostly for decoding. Callers can cache its result with its
+//! [`Basis`] (its read set), and reuse it in any later state in which none of those records has changed.
 //!
-//! **Concurrency**: A state and all its clones share one table of parts, so a change copies nothing. A change in a
-//! newer clone therefore ends a result in the older ones too, which is only a little early. Whoever gets the newer
-//! clone from another thread also sees what it has noted.
+//! Keys are hashed into [`SLOTS`] slots, each of which stores the sequence number of its last change. A collision can
+//! invalidate a result unnecessarily, but never keeps a stale one.
+//!
+//! **Concurrency**: A state and all its clones share one slot table, so a change copies nothing. A change in a newer
+//! clone therefore also invalidates results in older ones, slightly early. A thread that receives the newer clone also
+//! sees its updates to the table.
 
 use std::sync::{
     Arc, OnceLock,
@@ -20,84 +21,89 @@ use crate::{
     reads::{hash_of, trace_reads},
 };
 
-/// With a hundred changes a second, of four records each, a result that was
-/// read from ten records is given up for nothing after 16 seconds on average.
-const PARTS: usize = 65_536;
-/// Memory is taken for this many parts at a time, when the first of them changes.
-const PARTS_TOGETHER: usize = 1024;
-const GROUPS: usize = PARTS / PARTS_TOGETHER;
+/// At 100 changes per second with four records each, a collision invalidates a result based on ten records after 16
+/// seconds on average.
+const SLOTS: usize = 65_536;
+/// Slots are allocated in groups of this size, on first write.
+const SLOTS_PER_GROUP: usize = 1024;
+const GROUPS: usize = SLOTS / SLOTS_PER_GROUP;
 
-/// The moment of the last change in this process. Each change has a moment of its own, whichever state it changes.
-static LAST: AtomicU64 = AtomicU64::new(0);
+/// The sequence number of the last change to any state in this process.
+static LAST_SEQUENCE: AtomicU64 = AtomicU64::new(0);
 
-fn next_moment() -> u64 {
-    LAST.fetch_add(1, Ordering::Relaxed) + 1
+fn next_sequence() -> u64 {
+    LAST_SEQUENCE.fetch_add(1, Ordering::Relaxed) + 1
 }
 
-fn part_of(hash: u64) -> u16 {
+fn slot_of(hash: u64) -> u16 {
     // The remainder is below 65,536.
-    (hash % PARTS as u64) as u16
+    (hash % SLOTS as u64) as u16
 }
 
-/// Remembers when the records of a state last changed.
+/// Tracks when the records of a state last changed.
 #[derive(Clone)]
 pub(super) struct ChangeTracker {
-    /// The moment at which this state was empty. Its clones have the same beginning.
-    begin: u64,
+    /// The sequence number at which the state was created. Identifies the state and all its clones.
+    lineage: u64,
     last: u64,
     groups: Arc<[OnceLock<Box<[AtomicU64]>>; GROUPS]>,
 }
 
 impl Default for ChangeTracker {
     fn default() -> Self {
-        let begin = next_moment();
-        Self { begin, last: begin, groups: Arc::new([const { OnceLock::new() }; GROUPS]) }
+        let lineage = next_sequence();
+        Self { lineage, last: lineage, groups: Arc::new([const { OnceLock::new() }; GROUPS]) }
     }
 }
 
 impl ChangeTracker {
-    pub(super) fn note(&mut self, key: &Key) {
-        self.last = next_moment();
-        let part = usize::from(part_of(hash_of(key.as_bytes())));
-        let group =
-            self.groups[part / PARTS_TOGETHER].get_or_init(|| (0..PARTS_TOGETHER).map(|_| AtomicU64::new(0)).collect());
-        group[part % PARTS_TOGETHER].fetch_max(self.last, Ordering::Relaxed);
+    pub(super) fn record_change(&mut self, key: &Key) {
+        self.last = next_sequence();
+        let slot = usize::from(slot_of(hash_of(key.as_bytes())));
+        let group = self.groups[slot / SLOTS_PER_GROUP]
+            .get_or_init(|| (0..SLOTS_PER_GROUP).map(|_| AtomicU64::new(0)).collect());
+        group[slot % SLOTS_PER_GROUP].fetch_max(self.last, Ordering::Relaxed);
     }
 
     #[inline]
-    fn last_change(&self, part: u16) -> u64 {
-        let part = usize::from(part);
-        self.groups[part / PARTS_TOGETHER].get().map_or(0, |group| group[part % PARTS_TOGETHER].load(Ordering::Relaxed))
+    fn last_change(&self, slot: u16) -> u64 {
+        let slot = usize::from(slot);
+        self.groups[slot / SLOTS_PER_GROUP]
+            .get()
+            .map_or(0, |group| group[slot % SLOTS_PER_GROUP].load(Ordering::Relaxed))
     }
 }
 
-/// The records that the result of a query was read from, and the moment.
+/// The read set of a query, and the sequence number at which it ran.
 #[derive(Clone, Debug)]
 pub struct Basis {
-    begin: u64,
-    at: u64,
-    parts: Box<[u16]>,
+    lineage: u64,
+    read_at: u64,
+    slots: Box<[u16]>,
 }
 
 impl Propagated {
-    /// Runs a query that reads this state alone. Returns no basis if it listed records, because then each new record
-    /// could change its result.
+    /// Runs a query that reads only this state. Returns no basis if the query ran a scan, because any new record could
+    /// change its result.
     pub fn with_basis<T>(&self, query: impl FnOnce() -> T) -> (T, Option<Basis>) {
         let (result, reads) = trace_reads(query);
-        let parts = || reads.iter().map(|read| part_of(read.hash)).collect();
-        let ChangeTracker { begin, last, .. } = self.changed;
-        let basis = (!reads.iter().any(|read| read.is_scan)).then(|| Basis { begin, at: last, parts: parts() });
-        (result, basis)
+        if reads.iter().any(|read| read.is_scan) {
+            return (result, None);
+        }
+
+        let slots = reads.iter().map(|read| slot_of(read.hash)).collect();
+        let basis = Basis { lineage: self.changed.lineage, read_at: self.changed.last, slots };
+        (result, Some(basis))
     }
 
-    /// Tells if the query would have the same result in this state. `basis` must come from this state, or from one that
-    /// this state was a clone of or that has grown out of it.
+    /// Returns true if the query would have the same result in this state. `basis` must come from this state, an
+    /// ancestor or a descendant.
     #[inline]
     pub fn is_unchanged_since(&self, basis: &Basis) -> bool {
         let changed = &self.changed;
-        basis.begin == changed.begin
-            && basis.at <= changed.last
-            && basis.parts.iter().all(|part| changed.last_change(*part) <= basis.at)
+        basis.lineage == changed.lineage
+            && basis.read_at <= changed.last
+            && basis.slots.iter().all(|slot| changed.last_change(*slot) <= basis.read_at)
     }
 }
 
@@ -117,31 +123,36 @@ mod tests {
     }
 
     #[test]
-    fn result_is_kept_until_a_record_changes_that_it_was_read_from() {
+    fn basis_is_valid_until_a_read_record_changes() {
         let mut state = Propagated::from_records(ChainHead::default(), [(key(1), Bytes::from_static(b"a"))]);
         let (found, basis) = state.with_basis(|| (state.get(&key(1)).is_some(), state.get(&key(2)).is_some()));
         let basis = basis.unwrap();
         assert_eq!(found, (true, false));
         let before = state.clone();
         assert!(state.is_unchanged_since(&basis));
-        // A node of another part: there are more parts than these.
-        let part = |node| part_of(hash_of(key(node).as_bytes()));
-        let other = (3..).find(|node| part(*node) != part(1) && part(*node) != part(2)).unwrap();
+
+        // Pick a node whose key hashes to a different slot.
+        let slot = |node| slot_of(hash_of(key(node).as_bytes()));
+        let other = (3..).find(|node| slot(*node) != slot(1) && slot(*node) != slot(2)).unwrap();
         set(&mut state, other, b"c");
         assert!(state.is_unchanged_since(&basis), "another record");
+
         set(&mut state, 2, b"b");
-        assert!(!state.is_unchanged_since(&basis), "it was missing, and is there now");
+        assert!(!state.is_unchanged_since(&basis), "a missing record was created");
+
         let (_, later) = state.with_basis(|| state.get(&key(1)).is_some());
-        assert!(!before.is_unchanged_since(&later.unwrap()), "an older state knows nothing of later ones");
+        assert!(!before.is_unchanged_since(&later.unwrap()), "the basis is newer than the state");
     }
 
     #[test]
-    fn result_of_another_state_or_of_a_list_is_never_kept() {
-        let of = || Propagated::from_records(ChainHead::default(), [(key(1), Bytes::from_static(b"a"))]);
-        let state = of();
-        let same = of();
+    fn scans_and_unrelated_states_have_no_valid_basis() {
+        let new_state = || Propagated::from_records(ChainHead::default(), [(key(1), Bytes::from_static(b"a"))]);
+        let state = new_state();
+        let same = new_state();
+
         let (_, basis) = state.with_basis(|| state.get(&key(1)).is_some());
         assert!(!same.is_unchanged_since(&basis.unwrap()));
+
         let (count, basis) = state.with_basis(|| state.scan(&Prefix::keyspace(crate::Keyspace::Node)).count());
         assert_eq!((count, basis.is_none()), (1, true));
     }

@@ -1,20 +1,20 @@
 //! Builds a propagated state from all its records at once: from a snapshot, or from an edge's table.
 //!
-//! The records are collected first. Then they are hashed on all cores, and the map and the buckets are built from the
-//! bottom up. That searches nothing, and leaves every node full.
+//! The records are collected, then hashed on all cores. The map and buckets are built bottom-up, which needs no
+//! searches and leaves every node full.
 
 use bytes::Bytes;
 
 use super::{ChainHead, Propagated, buckets::Buckets};
 use crate::{Content, Key, large::is_large, map::Records, parallel};
 
-/// A thread takes this many records at a time to hash them.
-const HASHED_TOGETHER: usize = 1024;
-/// Room for at most this many records is made in advance, because a file may claim any number.
+/// The number of records that a thread hashes at a time.
+const HASH_BATCH_SIZE: usize = 1024;
+/// Limits preallocation, because the record count in a file is untrusted.
 const RESERVED_MAX: usize = 1 << 22;
 
-/// A state that is being loaded. Records may come in any order, and the order of their keys is the fastest. Of two
-/// records with the same key, the later one counts.
+/// A state that is being loaded. Records may arrive in any order, but key order is fastest. For duplicate keys, the
+/// last record wins.
 pub struct StateLoader {
     empty: Propagated,
     records: Vec<Content>,
@@ -24,15 +24,18 @@ impl Propagated {
     /// Builds the state at `head` from the records of a snapshot or a table, in any order. The caller must compare its
     /// [`Propagated::state_root`] with a verified signature. Only that shows that no record is missing or changed.
     pub fn from_records(head: ChainHead, records: impl IntoIterator<Item = (Key, Bytes)>) -> Self {
-        let mut loading = Self::empty().load();
+        let mut loader = Self::empty().load();
         let records = records.into_iter();
-        loading.records.reserve_exact(records.size_hint().1.unwrap_or(0).min(RESERVED_MAX));
-        records.for_each(|(key, bytes)| loading.put_bytes(key, &bytes));
-        loading.finish(head)
+        loader.records.reserve_exact(records.size_hint().1.unwrap_or(0).min(RESERVED_MAX));
+
+        for (key, bytes) in records {
+            loader.put_bytes(key, &bytes);
+        }
+        loader.finish(head)
     }
 
     /// Like [`Propagated::from_records`], but takes one record at a time, and stores large values in the backend of
-    /// this state. The records of this state are left out.
+    /// this state. This state's own records are discarded.
     pub fn load(self) -> StateLoader {
         StateLoader { empty: self.emptied(), records: Vec::new() }
     }
@@ -41,13 +44,15 @@ impl Propagated {
 impl StateLoader {
     /// Adds a record, and copies its bytes.
     pub fn put_bytes(&mut self, key: Key, bytes: &[u8]) {
-        self.records.push(match is_large(&key, bytes.len(), self.empty.inline_max()) {
-            true => Content::new(&key, Bytes::copy_from_slice(bytes), self.empty.backend.as_ref()),
-            false => Content::unhashed(key, bytes),
-        });
+        let content = if is_large(&key, bytes.len(), self.empty.inline_max()) {
+            Content::new(&key, Bytes::copy_from_slice(bytes), self.empty.backend.as_ref())
+        } else {
+            Content::unhashed(key, bytes)
+        };
+        self.records.push(content);
     }
 
-    /// Adds a record, and shares it with whoever else holds it.
+    /// Adds a shared record without copying it.
     pub fn put(&mut self, content: Content) {
         self.records.push(self.empty.hold(content));
     }
@@ -55,9 +60,12 @@ impl StateLoader {
     /// Returns the finished state, which is at `head`.
     pub fn finish(mut self, head: ChainHead) -> Propagated {
         let count = self.records.len();
-        parallel::for_each(count, self.records.chunks_mut(HASHED_TOGETHER), |some| {
-            some.iter_mut().for_each(Content::store_hashes)
+        parallel::for_each(count, self.records.chunks_mut(HASH_BATCH_SIZE), |batch| {
+            for content in batch {
+                content.store_hashes();
+            }
         });
+
         Records::sort(&mut self.records);
         let buckets = Buckets::from_sorted(&self.records);
         Propagated { records: Records::from_sorted(self.records.into_iter()), buckets, head, ..self.empty }
@@ -69,18 +77,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn state_loaded_on_all_cores_equals_one_that_grew_record_by_record() {
+    fn parallel_load_matches_incremental_inserts() {
         // Multiplying by an odd number mixes the order. The last thousand records replace the first.
         let key = |number: u32| {
             Key::from_bytes([&[9][..], &(number % 17_000).wrapping_mul(2_654_435_761).to_be_bytes()].concat())
         };
-        let mut loading = Propagated::empty().load();
+        let mut loader = Propagated::empty().load();
         let mut grown = Propagated::empty();
+
         for number in 0..18_000 {
-            loading.put_bytes(key(number), &number.to_be_bytes());
+            loader.put_bytes(key(number), &number.to_be_bytes());
             grown.change(&key(number), Some(Content::copied(key(number), &number.to_be_bytes())));
         }
-        let loaded = loading.finish(ChainHead::default());
+        let loaded = loader.finish(ChainHead::default());
+
         assert_eq!((loaded.state_root(), loaded.len(), loaded.bytes()), (grown.state_root(), 17_000, grown.bytes()));
         assert!(loaded.records().eq(grown.records()));
     }

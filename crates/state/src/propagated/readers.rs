@@ -21,14 +21,14 @@ use crate::{
 /// A record exists, but it cannot be read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RecordError {
-    /// It is corrupt and the state root did not show that, or it has a newer format.
+    /// The record has a newer format, or corruption that the state root did not detect.
     #[error("the record under {key:?} cannot be decoded")]
     Format {
         key: Key,
         #[source]
         source: FormatError,
     },
-    /// Its bytes are stored elsewhere, and cannot be read now.
+    /// The large value backend cannot currently read the bytes.
     #[error("the bytes of the record under {key:?} cannot be read")]
     Unreadable {
         key: Key,
@@ -80,7 +80,7 @@ impl Propagated {
         self.read_key(&TypedKey::binding(consumer, name))
     }
 
-    /// Returns how the worker with this record is reached, and which of its replaced versions may still answer.
+    /// Returns a worker's visibility, and which of its replaced versions may still serve requests.
     pub fn worker_serving(
         &self,
         account: AccountId,
@@ -92,7 +92,8 @@ impl Propagated {
     }
 
     readers! {
-        worker(account: AccountId, worker: &WorkerName) -> WorkerRecord = key::Worker { account, worker: worker.clone() };
+        worker(account: AccountId, worker: &WorkerName) -> WorkerRecord =
+            key::Worker { account, worker: worker.clone() };
         worker_version(account: AccountId, worker: &WorkerName, version: WorkerVersionId) -> WorkerVersionRecord =
             key::WorkerVersion { account, worker: worker.clone(), version };
         /// The cluster's settings; `None` in an empty state.
@@ -108,7 +109,7 @@ impl Propagated {
         /// The last rotation of the root; `None` if there was none.
         root_rotation() -> RootRotationRecord = key::RootRotation;
         time_reset() -> TimeResetRecord = key::TimeReset;
-        /// It exists while the node is asked to replace its keys.
+        /// `Some` while a request to replace the node's keys is pending.
         key_request(node: NodeId) -> () = key::KeysRequested { node };
         /// The signed statement that began a generation.
         generation_record(generation: Generation) -> GenerationRecord = key::Generation { generation };
@@ -118,11 +119,12 @@ impl Propagated {
         node(node: NodeId) -> NodeRecord = key::Node { node };
         /// The key domains that an edge's join token named. See [`Propagated::domains_of_node`].
         named_domains(node: NodeId) -> DomainSet = key::NodeDomains { node };
-        kek_epoch(domain: &KeyDomain, epoch: KekEpoch) -> KekEpochRecord = key::KekEpoch { domain: domain.clone(), epoch };
+        kek_epoch(domain: &KeyDomain, epoch: KekEpoch) -> KekEpochRecord =
+            key::KekEpoch { domain: domain.clone(), epoch };
         account(account: AccountId) -> AccountRecord = key::Account { account };
         /// A wrapped data key.
         dek(account: AccountId, dek: DekId) -> DekRecord = key::Dek { account, dek };
-        /// A sealed value. Reading it may block for a disk if [`Propagated::value_is_large`].
+        /// A sealed value. Reading it may block on disk I/O if [`Propagated::value_is_large`].
         value(secret: SecretId, value: ValueId) -> ValueRecord = key::Value { secret, value };
         /// Finds a consumer's token by its SHA-256, even if it has expired.
         consumer_by_token(hash: [u8; 32]) -> ConsumerTokenRecord = key::ConsumerToken { hash };
@@ -138,7 +140,7 @@ impl Propagated {
         selection(rollout: Position) -> SelectionRecord = key::Selection { rollout };
         /// `None` unless this version is a dropped candidate.
         dropped(secret: SecretId, version: Version) -> DroppedRecord = key::Dropped { secret, version };
-        /// The scopes of a store; `None` stands for `workers`.
+        /// The scopes of a store; `None` means `workers`.
         store_scopes(store: StoreId) -> ScopeSet = key::StoreScopes { store };
         /// The id of a store by name.
         store_id(account: AccountId, name: &StoreName) -> StoreId = key::StoreName { account, name: name.clone() };
@@ -152,12 +154,12 @@ impl Propagated {
         self.get(&key).and_then(Content::inline).map(|bytes| decode(&key, bytes)).transpose()
     }
 
-    /// Returns whether reading this value may block for a disk.
+    /// Returns whether reading this value may block on disk I/O.
     pub fn value_is_large(&self, secret: SecretId, value: ValueId) -> bool {
         self.get(&TypedKey::Value { secret, value }.encode()).and_then(Content::large).is_some()
     }
 
-    /// The signer set in force; `None` in an empty state.
+    /// The signer set in effect; `None` in an empty state.
     pub fn signer_set(&self) -> Result<Option<SignerSetRecord>, RecordError> {
         match self.settings()? {
             Some(settings) => self.signer_set_by_version(settings.signer_set),
@@ -201,7 +203,7 @@ impl Propagated {
         }
     }
 
-    /// Returns the scopes that count for a secret: its own, or those of its store.
+    /// Returns a secret's effective scopes: its own, or those inherited from its store.
     pub fn scopes_of(&self, secret: &SecretRecord) -> Result<ScopeSet, RecordError> {
         match secret.scopes {
             SecretScopes::Own(own) => Ok(own),

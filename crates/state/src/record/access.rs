@@ -9,7 +9,7 @@ use crate::{MemberRef, format::stored};
 /// A consumer, stored under its account, kind and name. Propagated.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConsumerRecord {
-    /// When it was made, in log time.
+    /// Creation time, in log time.
     pub created: UnixMillis,
 }
 stored!(ConsumerRecord, "a consumer record");
@@ -20,9 +20,9 @@ pub struct ConsumerTokenRecord {
     /// The consumer that uses the token.
     pub consumer: ConsumerRef,
     pub token_id: TokenId,
-    /// When it was made, in log time.
+    /// Creation time, in log time.
     pub created: UnixMillis,
-    /// The token is rejected from this moment on; `None` means never.
+    /// `None` means that the token never expires.
     pub expires: Option<UnixMillis>,
 }
 stored!(ConsumerTokenRecord, "a consumer token record");
@@ -38,7 +38,7 @@ stored!(ReadGrantRecord, "a read grant record");
 /// A consumer token that a login has obtained under a read grant, stored under its SHA-256. Propagated.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadTokenRecord {
-    /// It has the id of the login.
+    /// Has the same token id as the login.
     pub token: ConsumerTokenRecord,
     pub member: MemberRef,
     /// The name of the login, for the access log.
@@ -46,21 +46,20 @@ pub struct ReadTokenRecord {
 }
 stored!(ReadTokenRecord, "a read token record");
 
-/// The target of a binding. It names the target by the id that it had when the binding was made. The name is kept for
-/// messages.
+/// The target of a binding, resolved to an id when the binding was created. The name is kept for messages.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BindingTarget {
     /// One secret.
     Secret {
         store: StoreId,
-        /// If the secret is deleted and a new one gets its name, the binding does not lead to the new one.
+        /// If the secret is deleted and its name is reused, the binding does not resolve to the new secret.
         secret: SecretId,
         name: SecretName,
     },
     /// All secrets of a store, by their names.
     Store {
         store: StoreId,
-        /// The store's name when the binding was made.
+        /// The store's name when the binding was created.
         name: StoreName,
     },
 }
@@ -85,7 +84,7 @@ impl BindingTarget {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BindingRecord {
     pub target: BindingTarget,
-    /// When it was made, in log time.
+    /// Creation time, in log time.
     pub created: UnixMillis,
 }
 stored!(BindingRecord, "a binding record");

@@ -20,11 +20,11 @@ pub struct HeadRecord {
     pub chain: ChainId,
     /// The position of the last change set.
     pub position: Position,
-    /// Its hash.
+    /// The hash of the last change set.
     pub chain_hash: Hash,
-    /// Its time.
+    /// The time of the last change set.
     pub changed: UnixMillis,
-    /// The state root of the propagated records. A loaded copy is checked against it.
+    /// The state root of the propagated records, verified on load.
     pub state_root: Hash,
 }
 stored!(HeadRecord, "a head record");
@@ -37,9 +37,9 @@ pub struct OperatorTokenRecord {
     pub name: PrincipalName,
     /// The token's own roles. A member's token has none.
     pub grants: Vec<Grant>,
-    /// When it was made, in log time.
+    /// Creation time, in log time.
     pub created: UnixMillis,
-    /// The token is rejected from this moment of log time on; `None` means never.
+    /// The token expires at this log time; `None` means never.
     pub expires: Option<UnixMillis>,
 }
 stored!(OperatorTokenRecord, "an operator token record");
@@ -60,12 +60,12 @@ impl Default for AuditHeadRecord {
     }
 }
 
-/// The first answer to a request.
+/// The cached result of a request, which is returned for retries.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequestRecord {
     /// A keyed hash of the request's content.
     pub fingerprint: [u8; 32],
-    /// The request is forgotten from this moment of log time on.
+    /// The entry expires at this log time.
     pub expires: UnixMillis,
     pub result: Result<Reply, Rejection>,
 }
@@ -94,7 +94,7 @@ pub struct SecretOutcome {
     pub modified: UnixMillis,
 }
 
-/// Finds the oldest remembered request. It is stored under the index of the command.
+/// Orders cached requests by age. Stored under the command's log index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequestAgeRecord {
     pub owner: RequestOwner,

@@ -39,7 +39,7 @@ stored!(DeletedStoreRecord, "a deleted store record");
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReminderRecord {
     pub reminder: Reminder,
-    /// The time at which the current value should be replaced. The interval starts when the value was made.
+    /// When the current value is due for rotation, counted from its creation.
     pub rotate_due: Option<UnixMillis>,
 }
 stored!(ReminderRecord, "a reminder record");

@@ -8,14 +8,14 @@ use types::{NodeId, NodeName, PrincipalName, TokenId, UnixMillis};
 use super::{EnvelopeRecord, NodeRole};
 use crate::{EnvelopeHolder, format::stored};
 
-/// The certificate authority that issues now, one record. Control only. Its private key is encrypted for each control
-/// node and for the recovery key. So every control node can issue certificates, even a locked one.
+/// The issuing certificate authority, one record. Control only. Its private key is encrypted for each control node and
+/// for the recovery key, so every control node can issue certificates, even while locked.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuthorityRecord {
     /// Its own certificate, DER.
     #[serde(with = "crate::packed::vec")]
     pub certificate: Vec<u8>,
-    /// The private key, in one envelope for each recipient, by rising recipient.
+    /// The private key, in one envelope for each recipient, sorted by recipient.
     pub envelopes: Vec<(EnvelopeHolder, EnvelopeRecord)>,
 }
 stored!(AuthorityRecord, "a CA record");
@@ -42,25 +42,25 @@ impl fmt::Debug for AuthorityRecord {
 /// they joined with.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TrustRecord {
-    /// Rises by one with each change. A node can hear of changes in several ways, and sees here which record is newer.
+    /// Incremented on each change. A node can receive updates from several sources, and uses this to order them.
     pub version: u32,
-    /// The number of the authority that issues now. The first one has 1.
+    /// The number of the issuing authority, starting at 1.
     pub issuing: u32,
     /// Its own certificate, DER.
     #[serde(with = "crate::packed::vec")]
     pub certificate: Vec<u8>,
-    /// The log time since which it issues.
+    /// The log time at which it became the issuing authority.
     pub since: UnixMillis,
-    /// The former authorities that are still trusted, by rising number.
+    /// The former authorities that are still trusted, sorted by number.
     pub former: Vec<FormerAuthority>,
-    /// The log time at which a node was revoked that could open the issuing authority's key. The authority must then be
+    /// Set to the log time at which a node holding the issuing authority's key was revoked. The authority must then be
     /// replaced.
     pub exposed: Option<UnixMillis>,
 }
 stored!(TrustRecord, "a trust record");
 
 impl TrustRecord {
-    /// The trust of a new cluster, in the authority that it was bootstrapped with.
+    /// The initial record, which trusts only the authority created at bootstrap.
     pub const fn first(certificate: Vec<u8>) -> Self {
         Self { version: 0, issuing: 1, certificate, since: UnixMillis::new(0), former: Vec::new(), exposed: None }
     }
@@ -71,8 +71,8 @@ impl TrustRecord {
             .chain(self.former.iter().rev().map(|former| former.certificate.as_slice()))
     }
 
-    /// The certificates by which each authority vouches for the next one, newest first. A client that trusts only a
-    /// former authority needs them to verify a node's certificate.
+    /// The cross-signed certificates, newest first. A client that trusts only a former authority needs them to verify a
+    /// node's certificate.
     pub fn crossed(&self) -> impl Iterator<Item = &[u8]> {
         self.former.iter().rev().map(|former| former.crossed.as_slice())
     }
@@ -96,18 +96,18 @@ pub struct FormerAuthority {
     /// Its own certificate, DER.
     #[serde(with = "crate::packed::vec")]
     pub certificate: Vec<u8>,
-    /// A certificate, DER, by which it vouches for the authority that replaced it.
+    /// Its successor's certificate, cross-signed by this authority, in DER.
     #[serde(with = "crate::packed::vec")]
     pub crossed: Vec<u8>,
-    /// It stays trusted until this log time even if no node needs it, because people and services may.
+    /// Stays trusted until this log time even if no node needs it, because clients might.
     pub keep_until: UnixMillis,
     /// It is dropped at this log time even if nodes need it. With `None`, it stays as long as a node needs it.
     pub drop_by: Option<UnixMillis>,
 }
 
 impl FormerAuthority {
-    /// Returns whether a control node may drop the authority by itself. `unneeded`: every node has a certificate by the
-    /// issuing authority.
+    /// Returns whether a control node may drop the authority automatically. `unneeded` means that every node has a
+    /// certificate from the issuing authority.
     pub fn is_over(&self, now: UnixMillis, unneeded: bool) -> bool {
         self.drop_by.is_some_and(|by| by <= now) || (unneeded && self.keep_until <= now)
     }
@@ -145,8 +145,7 @@ pub struct RecoveryRecord {
 }
 stored!(RecoveryRecord, "a recovery record");
 
-/// A join token, stored under the hash of its secret. Control only. It stays for a day after it has expired, for people
-/// who look at the list.
+/// A join token, stored under the hash of its secret. Control only. It stays listed for a day after it expires.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinTokenRecord {
     pub token_id: TokenId,
@@ -158,9 +157,9 @@ pub struct JoinTokenRecord {
     pub labels: BTreeMap<String, String>,
     /// The name of the operator who created it.
     pub created_by: PrincipalName,
-    /// When it was made, in log time.
+    /// Creation time, in log time.
     pub created: UnixMillis,
-    /// The token is rejected from this moment of log time on.
+    /// The token expires at this log time.
     pub expires: UnixMillis,
     /// The number of nodes that may still join with it.
     pub uses_left: u32,

@@ -1,5 +1,4 @@
-//! Issuers of signed identities, the rules for their tokens, and the logins and admissions that came of them. Since
-//! feature level 8.
+//! OIDC issuers, their rules, and the resulting logins and admissions. Since feature level 8.
 
 use std::collections::BTreeMap;
 
@@ -12,13 +11,12 @@ use crate::{MemberRef, RuleRef, format::stored};
 /// Maps JSON pointers, such as `/ref`, to the values of claims.
 pub type Claims = BTreeMap<String, String>;
 
-/// Returns the name that people use for a claim: `ref` for the pointer `/ref`, and the pointer itself for a claim
-/// within another one.
+/// Returns a claim's display name: `ref` for the pointer `/ref`, and the pointer itself for a nested claim.
 pub fn name_claim(pointer: &str) -> &str {
     pointer.strip_prefix('/').filter(|name| !name.contains(['/', '~'])).unwrap_or(pointer)
 }
 
-/// The kind of an issuer. Presets are stored by their place, so new ones come last.
+/// The kind of an issuer. Presets are encoded by index, so add new ones at the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Preset {
     Generic,
@@ -48,8 +46,8 @@ impl Preset {
         }
     }
 
-    /// A rule needs one of these claims. At GitHub and GitLab the subject is not enough, because anybody can take a
-    /// name that was freed.
+    /// A rule must include one of these claims. On GitHub and GitLab the subject is not enough, because anyone can
+    /// register a released name.
     pub const fn identifying_claims(self) -> &'static [&'static str] {
         match self {
             Self::Generic => &["/sub", "/groups", "/roles"],
@@ -67,20 +65,20 @@ pub struct IssuerSettings {
     pub url: String,
     pub preset: Preset,
     pub fetches_keys: bool,
-    /// The certificate authorities of its server. `None` stands for those of the system.
+    /// The CAs for verifying the issuer's server. `None` uses the system trust store.
     pub ca_pem: Option<String>,
-    /// People sign in as this client.
+    /// The OAuth client id for SSO.
     pub client_id: Option<String>,
-    /// A sign-in asks for these scopes beside `openid`.
+    /// The scopes that a sign-in requests in addition to `openid`.
     pub scopes: Vec<String>,
 }
 
 /// The part of an issuer that its server publishes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IssuerKeys {
-    /// The keys are sorted, so that a new order is no change.
+    /// Sorted, so that reordering does not count as a change.
     pub keys: Vec<IssuerKey>,
-    /// Only an issuer for people has these.
+    /// Present only for SSO issuers.
     pub endpoints: Option<SignInEndpoints>,
 }
 
@@ -97,7 +95,7 @@ pub struct IssuerKey {
     pub public: PublicKey,
 }
 
-/// The numbers of a public key in base64url, as a JSON Web Key has them. The variant decides the algorithm.
+/// Public key parameters in base64url, as in a JWK. The variant determines the algorithm.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum PublicKey {
     Rs256 { n: String, e: String },
@@ -113,8 +111,8 @@ pub struct IssuerRecord {
 }
 stored!(IssuerRecord, "an issuer record");
 
-/// The last change of an issuer, or of a rule for lookups. An edge trusts its earlier checks of tokens while this
-/// record stays the same. The index alone could come again after a restore. Propagated.
+/// Identifies the last change to an issuer or lookup rule. An edge's cached token verifications stay valid while this
+/// record is unchanged. It includes the time, because an index can repeat after a restore. Propagated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IssuersEdition {
     pub index: LogIndex,
@@ -122,7 +120,7 @@ pub struct IssuersEdition {
 }
 stored!(IssuersEdition, "an edition of the issuers");
 
-/// The result of a rule. Variants are stored by their place, so new ones come last.
+/// The result of a rule. Variants are encoded by index, so add new ones at the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RuleResult {
     Login(LoginTerms),
@@ -135,34 +133,34 @@ pub enum RuleResult {
 pub struct LoginTerms {
     pub member: MemberRef,
     pub lifetime_ms: u64,
-    /// The most logins at the same time.
+    /// Maximum number of concurrent logins.
     pub logins_max: u32,
     pub logins_per_minute: u32,
 }
 
-/// A rule, stored under its issuer and name. Only a rule that gives a consumer is propagated, so edges do not learn who
-/// may log in.
+/// A rule, stored under its issuer and name. Only rules that map to a consumer are propagated, so edges do not learn
+/// who may log in.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RuleRecord {
     pub claims: Claims,
     pub result: RuleResult,
-    /// The index of the command that made it. This tells it from a former rule with the same name.
+    /// The log index at creation. Distinguishes the rule from an earlier one with the same name.
     pub made: LogIndex,
     pub created: UnixMillis,
 }
 stored!(RuleRecord, "a rule record");
 
-/// Marks an operator's token as a login, under the token's id. Control only.
+/// Marks an operator token as a login, under the token's id. Control only.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LoginRecord {
     pub rule: RuleRef,
-    /// The index of the command that made it.
+    /// The log index at creation.
     pub made: LogIndex,
     pub expires: UnixMillis,
 }
 stored!(LoginRecord, "a login record");
 
-/// Counts the logins of a rule, as long as there are any. Deleting this record ends them all. Control only.
+/// Counts a rule's logins while it has any. Deleting this record revokes them all. Control only.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RuleLoginsRecord {
     /// Logins from before this index belong to a record that was deleted.
@@ -180,7 +178,7 @@ impl RuleLoginsRecord {
     }
 }
 
-/// The settings of an issuer that edges do not get. Since feature level 9. The defaults are how issuers behaved before.
+/// An issuer's control-only settings. Since feature level 9. The defaults match the behaviour of earlier levels.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IssuerOptions {
     pub client_secret: Option<ClientSecret>,
@@ -203,8 +201,8 @@ pub struct ClientSecret {
     pub sealed: SealedValue,
 }
 
-/// The further rules of a login, with their members. It counts against each, and is revoked with any. Since feature
-/// level 9. Control only.
+/// A login's additional rules, with their members. The login counts against each rule's limits, and is revoked with any
+/// of them. Since feature level 9. Control only.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinedRules {
     pub rules: Vec<(RuleRef, MemberRef)>,

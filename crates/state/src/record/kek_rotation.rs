@@ -41,16 +41,15 @@ impl KekRotationRecord {
     }
 }
 
-/// A job that seals values again: all of them, or those of one store. The record of the last job for all values stays
-/// when it has ended. The record of a store's job stays only if a value could not be opened.
+/// A reseal job, for all values or for one store. The last cluster-wide job's record is kept after it finishes. A
+/// store's record is kept only if a value could not be opened.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ResealRecord {
     /// The index of the command that started the job. Steps name it, so that a step of an earlier job is rejected.
     pub id: LogIndex,
-    /// The job replaces values whose data key is of an earlier era. It also replaces those that are sealed for another
-    /// domain than their store's.
+    /// The job reseals values whose data key is from an earlier era, or whose key domain differs from their store's.
     pub era: u32,
-    /// The last secret that is done. The job goes by rising store and secret, deleted or not.
+    /// The last completed secret. The job visits secrets, including deleted ones, in order of store and secret id.
     pub cursor: Option<(StoreId, SecretId)>,
     /// The number of secrets when the job started.
     pub secrets: u64,
@@ -65,9 +64,9 @@ pub struct ResealRecord {
 }
 stored!(ResealRecord, "a reseal record");
 
-/// The domains that a plaintext was ever sealed for, each with the first time. It is stored under the secret and the
-/// value id, and only for copies and for values that changed their domain. Any other value has been in its domain since
-/// its version was made.
+/// Every domain that a plaintext has been sealed for, with the time of first use. Stored under the secret and value id,
+/// and only for values that were copied or changed domain. Any other value has been in its domain since its version was
+/// created.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OriginRecord {
     pub domains: Vec<(KeyDomain, UnixMillis)>,
@@ -75,7 +74,7 @@ pub struct OriginRecord {
 stored!(OriginRecord, "an origin record");
 
 impl OriginRecord {
-    /// Notes that the plaintext is sealed for a domain from now on, unless it was so before.
+    /// Adds a domain, unless it is already listed.
     pub(crate) fn add_domain(&mut self, domain: &KeyDomain, now: UnixMillis) {
         if self.domains.iter().all(|(known, _)| known != domain) {
             self.domains.push((domain.clone(), now));

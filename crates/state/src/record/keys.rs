@@ -28,7 +28,7 @@ pub enum KekState {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KekEpochRecord {
     pub domain: KeyDomain,
-    /// The number of the epoch. The first one has 1.
+    /// The number of the epoch, starting at 1.
     pub n: KekEpoch,
     /// Lets a node check the key that it has opened.
     pub commitment: [u8; 32],
@@ -39,8 +39,8 @@ pub struct KekEpochRecord {
 stored!(KekEpochRecord, "a KEK epoch record");
 
 impl KekEpochRecord {
-    /// Returns true if an epoch is destroyed, given all records of a state. Old records are deleted, so a node that was
-    /// away may find only later epochs in their place.
+    /// Returns true if an epoch is destroyed, given all epoch records of a state. Old records are deleted, so a node
+    /// that was offline may find only later epochs.
     pub fn is_destroyed_among(records: &[Self], domain: &KeyDomain, epoch: KekEpoch) -> bool {
         let first_since = records.iter().find(|record| record.domain == *domain && record.n >= epoch);
         first_since.is_some_and(|record| record.n > epoch || record.state == KekState::Destroyed)
@@ -62,7 +62,7 @@ impl fmt::Debug for WrappedDek {
     }
 }
 
-/// Decides whether new values may be sealed under a data key.
+/// Whether new values may be sealed under a data key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DekState {
     /// The key is the current one of its account and domain, or the one before.
@@ -82,7 +82,7 @@ pub struct DekRecord {
     pub created: UnixMillis,
     pub state: DekState,
     /// The era in which the key was minted. A revocation, a new KEK and a reseal each begin a new era. Keys of older
-    /// eras seal nothing more.
+    /// eras cannot seal new values.
     pub era: u32,
 }
 stored!(DekRecord, "a data key record");
@@ -98,7 +98,7 @@ impl DekRecord {
 pub struct CurrentDeksRecord {
     /// `None` before the first value.
     pub current: Option<DekId>,
-    /// The previous data key, for sealers that have not heard of the current one yet.
+    /// The previous data key, for sealers that have not seen the current one yet.
     pub previous: Option<PreviousDek>,
 }
 stored!(CurrentDeksRecord, "a record of current data keys");
@@ -124,16 +124,16 @@ impl fmt::Debug for EnvelopeRecord {
     }
 }
 
-/// The last rotation of the root. Propagated. Each node locks its keys anew if it did that for an earlier time.
+/// The last root rotation. Propagated. A node rewraps its keys if it last did so for an earlier rotation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RootRotationRecord {
-    /// The log time identifies the rotation. A counter would not, because a restore sets it back while edges remember
-    /// it.
+    /// The log time, which identifies the rotation. A counter would not work, because a restore resets it while edges
+    /// keep the old value.
     pub began: UnixMillis,
 }
 stored!(RootRotationRecord, "a record of the root's rotation");
 
-/// Says that keepers have replaced the root key files, so no epoch is sealed for those any more. Control only.
+/// Records that keepers have replaced the root key files, so epochs are no longer sealed for those. Control only.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RootKeyRetiredRecord {
     pub since: UnixMillis,

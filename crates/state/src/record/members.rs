@@ -1,4 +1,4 @@
-//! Members, the terms of operators' tokens, and the limits of accounts. Control only, since feature level 3.
+//! Members, the terms of operator tokens, and the limits of accounts. Control only, since feature level 3.
 
 use serde::{Deserialize, Serialize};
 use types::UnixMillis;
@@ -8,23 +8,23 @@ use crate::{Grant, GrantScope, MemberRef, Permission, format::stored};
 /// A member, stored under its home and name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberRecord {
-    /// Its roles, sorted and without duplicates. All lie within its home.
+    /// Sorted, deduplicated, and confined to the member's home.
     pub grants: Vec<Grant>,
-    /// When it was made, in log time.
+    /// Creation time, in log time.
     pub created: UnixMillis,
     /// When its roles were last changed, in log time.
     pub modified: UnixMillis,
 }
 stored!(MemberRecord, "a member record");
 
-/// The member, the permission and the reach of an operator's token, stored under the token's id. A token without this
+/// The member, the permission and the reach of an operator token, stored under the token's id. A token without this
 /// record may do everything that its own roles allow.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TokenTermsRecord {
     /// The member whose roles the token has; `None` if the token has roles of its own.
     pub member: Option<MemberRef>,
     pub permission: Permission,
-    /// The places that the token is restricted to. If this is empty, nothing restricts it.
+    /// The scopes that the token is restricted to. Empty means unrestricted.
     pub reach: Vec<GrantScope>,
 }
 stored!(TokenTermsRecord, "a token terms record");
@@ -33,19 +33,18 @@ stored!(TokenTermsRecord, "a token terms record");
 /// limit that is `None` follows the default, and a default that is `None` is the built-in one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LimitsRecord {
-    /// The most operator tokens that reach only this account.
+    /// Maximum number of operator tokens that reach only this account.
     pub tokens: Option<u32>,
-    /// Deleted secrets can be undeleted for this time.
+    /// How long deleted secrets can be undeleted.
     pub undelete_window_ms: Option<u64>,
-    /// The most deleted secrets that are kept.
+    /// Maximum number of deleted secrets that are kept.
     pub undelete_secrets: Option<u32>,
-    /// The most bytes of their sealed values.
+    /// Maximum size of their sealed values.
     pub undelete_bytes: Option<u64>,
 }
 stored!(LimitsRecord, "a limits record");
 
-/// Counts what an account holds, for the limits since feature level 3. The cluster has such a record too, for the
-/// number of its members.
+/// An account's usage against the limits added in feature level 3. The cluster also has one, to count its members.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HoldingsRecord {
     /// Operator tokens that reach only this account. Expired ones count until they are removed.

@@ -16,23 +16,24 @@ use crate::{
 pub struct SettingsRecord {
     /// The id of the cluster, which never changes.
     pub cluster: ClusterId,
-    /// The feature level in force.
+    /// The feature level in effect.
     pub feature_level: FeatureLevel,
-    /// An edge serves for this time without the control plane. `None` means for ever.
+    /// How long an edge keeps serving without the control plane. `None` means indefinitely.
     pub edge_offline_max_ms: Option<u64>,
-    /// A control node without a quorum accepts operators' tokens for this time. After that it might have missed a
-    /// revocation.
+    /// How long a control node without a quorum keeps accepting operator tokens. This is limited because the node may
+    /// miss revocations.
     pub lease_ms: u64,
     /// The quota of accounts that have none of their own.
     pub quota: Quota,
     /// The age at which sealers replace a data key. Since feature level 8, it is [`DEK_AGE`](crate::limits::DEK_AGE) at
     /// most.
     pub dek_age_max_ms: u64,
-    /// The most values that a data key may seal. `apply` rejects more with [`Reseal`](crate::RejectionKind::Reseal).
+    /// Maximum number of values that a data key may seal. `apply` rejects more with
+    /// [`Reseal`](crate::RejectionKind::Reseal).
     pub dek_uses_max: u64,
     /// The current era of data keys. See [`DekRecord::era`](super::DekRecord::era).
     pub dek_era: u32,
-    /// The version of the signer set in force.
+    /// The version of the signer set in effect.
     pub signer_set: u32,
 }
 stored!(SettingsRecord, "a settings record");
@@ -63,11 +64,11 @@ impl SettingsRecord {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum NodeRole {
-    /// It takes writes, and can vote.
+    /// Accepts writes, and can vote.
     Control,
-    /// It serves lookups, and holds KEKs for that. It may relay the stream.
+    /// Serves lookups, and therefore holds KEKs. May relay the stream.
     Edge,
-    /// It only relays the stream, and has no KEK.
+    /// Only relays the stream, and holds no KEK.
     Relay,
 }
 
@@ -83,9 +84,9 @@ pub struct NodeRecord {
     /// The public key for envelopes of KEK epochs; empty for a relay.
     #[serde(with = "crate::packed::vec")]
     pub envelope_key: Vec<u8>,
-    /// Lists of nodes show them, and stages of rollouts select edges by them.
+    /// Shown in node lists, and used by rollout stages to select edges.
     pub labels: BTreeMap<String, String>,
-    /// The address at which others reach it, `host:port`. Only control nodes have one.
+    /// The advertised address, `host:port`. Only control nodes have one.
     pub address: Option<String>,
     /// The highest feature level that it has reported.
     pub feature_level: FeatureLevel,
@@ -122,11 +123,11 @@ pub struct SetSignature {
 /// follow the sets from the one that it has pinned.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SignerSetRecord {
-    /// The number of the set. The first one has 1.
+    /// The number of the set, starting at 1.
     pub version: u32,
     /// The number of members that must sign the next set.
     pub threshold: u32,
-    /// The members, by rising node id.
+    /// The members, sorted by node id.
     pub keys: Vec<MemberKey>,
     /// Signatures by members of the previous set, at least as many as its threshold. The first set has none, because
     /// join tokens pin it.

@@ -1,6 +1,6 @@
-//! The consumers that read a secret lately. Control only, since feature level 6.
+//! The consumers that recently read a secret. Control only, since feature level 6.
 //!
-//! Reads are recorded by day. So a secret that is read all the time causes one change a day, and not one a second.
+//! Reads are recorded per day, so a constantly read secret causes one change a day instead of one a second.
 
 use serde::{Deserialize, Serialize};
 use types::{ConsumerKind, ConsumerName, NodeId, UnixMillis};
@@ -48,26 +48,32 @@ impl ReaderRecord {
 }
 
 impl ReadersRecord {
-    /// Records a read at a time. Returns whether this has changed anything.
+    /// Records a read at time `at`. Returns whether the record changed.
     pub fn add(&mut self, read: &ReportedRead, at: UnixMillis) -> bool {
         let day = u32::try_from(at.get() / DAY_MS).unwrap_or(u32::MAX);
+
         let known = self.readers.iter_mut().find(|reader| reader.kind == read.kind && reader.name == read.name);
         if let Some(reader) = known {
             if reader.day < day {
-                (reader.day, reader.nodes) = (day, vec![read.node]);
+                reader.day = day;
+                reader.nodes = vec![read.node];
                 return true;
             }
+
             let is_new = reader.nodes.len() < READER_NODES_MAX && !reader.nodes.contains(&read.node);
             if is_new {
                 reader.nodes.push(read.node);
             }
             return is_new;
         }
+
+        // If the list is full, evict the least recent reader.
         if self.readers.len() >= READERS_MAX
-            && let Some((place, _)) = self.readers.iter().enumerate().min_by_key(|(_, reader)| reader.day)
+            && let Some((oldest, _)) = self.readers.iter().enumerate().min_by_key(|(_, reader)| reader.day)
         {
-            self.readers.remove(place);
+            self.readers.remove(oldest);
         }
+
         self.readers.push(ReaderRecord { kind: read.kind, name: read.name.clone(), day, nodes: vec![read.node] });
         true
     }

@@ -1,5 +1,4 @@
-//! Records that let a fleet change all day: indexes of the registry, and the nodes that are gone. Control only. They
-//! exist since feature level 8.
+//! Registry indexes and former nodes, to support fleets with constant churn. Control only, since feature level 8.
 
 use std::collections::BTreeSet;
 
@@ -12,11 +11,11 @@ use crate::format::stored;
 /// A summary of the registry, one record. It exists only while the indexes of names and keys are complete.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RegistryRecord {
-    /// The highest id that was ever given.
+    /// The highest id ever assigned.
     pub highest: NodeId,
-    /// The number of nodes in good standing.
+    /// The number of active nodes.
     pub members: u32,
-    /// The control nodes in good standing.
+    /// The active control nodes.
     pub controls: BTreeSet<NodeId>,
 }
 stored!(RegistryRecord, "a summary of the registry");
@@ -25,17 +24,16 @@ stored!(RegistryRecord, "a summary of the registry");
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeKeyRecord {
     pub node: NodeId,
-    /// The token with which the node joined. Its own record lists only the last nodes.
+    /// The token with which the node joined. The token's record lists only the most recent nodes.
     pub token: Option<TokenId>,
 }
 stored!(NodeKeyRecord, "a record of a node's key");
 
-/// An edge or relay that has left, or that was revoked and is no longer in the registry. It is stored under the node's
-/// id for ever.
+/// An edge or relay that has left, or that was revoked and then unlisted. Stored permanently under the node's id.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FormerNodeRecord {
     /// Its last record in the registry, without its envelope key. A node that has left also loses its labels. `revoked`
-    /// says when its identity ended.
+    /// is the time at which it left or was revoked.
     pub node: NodeRecord,
     pub domains: DomainSet,
     /// `None` if the node was revoked while it was a member.
@@ -62,8 +60,8 @@ pub struct DeparturesRecord {
 }
 stored!(DeparturesRecord, "a record of departures");
 
-/// The revoked former node that could open a key domain's new values for the longest. It could open all that the others
-/// could.
+/// The revoked former node that could open a key domain's new values until the latest time. Its exposure includes that
+/// of all other revoked former nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct LastRevokedRecord {
     pub until: UnixMillis,
@@ -79,7 +77,7 @@ pub struct ReplacedKeysRecord {
     pub epochs: Vec<(KeyDomain, KekEpoch)>,
     /// For a control node, the number of the issuing CA.
     pub authority: Option<u32>,
-    /// When somebody last presented a previous key.
+    /// When a peer last presented a previous key.
     pub old_key_seen: Option<UnixMillis>,
 }
 stored!(ReplacedKeysRecord, "a key replacement record");

@@ -11,8 +11,8 @@ use types::{AccountId, ConsumerRef, KeyDomain, NodeId, NodeName, Position, Secre
 
 use crate::{digest::hash_parts, format::stored};
 
-/// Decides at which edges a new value is current before it is so everywhere. A plan without stages makes it current at
-/// once. A store's default plan is stored under the store's id.
+/// The stages in which a new value reaches the edges. With no stages, it becomes current everywhere at once. A store's
+/// default plan is stored under the store's id.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RolloutPlan {
     pub stages: Vec<PlanStage>,
@@ -20,7 +20,7 @@ pub struct RolloutPlan {
     pub soak_ms: u64,
     /// The candidates are dropped once this many edges have reported a failure.
     pub failures: u32,
-    /// The rollout moves on although this many edges of its stages have not reported.
+    /// The rollout may advance even if this many edges in its stages have not reported.
     pub silent_edges: u32,
 }
 stored!(RolloutPlan, "a rollout plan");
@@ -47,13 +47,12 @@ impl fmt::Display for PlanStage {
     }
 }
 
-/// The edges that a rollout has reached. Each edge can tell from this and from its own records whether it is among
-/// them.
+/// The edges that a rollout has reached. Each edge can determine from its replica whether it is included.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reach {
     /// Only edges that hold this key domain are in a stage.
     pub domain: KeyDomain,
-    /// The lowest id among the rollout's secrets. It decides the places of the edges.
+    /// The lowest id among the rollout's secrets. Seeds the ranking of edges.
     pub seed: SecretId,
     /// One entry for each stage that was reached. There is at least one.
     pub stages: Vec<ReachedStage>,
@@ -65,7 +64,7 @@ pub enum ReachedStage {
         key: String,
         value: String,
     },
-    /// All edges whose [place](Reach::place_of) is at most this one.
+    /// All edges whose [rank](Reach::place_of) is at most `last`.
     Places {
         last: u64,
     },
@@ -74,18 +73,18 @@ pub enum ReachedStage {
 }
 
 impl Reach {
-    /// The number of the last stage that was reached. The first one has the number 1.
+    /// The number of the last stage that was reached, starting at 1.
     pub fn stage(&self) -> u32 {
         self.stages.len() as u32
     }
 
-    /// Shares take the edges by rising place. A place never changes, and differs from secret to secret.
+    /// An edge's rank. Percentage stages select the lowest ranks first. Ranks are stable, but differ between secrets.
     pub fn place_of(&self, edge: NodeId) -> u64 {
         let hash = hash_parts("cinnabar rollout place v1", &[self.seed.as_bytes(), &edge.get().to_be_bytes()]);
         hash.as_bytes().first_chunk().copied().map_or(0, u64::from_be_bytes)
     }
 
-    /// Tells for each stage that was reached whether it has this edge.
+    /// Returns, for each reached stage, whether it includes this edge.
     pub(crate) fn match_stages<'a>(
         &'a self,
         edge: NodeId,
@@ -103,7 +102,7 @@ impl Reach {
 /// The edges that the leader has selected for a rollout's percentages. Propagated.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SelectionRecord {
-    /// Each edge has the number of its stage.
+    /// Maps each edge to its stage number.
     pub edges: BTreeMap<NodeId, u32>,
     /// These edges have reported a failure, and serve the old values again.
     pub failed: BTreeSet<NodeId>,
@@ -161,14 +160,14 @@ impl RolloutRecord {
         self.stage_began.plus(Duration::from_millis(self.plan.soak_ms))
     }
 
-    /// Tells if the stage has lasted longer than slow restarts explain: twice the soak time plus a minute, or plus a
-    /// day if paused.
+    /// Returns true if the stage has lasted longer than slow restarts can explain: twice the soak time plus a minute,
+    /// or plus a day if paused.
     pub fn is_stuck(&self, now: UnixMillis) -> bool {
-        now.since(self.soak_end())
-            > Duration::from_millis(self.plan.soak_ms) + Duration::from_mins(if self.is_paused { 1440 } else { 1 })
+        let grace = if self.is_paused { Duration::from_hours(24) } else { Duration::from_mins(1) };
+        now.since(self.soak_end()) > Duration::from_millis(self.plan.soak_ms) + grace
     }
 
-    /// Returns true if the candidates have failed at as many edges as the plan names.
+    /// Returns true if the number of failed edges has reached the plan's threshold.
     pub fn has_failed(&self) -> bool {
         self.failures.as_ref().is_some_and(|failures| failures.edges >= self.plan.failures)
     }
@@ -183,7 +182,7 @@ pub struct Failures {
     pub reason: String,
 }
 
-/// The reason why a rollout has ended. Only the first two make its candidates current. All others drop them.
+/// Why a rollout finished. `Completed` and `Promoted` make its candidates current. All others drop them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RolloutEnd {
     /// All stages were healthy.
@@ -224,7 +223,7 @@ stored!(RolloutHealthRecord, "a trial record");
 pub enum HealthOutcome {
     /// No consumer at this edge has had a candidate for the soak time.
     Unread,
-    /// A consumer has had one for that long, and none has failed.
+    /// A consumer has had a candidate for the soak time, and no consumer has failed.
     Healthy,
     Failed {
         consumer: ConsumerRef,
@@ -232,7 +231,7 @@ pub enum HealthOutcome {
     },
 }
 
-/// Something that a command did to rollouts, for its audit entry.
+/// A command's effect on rollouts, for its audit entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RolloutEvent {
     Reached { rollout: Position, stage: u32, of: u32, edges: PlanStage },

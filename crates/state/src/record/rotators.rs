@@ -9,14 +9,14 @@ use types::{Generation, NodeName, SecretId, UnixMillis, Version};
 use super::SecretRecord;
 use crate::format::stored;
 
-/// A rotator that has not published its user by then has crashed.
+/// A rotator that has not published its user within this time is assumed to have crashed.
 const PENDING_MAX: Duration = Duration::from_secs(600);
 /// Bounds the record, even if users can be created but not revoked.
 const USERS_MAX: usize = 32;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RotatorRecord {
-    /// Sorted. Their pointers move together, so the first stands for all.
+    /// Sorted. Their version pointers move together, so the first secret represents the group.
     pub secrets: Vec<SecretId>,
     pub schedule: RotatorSchedule,
     /// Oldest first.
@@ -26,7 +26,7 @@ pub struct RotatorRecord {
     /// Users that can log in, but are not tracked here. They are revoked only on request.
     pub unmanaged: Vec<String>,
     pub requested: Option<Urgency>,
-    /// Counts the attempts in a row, up to and including the latest.
+    /// The number of consecutive attempts, including the latest.
     pub attempts: u32,
     pub retry_at: UnixMillis,
     /// Why the last attempt failed, or empty.
@@ -41,7 +41,7 @@ pub struct RotatorSchedule {
     pub every_ms: u64,
     /// An old user is kept at least this long.
     pub overlap_ms: u64,
-    /// Uncertain holders, and nodes that are silent or gone, keep an old user only for this long.
+    /// How long uncertain holders, and unresponsive or removed nodes, can delay retiring an old user.
     pub deadline_ms: Option<u64>,
 }
 
@@ -72,19 +72,18 @@ pub struct RotatedUser {
     /// When a rotator first saw that it is neither current nor a candidate.
     pub old_since: Option<UnixMillis>,
     pub has_sessions: bool,
-    /// The database does not have it, so it must not be served again.
+    /// The user is missing from the database, so it must not be served again.
     pub is_missing: bool,
     /// The generation in which it was last checked. After a restore, it may have been published or revoked in the lost
     /// history.
     pub generation: Generation,
-    /// The last event after which nobody reports some of its holders any more.
+    /// The last event that stopped reports about some of this user's holders.
     pub lost_holders: Option<LostHolders>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LostHolders {
-    /// The node that has left or was revoked. It is none after a restore, which forgets the nodes that joined since the
-    /// backup.
+    /// The node that left or was revoked. `None` after a restore, which loses the nodes that joined since the backup.
     pub node: Option<NodeName>,
     pub at: UnixMillis,
 }
@@ -113,7 +112,8 @@ impl RotatorRecord {
     pub fn is_full(&self, first: &SecretRecord) -> bool {
         let waiting =
             self.users.iter().filter(|user| user.state != UserState::Pending && !user.is_served(first)).count();
-        waiting >= if self.is_urgent() { USERS_MAX } else { Self::WAITING_MAX }
+        let limit = if self.is_urgent() { USERS_MAX } else { Self::WAITING_MAX };
+        waiting >= limit
     }
 
     pub fn compute_due_time(&self, first: &SecretRecord) -> UnixMillis {
@@ -125,8 +125,8 @@ impl RotatorRecord {
     }
 
     pub fn may_begin(&self, first: &SecretRecord, generation: Generation, now: UnixMillis) -> bool {
-        let is_busy = first.candidate.is_some() && !self.is_urgent()
-            || self.users.iter().any(|user| user.is_being_created(generation, now));
+        let awaits_rollout = first.candidate.is_some() && !self.is_urgent();
+        let is_busy = awaits_rollout || self.users.iter().any(|user| user.is_being_created(generation, now));
         !is_busy && !self.is_full(first) && self.compute_due_time(first) <= now
     }
 }

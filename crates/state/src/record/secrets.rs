@@ -11,13 +11,13 @@ use crate::format::stored;
 /// An account, stored under its id. Propagated.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccountRecord {
-    /// A name for people, which other accounts may have too.
+    /// A display name, which need not be unique.
     pub name: AccountName,
-    /// When it was made, in log time.
+    /// Creation time, in log time.
     pub created: UnixMillis,
     /// The data key that new values of the key domain `global` must be sealed under; `None` before the first value.
     pub current_dek: Option<DekId>,
-    /// The previous data key, for sealers that have not heard of the current one yet.
+    /// The previous data key, for sealers that have not seen the current one yet.
     pub previous_dek: Option<PreviousDek>,
 }
 stored!(AccountRecord, "an account record");
@@ -26,7 +26,7 @@ stored!(AccountRecord, "an account record");
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PreviousDek {
     pub dek: DekId,
-    /// The key is rejected from this moment of log time on.
+    /// The key expires at this log time.
     pub until: UnixMillis,
 }
 
@@ -36,7 +36,7 @@ pub struct StoreRecord {
     pub account: AccountId,
     /// Unique in the account.
     pub name: StoreName,
-    /// When it was made, in log time.
+    /// Creation time, in log time.
     pub created: UnixMillis,
     /// When the store itself was last changed, in log time. Changes of its secrets do not count.
     pub modified: UnixMillis,
@@ -53,15 +53,15 @@ pub struct SecretRecord {
     pub store: StoreId,
     /// The name, which is unique in the store and never changes.
     pub name: SecretName,
-    /// The secret's own scopes, or those of its store. [`Propagated::scopes_of`](crate::Propagated::scopes_of) tells
-    /// which count.
+    /// The secret's own scopes, or a marker to inherit its store's.
+    /// [`Propagated::scopes_of`](crate::Propagated::scopes_of) returns the effective scopes.
     pub scopes: SecretScopes,
     pub comment: Comment,
-    /// When it was made, in log time.
+    /// Creation time, in log time.
     pub created: UnixMillis,
-    /// When the secret was last changed, in log time. Sealing a value again does not count.
+    /// When the secret was last changed, in log time. Resealing does not count.
     pub modified: UnixMillis,
-    /// The versions that are kept, by rising number. There are at most [`VERSIONS_MAX`](crate::limits::VERSIONS_MAX).
+    /// The versions that are kept, sorted by number. There are at most [`VERSIONS_MAX`](crate::limits::VERSIONS_MAX).
     #[serde(with = "crate::packed::versions")]
     pub versions: Vec<VersionEntry>,
     /// The highest version number that was ever used, even if that version is gone.
@@ -79,12 +79,10 @@ pub struct SecretRecord {
 stored!(SecretRecord, "a secret record");
 
 impl SecretRecord {
-    /// Finds a version that is kept.
+    /// Finds a retained version.
     pub fn version(&self, version: Version) -> Option<&VersionEntry> {
-        self.versions
-            .binary_search_by_key(&version, |entry| entry.version)
-            .ok()
-            .and_then(|place| self.versions.get(place))
+        let index = self.versions.binary_search_by_key(&version, |entry| entry.version).ok()?;
+        self.versions.get(index)
     }
 
     /// The current version; `None` only in a corrupt record.
@@ -96,11 +94,11 @@ impl SecretRecord {
 /// One version of a secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct VersionEntry {
-    /// Its number, which `apply` chooses and never uses again.
+    /// Assigned by `apply`, and never reused.
     pub version: Version,
     /// The id under which its sealed value is stored.
     pub value_id: ValueId,
-    /// When it was made, in log time. Sealing its value again does not change this.
+    /// Creation time, in log time. Resealing does not change it.
     pub created: UnixMillis,
 }
 
@@ -116,7 +114,7 @@ pub struct ValueRecord {
 }
 stored!(ValueRecord, "a value record");
 
-/// Each author with the first of their consecutive versions, oldest first. Control only, since feature level 9.
+/// Version authors, run-length encoded as (first version, author), oldest first. Control only, since feature level 9.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuthorsRecord {
     pub runs: Vec<(Version, PrincipalName)>,

@@ -5,10 +5,10 @@ use types::{LogIndex, TokenId, UnixMillis};
 
 use crate::format::stored;
 
-/// Stages are stored by their place, so new ones come last.
+/// Stages are encoded by index, so add new ones at the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SessionStage {
-    /// A code that has not been spent yet.
+    /// A sign-in code that has not been redeemed yet.
     Code,
     SignedIn,
 }
@@ -18,9 +18,9 @@ pub enum SessionStage {
 pub struct SessionRecord {
     pub stage: SessionStage,
     pub token: TokenId,
-    /// The index of the command that made it.
+    /// The log index at creation.
     pub made: LogIndex,
-    /// It is rejected from this moment of log time on.
+    /// In log time.
     pub expires: UnixMillis,
 }
 stored!(SessionRecord, "a session record");

@@ -1,4 +1,4 @@
-//! The record that tells every node that log time has moved back.
+//! The record that notifies all nodes of a log time reset.
 
 use serde::{Deserialize, Serialize};
 use types::{Position, UnixMillis};

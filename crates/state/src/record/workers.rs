@@ -16,7 +16,7 @@ use crate::{
     limits::{WORKER_DRAIN, WORKER_VERSION_BYTES_MAX},
 };
 
-/// The name of the store that holds the own secrets of all workers of an account.
+/// The name of the store that holds an account's per-Worker secrets.
 pub const OWN_SECRETS_STORE: &str = "worker-secrets";
 
 /// A worker, stored under its account and name.
@@ -28,42 +28,42 @@ pub struct WorkerRecord {
     pub newest: u32,
     /// Labels that clients have given it.
     pub tags: Vec<String>,
-    /// Patterns of the requests that it answers, such as `shop.example.com/*`.
+    /// Patterns of the requests that it serves, such as `shop.example.com/*`.
     pub routes: Vec<String>,
-    /// The newest comes first. Its versions answer requests now.
+    /// Newest first. The first deployment's versions currently serve requests.
     pub deployments: Vec<Deployment>,
 }
 stored!(WorkerRecord, "a worker record");
 
-/// How a worker is reached, and which replaced versions may still answer. Since feature level 8; a worker without this
-/// record has the one that its deployments imply.
+/// A worker's visibility, and which replaced versions may still serve requests. Since feature level 8. If the record is
+/// missing, it is derived from the deployments.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkerServingRecord {
-    /// If this is set, only routes and service bindings reach the worker, and its name does not.
+    /// If set, the worker is reachable only through routes and service bindings, not by name.
     pub private: bool,
-    /// The last replaced comes first.
+    /// Most recently replaced first.
     pub replaced: Vec<ReplacedVersion>,
 }
 stored!(WorkerServingRecord, "a Worker serving record");
 
-/// A version that has lost its share, and can still read its secrets.
+/// A version that is no longer deployed, but can still read its secrets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplacedVersion {
     pub version: WorkerVersionId,
-    /// When it lost its share, in log time.
+    /// When it was replaced, in log time.
     pub since: UnixMillis,
-    /// A runner has reported that this version answers, because its successor does not start.
+    /// A runner has reported that this version is still serving, because its successor fails to start.
     pub stands_in: bool,
 }
 
 impl ReplacedVersion {
-    /// Returns whether it has answered its last request, as far as anybody knows.
+    /// Returns whether the version can be assumed to have served its last request.
     pub fn is_drained(&self, now: UnixMillis) -> bool {
         !self.stands_in && self.since.plus(WORKER_DRAIN) <= now
     }
 }
 
-/// The bytes that the kept versions of a worker hold. Control only, since feature level 8.
+/// The storage used by a worker's retained versions. Control only, since feature level 8.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkerUsageRecord {
     pub script_bytes: u64,
@@ -75,13 +75,13 @@ pub struct WorkerUsageRecord {
 }
 stored!(WorkerUsageRecord, "a Worker usage record");
 
-/// A decision about which versions answer requests.
+/// Determines which versions serve requests.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Deployment {
     pub id: DeploymentId,
-    /// When it was made, in log time.
+    /// Creation time, in log time.
     pub created: UnixMillis,
-    /// The operator who made it.
+    /// The operator who deployed.
     pub author: PrincipalName,
     /// A note by the author; may be empty.
     pub message: String,
@@ -89,7 +89,7 @@ pub struct Deployment {
     pub shares: Vec<VersionShare>,
 }
 
-/// The share of requests that a version answers.
+/// The share of requests that a version serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VersionShare {
     pub version: WorkerVersionId,
@@ -100,7 +100,7 @@ pub struct VersionShare {
 /// An uploaded version, stored under its account, worker and id. It never changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkerVersionRecord {
-    /// The number of this version. The worker's first one has 1.
+    /// Numbered per worker, starting at 1.
     pub number: u32,
     /// When it was uploaded, in log time.
     pub created: UnixMillis,
@@ -115,12 +115,12 @@ stored!(WorkerVersionRecord, "a worker version record");
 pub struct WorkerContent {
     /// Notes such as a message and a tag.
     pub annotations: BTreeMap<String, String>,
-    /// The name of the module that answers requests.
+    /// The name of the module that handles requests.
     pub main_module: String,
     pub modules: Vec<WorkerModule>,
     /// The runtime behaves as it did on this day, written as `2026-01-31`.
     pub compatibility_date: String,
-    /// The names of single changes in the runtime's behaviour, to switch them on or off.
+    /// Flags that enable or disable individual runtime behaviours.
     pub compatibility_flags: Vec<String>,
     /// The names that the script finds in `env`.
     pub bindings: Vec<WorkerBinding>,
@@ -140,7 +140,7 @@ pub struct WorkerModule {
     pub bytes: u64,
 }
 
-/// The way in which the runtime reads a module. The kinds are stored by number, so new ones are only added at the end.
+/// How the runtime loads a module. Kinds are encoded by index, so add new ones at the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum ModuleKind {
     EsModule,
@@ -150,7 +150,7 @@ pub enum ModuleKind {
     /// Bytes, which are imported as an `ArrayBuffer`.
     Data,
     Wasm,
-    /// JSON, which is imported as the value that it stands for.
+    /// JSON, which is imported as the parsed value.
     Json,
 }
 
@@ -158,7 +158,7 @@ impl ModuleKind {
     /// All kinds, in the order of their numbers.
     pub const ALL: [Self; 6] = [Self::EsModule, Self::CommonJs, Self::Text, Self::Data, Self::Wasm, Self::Json];
 
-    /// The kind's name in messages between an edge and the program that runs workers.
+    /// The kind's name in messages between an edge and a runner.
     pub const fn name(self) -> &'static str {
         match self {
             Self::EsModule => "esm",
@@ -178,10 +178,10 @@ pub struct WorkerBinding {
     pub target: WorkerTarget,
 }
 
-/// The thing that a name in `env` stands for. The kinds are stored by number, so new ones are only added at the end.
+/// The target of a name in `env`. Variants are encoded by index, so add new ones at the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WorkerTarget {
-    /// A secret in a store. The script gets an object whose `get` asks the edge each time.
+    /// A secret in a store. The script gets an object whose `get` queries the edge on each call.
     Secret {
         store: StoreId,
         secret: SecretId,
@@ -202,10 +202,10 @@ pub enum WorkerTarget {
     /// Another worker of the account.
     Worker {
         name: WorkerName,
-        /// The class of that worker to call. `None` stands for its default export.
+        /// The class of that worker to call. `None` means its default export.
         entrypoint: Option<String>,
     },
-    /// An object that tells the script its own version.
+    /// An object that describes the script's own version.
     VersionMetadata,
     /// Another worker, which finds `props` in its `ctx.props`. Since feature level 8.
     WorkerWithProps {
@@ -214,8 +214,8 @@ pub enum WorkerTarget {
         /// A value, written as JSON.
         props: String,
     },
-    /// An own secret whose name another binding has taken. The script cannot read it, and gets it back when that
-    /// binding goes. Since feature level 8.
+    /// A per-Worker secret that is shadowed by another binding. The script cannot read it until that binding is
+    /// removed. Since feature level 8.
     HiddenSecret {
         store: StoreId,
         secret: SecretId,
@@ -254,9 +254,9 @@ impl BindingKind {
 /// The limits of an account for workers, if they differ from the default. Control only.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkerLimitsRecord {
-    /// The most bytes of all modules of one version.
+    /// Maximum size of all modules of one version.
     pub version_bytes: u64,
-    /// The most versions that are kept of one worker.
+    /// Maximum number of versions that are kept of one worker.
     pub versions: u32,
 }
 stored!(WorkerLimitsRecord, "a Worker limits record");
@@ -277,7 +277,7 @@ impl WorkerTarget {
         }
     }
 
-    /// The value of an own secret, hidden or not.
+    /// The value of a per-Worker secret, hidden or not.
     pub const fn own_value(&self) -> Option<(StoreId, SecretId, Version)> {
         match self {
             Self::OwnSecret { store, secret, version } | Self::HiddenSecret { store, secret, version } => {
@@ -304,13 +304,13 @@ impl WorkerTarget {
 }
 
 impl WorkerContent {
-    /// The own secrets by their names in `env`, with their values.
+    /// The per-Worker secrets by their names in `env`, with their values.
     pub fn own_values(&self) -> impl Iterator<Item = (&str, (StoreId, SecretId, Version))> {
         self.bindings.iter().filter_map(|binding| Some((binding.name.as_str(), binding.target.own_value()?)))
     }
 
-    /// The stores whose secrets it binds. Deploying it needs the right to bind there. A worker's own secrets need no
-    /// such right.
+    /// The stores whose secrets this version binds. Deploying it requires permission to bind in each. Per-Worker
+    /// secrets need no such permission.
     pub(crate) fn bound_stores(&self) -> impl Iterator<Item = StoreId> + '_ {
         self.bindings.iter().filter_map(|binding| match binding.target {
             WorkerTarget::Secret { store, .. } => Some(store),
@@ -330,8 +330,8 @@ impl WorkerRecord {
         self.deployed().chain(serving.replaced.iter().map(|replaced| replaced.version)).collect()
     }
 
-    /// Returns what holds below feature level 8: the worker is reached by its name, and the deployment before the
-    /// newest still runs.
+    /// Derives the serving record by the rules below feature level 8: the worker is reachable by name, and the previous
+    /// deployment is still running.
     pub(crate) fn implied_serving(&self) -> WorkerServingRecord {
         let [newest, before, ..] = &self.deployments[..] else { return WorkerServingRecord::default() };
         let replaced = before.shares.iter().filter(|share| self.deployed().all(|version| version != share.version));
@@ -340,9 +340,11 @@ impl WorkerRecord {
         WorkerServingRecord { private: false, replaced: replaced.collect() }
     }
 
-    /// Below feature level 8, an upload with known content deployed the old version and left its number. So a version
-    /// that was deployed alone after the last number was given out is the newest in truth. Building on the highest
-    /// number would bring deleted secrets back.
+    /// Finds the version that is effectively the newest, whatever its number.
+    ///
+    /// Below feature level 8, uploading known content redeployed the old version under its old number. So a version
+    /// that was deployed alone after the last one was created counts as the newest. Building on the highest number
+    /// instead would restore deleted secrets.
     pub fn find_returned_version(
         &self,
         versions: &[(WorkerVersionId, WorkerVersionRecord)],
@@ -352,7 +354,7 @@ impl WorkerRecord {
         versions.iter().all(|(_, version)| version.created < deployment.created).then_some(share.version)
     }
 
-    /// Refuses to deploy a change of bindings if that would deploy other changes, too. A worker that was never deployed
+    /// Rejects deploying a binding change if that would also deploy other changes. A worker that was never deployed
     /// passes.
     pub fn check_deployed_alone(&self, newest: WorkerVersionId) -> Result<(), Rejection> {
         if self.deployed().all(|version| version == newest) {

@@ -9,7 +9,7 @@
 
 use super::{Arguments, template};
 
-/// Stands before the sentence of a rejection that is about one binding of a worker.
+/// Precedes the sentence of a rejection that concerns one binding of a worker.
 const PREFIX: &str = "[the binding {worker_binding}: ]";
 
 /// Returns the sentence of a reason, or `None` if the reason is newer than level 7.
@@ -18,14 +18,15 @@ pub(super) fn write(number: u16, arguments: &Arguments) -> Option<String> {
     Some(template::fill(PREFIX, arguments) + &template::fill(sentence, arguments))
 }
 
-/// Returns the number and the arguments from which [`write()`] made a sentence.
+/// Parses a sentence into its reason number and arguments. The inverse of [`write()`].
 pub(super) fn read(sentence: &str) -> Option<(u16, Arguments)> {
-    let readings = SENTENCES
+    let matches = SENTENCES
         .iter()
         .filter_map(|(number, row)| Some((*number, template::parse(&format!("{PREFIX}{row}"), sentence)?)));
-    // Several rows may fit, as "no token {token}" fits "no token of a Super Administrator…". The right one leaves the
-    // least to arguments.
-    readings.min_by_key(|(_, arguments)| arguments.values().map(String::len).sum::<usize>())
+
+    // Several rows may match, as "no token {token}" matches "no token of a Super Administrator…". Choose the most
+    // specific row, which has the shortest arguments.
+    matches.min_by_key(|(_, arguments)| arguments.values().map(String::len).sum::<usize>())
 }
 
 /// Each row has the number of a reason, and its sentence.
@@ -103,7 +104,8 @@ pub(super) const SENTENCES: &[(u16, &str)] = &[
     (306, "{consumer} has {binding} bound to something else; unbind it first, or replace it"),
     (307, "{consumer} has {max} bindings, the most that it can have; unbind some"),
     (309, "the binding names two stores"),
-    (310, "{secret} has not the scope {scope}, which {consumer} needs; add it (`cinnabar secret edit --scope {scope}`)"),
+    (310, "{secret} has not the scope {scope}, which {consumer} needs; add it \
+         (`cinnabar secret edit --scope {scope}`)"),
     (400, "no token {token}"),
     (401, "the token {token} exists already"),
     (402, "the token would have expired before it is made"),

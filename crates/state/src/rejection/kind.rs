@@ -1,14 +1,14 @@
-//! The few kinds into which all rejections fall.
+//! The categories of rejections.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// How the caller can react to a rejection. Kinds are stored by their place, so new ones come last. The table of public
-/// errors maps each kind.
+/// Determines how the caller can handle a rejection. Each kind maps to a public error. Kinds are encoded by index, so
+/// add new ones at the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum RejectionKind {
-    /// The named thing does not exist, or belongs to another account.
+    /// The resource does not exist, or belongs to another account.
     NotFound,
     AlreadyExists,
     Denied,
@@ -20,7 +20,7 @@ pub enum RejectionKind {
     /// The value must be sealed again under the current data key. The proposer does this, so callers do not see this
     /// kind.
     Reseal,
-    /// The request holds more than one command can.
+    /// The request does not fit into one command.
     TooLarge,
     /// The request id was used before, for different content.
     RequestReused,

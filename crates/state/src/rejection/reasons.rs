@@ -1,7 +1,7 @@
 //! The table of all reasons for which `apply` rejects a command.
 //!
 //! A row has the number, the name with the arguments, the kind, and the wording. To add a reason, take the next free
-//! number of its group, and pass the variant to `refuse`. Callers see the name in snake case.
+//! number of its group, and pass the variant to `reject`. Callers see the name in snake case.
 //!
 //! **Invariants**
 //! 1. The number, name and kind of a released reason never change, and neither do the names and the text of its
@@ -9,8 +9,8 @@
 //! 2. An argument is a name, an id or a number. It is never a sentence or a value.
 //! 3. The wording may change at any time. It says what happened, and names no command or option, because each front end
 //!    adds its own advice. It leaves out a part in square brackets if an argument in that part is empty.
-//! 4. The CLI of feature level 7 picks its advice by text. For its sake, keep the endings "or use force", "or replace
-//!    it" and "unbind some", and ", the most that " for a limit that no quota raises.
+//! 4. The CLI of feature level 7 matches on the text to choose its advice. For compatibility, keep the endings "or use
+//!    force", "or replace it" and "unbind some", and ", the most that " for a limit that no quota raises.
 
 use types::{
     AccountId, BindingName, ConsumerRef, DekId, FeatureLevel, IssuerName, KekEpoch, KeyDomain, NodeId, NodeName,
@@ -45,7 +45,8 @@ macro_rules! reasons {
             fn from(reason: Reason) -> Self {
                 match reason {
                     $(Reason::$reason $({ $($argument),* })? => {
-                        Self::new(RejectionKind::$kind, $number, collect(&[$($((stringify!($argument), &$argument)),*)?]))
+                        let arguments = collect(&[$($((stringify!($argument), &$argument)),*)?]);
+                        Self::new(RejectionKind::$kind, $number, arguments)
                     })*
                 }
             }
@@ -53,7 +54,7 @@ macro_rules! reasons {
     };
 }
 
-/// Writes the arguments as text, and leaves out the empty ones.
+/// Formats the arguments as text, omitting empty ones.
 fn collect(arguments: &[(&str, &dyn ToString)]) -> Arguments {
     arguments
         .iter()
@@ -63,7 +64,7 @@ fn collect(arguments: &[(&str, &dyn ToString)]) -> Arguments {
 }
 
 reasons! {
-    // Requests, rights and the size of a command.
+    // Requests, permissions and command size.
     1 RequestIdReused: RequestReused, "the request id was already used for a different request; use a new id";
     2 CommandNeedsLevel { command: &'static str, needed: FeatureLevel, level: FeatureLevel }: Level,
         "the {command} command requires feature level {needed}, but the cluster is at level {level}";
@@ -73,7 +74,8 @@ reasons! {
     6 TokenUnknown: Unauthenticated, "the token is unknown; it may have been revoked";
     7 BootstrapOnlyFounds: Denied, "the bootstrap identity may only initialise an empty cluster";
     8 OnlyBootstrapFounds: Denied, "only the bootstrap identity may initialise a cluster";
-    9 NotOpenToNodes { node: NodeId, operation: &'static str }: Denied, "node {node} may not {operation}; this requires an operator";
+    9 NotOpenToNodes { node: NodeId, operation: &'static str }: Denied,
+        "node {node} may not {operation}; this requires an operator";
     10 OnlyForNodes { principal: PrincipalName, operation: &'static str }: Denied,
         "{principal} may not {operation}; control nodes do this automatically";
     11 TokenOnlyReads { principal: PrincipalName, operation: &'static str, permission: &'static str }: Denied,
@@ -81,28 +83,35 @@ reasons! {
     12 RoleMissing { principal: PrincipalName, operation: &'static str }: Denied,
         "{principal} may not {operation} here; a Super Administrator can grant it";
     13 ClusterNotFounded: Precondition, "the cluster is not initialised";
-    14 RecordTooLarge { bytes: usize, max: usize }: TooLarge, "the resulting record is too large ({bytes} bytes, limit {max})";
+    14 RecordTooLarge { bytes: usize, max: usize }: TooLarge,
+        "the resulting record is too large ({bytes} bytes, limit {max})";
     15 TooManyChanges { count: usize, max: usize }: TooLarge,
         "the request has too many changes ({count}, limit {max}); split it into smaller requests";
     16 ChangesTooLarge { bytes: usize, max: usize }: TooLarge,
         "the changes are too large ({bytes} bytes, limit {max}); split them into smaller requests";
     17 NoJob { job: JobId }: NotFound, "no job {job}; it may be finished";
     18 CallNotesTooLarge: InvalidArgument, "an audit note has too many calls, or a field that is too long";
-    19 TooManyReads { count: usize, max: usize }: InvalidArgument, "{count} reads in one command; at most {max} are allowed";
+    19 TooManyReads { count: usize, max: usize }: InvalidArgument,
+        "{count} reads in one command; at most {max} are allowed";
 
     // Accounts, stores and quotas.
     100 NoAccount { account: AccountId }: NotFound, "no account {account}";
     101 AccountExists { account: AccountId }: AlreadyExists, "account {account} already exists";
-    102 TooManyAccounts { max: u32 }: QuotaExceeded, "the account limit has been reached ({max}, the most that a cluster supports)";
+    102 TooManyAccounts { max: u32 }: QuotaExceeded,
+        "the account limit has been reached ({max}, the most that a cluster supports)";
     103 NoStore { store: StoreId }: NotFound, "no store {store}";
     104 StoreIdTaken { store: StoreId }: AlreadyExists, "the store id {store} is taken";
     105 StoreExists { store: StoreName }: AlreadyExists, "a store named {store} already exists";
-    106 StoreNotEmpty { store: StoreName }: Precondition, "the store {store} is not empty; delete its secrets first, or use force";
-    107 StoreInUse { store: StoreName, bindings: List, more: Optional<usize>, draining: List, standing_in: List }: Precondition,
+    106 StoreNotEmpty { store: StoreName }: Precondition,
+        "the store {store} is not empty; delete its secrets first, or use force";
+    107 StoreInUse {
+        store: StoreName, bindings: List, more: Optional<usize>, draining: List, standing_in: List
+    }: Precondition,
         "the store {store} is bound by {bindings}[ and {more} more]; unbind it first, or use force[. Replaced and \
          draining: {draining}][. Still serving because the new version fails to start: {standing_in}]";
     108 NoDeletedStore { store: StoreId }: NotFound, "no recoverable deleted store {store}";
-    109 StoreBeingCleared { store: StoreName }: Precondition, "the store {store} is still being deleted; try again in a moment";
+    109 StoreBeingCleared { store: StoreName }: Precondition,
+        "the store {store} is still being deleted; try again in a moment";
     110 DeletedStoreNameTaken { store: StoreName }: AlreadyExists,
         "a store named {store} already exists; undelete this one under a different name";
     111 StoreQuotaReached { count: u32, max: u32 }: QuotaExceeded,
@@ -111,10 +120,12 @@ reasons! {
         "the account has {count} of {max} secrets; delete some, or raise the quota";
     113 TokenQuotaReached { count: u32, max: u32 }: QuotaExceeded,
         "the account has {count} of {max} tokens; revoke some, or raise the quota";
-    114 ValueQuotaTooLarge { bytes: u32, max: usize }: InvalidArgument, "the value size quota is too large ({bytes} bytes, limit {max})";
+    114 ValueQuotaTooLarge { bytes: u32, max: usize }: InvalidArgument,
+        "the value size quota is too large ({bytes} bytes, limit {max})";
     115 NoQuotaNamed: InvalidArgument, "no limit was specified; specify at least one limit to change";
     116 NoLimitNamed: InvalidArgument, "no limit was specified";
-    117 QuotaNeedsAccount: InvalidArgument, "the store, secret and value size limits are set per account; specify an account";
+    117 QuotaNeedsAccount: InvalidArgument,
+        "the store, secret and value size limits are set per account; specify an account";
     118 UndeleteWindowTooLong { max_days: u64 }: InvalidArgument, "the undelete window cannot exceed {max_days} days";
     119 UndeleteLimitTooLarge { max_secrets: u32, max_bytes: u64 }: InvalidArgument,
         "the undelete limits cannot exceed {max_secrets} secrets and {max_bytes} bytes";
@@ -126,10 +137,12 @@ reasons! {
     203 ValueIdTaken { value: ValueId }: AlreadyExists, "the value id {value} is taken; re-encrypt with a new id";
     204 ValueTooLarge { bytes: usize, max: usize }: TooLarge, "the value has {bytes} bytes; at most {max} are allowed";
     205 SecretNeedsScope: InvalidArgument, "a secret needs at least one scope";
-    206 SecretCount { count: usize, max: usize }: InvalidArgument, "{count} secrets in one command; 1 to {max} are allowed";
+    206 SecretCount { count: usize, max: usize }: InvalidArgument,
+        "{count} secrets in one command; 1 to {max} are allowed";
     207 DeletionCount { count: usize, max: usize }: InvalidArgument,
         "{count} secrets in one command; 1 to {max} are allowed, without duplicates";
-    208 SecretNamedTwice { secret: SecretName }: InvalidArgument, "{secret} is listed twice; give each secret one value";
+    208 SecretNamedTwice { secret: SecretName }: InvalidArgument,
+        "{secret} is listed twice; give each secret one value";
     209 ReminderCount { reminders: usize, secrets: usize }: InvalidArgument,
         "{reminders} reminders for {secrets} secrets; give one for each";
     210 RotationOutOfRange: InvalidArgument, "the rotation interval must be between 1 minute and 100 years";
@@ -143,11 +156,15 @@ reasons! {
     215 NothingToPromote { secret: SecretName }: Precondition, "{secret} has no candidate to promote";
     216 NothingToRevertTo { secret: SecretName }: Precondition, "{secret} has no previous version to revert to";
     217 NothingToDrop { secret: SecretName }: Precondition, "{secret} has no candidate to drop";
-    218 SecretInUse { secret: SecretName, bindings: List, more: Optional<usize>, draining: List, standing_in: List }: Precondition,
+    218 SecretInUse {
+        secret: SecretName, bindings: List, more: Optional<usize>, draining: List, standing_in: List
+    }: Precondition,
         "{secret} is bound by {bindings}[ and {more} more]; unbind it first, or use force[. Replaced and \
          draining: {draining}][. Still serving because the new version fails to start: {standing_in}]";
-    219 NoDeletedSecret { secret: SecretId }: NotFound, "no deleted secret {secret} in this store; it may have been destroyed";
-    220 SecretBeingCleared { secret: SecretName }: Precondition, "{secret} is still being deleted; try again in a moment";
+    219 NoDeletedSecret { secret: SecretId }: NotFound,
+        "no deleted secret {secret} in this store; it may have been destroyed";
+    220 SecretBeingCleared { secret: SecretName }: Precondition,
+        "{secret} is still being deleted; try again in a moment";
     221 DeletedSecretNameTaken { secret: SecretName }: AlreadyExists,
         "a secret named {secret} already exists in this store; copy it if you need it, then delete it";
     222 SecretNotDeleted { secret: SecretName }: Precondition, "{secret} is not deleted; delete it first";
@@ -160,32 +177,42 @@ reasons! {
         "{secret} is a plain variable that anyone with a role in its store can read, and this write is not marked \
          as plain";
     227 SecretNotPlain { secret: SecretName }: Precondition, "{secret} is a secret, and cannot become a plain variable";
-    228 CopyNeedsScope { secret: SecretName }: Denied, "{secret} has no scopes, so it cannot be copied to another store";
+    228 CopyNeedsScope { secret: SecretName }: Denied,
+        "{secret} has no scopes, so it cannot be copied to another store";
     229 CopyChangesDomain { from: KeyDomain, to: KeyDomain }: Denied,
         "only a cluster Super Administrator may copy from the key domain {from} to {to}";
-    230 CopyExposesKey { secret: SecretName }: Denied, "{secret} is only for gateways, so copying it also needs Admin in its own store";
-    231 SecretIsRotated { secret: SecretName }: Precondition, "{secret} is rotated automatically, so it cannot be written, copied or deleted";
+    230 CopyExposesKey { secret: SecretName }: Denied,
+        "{secret} is only for gateways, so copying it also needs Admin in its own store";
+    231 SecretIsRotated { secret: SecretName }: Precondition,
+        "{secret} is rotated automatically, so it cannot be written, copied or deleted";
     232 SecretNotRotated { secret: SecretName }: Precondition, "{secret} is not rotated automatically";
-    233 SecretNotRotatable { secret: SecretName, cause: &'static str }: Precondition, "{secret} cannot be rotated automatically: {cause}";
+    233 SecretNotRotatable { secret: SecretName, cause: &'static str }: Precondition,
+        "{secret} cannot be rotated automatically: {cause}";
     234 RotationOvertaken: Precondition, "another rotator or an operator has changed this rotation";
-    235 TooManyOldUsers { max: usize }: Precondition, "rotation has stopped, because {max} old users are waiting to be revoked";
+    235 TooManyOldUsers { max: usize }: Precondition,
+        "rotation has stopped, because {max} old users are waiting to be revoked";
     236 UserStillServed: Precondition, "this user may be in the current value or a candidate";
     237 NoRotatedUser: NotFound, "this rotation has no such user";
-    238 VersionHasNoUser: Precondition, "that version's user may no longer exist, or does not match the other secrets of its group";
-    239 UserOfOtherGroup: Precondition, "this user belongs to another rotation, or may be in its original value; rotate that first, with a prefix \
+    238 VersionHasNoUser: Precondition,
+        "that version's user may no longer exist, or does not match the other secrets of its group";
+    239 UserOfOtherGroup: Precondition,
+        "this user belongs to another rotation, or may be in its original value; rotate that first, with a prefix \
          of its own";
 
     // Consumers and bindings.
     300 NoConsumer { consumer: ConsumerRef }: NotFound, "no consumer {consumer}; create it first";
     301 ConsumerExists { consumer: ConsumerRef }: AlreadyExists, "the consumer {consumer} already exists";
-    302 TooManyConsumers { max: u32 }: QuotaExceeded, "the consumer limit has been reached ({max}, the most that an account supports)";
+    302 TooManyConsumers { max: u32 }: QuotaExceeded,
+        "the consumer limit has been reached ({max}, the most that an account supports)";
     303 NoConsumerToken { consumer: ConsumerRef, token: TokenId }: NotFound, "{consumer} has no token {token}";
     304 TooManyConsumerTokens { consumer: ConsumerRef, max: u32 }: QuotaExceeded,
         "{consumer} has reached the token limit ({max}, the most that a consumer supports); revoke one";
-    305 NoBinding { consumer: ConsumerRef, binding: BindingName }: NotFound, "{consumer} has no binding named {binding}";
+    305 NoBinding { consumer: ConsumerRef, binding: BindingName }: NotFound,
+        "{consumer} has no binding named {binding}";
     306 BindingExists { consumer: ConsumerRef, binding: BindingName }: AlreadyExists,
         "{consumer} already has a different binding named {binding}; unbind it first, or replace it";
-    307 TooManyBindings { consumer: ConsumerRef, max: u32 }: QuotaExceeded, "{consumer} has reached the binding limit ({max}); unbind some";
+    307 TooManyBindings { consumer: ConsumerRef, max: u32 }: QuotaExceeded,
+        "{consumer} has reached the binding limit ({max}); unbind some";
     308 BindingShadows { consumer: ConsumerRef, binding: BindingName }: Denied,
         "{consumer} already reads {binding} from a store where this token lacks permission to bind; choose \
          another name";
@@ -193,19 +220,22 @@ reasons! {
     310 ScopeMissing { secret: SecretName, scope: Scope, consumer: ConsumerRef }: Denied,
         "{consumer} may not read {secret} yet: the secret lacks the scope {scope}";
 
-    // Operators' tokens and members.
+    // Operator tokens and members.
     400 NoToken { token: TokenId }: NotFound, "no token {token}";
     401 TokenExists { token: TokenId }: AlreadyExists, "the token {token} already exists";
     402 ExpiryInPast: InvalidArgument, "the token's expiry time is in the past";
     403 TooManyTokens { max: u32 }: QuotaExceeded,
         "the operator token limit has been reached ({max}, the most that a cluster supports); revoke unused tokens";
-    404 TokenRoleCount { count: usize, max: usize }: InvalidArgument, "the token has {count} roles; it needs from 1 to {max}";
+    404 TokenRoleCount { count: usize, max: usize }: InvalidArgument,
+        "the token has {count} roles; it needs from 1 to {max}";
     405 ReachTooLong { count: usize, max: usize }: InvalidArgument,
         "the token is restricted to too many accounts or stores ({count}, limit {max})";
     406 GraceNeedsNewId: InvalidArgument,
         "a token that keeps its id replaces the old one immediately; omit the grace period, or use a new id";
-    407 LastAdministratorToken: Precondition, "this is the cluster's last Super Administrator token; create another one first";
-    408 NoAdministratorLeft: Precondition, "this would leave the cluster without a Super Administrator token; create another one first";
+    407 LastAdministratorToken: Precondition,
+        "this is the cluster's last Super Administrator token; create another one first";
+    408 NoAdministratorLeft: Precondition,
+        "this would leave the cluster without a Super Administrator token; create another one first";
     409 NoMember { member: PrincipalName }: NotFound, "no member {member}; create it first";
     410 MemberExists { member: PrincipalName }: AlreadyExists, "the member {member} already exists";
     411 TooManyMembers { max: u32 }: QuotaExceeded,
@@ -214,7 +244,8 @@ reasons! {
         "{member} has reached the token limit ({max}, the most that a member can have); revoke one";
     413 TooManyRoles { member: MemberRef, max: usize }: QuotaExceeded,
         "{member} has reached the role limit ({max}, the most that a member can have)";
-    414 RoleNotHeld { member: MemberRef, role: &'static str }: NotFound, "{member} does not have the {role} role on that resource";
+    414 RoleNotHeld { member: MemberRef, role: &'static str }: NotFound,
+        "{member} does not have the {role} role on that resource";
     415 ClusterBeyondHome { member: MemberRef }: InvalidArgument,
         "the member {member} can have roles and tokens only in its own account, and not for the whole cluster";
     416 AccountBeyondHome { member: MemberRef, account: AccountId }: InvalidArgument,
@@ -222,7 +253,8 @@ reasons! {
     417 StoreBeyondHome { member: MemberRef, store: StoreId }: InvalidArgument,
         "the member {member} can have roles and tokens only in its own account, and not for store {store}";
     418 SessionNeedsToken: Denied, "only an operator token can be used to sign in to the dashboard";
-    419 SignInCodeInvalid: Unauthenticated, "the sign-in link is not valid; links are single-use and expire after one minute";
+    419 SignInCodeInvalid: Unauthenticated,
+        "the sign-in link is not valid; links are single-use and expire after one minute";
 
     // The cluster, its nodes and its signers.
     500 ClusterExists: AlreadyExists, "the cluster is already initialised";
@@ -244,16 +276,19 @@ reasons! {
     513 NodeKeyTaken { node: NodeName }: AlreadyExists,
         "the public key was already registered by node {node}; each node needs a unique key";
     514 NodeNameTaken { node: NodeName }: AlreadyExists, "a node named {node} is already registered";
-    515 TooManyNodes { max: u32 }: QuotaExceeded, "the node limit has been reached ({max}, the most that a cluster supports)";
+    515 TooManyNodes { max: u32 }: QuotaExceeded,
+        "the node limit has been reached ({max}, the most that a cluster supports)";
     516 NodeKeyLength { node: NodeId }: InvalidArgument, "node {node} has a key that is empty or too long";
     517 TooManyLabels { max: usize, max_bytes: usize }: InvalidArgument,
         "a node can have at most {max} labels, with names and values of up to {max_bytes} bytes each";
     518 AddressNeedsControlNode: InvalidArgument, "only control nodes have an address in the registry";
     519 AddressLength: InvalidArgument, "the node's address is empty or too long";
-    520 MembershipNoteTooLarge: InvalidArgument, "the membership change's address or reason is too long for the audit log";
+    520 MembershipNoteTooLarge: InvalidArgument,
+        "the membership change's address or reason is too long for the audit log";
     521 NodeRevoked { node: NodeId }: Precondition, "node {node} is revoked";
     522 NodeRevokedAlready { node: NodeId }: Precondition, "node {node} is already revoked";
-    523 LastControlNode { node: NodeId }: Precondition, "node {node} is the last control node; the cluster needs at least one";
+    523 LastControlNode { node: NodeId }: Precondition,
+        "node {node} is the last control node; the cluster needs at least one";
     524 RevocationRepeatsDomain: InvalidArgument, "a revocation can include only one new epoch per key domain";
     525 EnvelopeForRevokedNode { node: NodeId }: InvalidArgument,
         "the new epoch includes a wrapped KEK for node {node}, which is being revoked";
@@ -261,7 +296,8 @@ reasons! {
         "node {node} can decrypt the active KEK in key domain {domain}; its revocation must include a new epoch";
     527 RevocationNeedsSigners { node: NodeId }: InvalidArgument,
         "node {node} is a signer; its revocation must include a signer set without it";
-    528 SignerSetNotNext { version: u32, current: u32 }: Precondition, "signer set {version} does not follow the current set, {current}";
+    528 SignerSetNotNext { version: u32, current: u32 }: Precondition,
+        "signer set {version} does not follow the current set, {current}";
     529 SignerSetNotSigned { version: u32, count: usize, current: u32, needed: u32 }: InvalidArgument,
         "signer set {version} has {count} valid signatures from set {current}; {needed} distinct signers are required";
     530 SignerSetMalformed { max: usize }: InvalidArgument,
@@ -279,11 +315,14 @@ reasons! {
     551 IssuerExists { issuer: IssuerName }: AlreadyExists, "the issuer {issuer} already exists";
     552 IssuerDiffers { issuer: IssuerName }: Precondition,
         "the issuer {issuer} cannot get another URL, lose its preset, or gain or lose a client id";
-    553 IssuerChanged { issuer: IssuerName }: Precondition, "the issuer {issuer} was changed while its keys were being fetched";
-    554 TooManyIssuers { max: usize }: QuotaExceeded, "the issuer limit has been reached ({max}, the most that a cluster supports)";
+    553 IssuerChanged { issuer: IssuerName }: Precondition,
+        "the issuer {issuer} was changed while its keys were being fetched";
+    554 TooManyIssuers { max: usize }: QuotaExceeded,
+        "the issuer limit has been reached ({max}, the most that a cluster supports)";
     555 NoRule { rule: RuleRef }: NotFound, "no rule {rule}";
     556 RuleExists { rule: RuleRef }: AlreadyExists, "the rule {rule} already exists";
-    557 TooManyRules { max: usize }: QuotaExceeded, "the rule limit has been reached ({max}, the most that a cluster supports)";
+    557 TooManyRules { max: usize }: QuotaExceeded,
+        "the rule limit has been reached ({max}, the most that a cluster supports)";
     558 RuleTooWide { claims: List }: InvalidArgument,
         "this rule is too broad and could match untrusted identities; add one of these claims: {claims}";
     559 ClaimsMalformed { max: usize, max_bytes: usize }: InvalidArgument,
@@ -293,14 +332,19 @@ reasons! {
         "the login lifetime must be between 1 second and {max_hours} hours, and the concurrent and per-minute \
          login limits between 1 and {max}";
     561 AdmissionNeedsKubernetes: InvalidArgument, "only an issuer with the kubernetes preset can admit edges";
-    562 TooManyLogins { rule: RuleRef, max: u32 }: QuotaExceeded, "the rule {rule} allows {max} concurrent logins; wait for one to expire";
-    563 LoginsTooFast { rule: RuleRef, max: u32 }: QuotaExceeded, "the rule {rule} allows {max} logins per minute; try again later";
-    564 LoginMakesNoToken: Denied, "a login cannot create or roll operator tokens, because they could outlive it; use an ordinary token";
+    562 TooManyLogins { rule: RuleRef, max: u32 }: QuotaExceeded,
+        "the rule {rule} allows {max} concurrent logins; wait for one to expire";
+    563 LoginsTooFast { rule: RuleRef, max: u32 }: QuotaExceeded,
+        "the rule {rule} allows {max} logins per minute; try again later";
+    564 LoginMakesNoToken: Denied,
+        "a login cannot create or roll operator tokens, because they could outlive it; use an ordinary token";
     565 TokenOutlivesLogin { seconds: u64 }: Denied,
         "the new token would outlive this login, which expires in {seconds} s; set a shorter lifetime, or use an \
          ordinary token";
-    566 MachineRevoked { node: NodeId }: Denied, "this machine's edge (node {node}) was revoked; only a new Kubernetes node can join";
-    567 PodTokenSpent: Unauthenticated, "the pod's token has expired or has already admitted an edge; retry after the token is refreshed";
+    566 MachineRevoked { node: NodeId }: Denied,
+        "this machine's edge (node {node}) was revoked; only a new Kubernetes node can join";
+    567 PodTokenSpent: Unauthenticated,
+        "the pod's token has expired or has already admitted an edge; retry after the token is refreshed";
     568 LoginCannotBeRolled: Precondition, "a login token cannot be rolled; revoke it, or let it expire";
     569 IssuerHasTwin { issuer: IssuerName }: AlreadyExists, "the issuer {issuer} has the same URL and keys";
 
@@ -309,38 +353,51 @@ reasons! {
     571 SharesNotRising: InvalidArgument, "the stage percentages must be between 1% and 100%, and strictly increasing";
     572 StageLabelLength { max_bytes: usize }: InvalidArgument,
         "a stage label needs a key; the key and value are limited to {max_bytes} bytes each";
-    573 SoakOutOfRange { max_days: u64 }: InvalidArgument, "the soak time must be above zero, and at most {max_days} days";
-    574 NoEdgeWithLabel { label: String, domain: KeyDomain }: Precondition, "no edge in key domain {domain} has the label {label}";
+    573 SoakOutOfRange { max_days: u64 }: InvalidArgument,
+        "the soak time must be above zero, and at most {max_days} days";
+    574 NoEdgeWithLabel { label: String, domain: KeyDomain }: Precondition,
+        "no edge in key domain {domain} has the label {label}";
     575 RolloutNotRunning { rollout: Position }: Precondition, "the rollout {rollout} is not running";
     576 RolloutNotDue { rollout: Position }: Precondition, "the rollout {rollout} is not ready to advance";
-    577 TooManyTrials { count: usize, max: usize }: InvalidArgument, "{count} reports in one command; at most {max} are allowed";
+    577 TooManyTrials { count: usize, max: usize }: InvalidArgument,
+        "{count} reports in one command; at most {max} are allowed";
     578 TooManyStaged { count: usize, max: usize }: QuotaExceeded,
         "this store would have too many secrets in rollouts ({count}, limit {max}); promote or abort some \
          rollouts, or write without a plan";
     579 StagedVersionNotExpected { staged: Version, secret: SecretName, expected: Version }: Precondition,
         "version {staged} of {secret} is being rolled out, but this write expects version {expected}; it may have \
          been changed concurrently";
-    580 NothingToRetry { secret: SecretName, version: Version }: Precondition, "version {version} of {secret} is not a dropped candidate";
-    581 RetryNeedsPlan { secret: SecretName }: InvalidArgument, "the dropped candidate of {secret} has no rollout plan: specify the stages";
+    580 NothingToRetry { secret: SecretName, version: Version }: Precondition,
+        "version {version} of {secret} is not a dropped candidate";
+    581 RetryNeedsPlan { secret: SecretName }: InvalidArgument,
+        "the dropped candidate of {secret} has no rollout plan: specify the stages";
 
-    // Key replacement.
+    // Read grants, SSO options and node key replacement.
     582 NoReadGrant { consumer: ConsumerRef, member: PrincipalName }: NotFound, "{member} has no grant for {consumer}";
     583 ReadGrantExists { consumer: ConsumerRef, member: PrincipalName }: AlreadyExists,
         "{member} already has a grant for {consumer}; revoke it to change its expiry";
-    584 TooManyReadGrants { consumer: ConsumerRef, max: usize }: QuotaExceeded, "grant limit reached for {consumer} ({max})";
-    585 ReadNotGranted { consumer: String, member: PrincipalName }: Denied, "{member} has no active grant to read as {consumer}";
+    584 TooManyReadGrants { consumer: ConsumerRef, max: usize }: QuotaExceeded,
+        "grant limit reached for {consumer} ({max})";
+    585 ReadNotGranted { consumer: String, member: PrincipalName }: Denied,
+        "{member} has no active grant to read as {consumer}";
     586 ReadNeedsLogin: Denied, "only an OIDC login can read under a grant; otherwise use a consumer token";
     587 GrantOutlivesLogin { seconds: u64 }: Denied,
         "a login cannot create a grant that outlives it; set an expiry within {seconds} seconds, or use an \
          ordinary token";
-    588 IssuerNotForPeople { issuer: IssuerName }: InvalidArgument, "this option is for SSO, and the issuer {issuer} has no client id";
-    589 PresetHasOwnClaims { preset: &'static str }: InvalidArgument, "the identifying claims of the preset {preset} cannot be changed";
+    588 IssuerNotForPeople { issuer: IssuerName }: InvalidArgument,
+        "this option is for SSO, and the issuer {issuer} has no client id";
+    589 PresetHasOwnClaims { preset: &'static str }: InvalidArgument,
+        "the identifying claims of the preset {preset} cannot be changed";
     590 NodeKeysChanged { node: NodeId }: Precondition, "node {node} has since registered different keys";
-    591 RuleNeedsMember { issuer: IssuerName }: InvalidArgument, "{issuer} is an SSO issuer, so its rules must map to a member";
-    592 EmailNotVerified: InvalidArgument, "users may be able to choose their email address; also require email_verified=true";
-    593 RuleLacksPresetClaim { rule: RuleRef, claims: List }: Precondition, "the rule {rule} has none of the new preset's claims ({claims})";
+    591 RuleNeedsMember { issuer: IssuerName }: InvalidArgument,
+        "{issuer} is an SSO issuer, so its rules must map to a member";
+    592 EmailNotVerified: InvalidArgument,
+        "users may be able to choose their email address; also require email_verified=true";
+    593 RuleLacksPresetClaim { rule: RuleRef, claims: List }: Precondition,
+        "the rule {rule} has none of the new preset's claims ({claims})";
     594 NoLogins: NotFound, "nobody with this name or subject is signed in";
-    595 TokenIsNoLogin: Precondition, "this token did not come from a sign-in, and may be the only copy, so it was kept";
+    595 TokenIsNoLogin: Precondition,
+        "this token did not come from a sign-in, and may be the only copy, so it was kept";
     596 RuleNeedsPreset { preset: &'static str }: InvalidArgument,
         "these are claims of {preset}, where a released name can be taken by anyone; the issuer needs the preset \
          {preset}";
@@ -352,8 +409,10 @@ reasons! {
     603 TooManyJoinTokens { max: usize }: QuotaExceeded,
         "the join token limit has been reached ({max}, the most that a cluster supports); expired tokens are \
          removed after a day";
-    604 JoinTokenLifetime { max_hours: u64 }: InvalidArgument, "a join token must expire in the future, and within {max_hours} hours";
-    605 JoinTokenUses { max: u32, count: u32 }: InvalidArgument, "a join token admits from 1 to {max} nodes, not {count}";
+    604 JoinTokenLifetime { max_hours: u64 }: InvalidArgument,
+        "a join token must expire in the future, and within {max_hours} hours";
+    605 JoinTokenUses { max: u32, count: u32 }: InvalidArgument,
+        "a join token admits from 1 to {max} nodes, not {count}";
     606 NamedJoinTokenUses: InvalidArgument, "a join token with a node name can be used only once";
     607 JoinTokenInvalid: Unauthenticated, "the join token is not valid: it may be used up, expired or revoked";
     608 JoiningIdTaken { node: NodeId }: Precondition, "node {node} is already registered; retry with the next free id";
@@ -365,12 +424,15 @@ reasons! {
     613 AuthorityMalformed { max_bytes: usize }: InvalidArgument,
         "the CA needs a certificate and one wrapped key per recipient, each up to {max_bytes} bytes";
     614 AuthorityNotExposed: Denied, "a node may rotate the CA only after a node that held the CA key is revoked";
-    615 AuthorityNotNext { authority: u32, current: u32 }: Precondition, "CA {authority} does not follow the issuing CA, {current}";
+    615 AuthorityNotNext { authority: u32, current: u32 }: Precondition,
+        "CA {authority} does not follow the issuing CA, {current}";
     616 AuthorityNotCrossSigned: InvalidArgument, "the new CA is not cross-signed by the previous CA";
-    617 AuthorityForStranger { recipient: String }: Precondition, "the new CA key is encrypted for {recipient}, which must not have it";
+    617 AuthorityForStranger { recipient: String }: Precondition,
+        "the new CA key is encrypted for {recipient}, which must not have it";
     618 AuthorityLacksRecipient { recipient: String }: Precondition,
         "the new CA key is not encrypted for {recipient}, which held the previous key";
-    619 AuthorityChanged { current: u32, authority: u32 }: Precondition, "the issuing CA is now {current}, not {authority}";
+    619 AuthorityChanged { current: u32, authority: u32 }: Precondition,
+        "the issuing CA is now {current}, not {authority}";
     620 NoFormerAuthority: Precondition, "no previous CA is still trusted; there is nothing to finish";
     621 NodesLackCertificate { count: usize, nodes: List, more: Optional<usize> }: Precondition,
         "{count} nodes have no certificate from the new CA yet: {nodes}[ and {more} more]. Wait for them, or use \
@@ -384,13 +446,16 @@ reasons! {
     700 DataKeyNotCurrent: Reseal, "the value is encrypted with an outdated data key";
     701 DataKeyExposed: Reseal, "the value's data key predates a revocation, KEK rotation or re-encryption";
     702 DataKeyUsedUp: Reseal, "the value's data key has reached its usage limit";
-    703 DataKeyOfOtherDomain { domain: KeyDomain }: InvalidArgument, "the value's data key is not wrapped for the key domain {domain}";
+    703 DataKeyOfOtherDomain { domain: KeyDomain }: InvalidArgument,
+        "the value's data key is not wrapped for the key domain {domain}";
     704 DataKeyReplaced: Precondition, "the data key was rotated concurrently";
     705 NoDataKey { key: DekId }: NotFound, "no data key {key}";
     706 DataKeyIdTaken { key: DekId }: AlreadyExists, "the data key id {key} is taken";
-    707 DataKeyCount { count: usize, max: usize }: InvalidArgument, "{count} data keys in one command; 1 to {max} are allowed";
+    707 DataKeyCount { count: usize, max: usize }: InvalidArgument,
+        "{count} data keys in one command; 1 to {max} are allowed";
     708 WrapCount { max: usize }: InvalidArgument, "a data key must be wrapped for 1 to {max} key domains, once each";
-    709 WrapLength { bytes: usize, max: usize }: InvalidArgument, "a wrapped data key has {bytes} bytes; 1 to {max} are allowed";
+    709 WrapLength { bytes: usize, max: usize }: InvalidArgument,
+        "a wrapped data key has {bytes} bytes; 1 to {max} are allowed";
     710 EpochNotActive { active: KekEpoch, domain: KeyDomain, epoch: KekEpoch }: Precondition,
         "the active epoch in key domain {domain} is {active}, not {epoch}";
     711 NoActiveEpoch { domain: KeyDomain }: InvalidArgument, "the key domain {domain} has no active epoch";
@@ -405,12 +470,16 @@ reasons! {
         "epoch {epoch} in key domain {domain} still wraps {count} data keys; rewrap them first";
     717 EpochInOtherState { epoch: KekEpoch, domain: KeyDomain, state: String }: Precondition,
         "this operation is not allowed while epoch {epoch} in key domain {domain} is {state}";
-    718 TooManyEnvelopes { count: usize, max: usize }: TooLarge, "there are too many wrapped KEKs ({count}, limit {max})";
-    719 EnvelopeLength { bytes: usize, max: usize }: InvalidArgument, "a wrapped KEK has {bytes} bytes; 1 to {max} are allowed";
-    720 NodeMayHoldNoKey { node: NodeId }: Precondition, "node {node} cannot hold a KEK: it is unknown, revoked or a relay";
+    718 TooManyEnvelopes { count: usize, max: usize }: TooLarge,
+        "there are too many wrapped KEKs ({count}, limit {max})";
+    719 EnvelopeLength { bytes: usize, max: usize }: InvalidArgument,
+        "a wrapped KEK has {bytes} bytes; 1 to {max} are allowed";
+    720 NodeMayHoldNoKey { node: NodeId }: Precondition,
+        "node {node} cannot hold a KEK: it is unknown, revoked or a relay";
     721 NoDomain { domain: KeyDomain }: NotFound, "no key domain {domain}";
     722 DomainExists { domain: KeyDomain }: AlreadyExists, "a key domain named {domain} already exists";
-    723 TooManyDomains { max: usize }: QuotaExceeded, "the key domain limit has been reached ({max}, the most that a cluster supports)";
+    723 TooManyDomains { max: usize }: QuotaExceeded,
+        "the key domain limit has been reached ({max}, the most that a cluster supports)";
     724 ValueOfOtherDomain { sealed_in: KeyDomain, domain: KeyDomain }: Reseal,
         "the value is encrypted for key domain {sealed_in}, but its store belongs to {domain}";
     725 NodeOutsideDomain { node: NodeId, domain: KeyDomain }: InvalidArgument,
@@ -423,7 +492,8 @@ reasons! {
     737 NoKekRotation: Precondition, "no KEK rotation is in progress";
     738 KekRotationUnfinished { domain: KeyDomain }: Precondition, "an old KEK in key domain {domain} is still in use";
     739 ResealMovedOn: Precondition, "this re-encryption step is stale: the job has advanced, finished or restarted";
-    740 ResealChangesValue { secret: SecretId }: InvalidArgument, "re-encryption changed the length of a value in secret {secret}";
+    740 ResealChangesValue { secret: SecretId }: InvalidArgument,
+        "re-encryption changed the length of a value in secret {secret}";
     741 EpochOvertaken { epoch: KekEpoch, domain: KeyDomain }: Precondition,
         "epoch {epoch} in key domain {domain} cannot be activated because a newer epoch is active";
     751 EpochNotSealedForRecovery { epoch: KekEpoch, domain: KeyDomain }: Precondition,
@@ -433,7 +503,8 @@ reasons! {
 
     // Workers.
     800 NoWorker { worker: WorkerName }: NotFound, "no Worker {worker}";
-    801 NoWorkerVersion { worker: WorkerName, version: WorkerVersionId }: NotFound, "the Worker {worker} has no version {version}";
+    801 NoWorkerVersion { worker: WorkerName, version: WorkerVersionId }: NotFound,
+        "the Worker {worker} has no version {version}";
     802 DeployNeedsOperator: Denied, "only an operator can deploy Workers";
     803 TooManyWorkers { max: usize }: QuotaExceeded,
         "the Worker limit has been reached ({max}, the most that an account supports); delete unused Workers";
@@ -442,10 +513,13 @@ reasons! {
     806 RouteTaken { route: String, worker: WorkerName }: AlreadyExists,
         "the route {route} belongs to the Worker {worker}; redeploy that Worker without the route first";
     807 VersionLimitTooLarge { max: u64 }: InvalidArgument, "the version size limit cannot exceed {max} bytes";
-    808 KeptVersionCount { max: u32 }: InvalidArgument, "the number of retained Worker versions must be between 2 and {max}";
+    808 KeptVersionCount { max: u32 }: InvalidArgument,
+        "the number of retained Worker versions must be between 2 and {max}";
     809 ScriptTooLarge { bytes: u64, max: u64 }: TooLarge, "the script has {bytes} bytes; the account allows {max}";
-    810 TooManyModules { count: usize, max: usize }: TooLarge, "the script has {count} modules; at most {max} are allowed";
-    811 TooManyWorkerBindings { count: usize, max: usize }: TooLarge, "the script has {count} bindings; at most {max} are allowed";
+    810 TooManyModules { count: usize, max: usize }: TooLarge,
+        "the script has {count} modules; at most {max} are allowed";
+    811 TooManyWorkerBindings { count: usize, max: usize }: TooLarge,
+        "the script has {count} bindings; at most {max} are allowed";
     812 MainModuleMissing: InvalidArgument, "the main module is missing from the upload";
     813 BindingNameEmpty: InvalidArgument, "a binding has no name";
     814 BindingNameTooLong { binding: String, bytes: usize, max: usize }: InvalidArgument,
@@ -456,10 +530,12 @@ reasons! {
     816 ShareCount { max: usize }: InvalidArgument, "a deployment must have 1 to {max} versions";
     817 SharesNotWhole: InvalidArgument, "the version percentages must add up to 100%";
     818 VersionNamedTwice: InvalidArgument, "the deployment lists a version twice";
-    819 SecretsChanged { secrets: List }: Precondition, "this version would undo later changes to the Worker's secrets: {secrets}";
+    819 SecretsChanged { secrets: List }: Precondition,
+        "this version would undo later changes to the Worker's secrets: {secrets}";
     820 BoundSecretDeleted { binding: String, secret: SecretName }: Precondition,
         "the binding {binding}: the secret {secret} was deleted; deploy with one that exists";
-    821 OwnValueDeleted { binding: String }: Precondition, "the binding {binding}: its value was deleted; set it again, or delete it";
+    821 OwnValueDeleted { binding: String }: Precondition,
+        "the binding {binding}: its value was deleted; set it again, or delete it";
     822 ScriptQuotaReached { bytes: u64, max: u64 }: QuotaExceeded,
         "the account's Worker scripts would exceed the quota ({bytes} bytes, limit {max}); delete Workers, or \
          keep fewer versions";
@@ -469,20 +545,24 @@ reasons! {
     824 SecretOfOtherWorker { secret: SecretName, worker: WorkerName, binding: String }: AlreadyExists,
         "the secret {secret} belongs to the Worker {worker}; choose a name other than {binding}";
     825 OwnSecretChanged: Reseal, "the Worker secret was created or deleted while its value was being encrypted";
-    826 OwnStoreChanged: Reseal, "the store for Worker secrets was created or deleted while a value was being encrypted";
+    826 OwnStoreChanged: Reseal,
+        "the store for Worker secrets was created or deleted while a value was being encrypted";
     827 TooManyOwnSecrets { count: usize, max: usize }: QuotaExceeded,
         "the Worker would have too many secrets ({count}, limit {max}); move some to a store";
     828 TooManyKeptSecrets { max: usize }: QuotaExceeded,
         "the Worker's retained versions refer to more than {max} Worker secrets; keep fewer versions";
     829 NothingToBuildOn: NotFound, "the Worker has no previous version to inherit from";
-    830 BindingNamedTwice { binding: String }: AlreadyExists, "Binding '{binding}' already exists: give each binding a unique name";
+    830 BindingNamedTwice { binding: String }: AlreadyExists,
+        "Binding '{binding}' already exists: give each binding a unique name";
     831 BindingNoOwnSecret { binding: String }: AlreadyExists,
         "Binding '{binding}' already exists, and is not a Worker secret: remove it and deploy first";
-    832 NothingToInherit { bindings: List }: InvalidArgument, "the newest version lacks bindings that the upload inherits: {bindings}";
+    832 NothingToInherit { bindings: List }: InvalidArgument,
+        "the newest version lacks bindings that the upload inherits: {bindings}";
     833 NoOwnSecret { binding: String }: NotFound, "the Worker has no secret named '{binding}'";
     834 CompatibilityDateTooOld { earliest: &'static str }: InvalidArgument,
         "compatibility_date must be {earliest} or later, because the script reads secrets with `get()`";
-    835 NewestNotDeployed: Precondition, "the newest version of this Worker does not serve all traffic, and a new secret would deploy it";
+    835 NewestNotDeployed: Precondition,
+        "the newest version of this Worker does not serve all traffic, and a new secret would deploy it";
     836 OwnSecretPinned { secret: SecretName, worker: WorkerName, binding: String }: Precondition,
         "{secret} stores the secret {binding} for the Worker {worker}, which would keep the old value; change it \
          through the Worker";

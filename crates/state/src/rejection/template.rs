@@ -21,25 +21,33 @@ pub(super) fn fill(template: &str, arguments: &Arguments) -> String {
         let is_complete = split(optional).1.all(|(name, _)| arguments.contains_key(name));
         return fill(&[before, if is_complete { optional } else { "" }, after].concat(), arguments);
     }
+
     let (start, parts) = split(template);
-    parts
-        .fold(start.to_owned(), |text, (name, follows)| text + arguments.get(name).map_or("", String::as_str) + follows)
+    let mut text = start.to_owned();
+    for (name, follows) in parts {
+        text.push_str(arguments.get(name).map_or("", String::as_str));
+        text.push_str(follows);
+    }
+    text
 }
 
-/// Returns the arguments with which [`fill`] makes `text`, if there are any.
+/// The inverse of [`fill`]. Returns `None` if `text` does not match the template.
 pub(super) fn parse(template: &str, text: &str) -> Option<Arguments> {
     if let Some((before, optional, after)) = split_optional(template) {
         return parse(&[before, optional, after].concat(), text).or_else(|| parse(&[before, after].concat(), text));
     }
+
     let (start, parts) = split(template);
     let mut rest = text.strip_prefix(start)?;
     let mut parts = parts.peekable();
     let mut arguments = Arguments::new();
+
     while let Some((name, follows)) = parts.next() {
         let (value, after) =
             if parts.peek().is_some() { rest.split_once(follows)? } else { (rest.strip_suffix(follows)?, "") };
         arguments.insert(name.to_owned(), value.to_owned());
         rest = after;
     }
+
     rest.is_empty().then_some(arguments)
 }

@@ -22,12 +22,13 @@ fn wording_uses_all_arguments_and_names_no_command() {
 }
 
 #[test]
-fn every_frozen_sentence_gives_its_reason_back() {
+fn frozen_sentences_round_trip() {
     for (number, sentence) in frozen::SENTENCES {
         let all: Arguments =
             list_names(sentence).into_iter().map(|name| (name.to_owned(), name.to_uppercase())).collect();
         let declared = Declaration::find(*number).unwrap();
         assert!(all.keys().all(|name| declared.arguments.contains(&name.as_str())), "{sentence}");
+
         let mut fewest = all.clone();
         fewest.remove("more");
         for rejection in [all, fewest].map(|arguments| Rejection::new(declared.kind, *number, arguments)) {
@@ -40,14 +41,15 @@ fn every_frozen_sentence_gives_its_reason_back() {
     }
 }
 
-/// The stored logs do not reach every sentence, nor the words that other types put into them.
+/// Needed because the fixture logs do not cover every sentence, or every string that other types insert into them.
 #[test]
 fn frozen_sentences_never_change() {
     let mut text: String =
         frozen::SENTENCES.iter().map(|(number, sentence)| format!("{number} {sentence}\n")).collect();
-    // The rights of level 7 come first.
+    // The first 23 `Right`s existed at level 7.
     text.extend(Right::ALL.iter().take(23).map(|right| right.name()));
     text += &format!("{:?}", [EnvelopeHolder::Node(types::NodeId::new(1)), EnvelopeHolder::Recovery]);
+
     assert_eq!(
         AuditEntry::hash_of(text.as_bytes()).to_string(),
         "9a1986dc8b7f4705cc65a0146af9523cd431526580d80f6e959a6d9b6e5b9487"
@@ -55,15 +57,16 @@ fn frozen_sentences_never_change() {
 }
 
 #[test]
-fn stored_bytes_have_the_sentence_below_level_8_and_no_wording_since() {
+fn encoding_switches_from_sentence_to_reason_at_level_8() {
     let rejection = Rejection::from(Reason::NoWorker { worker: "api".parse().unwrap() });
     for (level, bytes) in
         [(OLD, &b"\x00\x0dno worker api"[..]), (Feature::StoredReasons.level(), b"\x40\xa0\x06\x01\x06worker\x03api")]
     {
         let stored = rejection.clone().for_level(level);
-        assert_eq!(format::encode_behind(&[], &stored), bytes);
+        assert_eq!(format::encode_with_header(&[], &stored), bytes);
         assert_eq!(format::decode_body("a refusal", 0, bytes), Ok(stored));
     }
+
     assert!(format::decode_body::<Rejection>("a refusal", 0, b"\x3f\x00").is_err());
 }
 
@@ -72,6 +75,7 @@ fn unknown_reason_or_sentence_is_still_shown() {
     let newer = Rejection::new(RejectionKind::Denied, 60_000, Arguments::new());
     assert_eq!(newer.reason().unwrap().0, "60000");
     assert!(newer.to_string().contains("reason 60000"));
+
     let odd = Rejection { kind: RejectionKind::Denied, form: Form::Sentence("never said".to_owned()) };
     assert_eq!(odd.with_reason().to_string(), "never said");
 }
