@@ -1,20 +1,20 @@
-//! [`State::apply`] decides what a command does, given the state and the command's place in the log.
+//! [`State::apply`] decides what a command does, given the state and the command's log index.
 //!
 //! A command passes these steps in order:
 //! 1. Levels: can this build apply the command?
 //! 2. Gate: is the caller known?
-//! 3. Requests: was this request answered before?
+//! 3. Requests: is this a retry with a stored response?
 //! 4. Permissions: may the caller do this?
 //! 5. The handler for this kind of command reads and writes through a [`View`].
 //!
-//! The change set, the remembered answer and the audit entry are then made from what the view holds.
+//! The change set, the stored response and the audit entry are then built from the view.
 //!
 //! **Invariants**
-//! 1. The outcome depends on nothing but the arguments. The proposer has put everything into the command that needs a
-//!    clock, randomness or keys.
+//! 1. The outcome depends only on the arguments. The proposer does all work that needs a clock, randomness or keys,
+//!    and puts the results into the command.
 //! 2. A rejection discards everything that the handler wrote.
-//! 3. Log time goes back only by an accepted `ResetTime`.
-//! 4. The wording of a rejection is no part of the outcome, except below feature level 8, where it is frozen. See
+//! 3. Only an accepted `ResetTime` moves log time backwards.
+//! 4. The wording of a rejection is not part of the outcome, except below feature level 8, where it is frozen. See
 //!    [`Rejection`].
 //!
 //! **Failure**: A [`Rejection`] is an outcome like a [`Reply`]. A [`Halt`] stops the node before anything has changed.
@@ -45,7 +45,7 @@ use gate::Identity;
 use keys::{deks, domain_commands, kek_rotation, keks, reseal, root};
 use nodes::{admissions, authorities, departures, enrolment, node_keys};
 use rollouts::dropped;
-use secrets::{cascade, copies, deleted, preconditions, readers, stores};
+use secrets::{SecretRef, cascade, copies, deleted, preconditions, readers, stores};
 pub use verdict::Halt;
 use verdict::{Stop, Verdict, reject, split_rejection};
 use view::View;
@@ -68,27 +68,26 @@ impl State {
         }
         self.check_level(index, command, FEATURE_LEVEL_MAX)?;
 
+        // Determine log time. A reset is authorized at the corrected time, because the wrong time may have expired
+        // every administrator's token.
         let time = self.time.max(self.read_stamp(command.stamp)?);
-        // A reset is authorized at the corrected time, because the wrong time may have expired every administrator's
-        // token.
         let reset_to = if let CommandBody::ResetTime { to } = command.body { Some(to.min(time)) } else { None };
         let mut view = View::new(self, index, reset_to.unwrap_or(time));
         view.modifiers = &command.modifiers;
+
+        // Authenticate the caller, then run the command. All writes are buffered in the view.
         let identity = split_outcome(&view, gate::identify_caller(&view, command))?;
         view.author = if let Ok(Identity::Operator(operator)) = &identity { Some(&operator.token.name) } else { None };
-        let mut is_retry = false;
-        let (result, change_set) = match &identity {
-            Err(rejection) => (Err(rejection.clone()), None),
-            Ok(identity) => match split_outcome(&view, requests::recall_response(&view, identity, command))? {
-                Err(id_reused) => (Err(id_reused), None),
-                Ok(Some(first_response)) => {
-                    is_retry = true;
-                    (first_response, None)
-                }
-                Ok(None) => run_command(&mut view, identity, command)?,
-            },
+        let Decision { result, change_set, is_retry } = match &identity {
+            Ok(identity) => run_unless_retry(&mut view, identity, command)?,
+            Err(rejection) => Decision::rejected(rejection.clone()),
         };
-        let time = reset_to.filter(|_| result.is_ok() && !is_retry).unwrap_or(time);
+
+        // Keep the corrected time only if this command performed the reset.
+        let time = match reset_to {
+            Some(corrected) if result.is_ok() && !is_retry => corrected,
+            _ => time,
+        };
         view.time = time;
 
         // Remove some of the expired records. The number is bounded, so that no command takes long.
@@ -97,13 +96,15 @@ impl State {
         sessions::sweep(&mut view)?;
         logins::sweep(&mut view)?;
         admissions::sweep(&mut view);
+
+        // Audit the command, unless its first attempt was already audited.
         let audit = if is_retry {
             None
         } else {
             entry::append_audit_entry(&mut view, identity.as_ref().ok(), command, &result)?
         };
 
-        // The state changes only from here on, where nothing can fail.
+        // Commit. The state changes only from here on, where nothing can fail.
         for (key, value) in view.into_control_writes() {
             self.control.set(key, value);
         }
@@ -112,25 +113,27 @@ impl State {
         }
         self.applied = index;
         self.time = time;
+
         Ok(Applied { result, change_set, audit })
     }
 
-    /// Checks that a node that knows feature levels up to `known` may apply `command`, and can continue after it. A
-    /// node that is held below [`FEATURE_LEVEL_MAX`] must call this before [`State::apply`].
+    /// Checks that a node that supports feature levels up to `known` can apply `command` and continue after it. A node
+    /// that is pinned below [`FEATURE_LEVEL_MAX`] must call this before [`State::apply`].
     pub fn check_level(&self, index: LogIndex, command: &Command, known: FeatureLevel) -> Result<(), Halt> {
-        let brought = match &command.body {
+        let new_level = match &command.body {
             CommandBody::InitCluster(init) => init.settings.feature_level,
             // `apply` rejects any level but the next one, and a node can do that without knowing the level.
             CommandBody::RaiseFeatureLevel { to } if Some(*to) == self.feature_level()?.next() => *to,
             _ => FeatureLevel::default(),
         };
-        let level = brought.max(command.level).max(command.body.kind().level());
+
+        let level = new_level.max(command.level).max(command.body.kind().level());
         if level > known { Err(Halt::Level { index, level, known }) } else { Ok(()) }
     }
 
-    /// Checks that `principal` may do everything that a command needs, by the same rules as `apply`, and returns the
-    /// [`Rejection`] that `apply` would give. Control nodes use this to reject a command before they do any work for
-    /// it. `now` may be log time or a clock: the later of `now` and log time counts.
+    /// Runs the same permission checks as `apply`, and returns the same [`Rejection`]. Control nodes use this to reject
+    /// a command before they do any work for it. `now` may be log time or wall-clock time: the later of `now` and log
+    /// time is used.
     pub fn authorize_body(
         &self,
         principal: Principal,
@@ -143,6 +146,7 @@ impl State {
             // In the log, this command would stop this node and every other one with this build.
             return Ok(Err(Reason::LevelUnknown { max: FEATURE_LEVEL_MAX, to: *to }.into()));
         }
+
         let view = View::new(self, self.applied, now.max(self.time));
         split_rejection(
             gate::identify_principal(self, principal, view.time)
@@ -150,8 +154,8 @@ impl State {
         )
     }
 
-    /// Returns the [`Rejection`] that `apply` would give a command on this state, and changes nothing. Control nodes
-    /// ask this before they write files for a command.
+    /// Dry-runs a command, and returns the [`Rejection`] that `apply` would return on this state. Control nodes call
+    /// this before they write files for a command.
     pub fn rehearse_body(
         &self,
         principal: Principal,
@@ -161,6 +165,7 @@ impl State {
         self.rehearse_modified(principal, body, &[], now)
     }
 
+    /// Like [`State::rehearse_body`], for a command with modifiers.
     pub fn rehearse_modified(
         &self,
         principal: Principal,
@@ -170,6 +175,7 @@ impl State {
     ) -> Result<Result<(), Rejection>, Halt> {
         let mut view = View::new(self, self.applied, now.max(self.time));
         view.modifiers = modifiers;
+
         split_rejection(gate::identify_principal(self, principal, view.time).and_then(|identity| {
             gate::permit_body(&view, &identity, body)?;
             call_handler(&mut view, &identity, body)?;
@@ -178,8 +184,8 @@ impl State {
     }
 }
 
-/// Like [`split_rejection`], for a command of the log: a rejection gets the form in which every node at this feature
-/// level stores it.
+/// Like [`split_rejection`], but also converts a rejection to the form that every node stores at the current feature
+/// level.
 fn split_outcome<T>(view: &View<'_>, result: Verdict<T>) -> Result<Result<T, Rejection>, Halt> {
     Ok(match split_rejection(result)? {
         Err(rejection) => Err(rejection.for_level(view.state.feature_level()?)),
@@ -187,7 +193,28 @@ fn split_outcome<T>(view: &View<'_>, result: Verdict<T>) -> Result<Result<T, Rej
     })
 }
 
-type Decision = (Result<Reply, Rejection>, Option<Arc<ChangeSet>>);
+/// The outcome of a command, before it is audited and committed.
+struct Decision {
+    result: Result<Reply, Rejection>,
+    change_set: Option<Arc<ChangeSet>>,
+    /// Whether `result` is the stored response to an earlier attempt.
+    is_retry: bool,
+}
+
+impl Decision {
+    fn rejected(rejection: Rejection) -> Self {
+        Self { result: Err(rejection), change_set: None, is_retry: false }
+    }
+}
+
+/// Runs a new command, or returns the stored response to a retried one.
+fn run_unless_retry(view: &mut View<'_>, identity: &Identity, command: &Command) -> Result<Decision, Halt> {
+    match split_outcome(view, requests::recall_response(view, identity, command))? {
+        Ok(None) => run_command(view, identity, command),
+        Ok(Some(first_response)) => Ok(Decision { result: first_response, change_set: None, is_retry: true }),
+        Err(id_reused) => Ok(Decision::rejected(id_reused)),
+    }
+}
 
 /// Checks permissions, runs the handler, builds the change set and remembers the response.
 fn run_command(view: &mut View<'_>, identity: &Identity, command: &Command) -> Result<Decision, Halt> {
@@ -195,8 +222,10 @@ fn run_command(view: &mut View<'_>, identity: &Identity, command: &Command) -> R
         && !mutation::is_on(Mutation::StaleGrantAccepted)
     {
         // Do not remember this rejection: the same request may succeed once the principal has the grant.
-        return Ok((Err(rejection), None));
+        return Ok(Decision::rejected(rejection));
     }
+
+    // Run the handler. If it revokes access, the affected read tokens are deleted in the same change set.
     let revokes = backups::always_outdates(command.body.kind());
     let handled = call_handler(view, identity, &command.body).and_then(|body| {
         if revokes {
@@ -204,6 +233,8 @@ fn run_command(view: &mut View<'_>, identity: &Identity, command: &Command) -> R
         }
         Ok((body, view.change_set()?))
     });
+
+    // Build the reply, or discard the handler's writes.
     let (result, change_set) = match split_outcome(view, handled)? {
         Ok((body, change_set)) => {
             if revokes {
@@ -217,15 +248,17 @@ fn run_command(view: &mut View<'_>, identity: &Identity, command: &Command) -> R
             (Err(rejection), None)
         }
     };
+
     requests::remember_response(view, identity, command, &result)?;
-    Ok((result, change_set))
+    Ok(Decision { result, change_set, is_retry: false })
 }
 
-/// Calls the handler for this kind of command.
+/// Runs the checks that several kinds of command share, then dispatches to the handler.
 fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) -> Verdict<ReplyBody> {
     own_secrets::reject_direct_write(view, body)?;
     preconditions::check(view, body)?;
     rotators::guard::reject_direct_write(view, body)?;
+
     match body {
         CommandBody::InitCluster(init) => nodes::init(view, init),
         CommandBody::CreateAccount { account, name } => stores::create_account(view, *account, name),
@@ -236,15 +269,15 @@ fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) ->
         }
         CommandBody::SetValue { account, store, secret, value, expect, stage, scopes, comment, new_dek } => {
             deks::install_if_new(view, *account, new_dek.as_ref())?;
-            let at = secrets::SecretRef { account: *account, store: *store, secret: *secret };
+            let at = SecretRef { account: *account, store: *store, secret: *secret };
             let edits = SecretEdit::from_fields(*scopes, comment.as_ref());
             secrets::set_value_by_default_plan(view, at, value, *expect, *stage, &edits)
         }
         CommandBody::SetValues { account, store, values, create, new_dek } => {
-            secrets::set_values(view, (*account, *store), values, create, new_dek.as_ref(), None)
+            secrets::set_values(view, *account, *store, values, create, new_dek.as_ref(), None)
         }
         CommandBody::SetValuesByPlan { account, store, values, create, new_dek, plan } => {
-            secrets::set_values(view, (*account, *store), values, create, new_dek.as_ref(), Some(plan))
+            secrets::set_values(view, *account, *store, values, create, new_dek.as_ref(), Some(plan))
         }
         CommandBody::SetDefaultPlan { account, store, plan } => rollouts::set_default(view, *account, *store, plan),
         CommandBody::SteerRollout { account, store, rollout, action, note } => {
@@ -253,42 +286,39 @@ fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) ->
         CommandBody::StepRollout { account, rollout } => {
             rollouts::step(view, key::Rollout { account: *account, rollout: *rollout })
         }
-        CommandBody::DecideRollout { account, rollout, stage, stage_began, failures, decision } => rollouts::decide(
-            view,
-            key::Rollout { account: *account, rollout: *rollout },
-            (*stage, *stage_began, *failures),
-            decision,
-        ),
+        CommandBody::DecideRollout { account, rollout, stage, stage_began, failures, decision } => {
+            let observed = rollouts::ObservedStage { stage: *stage, began: *stage_began, failed_edges: *failures };
+            rollouts::decide(view, key::Rollout { account: *account, rollout: *rollout }, observed, decision)
+        }
         CommandBody::RetryRollout { account, store, secret, version, plan } => {
-            let at = secrets::SecretRef { account: *account, store: *store, secret: *secret };
+            let at = SecretRef { account: *account, store: *store, secret: *secret };
             let reply = dropped::retry(view, at, *version, plan.as_ref())?;
-            rotators::guard::confirm_served_users(view, at).map(|()| reply)
+            rotators::guard::confirm_served_users(view, at)?;
+            Ok(reply)
         }
         CommandBody::PurgeCandidates => dropped::purge(view),
         CommandBody::RecordRolloutHealth { node, trials } => rollouts::record_rollout_health(view, *node, trials),
         CommandBody::LabelNode { node, set, remove } => nodes::label(view, *node, set, remove),
         CommandBody::EditSecret { account, store, secret, scopes, comment } => {
-            let at = secrets::SecretRef { account: *account, store: *store, secret: *secret };
+            let at = SecretRef { account: *account, store: *store, secret: *secret };
             secrets::edits::edit(view, at, &SecretEdit::from_fields(*scopes, comment.as_ref()))
         }
         CommandBody::ChangeSecret { account, store, secret, edits } => {
-            secrets::edits::edit(view, secrets::SecretRef { account: *account, store: *store, secret: *secret }, edits)
+            secrets::edits::edit(view, SecretRef { account: *account, store: *store, secret: *secret }, edits)
         }
         CommandBody::DeleteSecrets { account, store, secrets, force } => {
             cascade::delete_secrets(view, *account, *store, secrets, *force)
         }
         CommandBody::DuplicateSecret { account, store, source, source_version, item, new_dek } => {
-            let at = secrets::SecretRef { account: *account, store: *store, secret: *source };
+            let at = SecretRef { account: *account, store: *store, secret: *source };
             copies::duplicate(view, at, *source_version, item, new_dek.as_ref())
         }
-        CommandBody::MovePointer { account, store, secret, to, expect } => rotators::guard::move_pointer(
-            view,
-            secrets::SecretRef { account: *account, store: *store, secret: *secret },
-            *to,
-            *expect,
-        ),
+        CommandBody::MovePointer { account, store, secret, to, expect } => {
+            let at = SecretRef { account: *account, store: *store, secret: *secret };
+            rotators::guard::move_pointer(view, at, *to, *expect)
+        }
         CommandBody::ResealValue { account, store, secret, version, replaces, value } => {
-            let at = secrets::SecretRef { account: *account, store: *store, secret: *secret };
+            let at = SecretRef { account: *account, store: *store, secret: *secret };
             secrets::reseal(view, at, *version, *replaces, value)
         }
         CommandBody::CreateConsumer { consumer } => consumers::create(view, consumer),
@@ -305,7 +335,7 @@ fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) ->
             Ok(ReplyBody::ConsumerTokenRevoked)
         }
         CommandBody::Bind { consumer, name, store, target, replace } => {
-            consumers::bind(view, identity, consumer, name, (*store, *target), *replace)
+            consumers::bind(view, identity, consumer, name, *store, *target, *replace)
         }
         CommandBody::CreateReadGrant { consumer, member, expires } => {
             read_grants::create(view, consumer, member, *expires)
@@ -313,20 +343,23 @@ fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) ->
         CommandBody::RevokeReadGrant { consumer, member } => read_grants::revoke(view, consumer, member),
         CommandBody::CreateReadToken { consumer, hash } => read_grants::create_token(view, identity, consumer, *hash),
         CommandBody::CopySecrets { account, from, store, items, new_dek } => {
-            copies::copy_across(view, identity, (*account, *from, *store), items, new_dek.as_ref())
+            copies::copy_across(view, identity, *account, *from, *store, items, new_dek.as_ref())
         }
-        CommandBody::EditIssuer { issuer, edits } => issuer_options::edit(view, issuer, edits)
-            .and_then(|reply| logouts::revoke_joined(view, issuer).map(|()| reply)),
+        CommandBody::EditIssuer { issuer, edits } => {
+            let reply = issuer_options::edit(view, issuer, edits)?;
+            logouts::revoke_joined(view, issuer)?;
+            Ok(reply)
+        }
         CommandBody::ResealClientSecret { issuer, replaces, secret } => {
             issuer_options::reseal(view, issuer, *replaces, secret)
         }
         CommandBody::RevokeLogins { user } => logouts::revoke_person(view, user),
         CommandBody::LogOut => logouts::revoke_own(view, identity),
         CommandBody::ChangeRotator { account, store, secret, change } => {
-            rotators::change(view, secrets::SecretRef { account: *account, store: *store, secret: *secret }, change)
+            rotators::change(view, SecretRef { account: *account, store: *store, secret: *secret }, change)
         }
         CommandBody::StepRotator { account, store, secret, step } => {
-            rotators::step(view, secrets::SecretRef { account: *account, store: *store, secret: *secret }, step)
+            rotators::step(view, SecretRef { account: *account, store: *store, secret: *secret }, step)
         }
         CommandBody::Unbind { consumer, name } => consumers::unbind(view, consumer, name),
         CommandBody::MintDek { account, dek, grace } => deks::mint(view, *account, dek, *grace),
@@ -337,7 +370,7 @@ fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) ->
         CommandBody::FinishKekRotation => kek_rotation::finish(view),
         CommandBody::StartReseal => reseal::start(view),
         CommandBody::ResealValues(step) => reseal::step(view, step),
-        CommandBody::FinishReseal(place) => reseal::finish(view, *place),
+        CommandBody::FinishReseal(cursor) => reseal::finish(view, *cursor),
         CommandBody::DeleteUnusedDeks => reseal::delete_unused(view),
         CommandBody::RotateAuthority(new) => authorities::rotate(view, identity, new),
         CommandBody::FinishAuthority { number, force } => authorities::finish(view, identity, *number, *force),
@@ -354,12 +387,10 @@ fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) ->
         CommandBody::RemoveNode { node } | CommandBody::LeaveCluster { node } => departures::remove(view, *node),
         CommandBody::UnlistNodes { nodes } => departures::unlist(view, nodes),
         CommandBody::SetSignerSet { set } => nodes::set_signers(view, set),
-        CommandBody::CreateOperatorToken { token, hash, name, grants, expires } => operators::create(
-            view,
-            &operators::NewToken { token: *token, hash: *hash, expires: *expires },
-            name,
-            grants,
-        ),
+        CommandBody::CreateOperatorToken { token, hash, name, grants, expires } => {
+            let new = operators::NewToken { token: *token, hash: *hash, expires: *expires };
+            operators::create(view, &new, name, grants)
+        }
         CommandBody::RevokeOperatorToken { token } => operators::revoke(view, *token),
         CommandBody::SetQuota { account, quota } => stores::set_quota(view, *account, *quota),
         CommandBody::RaiseFeatureLevel { to } => nodes::raise_level(view, *to),
@@ -387,26 +418,22 @@ fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) ->
         }
         CommandBody::EditLimits { account, edit } => limits::edit(view, *account, edit),
         CommandBody::Undelete { account, store, secret } => {
-            deleted::undelete(view, secrets::SecretRef { account: *account, store: *store, secret: *secret })
+            deleted::undelete(view, SecretRef { account: *account, store: *store, secret: *secret })
         }
-        CommandBody::Destroy { account, store, secret, version } => deleted::destroy_secret_or_version(
-            view,
-            secrets::SecretRef { account: *account, store: *store, secret: *secret },
-            *version,
-        ),
+        CommandBody::Destroy { account, store, secret, version } => {
+            let at = SecretRef { account: *account, store: *store, secret: *secret };
+            deleted::destroy_secret_or_version(view, at, *version)
+        }
         CommandBody::CreateWithReminders { account, store, items, new_dek, reminders } => {
-            secrets::create_with_reminders(view, (*account, *store), items, new_dek.as_ref(), reminders)
+            secrets::create_with_reminders(view, *account, *store, items, new_dek.as_ref(), reminders)
         }
         CommandBody::EditWithReminder { account, store, secret, scopes, comment, reminder } => {
-            let at = secrets::SecretRef { account: *account, store: *store, secret: *secret };
-            secrets::edits::edit(
-                view,
-                at,
-                &[SecretEdit::from_fields(*scopes, comment.as_ref()), reminder.to_edits()].concat(),
-            )
+            let at = SecretRef { account: *account, store: *store, secret: *secret };
+            let edits = [SecretEdit::from_fields(*scopes, comment.as_ref()), reminder.to_edits()].concat();
+            secrets::edits::edit(view, at, &edits)
         }
         CommandBody::UndeleteStore { account, store, name } => {
-            deleted::undelete_store(view, (*account, *store), name.as_ref())
+            deleted::undelete_store(view, *account, *store, name.as_ref())
         }
         CommandBody::UpdateNode { node, address, feature_level } => {
             nodes::update(view, *node, address.as_ref(), *feature_level)
@@ -414,7 +441,7 @@ fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) ->
         CommandBody::EditStore { account, store, scopes } => stores::edit(view, *account, *store, *scopes),
         CommandBody::RequestNodeKeys { node } => node_keys::request(view, *node),
         CommandBody::ReplaceNodeKeys { node, replaces, public_key, envelope_key, signer_set } => {
-            node_keys::replace(view, *node, replaces, (public_key, envelope_key), signer_set.as_ref())
+            node_keys::replace(view, *node, replaces, public_key, envelope_key, signer_set.as_ref())
         }
         CommandBody::NoteOldNodeKey { node } => node_keys::note_old_key(view, *node),
         CommandBody::ResetTime { .. } => time::reset(view, identity),
@@ -426,8 +453,9 @@ fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) ->
         CommandBody::StartSession { code, session } => sessions::start(view, identity, *code, *session),
         CommandBody::EndSession { session } => sessions::end(view, identity, *session),
         CommandBody::PutIssuer { issuer, settings, published, replace } => {
-            issuers::put(view, issuer, (&**settings, published), *replace)
-                .and_then(|reply| logouts::revoke_joined(view, issuer).map(|()| reply))
+            let reply = issuers::put(view, issuer, settings, published, *replace)?;
+            logouts::revoke_joined(view, issuer)?;
+            Ok(reply)
         }
         CommandBody::NoteIssuerKeys { issuer, published, modified } => {
             issuers::note_keys(view, issuer, published, *modified)
@@ -453,12 +481,8 @@ fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) ->
             workers::uploads::change(view, identity, WorkerRef { account: *account, worker }, upload)
         }
         CommandBody::DeployKeepingSecrets { account, worker, deployment } => {
-            workers::deployments::deploy_keeping_secrets(
-                view,
-                identity,
-                WorkerRef { account: *account, worker },
-                deployment,
-            )
+            let at = WorkerRef { account: *account, worker };
+            workers::deployments::deploy_keeping_secrets(view, identity, at, deployment)
         }
         CommandBody::ConfigureWorker { account, worker, edit } => {
             workers::configure(view, WorkerRef { account: *account, worker }, edit)
@@ -469,10 +493,10 @@ fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) ->
         CommandBody::ChangeAccount { account, edits } => limits::change_account(view, *account, edits),
         CommandBody::CreateDomain { epoch } => domain_commands::create(view, epoch),
         CommandBody::CreateStoreInDomain { account, store, name, domain } => {
-            domain_commands::create_store(view, (*account, *store), name, domain)
+            domain_commands::create_store(view, *account, *store, name, domain)
         }
         CommandBody::CreateJoinTokenForDomains { token, hash, domains } => {
-            domain_commands::create_join_token(view, identity, (token, *hash), domains)
+            domain_commands::create_join_token(view, identity, token, *hash, domains)
         }
         CommandBody::MoveStore { account, store, domain } => {
             domain_commands::move_store(view, *account, *store, domain)

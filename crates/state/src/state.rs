@@ -73,8 +73,8 @@ pub struct Applied {
     pub result: Result<Reply, Rejection>,
     /// The changes for edges; `None` if no propagated record has changed.
     pub change_set: Option<Arc<ChangeSet>>,
-    /// The entry for the audit log. There is none for a tick or a report of reads that succeeds, and none for a retry
-    /// that gets its first answer again.
+    /// The entry for the audit log; `None` for a retry, and for successful housekeeping such as a tick or a report of
+    /// reads.
     pub audit: Option<AuditEntry>,
 }
 
@@ -83,7 +83,7 @@ pub struct Applied {
 pub enum SealingDek {
     /// This key is accepted now.
     Use(Box<DekRecord>),
-    /// Make a new key that replaces this one, if there is one.
+    /// Create a new key, replacing the current one if there is one.
     Mint {
         /// The value for [`NewDek::replaces`](crate::NewDek::replaces).
         replaces: Option<DekId>,
@@ -113,7 +113,7 @@ impl State {
         Self::default()
     }
 
-    /// The bytes of all keys and values. A copy of the state on disk takes about as much.
+    /// The total size of all keys and values, which approximates the size of a snapshot.
     pub const fn stored_bytes(&self) -> u64 {
         self.propagated.bytes() + self.control.bytes()
     }
@@ -128,7 +128,7 @@ impl State {
         self.applied
     }
 
-    /// Log time: the highest time stamp so far.
+    /// Log time: the highest timestamp so far.
     pub const fn last_time(&self) -> UnixMillis {
         self.time
     }
@@ -138,8 +138,7 @@ impl State {
         self.control.bytes()
     }
 
-    /// Hashes the whole state, so that voters can compare theirs. The head's state root stands for the propagated
-    /// records.
+    /// Hashes the whole state, so that voters can compare theirs. The head's state root covers the propagated records.
     pub fn compute_hash(&self) -> Hash {
         let count = (self.control.len() as u64).to_be_bytes();
         let records = self.control.iter().map(|(key, content)| digest::leaf(key, content.inline().unwrap_or_default()));
@@ -175,7 +174,7 @@ impl State {
         self.control.scan(prefix.as_bytes(), None)
     }
 
-    /// The decoded keys under a prefix, in rising order, whether their records are propagated or not.
+    /// The decoded keys under a prefix, in ascending order, whether their records are propagated or not.
     pub(crate) fn keys<'a>(&'a self, prefix: &'a Prefix) -> impl Iterator<Item = TypedKey> {
         let records = if prefix.is_propagated() { &self.propagated.records } else { &self.control };
         records.scan(prefix.as_bytes(), None).filter_map(|(key, _)| key.decode().ok())
@@ -212,7 +211,7 @@ impl State {
         self.read_control(key::JoinToken { hash })
     }
 
-    /// The certificate authority that issues now; `None` in an empty state.
+    /// The issuing CA; `None` in an empty state.
     pub fn authority(&self) -> Result<Option<AuthorityRecord>, RecordError> {
         self.read_control(key::Authority)
     }
@@ -237,7 +236,7 @@ impl State {
         self.read_control(key::Envelope { domain: domain.clone(), epoch, recipient })
     }
 
-    /// The quota in force for an account: its own, or the cluster's default.
+    /// An account's effective quota: its own, or the cluster's default.
     pub fn quota(&self, account: AccountId) -> Result<Quota, RecordError> {
         match self.read_control(key::Quota { account })? {
             Some(quota) => Ok(quota),
@@ -250,7 +249,7 @@ impl State {
         Ok(feature.is_enabled_at(self.feature_level()?))
     }
 
-    /// The feature level in force; 1 in an empty state.
+    /// The current feature level; 1 in an empty state.
     pub fn feature_level(&self) -> Result<FeatureLevel, RecordError> {
         Ok(self.settings()?.map_or(FeatureLevel::new(1), |settings| settings.feature_level))
     }
@@ -291,9 +290,12 @@ impl State {
         let (Some(id), Some(settings)) = (current, self.settings()?) else {
             return Ok(SealingDek::Mint { replaces: current });
         };
-        let deletes_unused = settings.supports(Feature::UnusedDekDeletion);
-        let age_max =
-            Duration::from_millis(settings.dek_age_max_ms).min(if deletes_unused { DEK_AGE } else { Duration::MAX });
+
+        let mut age_max = Duration::from_millis(settings.dek_age_max_ms);
+        if settings.supports(Feature::UnusedDekDeletion) {
+            age_max = age_max.min(DEK_AGE);
+        }
+
         let dek = self.dek(account, id)?.filter(|dek| {
             dek.state == DekState::Active && dek.era == settings.dek_era && now.since(dek.created) < age_max
         });
@@ -303,7 +305,7 @@ impl State {
         }
     }
 
-    /// The response that a request got the first time; `None` if it is not remembered.
+    /// The stored response to a request's first attempt, if any.
     pub fn request(&self, owner: RequestOwner, request: RequestId) -> Result<Option<RequestRecord>, RecordError> {
         self.read_control(key::Request { owner, request })
     }

@@ -1,7 +1,7 @@
-//! Remembers the newest backup, and the last change that outdates backups. So every control node can say how old the
-//! cluster's backup is, and whether it is still safe to restore.
+//! Tracks the newest backup, and the last change that outdates backups. Every control node can then report how old the
+//! backup is, and whether it is still safe to restore.
 //!
-//! A restore from an outdated backup would give back access that was withdrawn, or bring back values that were deleted.
+//! Restoring an outdated backup would bring back revoked access or deleted values.
 //! Edges would not trust a certificate authority that was replaced.
 
 use types::LogIndex;
@@ -12,7 +12,7 @@ use crate::{
     record::{LastBackupRecord, OutdatingRecord},
 };
 
-/// A slow save may end after one that began later, so the higher index stays.
+/// Records a saved backup. A slow save may finish after one that began later, so the higher index wins.
 pub(crate) fn note(view: &mut View<'_>, index: LogIndex) -> Verdict<ReplyBody> {
     if view.read(key::LastBackup)?.is_none_or(|last| last.index <= index) {
         view.put(key::LastBackup, &LastBackupRecord { index: index.min(view.index), saved: view.time });
@@ -20,7 +20,7 @@ pub(crate) fn note(view: &mut View<'_>, index: LogIndex) -> Verdict<ReplyBody> {
     Ok(ReplyBody::BackupNoted)
 }
 
-/// Notes that this command outdates every earlier backup.
+/// Records that this command outdates every earlier backup.
 pub(crate) fn outdate(view: &mut View<'_>) -> Result<(), Halt> {
     if view.supports(Feature::BackupTracking)? {
         view.put(key::LastOutdating, &OutdatingRecord { index: view.index, time: view.time });
@@ -28,8 +28,8 @@ pub(crate) fn outdate(view: &mut View<'_>) -> Result<(), Halt> {
     Ok(())
 }
 
-/// Lists the commands that always outdate backups. The removal of a scope and the replacement of a binding call
-/// [`outdate`] themselves. A new root is not among them, because the recovery key alone opens a backup.
+/// Whether this kind of command always outdates backups. Handlers that remove a scope or replace a binding call
+/// [`outdate`] themselves. A root rotation does not count, because the recovery key alone decrypts a backup.
 pub(crate) const fn always_outdates(kind: CommandKind) -> bool {
     use CommandKind as Kind;
     matches!(

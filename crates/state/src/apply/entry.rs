@@ -12,115 +12,53 @@ use crate::{
     state::{member_of, own_account},
 };
 
-/// The most bytes that an entry keeps of each text in an origin.
+/// Each string in an [`Origin`] is truncated to this length.
 const TEXT_BYTES_MAX: usize = 128;
 /// The deletion of a store may end many more rollouts than an entry should list.
 const ROLLOUT_EVENTS_MAX: usize = 100;
 
-/// Builds the entry and moves the head of the audit chain. There is no entry for a tick, a report of reads, trials or a
-/// backup, a step of a reseal or the retirement of a worker's versions that succeeds, because these change nothing that
-/// people manage.
+/// Builds the entry and advances the head of the audit chain. Returns `None` for successful housekeeping.
 pub(crate) fn append_audit_entry(
     view: &mut View<'_>,
     identity: Option<&Identity>,
     command: &Command,
     result: &Result<Reply, Rejection>,
 ) -> Result<Option<AuditEntry>, Halt> {
-    if matches!(
-        (&command.body, result),
-        (
-            CommandBody::Tick
-                | CommandBody::NoteReads { .. }
-                | CommandBody::RecordRolloutHealth { .. }
-                | CommandBody::NoteBackup { .. }
-                | CommandBody::StepRotator { step: RotatorStep::Survey(_) | RotatorStep::ReportCheck { .. }, .. }
-                | CommandBody::ResealValues(_)
-                | CommandBody::RetireWorkerVersions { .. },
-            Ok(_)
-        )
-    ) {
+    if result.is_ok() && is_housekeeping(&command.body) {
         return Ok(None);
     }
+
     let head: AuditHeadRecord = view.read(key::AuditHead)?.unwrap_or_default();
     let mut target = describe_target(&command.body);
     let mut detail = describe_detail(&command.body);
     if view.supports(Feature::AuditedRoles)?
-        && let Some(about) = find_affected_rights(view, &command.body)?
+        && let Some(affected) = find_affected_rights(view, &command.body)?
     {
-        target.account = target.account.or(about.account);
+        target.account = target.account.or(affected.account);
         let known = detail.unwrap_or_default();
-        detail = Some(AuditDetail { member: known.member.or(about.member), rights: Some(about.rights), ..known });
+        detail = Some(AuditDetail { member: known.member.or(affected.member), rights: Some(affected.rights), ..known });
     }
-    if let CommandBody::RollConsumerToken { replaces, .. } = &command.body
-        && view.supports(Feature::AuditedConsumerTokenRolls)?
+
+    let detail = complete_detail(view, command, result, detail)?;
+    if let Ok(reply) = result {
+        add_affected_secrets(view, &command.body, reply, &mut target)?;
+    }
+
+    // An account's auditors see when its tokens sign in and out.
+    if is_sign_in_or_out(&command.body)
+        && let Some(Identity::Operator(caller)) = identity
     {
-        detail = Some(AuditDetail { replaced: Some(*replaces), ..AuditDetail::default() });
+        target.token = Some(caller.token.token_id);
+        target.account = own_account(&caller.token.grants, caller.member());
     }
-    if let (CommandBody::ReplaceNodeKeys { public_key, envelope_key, .. }, Ok(_)) = (&command.body, result) {
-        let keys = NodePublicKeys { public_key: public_key.clone(), envelope_key: envelope_key.clone() };
-        detail = Some(AuditDetail { node_keys: Some(Box::new(keys)), ..AuditDetail::default() });
-    }
-    if let Some(identity) = detail.as_mut().and_then(|detail| detail.identity.as_mut()) {
-        identity.claims.extend(command.modifiers.iter().flat_map(identity_entry::describe_modifier));
-    }
-    if !view.rollout_events.is_empty() {
-        detail = Some(AuditDetail {
-            rollouts: copy_at_most(&view.rollout_events, ROLLOUT_EVENTS_MAX),
-            ..detail.unwrap_or_default()
-        });
-    }
-    if let (
-        CommandBody::SteerRollout { account, rollout, .. }
-        | CommandBody::StepRollout { account, rollout }
-        | CommandBody::DecideRollout { account, rollout, .. },
-        Ok(_),
-    ) = (&command.body, result)
-        && let Some(record) = view.state.rollout(*account, *rollout)?
-    {
-        (target.store, target.secrets) =
-            (Some(record.store), record.secrets.iter().map(|(secret, _)| *secret).collect());
-    }
-    if let (CommandBody::RetryRollout { .. }, Ok(Reply { body: ReplyBody::RolloutStarted { values, .. }, .. })) =
-        (&command.body, result)
-    {
-        target.secrets = values.iter().map(|(secret, _)| *secret).collect();
-    }
-    if let (
-        &CommandBody::ChangeRotator { store, secret, .. }
-        | &CommandBody::StepRotator { store, secret, .. }
-        | &CommandBody::MovePointer { store, secret, .. },
-        Ok(_),
-    ) = (&command.body, result)
-    {
-        let first = view.read(key::Rotated { secret })?.unwrap_or(secret);
-        let group = view.read(key::Rotator { store, secret: first })?.or(view.state.rotator(store, secret)?);
-        target.secrets = group.map_or(target.secrets, |group| group.secrets);
-    }
-    // The auditors of an account see when its tokens sign in and out.
-    if let (
-        CommandBody::CreateSignInCode { .. }
-        | CommandBody::StartSession { .. }
-        | CommandBody::LogOut
-        | CommandBody::EndSession { .. },
-        Some(Identity::Operator(known)),
-    ) = (&command.body, identity)
-    {
-        (target.token, target.account) = (Some(known.token.token_id), own_account(&known.token.grants, known.member()));
-    }
+
     let entry = AuditEntry {
         sequence: head.sequence + 1,
         previous: head.hash,
         index: view.index,
         time: view.time,
         principal: describe_caller(view, identity, command)?,
-        // Programs that follow rollouts in the audit log know this action.
-        action: match command.body.kind() {
-            CommandKind::DecideRollout => CommandKind::StepRollout,
-            _ if command.modifiers.iter().any(|modifier| matches!(modifier, Modifier::Plain(_))) => {
-                CommandKind::SetVariables
-            }
-            kind => kind,
-        },
+        action: describe_action(command),
         target: AuditTarget {
             value_modified: result.as_ref().is_ok_and(|reply| modifies_value(&command.body, reply)),
             ..target
@@ -136,8 +74,108 @@ pub(crate) fn append_audit_entry(
         origin: Origin { peer: truncate_text(&command.origin.peer), request: truncate_text(&command.origin.request) },
         detail,
     };
+
     view.put(key::AuditHead, &AuditHeadRecord { sequence: entry.sequence, hash: AuditEntry::hash_of(&entry.encode()) });
     Ok(Some(entry))
+}
+
+/// Whether the command changes nothing that operators manage.
+fn is_housekeeping(body: &CommandBody) -> bool {
+    matches!(
+        body,
+        CommandBody::Tick
+            | CommandBody::NoteReads { .. }
+            | CommandBody::RecordRolloutHealth { .. }
+            | CommandBody::NoteBackup { .. }
+            | CommandBody::StepRotator { step: RotatorStep::Survey(_) | RotatorStep::ReportCheck { .. }, .. }
+            | CommandBody::ResealValues(_)
+            | CommandBody::RetireWorkerVersions { .. }
+    )
+}
+
+fn is_sign_in_or_out(body: &CommandBody) -> bool {
+    matches!(
+        body,
+        CommandBody::CreateSignInCode { .. }
+            | CommandBody::StartSession { .. }
+            | CommandBody::LogOut
+            | CommandBody::EndSession { .. }
+    )
+}
+
+/// Adds the details that depend on the feature level, the modifiers or the command's outcome.
+fn complete_detail(
+    view: &View<'_>,
+    command: &Command,
+    result: &Result<Reply, Rejection>,
+    mut detail: Option<AuditDetail>,
+) -> Result<Option<AuditDetail>, Halt> {
+    if let CommandBody::RollConsumerToken { replaces, .. } = &command.body
+        && view.supports(Feature::AuditedConsumerTokenRolls)?
+    {
+        detail = Some(AuditDetail { replaced: Some(*replaces), ..AuditDetail::default() });
+    }
+
+    if let CommandBody::ReplaceNodeKeys { public_key, envelope_key, .. } = &command.body
+        && result.is_ok()
+    {
+        let keys = NodePublicKeys { public_key: public_key.clone(), envelope_key: envelope_key.clone() };
+        detail = Some(AuditDetail { node_keys: Some(Box::new(keys)), ..AuditDetail::default() });
+    }
+
+    if let Some(identity) = detail.as_mut().and_then(|detail| detail.identity.as_mut()) {
+        identity.claims.extend(command.modifiers.iter().flat_map(identity_entry::describe_modifier));
+    }
+
+    if !view.rollout_events.is_empty() {
+        let rollouts = copy_at_most(&view.rollout_events, ROLLOUT_EVENTS_MAX);
+        detail = Some(AuditDetail { rollouts, ..detail.unwrap_or_default() });
+    }
+    Ok(detail)
+}
+
+/// Widens the target of a successful command to all secrets of its rollout or rotation group.
+fn add_affected_secrets(
+    view: &View<'_>,
+    body: &CommandBody,
+    reply: &Reply,
+    target: &mut AuditTarget,
+) -> Result<(), Halt> {
+    match *body {
+        CommandBody::SteerRollout { account, rollout, .. }
+        | CommandBody::StepRollout { account, rollout }
+        | CommandBody::DecideRollout { account, rollout, .. } => {
+            if let Some(record) = view.state.rollout(account, rollout)? {
+                target.store = Some(record.store);
+                target.secrets = record.secrets.iter().map(|(secret, _)| *secret).collect();
+            }
+        }
+        CommandBody::RetryRollout { .. } if let ReplyBody::RolloutStarted { values, .. } = &reply.body => {
+            target.secrets = values.iter().map(|(secret, _)| *secret).collect();
+        }
+        CommandBody::ChangeRotator { store, secret, .. }
+        | CommandBody::StepRotator { store, secret, .. }
+        | CommandBody::MovePointer { store, secret, .. } => {
+            let first = view.read(key::Rotated { secret })?.unwrap_or(secret);
+            let group = view.read(key::Rotator { store, secret: first })?.or(view.state.rotator(store, secret)?);
+            if let Some(group) = group {
+                target.secrets = group.secrets;
+            }
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+fn describe_action(command: &Command) -> CommandKind {
+    match command.body.kind() {
+        // Programs that follow rollouts in the audit log expect this action.
+        CommandKind::DecideRollout => CommandKind::StepRollout,
+        _ if command.modifiers.iter().any(|modifier| matches!(modifier, Modifier::Plain(_))) => {
+            CommandKind::SetVariables
+        }
+        kind => kind,
+    }
 }
 
 /// Names the caller, even if the gate has rejected it: an expired token still has a known owner.
@@ -148,6 +186,7 @@ fn describe_caller(view: &View<'_>, identity: Option<&Identity>, command: &Comma
     if let CommandBody::LogIn(login) = &command.body {
         return Ok(AuditPrincipal::Operator { token: login.token, name: login.name.clone() });
     }
+
     let operator =
         |token: &OperatorTokenRecord| AuditPrincipal::Operator { token: token.token_id, name: token.name.clone() };
     Ok(match (identity, command.principal) {
@@ -165,9 +204,11 @@ fn modifies_value(body: &CommandBody, reply: &Reply) -> bool {
     if let ReplyBody::ValuesSet { modified, .. } | ReplyBody::RolloutStarted { modified, .. } = reply.body {
         return modified;
     }
+
     if let CommandBody::ChangeWorker { upload, .. } = body {
         return upload.written_secrets().next().is_some();
     }
+
     matches!(
         body,
         CommandBody::CreateSecrets { .. }
@@ -179,17 +220,14 @@ fn modifies_value(body: &CommandBody, reply: &Reply) -> bool {
     )
 }
 
-/// More about the target, for commands since level 3.
+/// Describes the target further, for commands added in feature level 3 or later.
 fn describe_detail(body: &CommandBody) -> Option<AuditDetail> {
     let none = AuditDetail::default();
     match body {
         CommandBody::CreateMember { member, grants } => {
-            // A single role is named here. If there are more, they are only listed among the rights.
-            Some(AuditDetail {
-                member: Some(member.clone()),
-                grant: grants.first().copied().filter(|_| grants.len() == 1),
-                ..none
-            })
+            // Multiple roles are listed only in `rights`.
+            let grant = if grants.len() == 1 { grants.first().copied() } else { None };
+            Some(AuditDetail { member: Some(member.clone()), grant, ..none })
         }
         CommandBody::CreateReadGrant { member, .. }
         | CommandBody::RevokeReadGrant { member, .. }
@@ -230,9 +268,9 @@ fn describe_detail(body: &CommandBody) -> Option<AuditDetail> {
     }
 }
 
-/// The rights that a command is about.
+/// The permissions that a command grants or revokes.
 struct AffectedRights {
-    /// The account that the rights belong to, if they reach nothing else.
+    /// Set if the permissions are confined to one account.
     account: Option<AccountId>,
     member: Option<MemberRef>,
     rights: AuditRights,
@@ -259,16 +297,17 @@ impl AffectedRights {
     }
 }
 
-/// Limits the size of an entry, because a rejected command may list more than anybody can have.
-fn copy_at_most<T: Clone>(all: &[T], most: usize) -> Vec<T> {
-    all.iter().take(most).cloned().collect()
+/// Bounds the size of an entry, because a rejected command may exceed the limits.
+fn copy_at_most<T: Clone>(all: &[T], max: usize) -> Vec<T> {
+    all.iter().take(max).cloned().collect()
 }
 
-/// The rights that a command gives or takes away. They are read from the state before the command.
+/// Reads the affected permissions from the state before the command.
 fn find_affected_rights(view: &View<'_>, body: &CommandBody) -> Result<Option<AffectedRights>, Halt> {
     let state = view.state;
     let roles =
         |member: &MemberRef| state.member(member).map(|record| record.map(|record| record.grants).unwrap_or_default());
+
     Ok(Some(match body {
         CommandBody::CreateMember { member, grants } => AffectedRights::from_member(member, grants),
         CommandBody::DeleteMember { member } => AffectedRights::from_member(member, &roles(member)?),
@@ -459,7 +498,7 @@ fn describe_target(body: &CommandBody) -> AuditTarget {
         CommandBody::EditLimits { account, .. } => AuditTarget { account: *account, ..none },
         CommandBody::InitCluster(init) => AuditTarget { token: Some(init.operator_token_id), ..none },
         CommandBody::ResealValues(step) => AuditTarget { account: Some(step.account), store: Some(step.store), ..none },
-        CommandBody::FinishReseal(place) => AuditTarget { store: place.job, ..none },
+        CommandBody::FinishReseal(cursor) => AuditTarget { store: cursor.job, ..none },
         CommandBody::NoteCalls(_)
         | CommandBody::ChangeKeySettings { .. }
         | CommandBody::RotateKek { .. }

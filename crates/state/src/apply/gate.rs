@@ -1,5 +1,5 @@
-//! Checks who the caller is and what they may do. [`CommandKind::right`](crate::CommandKind::right) says which right a
-//! command needs. This module finds the places where the caller must have it.
+//! Authenticates and authorizes the caller. [`CommandKind::right`](crate::CommandKind::right) defines the permission
+//! that a command requires. This module finds the scopes in which the caller must have it.
 
 use types::{AccountId, BindingName, ConsumerRef, NodeId, TokenId, UnixMillis, mutation, mutation::Mutation};
 
@@ -15,7 +15,7 @@ use crate::{
     state::{managed_within, member_of},
 };
 
-/// A caller that the state knows.
+/// An authenticated caller.
 pub(crate) enum Identity {
     Operator(Box<Operator>),
     Node(NodeId),
@@ -33,14 +33,17 @@ impl Identity {
     }
 }
 
-/// Identifies the caller, and checks that the command's feature level is in force.
+/// Checks that the command's feature level is enabled, and authenticates the caller.
 pub(crate) fn identify_caller(view: &View<'_>, command: &Command) -> Verdict<Identity> {
-    let needed = command.level.max(command.body.kind().level());
+    let mut needed = command.level.max(command.body.kind().level());
+    if !command.modifiers.is_empty() {
+        needed = needed.max(Feature::Modifiers.level());
+    }
     let level = view.state.feature_level()?;
-    let needed = if command.modifiers.is_empty() { needed } else { needed.max(Feature::Modifiers.level()) };
     if needed > level {
         return reject(Reason::CommandNeedsLevel { command: command.body.kind().name(), needed, level });
     }
+
     match identify_principal(view.state, command.principal, view.time) {
         Err(Stop::Rejected(_)) if mutation::is_on(Mutation::StaleGrantAccepted) => Ok(Identity::System),
         identified => identified,
@@ -65,40 +68,38 @@ pub(crate) fn identify_principal(state: &State, principal: Principal, now: UnixM
     }
 }
 
-/// Checks that a caller has `right` on `target`. A caller without any rights there gets the same answer as if the
-/// target did not exist.
+/// Checks that the caller has `right` on `target`.
 pub(crate) fn permit(identity: &Identity, right: Right, target: GrantScope) -> Verdict<()> {
     match identity {
         Identity::System if right == Right::Housekeep => Ok(()),
         Identity::System => reject(Reason::BootstrapOnlyFounds),
         Identity::Node(_) if right.open_to_nodes() => Ok(()),
         Identity::Node(node) => reject(Reason::NotOpenToNodes { node: *node, operation: right.name() }),
-        Identity::Operator(operator) => {
-            let rights = &operator.rights;
-            let name = &operator.token.name;
-            if rights.allows(right, target) {
-                return Ok(());
-            }
-            match target {
-                GrantScope::Account(account)
-                    if rights.grants().iter().all(|grant| !reaches_into(grant.scope, target)) =>
-                {
-                    reject(Reason::NoAccount { account })
-                }
-                GrantScope::Store(_, store) if rights.grants().iter().all(|grant| !grant.scope.covers(target)) => {
-                    reject(Reason::NoStore { store })
-                }
-                _ if right.roles().is_empty() => {
-                    reject(Reason::OnlyForNodes { principal: name.clone(), operation: right.name() })
-                }
-                _ if rights.has_role(right, target) => reject(Reason::TokenOnlyReads {
-                    principal: name.clone(),
-                    operation: right.name(),
-                    permission: right.permission().name(),
-                }),
-                _ => reject(Reason::RoleMissing { principal: name.clone(), operation: right.name() }),
-            }
+        Identity::Operator(operator) if operator.rights.allows(right, target) => Ok(()),
+        Identity::Operator(operator) => reject(explain_denial(operator, right, target)),
+    }
+}
+
+/// Chooses the reason for a denial. An operator without any permissions on `target` gets the same response as
+/// if the target did not exist.
+fn explain_denial(operator: &Operator, right: Right, target: GrantScope) -> Reason {
+    let rights = &operator.rights;
+    let name = &operator.token.name;
+
+    match target {
+        GrantScope::Account(account) if rights.grants().iter().all(|grant| !reaches_into(grant.scope, target)) => {
+            Reason::NoAccount { account }
         }
+        GrantScope::Store(_, store) if rights.grants().iter().all(|grant| !grant.scope.covers(target)) => {
+            Reason::NoStore { store }
+        }
+        _ if right.roles().is_empty() => Reason::OnlyForNodes { principal: name.clone(), operation: right.name() },
+        _ if rights.has_role(right, target) => Reason::TokenOnlyReads {
+            principal: name.clone(),
+            operation: right.name(),
+            permission: right.permission().name(),
+        },
+        _ => Reason::RoleMissing { principal: name.clone(), operation: right.name() },
     }
 }
 
@@ -107,9 +108,13 @@ fn reaches_into(grant: GrantScope, account: GrantScope) -> bool {
     grant.covers(account) || grant.account() == account.account()
 }
 
-/// Checks that the caller may do everything that a command needs.
+/// Checks that the caller has every permission that a command requires.
 pub(crate) fn permit_body(view: &View<'_>, identity: &Identity, body: &CommandBody) -> Verdict<()> {
-    let permitted = list_needs(view, body)?.into_iter().try_for_each(|(right, target)| permit(identity, right, target));
+    let permitted = list_required_permissions(view, body)?
+        .into_iter()
+        .try_for_each(|(right, target)| permit(identity, right, target));
+
+    // Apply the exceptions to the permission table.
     match (body, permitted) {
         (CommandBody::InitCluster(_), _) if matches!(identity, Identity::System) => Ok(()),
         (CommandBody::InitCluster(_), _) => reject(Reason::OnlyBootstrapFounds),
@@ -120,7 +125,7 @@ pub(crate) fn permit_body(view: &View<'_>, identity: &Identity, body: &CommandBo
         {
             Ok(())
         }
-        // A token beyond the caller's reach is answered like one that does not exist.
+        // A token outside the caller's reach is reported as not found.
         (
             CommandBody::RevokeOperatorToken { token } | CommandBody::RollOperatorToken { replaces: token, .. },
             Err(Stop::Rejected(rejection)),
@@ -131,10 +136,11 @@ pub(crate) fn permit_body(view: &View<'_>, identity: &Identity, body: &CommandBo
             {
                 Ok(())
             }
-            // The caller can list this token, so say what is missing: the permission to change it.
+            // The caller can list this token anyway, so report the missing permission.
             Some(_) if may_list(view, identity, *token)? => reject(rejection),
             _ => operators::reject_unknown_token(*token),
         },
+        // A login must not create anything that outlives it.
         (_, Ok(())) if let Identity::Operator(caller) = identity => {
             logins::check_new_token(view, caller.token.token_id, body)
         }
@@ -142,26 +148,29 @@ pub(crate) fn permit_body(view: &View<'_>, identity: &Identity, body: &CommandBo
     }
 }
 
-/// Lists the rights that a command needs, each with its reach.
-fn list_needs(view: &View<'_>, body: &CommandBody) -> Verdict<Vec<(Right, GrantScope)>> {
-    let own = list_reaches(view, body)?.into_iter().map(|reach| (body.kind().right(), reach));
-    // A worker can read the secrets that it is bound to. So deploying it also needs the right to bind in each of their
+/// Lists the permissions that a command requires, each with its scope.
+fn list_required_permissions(view: &View<'_>, body: &CommandBody) -> Verdict<Vec<(Right, GrantScope)>> {
+    let base = list_target_scopes(view, body)?.into_iter().map(|reach| (body.kind().right(), reach));
+
+    // A worker can read its bound secrets, so deploying it also requires the permission to bind in each of their
     // stores.
     let bind_in = |account: AccountId| move |store| (CommandKind::Bind.right(), GrantScope::Store(account, store));
+
     Ok(match body {
         CommandBody::UploadWorker { account, content, .. } => {
-            own.chain(content.bound_stores().map(bind_in(*account))).collect()
+            base.chain(content.bound_stores().map(bind_in(*account))).collect()
         }
         CommandBody::ChangeWorker { account, worker, upload } => {
             // If the version cannot be built, the handler rejects the command.
             let newest = view.state.newest_worker_version(*account, worker)?;
             let content = upload.build_on(newest.as_ref().map(|(_, newest)| &newest.content));
             let stores = content.iter().flat_map(|content| content.bound_stores());
-            // Setting an own secret needs the same right as setting any other.
+
+            // Setting a per-Worker secret requires the same permission as setting any other.
             let writes = upload
                 .written_secrets()
                 .map(|(store, _)| (CommandKind::SetValue.right(), GrantScope::Store(*account, store)));
-            own.chain(writes).chain(stores.map(bind_in(*account))).collect()
+            base.chain(writes).chain(stores.map(bind_in(*account))).collect()
         }
         CommandBody::DeployWorker { account, worker, deployment }
         | CommandBody::DeployKeepingSecrets { account, worker, deployment } => {
@@ -170,22 +179,22 @@ fn list_needs(view: &View<'_>, body: &CommandBody) -> Verdict<Vec<(Right, GrantS
                 let version = view.state.worker_version(*account, worker, share.version)?;
                 stores.extend(version.iter().flat_map(|version| version.content.bound_stores()));
             }
-            own.chain(stores.into_iter().map(bind_in(*account))).collect()
+            base.chain(stores.into_iter().map(bind_in(*account))).collect()
         }
-        // The domain decides which edges get the values, so a tenant cannot choose it. Its rejection is the same for
-        // every name.
+        // The domain decides which edges get the values, so a tenant cannot choose it. The rejection is the same
+        // whether or not the domain exists.
         CommandBody::CreateStoreInDomain { account, domain, .. }
             if *domain != view.state.default_domain(*account)? =>
         {
-            own.chain([(Right::ManageDomains, GrantScope::Cluster)]).collect()
+            base.chain([(Right::ManageDomains, GrantScope::Cluster)]).collect()
         }
-        CommandBody::CopySecrets { account, from, .. } => own.chain([bind_in(*account)(*from)]).collect(),
-        _ => own.collect(),
+        CommandBody::CopySecrets { account, from, .. } => base.chain([bind_in(*account)(*from)]).collect(),
+        _ => base.collect(),
     })
 }
 
-/// Lists the places that a command touches.
-fn list_reaches(view: &View<'_>, body: &CommandBody) -> Verdict<Vec<GrantScope>> {
+/// Lists the scopes that a command acts on.
+fn list_target_scopes(view: &View<'_>, body: &CommandBody) -> Verdict<Vec<GrantScope>> {
     let reach = match body {
         CommandBody::InitCluster(_)
         | CommandBody::CreateSignInCode { .. }
@@ -235,7 +244,7 @@ fn list_reaches(view: &View<'_>, body: &CommandBody) -> Verdict<Vec<GrantScope>>
         | CommandBody::CreateReadGrant { consumer, .. }
         | CommandBody::RevokeReadGrant { consumer, .. }
         | CommandBody::RevokeConsumerToken { consumer, .. } => GrantScope::Account(consumer.account),
-        // Nobody may give away more than they have, so every grant must lie within the caller's own reach.
+        // Prevent privilege escalation: every grant must be within the caller's own reach.
         CommandBody::CreateOperatorToken { grants, .. }
         | CommandBody::CreateToken { holder: TokenHolder::Own { grants, .. }, .. } => {
             return Ok(managed_within(grants, None));
@@ -243,30 +252,30 @@ fn list_reaches(view: &View<'_>, body: &CommandBody) -> Verdict<Vec<GrantScope>>
         CommandBody::RevokeOperatorToken { token } | CommandBody::RollOperatorToken { replaces: token, .. } => {
             return read_token_scopes(view, *token);
         }
-        // All roles of a member lie within its home. So an administrator of the home can give away nothing else.
+        // A member's roles are confined to its home, so administering the home is sufficient.
         CommandBody::CreateToken { holder: TokenHolder::Member(member), .. }
         | CommandBody::CreateMember { member, .. }
         | CommandBody::DeleteMember { member }
         | CommandBody::GrantRole { member, .. }
         | CommandBody::RevokeRole { member, .. } => member.home(),
-        // This is the strictest reach, so a new kind of command is safe until it gets its own line above.
+        // Default to the strictest scope, so that a new kind of command is safe until it is listed above.
         _ => GrantScope::Cluster,
     };
     Ok(vec![reach])
 }
 
 impl State {
-    /// Returns where a caller needs the right to remove a binding: in the store that it names, or in the whole account
-    /// if there is no such binding.
+    /// Returns the scope in which a caller needs the permission to remove a binding: the target's store, or the whole
+    /// account if there is no such binding.
     pub fn reach_of_binding(&self, consumer: &ConsumerRef, name: &BindingName) -> Result<GrantScope, RecordError> {
-        let bound = self.binding(consumer, name)?;
-        Ok(bound.map_or(GrantScope::Account(consumer.account), |bound| {
-            GrantScope::Store(consumer.account, bound.target.store())
-        }))
+        Ok(match self.binding(consumer, name)? {
+            Some(bound) => GrantScope::Store(consumer.account, bound.target.store()),
+            None => GrantScope::Account(consumer.account),
+        })
     }
 }
 
-/// Everything that a caller must administer to manage a token. It is empty if there is no such token.
+/// Lists the scopes that a caller must administer to manage a token. Empty if there is no such token.
 fn read_token_scopes(view: &View<'_>, token: TokenId) -> Verdict<Vec<GrantScope>> {
     let Some(record) = view.state.operator_by_id(token)? else { return Ok(Vec::new()) };
     let terms = view.state.token_terms(token)?;
@@ -279,7 +288,7 @@ fn may_list(view: &View<'_>, identity: &Identity, token: TokenId) -> Verdict<boo
     Ok(read_token_scopes(view, token)?.into_iter().all(|scope| operator.rights.allows(Right::ReadTokens, scope)))
 }
 
-/// Returns whether the caller has `right` in the home of a member that a further rule of this login has added.
+/// For a login that matched several rules: whether the caller has `right` in the home of any additional member.
 fn is_joined_login_of(view: &View<'_>, identity: &Identity, right: Right, token: TokenId) -> Verdict<bool> {
     let joined = view.read(key::JoinedRules { token })?.unwrap_or_default();
     Ok(joined.rules.iter().any(|(_, member)| permit(identity, right, member.home()).is_ok()))

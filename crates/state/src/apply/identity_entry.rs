@@ -70,11 +70,15 @@ fn describe_issuer(issuer: &IssuerName, claims: Vec<(String, String)>) -> AuditD
     }
 }
 
-/// Limits the size of the entry, because a rejected rule may have more and longer claims than any rule can.
+/// Truncates the claims, because a rejected rule may exceed the limits on their number and length.
 fn describe_rule(rule: &RuleRef, claims: &Claims) -> AuditDetail {
-    let cut = |text: &str| text[..text.floor_char_boundary(CLAIM_BYTES_MAX)].to_owned();
-    let claims =
-        claims.iter().take(CLAIMS_MAX).map(|(pointer, value)| (cut(name_claim(pointer)), cut(value))).collect();
+    let truncate = |text: &str| text[..text.floor_char_boundary(CLAIM_BYTES_MAX)].to_owned();
+    let claims = claims
+        .iter()
+        .take(CLAIMS_MAX)
+        .map(|(pointer, value)| (truncate(name_claim(pointer)), truncate(value)))
+        .collect();
+
     let identity = AuditIdentity { issuer: rule.issuer.clone(), rule: Some(rule.name.clone()), claims };
     AuditDetail { identity: Some(identity), ..AuditDetail::default() }
 }

@@ -1,4 +1,4 @@
-//! The limits of accounts since feature level 3, and the counts for them.
+//! Account limits and their usage counters, since feature level 3.
 
 use std::collections::BTreeMap;
 
@@ -16,6 +16,7 @@ use crate::{
 
 pub(crate) fn change_account(view: &mut View<'_>, account: AccountId, edits: &[AccountEdit]) -> Verdict<ReplyBody> {
     view.account(account)?;
+
     let mut workers = view.state.worker_limits(account)?;
     for edit in edits {
         match *edit {
@@ -29,6 +30,7 @@ pub(crate) fn change_account(view: &mut View<'_>, account: AccountId, edits: &[A
             AccountEdit::DefaultDomain(ref domain) => domains::assign(view, key::AccountDomain { account }, domain)?,
         }
     }
+
     view.put(key::WorkerLimits { account }, &workers);
     Ok(ReplyBody::LimitsSet)
 }
@@ -36,39 +38,44 @@ pub(crate) fn change_account(view: &mut View<'_>, account: AccountId, edits: &[A
 pub(crate) fn edit(view: &mut View<'_>, account: Option<AccountId>, edit: &LimitsEdit) -> Verdict<ReplyBody> {
     let LimitsEdit { stores, secrets, value_bytes, tokens, undelete_window_ms, undelete_secrets, undelete_bytes } =
         *edit;
-    let of_quota = stores.or(secrets).or(value_bytes).is_some();
-    let more = tokens.or(undelete_secrets).is_some() || undelete_window_ms.or(undelete_bytes).is_some();
+    let edits_quota = stores.or(secrets).or(value_bytes).is_some();
+    let edits_limits = tokens.or(undelete_secrets).is_some() || undelete_window_ms.or(undelete_bytes).is_some();
+
     match account {
         Some(account) => drop(view.account(account)?),
-        None if of_quota => {
+        None if edits_quota => {
             return reject(Reason::QuotaNeedsAccount);
         }
         None => {}
     }
-    if !of_quota && !more {
+    if !edits_quota && !edits_limits {
         return reject(Reason::NoLimitNamed);
     }
+
     if undelete_window_ms.is_some_and(|window| u128::from(window) > UNDELETE_WINDOW_MAX.as_millis()) {
         return reject(Reason::UndeleteWindowTooLong { max_days: UNDELETE_WINDOW_MAX.as_secs() / 86_400 });
     }
-    if undelete_secrets.is_some_and(|most| most > UNDELETE_SECRETS_MAX)
-        || undelete_bytes.is_some_and(|most| most > UNDELETE_BYTES_MAX)
+    if undelete_secrets.is_some_and(|max| max > UNDELETE_SECRETS_MAX)
+        || undelete_bytes.is_some_and(|max| max > UNDELETE_BYTES_MAX)
     {
         return reject(Reason::UndeleteLimitTooLarge {
             max_secrets: UNDELETE_SECRETS_MAX,
             max_bytes: UNDELETE_BYTES_MAX,
         });
     }
-    if let (Some(account), true) = (account, of_quota) {
+
+    if let Some(account) = account
+        && edits_quota
+    {
         stores::edit_quota(view, account, edit)?;
     }
-    if more {
-        let now = view.state.limits_set(account)?;
+    if edits_limits {
+        let current = view.state.limits_set(account)?;
         let limits = LimitsRecord {
-            tokens: tokens.or(now.tokens),
-            undelete_window_ms: undelete_window_ms.or(now.undelete_window_ms),
-            undelete_secrets: undelete_secrets.or(now.undelete_secrets),
-            undelete_bytes: undelete_bytes.or(now.undelete_bytes),
+            tokens: tokens.or(current.tokens),
+            undelete_window_ms: undelete_window_ms.or(current.undelete_window_ms),
+            undelete_secrets: undelete_secrets.or(current.undelete_secrets),
+            undelete_bytes: undelete_bytes.or(current.undelete_bytes),
         };
         view.put(key::Limits { account }, &limits);
     }
@@ -79,21 +86,23 @@ pub(crate) fn holdings(view: &View<'_>, account: AccountId) -> Result<HoldingsRe
     Ok(view.read(key::Holdings { account: Some(account) })?.unwrap_or_default())
 }
 
-/// Counts a new token that belongs to an account. If there is no room for it, expired tokens are removed.
+/// Counts a new token against its account's limit. At the limit, first removes expired tokens.
 pub(crate) fn reserve_token(view: &mut View<'_>, account: Option<AccountId>) -> Verdict<()> {
     let Some(account) = account else { return Ok(()) };
     if !view.supports(Feature::AccountLimits)? {
         return Ok(());
     }
-    let most = view.state.limits(account)?.tokens;
-    if holdings(view, account)?.tokens >= most {
+
+    let limit = view.state.limits(account)?.tokens;
+    if holdings(view, account)?.tokens >= limit {
         operators::drop_expired(view, |operator| {
             own_account(&operator.token.grants, operator.member()) == Some(account)
         })?;
     }
+
     let mut held = holdings(view, account)?;
-    if held.tokens >= most {
-        return reject(Reason::TokenQuotaReached { count: held.tokens, max: most });
+    if held.tokens >= limit {
+        return reject(Reason::TokenQuotaReached { count: held.tokens, max: limit });
     }
     held.tokens += 1;
     view.put(key::Holdings { account: Some(account) }, &held);
@@ -117,6 +126,7 @@ pub(crate) fn count_existing_tokens(view: &mut View<'_>) -> Result<(), Halt> {
             *tokens.entry(account).or_default() += 1;
         }
     })?;
+
     for (account, tokens) in tokens {
         view.update(key::Holdings { account: Some(account) }, |held| held.tokens = tokens)?;
     }

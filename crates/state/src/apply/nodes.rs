@@ -1,4 +1,4 @@
-//! Commands about the cluster itself: its foundation, its nodes, its signers and its feature level.
+//! Commands about the cluster itself: bootstrap, nodes, signers and the feature level.
 
 pub(super) mod admissions;
 pub(super) mod authorities;
@@ -28,14 +28,15 @@ use crate::{
     },
 };
 
-/// The most bytes of the reason in a note of a failed change.
+/// The maximum length of the reason for a failed membership change.
 const REASON_BYTES_MAX: usize = 255;
 
-/// Changes nothing. The audit log has the note, because this command was accepted.
+/// Only validates the note. The command exists for its audit entry.
 pub(crate) fn note_membership(note: &MemberNote) -> Verdict<ReplyBody> {
-    let address = matches!(&note.change, MemberChange::Add { address } if address.len() > ADDRESS_BYTES_MAX);
-    let reason = matches!(&note.phase, ChangePhase::Failed { reason } if reason.len() > REASON_BYTES_MAX);
-    if address || reason {
+    let is_address_too_long =
+        matches!(&note.change, MemberChange::Add { address } if address.len() > ADDRESS_BYTES_MAX);
+    let is_reason_too_long = matches!(&note.phase, ChangePhase::Failed { reason } if reason.len() > REASON_BYTES_MAX);
+    if is_address_too_long || is_reason_too_long {
         return reject(Reason::MembershipNoteTooLarge);
     }
     Ok(ReplyBody::MembershipNoted)
@@ -57,14 +58,17 @@ pub(crate) fn init(view: &mut View<'_>, init: &InitCluster) -> Verdict<ReplyBody
     if keys.len() != init.nodes.len() {
         return reject(Reason::FoundersShareKey);
     }
+
     view.put(key::Settings, &init.settings);
     for node in &init.nodes {
         register(view, node)?;
     }
+
     let set =
         SignerSetRecord { version: 1, threshold: init.threshold, keys: init.signers.clone(), signatures: Vec::new() };
     check_signers(view, &set)?;
     view.put(key::SignerSet { version: 1 }, &set);
+
     enrolment::put_authority(view, init.authority.clone())?;
     if let Some(recovery) = &init.recovery {
         if recovery.envelope_key.is_empty() || recovery.envelope_key.len() > WRAP_BYTES_MAX {
@@ -72,6 +76,7 @@ pub(crate) fn init(view: &mut View<'_>, init: &InitCluster) -> Verdict<ReplyBody
         }
         view.put(key::Recovery, recovery);
     }
+
     let epoch = NewEpoch {
         domain: init.domain.clone(),
         epoch: KekEpoch::new(1),
@@ -79,6 +84,7 @@ pub(crate) fn init(view: &mut View<'_>, init: &InitCluster) -> Verdict<ReplyBody
         envelopes: init.envelopes.clone(),
     };
     keks::announce(view, &epoch, KekState::Active)?;
+
     let token = OperatorTokenRecord {
         token_id: init.operator_token_id,
         name: init.operator.clone(),
@@ -87,6 +93,7 @@ pub(crate) fn init(view: &mut View<'_>, init: &InitCluster) -> Verdict<ReplyBody
         expires: None,
     };
     operators::insert(view, init.operator_token, &token, None)?;
+
     if init.settings.supports(Feature::ReadTracking) {
         readers::begin_recording(view);
     }
@@ -95,7 +102,7 @@ pub(crate) fn init(view: &mut View<'_>, init: &InitCluster) -> Verdict<ReplyBody
 
 fn check_settings(init: &InitCluster) -> Verdict<()> {
     let SettingsRecord { cluster, feature_level, quota, dek_uses_max, dek_era, signer_set, .. } = &init.settings;
-    let wrong = if *cluster != init.cluster {
+    let reason = if *cluster != init.cluster {
         Reason::SettingsOfOtherCluster
     } else if *feature_level < FeatureLevel::new(1) {
         Reason::SettingsWithoutLevel
@@ -108,7 +115,7 @@ fn check_settings(init: &InitCluster) -> Verdict<()> {
     } else {
         return Ok(());
     };
-    reject(wrong)
+    reject(reason)
 }
 
 pub(crate) fn register(view: &mut View<'_>, node: &NewNode) -> Verdict<ReplyBody> {
@@ -117,6 +124,7 @@ pub(crate) fn register(view: &mut View<'_>, node: &NewNode) -> Verdict<ReplyBody
         return reject(Reason::NodeIdTaken { node: node.id });
     }
     registry::admit(view, node)?;
+
     let mut totals = view.totals()?;
     totals.nodes = totals.nodes.saturating_add(1);
     view.put(key::Totals, &totals);
@@ -141,12 +149,12 @@ pub(crate) fn check_labels(labels: &BTreeMap<String, String>) -> Verdict<()> {
 }
 
 fn check_address(role: NodeRole, address: Option<&String>) -> Verdict<()> {
-    let wrong = match address {
+    let reason = match address {
         Some(_) if role != NodeRole::Control => Reason::AddressNeedsControlNode,
         Some(address) if address.is_empty() || address.len() > ADDRESS_BYTES_MAX => Reason::AddressLength,
         _ => return Ok(()),
     };
-    reject(wrong)
+    reject(reason)
 }
 
 /// Stores what a node reports about itself.
@@ -161,6 +169,7 @@ pub(crate) fn update(
         return reject(Reason::NodeRevoked { node });
     }
     check_address(record.role, address)?;
+
     view.put(key::Node { node }, &NodeRecord { address: address.cloned(), feature_level, ..record });
     Ok(ReplyBody::NodeUpdated)
 }
@@ -175,15 +184,17 @@ pub(crate) fn label(
     if record.revoked.is_some() {
         return reject(Reason::NodeRevoked { node });
     }
+
     record.labels.retain(|key, _| !remove.contains(key));
     record.labels.extend(set.clone());
     check_labels(&record.labels)?;
+
     view.put(key::Node { node }, &record);
     view.rollout_events.push(RolloutEvent::Labelled { labels: record.labels });
     Ok(ReplyBody::NodeUpdated)
 }
 
-/// The fate of a revoked node's keys.
+/// What happened to a revoked node's keys.
 #[derive(PartialEq)]
 pub(crate) enum NodeKeys {
     /// Somebody may have them. If they open the certificate authority's key, the authority must be replaced.
@@ -192,8 +203,8 @@ pub(crate) enum NodeKeys {
     Lost,
 }
 
-/// Revokes a node in one command: its registration ends, its envelopes are deleted, new epochs replace those that it
-/// could open, and the data keys in use seal nothing more.
+/// Revokes a node in one command: marks its record, deletes its envelopes, replaces the epochs that it could open, and
+/// stops the current data keys from sealing new values.
 pub(crate) fn revoke(
     view: &mut View<'_>,
     node: NodeId,
@@ -208,6 +219,7 @@ pub(crate) fn revoke(
     if let Some(former) = view.read(key::FormerNode { node })? {
         return departures::revoke(view, node, former, epochs);
     }
+
     let record = view.node(node)?;
     if record.revoked.is_some() {
         return reject(Reason::NodeRevokedAlready { node });
@@ -216,15 +228,20 @@ pub(crate) fn revoke(
         return reject(Reason::LastControlNode { node });
     }
     check_one_epoch_per_domain(epochs)?;
+
     registry::release(view, node, &record)?;
     rotators::note_departure(view, &record)?;
     view.put(key::Node { node }, &NodeRecord { revoked: Some(view.time), ..record });
+
+    // Stop relying on the keys that the node held.
     deks::begin_era(view)?;
     if enrolment::unshare_authority(view, node)? && keys == NodeKeys::Exposed {
         authorities::mark_exposed(view)?;
     }
     view.delete(key::Certified { node });
     stop_signing(view, node, signer_set)?;
+
+    // Replace each active epoch that the node could open.
     let mut opened = DomainSet::new();
     for (domain, epoch) in drop_envelopes(view, node) {
         if view.state.active_kek_epoch(&domain)?.is_some_and(|active| active.n == epoch) {
@@ -240,7 +257,7 @@ pub(crate) fn check_one_epoch_per_domain(epochs: &[NewEpoch]) -> Verdict<()> {
     if domains.len() == epochs.len() { Ok(()) } else { reject(Reason::RevocationRepeatsDomain) }
 }
 
-/// Makes the epochs of a revocation active. There must be one for each domain in `opened`.
+/// Activates the new epochs of a revocation. There must be one for each domain in `opened`.
 pub(crate) fn replace_epochs(
     view: &mut View<'_>,
     node: NodeId,
@@ -253,23 +270,24 @@ pub(crate) fn replace_epochs(
         }
         keks::announce(view, epoch, KekState::Active)?;
     }
+
     match opened.iter().find(|domain| epochs.iter().all(|epoch| epoch.domain != **domain)) {
         Some(domain) => reject(Reason::RevocationNeedsEpoch { node, domain: domain.clone() }),
         None => Ok(()),
     }
 }
 
-/// Removes a node from the signers, if it is one. The current signers have signed the set without it.
+/// Removes a node from the signer set, if it is a signer. `signer_set` is the new set, signed by the current signers.
 fn stop_signing(view: &mut View<'_>, node: NodeId, signer_set: Option<&NewSignerSet>) -> Verdict<()> {
-    let signs = view.state.signer_set()?.is_some_and(|set| set.key_of(node).is_some());
+    let is_signer = view.state.signer_set()?.is_some_and(|set| set.key_of(node).is_some());
     match signer_set {
         Some(set) => set_signers(view, set).map(drop),
-        None if signs => reject(Reason::RevocationNeedsSigners { node }),
+        None if is_signer => reject(Reason::RevocationNeedsSigners { node }),
         None => Ok(()),
     }
 }
 
-/// Deletes a node's envelopes. Returns their epochs, in rising order.
+/// Deletes a node's envelopes. Returns their epochs in ascending order.
 pub(crate) fn drop_envelopes(view: &mut View<'_>, node: NodeId) -> Vec<(KeyDomain, KekEpoch)> {
     let mut dropped = Vec::new();
     for key::KekEpoch { domain, epoch } in view.state.keys_of(&Prefix::keyspace(Keyspace::KekEpoch)) {
@@ -294,6 +312,7 @@ pub(crate) fn set_signers(view: &mut View<'_>, new: &NewSignerSet) -> Verdict<Re
     let Some(before) = view.read(key::SignerSet { version: settings.signer_set })? else {
         return Err(Halt::Broken { what: "the current signer set is missing" }.into());
     };
+
     let set = SignerSetRecord {
         version: *version,
         threshold: *threshold,
@@ -301,8 +320,11 @@ pub(crate) fn set_signers(view: &mut View<'_>, new: &NewSignerSet) -> Verdict<Re
         signatures: signatures.clone(),
     };
     check_signers(view, &set)?;
-    let members = signatures.iter().filter(|one| before.key_of(one.signer).is_some() && one.signature.len() == 64);
-    let signers: BTreeSet<_> = members.map(|one| one.signer).collect();
+
+    // Every signature must come from a different member of the current set.
+    let members =
+        signatures.iter().filter(|entry| before.key_of(entry.signer).is_some() && entry.signature.len() == 64);
+    let signers: BTreeSet<_> = members.map(|entry| entry.signer).collect();
     if signers.len() != signatures.len() || signers.len() < before.threshold as usize {
         return reject(Reason::SignerSetNotSigned {
             version: *version,
@@ -311,6 +333,7 @@ pub(crate) fn set_signers(view: &mut View<'_>, new: &NewSignerSet) -> Verdict<Re
             needed: before.threshold,
         });
     }
+
     view.put(key::SignerSet { version: *version }, &set);
     settings.signer_set = *version;
     view.put(key::Settings, &settings);
@@ -340,8 +363,11 @@ pub(crate) fn raise_level(view: &mut View<'_>, to: FeatureLevel) -> Verdict<Repl
             return reject(Reason::NodeBelowLevel { node: name.clone(), level: feature_level, to });
         }
     }
+
     settings.feature_level = to;
     view.put(key::Settings, &settings);
+
+    // Migrate the state for the features that this level enables.
     if to == Feature::AccountLimits.level() {
         limits::count_existing_tokens(view)?;
     }

@@ -1,10 +1,10 @@
-//! Remembers the responses to requests. A retry gets the first answer again, and nobody can use a request id for two
-//! different requests.
+//! Request deduplication. A retry gets the original response, and a request id cannot be reused for a different
+//! request.
 //!
-//! The responses of handlers are remembered for 24 hours of log time. The rejections of the gate and of the permission
-//! table are not, because the same request may succeed later. `Reseal` and `NotFound` are not either: the proposer then
-//! seals the value again, or looks up the name again, and tries once more with the same id. If there are too many
-//! answers, the oldest are forgotten first.
+//! Responses from handlers are stored for 24 hours of log time. Rejections by the gate and the permission table are not
+//! stored, because the same request may succeed later. Neither are `Reseal` and `NotFound`: the proposer seals the
+//! value or resolves the name again, and retries with the same id. At the limit, the oldest responses are evicted
+//! first.
 
 use types::{mutation, mutation::Mutation};
 
@@ -16,14 +16,16 @@ use crate::{
     record::{OutcomeRecord, RequestAgeRecord, RequestRecord, SecretOutcome, SecretRecord},
 };
 
-/// Returns the first answer if this is a retry, and `None` if the request is new. Rejects an id that was used for a
-/// different request.
+/// Returns the original response if this is a retry, and `None` if the request is new. Rejects an id that was used for
+/// a different request.
 pub(crate) fn recall_response(
     view: &View<'_>,
     identity: &Identity,
     command: &Command,
 ) -> Verdict<Option<Result<Reply, Rejection>>> {
-    let (Some(owner), Some(request)) = (identity.owner(), command.request) else { return Ok(None) };
+    let Some(owner) = identity.owner() else { return Ok(None) };
+    let Some(request) = command.request else { return Ok(None) };
+
     let first = view.read(key::Request { owner, request: request.id })?;
     match first.filter(|first| view.time < first.expires) {
         None => Ok(None),
@@ -38,28 +40,33 @@ pub(crate) fn remember_response(
     command: &Command,
     result: &Result<Reply, Rejection>,
 ) -> Result<(), Halt> {
-    let (Some(owner), Some(request)) = (identity.owner(), command.request) else { return Ok(()) };
+    let Some(owner) = identity.owner() else { return Ok(()) };
+    let Some(request) = command.request else { return Ok(()) };
     if matches!(result, Err(Rejection { kind: RejectionKind::Reseal | RejectionKind::NotFound, .. }))
         || mutation::is_on(Mutation::RequestForgotten)
     {
         return Ok(());
     }
+
     let expires = view.time.plus(REQUEST_AGE);
     let record = RequestRecord { fingerprint: request.fingerprint, expires, result: result.clone() };
     view.put(key::Request { owner, request: request.id }, &record);
     view.put(key::RequestAge { index: view.index }, &RequestAgeRecord { owner, request: request.id, expires });
+
     if result.is_ok()
         && view.supports(Feature::RequestOutcomes)?
         && let Some(outcome) = read_outcome(view, &command.body)?
     {
         view.put(key::RequestOutcome { owner, request: request.id }, &outcome);
     }
+
     view.update(key::Totals, |totals| totals.requests += 1)
 }
 
-/// Returns `None` if the reply holds all ids and versions of the response.
+/// Collects the ids and versions needed to repeat the response. Returns `None` if the reply already has them all.
 fn read_outcome(view: &View<'_>, body: &CommandBody) -> Result<Option<OutcomeRecord>, Halt> {
     use CommandBody::*;
+
     let (&account, &store, ids) = match body {
         EditStore { store, .. } | MoveStore { store, .. } => return Ok(Some(OutcomeRecord::Store(*store))),
         LabelNode { node, .. } | RevokeNode { node, .. } | RevokeLostNode { node, .. } => {
@@ -91,6 +98,7 @@ fn read_outcome(view: &View<'_>, body: &CommandBody) -> Result<Option<OutcomeRec
         DuplicateSecret { account, store, item, .. } => (account, store, vec![item.id]),
         _ => return Ok(None),
     };
+
     let mut secrets = Vec::with_capacity(ids.len());
     for id in ids {
         let Some(record) = view.read(key::Secret { store, secret: id })? else { continue };
@@ -102,17 +110,19 @@ fn read_outcome(view: &View<'_>, body: &CommandBody) -> Result<Option<OutcomeRec
     Ok(Some(OutcomeRecord::Secrets { account, store, secrets }))
 }
 
-/// Forgets a few requests that have expired, or the oldest ones if there are too many.
+/// Removes a bounded number of expired requests, or of the oldest ones if there are too many.
 pub(crate) fn sweep(view: &mut View<'_>) -> Result<(), Halt> {
     let ages = Prefix::keyspace(Keyspace::RequestAge);
     let mut totals = view.totals()?;
     let before = totals;
     let state = view.state;
+
     for (key, content) in state.scan_control(&ages).take(REQUESTS_SWEPT_MAX) {
         let age: RequestAgeRecord = decode_content(key, content)?;
         if view.time < age.expires && totals.requests <= REQUESTS_MAX {
             break;
         }
+
         let Ok(age_key) = key.decode() else {
             return Err(Halt::Broken { what: "a request age record has an invalid key" });
         };
@@ -125,6 +135,7 @@ pub(crate) fn sweep(view: &mut View<'_>) -> Result<(), Halt> {
         }
         totals.requests = totals.requests.saturating_sub(1);
     }
+
     if totals != before {
         view.put(key::Totals, &totals);
     }

@@ -10,16 +10,16 @@
 //!
 //! **Invariants**
 //! 1. A secret has such a record only while its rollout runs, and the record names the secret's candidate. The secrets
-//!    of a deleted store lose theirs when they are cleared away.
+//!    of a deleted store lose the record when the deletion job removes them.
 //! 2. The secrets of one rollout reach each stage in one change set, and are promoted or dropped in one.
-//! 3. No change waits for a rollout. One that touches the pointers of a secret ends the rollout first. A store has so
-//!    few staged secrets that there is always room for that in the change set.
+//! 3. No write waits for a rollout. A write that moves a secret's pointers ends the rollout first. The limit on staged
+//!    secrets per store ensures that this always fits into the change set.
 
 pub(super) mod dropped;
 
 use std::collections::BTreeSet;
 
-use types::{AccountId, NodeId, Position, SecretId, StoreId, UnixMillis, Version};
+use types::{AccountId, KeyDomain, NodeId, Position, SecretId, StoreId, UnixMillis, Version};
 
 use super::{
     Halt, Verdict, View, backups, reject,
@@ -44,6 +44,7 @@ fn check_plan(plan: &RolloutPlan) -> Verdict<()> {
     if !plan.stages.is_empty() && !(1..=SOAK_MAX_DAYS * 86_400_000).contains(&plan.soak_ms) {
         return reject(Reason::SoakOutOfRange { max_days: SOAK_MAX_DAYS });
     }
+
     let mut share = 0;
     for stage in &plan.stages {
         match stage {
@@ -69,18 +70,25 @@ pub(crate) fn choose_plan(view: &View<'_>, store: StoreId, own: Option<&RolloutP
         return Ok(None);
     }
     check_plan(plan)?;
+
     let domain = view.state.domain_of_store(store)?;
     for stage in &plan.stages {
         let PlanStage::Label { key, value } = stage else { continue };
-        let first = view
-            .state
-            .each_edge_of(&domain)
-            .find(|found| !matches!(found, Ok((_, edge)) if edge.labels.get(key) != Some(value)));
-        if first.transpose()?.is_none() {
+        if !has_edge_with_label(view, &domain, key, value)? {
             return reject(Reason::NoEdgeWithLabel { label: stage.to_string(), domain });
         }
     }
     Ok(Some(plan.clone()))
+}
+
+fn has_edge_with_label(view: &View<'_>, domain: &KeyDomain, key: &str, value: &str) -> Result<bool, Halt> {
+    for found in view.state.each_edge_of(domain) {
+        let (_, edge) = found?;
+        if edge.labels.get(key).is_some_and(|label| label == value) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 pub(crate) fn set_default(
@@ -99,15 +107,17 @@ pub(crate) fn set_default(
     Ok(ReplyBody::StoreEdited)
 }
 
-/// Finds the rollout that has these values and this plan already. A job that repeats its write must not send it back to
-/// the first stage.
+/// Finds a running rollout with the same values and plan. A job that repeats its write must not restart the rollout.
 pub(crate) fn find_repeated(
     view: &View<'_>,
-    (account, store): (AccountId, StoreId),
+    account: AccountId,
+    store: StoreId,
     values: &[NewValue],
     plan: Option<&RolloutPlan>,
 ) -> Result<Option<Position>, Halt> {
     let Some(plan) = plan else { return Ok(None) };
+
+    // Each value must equal either the current version or the candidate, and all candidates must share one rollout.
     let mut found = None;
     for new in values {
         let is_same = match view.read(key::Staged { secret: new.secret })? {
@@ -120,25 +130,28 @@ pub(crate) fn find_repeated(
             return Ok(None);
         }
     }
+
     let Some(rollout) = found else { return Ok(None) };
-    Ok(view
-        .read(key::Rollout { account, rollout })?
-        .filter(|record| record.store == store && record.plan == *plan)
-        .map(|_| rollout))
+    match view.read(key::Rollout { account, rollout })? {
+        Some(record) if record.store == store && record.plan == *plan => Ok(Some(rollout)),
+        _ => Ok(None),
+    }
 }
 
 /// Starts the rollout of the candidates that this command has written, and returns its id.
 pub(crate) fn start(
     view: &mut View<'_>,
-    (account, store): (AccountId, StoreId),
+    account: AccountId,
+    store: StoreId,
     secrets: Vec<(SecretId, Version)>,
     plan: RolloutPlan,
 ) -> Verdict<Position> {
-    let count =
-        secrets.len() + list_running(view, account, store)?.iter().map(|(_, other)| other.secrets.len()).sum::<usize>();
+    let already_staged: usize = list_running(view, account, store)?.iter().map(|(_, other)| other.secrets.len()).sum();
+    let count = secrets.len() + already_staged;
     if count > STAGED_PER_STORE_MAX {
         return reject(Reason::TooManyStaged { count, max: STAGED_PER_STORE_MAX });
     }
+
     let seed =
         secrets.iter().map(|(secret, _)| *secret).min().ok_or(Halt::Broken { what: "a rollout has no secrets" })?;
     let reach = Reach { domain: view.state.domain_of_store(store)?, seed, stages: Vec::new() };
@@ -155,10 +168,11 @@ pub(crate) fn start(
         failures: None,
         end: None,
     };
+
     if view.supports(Feature::RolloutEvidence)? {
         view.put(key::Selection { rollout }, &SelectionRecord::default());
     }
-    move_on(view, key::Rollout { account, rollout }, record)?;
+    advance_stage(view, key::Rollout { account, rollout }, record)?;
     Ok(rollout)
 }
 
@@ -171,23 +185,31 @@ fn list_running(
     let all = Prefix::rollouts(account);
     let mut running = Vec::new();
     for at in view.state.keys_of::<key::Rollout>(&all) {
-        running.extend(view.read(at.clone())?.filter(|record| record.store == store).map(|record| (at, record)));
+        if let Some(record) = view.read(at.clone())?
+            && record.store == store
+        {
+            running.push((at, record));
+        }
     }
     Ok(running)
 }
 
 /// Begins the next stage, or promotes the candidates after the last one.
-fn move_on(view: &mut View<'_>, at: key::Rollout, mut record: RolloutRecord) -> Result<(), Halt> {
+fn advance_stage(view: &mut View<'_>, at: key::Rollout, mut record: RolloutRecord) -> Result<(), Halt> {
     let Some(stage) = record.plan.stages.get(record.reach.stages.len()).cloned() else {
         return end(view, at, record, RolloutEnd::Completed, None);
     };
+
+    // Determine which edges the stage adds.
     let reached = match stage.clone() {
         PlanStage::Label { key, value } => ReachedStage::Label { key, value },
         PlanStage::Share { .. } if view.has(key::Selection { rollout: at.rollout }) => ReachedStage::Selected,
-        PlanStage::Share { percent } => ReachedStage::Places { last: find_last_place(view, &record.reach, percent)? },
+        PlanStage::Share { percent } => ReachedStage::Places { last: find_last_rank(view, &record.reach, percent)? },
     };
     record.reach.stages.push(reached);
     record.stage_began = view.time;
+
+    // Publish the new stage to the edges.
     let key::Rollout { account, rollout } = at.clone();
     for &(secret, version) in &record.secrets {
         let store = record.store;
@@ -196,6 +218,7 @@ fn move_on(view: &mut View<'_>, at: key::Rollout, mut record: RolloutRecord) -> 
         view.put(key::Staged { secret }, &StagedRecord { account, store, rollout, version, soak_ms, reach });
     }
     view.put(at, &record);
+
     view.rollout_events.push(RolloutEvent::Reached {
         rollout,
         stage: record.reach.stage(),
@@ -205,92 +228,103 @@ fn move_on(view: &mut View<'_>, at: key::Rollout, mut record: RolloutRecord) -> 
     Ok(())
 }
 
-/// Finds the place of the last edge in a share. A fixed fraction of all places would often hold no edge of a small
-/// fleet, or too many.
-fn find_last_place(view: &View<'_>, reach: &Reach, percent: u8) -> Result<u64, Halt> {
-    let places = view.state.each_edge_of(&reach.domain).map(|found| found.map(|(edge, _)| reach.place_of(edge)));
-    let mut places = places.collect::<Result<Vec<u64>, _>>()?;
-    places.sort_unstable();
-    places.truncate((places.len() * usize::from(percent)).div_ceil(100));
-    Ok(places.last().copied().unwrap_or_default())
+/// Finds the rank of the last edge within a percentage. A fixed fraction of the rank space would often include no edge
+/// of a small fleet, or too many.
+fn find_last_rank(view: &View<'_>, reach: &Reach, percent: u8) -> Result<u64, Halt> {
+    let ranks = view.state.each_edge_of(&reach.domain).map(|found| found.map(|(edge, _)| reach.place_of(edge)));
+    let mut ranks = ranks.collect::<Result<Vec<u64>, _>>()?;
+    ranks.sort_unstable();
+    ranks.truncate((ranks.len() * usize::from(percent)).div_ceil(100));
+    Ok(ranks.last().copied().unwrap_or_default())
 }
 
-/// Promotes or drops the candidates. It leaves the pointers of `spared` to the caller, who is about to write that
-/// secret.
+/// Ends a rollout, and promotes or drops its candidates. The pointers of `skipped` are left to the caller, which is
+/// about to write that secret.
 fn end(
     view: &mut View<'_>,
     at: key::Rollout,
     record: RolloutRecord,
-    why: RolloutEnd,
-    spared: Option<SecretId>,
+    cause: RolloutEnd,
+    skipped: Option<SecretId>,
 ) -> Result<(), Halt> {
     let key::Rollout { account, rollout } = at.clone();
     let store = record.store;
     let state = view.state;
+
     for &(secret, _) in &record.secrets {
         let Some(live) = view.live_secret(store, secret)? else { continue };
         view.delete(key::Staged { secret });
-        if spared != Some(secret) {
-            secrets::end_candidate(view, SecretRef { account, store, secret }, live, why.is_promotion())?;
+        if skipped != Some(secret) {
+            secrets::end_candidate(view, SecretRef { account, store, secret }, live, cause.is_promotion())?;
         }
     }
-    for trial in state.keys(&Prefix::trials(rollout)) {
-        view.delete(trial);
+
+    for report in state.keys(&Prefix::trials(rollout)) {
+        view.delete(report);
     }
     view.delete(key::Selection { rollout });
-    forget_oldest_ends(view, account)?;
-    // A restore of a backup that has this rollout would let it go on.
-    if !why.is_promotion() && view.read(key::LastBackup)?.is_some_and(|last| last.saved >= record.began) {
+    prune_ended_rollouts(view, account)?;
+
+    // Restoring a backup taken during this rollout would resume it.
+    if !cause.is_promotion() && view.read(key::LastBackup)?.is_some_and(|last| last.saved >= record.began) {
         backups::outdate(view)?;
     }
+
+    // Move the record to the account's history.
     view.delete(at);
-    let record = RolloutRecord { end: Some((view.time, why.clone())), ..record };
+    let record = RolloutRecord { end: Some((view.time, cause.clone())), ..record };
     view.put(key::EndedRollout { account, rollout }, &record);
-    view.rollout_events.push(RolloutEvent::Ended { rollout, end: why });
+    view.rollout_events.push(RolloutEvent::Ended { rollout, end: cause });
     Ok(())
 }
 
-/// Makes room for one more ended rollout. This goes by their ends, because somebody may be waiting for the result of
-/// one that began long ago.
-fn forget_oldest_ends(view: &mut View<'_>, account: AccountId) -> Result<(), Halt> {
+/// Makes room for one more ended rollout. Evicts by end time, because a client may be waiting for the result of a
+/// rollout that began long ago.
+fn prune_ended_rollouts(view: &mut View<'_>, account: AccountId) -> Result<(), Halt> {
     let all = Prefix::ended_rollouts(account);
     let mut ended = Vec::new();
     for at in view.state.keys_of::<key::EndedRollout>(&all) {
-        ended.extend(view.read(at.clone())?.and_then(|record| record.end).map(|(time, _)| (time, at.rollout)));
+        if let Some(record) = view.read(at.clone())?
+            && let Some((time, _)) = record.end
+        {
+            ended.push((time, at.rollout));
+        }
     }
+
     ended.sort_unstable();
-    ended
-        .into_iter()
-        .rev()
-        .skip(ENDED_ROLLOUTS_KEPT - 1)
-        .for_each(|(_, rollout)| view.delete(key::EndedRollout { account, rollout }));
+    for (_, rollout) in ended.into_iter().rev().skip(ENDED_ROLLOUTS_KEPT - 1) {
+        view.delete(key::EndedRollout { account, rollout });
+    }
     Ok(())
 }
 
 /// Ends the rollout of a secret that is about to be changed, and returns true if it had one. The caller must then
-/// promote or drop this secret's candidate. Those of the other secrets follow `why`.
-pub(crate) fn overtake(view: &mut View<'_>, at: SecretRef, why: RolloutEnd) -> Result<bool, Halt> {
+/// promote or drop this secret's candidate. `cause` decides what happens to the other candidates.
+pub(crate) fn preempt(view: &mut View<'_>, at: SecretRef, cause: RolloutEnd) -> Result<bool, Halt> {
     let Some(staged) = view.read(key::Staged { secret: at.secret })? else { return Ok(false) };
     view.delete(key::Staged { secret: at.secret });
+
     let running = key::Rollout { account: at.account, rollout: staged.rollout };
     if let Some(record) = view.read(running.clone())? {
-        end(view, running, record, why, Some(at.secret))?;
+        end(view, running, record, cause, Some(at.secret))?;
     }
     Ok(true)
 }
 
 /// Ends all rollouts of a store.
-pub(crate) fn overtake_all(
+pub(crate) fn preempt_all(
     view: &mut View<'_>,
     account: AccountId,
     store: StoreId,
-    why: &RolloutEnd,
+    cause: &RolloutEnd,
 ) -> Result<(), Halt> {
-    list_running(view, account, store)?
-        .into_iter()
-        .try_for_each(|(at, record)| end(view, at, record, why.clone(), None))
+    for (at, record) in list_running(view, account, store)? {
+        end(view, at, record, cause.clone(), None)?;
+    }
+    Ok(())
 }
 
+/// Applies an operator's action to a running rollout.
 pub(crate) fn steer(
     view: &mut View<'_>,
     at: key::Rollout,
@@ -299,11 +333,13 @@ pub(crate) fn steer(
     note: &str,
 ) -> Verdict<ReplyBody> {
     let rollout = at.rollout;
-    let note = shorten(note);
-    // The caller's rights were checked for this store.
+    let note = sanitize_text(note);
+
+    // The caller's permissions were checked for `store`, so the rollout must belong to it.
     let Some(record) = view.read(at.clone())?.filter(|record| record.store == store) else {
         return reject(Reason::RolloutNotRunning { rollout });
     };
+
     match action {
         RolloutAction::Promote => end(view, at, record, RolloutEnd::Promoted { note }, None)?,
         RolloutAction::Abort => end(view, at, record, RolloutEnd::Aborted { note }, None)?,
@@ -319,22 +355,35 @@ pub(crate) fn steer(
     Ok(ReplyBody::RolloutChanged { rollout })
 }
 
-/// Applies the leader's decision. `seen` has the stage, its start and the number of failed edges on which that was
-/// based.
+/// The state of a rollout on which the leader based a decision.
+#[derive(Clone, Copy)]
+pub(crate) struct ObservedStage {
+    pub(crate) stage: u32,
+    pub(crate) began: UnixMillis,
+    pub(crate) failed_edges: u32,
+}
+
+/// Applies the leader's decision. Only a rollback remains valid if the rollout has changed since it was `observed`.
 pub(crate) fn decide(
     view: &mut View<'_>,
     at: key::Rollout,
-    seen: (u32, UnixMillis, u32),
+    observed: ObservedStage,
     decision: &RolloutDecision,
 ) -> Verdict<ReplyBody> {
     let rollout = at.rollout;
     let record = view.require(at.clone(), || Reason::RolloutNotRunning { rollout })?;
     let mut selection = view.require(key::Selection { rollout }, || Reason::RolloutNotDue { rollout })?;
-    let is_outdated =
-        record.is_paused || seen != (record.reach.stage(), record.stage_began, record.count_failed_edges());
+
+    let is_outdated = record.is_paused
+        || observed.stage != record.reach.stage()
+        || observed.began != record.stage_began
+        || observed.failed_edges != record.count_failed_edges();
+
     match (decision, record.failures.clone()) {
         (RolloutDecision::RollBack, Some(failures)) => end(view, at, record, RolloutEnd::Failed(failures), None)?,
-        (RolloutDecision::Advance, _) if !is_outdated && view.time >= record.soak_end() => move_on(view, at, record)?,
+        (RolloutDecision::Advance, _) if !is_outdated && view.time >= record.soak_end() => {
+            advance_stage(view, at, record)?
+        }
         (RolloutDecision::Select(edges), _) if !is_outdated => {
             selection.edges.extend(edges.iter().map(|edge| (*edge, record.reach.stage())));
             view.put(key::Selection { rollout }, &selection);
@@ -345,18 +394,19 @@ pub(crate) fn decide(
     Ok(ReplyBody::RolloutChanged { rollout })
 }
 
-/// Takes the step that is due for a rollout of feature level 8. A failure or a pause may have come in since the leader
-/// proposed this.
+/// Runs the due step of a rollout that began at feature level 8. The step is determined again here, because a failure
+/// or a pause may have been committed since the leader proposed it.
 pub(crate) fn step(view: &mut View<'_>, at: key::Rollout) -> Verdict<ReplyBody> {
     let rollout = at.rollout;
     let mut record = view.require(at.clone(), || Reason::RolloutNotRunning { rollout })?;
+
     match view.state.find_rollout_step(rollout, &record, view.time)? {
         _ if view.has(key::Selection { rollout }) => return reject(Reason::RolloutNotDue { rollout }),
         RolloutStep::Drop(failures) => end(view, at, record, RolloutEnd::Failed(failures), None)?,
-        RolloutStep::MoveOn => move_on(view, at, record)?,
+        RolloutStep::MoveOn => advance_stage(view, at, record)?,
         RolloutStep::ChooseAgain => {
             record.reach.stages.pop();
-            move_on(view, at, record)?;
+            advance_stage(view, at, record)?;
         }
         _ => return reject(Reason::RolloutNotDue { rollout }),
     }
@@ -364,18 +414,21 @@ pub(crate) fn step(view: &mut View<'_>, at: key::Rollout) -> Verdict<ReplyBody> 
 }
 
 /// Records the reports that are new, and skips the others.
-pub(crate) fn record_rollout_health(view: &mut View<'_>, node: NodeId, trials: &[HealthReport]) -> Verdict<ReplyBody> {
-    if trials.len() > HEALTH_REPORTS_MAX {
-        return reject(Reason::TooManyTrials { count: trials.len(), max: HEALTH_REPORTS_MAX });
+pub(crate) fn record_rollout_health(view: &mut View<'_>, node: NodeId, reports: &[HealthReport]) -> Verdict<ReplyBody> {
+    if reports.len() > HEALTH_REPORTS_MAX {
+        return reject(Reason::TooManyTrials { count: reports.len(), max: HEALTH_REPORTS_MAX });
     }
-    let mut noted = BTreeSet::new();
-    for trial in trials {
-        let HealthReport { account, rollout, stage, mut outcome } = trial.clone();
-        if !view.state.is_new_health_report(node, trial)? || !noted.insert(rollout) {
+
+    let mut recorded = BTreeSet::new();
+    for report in reports {
+        let HealthReport { account, rollout, stage, mut outcome } = report.clone();
+        if !view.state.is_new_health_report(node, report)? || !recorded.insert(rollout) {
             continue;
         }
+
+        // Count every failed edge, but keep only the first failure's details in the rollout.
         if let HealthOutcome::Failed { consumer, reason } = &mut outcome {
-            *reason = shorten(reason);
+            *reason = sanitize_text(reason);
             let at = key::Rollout { account, rollout };
             let mut record = view.require(at.clone(), || Reason::RolloutNotRunning { rollout })?;
             let first =
@@ -386,12 +439,13 @@ pub(crate) fn record_rollout_health(view: &mut View<'_>, node: NodeId, trials: &
                 view.update(key::Selection { rollout }, |selection| selection.failed.extend([node]))?;
             }
         }
+
         view.put(key::RolloutHealth { rollout, node }, &RolloutHealthRecord { stage, outcome });
     }
     Ok(ReplyBody::RolloutHealthRecorded)
 }
 
-/// Terminals show these texts, so control characters are left out.
-fn shorten(text: &str) -> String {
+/// Truncates a text and replaces its control characters, because it is shown in terminals.
+fn sanitize_text(text: &str) -> String {
     text[..text.floor_char_boundary(ROLLOUT_TEXT_BYTES_MAX)].replace(char::is_control, " ")
 }

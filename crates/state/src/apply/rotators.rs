@@ -6,8 +6,8 @@
 //! ```
 //!
 //! **Invariants**
-//! 1. The current versions of a group belong to one issued user, and so do its candidates. `rotators/guard.rs` holds
-//!    other commands to this.
+//! 1. The current versions of a group belong to one issued user, and so do its candidates. `rotators/guard.rs` enforces
+//!    this for other commands.
 //! 2. A retired user has no versions, and is never issued again.
 
 pub(super) mod guard;
@@ -35,8 +35,8 @@ const REVOKED_KEPT: usize = 100;
 impl State {
     /// Finds the group that a secret belongs to.
     pub fn rotator(&self, store: StoreId, secret: SecretId) -> Result<Option<RotatorRecord>, RecordError> {
-        self.read_control(key::Rotated { secret })?
-            .map_or(Ok(None), |secret| self.read_control(key::Rotator { store, secret }))
+        let Some(first) = self.read_control(key::Rotated { secret })? else { return Ok(None) };
+        self.read_control(key::Rotator { store, secret: first })
     }
 
     /// Lists the first secret of every group.
@@ -47,29 +47,36 @@ impl State {
     }
 }
 
+/// Secrets that are rotated together, such as a user name and its password. The record is keyed by the first secret.
 pub(crate) struct Group {
     first: SecretRef,
     pub(crate) record: RotatorRecord,
 }
 
+/// Applies an operator's change to a group.
 pub(crate) fn change(view: &mut View<'_>, at: SecretRef, change: &RotatorChange) -> Verdict<ReplyBody> {
     match change {
         RotatorChange::Enable { others, schedule } => enable(view, at, others, *schedule)?,
         RotatorChange::Disable => {
             let Group { first, record } = Group::load(view, at)?;
-            record.secrets.into_iter().for_each(|secret| view.delete(key::Rotated { secret }));
+            for secret in record.secrets {
+                view.delete(key::Rotated { secret });
+            }
             view.delete(key::Rotator { store: first.store, secret: first.secret });
         }
-        RotatorChange::Rotate { is_leaked } => Group::edit(view, at, |group, view| {
-            group.request(view, if *is_leaked { Urgency::Leaked } else { Urgency::Normal })
-        })?,
+        RotatorChange::Rotate { is_leaked } => {
+            let urgency = if *is_leaked { Urgency::Leaked } else { Urgency::Normal };
+            Group::edit(view, at, |group, view| group.request(view, urgency))?;
+        }
         RotatorChange::Retire { user } => Group::edit(view, at, |group, view| group.force_retirement(view, user))?,
     }
     Ok(ReplyBody::RotatorChanged)
 }
 
+/// Applies a step that a rotator reports.
 pub(crate) fn step(view: &mut View<'_>, at: SecretRef, step: &RotatorStep) -> Verdict<ReplyBody> {
     let mut group = Group::load(view, at)?;
+
     match step {
         RotatorStep::Begin { user } => group.begin(view, user)?,
         RotatorStep::Publish { user, values, new_dek } => {
@@ -96,24 +103,28 @@ pub(crate) fn step(view: &mut View<'_>, at: SecretRef, step: &RotatorStep) -> Ve
         RotatorStep::Survey(survey) => group.note_survey(view, survey)?,
         RotatorStep::ReportCheck { error } => group.record.check_error.clone_from(error),
     }
+
     group.save(view);
     Ok(ReplyBody::RotatorChanged)
 }
 
-/// A node's readers can outlive it: they may run on other machines, or its machine may rejoin as a new node.
+/// Records that the holders on a departing node are now unknown. Its readers can outlive it: they may run on other
+/// machines, or its machine may rejoin as a new node.
 pub(crate) fn note_departure(view: &mut View<'_>, node: &NodeRecord) -> Result<(), Halt> {
     if node.role == NodeRole::Relay {
         return Ok(());
     }
-    // The deadline of a user that is still served has not begun, so one departure stands for all.
-    let is_news = |user: &&mut RotatedUser| {
+
+    // The deadline of a user that is still served has not started, so only the first departure needs recording.
+    let is_affected = |user: &&mut RotatedUser| {
         user.state == UserState::Issued
             && user.old_since.map_or(user.lost_holders.is_none(), |since| node.created <= since)
     };
+
     for (store, secret) in view.state.list_rotators() {
         let Some(before) = view.read(key::Rotator { store, secret })? else { continue };
         let mut record = before.clone();
-        for user in record.users.iter_mut().filter(is_news) {
+        for user in record.users.iter_mut().filter(is_affected) {
             user.lost_holders = Some(LostHolders { node: Some(node.name.clone()), at: view.time });
         }
         if record != before {
@@ -125,15 +136,15 @@ pub(crate) fn note_departure(view: &mut View<'_>, node: &NodeRecord) -> Result<(
 
 fn enable(view: &mut View<'_>, at: SecretRef, others: &[SecretId], schedule: RotatorSchedule) -> Verdict<()> {
     reminders::check_interval(Some(schedule.every_ms))?;
+
     let mut secrets = [others, &[at.secret]].concat();
     secrets.sort();
     secrets.dedup();
     let first = SecretRef { secret: secrets[0], ..at };
-    let mut versions = Vec::new();
-    if view
-        .state
-        .rotator(at.store, at.secret)?
-        .is_some_and(|record| secrets.iter().all(|secret| record.secrets.contains(secret)))
+
+    // If the group already exists, only update its schedule.
+    if let Some(existing) = view.state.rotator(at.store, at.secret)?
+        && secrets.iter().all(|secret| existing.secrets.contains(secret))
     {
         let mut group = Group::load(view, at)?;
         group.record.schedule = schedule;
@@ -141,6 +152,8 @@ fn enable(view: &mut View<'_>, at: SecretRef, others: &[SecretId], schedule: Rot
         group.save(view);
         return Ok(());
     }
+
+    let mut versions = Vec::new();
     for &secret in &secrets {
         let record = find_secret(view, SecretRef { secret, ..at })?;
         let obstacles = [
@@ -152,19 +165,19 @@ fn enable(view: &mut View<'_>, at: SecretRef, others: &[SecretId], schedule: Rot
         if let Some((_, cause)) = obstacles.into_iter().find(|(applies, _)| *applies) {
             return reject(Reason::SecretNotRotatable { secret: record.name, cause });
         }
+
         versions.push(record.current);
         view.put(key::Rotated { secret }, &first.secret);
     }
-    let users = vec![make_user(view, ORIGINAL_USER, UserState::Issued, versions)];
-    Group {
-        first,
-        record: RotatorRecord { secrets, schedule, users, retry_at: view.time, ..RotatorRecord::default() },
-    }
-    .save(view);
+
+    // The current values belong to the original user.
+    let users = vec![new_user(view, ORIGINAL_USER, UserState::Issued, versions)];
+    let record = RotatorRecord { secrets, schedule, users, retry_at: view.time, ..RotatorRecord::default() };
+    Group { first, record }.save(view);
     Ok(())
 }
 
-fn make_user(view: &View<'_>, name: &str, state: UserState, versions: Vec<Version>) -> RotatedUser {
+fn new_user(view: &View<'_>, name: &str, state: UserState, versions: Vec<Version>) -> RotatedUser {
     RotatedUser {
         name: name.to_owned(),
         state,
@@ -178,12 +191,20 @@ fn make_user(view: &View<'_>, name: &str, state: UserState, versions: Vec<Versio
     }
 }
 
+/// Whether a group has this user, or lists it as unmanaged while its original user is not retired.
+fn may_use_user(group: &RotatorRecord, name: &str) -> bool {
+    let is_unmanaged = group.unmanaged.iter().any(|user| user == name);
+    let mut active = group.users.iter().filter(|user| user.state != UserState::Retired);
+    active.any(|user| user.name == name || (is_unmanaged && user.name == ORIGINAL_USER))
+}
+
 impl Group {
     pub(crate) fn load(view: &View<'_>, at: SecretRef) -> Verdict<Self> {
         let name = find_secret(view, at)?.name;
         let Some(mut record) = view.state.rotator(at.store, at.secret)? else {
             return reject(Reason::SecretNotRotated { secret: name });
         };
+
         // A user that was pending in a restored backup may be in use. It becomes unmanaged.
         record.users.retain(|user| user.state != UserState::Pending || user.generation == view.state.generation());
         Ok(Self { first: SecretRef { secret: record.secrets[0], ..at }, record })
@@ -199,7 +220,9 @@ impl Group {
         edit: impl FnOnce(&mut Self, &mut View<'_>) -> Verdict<()>,
     ) -> Verdict<()> {
         let mut group = Self::load(view, at)?;
-        edit(&mut group, view).map(|()| group.save(view))
+        edit(&mut group, view)?;
+        group.save(view);
+        Ok(())
     }
 
     fn read_first(&self, view: &View<'_>) -> Verdict<SecretRecord> {
@@ -207,27 +230,30 @@ impl Group {
     }
 
     fn find_user(&mut self, name: &str, state: UserState) -> Verdict<&mut RotatedUser> {
-        self.record
-            .users
-            .iter_mut()
-            .find(|user| user.name == name && user.state == state)
-            .map_or_else(|| reject(Reason::RotationOvertaken), Ok)
+        match self.record.users.iter_mut().find(|user| user.name == name && user.state == state) {
+            Some(user) => Ok(user),
+            None => reject(Reason::RotationOvertaken),
+        }
     }
 
     fn is_tracked(&self, name: &str) -> bool {
         name == ORIGINAL_USER || self.record.users.iter().any(|user| user.name == name)
     }
 
-    /// A request does not wait for an attempt whose rotator may have crashed.
+    /// Requests a rotation now. Abandons a pending attempt, because its rotator may have crashed.
     fn request(&mut self, view: &mut View<'_>, urgency: Urgency) -> Verdict<()> {
-        (self.record.requested, self.record.retry_at) = (self.record.requested.max(Some(urgency)), view.time);
+        self.record.requested = self.record.requested.max(Some(urgency));
+        self.record.retry_at = view.time;
         if self.record.is_full(&self.read_first(view)?) {
             return reject(Reason::TooManyOldUsers { max: RotatorRecord::WAITING_MAX });
         }
-        (self.record.attempt_error, self.record.check_error) = Default::default();
+
+        self.record.attempt_error.clear();
+        self.record.check_error.clear();
         self.retire(view, |user| user.state == UserState::Pending)
     }
 
+    /// Records a pending user before the rotator creates it, and abandons any earlier attempt.
     fn begin(&mut self, view: &mut View<'_>, user: &String) -> Verdict<()> {
         let first = self.read_first(view)?;
         let is_taken =
@@ -235,63 +261,66 @@ impl Group {
         if is_taken || !self.record.may_begin(&first, view.state.generation(), view.time) {
             return reject(Reason::RotationOvertaken);
         }
+
         self.retire(view, |user| user.state == UserState::Pending)?;
         let has_succeeded = first.current == first.newest && self.record.attempt_error.is_empty();
         self.record.attempts = if has_succeeded { 1 } else { self.record.attempts.saturating_add(1) };
-        self.record.users.push(make_user(view, user, UserState::Pending, Vec::new()));
+        self.record.users.push(new_user(view, user, UserState::Pending, Vec::new()));
         Ok(())
     }
 
+    /// Issues a pending user, and writes its values to the group's secrets.
     fn publish(&mut self, view: &mut View<'_>, name: &str, values: &[(SecretId, SealedInput)]) -> Verdict<()> {
         if !values.iter().map(|(secret, _)| secret).eq(&self.record.secrets) {
             return reject(Reason::RotationOvertaken);
         }
+
         let skips_plan =
             self.record.is_urgent() || self.record.secrets.iter().all(|secret| view.state.is_plan_exempt(*secret));
         let first = self.first;
-        let plan = rollouts::choose_plan(view, self.first.store, None)?.filter(|_| !skips_plan);
+        let default_plan = rollouts::choose_plan(view, first.store, None)?;
+        let plan = if skips_plan { None } else { default_plan };
+
+        // With a plan, the values start as candidates of a rollout.
         let user = self.find_user(name, UserState::Pending)?;
         let stage = if plan.is_some() { Stage::Candidate } else { Stage::Current };
         user.state = UserState::Issued;
         for (secret, value) in values {
-            user.versions.push(secrets::set_value(
-                view,
-                SecretRef { secret: *secret, ..first },
-                value,
-                None,
-                stage,
-                &[],
-            )?);
+            let at = SecretRef { secret: *secret, ..first };
+            let version = secrets::set_value(view, at, value, None, stage, &[])?;
+            user.versions.push(version);
         }
         if let Some(plan) = plan {
-            rollouts::start(
-                view,
-                (first.account, first.store),
-                values.iter().map(|(secret, _)| *secret).zip(user.versions.clone()).collect(),
-                plan,
-            )?;
+            let candidates = values.iter().map(|(secret, _)| *secret).zip(user.versions.clone()).collect();
+            rollouts::start(view, first.account, first.store, candidates, plan)?;
         }
+
+        // After a leak, retire all other users without waiting for their holders.
         if self.record.requested.take() == Some(Urgency::Leaked) {
             self.retire(view, |user| user.name != name)?;
         }
+
         self.record.attempt_error.clear();
         // This takes effect only if the new value is rolled back.
         self.delay_next_attempt(view);
         Ok(())
     }
 
+    /// Backs off exponentially, up to a day or the rotation interval. Urgent rotations retry within a minute.
     fn delay_next_attempt(&mut self, view: &View<'_>) {
         let minutes = if self.record.is_urgent() { 1 } else { (30_u64 << self.record.attempts.min(6)).min(24 * 60) };
         self.record.retry_at =
             view.time.plus(Duration::from_millis(self.record.schedule.every_ms.min(minutes * 60_000)));
     }
 
-    fn retire(&mut self, view: &mut View<'_>, is_chosen: impl Fn(&RotatedUser) -> bool) -> Verdict<()> {
+    /// Retires the matching users and destroys their versions. Rejects the command if any of them is still served.
+    fn retire(&mut self, view: &mut View<'_>, should_retire: impl Fn(&RotatedUser) -> bool) -> Verdict<()> {
         let first = self.read_first(view)?;
-        for user in self.record.users.iter_mut().filter(|user| is_chosen(user)) {
+        for user in self.record.users.iter_mut().filter(|user| should_retire(user)) {
             if user.is_served(&first) {
                 return reject(Reason::UserStillServed);
             }
+
             user.state = UserState::Retired;
             for (&secret, version) in self.record.secrets.iter().zip(user.versions.drain(..)) {
                 let at = SecretRef { secret, ..self.first };
@@ -301,6 +330,7 @@ impl Group {
                 }
             }
         }
+
         self.record.users.retain(|user| user.state != UserState::Retired || user.name != ORIGINAL_USER);
         Ok(())
     }
@@ -312,51 +342,57 @@ impl Group {
         if self.record.unmanaged.extract_if(.., |user| user == name).count() == 0 {
             return reject(Reason::NoRotatedUser);
         }
+
+        // An unmanaged user may belong to another group of this account.
         for (store, secret) in view.state.list_rotators() {
             let is_in_account = view.state.store(store)?.is_some_and(|store| store.account == self.first.account);
-            let is_using = |other: RotatorRecord| {
-                let is_unmanaged = other.unmanaged.iter().any(|user| user == name);
-                other.users.iter().any(|user| {
-                    user.state != UserState::Retired
-                        && (user.name == name || is_unmanaged && user.name == ORIGINAL_USER)
-                })
-            };
-            if is_in_account && secret != self.first.secret && view.state.rotator(store, secret)?.is_some_and(is_using)
+            if is_in_account
+                && secret != self.first.secret
+                && let Some(other) = view.state.rotator(store, secret)?
+                && may_use_user(&other, name)
             {
                 return reject(Reason::UserOfOtherGroup);
             }
         }
-        self.record.users.push(make_user(view, name, UserState::Retired, Vec::new()));
+
+        self.record.users.push(new_user(view, name, UserState::Retired, Vec::new()));
         // Any unmanaged user may be the one in the original value.
         self.retire(view, |user| user.name == ORIGINAL_USER)
     }
 
+    /// Reconciles the record with the users that the rotator found in the database.
     fn note_survey(&mut self, view: &View<'_>, survey: &UserSurvey) -> Verdict<()> {
         let first = self.read_first(view)?;
         let generation = view.state.generation();
+
         let mut needs_repair = false;
         for user in self.record.users.iter_mut().filter(|user| user.state == UserState::Issued) {
-            // Nobody can check whether the original user has survived the history that a restore has lost.
+            // After a restore, there is no way to check whether the original user was revoked in the lost history.
             user.is_missing = if user.name == ORIGINAL_USER {
                 user.is_missing || user.generation != generation
             } else {
                 survey.missing.contains(&user.name)
             };
+
             if user.generation != generation && !survey.missing.contains(&user.name) {
                 user.lost_holders = Some(LostHolders { node: None, at: view.time });
             }
             user.generation = generation;
-            user.old_since = user.old_since.or(Some(view.time)).filter(|_| user.is_old(&first));
+            user.old_since = if user.is_old(&first) { user.old_since.or(Some(view.time)) } else { None };
             user.has_sessions = user.is_old(&first) && survey.connected.contains(&user.name);
             needs_repair |= user.is_missing && user.is_served(&first);
         }
+
         if needs_repair && !self.record.is_urgent() {
-            (self.record.requested, self.record.retry_at) = (Some(Urgency::Repair), view.time);
+            self.record.requested = Some(Urgency::Repair);
+            self.record.retry_at = view.time;
         }
+
+        // A revoked user that has reappeared must be revoked again. Other unknown users are unmanaged.
         self.record.unmanaged.clear();
         for name in &survey.unknown {
             if self.record.revoked.extract_if(.., |user| user == name).count() > 0 {
-                self.record.users.push(make_user(view, name, UserState::Retired, Vec::new()));
+                self.record.users.push(new_user(view, name, UserState::Retired, Vec::new()));
             } else if !self.is_tracked(name) {
                 self.record.unmanaged.push(name.clone());
             }

@@ -47,7 +47,8 @@ impl SecretRef {
 /// Creates secrets, each with its reminder.
 pub(crate) fn create_with_reminders(
     view: &mut View<'_>,
-    (account, store): (AccountId, StoreId),
+    account: AccountId,
+    store: StoreId,
     items: &[NewSecret],
     new_dek: Option<&NewDek>,
     reminders: &[Reminder],
@@ -56,6 +57,7 @@ pub(crate) fn create_with_reminders(
         return reject(Reason::ReminderCount { reminders: reminders.len(), secrets: items.len() });
     }
     reminders.iter().try_for_each(|reminder| reminders::check_interval(reminder.rotate_every_ms))?;
+
     let reply = create(view, account, store, items, new_dek)?;
     for (item, reminder) in items.iter().zip(reminders) {
         let at = SecretRef { account, store, secret: item.id };
@@ -75,6 +77,7 @@ pub(crate) fn create(
     view.store(account, store)?;
     check_count(items.len())?;
     reserve_quota(view, account, items.len())?;
+
     deks::install_if_new(view, account, new_dek)?;
     Ok(ReplyBody::SecretsCreated { secrets: insert_all(view, account, store, items)? })
 }
@@ -95,14 +98,14 @@ fn insert_all(
     items.iter().map(|item| Ok((item.id, insert(view, account, store, item)?))).collect()
 }
 
-/// Counts new secrets, if the account's quota has room for them.
-pub(crate) fn reserve_quota(view: &mut View<'_>, account: AccountId, more: usize) -> Verdict<()> {
+/// Counts new secrets against the account's quota, or rejects them if they exceed it.
+pub(crate) fn reserve_quota(view: &mut View<'_>, account: AccountId, added: usize) -> Verdict<()> {
     let mut usage = view.usage(account)?;
     let quota = view.state.quota(account)?;
-    if usage.secrets as usize + more > quota.secrets as usize && !mutation::is_on(Mutation::QuotaIgnored) {
+    if usage.secrets as usize + added > quota.secrets as usize && !mutation::is_on(Mutation::QuotaIgnored) {
         return reject(Reason::SecretQuotaReached { count: usage.secrets, max: quota.secrets });
     }
-    usage.secrets += more as u32;
+    usage.secrets += added as u32;
     view.put(key::Usage { account }, &usage);
     Ok(())
 }
@@ -119,6 +122,7 @@ pub(crate) fn insert(view: &mut View<'_>, account: AccountId, store: StoreId, it
     if view.has(at.key()) || view.has(key::Deleted { store, secret: item.id }) {
         return reject(Reason::SecretIdTaken { secret: item.id });
     }
+
     store_value(view, at, &item.value)?;
     let version = Version::new(1);
     let record = SecretRecord {
@@ -136,6 +140,7 @@ pub(crate) fn insert(view: &mut View<'_>, account: AccountId, store: StoreId, it
         candidate: None,
         deleting: false,
     };
+
     view.put(at.key(), &record);
     view.put(by_name, &item.id);
     variables::mark_if_declared(view, item);
@@ -150,11 +155,13 @@ fn store_value(view: &mut View<'_>, at: SecretRef, value: &SealedInput) -> Verdi
     if length > max {
         return reject(Reason::ValueTooLarge { bytes: length, max });
     }
+
     deks::count_use(view, at.account, at.store, value)?;
     let key = key::Value { secret: at.secret, value: value.value_id };
     if view.has(key.clone()) {
         return reject(Reason::ValueIdTaken { value: value.value_id });
     }
+
     let record =
         ValueRecord { secret: at.secret, dek: value.dek, domain: value.domain.clone(), sealed: value.sealed.clone() };
     view.put(key, &record);
@@ -208,11 +215,11 @@ fn check_replaced_version(
     }
 }
 
-/// Gives secrets new values and creates others. Each follows the rules of its own command, and one rejection discards
-/// them all.
+/// Updates and creates secrets atomically. Each item follows the same rules as a single write.
 pub(crate) fn set_values(
     view: &mut View<'_>,
-    (account, store): (AccountId, StoreId),
+    account: AccountId,
+    store: StoreId,
     values: &[NewValue],
     create: &[NewSecret],
     new_dek: Option<&NewDek>,
@@ -220,14 +227,18 @@ pub(crate) fn set_values(
 ) -> Verdict<ReplyBody> {
     view.store(account, store)?;
     check_count(values.len() + create.len())?;
+
     let has_own_plan = plan.is_some();
     let plan = rollouts::choose_plan(view, store, plan)?;
-    let repeated = rollouts::find_repeated(view, (account, store), values, plan.as_ref())?;
+    let repeated = rollouts::find_repeated(view, account, store, values, plan.as_ref())?;
+
     // An account that is over its quota may still change the secrets that it has.
     if !create.is_empty() {
         reserve_quota(view, account, create.len())?;
     }
     deks::install_if_new(view, account, new_dek)?;
+
+    // Update the existing secrets. An unchanged value gets no new version.
     let mut seen = BTreeSet::new();
     let mut versions = Vec::with_capacity(values.len());
     let mut staged = Vec::new();
@@ -238,45 +249,61 @@ pub(crate) fn set_values(
         if !seen.insert(new.secret) {
             return reject(Reason::SecretNamedTwice { secret: record.name.clone() });
         }
+
         let edits = SecretEdit::from_fields(new.scopes, new.comment.as_ref());
-        let version = if let Some(same) = new.same_as.filter(|same| *same == record.current || repeated.is_some()) {
-            variables::check_declaration(view, new.secret, &record.name)?;
-            // A repeated write replaces nothing, so it may still expect the version that its first run has seen.
-            if repeated.is_none() || new.expect != Some(record.current) {
-                check_replaced_version(view, at, &record, new.expect)?;
-            }
-            // Edges that serve another value must return to this one.
-            if repeated.is_none() && rollouts::overtake(view, at, RolloutEnd::Replaced)? {
-                end_candidate(view, at, record, false)?;
-            }
+        let version = if let Some(same) = new.same_as
+            && (same == record.current || repeated.is_some())
+        {
+            keep_value(view, at, record, new.expect, repeated.is_some())?;
             edits::edit(view, at, &edits)?;
             same
         } else {
             let is_staged = plan.is_some() && (has_own_plan || !view.state.is_plan_exempt(new.secret));
-            let version = set_value(
-                view,
-                at,
-                &new.value,
-                new.expect,
-                if is_staged { Stage::Candidate } else { Stage::Current },
-                &edits,
-            )?;
-            staged.extend(is_staged.then_some((new.secret, version)));
+            let stage = if is_staged { Stage::Candidate } else { Stage::Current };
+            let version = set_value(view, at, &new.value, new.expect, stage, &edits)?;
+            if is_staged {
+                staged.push((new.secret, version));
+            }
             modified = true;
             version
         };
         versions.push((new.secret, version));
     }
+
+    // Create the new secrets, then start one rollout for all staged values.
     let created = insert_all(view, account, store, create)?;
     let rollout = match (repeated, plan) {
         (Some(running), _) => running,
-        (None, Some(plan)) if !staged.is_empty() => rollouts::start(view, (account, store), staged, plan)?,
+        (None, Some(plan)) if !staged.is_empty() => rollouts::start(view, account, store, staged, plan)?,
         _ => return Ok(ReplyBody::ValuesSet { values: versions, created, modified }),
     };
     Ok(ReplyBody::RolloutStarted { rollout, values: versions, created, modified })
 }
 
-/// Does the same as [`set_value`], but a value that is to become current follows the store's default plan.
+/// Handles a write of a value that the secret already has. `is_repeated` is set if the command repeats the write that
+/// started a running rollout.
+fn keep_value(
+    view: &mut View<'_>,
+    at: SecretRef,
+    record: SecretRecord,
+    expect: Option<Version>,
+    is_repeated: bool,
+) -> Verdict<()> {
+    variables::check_declaration(view, at.secret, &record.name)?;
+
+    // A repeated write replaces nothing, so it may still expect the version that its first run saw.
+    if !is_repeated || expect != Some(record.current) {
+        check_replaced_version(view, at, &record, expect)?;
+    }
+
+    // Edges that serve a candidate must return to the current value.
+    if !is_repeated && rollouts::preempt(view, at, RolloutEnd::Replaced)? {
+        end_candidate(view, at, record, false)?;
+    }
+    Ok(())
+}
+
+/// Like [`set_value`], but a value that is to become current follows the store's default plan.
 pub(crate) fn set_value_by_default_plan(
     view: &mut View<'_>,
     at: SecretRef,
@@ -285,14 +312,18 @@ pub(crate) fn set_value_by_default_plan(
     stage: Stage,
     edits: &[SecretEdit],
 ) -> Verdict<ReplyBody> {
-    let Some(plan) = rollouts::choose_plan(view, at.store, None)?
-        .filter(|_| stage == Stage::Current && !view.state.is_plan_exempt(at.secret))
-    else {
-        return Ok(ReplyBody::ValueSet { version: set_value(view, at, value, expect, stage, edits)? });
-    };
-    let values = vec![(at.secret, set_value(view, at, value, expect, Stage::Candidate, edits)?)];
-    let rollout = rollouts::start(view, (at.account, at.store), values.clone(), plan)?;
-    Ok(ReplyBody::RolloutStarted { rollout, values, created: Vec::new(), modified: true })
+    if let Some(plan) = rollouts::choose_plan(view, at.store, None)?
+        && stage == Stage::Current
+        && !view.state.is_plan_exempt(at.secret)
+    {
+        let version = set_value(view, at, value, expect, Stage::Candidate, edits)?;
+        let values = vec![(at.secret, version)];
+        let rollout = rollouts::start(view, at.account, at.store, values.clone(), plan)?;
+        return Ok(ReplyBody::RolloutStarted { rollout, values, created: Vec::new(), modified: true });
+    }
+
+    let version = set_value(view, at, value, expect, stage, edits)?;
+    Ok(ReplyBody::ValueSet { version })
 }
 
 /// Adds a version, and returns its number.
@@ -307,16 +338,22 @@ pub(crate) fn set_value(
     let mut record = find_secret(view, at)?;
     variables::check_declaration(view, at.secret, &record.name)?;
     check_replaced_version(view, at, &record, expect)?;
+
+    // A new value ends the secret's running rollout.
     let replaced = record.candidate;
-    if replaced.is_some() && rollouts::overtake(view, at, RolloutEnd::Replaced)? {
+    if replaced.is_some() && rollouts::preempt(view, at, RolloutEnd::Replaced)? {
         drop_candidate(view, at, &mut record)?;
     }
+
     edits::apply_edits(view, at, &mut record, edits)?;
     record.modified = view.time;
     store_value(view, at, value)?;
+
+    // Append the version, and point to it.
     let version = record.newest.next().ok_or(Halt::Broken { what: "a version number overflowed" })?;
     record.newest = version;
     record.versions.push(VersionEntry { version, value_id: value.value_id, created: view.time });
+
     match stage {
         Stage::Current => set_current(&mut record, version),
         Stage::Candidate => {
@@ -324,6 +361,7 @@ pub(crate) fn set_value(
             record.candidate = Some(version);
         }
     }
+
     prune_versions(view, at, &mut record, replaced)?;
     authors::note_newest(view, at.secret, &record)?;
     view.put(at.key(), &record);
@@ -331,14 +369,15 @@ pub(crate) fn set_value(
     Ok(version)
 }
 
-/// Drops the candidate, if there is one. If it was never live, its value may have been staged by mistake. So it is
-/// hidden or deleted, because it could still be read by its version number.
+/// Drops the candidate, if there is one. A candidate that was never live may have been staged by mistake, so it is
+/// hidden or deleted to prevent reads by version number.
 pub(crate) fn drop_candidate(view: &mut View<'_>, at: SecretRef, record: &mut SecretRecord) -> Result<(), Halt> {
     let Some(staged) = record.candidate.take() else { return Ok(()) };
     let was_live = staged == record.current || record.previous == Some(staged);
     if !view.supports(Feature::CandidateCleanup)? || was_live || dropped::retain(view, at, staged)? {
         return Ok(());
     }
+
     if let Some(entry) = record.version(staged) {
         view.delete(key::Value { secret: at.secret, value: entry.value_id });
     }
@@ -358,6 +397,7 @@ pub(crate) fn end_candidate(
     } else if let Some(candidate) = record.candidate.take() {
         set_current(&mut record, candidate);
     }
+
     record.modified = view.time;
     view.put(at.key(), &record);
     reminders::update_due_time(view, at, &record)?;
@@ -369,8 +409,8 @@ fn set_current(record: &mut SecretRecord, version: Version) {
     record.current = version;
 }
 
-/// While there are too many versions, drops the oldest one that no pointer and no version of a worker names. Dropped
-/// candidates have a limit of their own, so that they and the versions that were live do not push each other out.
+/// Deletes the oldest versions beyond the limit, except those that a pointer or a worker version refers to. Dropped
+/// candidates have a separate limit, so that they and formerly live versions do not evict each other.
 fn prune_versions(
     view: &mut View<'_>,
     at: SecretRef,
@@ -380,17 +420,19 @@ fn prune_versions(
     if record.versions.len() <= VERSIONS_MAX.min(DROPPED_MAX) {
         return Ok(());
     }
+
     let mut needed = view.state.values_needed_by_worker(at.account, at.secret)?;
     needed.extend([Some(record.current), record.previous, record.candidate].into_iter().flatten());
     let all = Prefix::dropped(at.secret);
     let mut dropped: BTreeSet<Version> = view.state.keys_of::<key::Dropped>(&all).map(|key| key.version).collect();
     // This command may have dropped the candidate that its value replaces.
     dropped.extend(replaced.filter(|version| view.has(key::Dropped { secret: at.secret, version: *version })));
+
     for (is_dropped, max) in [(true, DROPPED_MAX), (false, VERSIONS_MAX)] {
-        let counts = |entry: &VersionEntry| dropped.contains(&entry.version) == is_dropped;
-        let excess = record.versions.iter().filter(|entry| counts(entry)).count().saturating_sub(max);
+        let is_counted = |entry: &VersionEntry| dropped.contains(&entry.version) == is_dropped;
+        let excess = record.versions.iter().filter(|entry| is_counted(entry)).count().saturating_sub(max);
         for oldest in
-            record.versions.extract_if(.., |entry| counts(entry) && !needed.contains(&entry.version)).take(excess)
+            record.versions.extract_if(.., |entry| is_counted(entry) && !needed.contains(&entry.version)).take(excess)
         {
             view.delete(key::Value { secret: at.secret, value: oldest.value_id });
         }
@@ -406,16 +448,19 @@ pub(crate) fn move_pointer(
 ) -> Verdict<ReplyBody> {
     let mut record = find_secret(view, at)?;
     check_expected_version(&record, expect)?;
+
+    // Any pointer move ends the secret's running rollout.
     let end = match to {
         PointerMove::Promote => RolloutEnd::Promoted { note: String::new() },
         PointerMove::Rollback { to } if record.candidate == Some(to) => RolloutEnd::Promoted { note: String::new() },
         PointerMove::Rollback { .. } | PointerMove::Revert => RolloutEnd::RolledBack,
         PointerMove::DropCandidate => RolloutEnd::Aborted { note: String::new() },
     };
-    let had_rollout = rollouts::overtake(view, at, end.clone())?;
+    let had_rollout = rollouts::preempt(view, at, end.clone())?;
     if had_rollout && end == RolloutEnd::RolledBack {
         drop_candidate(view, at, &mut record)?;
     }
+
     match to {
         PointerMove::Rollback { to } => {
             if record.version(to).is_none() {
@@ -433,7 +478,7 @@ pub(crate) fn move_pointer(
             Some(candidate) => set_current(&mut record, candidate),
             None => return reject(Reason::NothingToPromote { secret: record.name.clone() }),
         },
-        // The last write is undone already. One more step would give all edges a value that was replaced before it.
+        // Ending the rollout has already undone the last write. Moving the pointer too would undo two writes.
         PointerMove::Revert if had_rollout => {}
         PointerMove::Revert => match record.previous {
             Some(previous) => set_current(&mut record, previous),
@@ -446,6 +491,7 @@ pub(crate) fn move_pointer(
             drop_candidate(view, at, &mut record)?;
         }
     }
+
     let moved =
         ReplyBody::PointersMoved { current: record.current, previous: record.previous, candidate: record.candidate };
     if view.read(at.key())?.as_ref() != Some(&record) {
@@ -469,6 +515,7 @@ pub(crate) fn reseal(
     else {
         return reject(Reason::ResealedVersionGone { version, secret: record.name });
     };
+
     entry.value_id = value.value_id;
     store_value(view, at, value)?;
     view.delete(key::Value { secret: at.secret, value: replaces });

@@ -7,7 +7,8 @@
 //! **Invariants**
 //! 1. A command that was stamped before a reset does not move log time after it: each stamp carries the number of
 //!    resets.
-//! 2. No revoked credential returns. Revocations do not depend on time, and a rolled token's grace period never grows.
+//! 2. Revoked credentials stay revoked: revocations do not depend on time, and a rolled token's grace period never
+//!    grows.
 
 use types::{Generation, Position, Revision, TokenId, UnixMillis};
 
@@ -25,7 +26,7 @@ use crate::{
     record::{SecretRecord, TimeResetRecord},
 };
 
-/// A stamp has the number of resets above this bit. The milliseconds below it last until the year 10889.
+/// A stamp holds the number of resets in its high bits. The 48 bits of milliseconds last until the year 10889.
 const RESETS_SHIFT: u32 = 48;
 
 impl State {
@@ -34,7 +35,7 @@ impl State {
         Ok(self.time_reset()?.map_or(0, |reset| reset.count))
     }
 
-    /// Makes a command's stamp from a time that was determined after this many resets.
+    /// Builds a command's stamp from a time and the number of resets that preceded it.
     pub const fn make_stamp(resets: u16, time: UnixMillis) -> UnixMillis {
         UnixMillis::new((resets as u64) << RESETS_SHIFT | time.get())
     }
@@ -46,27 +47,35 @@ impl State {
 }
 
 impl Propagated {
-    /// Returns the position since which log time has only moved forward. A restore or a reset voids the times signed
-    /// for earlier ones.
+    /// Returns the position since which log time has only moved forward. A restore or a reset invalidates the signed
+    /// timestamps of earlier positions.
     pub fn time_base(&self) -> Position {
-        let restored =
-            (self.generation() > Generation::new(1)).then(|| Position::new(self.generation(), Revision::default()));
-        restored.max(self.time_reset().ok().flatten().map(|reset| reset.position)).unwrap_or_default()
+        let restored = if self.generation() > Generation::new(1) {
+            Some(Position::new(self.generation(), Revision::default()))
+        } else {
+            None
+        };
+        let reset = self.time_reset().ok().flatten().map(|reset| reset.position);
+        restored.max(reset).unwrap_or_default()
     }
 }
 
-/// The view already has the corrected time.
+/// Starts a reset. `view.time` is already the corrected time.
 pub(crate) fn reset(view: &mut View<'_>, caller: &Identity) -> Verdict<ReplyBody> {
     let state = view.state;
     let to = view.time;
     let last = view.read(key::TimeReset)?;
     let from = state.last_time().max(to);
+
+    // A rolled token whose grace period is over must not authorize the reset.
     if let Identity::Operator(operator) = caller
         && view.has(key::TokenRolled { token: operator.token.token_id })
         && operator.token.expires <= Some(from)
     {
         return reject(Reason::TokenExpired { token: operator.token.token_id });
     }
+
+    // Remove all sessions and read tokens, and the logins that are dated in the future.
     for session in state.keys_of::<key::Session>(&Prefix::keyspace(Keyspace::Session)) {
         sessions::remove(view, session.hash)?;
     }
@@ -75,14 +84,17 @@ pub(crate) fn reset(view: &mut View<'_>, caller: &Identity) -> Verdict<ReplyBody
             logins::remove(view, token)?;
         }
     }
-    state.keys(&Prefix::keyspace(Keyspace::ReadToken)).for_each(|token| view.delete(token));
+    for token in state.keys(&Prefix::keyspace(Keyspace::ReadToken)) {
+        view.delete(token);
+    }
+
     // A data key dated in the future would never be replaced for its age.
     deks::begin_era(view)?;
-    let (count, peak) = last.map_or((1, from), |last| (last.count.saturating_add(1), last.peak.max(from)));
-    correct_records(
-        view,
-        TimeResetRecord { count, position: view.next_position()?, from, to, peak, is_complete: false },
-    )
+
+    let count = last.map_or(1, |last| last.count.saturating_add(1));
+    let peak = last.map_or(from, |last| last.peak.max(from));
+    let position = view.next_position()?;
+    correct_records(view, TimeResetRecord { count, position, from, to, peak, is_complete: false })
 }
 
 pub(crate) fn continue_reset(view: &mut View<'_>) -> Verdict<ReplyBody> {
@@ -97,54 +109,76 @@ fn correct_records(view: &mut View<'_>, reset: TimeResetRecord) -> Verdict<Reply
     let fix = Correction { reset, now: view.time };
     let mut batch = Batch { view, records: 0, bytes: 0 };
 
-    batch.correct_tokens::<key::OperatorToken>(Keyspace::OperatorToken, fix, |it| {
-        (it.token_id, &mut it.created, it.expires.as_mut())
+    batch.correct_tokens::<key::OperatorToken>(Keyspace::OperatorToken, fix, |record| TokenTimes {
+        token: record.token_id,
+        created: &mut record.created,
+        expires: record.expires.as_mut(),
     })?;
-    batch.correct_tokens::<key::JoinToken>(Keyspace::JoinToken, fix, |it| {
-        (it.token_id, &mut it.created, Some(&mut it.expires))
+    batch.correct_tokens::<key::JoinToken>(Keyspace::JoinToken, fix, |record| TokenTimes {
+        token: record.token_id,
+        created: &mut record.created,
+        expires: Some(&mut record.expires),
     })?;
-    batch.correct_tokens::<key::ConsumerToken>(Keyspace::ConsumerToken, fix, |it| {
-        (it.token_id, &mut it.created, it.expires.as_mut())
+    batch.correct_tokens::<key::ConsumerToken>(Keyspace::ConsumerToken, fix, |record| TokenTimes {
+        token: record.token_id,
+        created: &mut record.created,
+        expires: record.expires.as_mut(),
     })?;
     batch.edit::<key::ReadGrant>(Keyspace::ReadGrant, |grant| {
-        grant.expires.iter_mut().filter(|_| grant.created > fix.now).for_each(|end| fix.shift(end));
+        if grant.created > fix.now
+            && let Some(expires) = &mut grant.expires
+        {
+            fix.shift(expires);
+        }
         fix.clamp([&mut grant.created]);
     })?;
     batch.edit::<key::Trust>(Keyspace::Trust, |trust| {
-        if let Some(former) = trust.former.last_mut().filter(|_| trust.since > fix.now) {
-            former.drop_by.iter_mut().chain([&mut former.keep_until]).for_each(|end| fix.shift(end));
+        if trust.since > fix.now
+            && let Some(former) = trust.former.last_mut()
+        {
+            if let Some(drop_by) = &mut former.drop_by {
+                fix.shift(drop_by);
+            }
+            fix.shift(&mut former.keep_until);
         }
         fix.clamp([&mut trust.since]);
     })?;
-    batch.edit::<key::RuleLogins>(Keyspace::RuleLogins, |it| fix.clamp([&mut it.minute_began]))?;
-    batch.edit::<key::KekEpoch>(Keyspace::KekEpoch, |it| fix.clamp([&mut it.created]))?;
-    batch.edit::<key::KekRotation>(Keyspace::KekRotation, |it| fix.clamp([&mut it.began]))?;
-    batch.edit::<key::ReplacedKeys>(Keyspace::ReplacedKeys, |it| {
-        fix.clamp(it.old_key_seen.iter_mut().chain([&mut it.at]))
+
+    // The remaining records only need their future timestamps clamped.
+    batch.edit::<key::RuleLogins>(Keyspace::RuleLogins, |record| fix.clamp([&mut record.minute_began]))?;
+    batch.edit::<key::KekEpoch>(Keyspace::KekEpoch, |record| fix.clamp([&mut record.created]))?;
+    batch.edit::<key::KekRotation>(Keyspace::KekRotation, |record| fix.clamp([&mut record.began]))?;
+    batch.edit::<key::ReplacedKeys>(Keyspace::ReplacedKeys, |record| {
+        fix.clamp(record.old_key_seen.iter_mut().chain([&mut record.at]))
     })?;
-    batch.edit::<key::Reseal>(Keyspace::Reseal, |it| fix.clamp(it.ended.iter_mut().chain([&mut it.began])))?;
+    batch.edit::<key::Reseal>(Keyspace::Reseal, |record| {
+        fix.clamp(record.ended.iter_mut().chain([&mut record.began]))
+    })?;
+    batch.edit::<key::Departures>(Keyspace::Departures, |record| {
+        fix.clamp(record.replaced.iter_mut().chain([&mut record.first]))
+    })?;
+    batch.edit::<key::LastRevoked>(Keyspace::LastRevoked, |record| fix.clamp([&mut record.until]))?;
+    batch.edit::<key::LastBackup>(Keyspace::LastBackup, |record| fix.clamp([&mut record.saved]))?;
+    batch.edit::<key::Rollout>(Keyspace::Rollout, |record| fix.clamp([&mut record.began, &mut record.stage_began]))?;
+    batch.edit::<key::WorkerServing>(Keyspace::WorkerServing, |record| {
+        fix.clamp(record.replaced.iter_mut().map(|version| &mut version.since))
+    })?;
+    batch.edit::<key::Rotator>(Keyspace::Rotator, |record| {
+        for user in &mut record.users {
+            fix.clamp(&mut user.old_since);
+            fix.clamp(user.lost_holders.iter_mut().map(|lost| &mut lost.at));
+            fix.clamp([&mut user.created]);
+        }
+        fix.clamp([&mut record.retry_at]);
+    })?;
+    batch.edit::<key::Node>(Keyspace::Node, |record| {
+        fix.clamp(record.revoked.iter_mut().chain([&mut record.created]))
+    })?;
+    batch.edit::<key::FormerNode>(Keyspace::FormerNode, |record| fix.clamp(&mut record.node.revoked))?;
     batch
-        .edit::<key::Departures>(Keyspace::Departures, |it| fix.clamp(it.replaced.iter_mut().chain([&mut it.first])))?;
-    batch.edit::<key::LastRevoked>(Keyspace::LastRevoked, |it| fix.clamp([&mut it.until]))?;
-    batch.edit::<key::LastBackup>(Keyspace::LastBackup, |it| fix.clamp([&mut it.saved]))?;
-    batch.edit::<key::Rollout>(Keyspace::Rollout, |it| fix.clamp([&mut it.began, &mut it.stage_began]))?;
-    batch.edit::<key::WorkerServing>(Keyspace::WorkerServing, |it| {
-        fix.clamp(it.replaced.iter_mut().map(|version| &mut version.since))
-    })?;
-    batch.edit::<key::Rotator>(Keyspace::Rotator, |it| {
-        let of_users = it.users.iter_mut().flat_map(|user| {
-            user.old_since
-                .iter_mut()
-                .chain(user.lost_holders.iter_mut().map(|lost| &mut lost.at))
-                .chain([&mut user.created])
-        });
-        fix.clamp(of_users.chain([&mut it.retry_at]))
-    })?;
-    batch.edit::<key::Node>(Keyspace::Node, |it| fix.clamp(it.revoked.iter_mut().chain([&mut it.created])))?;
-    batch.edit::<key::FormerNode>(Keyspace::FormerNode, |it| fix.clamp(&mut it.node.revoked))?;
-    batch.edit::<key::Origin>(Keyspace::Origin, |it| fix.clamp(it.domains.iter_mut().map(|(_, since)| since)))?;
-    batch.edit::<key::Deleted>(Keyspace::Deleted, |it| fix.clamp_secret(&mut it.secret))?;
-    batch.edit::<key::Secret>(Keyspace::Secret, |it| fix.clamp_secret(it))?;
+        .edit::<key::Origin>(Keyspace::Origin, |record| fix.clamp(record.domains.iter_mut().map(|(_, since)| since)))?;
+    batch.edit::<key::Deleted>(Keyspace::Deleted, |record| fix.clamp_secret(&mut record.secret))?;
+    batch.edit::<key::Secret>(Keyspace::Secret, |record| fix.clamp_secret(record))?;
 
     let is_complete = !batch.is_full();
     view.put(key::TimeReset, &TimeResetRecord { is_complete, ..reset });
@@ -158,30 +192,32 @@ struct Correction {
 }
 
 impl Correction {
-    /// Dates future events at the reset.
+    /// Replaces future timestamps with the time of the reset.
     fn clamp<'a>(self, times: impl IntoIterator<Item = &'a mut UnixMillis>) {
-        times.into_iter().filter(|time| **time > self.now).for_each(|time| *time = self.reset.to);
+        for time in times {
+            if *time > self.now {
+                *time = self.reset.to;
+            }
+        }
     }
 
     fn clamp_secret(self, secret: &mut SecretRecord) {
-        self.clamp(
-            secret
-                .versions
-                .iter_mut()
-                .map(|version| &mut version.created)
-                .chain([&mut secret.created, &mut secret.modified]),
-        );
+        self.clamp(secret.versions.iter_mut().map(|version| &mut version.created));
+        self.clamp([&mut secret.created, &mut secret.modified]);
     }
 
-    /// Moves a deadline so that it keeps the time that it had left.
+    /// Moves a deadline back, preserving its remaining duration.
     fn shift(self, deadline: &mut UnixMillis) {
         let left = deadline.since(self.reset.from);
         *deadline = self.reset.to.plus(left).min(*deadline);
     }
 }
 
-/// A token's id, creation time and expiry.
-type TokenTimes<'a> = (TokenId, &'a mut UnixMillis, Option<&'a mut UnixMillis>);
+struct TokenTimes<'a> {
+    token: TokenId,
+    created: &'a mut UnixMillis,
+    expires: Option<&'a mut UnixMillis>,
+}
 
 /// The corrections of one command.
 struct Batch<'a, 'b> {
@@ -195,21 +231,24 @@ impl Batch<'_, '_> {
         self.records >= CHANGES_MAX / 2 || self.bytes >= CHANGE_SET_BYTES_MAX / 2
     }
 
-    /// A token that only the wrong time had expired works again, unless it was rolled.
+    /// A token that expired only because of the wrong time becomes valid again, unless it was rolled.
     fn correct_tokens<K: RecordKey>(
         &mut self,
         space: Keyspace,
         fix: Correction,
-        open: fn(&mut K::Record) -> TokenTimes<'_>,
+        times_of: fn(&mut K::Record) -> TokenTimes<'_>,
     ) -> Result<(), Halt> {
         self.edit_with_view::<K>(space, |view, record| {
-            let (token, created, expires) = open(record);
+            let TokenTimes { token, created, expires } = times_of(record);
             let rolled = view.read(key::TokenRolled { token })?;
             if let Some(expires) = expires {
                 let is_grace_over = rolled.is_some_and(|rolled| rolled < fix.reset.to) && *expires <= fix.reset.from;
-                if is_grace_over || rolled > Some(fix.now) || fix.now < *created && *created < *expires {
+                let is_created_in_future = fix.now < *created && *created < *expires;
+                if is_grace_over || rolled > Some(fix.now) || is_created_in_future {
                     fix.shift(expires);
-                    rolled.inspect(|_| view.put(key::TokenRolled { token }, &fix.reset.to));
+                    if rolled.is_some() {
+                        view.put(key::TokenRolled { token }, &fix.reset.to);
+                    }
                 }
             }
             fix.clamp([created]);
@@ -234,12 +273,14 @@ impl Batch<'_, '_> {
             if self.is_full() {
                 break;
             }
+
             let Some(mut record) = self.view.read(key.clone())? else { continue };
             let before = record.to_stored();
             change(self.view, &mut record)?;
             if record.to_stored() != before {
                 self.view.put(key, &record);
-                (self.records, self.bytes) = (self.records + 1, self.bytes + before.len());
+                self.records += 1;
+                self.bytes += before.len();
             }
         }
         Ok(())

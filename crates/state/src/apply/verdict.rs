@@ -1,11 +1,11 @@
-//! The ways in which a handler ends: with a result, with a rejection for the caller, or with a halt of this node.
+//! The outcomes of a handler: a result, a rejection for the caller, or a halt of this node.
 
 use types::{FeatureLevel, LogIndex};
 
 use crate::{RecordError, Rejection};
 
-/// The reason why this node cannot continue. It must stop before it applies the command, and must neither answer
-/// callers nor serve its state as the newest one.
+/// Why this node cannot continue. It must stop without applying the command, and must neither respond to callers nor
+/// serve its state as up to date.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Halt {
     #[error("applying index {index}: index {applied} was already applied; the log does not match the state")]
@@ -45,7 +45,7 @@ impl<T: Into<Halt>> From<T> for Stop {
     }
 }
 
-/// Ends a handler with a rejection, which is usually just a [`Reason`](crate::Reason).
+/// Returns a rejection, which is usually just a [`Reason`](crate::Reason).
 pub(crate) fn reject<T>(rejection: impl Into<Rejection>) -> Verdict<T> {
     Err(Stop::Rejected(rejection.into()))
 }

@@ -1,5 +1,4 @@
-//! The state as a command's handler sees it: the state before the command, with everything on top that the handler has
-//! written.
+//! The state as a handler sees it: the state before the command, overlaid with the handler's own writes.
 
 use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 
@@ -23,14 +22,14 @@ use crate::{
     },
 };
 
-/// The written records, by rising key. `None` stands for a deleted one.
+/// Buffered writes in key order. `None` is a deletion.
 pub(crate) type Overlay = BTreeMap<Key, Option<Bytes>>;
 
 pub(crate) struct View<'a> {
     pub(crate) state: &'a State,
     pub(crate) index: LogIndex,
     pub(crate) time: UnixMillis,
-    /// The audit entry lists these, because a command does not show which rollouts it starts or overtakes.
+    /// For the audit entry, because a command does not show which rollouts it starts or preempts.
     pub(crate) rollout_events: Vec<RolloutEvent>,
     pub(crate) modifiers: &'a [Modifier],
     pub(crate) author: Option<&'a PrincipalName>,
@@ -102,7 +101,7 @@ impl<'a> View<'a> {
         self.rollout_events.clear();
     }
 
-    /// The settings. Only the very first command finds a cluster without them.
+    /// Reads the settings, which exist from the bootstrap on.
     pub(crate) fn settings(&self) -> Verdict<SettingsRecord> {
         match self.read(key::Settings)? {
             Some(settings) => Ok(settings),
@@ -146,7 +145,7 @@ impl<'a> View<'a> {
         self.read(key::Authority)?.ok_or(Halt::Broken { what: "the CA record is missing" })
     }
 
-    /// Returns the scopes that count for a secret: its own, or those of its store.
+    /// Returns a secret's effective scopes: its own, or those of its store.
     pub(crate) fn scopes_of(&self, secret: &SecretRecord) -> Result<ScopeSet, Halt> {
         let of_store = self.read(key::StoreScopes { store: secret.store })?;
         Ok(secret.scopes.within(of_store.unwrap_or(ScopeSet::WORKERS)))
@@ -197,12 +196,14 @@ impl<'a> View<'a> {
                 changes.push(Change { key: key.clone(), value: value.clone() });
             }
         }
+
         if changes.is_empty() {
             return Ok(None);
         }
         if changes.len() > CHANGES_MAX {
             return reject(Reason::TooManyChanges { count: changes.len(), max: CHANGES_MAX });
         }
+
         let head = self.state.head();
         let position = self.next_position()?;
         let position = if mutation::is_on(Mutation::RevisionReused) && position.revision.get().is_multiple_of(16) {
@@ -210,6 +211,7 @@ impl<'a> View<'a> {
         } else {
             position
         };
+
         let set = ChangeSet::new(head.chain, position, self.time, head.hash, changes);
         if set.encoded().len() > CHANGE_SET_BYTES_MAX {
             return reject(Reason::ChangesTooLarge { bytes: set.encoded().len(), max: CHANGE_SET_BYTES_MAX });

@@ -8,7 +8,7 @@ pub(super) mod uploads;
 
 use types::{AccountId, PrincipalName, RoutePattern, WorkerName, WorkerVersionId};
 
-use self::deployments::take_identity;
+use self::deployments::delete_identity;
 use super::{Halt, Identity, Verdict, View, reject};
 use crate::{
     Feature, Reason, ReplyBody, WorkerEdit, key,
@@ -62,13 +62,15 @@ pub(crate) fn author(identity: &Identity) -> Verdict<PrincipalName> {
 pub(crate) fn delete(view: &mut View<'_>, at: WorkerRef<'_>) -> Verdict<ReplyBody> {
     let record = at.find(view)?;
     for version in record.running(&at.serving(view, &record)?) {
-        take_identity(view, at, version)?;
+        delete_identity(view, at, version)?;
     }
+
     let versions = view.state.worker_versions(at.account, at.worker)?;
     for (version, _) in &versions {
         view.delete(at.version_key(*version));
     }
     view.delete(at.key());
+
     if view.supports(Feature::WorkerOwnedSecrets)? {
         own_secrets::remove_unused(view, at, &Vec::new(), &versions)?;
         view.delete(at.serving_key());
@@ -77,7 +79,7 @@ pub(crate) fn delete(view: &mut View<'_>, at: WorkerRef<'_>) -> Verdict<ReplyBod
     Ok(ReplyBody::WorkerDeleted)
 }
 
-/// Changes labels, routes of one kind or both, and whether the worker is reached by its name.
+/// Changes a worker's labels, its routes of either kind, and whether it is reachable by name.
 pub(crate) fn configure(view: &mut View<'_>, at: WorkerRef<'_>, change: &WorkerEdit) -> Verdict<ReplyBody> {
     let record = at.find(view)?;
     let serving = at.serving(view, &record)?;
@@ -102,24 +104,33 @@ pub(crate) fn edit(
     if is_too_long(routes) {
         return reject(Reason::TooManyRoutes { max: WORKER_LABELS_MAX });
     }
+
     if let Some(tags) = tags {
         record.tags.clone_from(tags);
     }
     if let Some(routes) = routes {
-        // Since level 8, two spellings of one pattern are the same route.
-        let compares_patterns = view.supports(Feature::NormalizedRoutes)?;
-        let parse = |route: &String| {
-            route.parse::<RoutePattern>().ok().filter(|_| compares_patterns).ok_or_else(|| route.clone())
-        };
-        let wanted: Vec<_> = routes.iter().map(|route| (route, parse(route))).collect();
-        for (other, known) in view.state.workers(at.account)?.into_iter().filter(|(other, _)| other != at.worker) {
-            let known: Vec<_> = known.routes.iter().map(parse).collect();
-            if let Some((taken, _)) = wanted.iter().find(|(_, pattern)| known.contains(pattern)) {
-                return reject(Reason::RouteTaken { route: (*taken).clone(), worker: other });
-            }
-        }
+        check_routes_free(view, at, routes)?;
         record.routes.clone_from(routes);
     }
     view.put(at.key(), &record);
     Ok(ReplyBody::WorkerEdited)
+}
+
+/// Checks that no other worker of the account has any of these routes.
+fn check_routes_free(view: &View<'_>, at: WorkerRef<'_>, routes: &[String]) -> Verdict<()> {
+    // Since level 8, two spellings of one pattern are the same route. Otherwise routes are compared as strings.
+    let compares_patterns = view.supports(Feature::NormalizedRoutes)?;
+    let parse = |route: &String| match route.parse::<RoutePattern>() {
+        Ok(pattern) if compares_patterns => Ok(pattern),
+        _ => Err(route.clone()),
+    };
+
+    let wanted: Vec<_> = routes.iter().map(|route| (route, parse(route))).collect();
+    for (other, record) in view.state.workers(at.account)?.into_iter().filter(|(other, _)| other != at.worker) {
+        let existing: Vec<_> = record.routes.iter().map(parse).collect();
+        if let Some((taken, _)) = wanted.iter().find(|(_, pattern)| existing.contains(pattern)) {
+            return reject(Reason::RouteTaken { route: (*taken).clone(), worker: other });
+        }
+    }
+    Ok(())
 }

@@ -1,5 +1,5 @@
-//! Reads the secrets of a store, or the bindings of an account, by their place in the list. The map counts the records
-//! before that place without reading them, so the last page of a million costs as much as the first.
+//! Offset pagination for a store's secrets and an account's bindings. The map skips records without reading them, so
+//! the last page of a million costs as much as the first.
 
 use types::{AccountId, BindingName, ConsumerRef, SecretId, StoreId};
 
@@ -19,8 +19,7 @@ impl Propagated {
         })
     }
 
-    /// Secrets of a store by name. The first `skip` are left out, and at most `limit` and at most [`PAGE_MAX`] are
-    /// returned.
+    /// Lists a store's secrets by name, starting at offset `skip`. `limit` is capped at [`PAGE_MAX`].
     pub fn secrets_from(
         &self,
         store: StoreId,
@@ -31,6 +30,7 @@ impl Propagated {
         if self.store(store)?.is_none() {
             return Ok(found);
         }
+
         let names = Prefix::secret_names(store);
         for (key, content) in self.scan_skipping(&names, skip).1.take(limit.min(PAGE_MAX)) {
             let secret: SecretId = decode(key, content)?;
@@ -46,8 +46,7 @@ impl Propagated {
         self.scan_skipping(&Prefix::bindings_of_account(account), usize::MAX).0
     }
 
-    /// Bindings of an account by consumer and name. The first `skip` are left out, and at most `limit` and at most
-    /// [`PAGE_MAX`] are returned.
+    /// Lists an account's bindings by consumer and name, starting at offset `skip`. `limit` is capped at [`PAGE_MAX`].
     pub fn bindings_from(
         &self,
         account: AccountId,

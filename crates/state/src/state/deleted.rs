@@ -12,11 +12,11 @@ use crate::{
 /// A deleted store that can be undeleted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeletedStore {
-    /// The store as it was.
+    /// The store at the time of its deletion.
     pub record: DeletedStoreRecord,
     /// How many of its secrets can be undeleted.
     pub secrets: usize,
-    /// None of them can be undeleted from this moment of log time on.
+    /// The log time at which the last secret's undelete window expires.
     pub until: UnixMillis,
 }
 
@@ -41,6 +41,7 @@ impl State {
         if self.store(store)?.is_none() {
             return Ok(Page { items: Vec::new(), next: None });
         }
+
         let all = Prefix::deleted(store);
         page(self.scan_control_after(&all, after), limit, |key, content| match key.decode() {
             Ok(TypedKey::Deleted { secret, .. }) => {
@@ -52,7 +53,7 @@ impl State {
     }
 
     /// The deleted secrets of all accounts and stores that can be undeleted, by store and id. `keep` returns `None` to
-    /// leave a secret out, or something to return with it.
+    /// skip a secret, or extra data to return with it.
     pub fn all_deleted_secrets<T>(
         &self,
         after: Option<&Key>,
@@ -96,6 +97,7 @@ impl State {
                 last = last.max(Some((until, secret.account)));
             }
         }
+
         let Some((until, account)) = last else { return Ok(None) };
         Ok(self.deleted_store_record(account, store)?.map(|record| DeletedStore { record, secrets, until }))
     }
@@ -132,21 +134,24 @@ impl State {
         self.read_control(key::DeletedValue { secret, value })
     }
 
-    /// The reminder of a secret, if it has one.
     pub fn reminder(&self, store: StoreId, secret: SecretId) -> Result<Option<ReminderRecord>, RecordError> {
         self.read_control(key::Reminder { store, secret })
     }
 
-    /// Counts the secrets whose reminders are due, by kind. It looks at `most` reminders and ignores the rest.
-    pub fn overdue(&self, now: UnixMillis, most: usize) -> [(ReminderKind, usize); 2] {
+    /// Counts the due reminders by kind, scanning at most `limit` of them.
+    pub fn overdue(&self, now: UnixMillis, limit: usize) -> [(ReminderKind, usize); 2] {
         let all = Prefix::keyspace(Keyspace::Due);
         let mut counts = ReminderKind::ALL.map(|kind| (kind, 0));
-        for (key, _) in self.scan_control(&all).take(most) {
+        for (key, _) in self.scan_control(&all).take(limit) {
             let Ok(TypedKey::Due { at, kind, .. }) = key.decode() else { continue };
             if now < at {
                 break;
             }
-            counts.iter_mut().filter(|(counted, _)| *counted == kind).for_each(|(_, count)| *count += 1);
+            for (counted, count) in &mut counts {
+                if *counted == kind {
+                    *count += 1;
+                }
+            }
         }
         counts
     }

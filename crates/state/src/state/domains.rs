@@ -1,4 +1,4 @@
-//! Reads about key domains. Edges know the domains and who holds them. Only control nodes know the domain of a store.
+//! Key domain queries. Edges know the domains and who holds them. Only control nodes know the domain of a store.
 
 use std::collections::BTreeMap;
 
@@ -36,14 +36,14 @@ impl Propagated {
     /// The key domains whose values a node can never open. There are none if this state is older than the node.
     pub fn foreign_domains(&self, node: NodeId) -> Result<DomainSet, RecordError> {
         let all = self.domains();
-        // Edges ask this for each new state, and most clusters have only `global`.
+        // Fast path: edges call this for each new state, and most clusters have only `global`.
         if all.len() < 2 || self.node(node)?.is_none() {
             return Ok(DomainSet::new());
         }
         Ok(&all - &self.domains_of_node(node)?)
     }
 
-    /// `named` has the domains that the join token named, if it named any.
+    /// `named` is the join token's list of domains, if it had one.
     pub(super) fn domains_of_role(&self, role: NodeRole, named: Option<DomainSet>) -> DomainSet {
         match role {
             NodeRole::Control => self.domains(),
@@ -83,9 +83,10 @@ impl State {
 
     /// The data keys that may seal an account's new values in a domain.
     pub fn current_deks(&self, account: AccountId, domain: &KeyDomain) -> Result<CurrentDeksRecord, RecordError> {
-        let found = match domain.is_global() {
-            true => self.account(account)?.map(|record| record.global_deks()),
-            false => self.read_control(key::CurrentDeks { account, domain: domain.clone() })?,
+        let found = if domain.is_global() {
+            self.account(account)?.map(|record| record.global_deks())
+        } else {
+            self.read_control(key::CurrentDeks { account, domain: domain.clone() })?
         };
         Ok(found.unwrap_or_default())
     }

@@ -1,7 +1,7 @@
 //! Decides a rollout's next step from what the edges report about its readers (P9).
 //!
 //! Every edge that sees a rollout reports who uses its secrets there, again at each stage. The reports stay in the
-//! memory of control nodes. The leader judges them here, and proposes the result as a command.
+//! memory of control nodes. The leader evaluates them here, and proposes the result as a command.
 //!
 //! ```text
 //! edge-1  stage 1   DB  worker/shop  Proven      evidence
@@ -11,10 +11,11 @@
 //! ```
 //!
 //! **Invariants**
-//! 1. A promotion needs evidence for each secret that is not known to be unused, and for at least one. Each consumer
-//!    that picks up new values by itself must have given some, because a promotion would reach it at once.
-//! 2. An edge whose reader got the candidate and vanished is not replaced. Otherwise a value that kills its readers
-//!    would walk the fleet.
+//! 1. A promotion needs evidence for each secret that is not known to be unused, and for at least one secret. It also
+//!    needs evidence from each *follower*, a consumer that picks up new values by itself, because a promotion would
+//!    reach that consumer immediately.
+//! 2. An edge whose reader fetched the candidate and vanished is not replaced. Otherwise a value that crashes its
+//!    readers would spread across the fleet.
 
 use std::{
     cmp::Reverse,
@@ -27,14 +28,14 @@ use types::{AccountId, NodeId, NodeName, Position, SecretId, UnixMillis};
 use crate::{
     CommandBody, RecordError, RolloutDecision, StageCount, State, key,
     limits::SELECTED_EDGES_MAX,
-    record::{BoundTo, HealthOutcome, PlanStage, RolloutRecord},
+    record::{BoundTo, HealthOutcome, PlanStage, RolloutRecord, SelectionRecord},
 };
 
-/// A stage waits this long for the reports of edges on which no reader is known. Later ones still count until the stage
-/// is over.
+/// How long a stage waits for reports from edges without known readers. Late reports still count until the stage is
+/// over.
 const FIRST_REPORTS_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How one consumer on one edge uses a secret. Reports carry the position in [`ReaderState::ALL`].
+/// How one consumer on one edge uses a secret. Reports encode it as an index into [`ReaderState::ALL`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ReaderState {
     /// It has read the secret, but no running process is known.
@@ -46,8 +47,8 @@ pub enum ReaderState {
     /// It fetched the candidate, and then exited or showed no success.
     Unconfirmed,
     Trying,
-    /// It has used the candidate for the soak time, but does not pick up new values by itself. So it stands in for no
-    /// follower.
+    /// It has used the candidate for the soak time, but does not pick up new values by itself, so it does not count as
+    /// evidence for a follower.
     ProvenOnce,
     /// A follower has used the candidate for the soak time.
     Proven,
@@ -97,7 +98,7 @@ pub enum Obstacle {
 
 pub struct Judgement {
     pub next: Result<RolloutDecision, Obstacle>,
-    /// Something that will block the rollout until a person acts.
+    /// An obstacle that will block the rollout until an operator intervenes.
     pub warning: Option<Obstacle>,
     /// The secrets that lack evidence, altogether or from the listed consumers.
     pub untried: BTreeMap<SecretId, BTreeSet<String>>,
@@ -117,13 +118,14 @@ impl Judgement {
 struct SurveyedEdge<'a> {
     id: NodeId,
     name: NodeName,
-    place: u64,
-    /// The index of the first stage that includes it.
+    /// Edges with lower values are selected first.
+    order: u64,
+    /// The index of the first stage that includes this edge.
     stage: Option<usize>,
-    /// A stage includes it or may still do so.
+    /// Whether a stage includes this edge or may still do so.
     is_in_plan: bool,
     failed_consumer: Option<String>,
-    /// Its report about the current stage.
+    /// The edge's report for the current stage.
     report: Option<&'a EdgeEvidence>,
 }
 
@@ -169,35 +171,38 @@ impl SurveyedSecret<'_> {
             .any(|other| other.is_proven() && other.consumer == consumer && other.edge.stage >= from_stage)
     }
 
-    /// Finds a consumer that picks up new values, but on none of these edges.
+    /// Finds a consumer that is a follower, but not on any edge that `has_edge` accepts.
     fn find_follower_outside(&self, has_edge: impl Fn(&SurveyedEdge<'_>) -> bool) -> Option<&SurveyedReader<'_>> {
         let followers = self.readers.iter().filter(|reader| reader.rank() == ReaderState::Following);
         let covered: BTreeSet<_> =
             followers.clone().filter(|reader| has_edge(reader.edge)).map(|reader| &reader.consumer).collect();
-        followers.filter(|reader| !covered.contains(&reader.consumer)).min_by_key(|reader| reader.edge.place)
+        followers.filter(|reader| !covered.contains(&reader.consumer)).min_by_key(|reader| reader.edge.order)
     }
 
     fn find_best_reader(&self) -> Option<&SurveyedReader<'_>> {
         self.readers
             .iter()
             .filter(|reader| reader.edge.is_in_plan)
-            .max_by_key(|reader| (reader.rank(), reader.is_reached(), Reverse(reader.edge.place)))
+            .max_by_key(|reader| (reader.rank(), reader.is_reached(), Reverse(reader.edge.order)))
     }
 
-    /// Finds a reader that the current stage must wait for. One that does not reread matters only if no stage offers a
-    /// better one.
+    /// Finds a reader that the current stage must wait for. A reader that does not reread matters only if no stage has
+    /// a better one.
     fn find_pending_reader(&self) -> Option<Obstacle> {
         let pending = self.readers.iter().filter(|reader| reader.is_reached()).find(|reader| match reader.state {
             ReaderState::Following | ReaderState::Trying => true,
             ReaderState::Unconfirmed => !self.is_proven_by(&reader.consumer, reader.edge.stage),
             ReaderState::Idle | ReaderState::Holding | ReaderState::ProvenOnce | ReaderState::Proven => false,
         });
-        pending
-            .or_else(|| self.find_best_reader().filter(|best| best.is_reached() && !self.is_proven()))
-            .map(|reader| self.blame(reader))
+        if let Some(reader) = pending {
+            return Some(self.obstacle_for(reader));
+        }
+
+        let best = self.find_best_reader()?;
+        if best.is_reached() && !self.is_proven() { Some(self.obstacle_for(best)) } else { None }
     }
 
-    fn blame(&self, reader: &SurveyedReader<'_>) -> Obstacle {
+    fn obstacle_for(&self, reader: &SurveyedReader<'_>) -> Obstacle {
         Obstacle::Reader(self.id, reader.consumer.clone(), reader.edge.name.clone(), reader.state)
     }
 }
@@ -215,40 +220,58 @@ impl Survey<'_> {
         if record.has_failed() || self.has_failed_everywhere() {
             return Ok(RolloutDecision::RollBack);
         }
-        if record.is_paused || self.is_gathering {
-            return Err(if record.is_paused { Obstacle::Paused } else { Obstacle::Gathering });
+        if record.is_paused {
+            return Err(Obstacle::Paused);
         }
+        if self.is_gathering {
+            return Err(Obstacle::Gathering);
+        }
+
+        // Fill the current stage with edges, unless too many reports are missing.
         let silence = self.find_silence();
         let selected = self.select_edges();
         if silence.is_none() && !selected.is_empty() {
             return Ok(RolloutDecision::Select(selected));
         }
+
+        // Wait until both the leader and the serving edges have seen the soak time pass.
         if now < record.soak_end() {
             return Err(Obstacle::Soaking);
         }
+        if let Some(silence) = silence {
+            return Err(silence);
+        }
         let soaking = self.name_serving_edges(|report| report.is_some_and(|report| !report.has_soaked));
+        if !soaking.is_empty() {
+            return Err(Obstacle::Silent(soaking));
+        }
+
+        // Wait for the readers on the serving edges.
+        if let Some(pending) = self.secrets.iter().find_map(SurveyedSecret::find_pending_reader) {
+            return Err(pending);
+        }
+
+        // Advancing past the last stage promotes the candidates, which needs complete evidence.
         let is_last = record.reach.stages.len() == record.plan.stages.len();
-        let obstacle = silence
-            .or_else(|| (!soaking.is_empty()).then_some(Obstacle::Silent(soaking)))
-            .or_else(|| self.secrets.iter().find_map(SurveyedSecret::find_pending_reader))
-            .or_else(|| self.list_missing_evidence().find(|_| is_last));
-        obstacle.map_or(Ok(RolloutDecision::Advance), Err)
+        if is_last && let Some(missing) = self.list_missing_evidence().next() {
+            return Err(missing);
+        }
+        Ok(RolloutDecision::Advance)
     }
 
-    /// Tells if a consumer has failed, and no other edge of that stage or a later one is left on which it could
-    /// succeed.
+    /// Whether a consumer has failed, and has no other edge in that stage or a later one on which it could succeed.
     fn has_failed_everywhere(&self) -> bool {
-        let readers = || self.secrets.iter().flat_map(|secret| &secret.readers);
         let mut failures = self.edges.iter().filter_map(|edge| Some((edge.stage, edge.failed_consumer.as_ref()?)));
-        !self.is_gathering
-            && failures.any(|(stage, consumer)| {
-                !readers().any(|it| {
-                    it.consumer == *consumer
-                        && it.is_reached()
-                        && it.edge.stage >= stage
-                        && it.state >= ReaderState::Following
-                })
-            })
+        !self.is_gathering && failures.any(|(stage, consumer)| !self.may_still_succeed(consumer, stage))
+    }
+
+    fn may_still_succeed(&self, consumer: &str, from_stage: Option<usize>) -> bool {
+        self.secrets.iter().flat_map(|secret| &secret.readers).any(|reader| {
+            reader.consumer == consumer
+                && reader.is_reached()
+                && reader.edge.stage >= from_stage
+                && reader.state >= ReaderState::Following
+        })
     }
 
     fn name_serving_edges(&self, matches: impl Fn(Option<&EdgeEvidence>) -> bool) -> Vec<NodeName> {
@@ -257,47 +280,50 @@ impl Survey<'_> {
     }
 
     fn find_silence(&self) -> Option<Obstacle> {
-        // Otherwise an outage would skip the small stages, which have selected nobody yet.
+        // Wait if no edge reports at all. Otherwise an outage would skip the small stages, which have no edges yet.
         if !self.edges.is_empty() && self.edges.iter().all(|edge| edge.report.is_none()) {
             return Some(Obstacle::Silent(self.edges.iter().map(|edge| edge.name.clone()).collect()));
         }
+
         let silent = self.name_serving_edges(|report| report.is_none());
         (silent.len() > self.record.plan.silent_edges as usize).then_some(Obstacle::Silent(silent))
     }
 
-    /// Returns the edges that the current percentage still lacks. Those of earlier stages count towards it.
+    /// Selects the edges needed to reach the current percentage. Edges of earlier stages count towards it.
     fn select_edges(&self) -> Vec<NodeId> {
         let RolloutRecord { plan, reach, .. } = self.record;
         let Some(PlanStage::Share { percent }) = plan.stages.get(reach.stages.len() - 1) else { return Vec::new() };
+
         let mut included: BTreeSet<NodeId> =
             self.edges.iter().filter(|edge| edge.stage.is_some()).map(|edge| edge.id).collect();
         let room = SELECTED_EDGES_MAX.saturating_sub(included.len());
         let mut selected = Vec::new();
-        // With many consumers, one edge for each would make a small percentage meaningless. So that waits for the last
-        // one.
+
+        // Only the last percentage stage covers every follower. With many consumers, one edge for each would make a
+        // small percentage meaningless.
         let is_last = !plan.stages[reach.stages.len()..].iter().any(|later| matches!(later, PlanStage::Share { .. }));
         for secret in &self.secrets {
             while is_last && let Some(reader) = secret.find_follower_outside(|edge| included.contains(&edge.id)) {
                 included.insert(reader.edge.id);
                 selected.push(reader.edge.id);
             }
-            // Each rank gets its share, so that idle readers neither crowd out the active ones nor expose too many of
-            // them.
+
+            // Apply the percentage rank by rank, so that idle readers neither crowd out active ones nor cause too many
+            // of those to be selected.
             let mut pool = BTreeSet::new();
             for rank in [ReaderState::Following, ReaderState::Holding, ReaderState::Idle] {
                 let ranked = secret.readers.iter().filter(|reader| reader.rank() == rank).map(|reader| reader.edge.id);
                 let mut added: Vec<NodeId> =
                     ranked.filter(|edge| pool.insert(*edge) && !included.contains(edge)).collect();
                 added.sort_by_cached_key(|edge| reach.place_of(*edge));
-                added.truncate(
-                    (pool.len() * usize::from(*percent))
-                        .div_ceil(100)
-                        .saturating_sub(pool.intersection(&included).count()),
-                );
+                let wanted = (pool.len() * usize::from(*percent)).div_ceil(100);
+                let already_included = pool.intersection(&included).count();
+                added.truncate(wanted.saturating_sub(already_included));
                 included.extend(&added);
                 selected.extend(added);
             }
         }
+
         selected.truncate(room);
         selected
     }
@@ -305,28 +331,37 @@ impl Survey<'_> {
     /// Explains each secret that would block a promotion now.
     fn list_missing_evidence(&self) -> impl Iterator<Item = Obstacle> {
         let are_all_unused = self.secrets.iter().all(|secret| secret.is_known_unused);
-        let silent = || self.edges.iter().filter(|edge| edge.report.is_none()).map(|edge| edge.name.clone()).collect();
-        self.secrets.iter().filter_map(move |secret| {
-            let is_missing = !secret.is_proven() && (are_all_unused || !secret.is_known_unused);
-            match (
-                secret.find_follower_outside(|edge| edge.is_in_plan),
-                secret.find_best_reader(),
-                secret.readers.first(),
-            ) {
-                (None, ..) if !is_missing => None,
-                (Some(outside), ..) | (None, None, Some(outside)) => {
-                    Some(Obstacle::OutsidePlan(secret.id, outside.consumer.clone()))
-                }
-                (None, Some(best), _) => Some(secret.blame(best)),
-                (None, None, None) => Some(Obstacle::NoReader(secret.id, silent())),
-            }
-        })
+        self.secrets.iter().filter_map(move |secret| self.find_missing_evidence(secret, are_all_unused))
+    }
+
+    fn find_missing_evidence(&self, secret: &SurveyedSecret<'_>, are_all_unused: bool) -> Option<Obstacle> {
+        if let Some(outside) = secret.find_follower_outside(|edge| edge.is_in_plan) {
+            return Some(Obstacle::OutsidePlan(secret.id, outside.consumer.clone()));
+        }
+
+        let needs_evidence = are_all_unused || !secret.is_known_unused;
+        if secret.is_proven() || !needs_evidence {
+            return None;
+        }
+
+        if let Some(best) = secret.find_best_reader() {
+            return Some(secret.obstacle_for(best));
+        }
+        if let Some(outside) = secret.readers.first() {
+            return Some(Obstacle::OutsidePlan(secret.id, outside.consumer.clone()));
+        }
+        let silent = self.edges.iter().filter(|edge| edge.report.is_none()).map(|edge| edge.name.clone()).collect();
+        Some(Obstacle::NoReader(secret.id, silent))
     }
 
     fn predict_obstacle(&self) -> Option<Obstacle> {
-        let is_lasting =
+        if self.is_gathering {
+            return None;
+        }
+
+        let is_permanent =
             |obstacle: &Obstacle| !matches!(obstacle, Obstacle::Reader(.., state) if *state >= ReaderState::Following);
-        self.find_silence().or_else(|| self.list_missing_evidence().find(is_lasting)).filter(|_| !self.is_gathering)
+        self.find_silence().or_else(|| self.list_missing_evidence().find(is_permanent))
     }
 
     fn list_untried(&self) -> BTreeMap<SecretId, BTreeSet<String>> {
@@ -341,6 +376,7 @@ impl Survey<'_> {
     fn count_stages(&self) -> Vec<StageCount> {
         let proven = self.secrets.iter().flat_map(|secret| &secret.readers).filter(|reader| reader.is_proven());
         let healthy: BTreeSet<NodeId> = proven.map(|reader| reader.edge.id).collect();
+
         let mut counts = vec![StageCount::default(); self.record.reach.stages.len()];
         for (edge, stage) in self.edges.iter().filter_map(|edge| Some((edge, edge.stage?))) {
             counts[stage].edges += 1;
@@ -352,7 +388,7 @@ impl Survey<'_> {
 }
 
 impl State {
-    /// Judges a running rollout. Returns `None` if it follows the rules of feature level 8. This reads the whole
+    /// Evaluates a running rollout. Returns `None` if it follows the rules of feature level 8. This reads the whole
     /// registry.
     pub fn judge_rollout(
         &self,
@@ -362,48 +398,58 @@ impl State {
         now: UnixMillis,
     ) -> Result<Option<Judgement>, RecordError> {
         let Some(selection) = self.selection(rollout)? else { return Ok(None) };
-        let reach = &record.reach;
-        let mut edges = Vec::new();
-        for found in self.each_edge_of(&reach.domain) {
-            let (id, node) = found?;
-            let stage = reach.match_stages(id, &node.labels, &selection).position(|has_edge| has_edge);
-            let may_include = |later: &PlanStage| {
-                !matches!(
-                    later,
-                    PlanStage::Label { key, value } if node.labels.get(key) != Some(value)
-                )
-            };
-            let is_in_plan = stage.is_some() || record.plan.stages.iter().skip(reach.stages.len() - 1).any(may_include);
-            let failed_consumer =
-                match self.read_control(key::RolloutHealth { rollout, node: id })?.map(|trial| trial.outcome) {
-                    Some(HealthOutcome::Failed { consumer, .. }) => Some(consumer.to_string()),
-                    _ => None,
-                };
-            let report = evidence.edges.get(&id).copied().filter(|report| report.stage == reach.stage());
-            edges.push(SurveyedEdge {
-                id,
-                name: node.name,
-                place: reach.place_of(id),
-                stage,
-                is_in_plan,
-                failed_consumer,
-                report,
-            });
-        }
-        let has_selected = selection.edges.values().any(|stage| *stage == reach.stage());
-        let is_early = evidence.is_recovering || !has_selected && now.since(record.stage_began) < FIRST_REPORTS_TIMEOUT;
+        let edges = self.survey_edges(rollout, record, &selection, evidence)?;
+
+        // Early in a stage, wait for every edge's report. Later, wait only for edges that have reported readers before.
+        let has_selected = selection.edges.values().any(|stage| *stage == record.reach.stage());
+        let is_early =
+            evidence.is_recovering || (!has_selected && now.since(record.stage_began) < FIRST_REPORTS_TIMEOUT);
         let had_readers = |edge: NodeId| evidence.edges.get(&edge).is_some_and(|report| !report.readers.is_empty());
         let is_gathering = edges.iter().any(|edge| edge.report.is_none() && (is_early || had_readers(edge.id)));
+
         let secrets = record
             .secrets
             .iter()
             .map(|(secret, _)| self.survey_secret(*secret, record, &edges))
             .collect::<Result<_, _>>()?;
         let survey = Survey { record, edges: &edges, secrets, is_gathering };
+
         let next = survey.decide(now);
         let warning = survey.predict_obstacle();
         let untried = survey.list_untried();
         Ok(Some(Judgement { next, warning, untried, stages: survey.count_stages(), edges: edges.len() as u32 }))
+    }
+
+    /// Collects the stage, failure and current report of each edge in the rollout's key domain.
+    fn survey_edges<'a>(
+        &self,
+        rollout: Position,
+        record: &RolloutRecord,
+        selection: &SelectionRecord,
+        evidence: &Evidence<'a>,
+    ) -> Result<Vec<SurveyedEdge<'a>>, RecordError> {
+        let reach = &record.reach;
+        let mut edges = Vec::new();
+        for found in self.each_edge_of(&reach.domain) {
+            let (id, node) = found?;
+            let stage = reach.match_stages(id, &node.labels, selection).position(|has_edge| has_edge);
+            let may_include = |later: &PlanStage| match later {
+                PlanStage::Label { key, value } => node.labels.get(key) == Some(value),
+                PlanStage::Share { .. } => true,
+            };
+            let is_in_plan = stage.is_some() || record.plan.stages.iter().skip(reach.stages.len() - 1).any(may_include);
+
+            let health = self.read_control(key::RolloutHealth { rollout, node: id })?;
+            let failed_consumer = match health.map(|health| health.outcome) {
+                Some(HealthOutcome::Failed { consumer, .. }) => Some(consumer.to_string()),
+                _ => None,
+            };
+
+            let report = evidence.edges.get(&id).copied().filter(|report| report.stage == reach.stage());
+            let order = reach.place_of(id);
+            edges.push(SurveyedEdge { id, name: node.name, order, stage, is_in_plan, failed_consumer, report });
+        }
+        Ok(edges)
     }
 
     fn survey_secret<'a>(
@@ -415,6 +461,7 @@ impl State {
         // The daily record of reads fills in for edges that have forgotten readers, and for control nodes that serve
         // lookups.
         let recorded = self.readers(record.store, id)?;
+
         let mut readers = Vec::new();
         let mut may_be_used = false;
         for (edge, report) in edges.iter().filter_map(|edge| Some((edge, edge.report?))) {
@@ -425,13 +472,17 @@ impl State {
             may_be_used |= report.is_partial && !recorded.is_empty();
             readers.extend(states.into_iter().map(|(consumer, state)| SurveyedReader { edge, consumer, state }));
         }
+
+        // Readers on control nodes and on silent edges appear in no report.
         for node in recorded.iter().flat_map(|reader| &reader.nodes) {
             may_be_used |= self.node(*node)?.is_some_and(|node| node.is_active_control());
         }
         may_be_used |= edges.iter().filter(|edge| edge.report.is_none()).count() > record.plan.silent_edges as usize;
+
         let is_bound = [BoundTo::Secret(id), BoundTo::Store(record.store)]
             .into_iter()
             .any(|to| !self.bound_by_after(to, None, 1).is_empty());
-        Ok(SurveyedSecret { id, is_known_unused: !is_bound || readers.is_empty() && !may_be_used, readers })
+        let is_known_unused = !is_bound || (readers.is_empty() && !may_be_used);
+        Ok(SurveyedSecret { id, readers, is_known_unused })
     }
 }

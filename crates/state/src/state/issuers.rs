@@ -1,4 +1,4 @@
-//! Reads about issuers, rules, logins and admitted edges.
+//! Queries for issuers, rules, logins and admitted edges.
 
 use types::{IssuerName, NodeId, NodeName, TokenId};
 
@@ -28,7 +28,7 @@ impl Propagated {
         Ok(all)
     }
 
-    /// The rules of an issuer that give a consumer, by name.
+    /// The rules of an issuer that map to a consumer, by name.
     pub fn lookup_rules(&self, issuer: &IssuerName) -> Result<Vec<(RuleRef, RuleRecord)>, RecordError> {
         self.scan(&Prefix::lookup_rules(issuer))
             .filter_map(|(key, content)| decode_rule(key, content).transpose())
@@ -55,15 +55,15 @@ impl State {
         after: Option<&Key>,
         limit: usize,
     ) -> Result<Page<(RuleRef, RuleRecord)>, RecordError> {
-        let some = issuer.map_or_else(|| Prefix::keyspace(Keyspace::Rule), Prefix::rules);
-        page(self.scan_control_after(&some, after), limit, decode_rule)
+        let prefix = issuer.map_or_else(|| Prefix::keyspace(Keyspace::Rule), Prefix::rules);
+        page(self.scan_control_after(&prefix, after), limit, decode_rule)
     }
 
     pub fn count_logins(&self, rule: &RuleRef) -> Result<u32, RecordError> {
         Ok(self.read_control(key::RuleLogins { rule: rule.clone() })?.map_or(0, |logins| logins.held))
     }
 
-    /// Finds the rule that has given the token with this hash, if that is a pipeline's login.
+    /// Finds the rule that issued the token with this hash, if the token is a pipeline's login.
     pub fn rule_of_login(&self, hash: [u8; 32]) -> Result<Option<RuleRecord>, RecordError> {
         let Some(token) = self.operator_by_token(hash)? else { return Ok(None) };
         let Some(login) = self.read_control(key::Login { token: token.token_id })? else { return Ok(None) };
@@ -78,8 +78,8 @@ impl State {
         Ok(self.read_control(key::Login { token })?.is_some())
     }
 
-    /// Returns true if the token is a login that has ended with its rule, or with a restore.
-    pub(super) fn is_ended_login(&self, token: TokenId) -> Result<bool, RecordError> {
+    /// Whether the token is a login that was invalidated by the deletion of its rule or by a restore.
+    pub(super) fn is_invalidated_login(&self, token: TokenId) -> Result<bool, RecordError> {
         let Some(login) = self.read_control(key::Login { token })? else { return Ok(false) };
         for rule in self.list_rules_of_login(token, &login)? {
             if !self.read_control(key::RuleLogins { rule })?.is_some_and(|logins| logins.counts(&login)) {
@@ -100,30 +100,30 @@ impl State {
         if self.read_control(key::NodeMachine { node: edge })?.is_some() {
             return Ok(Vec::new());
         }
+
         let mut open = Vec::new();
         for (key, content) in self.scan_control(&Prefix::keyspace(Keyspace::Rule)) {
-            open.extend(
-                decode_rule(key, content)?
-                    .filter(|(_, record)| matches!(record.result, RuleResult::Edge(_)))
-                    .map(|(rule, _)| rule),
-            );
+            if let Some((rule, record)) = decode_rule(key, content)?
+                && matches!(record.result, RuleResult::Edge(_))
+            {
+                open.push(rule);
+            }
         }
         Ok(open)
     }
 
-    /// Finds the edge in good standing that has joined on the machine of a former one. An edge is named after its
-    /// machine.
+    /// Finds the active edge that has joined on the machine of a former one. An edge is named after its machine.
     pub fn find_successor(&self, former: NodeId, name: &NodeName) -> Result<Option<NodeId>, RecordError> {
         let Some(machine) = self.read_control(key::NodeMachine { node: former })? else { return Ok(None) };
         let Some((node, _)) = self.member_named(name)?.filter(|(node, _)| *node != former) else { return Ok(None) };
         Ok((self.read_control(key::NodeMachine { node })? == Some(machine)).then_some(node))
     }
 
-    /// Finds the edge in good standing that was admitted on this machine with this identity key.
+    /// Finds the active edge that was admitted on this machine with this identity key.
     pub fn find_admitted_node(&self, machine: [u8; 32], public_key: &[u8]) -> Result<Option<NodeId>, RecordError> {
         let Some(owner) = self.read_control(key::NodeKey::for_public_key(public_key))? else { return Ok(None) };
-        let is_member = self.node(owner.node)?.is_some_and(|record| record.revoked.is_none());
-        Ok((is_member && self.read_control(key::NodeMachine { node: owner.node })? == Some(machine))
-            .then_some(owner.node))
+        let is_active = self.node(owner.node)?.is_some_and(|record| record.revoked.is_none());
+        let is_match = is_active && self.read_control(key::NodeMachine { node: owner.node })? == Some(machine);
+        Ok(is_match.then_some(owner.node))
     }
 }

@@ -1,4 +1,4 @@
-//! Reads for the rotation of keys: its jobs, the values that they walk through, and the keys that nothing needs.
+//! Queries for key rotation: its jobs, the values that they iterate over, and unused keys.
 
 use std::collections::BTreeMap;
 
@@ -94,17 +94,20 @@ impl State {
             self.scan_after(&live, after_live.as_ref()).next(),
             self.scan_control_after(&deleted, after_deleted.as_ref()).next(),
         ];
-        let places = firsts.into_iter().flatten().filter_map(|(key, _)| match key.decode() {
+
+        let ids = firsts.into_iter().flatten().filter_map(|(key, _)| match key.decode() {
             Ok(TypedKey::Secret { store, secret } | TypedKey::Deleted { store, secret }) => Some((store, secret)),
             _ => None,
         });
-        places.min().map_or(Ok(None), |(store, secret)| self.kept_secret(store, secret))
+        let Some((store, secret)) = ids.min() else { return Ok(None) };
+        self.kept_secret(store, secret)
     }
 
-    /// While a secret is being deleted, it has a record and a copy.
+    /// Merges the live record and the deleted copy, because both exist while a secret is being deleted.
     fn kept_secret(&self, store: StoreId, id: SecretId) -> Result<Option<KeptSecret>, RecordError> {
         let live = self.secret_even_deleting(store, id)?;
         let deleted = self.read_control(key::Deleted { store, secret: id })?.map(|deleted| deleted.secret);
+
         let mut values = BTreeMap::new();
         for entry in deleted.iter().flat_map(|record| &record.versions) {
             values.extend(self.deleted_value(id, entry.value_id)?.map(|value| (entry.value_id, value)));
@@ -115,10 +118,11 @@ impl State {
         Ok(live.or(deleted).map(|record| KeptSecret { id, record, values }))
     }
 
-    /// Finds up to `most` data keys that no value needs, and as many origins. This may read the head of every stored
-    /// value, because a wrong count of uses would destroy values.
-    pub fn find_unused(&self, most: usize) -> Result<Unused, RecordError> {
+    /// Finds up to `limit` unused data keys, and as many unused origins. This may scan the header of every stored
+    /// value. It does not rely on a reference count, because a wrong count would destroy values.
+    pub fn find_unused(&self, limit: usize) -> Result<Unused, RecordError> {
         let Some(settings) = self.settings()? else { return Ok(Unused::default()) };
+
         let mut retired: BTreeMap<DekId, DekRecord> = BTreeMap::new();
         for (key, content) in self.scan(&Prefix::keyspace(Keyspace::Dek)) {
             let dek: DekRecord = decode(key, content)?;
@@ -126,6 +130,7 @@ impl State {
                 retired.insert(dek.id, dek);
             }
         }
+
         let live = Prefix::keyspace(Keyspace::Value);
         let deleted = Prefix::keyspace(Keyspace::DeletedValue);
         for (key, content) in self.scan(&live).chain(self.scan_control(&deleted)) {
@@ -134,6 +139,7 @@ impl State {
             }
             retired.remove(&read_dek_of_value(key, content)?);
         }
+
         let is_gone = |&(secret, value): &(SecretId, ValueId)| {
             [TypedKey::Value { secret, value }, TypedKey::DeletedValue { secret, value }]
                 .iter()
@@ -144,9 +150,9 @@ impl State {
             .keys_of(&all)
             .map(|key::Origin { secret, value }| (secret, value))
             .filter(is_gone)
-            .take(most)
+            .take(limit)
             .collect();
-        Ok(Unused { deks: retired.into_values().take(most).collect(), origins })
+        Ok(Unused { deks: retired.into_values().take(limit).collect(), origins })
     }
 }
 
@@ -166,6 +172,7 @@ fn read_dek_of_value(key: &Key, content: &Content) -> Result<DekId, RecordError>
         _secret: SecretId,
         dek: DekId,
     }
+
     match content.inline().map(postcard::take_from_bytes::<Head>) {
         Some(Ok((Head { format: 1, dek, .. }, _))) => Ok(dek),
         _ => decode::<ValueRecord>(key, content).map(|value| value.dek),

@@ -1,4 +1,4 @@
-//! Lists, one page at a time, by rising key.
+//! Paginated lists in ascending key order.
 
 use std::collections::BTreeSet;
 
@@ -21,14 +21,14 @@ use crate::{
 /// One page of a list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Page<T> {
-    /// The items, at most as many as asked for and at most [`PAGE_MAX`].
+    /// At most the requested number of items, and at most [`PAGE_MAX`].
     pub items: Vec<T>,
-    /// The key behind which the next page begins; `None` if this was the last page.
+    /// The key after which the next page begins; `None` on the last page.
     pub next: Option<Key>,
 }
 
-/// Reads a page. `item` turns a key and its content into an item, or leaves the record out. [`Page::next`] is never the
-/// key of a record that was left out: a caller who may not see a record must not learn its key from the end of a page.
+/// Reads a page. `item` decodes a record, or returns `None` to skip it. [`Page::next`] is never the key of a skipped
+/// record, because that would leak the key to a caller who may not see the record.
 pub(super) fn page<'a, T>(
     records: impl Iterator<Item = (&'a Key, &'a Content)>,
     limit: usize,
@@ -37,6 +37,7 @@ pub(super) fn page<'a, T>(
     let limit = limit.clamp(1, PAGE_MAX);
     let mut items = Vec::new();
     let mut last = None;
+
     for (key, content) in records {
         if let Some(item) = item(key, content)? {
             if items.len() == limit {
@@ -56,6 +57,7 @@ pub fn read_all_pages<T>(
     let mut items = Vec::new().into_iter();
     let mut after = None;
     let mut has_more = true;
+
     std::iter::from_fn(move || {
         loop {
             if let Some(item) = items.next() {
@@ -64,10 +66,12 @@ pub fn read_all_pages<T>(
             if !has_more {
                 return None;
             }
+
             match page(after.as_ref()) {
                 Ok(found) => {
                     has_more = found.next.is_some();
-                    (items, after) = (found.items.into_iter(), found.next);
+                    items = found.items.into_iter();
+                    after = found.next;
                 }
                 Err(error) => {
                     has_more = false;
@@ -150,6 +154,7 @@ impl Propagated {
         if self.store(store)?.is_none() {
             return Ok(Page { items: Vec::new(), next: None });
         }
+
         page(self.scan_after(&Prefix::secret_names(store), after), limit, |key, content| {
             let secret: SecretId = decode(key, content)?;
             match self.secret_even_deleting(store, secret)? {
@@ -160,7 +165,7 @@ impl Propagated {
     }
 
     /// The secrets of all accounts and stores, by store and id, including those that are being deleted. `keep` returns
-    /// `None` to leave a secret out, or something to return with it.
+    /// `None` to skip a secret, or extra data to return with it.
     pub fn all_secrets<T>(
         &self,
         after: Option<&Key>,
@@ -257,7 +262,7 @@ impl Propagated {
         found.collect()
     }
 
-    /// Lists the scripts that versions of workers name, of all accounts.
+    /// Lists the scripts that any worker version of any account refers to.
     pub fn worker_scripts(&self) -> Result<BTreeSet<Hash>, RecordError> {
         let mut named = BTreeSet::new();
         for (key, content) in self.scan(&Prefix::keyspace(Keyspace::WorkerVersion)) {

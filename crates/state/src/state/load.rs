@@ -8,8 +8,7 @@ use crate::{
     record::HeadRecord,
 };
 
-/// The records are not a complete state that this build can use. Their source is corrupt, incomplete or too new, so
-/// load the state from another one.
+/// The records are corrupt, incomplete or too new for this build. Load the state from another source.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LoadError {
     #[error("loading a state: unrecognised key")]
@@ -32,12 +31,14 @@ pub enum LoadError {
 }
 
 impl State {
-    /// All records by rising key, including the head. [`State::from_records`] turns them into the same state again.
+    /// All records in key order, including the head. The inverse of [`State::from_records`].
     pub fn records(&self) -> impl Iterator<Item = (Key, Bytes)> {
-        let head = (self.applied.get() > 0).then(|| (TypedKey::Head.encode(), self.head_record().encode()));
+        let has_head = self.applied.get() > 0;
+        let head = if has_head { Some((TypedKey::Head.encode(), self.head_record().encode())) } else { None };
+
         // Control nodes hold all values in memory, so no record is left out.
-        let own = |(key, content): (&Key, &Content)| Some((key.clone(), content.bytes(key).ok()?));
-        self.propagated.records().filter_map(own).chain(head).chain(self.control.iter().filter_map(own))
+        let to_owned = |(key, content): (&Key, &Content)| Some((key.clone(), content.bytes(key).ok()?));
+        self.propagated.records().filter_map(to_owned).chain(head).chain(self.control.iter().filter_map(to_owned))
     }
 
     /// How many records [`State::records`] returns. The state root does not cover the records that only control nodes
@@ -46,17 +47,18 @@ impl State {
         self.propagated.len() + self.control.len() + usize::from(self.applied.get() > 0)
     }
 
-    /// Builds a state from records in any order, and copies each as it comes. The propagated ones must have the state
-    /// root that the head names.
+    /// Builds a state from records in any order, copying each as it arrives. The propagated records must match the
+    /// head's state root.
     pub fn from_records(records: impl IntoIterator<Item = (Key, Bytes)>) -> Result<Self, LoadError> {
+        // Stream the propagated records into their map, and set the others aside.
         let mut head = None;
         let mut count = 0_usize;
         let mut control = Vec::new();
-        let mut unknown = None;
+        let mut key_error = None;
         let propagated = records.into_iter().filter_map(|(key, value)| {
             count += 1;
             match key.decode() {
-                Err(error) => unknown = Some(error),
+                Err(error) => key_error = Some(error),
                 Ok(TypedKey::Head) => head = Some(HeadRecord::decode(&value)),
                 Ok(_) if key.is_propagated() => return Some((key, value)),
                 Ok(_) => control.push(Content::copied(key, &value)),
@@ -64,9 +66,10 @@ impl State {
             None
         });
         let mut propagated = Propagated::from_records(ChainHead::default(), propagated);
-        if let Some(error) = unknown {
+        if let Some(error) = key_error {
             return Err(error.into());
         }
+
         let head = match head.transpose()? {
             Some(head) => head,
             None if count == 0 => return Ok(Self::empty()),
@@ -79,16 +82,19 @@ impl State {
         if propagated.state_root() != head.state_root {
             return Err(LoadError::StateRoot { position: head.position });
         }
+
         propagated.set_head(ChainHead {
             chain: head.chain,
             position: head.position,
             hash: head.chain_hash,
             time: head.changed,
         });
+
         let level = propagated.settings()?.map(|settings| settings.feature_level).unwrap_or_default();
         if level > FEATURE_LEVEL_MAX {
             return Err(LoadError::Level { got: level });
         }
+
         Records::sort(&mut control);
         Ok(Self {
             propagated,

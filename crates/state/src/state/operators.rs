@@ -1,4 +1,4 @@
-//! Operators' tokens, together with what they allow now.
+//! Operator tokens and their effective permissions.
 
 use types::{AccountId, TokenId};
 
@@ -13,7 +13,7 @@ use crate::{
     record::{HoldingsRecord, LimitsRecord, MemberRecord, OperatorTokenRecord, TokenTermsRecord},
 };
 
-/// An operator's token, even if it has expired, with the rights that it has by the roles as they are now.
+/// An operator token, possibly expired, with the permissions that its current roles grant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Operator {
     /// The token's record. It has no grants if the token belongs to a member.
@@ -21,7 +21,7 @@ pub struct Operator {
     /// The token's member, permission and reach.
     pub terms: Option<TokenTermsRecord>,
     pub rights: Rights,
-    /// The members of a login's further rules.
+    /// The additional members of a login that matched several rules.
     joined: Vec<MemberRef>,
 }
 
@@ -55,8 +55,9 @@ impl Operator {
         self.member().into_iter().chain(&self.joined)
     }
 
-    /// Tells if a caller may manage this token. That needs the reach of each of its own grants, or the home of any of
-    /// its members: an account's administrators must be able to revoke every login that has roles there.
+    /// Whether a caller may manage this token. The caller must administer the scope of each of the token's own grants,
+    /// or the home of any of its members: an account's administrators must be able to revoke every login that has roles
+    /// there.
     pub fn is_managed_by(&self, administers: impl Fn(GrantScope) -> bool) -> bool {
         managed_within(&self.token.grants, self.member()).into_iter().all(&administers)
             || self.joined.iter().any(|member| administers(member.home()))
@@ -87,17 +88,19 @@ pub(crate) fn own_account(grants: &[Grant], member: Option<&MemberRef>) -> Optio
 }
 
 impl State {
-    /// Finds an operator by the SHA-256 of the token, even if the token has expired. A login that has ended early is
-    /// not found.
+    /// Finds an operator by the SHA-256 of the token, even if the token has expired. Returns `None` for an invalidated
+    /// login.
     pub fn operator(&self, hash: [u8; 32]) -> Result<Option<Operator>, RecordError> {
         let Some(token) = self.operator_by_token(hash)? else { return Ok(None) };
         let terms = self.token_terms(token.token_id)?;
         let member = match member_of(terms.as_ref()) {
-            Some(_) if self.is_ended_login(token.token_id)? => return Ok(None),
+            Some(_) if self.is_invalidated_login(token.token_id)? => return Ok(None),
             Some(member) => self.member(member)?,
             None => None,
         };
         let Some(mut member) = member else { return Ok(Some(Operator::new(token, terms, None))) };
+
+        // A login that matched several rules has the roles of all their members.
         let joined = self.read_control(key::JoinedRules { token: token.token_id })?.unwrap_or_default();
         let joined: Vec<_> = joined.rules.into_iter().map(|(_, member)| member).collect();
         for other in &joined {
@@ -121,7 +124,7 @@ impl State {
         })
     }
 
-    /// The records by which a restored state gets a new operator's token.
+    /// Returns the writes that add an operator token to a restored state.
     pub fn writes_of_operator_token(
         &self,
         hash: [u8; 32],
@@ -129,6 +132,7 @@ impl State {
     ) -> Result<Vec<Write>, RecordError> {
         let mut totals = self.totals()?;
         totals.operator_tokens += 1;
+
         let by_id = TypedKey::OperatorTokenId { token: record.token_id };
         let write = |key: TypedKey, value| Write { key: key.encode(), value: Some(value) };
         Ok(vec![
@@ -156,11 +160,11 @@ impl State {
         limit: usize,
         keep: impl Fn(&MemberRef) -> bool,
     ) -> Result<Page<(MemberRef, MemberRecord)>, RecordError> {
-        let some = match home {
+        let prefix = match home {
             Some(account) => Prefix::members(Some(account)),
             None => Prefix::keyspace(Keyspace::Member),
         };
-        page(self.scan_control_after(&some, after), limit, |key: &Key, content: &Content| match key.decode() {
+        page(self.scan_control_after(&prefix, after), limit, |key: &Key, content: &Content| match key.decode() {
             Ok(TypedKey::Member { member }) if keep(&member) => Ok(Some((member, decode(key, content)?))),
             _ => Ok(None),
         })
@@ -176,20 +180,20 @@ impl State {
         found.collect()
     }
 
-    /// The limits of an account beside its quota. Each one is the account's own, or else the cluster's default, or else
-    /// the built-in one.
+    /// An account's limits other than its quota. Each falls back to the cluster's default, then to the built-in one.
     pub fn limits(&self, account: AccountId) -> Result<Limits, RecordError> {
         let own: LimitsRecord = self.limits_set(Some(account))?;
-        let all = self.limits_set(None)?;
+        let cluster = self.limits_set(None)?;
         let built_in = Limits::default();
+
         Ok(Limits {
-            tokens: own.tokens.or(all.tokens).unwrap_or(built_in.tokens),
+            tokens: own.tokens.or(cluster.tokens).unwrap_or(built_in.tokens),
             undelete_window_ms: own
                 .undelete_window_ms
-                .or(all.undelete_window_ms)
+                .or(cluster.undelete_window_ms)
                 .unwrap_or(built_in.undelete_window_ms),
-            undelete_secrets: own.undelete_secrets.or(all.undelete_secrets).unwrap_or(built_in.undelete_secrets),
-            undelete_bytes: own.undelete_bytes.or(all.undelete_bytes).unwrap_or(built_in.undelete_bytes),
+            undelete_secrets: own.undelete_secrets.or(cluster.undelete_secrets).unwrap_or(built_in.undelete_secrets),
+            undelete_bytes: own.undelete_bytes.or(cluster.undelete_bytes).unwrap_or(built_in.undelete_bytes),
         })
     }
 
@@ -198,7 +202,7 @@ impl State {
         Ok(self.read_control(key::Limits { account })?.unwrap_or_default())
     }
 
-    /// How much an account holds, for these limits.
+    /// An account's usage, as counted against [`State::limits`].
     pub fn holdings(&self, account: AccountId) -> Result<HoldingsRecord, RecordError> {
         Ok(self.read_control(key::Holdings { account: Some(account) })?.unwrap_or_default())
     }

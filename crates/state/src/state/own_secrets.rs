@@ -13,6 +13,7 @@ impl State {
     /// Returns the reason to reject a command that would change an own secret without reaching its worker.
     pub fn check_own_secret_write(&self, body: &CommandBody) -> Result<Option<Reason>, RecordError> {
         use CommandBody::*;
+
         let (account, store, changed, created): (_, _, Vec<SecretId>, &[NewSecret]) = match body {
             SetDefaultPlan { store, plan, .. } if !plan.stages.is_empty() && self.holds_own_secrets(*store)? => {
                 return Ok(Some(Reason::OwnSecretsNotStaged));
@@ -40,6 +41,7 @@ impl State {
         if !self.holds_own_secrets(*store)? {
             return Ok(None);
         }
+
         let mut written: Vec<_> = created.iter().map(|item| (item.id, item.name.clone())).collect();
         for secret in changed {
             written.extend(self.secret(*store, secret)?.map(|record| (secret, record.name)));
@@ -51,12 +53,13 @@ impl State {
         Ok(self.store(store)?.is_some_and(|record| record.name.as_str() == OWN_SECRETS_STORE))
     }
 
-    /// Looks for the secret in the versions of its worker that serve, and in the one that the next upload builds on. A
-    /// secret that was deleted by force has lost its owner, so the name `WORKER--BINDING` counts too.
+    /// Searches for the secret in its worker's serving versions, and in the version that the next upload builds on. A
+    /// force-deleted secret has lost its owner, so the name `WORKER--BINDING` also matches.
     fn find_pin(&self, account: AccountId, secret: SecretId, name: &SecretName) -> Result<Option<Reason>, RecordError> {
         let (prefix, suffix) = name.as_str().rsplit_once("--").unwrap_or_default();
         let Some(worker) = self.secret_owner(secret)?.or(WorkerName::new(prefix).ok()) else { return Ok(None) };
         let Some(record) = self.worker(account, &worker)? else { return Ok(None) };
+
         let replaced = self.worker_serving(account, &worker, &record)?.replaced;
         let serving =
             record.deployed().chain(replaced.iter().filter(|old| !old.is_drained(self.time)).map(|old| old.version));
@@ -71,18 +74,20 @@ impl State {
         Ok(None)
     }
 
-    /// Lists the versions of a secret that workers are running with. A replaced version of a worker counts if it stands
-    /// in for its successor, or if `is_running` says so.
+    /// Lists the versions of a secret that running workers use. A replaced worker version counts if it serves instead
+    /// of its successor, or if `is_running` returns true.
     pub fn list_pinned_values(
         &self,
         store: StoreId,
         secret: SecretId,
         is_running: impl Fn(WorkerVersionId) -> bool,
     ) -> Result<Vec<Version>, RecordError> {
+        if !self.holds_own_secrets(store)? {
+            return Ok(Vec::new());
+        }
+
         let mut pinned = Vec::new();
-        for (consumer, _) in
-            if self.holds_own_secrets(store)? { self.bound_by(BoundTo::Secret(secret)) } else { Vec::new() }
-        {
+        for (consumer, _) in self.bound_by(BoundTo::Secret(secret)) {
             if let Some((worker, version)) = consumer.split_worker_version()
                 && self.replaced_version(&consumer)?.is_none_or(|old| old.stands_in || is_running(version))
                 && let Some(record) = self.worker_version(consumer.account, &worker, version)?

@@ -1,8 +1,7 @@
-//! Previews of deletions: how much of one can be undone, and which older deletions it destroys.
+//! Deletion previews: how much of a deletion can be undone, and which previously deleted secrets it destroys.
 //!
-//! An account keeps its deleted secrets in a queue that is bounded by their number and by their bytes. A new deletion
-//! enters at the end, and what no longer fits leaves at the front, for good. People have to know that before they
-//! delete.
+//! An account keeps its deleted secrets in a FIFO queue that is bounded by count and by bytes. Evicted secrets are
+//! destroyed permanently, which users need to know before they delete.
 
 use std::collections::VecDeque;
 
@@ -26,6 +25,12 @@ pub struct DeletionPreview {
     pub displaced: usize,
 }
 
+/// A deleted secret in the simulated queue.
+struct QueuedSecret {
+    bytes: u64,
+    can_undelete: bool,
+}
+
 /// Returns the part of a deleted secret that is kept, and the bytes of its sealed values. All versions are kept if they
 /// fit into `bytes_max`. Otherwise only the current and the previous one are kept, or nothing if these do not fit
 /// either.
@@ -36,6 +41,7 @@ pub(crate) fn trim_to_fit(
 ) -> Option<(SecretRecord, u64)> {
     let mut secret = SecretRecord { deleting: false, ..record.clone() };
     let total = |secret: &SecretRecord| secret.versions.iter().map(|entry| bytes_of(entry.value_id)).sum::<u64>();
+
     let mut bytes = total(&secret);
     if bytes > bytes_max {
         secret.versions.retain(|entry| entry.version == record.current || Some(entry.version) == record.previous);
@@ -46,7 +52,7 @@ pub(crate) fn trim_to_fit(
 }
 
 impl State {
-    /// Tells what deleting these secrets would destroy for good. `None` stands for the whole store. This has to read
+    /// Computes what deleting these secrets would destroy permanently. `None` means the whole store. This reads
     /// everything that would be deleted, and all deleted secrets that the account keeps.
     pub fn preview_deletion(
         &self,
@@ -65,37 +71,42 @@ impl State {
             None => self.secrets_by_id(store)?,
         };
         let records: Vec<_> = records.into_iter().filter(|(_, record)| !record.deleting).collect();
+
         let undelete = if secrets.is_some() { Feature::SecretUndelete } else { Feature::StoreUndelete };
         if !self.supports(undelete)? || limits.undelete_window_ms == 0 || limits.undelete_secrets == 0 {
             return Ok(DeletionPreview { secrets: records.len(), ..DeletionPreview::default() });
         }
 
+        // Load the account's queue, oldest first.
         let mut queue = VecDeque::new();
         for (key, _) in self.scan_control(&Prefix::deleted_of(account)) {
             let Ok(TypedKey::DeletedOf { store, secret, .. }) = key.decode() else { continue };
             if let Some(DeletedRecord { bytes, until, .. }) = self.read_control(key::Deleted { store, secret })? {
-                queue.push_back((bytes, self.time < until));
+                queue.push_back(QueuedSecret { bytes, can_undelete: self.time < until });
             }
         }
-        let mut held: u64 = queue.iter().map(|(bytes, _)| bytes).sum();
+        let mut held: u64 = queue.iter().map(|queued| queued.bytes).sum();
         let older = queue.len();
-        let mut left_the_queue = 0;
+
+        // Simulate each deletion and the evictions that it causes.
+        let mut evicted = 0;
         let mut preview = DeletionPreview { secrets: records.len(), ..DeletionPreview::default() };
         for (secret, record) in &records {
             let bytes_of = |value| {
                 self.stored(&TypedKey::Value { secret: *secret, value }.encode()).map_or(0, |bytes| bytes.len() as u64)
             };
             let Some((_, bytes)) = trim_to_fit(record, limits.undelete_bytes, bytes_of) else { continue };
-            queue.push_back((bytes, true));
+            queue.push_back(QueuedSecret { bytes, can_undelete: true });
             held += bytes;
             preview.kept += 1;
+
             while queue.len() > limits.undelete_secrets as usize || held > limits.undelete_bytes {
-                let Some((bytes, can_come_back)) = queue.pop_front() else { break };
+                let Some(QueuedSecret { bytes, can_undelete }) = queue.pop_front() else { break };
                 held -= bytes;
-                left_the_queue += 1;
-                if left_the_queue > older {
+                evicted += 1;
+                if evicted > older {
                     preview.kept -= 1;
-                } else if can_come_back {
+                } else if can_undelete {
                     preview.displaced += 1;
                 }
             }

@@ -1,4 +1,4 @@
-//! The consumers that read a secret lately.
+//! The consumers that recently read a secret.
 
 use types::{SecretId, StoreId, UnixMillis};
 
@@ -6,7 +6,7 @@ use super::State;
 use crate::{RecordError, ReportedRead, key, record::ReaderRecord};
 
 impl State {
-    /// The consumers that read a secret lately, the latest first.
+    /// The consumers that recently read a secret, most recent first.
     pub fn readers(&self, store: StoreId, secret: SecretId) -> Result<Vec<ReaderRecord>, RecordError> {
         let record = self.read_control(key::Readers { store, secret })?;
         let mut readers = record.unwrap_or_default().readers;
@@ -20,7 +20,7 @@ impl State {
         Ok(record.map(|record| record.since))
     }
 
-    /// Returns whether noting this read would change anything now.
+    /// Whether recording this read would change the state.
     pub fn is_new_read(&self, read: &ReportedRead) -> Result<bool, RecordError> {
         if self.secret(read.store, read.secret)?.is_none() {
             return Ok(false);

@@ -1,4 +1,4 @@
-//! Reads about a fleet that changes. None of them grows with the number of former nodes, except the lists of nodes.
+//! Node registry queries. Only the node lists get slower as the number of former nodes grows.
 
 use std::collections::BTreeMap;
 
@@ -53,9 +53,9 @@ impl State {
         })
     }
 
-    /// The nodes of the registry by id, and among them those that it has dropped after their revocation. Programs rely
-    /// on finding every revoked node here. Nodes that have left are not added, because an autoscaler makes millions of
-    /// them.
+    /// Lists the registry's nodes by id, merged with the revoked nodes that it no longer lists. Clients rely on finding
+    /// every revoked node here. Unlisted nodes that left gracefully are omitted, because an autoscaler creates millions
+    /// of them.
     pub fn nodes_with_all_revoked(
         &self,
         after: Option<&Key>,
@@ -64,6 +64,7 @@ impl State {
         let Page { mut items, mut next } = self.nodes(after, limit)?;
         let last = next.as_ref().and(items.last()).map(|(node, _)| *node);
         let limit = limit.clamp(1, PAGE_MAX);
+
         let after = match after.map(Key::decode) {
             Some(Ok(TypedKey::Node { node })) => Some(TypedKey::FormerNode { node }.encode()),
             _ => None,
@@ -73,10 +74,13 @@ impl State {
             if last.is_some_and(|last| node > last) || items.len() > 2 * limit {
                 break;
             }
-            // Only a node that has left can be in the registry and have such a record.
+            // This adds no duplicates: only a node that has left can be both in the registry and a former node.
             let former: FormerNodeRecord = decode(key, content)?;
-            items.extend(former.departure.is_none().then_some((node, former.node)));
+            if former.departure.is_none() {
+                items.push((node, former.node));
+            }
         }
+
         items.sort_by_key(|(node, _)| *node);
         if items.len() > limit {
             items.truncate(limit);
@@ -85,7 +89,7 @@ impl State {
         Ok(Page { items, next })
     }
 
-    /// The ids in the registry, in rising order.
+    /// The ids in the registry, in ascending order.
     pub fn list_node_ids(&self, after: Option<NodeId>) -> Vec<NodeId> {
         let all = Prefix::keyspace(Keyspace::Node);
         let after = after.map(key_of_node);
@@ -96,7 +100,7 @@ impl State {
         ids.collect()
     }
 
-    /// The highest id that was ever given; 0 in an empty state.
+    /// The highest id ever assigned; 0 in an empty state.
     pub fn highest_node(&self) -> Result<NodeId, RecordError> {
         Ok(match self.read_control(key::Registry)? {
             Some(registry) => registry.highest,
@@ -104,8 +108,8 @@ impl State {
         })
     }
 
-    /// The number of nodes in good standing. Where that is not counted, as below feature level 8, revoked nodes are
-    /// included.
+    /// The number of active nodes. Without the registry's summary, as below feature level 8, this includes revoked
+    /// nodes.
     pub fn count_members(&self) -> Result<u32, RecordError> {
         match self.read_control(key::Registry)? {
             Some(registry) => Ok(registry.members),
@@ -113,7 +117,7 @@ impl State {
         }
     }
 
-    /// The control nodes in good standing, by id.
+    /// The active control nodes, by id.
     pub fn control_nodes(&self) -> Result<Vec<(NodeId, NodeRecord)>, RecordError> {
         let candidates = match self.read_control(key::Registry)? {
             Some(registry) => registry.controls.into_iter().collect(),
@@ -123,22 +127,25 @@ impl State {
         candidates.into_iter().map(read).filter_map(Result::transpose).collect()
     }
 
-    /// Finds the node in good standing that has this name.
+    /// Finds the active node with this name.
     pub fn member_named(&self, name: &NodeName) -> Result<Option<(NodeId, NodeRecord)>, RecordError> {
         let candidates = match self.read_control(key::Registry)? {
             Some(_) => self.read_control(key::NodeName { name: name.clone() })?.into_iter().collect(),
             None => self.list_node_ids(None),
         };
-        let read = |node| {
-            Ok(self
-                .node(node)?
-                .filter(|record| record.name == *name && record.revoked.is_none())
-                .map(|record| (node, record)))
-        };
-        candidates.into_iter().map(read).find_map(Result::transpose).transpose()
+
+        for node in candidates {
+            if let Some(record) = self.node(node)?
+                && record.name == *name
+                && record.revoked.is_none()
+            {
+                return Ok(Some((node, record)));
+            }
+        }
+        Ok(None)
     }
 
-    /// Finds the node in good standing that has joined with this token and this identity key.
+    /// Finds the active node that joined with this token and identity key.
     pub fn find_enrolled_node(
         &self,
         token: &JoinTokenRecord,
@@ -152,6 +159,7 @@ impl State {
                 .collect(),
             None => token.enrolled.clone(),
         };
+
         for node in candidates {
             let is_member =
                 self.node(node)?.is_some_and(|record| record.public_key == public_key && record.revoked.is_none());
@@ -187,20 +195,23 @@ impl State {
         let mut waiting = Vec::new();
         for key::KekEpoch { domain, epoch } in self.keys_of(&Prefix::kek_epochs(domain)) {
             let departures = self.read_control(key::Departures { domain, epoch })?;
-            waiting.extend(
-                departures.filter(|departures| departures.replaced.is_none()).map(|departures| (epoch, departures)),
-            );
+            if let Some(departures) = departures
+                && departures.replaced.is_none()
+            {
+                waiting.push((epoch, departures));
+            }
         }
         Ok(waiting)
     }
 
-    /// Returns the domains that a node holds or held, each with the time up to which the node could open new values.
-    /// There is no time while it still can. For a node that has left, that ends with the next epoch.
+    /// Returns the domains that a node holds or held, each with the time until which the node could open new values, or
+    /// `None` if it still can. A node that has left can do so until the next epoch.
     pub fn domains_held_until(&self, node: NodeId) -> Result<BTreeMap<KeyDomain, Option<UnixMillis>>, RecordError> {
         let Some(former) = self.former_node(node)? else {
             let revoked = self.node(node)?.and_then(|record| record.revoked);
             return Ok(self.domains_of_node(node)?.into_iter().map(|domain| (domain, revoked)).collect());
         };
+
         let mut held: BTreeMap<_, _> = former.domains.into_iter().map(|domain| (domain, former.node.revoked)).collect();
         for (domain, epoch) in former.departure.into_iter().flat_map(|departure| departure.epochs) {
             let departures = self.read_control(key::Departures { domain: domain.clone(), epoch })?;
@@ -209,7 +220,7 @@ impl State {
         Ok(held)
     }
 
-    /// The domains whose new values a node can still open. Its revocation must bring a new epoch for each.
+    /// The domains whose new values a node can still open. Revoking it requires a new epoch for each.
     pub fn domains_still_held(&self, node: NodeId) -> Result<DomainSet, RecordError> {
         Ok(self
             .domains_held_until(node)?

@@ -1,5 +1,5 @@
-//! Reads about rollouts, and the rule that decides the next step of those that began at feature level 8. `evidence.rs`
-//! has the rule for all later ones.
+//! Rollout queries, and the decision rule for rollouts that began at feature level 8. `evidence.rs` has the rule for
+//! later ones.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ pub enum RolloutStep {
     Drop(Failures),
     /// The next stage begins. After the last one, the candidates are promoted.
     MoveOn,
-    /// All edges of a share have left the cluster, so others take their place.
+    /// All edges of a percentage stage have left the cluster, so others are selected.
     ChooseAgain,
     Paused,
     Soaking,
@@ -52,7 +52,7 @@ pub struct RolloutSurvey {
 }
 
 impl RolloutSurvey {
-    /// In a small fleet, a stage may add no edge. The last stage that has added some then speaks for it.
+    /// The last stage that added any edges. In a small fleet, a stage may add none.
     fn newest_stage(&self) -> Option<&StageCount> {
         self.stages.iter().rfind(|stage| stage.edges > 0)
     }
@@ -78,7 +78,7 @@ impl Propagated {
         Ok(staged)
     }
 
-    /// Returns true if the node is an edge that serves the candidates. This lists no records, so a lookup can keep the
+    /// Whether the node is an edge that serves the candidates. This does no range scan, so a lookup can cache the
     /// result.
     pub fn is_reached(&self, rollout: Position, reach: &Reach, node: NodeId) -> Result<bool, RecordError> {
         let Some(record) = self.node(node)? else { return Ok(false) };
@@ -133,7 +133,7 @@ impl State {
         Ok(expired)
     }
 
-    /// Finds a rollout that runs, or that has ended lately.
+    /// Finds a running or recently ended rollout.
     pub fn rollout(&self, account: AccountId, rollout: Position) -> Result<Option<RolloutRecord>, RecordError> {
         match self.read_control(key::Rollout { account, rollout })? {
             None => self.read_control(key::EndedRollout { account, rollout }),
@@ -149,8 +149,9 @@ impl State {
             TypedKey::Rollout { rollout, .. } | TypedKey::EndedRollout { rollout, .. } => Some(rollout),
             _ => None,
         });
+
         let mut ids: Vec<Position> = ids.collect();
-        ids.sort_by(|one, next| next.cmp(one));
+        ids.sort_by(|a, b| b.cmp(a));
         ids
     }
 
@@ -160,12 +161,13 @@ impl State {
         self.keys_of::<key::Rollout>(&all).map(|key| (key.account, key.rollout)).collect()
     }
 
-    /// Returns true if a report would be recorded. A failure counts whatever its stage is, and is never taken back.
-    pub fn is_new_health_report(&self, node: NodeId, trial: &HealthReport) -> Result<bool, RecordError> {
-        let HealthReport { account, rollout, stage, outcome } = trial;
+    /// Whether a report would be recorded. A failure counts at any stage, and is never overwritten.
+    pub fn is_new_health_report(&self, node: NodeId, report: &HealthReport) -> Result<bool, RecordError> {
+        let HealthReport { account, rollout, stage, outcome } = report;
         let Some(record) = self.read_control(key::Rollout { account: *account, rollout: *rollout })? else {
             return Ok(false);
         };
+
         let known = self.read_control(key::RolloutHealth { rollout: *rollout, node })?;
         let is_new = match (known.as_ref().map(|known| (known.stage, &known.outcome)), outcome) {
             (Some((_, HealthOutcome::Failed { .. })), _) => false,
@@ -184,8 +186,8 @@ impl State {
         record: &RolloutRecord,
         now: UnixMillis,
     ) -> Result<RolloutStep, RecordError> {
-        // A stage that has failed at all its edges can never become healthy, and may be too small for as many failures
-        // as the plan names.
+        // A stage that has failed on all its edges can never become healthy, and may be too small to reach the plan's
+        // failure threshold.
         let has_stage_failed =
             |survey: RolloutSurvey| survey.newest_stage().is_some_and(|newest| newest.failed == newest.edges);
         if let Some(failures) = &record.failures
@@ -193,12 +195,14 @@ impl State {
         {
             return Ok(RolloutStep::Drop(failures.clone()));
         }
+
         if record.is_paused {
             return Ok(RolloutStep::Paused);
         }
         if now < record.soak_end() {
             return Ok(RolloutStep::Soaking);
         }
+
         let survey = self.survey_rollout(rollout, record)?;
         if !survey.last_stage_has_edges {
             let is_share = matches!(record.reach.stages.last(), Some(ReachedStage::Places { .. }));
@@ -207,6 +211,7 @@ impl State {
         if survey.silent.len() > record.plan.silent_edges as usize {
             return Ok(RolloutStep::Silent(survey.silent));
         }
+
         Ok(if survey.newest_stage().is_some_and(|newest| newest.healthy > 0) {
             RolloutStep::MoveOn
         } else {
@@ -220,6 +225,7 @@ impl State {
         let selection = self.selection(rollout)?.unwrap_or_default();
         let mut survey =
             RolloutSurvey { stages: vec![StageCount::default(); reach.stages.len()], ..RolloutSurvey::default() };
+
         for found in self.each_edge_of(&reach.domain) {
             let (node, edge) = found?;
             survey.edges += 1;
@@ -227,22 +233,25 @@ impl State {
             let Some((count, _)) = survey.stages.iter_mut().zip(&matches).find(|(_, has_edge)| **has_edge) else {
                 continue;
             };
-            let trial = self.read_control(key::RolloutHealth { rollout, node })?;
-            let has_failed = trial.as_ref().is_some_and(|trial| matches!(trial.outcome, HealthOutcome::Failed { .. }));
+
+            let health = self.read_control(key::RolloutHealth { rollout, node })?;
+            let has_failed =
+                health.as_ref().is_some_and(|health| matches!(health.outcome, HealthOutcome::Failed { .. }));
             count.edges += 1;
             count.failed += u32::from(has_failed);
-            count.healthy += u32::from(trial.as_ref().is_some_and(|trial| trial.outcome == HealthOutcome::Healthy));
+            count.healthy += u32::from(health.as_ref().is_some_and(|health| health.outcome == HealthOutcome::Healthy));
             survey.last_stage_has_edges |= matches.last() == Some(&true);
+
             // Edges of earlier stages must report again. Otherwise a relay could hide that one of them has failed
             // since.
-            if !has_failed && trial.is_none_or(|trial| trial.stage != reach.stage()) {
+            if !has_failed && health.is_none_or(|health| health.stage != reach.stage()) {
                 survey.silent.push(edge.name);
             }
         }
         Ok(survey)
     }
 
-    /// Lists the edges in good standing that hold a key domain.
+    /// Lists the active edges that hold a key domain.
     pub(crate) fn each_edge_of(
         &self,
         domain: &KeyDomain,

@@ -1,11 +1,11 @@
-//! Reads who holds a key epoch, and whether root key files are still among them.
+//! Queries for the holders of a key epoch, including root key files.
 
 use types::{KekEpoch, KeyDomain, NodeId, UnixMillis};
 
 use crate::{EnvelopeHolder, Prefix, RecordError, State, TypedKey, key};
 
 impl State {
-    /// Since when the cluster no longer uses root key files; `None` if it still does.
+    /// When root key files were retired; `None` if the cluster still uses them.
     pub fn root_key_retired(&self) -> Result<Option<UnixMillis>, RecordError> {
         Ok(self.read_control(key::RootKeyRetired)?.map(|record| record.since))
     }

@@ -1,4 +1,4 @@
-//! Reads what only control nodes know about workers: limits, sizes, and which worker needs which secret.
+//! Queries for worker data that only control nodes hold: limits, sizes, and secret ownership.
 
 use std::collections::BTreeSet;
 
@@ -28,12 +28,12 @@ impl State {
         Ok(versions.into_iter().max_by_key(|(id, record)| (Some(*id) == returned, record.number)))
     }
 
-    /// Returns what an account may upload.
+    /// An account's upload limits.
     pub fn worker_limits(&self, account: AccountId) -> Result<WorkerLimitsRecord, RecordError> {
         Ok(self.read_control(key::WorkerLimits { account })?.unwrap_or_default())
     }
 
-    /// The most bytes of all scripts of an account.
+    /// The maximum total size of an account's scripts.
     pub fn script_quota(&self, account: AccountId) -> Result<u64, RecordError> {
         Ok(self.read_control(key::ScriptQuota { account })?.unwrap_or(SCRIPT_QUOTA_USUAL))
     }
@@ -54,7 +54,7 @@ impl State {
         self.read_control(key::SecretOwner { secret })
     }
 
-    /// The versions of a secret's value that kept versions of its worker name. An ordinary secret has none.
+    /// The versions of a secret that its worker's kept versions refer to. Empty for an ordinary secret.
     pub fn values_needed_by_worker(
         &self,
         account: AccountId,
@@ -66,16 +66,15 @@ impl State {
         Ok(named.filter_map(|(_, (_, id, value))| (id == secret).then_some(value)).collect())
     }
 
-    /// The replaced version whose identity this consumer is, if it is one. Below level 8, such consumers count like all
-    /// others.
+    /// Finds the replaced worker version whose identity is `consumer`. Always `None` below feature level 8, where such
+    /// consumers are treated like any other.
     pub(crate) fn replaced_version(&self, consumer: &ConsumerRef) -> Result<Option<ReplacedVersion>, RecordError> {
         let Some((worker, version)) = consumer.split_worker_version() else { return Ok(None) };
         match self.worker(consumer.account, &worker)? {
-            Some(record) if self.supports(Feature::WorkerVersionRetirement)? => Ok(self
-                .worker_serving(consumer.account, &worker, &record)?
-                .replaced
-                .into_iter()
-                .find(|old| old.version == version)),
+            Some(record) if self.supports(Feature::WorkerVersionRetirement)? => {
+                let serving = self.worker_serving(consumer.account, &worker, &record)?;
+                Ok(serving.replaced.into_iter().find(|old| old.version == version))
+            }
             _ => Ok(None),
         }
     }

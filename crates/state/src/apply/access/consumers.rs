@@ -23,12 +23,14 @@ pub(crate) fn create(view: &mut View<'_>, consumer: &ConsumerRef) -> Verdict<Rep
     if view.has(key.clone()) {
         return reject(Reason::ConsumerExists { consumer: consumer.clone() });
     }
+
     let mut usage = view.usage(account)?;
     if usage.consumers >= CONSUMERS_PER_ACCOUNT_MAX {
         return reject(Reason::TooManyConsumers { max: CONSUMERS_PER_ACCOUNT_MAX });
     }
     usage.consumers += 1;
     view.put(key::Usage { account }, &usage);
+
     view.put(key, &ConsumerRecord { created: view.time });
     Ok(ReplyBody::ConsumerCreated)
 }
@@ -36,6 +38,7 @@ pub(crate) fn create(view: &mut View<'_>, consumer: &ConsumerRef) -> Verdict<Rep
 /// Deletes a consumer with everything that belongs to it. The limits ensure that this fits into one change set.
 pub(crate) fn delete(view: &mut View<'_>, consumer: &ConsumerRef) -> Verdict<ReplyBody> {
     check_consumer_exists(view, consumer)?;
+
     for key::Binding { name, .. } in view.state.keys_of::<key::Binding>(&Prefix::bindings(consumer)) {
         remove_binding(view, consumer, &name)?;
     }
@@ -45,8 +48,11 @@ pub(crate) fn delete(view: &mut View<'_>, consumer: &ConsumerRef) -> Verdict<Rep
         }
         view.delete(key);
     }
-    view.state.keys(&Prefix::read_grants(consumer)).for_each(|grant| view.delete(grant));
+    for grant in view.state.keys(&Prefix::read_grants(consumer)) {
+        view.delete(grant);
+    }
     issuers::remove_rules(view, |_, result| matches!(result, RuleResult::Consumer(given) if given == consumer))?;
+
     let account = consumer.account;
     view.update(key::Usage { account }, |usage| usage.consumers = usage.consumers.saturating_sub(1))?;
     view.delete(key::ConsumerUsage { consumer: consumer.clone() });
@@ -80,23 +86,26 @@ pub(crate) fn create_token(
     check_consumer_exists(view, consumer)?;
     check_expiry(view, expires)?;
     drop_expired(view, consumer)?;
+
     let key = key::ConsumerToken { hash };
     let by_id = key::ConsumerTokenId { consumer: consumer.clone(), token };
     if view.has(key.clone()) || view.has(by_id.clone()) {
         return reject(Reason::TokenExists { token });
     }
+
     let mut usage = read_usage(view, consumer)?;
     if usage.tokens >= TOKENS_PER_CONSUMER_MAX {
         return reject(Reason::TooManyConsumerTokens { consumer: consumer.clone(), max: TOKENS_PER_CONSUMER_MAX });
     }
     usage.tokens += 1;
     put_usage(view, consumer, usage);
+
     view.put(key, &ConsumerTokenRecord { consumer: consumer.clone(), token_id: token, created: view.time, expires });
     view.put(by_id, &hash);
     Ok(ReplyBody::ConsumerTokenCreated { token })
 }
 
-/// Ends a token, at once or at a later time.
+/// Revokes a token immediately, or at `until` if that is in the future.
 pub(crate) fn retire_token(
     view: &mut View<'_>,
     consumer: &ConsumerRef,
@@ -106,6 +115,7 @@ pub(crate) fn retire_token(
     let by_id = key::ConsumerTokenId { consumer: consumer.clone(), token };
     let hash: [u8; 32] =
         view.require(by_id.clone(), || Reason::NoConsumerToken { consumer: consumer.clone(), token })?;
+
     let key = key::ConsumerToken { hash };
     match (until.filter(|until| *until > view.time), view.read(key.clone())?) {
         (Some(until), Some(record)) => {
@@ -122,13 +132,14 @@ fn remove_token(view: &mut View<'_>, consumer: &ConsumerRef, token: TokenId, has
     view.delete(key::ConsumerToken { hash });
     view.delete(key::ConsumerTokenId { consumer: consumer.clone(), token });
     view.delete(key::TokenRolled { token });
+
     let mut usage = read_usage(view, consumer)?;
     usage.tokens = usage.tokens.saturating_sub(1);
     put_usage(view, consumer, usage);
     Ok(())
 }
 
-/// Removes the expired tokens of a consumer, so that they do not count.
+/// Removes a consumer's expired tokens, so that they do not count against its limit.
 fn drop_expired(view: &mut View<'_>, consumer: &ConsumerRef) -> Result<(), Halt> {
     for key in view.state.keys_of::<key::ConsumerTokenId>(&Prefix::consumer_tokens(consumer)) {
         let token = key.token;
@@ -146,11 +157,13 @@ pub(crate) fn bind(
     identity: &Identity,
     consumer: &ConsumerRef,
     name: &BindingName,
-    (store, target): (StoreId, BoundTo),
+    store: StoreId,
+    target: BoundTo,
     replace: bool,
 ) -> Verdict<ReplyBody> {
     check_consumer_exists(view, consumer)?;
     let target = resolve_target(view, consumer, store, target)?;
+
     let key = key::Binding { consumer: consumer.clone(), name: name.clone() };
     match view.read(key.clone())? {
         Some(bound) if bound.target == target => return Ok(ReplyBody::Bound { target }),
@@ -158,7 +171,7 @@ pub(crate) fn bind(
             return reject(Reason::BindingExists { consumer: consumer.clone(), binding: name.clone() });
         }
         Some(bound) => {
-            // The old target may be in another store than the new one.
+            // The old target may be in a different store from the new one.
             gate::permit(
                 identity,
                 CommandKind::Unbind.right(),
@@ -169,26 +182,30 @@ pub(crate) fn bind(
         }
         None => {}
     }
+
     if view.supports(Feature::BindingShadowCheck)? {
         check_shadowing(view, identity, consumer, name)?;
     }
+
     let mut usage = read_usage(view, consumer)?;
     if usage.bindings >= BINDINGS_PER_CONSUMER_MAX {
         return reject(Reason::TooManyBindings { consumer: consumer.clone(), max: BINDINGS_PER_CONSUMER_MAX });
     }
     usage.bindings += 1;
     put_usage(view, consumer, usage);
+
     view.put(key, &BindingRecord { target: target.clone(), created: view.time });
     view.put(key::BoundBy { target: target.bound_to(), consumer: consumer.clone(), name: name.clone() }, &());
     Ok(ReplyBody::Bound { target })
 }
 
-/// Programs get the secrets of a bound store as variables, and a binding of the same name goes before them. So such a
-/// binding replaces a secret of that store, and needs the right to do that.
+/// Programs get the secrets of a bound store as variables, and a binding with the same name takes precedence. Such a
+/// binding effectively replaces a secret of that store, so it requires the permission to unbind there.
 fn check_shadowing(view: &View<'_>, identity: &Identity, consumer: &ConsumerRef, name: &BindingName) -> Verdict<()> {
     let variable = name.as_str().replace('$', "_");
     let is_shadowed =
         |key| matches!(key, TypedKey::SecretName { name, .. } if name.as_str().replace('-', "_") == variable);
+
     for key in view.state.keys_of::<key::Binding>(&Prefix::bindings(consumer)) {
         let Some(BindingRecord { target: BindingTarget::Store { store, .. }, .. }) = view.read(key)? else { continue };
         let may_replace =
@@ -210,6 +227,7 @@ pub(crate) fn resolve_target(
 ) -> Verdict<BindingTarget> {
     let account = consumer.account;
     let record = view.store(account, store)?;
+
     match target {
         BoundTo::Store(same) if same == store => Ok(BindingTarget::Store { store, name: record.name }),
         BoundTo::Store(_) => reject(Reason::BindingNamesTwoStores),
@@ -237,6 +255,7 @@ fn remove_binding(view: &mut View<'_>, consumer: &ConsumerRef, name: &BindingNam
     let Some(bound) = view.read(key.clone())? else { return Ok(()) };
     view.delete(key::BoundBy { target: bound.target.bound_to(), consumer: consumer.clone(), name: name.clone() });
     view.delete(key);
+
     let mut usage = read_usage(view, consumer)?;
     usage.bindings = usage.bindings.saturating_sub(1);
     put_usage(view, consumer, usage);

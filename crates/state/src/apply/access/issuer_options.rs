@@ -1,5 +1,5 @@
-//! The options of issuers. A client secret counts as a use of its KEK epoch, so rotation moves it before the epoch is
-//! destroyed.
+//! Issuer options. A client secret counts as a use of its KEK epoch, so a rotation reseals the secret before the epoch
+//! is destroyed.
 
 use types::{DekId, IssuerName};
 
@@ -20,6 +20,7 @@ pub(crate) fn edit(view: &mut View<'_>, issuer: &IssuerName, edits: &[IssuerEdit
     let key = key::IssuerOptions { issuer: issuer.clone() };
     let settings =
         view.require(key::Issuer { issuer: issuer.clone() }, || Reason::NoIssuer { issuer: issuer.clone() })?.settings;
+
     let mut options = view.read(key.clone())?.unwrap_or_default();
     for edit in edits.iter().cloned() {
         match edit {
@@ -31,11 +32,9 @@ pub(crate) fn edit(view: &mut View<'_>, issuer: &IssuerName, edits: &[IssuerEdit
             }
             _ if settings.client_id.is_none() => return reject(Reason::IssuerNotForPeople { issuer: issuer.clone() }),
             IssuerEdit::ClientSecret(new) => {
-                deks::replace_wrap(
-                    view,
-                    options.client_secret.as_ref().map(|old| &old.wrap),
-                    new.as_ref().map(|new| &new.wrap),
-                )?;
+                let old_wrap = options.client_secret.as_ref().map(|old| &old.wrap);
+                let new_wrap = new.as_ref().map(|new| &new.wrap);
+                deks::replace_wrap(view, old_wrap, new_wrap)?;
                 options.client_secret = new;
             }
             IssuerEdit::AllRules(all_rules) => options.all_rules = all_rules,

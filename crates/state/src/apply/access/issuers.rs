@@ -1,10 +1,10 @@
 //! Issuers and their rules, since feature level 8.
 //!
 //! **Invariants**
-//! 1. Every rule has a claim that only chosen callers of its issuer can have.
-//! 2. A rule is deleted with its issuer, its member or its consumer. So a later one with the same name inherits
-//!    nothing.
-//! 3. Every change that could alter an edge's verdict on a token writes a new [`IssuersEdition`].
+//! 1. Every rule requires a claim value that only the intended callers can have.
+//! 2. A rule is deleted with its issuer, member or consumer, so recreating one of those under the same name does not
+//!    restore any access.
+//! 3. Every change that could affect whether an edge accepts a token writes a new [`IssuersEdition`].
 
 use types::{IssuerName, UnixMillis, to_millis};
 
@@ -22,19 +22,22 @@ use crate::{
 pub(crate) fn put(
     view: &mut View<'_>,
     issuer: &IssuerName,
-    (settings, published): (&IssuerSettings, &IssuerKeys),
+    settings: &IssuerSettings,
+    published: &IssuerKeys,
     replace: bool,
 ) -> Verdict<ReplyBody> {
     let has_options = view.supports(Feature::IssuerOptions)?;
-    let is_same_use = |old: &IssuerSettings| {
-        (&old.url, old.client_id.is_some()) == (&settings.url, settings.client_id.is_some())
+    let is_compatible = |old: &IssuerSettings| {
+        old.url == settings.url
+            && old.client_id.is_some() == settings.client_id.is_some()
             && (old.preset == settings.preset || has_options && old.preset == Preset::Generic)
     };
+
     let all = view.state.issuers()?;
     match view.read(key::Issuer { issuer: issuer.clone() })? {
         Some(_) if !replace => return reject(Reason::IssuerExists { issuer: issuer.clone() }),
-        // The rules were written for the claims of the former one.
-        Some(old) if !is_same_use(&old.settings) => {
+        // The existing rules were written for the old issuer's claims.
+        Some(old) if !is_compatible(&old.settings) => {
             return reject(Reason::IssuerDiffers { issuer: issuer.clone() });
         }
         Some(old) if old.settings.preset != settings.preset => {
@@ -43,16 +46,19 @@ pub(crate) fn put(
         None if all.len() >= ISSUERS_MAX => return reject(Reason::TooManyIssuers { max: ISSUERS_MAX }),
         _ => {}
     }
-    // A token finds only one of two twins. So the holders of one would be judged by the rules of the other.
+
+    // A token resolves to only one of two indistinguishable issuers, so it could be matched against the wrong rules.
     let is_twin = |other: &IssuerRecord| {
-        (&other.settings.url, &other.settings.client_id) == (&settings.url, &settings.client_id)
+        other.settings.url == settings.url
+            && other.settings.client_id == settings.client_id
             && other.published.keys.iter().any(|theirs| published.keys.iter().any(|ours| ours.public == theirs.public))
     };
     if let Some((issuer, _)) = all.into_iter().find(|(name, other)| name != issuer && is_twin(other)) {
         return reject(Reason::IssuerHasTwin { issuer });
     }
+
     let reply = write_issuer(view, issuer, settings, published);
-    // These could widen somebody's access, so an issuer from an earlier level gets them only on request.
+    // Only new issuers get these options by default, because they could widen access under an existing one.
     if has_options && settings.client_id.is_some() && view.state.issuer(issuer)?.is_none() {
         issuer_options::edit(view, issuer, &[IssuerEdit::AllRules(true), IssuerEdit::Userinfo(true)])?;
     }
@@ -74,8 +80,8 @@ fn write_issuer(
     ReplyBody::IssuersChanged
 }
 
-/// Stores keys that a node has fetched. A slow fetch must not undo a later change, so the command names the record that
-/// it began with.
+/// Stores keys that a node has fetched. `modified` is the record's timestamp when the fetch began, so that a slow fetch
+/// cannot undo a later change.
 pub(crate) fn note_keys(
     view: &mut View<'_>,
     issuer: &IssuerName,
@@ -91,6 +97,7 @@ pub(crate) fn note_keys(
 
 pub(crate) fn delete(view: &mut View<'_>, issuer: &IssuerName) -> Verdict<ReplyBody> {
     find_issuer(view, issuer)?;
+
     remove_rules(view, |rule, _| rule.issuer == *issuer)?;
     view.delete(key::Issuer { issuer: issuer.clone() });
     issuer_options::remove(view, issuer)?;
@@ -113,12 +120,14 @@ pub(crate) fn create_rule(
         return reject(Reason::RuleNeedsMember { issuer: rule.issuer.clone() });
     }
     check_result(view, settings.preset, result)?;
+
     if view.has(key::Rule { rule: rule.clone() }) {
         return reject(Reason::RuleExists { rule: rule.clone() });
     }
     if view.state.keys(&Prefix::keyspace(Keyspace::Rule)).count() >= RULES_MAX {
         return reject(Reason::TooManyRules { max: RULES_MAX });
     }
+
     let record = RuleRecord { claims: claims.clone(), result: result.clone(), made: view.index, created: view.time };
     view.put(key::Rule { rule: rule.clone() }, &record);
     if matches!(result, RuleResult::Consumer(_)) {
@@ -131,10 +140,10 @@ pub(crate) fn create_rule(
 fn check_result(view: &View<'_>, preset: Preset, result: &RuleResult) -> Verdict<()> {
     match result {
         RuleResult::Login(LoginTerms { member, lifetime_ms, logins_max, logins_per_minute }) => {
-            let is_count = |count: &u32| (1..=LOGINS_MAX).contains(count);
+            let is_valid_count = |count: &u32| (1..=LOGINS_MAX).contains(count);
             if !(1000..=to_millis(LOGIN_AGE_MAX)).contains(lifetime_ms)
-                || !is_count(logins_max)
-                || !is_count(logins_per_minute)
+                || !is_valid_count(logins_max)
+                || !is_valid_count(logins_per_minute)
             {
                 return reject(Reason::LoginTermsInvalid {
                     max_hours: LOGIN_AGE_MAX.as_secs() / 3600,
@@ -148,8 +157,8 @@ fn check_result(view: &View<'_>, preset: Preset, result: &RuleResult) -> Verdict
             .require(key::Consumer { consumer: consumer.clone() }, || Reason::NoConsumer { consumer: consumer.clone() })
             .map(drop),
         RuleResult::Edge(_) if preset != Preset::Kubernetes => reject(Reason::AdmissionNeedsKubernetes),
-        RuleResult::Edge(held) if held.is_empty() => reject(Reason::NoDomainNamed),
-        RuleResult::Edge(held) => held.iter().try_for_each(|domain| domains::check_exists(view, domain)),
+        RuleResult::Edge(named) if named.is_empty() => reject(Reason::NoDomainNamed),
+        RuleResult::Edge(named) => named.iter().try_for_each(|domain| domains::check_exists(view, domain)),
     }
 }
 
@@ -159,17 +168,20 @@ pub(crate) fn delete_rule(view: &mut View<'_>, rule: &RuleRef) -> Verdict<ReplyB
     Ok(ReplyBody::IssuersChanged)
 }
 
-/// Removes the rules that `is_meant` chooses. [`RULES_MAX`] ensures that they fit into one change set.
-pub(crate) fn remove_rules(view: &mut View<'_>, is_meant: impl Fn(&RuleRef, &RuleResult) -> bool) -> Result<(), Halt> {
+/// Removes the matching rules. [`RULES_MAX`] ensures that they fit into one change set.
+pub(crate) fn remove_rules(
+    view: &mut View<'_>,
+    should_remove: impl Fn(&RuleRef, &RuleResult) -> bool,
+) -> Result<(), Halt> {
     for key in view.state.keys_of::<key::Rule>(&Prefix::keyspace(Keyspace::Rule)) {
-        if view.read(key.clone())?.is_some_and(|record| is_meant(&key.rule, &record.result)) {
+        if view.read(key.clone())?.is_some_and(|record| should_remove(&key.rule, &record.result)) {
             remove_rule(view, &key.rule);
         }
     }
     Ok(())
 }
 
-/// The rule's logins end at once. Their records stay until they expire.
+/// Invalidates the rule's logins immediately. Their records stay until they expire.
 fn remove_rule(view: &mut View<'_>, rule: &RuleRef) {
     view.delete(key::Rule { rule: rule.clone() });
     view.delete(key::RuleLogins { rule: rule.clone() });

@@ -1,12 +1,11 @@
-//! Logins, since feature level 8. A login is a short-lived token of a member, which a rule has given for a signed
-//! identity.
+//! Logins, since feature level 8. A login is a short-lived member token, issued when a JWT matches a rule.
 //!
 //! **Invariants**
 //! 1. A login counts only against the limits of its rule. So pipelines cannot use up the tokens of a member, an account
 //!    or the cluster.
-//! 2. A login ends with its rule, and with a restore. Both delete the [`RuleLoginsRecord`] that counts it.
-//! 3. Soon after a login has expired, none of its records is left.
-//! 4. A login makes no token that outlives it, and nothing that could give such a token later.
+//! 2. Deleting the rule or restoring a backup invalidates a login. Both delete the [`RuleLoginsRecord`] that counts it.
+//! 3. All records of a login are removed soon after it expires.
+//! 4. A login cannot create a token that outlives it, or anything that could issue such a token later.
 
 use std::time::Duration;
 
@@ -29,6 +28,7 @@ pub(crate) fn create(view: &mut View<'_>, login: &NewLogin) -> Verdict<ReplyBody
     let rule = &login.matched.rule;
     let token = login.token;
     let hash = login.hash;
+
     let terms = match find_result(view, &login.matched)? {
         RuleResult::Login(terms) if terms.member == login.member => terms,
         _ => return reject(Reason::NoRule { rule: rule.clone() }),
@@ -37,6 +37,8 @@ pub(crate) fn create(view: &mut View<'_>, login: &NewLogin) -> Verdict<ReplyBody
         return reject(Reason::TokenExists { token });
     }
     count_login(view, rule, &terms)?;
+
+    // If several rules matched, the login counts against each of them and gets the shortest lifetime.
     let mut joined = JoinedRules::default();
     let mut lifetime_ms = terms.lifetime_ms;
     if let [Modifier::JoinRules(others)] = view.modifiers
@@ -50,6 +52,7 @@ pub(crate) fn create(view: &mut View<'_>, login: &NewLogin) -> Verdict<ReplyBody
         }
         view.put(key::JoinedRules { token }, &joined);
     }
+
     let expires = view.time.plus(Duration::from_millis(lifetime_ms));
     let record = OperatorTokenRecord {
         token_id: token,
@@ -58,6 +61,7 @@ pub(crate) fn create(view: &mut View<'_>, login: &NewLogin) -> Verdict<ReplyBody
         created: view.time,
         expires: Some(expires),
     };
+
     view.put(key::OperatorToken { hash }, &record);
     view.put(key::OperatorTokenId { token }, &hash);
     view.put(
@@ -79,24 +83,28 @@ pub(crate) fn find_result(view: &View<'_>, matched: &RuleMatch) -> Verdict<RuleR
 
 fn count_login(view: &mut View<'_>, rule: &RuleRef, terms: &LoginTerms) -> Verdict<()> {
     let key = key::RuleLogins { rule: rule.clone() };
-    let none = RuleLoginsRecord { since: view.index, held: 0, minute_began: view.time, in_minute: 0 };
-    let mut logins = view.read(key.clone())?.unwrap_or(none);
+    let initial = RuleLoginsRecord { since: view.index, held: 0, minute_began: view.time, in_minute: 0 };
+    let mut logins = view.read(key.clone())?.unwrap_or(initial);
     if view.time.since(logins.minute_began) >= MINUTE {
-        (logins.minute_began, logins.in_minute) = (view.time, 0);
+        logins.minute_began = view.time;
+        logins.in_minute = 0;
     }
+
     if logins.held >= terms.logins_max {
         return reject(Reason::TooManyLogins { rule: rule.clone(), max: terms.logins_max });
     }
     if logins.in_minute >= terms.logins_per_minute {
         return reject(Reason::LoginsTooFast { rule: rule.clone(), max: terms.logins_per_minute });
     }
+
     view.put(key, &RuleLoginsRecord { held: logins.held + 1, in_minute: logins.in_minute + 1, ..logins });
     Ok(())
 }
 
-/// Removes the records of a login, except its sessions. Returns false, and does nothing, if the token is no login.
+/// Removes the records of a login, except its sessions. Returns false, and does nothing, if the token is not a login.
 pub(crate) fn remove(view: &mut View<'_>, token: TokenId) -> Result<bool, Halt> {
     let Some(login) = view.read(key::Login { token })? else { return Ok(false) };
+
     if let Some(hash) = view.read(key::OperatorTokenId { token })? {
         view.delete(key::OperatorToken { hash });
     }
@@ -105,6 +113,7 @@ pub(crate) fn remove(view: &mut View<'_>, token: TokenId) -> Result<bool, Halt> 
     view.delete(key::Login { token });
     view.delete(key::LoginUntil { until: login.expires, token });
     view.delete(key::JoinedRules { token });
+
     for rule in view.state.list_rules_of_login(token, &login)? {
         let key = key::RuleLogins { rule };
         match view.read(key.clone())?.filter(|logins| logins.counts(&login)) {
@@ -116,17 +125,20 @@ pub(crate) fn remove(view: &mut View<'_>, token: TokenId) -> Result<bool, Halt> 
     Ok(true)
 }
 
-/// Removes some logins that have expired. Their sessions have expired with them, and have a sweep of their own.
+/// Removes a bounded number of expired logins. Their sessions have expired too, and are swept separately.
 pub(crate) fn sweep(view: &mut View<'_>) -> Result<(), Halt> {
     let all = Prefix::keyspace(Keyspace::LoginUntil);
     let state = view.state;
     let now = view.time;
-    let mut expired = state.keys_of::<key::LoginUntil>(&all).take(LOGINS_SWEPT_MAX).take_while(|key| key.until <= now);
-    expired.try_for_each(|key| remove(view, key.token).map(drop))
+
+    for key in state.keys_of::<key::LoginUntil>(&all).take(LOGINS_SWEPT_MAX).take_while(|key| key.until <= now) {
+        remove(view, key.token)?;
+    }
+    Ok(())
 }
 
-/// Rejects a command by which a login would make a token that outlives it. It may make no operator's token at all,
-/// because even a short-lived one could make the next. So could an issuer, a rule or a control node.
+/// Prevents a login from creating a token that outlives it. Operator tokens are denied altogether, because even a
+/// short-lived one could create the next. The same goes for issuers, rules and control nodes.
 pub(crate) fn check_new_token(view: &View<'_>, caller: TokenId, body: &CommandBody) -> Verdict<()> {
     let reject_login = |reason: Reason| if view.has(key::Login { token: caller }) { reject(reason) } else { Ok(()) };
     let expires: Option<UnixMillis> = match body {
@@ -151,6 +163,7 @@ pub(crate) fn check_new_token(view: &View<'_>, caller: TokenId, body: &CommandBo
         }
         _ => return Ok(()),
     };
+
     match view.read(key::Login { token: caller })? {
         Some(login) if expires.is_none_or(|expires| expires > login.expires) => {
             let seconds = login.expires.since(view.time).as_secs();

@@ -20,39 +20,45 @@ pub(crate) fn revoke_own(view: &mut View<'_>, identity: &Identity) -> Verdict<Re
     }
 }
 
-/// Goes by issuer and subject, so it also finds logins from before a change of name.
+/// Matches by issuer and subject, so that it also finds logins from before the user was renamed.
 pub(crate) fn revoke_person(view: &mut View<'_>, user: &PrincipalName) -> Verdict<ReplyBody> {
     let mut logins = Vec::new();
-    let mut meant = BTreeSet::new();
+    let mut matched = BTreeSet::new();
     for key::Login { token } in view.state.keys_of(&Prefix::keyspace(Keyspace::Login)) {
         let Some((login, record)) = view.read(key::Login { token })?.zip(view.state.operator_by_id(token)?) else {
             continue;
         };
         let Some(member) = view.state.token_terms(token)?.and_then(|terms| terms.member) else { continue };
+
         let name = PrincipalName::split_label(record.name.as_str()).map_or(record.name.as_str(), |(_, login)| login);
         let subject = [member.name.as_str(), PrincipalName::SEVERAL_MEMBERS]
             .iter()
             .find_map(|start| name.strip_prefix(start)?.strip_prefix('/'));
         let person = (login.rule.issuer, subject.unwrap_or(name).to_owned());
+
         if record.name.is_called(user.as_str()) || person.1 == user.as_str() {
-            meant.insert(person.clone());
+            matched.insert(person.clone());
         }
         logins.push((token, person));
     }
-    if meant.is_empty() {
+
+    if matched.is_empty() {
         return reject(Reason::NoLogins);
     }
-    revoke(view, logins.into_iter().filter(|(_, person)| meant.contains(person)).map(|(token, _)| token))
+    revoke(view, logins.into_iter().filter(|(_, person)| matched.contains(person)).map(|(token, _)| token))
 }
 
-/// Revokes the logins that have several rules, if their issuer has gone back to the first match.
+/// Revokes the logins that matched several rules, if their issuer now applies only the first matching rule.
 pub(crate) fn revoke_joined(view: &mut View<'_>, issuer: &IssuerName) -> Verdict<()> {
     if view.read(key::IssuerOptions { issuer: issuer.clone() })?.is_none_or(|options| options.all_rules) {
         return Ok(());
     }
+
     let mut tokens = Vec::new();
     for key::JoinedRules { token } in view.state.keys_of(&Prefix::keyspace(Keyspace::JoinedRules)) {
-        tokens.extend(view.read(key::Login { token })?.filter(|login| login.rule.issuer == *issuer).map(|_| token));
+        if view.read(key::Login { token })?.is_some_and(|login| login.rule.issuer == *issuer) {
+            tokens.push(token);
+        }
     }
     revoke(view, tokens).map(drop)
 }
@@ -63,6 +69,7 @@ fn revoke(view: &mut View<'_>, tokens: impl IntoIterator<Item = TokenId>) -> Ver
         count += u32::from(logins::remove(view, token)?);
         sessions::remove_all(view, token)?;
     }
+
     read_grants::remove_revoked_tokens(view)?;
     Ok(ReplyBody::LoginsRevoked { count })
 }

@@ -1,7 +1,7 @@
 //! Members, and the roles that they hold.
 //!
-//! All roles of a member lie within its home. So whoever administers the home can give away nothing beyond it. A
-//! member's tokens have the roles that it has at the moment of use, so a change of a role changes only one record.
+//! A member's roles are confined to its home (an account or the cluster), so an administrator of the home cannot grant
+//! anything outside it. Tokens look up their member's roles on each use, so a role change writes only one record.
 
 use super::{issuers, operators};
 use crate::{
@@ -18,10 +18,12 @@ pub(crate) fn create(view: &mut View<'_>, member: &MemberRef, grants: &[Grant]) 
     if view.has(key.clone()) {
         return reject(Reason::MemberExists { member: member.name.clone() });
     }
+
     let mut record = MemberRecord { grants: Vec::new(), created: view.time, modified: view.time };
     for grant in grants {
         add_grant(view, member, &mut record, *grant)?;
     }
+
     let holdings = key::Holdings { account: member.account };
     let mut held: HoldingsRecord = view.read(holdings.clone())?.unwrap_or_default();
     if held.members >= MEMBERS_MAX {
@@ -29,6 +31,7 @@ pub(crate) fn create(view: &mut View<'_>, member: &MemberRef, grants: &[Grant]) 
     }
     held.members += 1;
     view.put(holdings, &held);
+
     view.put(key, &record);
     Ok(ReplyBody::MemberCreated)
 }
@@ -36,21 +39,24 @@ pub(crate) fn create(view: &mut View<'_>, member: &MemberRef, grants: &[Grant]) 
 pub(crate) fn delete(view: &mut View<'_>, member: &MemberRef) -> Verdict<ReplyBody> {
     find_member(view, member)?;
     let before = operators::list_administrators(view)?;
-    let mut voided = 0;
+
+    let mut revoked = 0;
     for token in view.state.member_tokens(member) {
         if let Some(hash) = view.read(key::OperatorTokenId { token })? {
             operators::remove(view, token, hash)?;
-            voided += 1;
+            revoked += 1;
         }
     }
+
     for (consumer, member) in view.state.list_read_grants(None).into_iter().filter(|(_, granted)| granted == member) {
         view.delete(key::ReadGrant { consumer, member });
     }
     issuers::remove_rules(view, |_, result| matches!(result, RuleResult::Login(terms) if terms.member == *member))?;
+
     view.delete(key::Member { member: member.clone() });
     view.update(key::Holdings { account: member.account }, |held| held.members = held.members.saturating_sub(1))?;
     check_administrator_left(view, &before)?;
-    Ok(ReplyBody::MemberDeleted { tokens: voided })
+    Ok(ReplyBody::MemberDeleted { tokens: revoked })
 }
 
 pub(crate) fn grant(view: &mut View<'_>, member: &MemberRef, grant: Grant) -> Verdict<ReplyBody> {
@@ -64,32 +70,34 @@ pub(crate) fn grant(view: &mut View<'_>, member: &MemberRef, grant: Grant) -> Ve
 
 pub(crate) fn revoke(view: &mut View<'_>, member: &MemberRef, grant: Grant) -> Verdict<ReplyBody> {
     let mut record = find_member(view, member)?;
-    let Ok(place) = record.grants.binary_search(&grant) else {
+    let Ok(index) = record.grants.binary_search(&grant) else {
         return reject(Reason::RoleNotHeld { member: member.clone(), role: grant.role.name() });
     };
+
     let before = operators::list_administrators(view)?;
-    record.grants.remove(place);
+    record.grants.remove(index);
     record.modified = view.time;
     view.put(key::Member { member: member.clone() }, &record);
     check_administrator_left(view, &before)?;
     Ok(ReplyBody::RoleRevoked)
 }
 
-/// Adds a role that lies within the member's home. Returns whether it is new.
+/// Adds a role, which must be within the member's home. Returns whether it is new.
 fn add_grant(view: &View<'_>, member: &MemberRef, record: &mut MemberRecord, grant: Grant) -> Verdict<bool> {
     if !member.home().covers(grant.scope) {
         return reject_beyond_home(member, grant.scope);
     }
     operators::check_scope_exists(view, grant.scope)?;
-    let Err(place) = record.grants.binary_search(&grant) else { return Ok(false) };
+
+    let Err(index) = record.grants.binary_search(&grant) else { return Ok(false) };
     if record.grants.len() >= GRANTS_MAX {
         return reject(Reason::TooManyRoles { member: member.clone(), max: GRANTS_MAX });
     }
-    record.grants.insert(place, grant);
+    record.grants.insert(index, grant);
     Ok(true)
 }
 
-/// The rejection of a reach that lies outside a member's home.
+/// Rejects a scope that is outside a member's home.
 pub(crate) fn reject_beyond_home<T>(member: &MemberRef, scope: GrantScope) -> Verdict<T> {
     let member = member.clone();
     reject(match scope {
@@ -103,7 +111,7 @@ pub(crate) fn find_member(view: &View<'_>, member: &MemberRef) -> Verdict<Member
     view.require(key::Member { member: member.clone() }, || Reason::NoMember { member: member.name.clone() })
 }
 
-/// Refuses to take away the last token that can administer the cluster.
+/// Rejects a change that leaves no token that can administer the cluster.
 fn check_administrator_left(view: &View<'_>, before: &[types::TokenId]) -> Verdict<()> {
     if !before.is_empty() && operators::list_administrators(view)?.is_empty() {
         return reject(Reason::NoAdministratorLeft);

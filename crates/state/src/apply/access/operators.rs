@@ -1,4 +1,4 @@
-//! Operators' tokens.
+//! Operator tokens.
 
 use types::{PrincipalName, TokenId, UnixMillis};
 
@@ -30,6 +30,7 @@ pub(crate) fn create(
     check_grant_count(grants)?;
     check_expiry(view, new.expires)?;
     check_scopes_exist(view, grants)?;
+
     insert(view, new.hash, &build_record(view, new, name, grants), None)?;
     Ok(ReplyBody::OperatorTokenCreated { token: new.token })
 }
@@ -39,7 +40,7 @@ pub(crate) fn recover(view: &mut View<'_>, new: &NewToken) -> Verdict<ReplyBody>
     create(view, new, &recovery_name()?, &[RECOVERY_GRANT])
 }
 
-/// The name that stands for the holder of the recovery key.
+/// The principal name for the holder of the recovery key.
 pub(crate) fn recovery_name() -> Result<PrincipalName, Halt> {
     "recovery".parse().map_err(|_| Halt::Broken { what: "the recovery token name is invalid" })
 }
@@ -68,6 +69,7 @@ pub(crate) fn create_with_terms(
     if reach.len() > REACH_MAX {
         return reject(Reason::ReachTooLong { count: reach.len(), max: REACH_MAX });
     }
+
     let (record, member) = match holder {
         TokenHolder::Own { name, grants } => {
             check_grant_count(grants)?;
@@ -79,6 +81,7 @@ pub(crate) fn create_with_terms(
             if let Some(beyond) = reach.iter().find(|reach| !member.home().covers(**reach)) {
                 return members::reject_beyond_home(member, *beyond);
             }
+
             let mut held = view.state.member_tokens(member).len();
             if held >= TOKENS_PER_MEMBER_MAX && view.supports(Feature::ExpiredTokenEviction)? {
                 held -= drop_expired(view, |operator| operator.member() == Some(member))?;
@@ -89,6 +92,7 @@ pub(crate) fn create_with_terms(
             (build_record(view, new, &member.name, &[]), Some(member.clone()))
         }
     };
+
     reach.iter().try_for_each(|scope| check_scope_exists(view, *scope))?;
     let terms = TokenTermsRecord { member, permission, reach: reach.to_vec() };
     insert(view, new.hash, &record, Some(&terms))?;
@@ -121,16 +125,19 @@ pub(crate) fn insert(
     if view.has(key.clone()) || view.has(by_id.clone()) {
         return reject(Reason::TokenExists { token });
     }
+
     limits::reserve_token(view, own_account(&record.grants, member_of(terms)))?;
     if view.totals()?.operator_tokens >= OPERATOR_TOKENS_MAX && view.supports(Feature::ExpiredTokenEviction)? {
         drop_expired(view, |_| true)?;
     }
+
     let mut totals = view.totals()?;
     if totals.operator_tokens >= OPERATOR_TOKENS_MAX {
         return reject(Reason::TooManyTokens { max: OPERATOR_TOKENS_MAX });
     }
     totals.operator_tokens += 1;
     view.put(key::Totals, &totals);
+
     view.put(key, record);
     view.put(by_id, &hash);
     if let Some(terms) = terms {
@@ -155,6 +162,7 @@ pub(crate) fn revoke(view: &mut View<'_>, token: TokenId) -> Verdict<ReplyBody> 
     if before == [token] {
         return reject(Reason::LastAdministratorToken);
     }
+
     remove(view, token, hash)?;
     Ok(ReplyBody::OperatorTokenRevoked)
 }
@@ -164,12 +172,14 @@ pub(crate) fn remove(view: &mut View<'_>, token: TokenId, hash: [u8; 32]) -> Res
     if logins::remove(view, token)? {
         return sessions::remove_all(view, token);
     }
+
     let record = view.read(key::OperatorToken { hash })?;
     let terms = view.read(key::TokenTerms { token })?;
     if let Some(record) = &record {
         limits::release_token(view, own_account(&record.grants, member_of(terms.as_ref())))?;
     }
     view.update(key::Totals, |totals| totals.operator_tokens = totals.operator_tokens.saturating_sub(1))?;
+
     view.delete(key::OperatorToken { hash });
     view.delete(key::OperatorTokenId { token });
     view.delete(key::TokenRolled { token });
@@ -183,7 +193,7 @@ pub(crate) fn remove(view: &mut View<'_>, token: TokenId, hash: [u8; 32]) -> Res
     Ok(())
 }
 
-/// Creates a token that replaces another one and has the same rights.
+/// Replaces a token with a new one that has the same permissions.
 pub(crate) fn roll(
     view: &mut View<'_>,
     replaces: TokenId,
@@ -197,9 +207,12 @@ pub(crate) fn roll(
     if view.has(key::Login { token: replaces }) {
         return reject(Reason::LoginCannotBeRolled);
     }
+
     let terms = view.read(key::TokenTerms { token: replaces })?;
     let expires = new.expires.or(old.expires);
     check_expiry(view, expires)?;
+
+    // Revoke the old token now, or let it expire after the grace period.
     let old_until = old_until.filter(|until| *until > view.time);
     match old_until {
         None => remove(view, replaces, hash)?,
@@ -212,13 +225,14 @@ pub(crate) fn roll(
             view.note_rolled(replaces)?;
         }
     }
+
     let record = OperatorTokenRecord { token_id: new.token, created: view.time, expires, ..old };
     insert(view, new.hash, &record, terms.as_ref())?;
     let check = new.hash.first_chunk().map_or(0, |start| u64::from_be_bytes(*start));
     Ok(ReplyBody::OperatorTokenRolled { token: new.token, check })
 }
 
-/// The response for a token that does not exist, or that the caller must not know of.
+/// Rejects a token that does not exist, or whose existence must be hidden from the caller.
 pub(crate) fn reject_unknown_token<T>(token: TokenId) -> Verdict<T> {
     reject(Reason::NoToken { token })
 }
@@ -227,26 +241,26 @@ pub(crate) fn reject_unknown_token<T>(token: TokenId) -> Verdict<T> {
 pub(crate) fn list_administrators(view: &View<'_>) -> Result<Vec<TokenId>, Halt> {
     let mut found = Vec::new();
     visit_operators(view, |operator| {
-        let alive = operator.token.expires.is_none_or(|expires| view.time < expires);
-        if alive && operator.rights.allows(Right::ManageTokens, GrantScope::Cluster) {
+        let is_unexpired = operator.token.expires.is_none_or(|expires| view.time < expires);
+        if is_unexpired && operator.rights.allows(Right::ManageTokens, GrantScope::Cluster) {
             found.push(operator.token.token_id);
         }
     })?;
     Ok(found)
 }
 
-/// Removes the expired tokens among those that `belongs` chooses, as far as they fit into one command. Returns their
-/// number.
-pub(crate) fn drop_expired(view: &mut View<'_>, belongs: impl Fn(&Operator) -> bool) -> Result<usize, Halt> {
+/// Removes as many expired tokens that match `filter` as fit into one command, and returns their number.
+pub(crate) fn drop_expired(view: &mut View<'_>, filter: impl Fn(&Operator) -> bool) -> Result<usize, Halt> {
     let mut expired = Vec::new();
     visit_operators(view, |operator| {
-        if operator.token.expires.is_some_and(|expires| expires <= view.time) && belongs(operator) {
+        if operator.token.expires.is_some_and(|expires| expires <= view.time) && filter(operator) {
             expired.push(operator.token.token_id);
         }
     })?;
     if view.supports(Feature::ExpiredTokenEviction)? {
         expired.truncate(EXPIRED_REMOVED_MAX);
     }
+
     for token in &expired {
         if let Some(hash) = view.read(key::OperatorTokenId { token: *token })? {
             remove(view, *token, hash)?;
@@ -255,20 +269,21 @@ pub(crate) fn drop_expired(view: &mut View<'_>, belongs: impl Fn(&Operator) -> b
     Ok(expired.len())
 }
 
-/// Calls `look` for each token that existed before this command. It sees the changes that this command has made to
-/// them. Logins are left out: they count in no limit, and the cluster must stay open when their provider is down.
-pub(crate) fn visit_operators(view: &View<'_>, mut look: impl FnMut(&Operator)) -> Result<(), Halt> {
+/// Calls `visit` for each token that existed before this command, with this command's changes applied. Skips logins:
+/// they count against no token limit, and the cluster must stay accessible when their provider is down.
+pub(crate) fn visit_operators(view: &View<'_>, mut visit: impl FnMut(&Operator)) -> Result<(), Halt> {
     for key in view.state.keys_of::<key::OperatorToken>(&Prefix::keyspace(Keyspace::OperatorToken)) {
         let Some(record) = view.read(key)? else { continue };
         if view.has(key::Login { token: record.token_id }) {
             continue;
         }
+
         let terms = view.read(key::TokenTerms { token: record.token_id })?;
         let member = match member_of(terms.as_ref()) {
             Some(member) => view.read(key::Member { member: member.clone() })?,
             None => None,
         };
-        look(&Operator::new(record, terms, member));
+        visit(&Operator::new(record, terms, member));
     }
     Ok(())
 }

@@ -1,15 +1,15 @@
 //! Read grants, since feature level 9. A grant lets the logins of a member read as one consumer, for example on a
 //! developer's laptop. A login exchanges its operator token for a read token, which is a short-lived consumer token.
-//! Only that goes to an edge.
+//! Only the read token is sent to an edge.
 //!
 //! **Invariants**
 //! 1. No role implies a grant. A grant is deleted with its consumer or member.
 //! 2. A read token expires no later than its login or grant, and the command that revokes either also deletes the
 //!    token.
-//! 3. Read tokens do not count against their consumer's limit. At their own limits the oldest is deleted, and its
-//!    holder gets another.
+//! 3. Read tokens do not count against their consumer's limit. When their own limits are reached, the oldest token is
+//!    evicted, and its holder requests a new one.
 
-use types::{ConsumerRef, UnixMillis};
+use types::{ConsumerRef, TokenId, UnixMillis};
 
 use super::{consumers, members};
 use crate::{
@@ -52,11 +52,12 @@ pub(crate) fn create(
 ) -> Verdict<ReplyBody> {
     consumers::check_consumer_exists(view, consumer)?;
     members::find_member(view, member)?;
-    if view.state.list_read_grants(Some(consumer)).iter().filter(|(_, other)| other != member).count()
-        >= READ_GRANTS_PER_CONSUMER_MAX
-    {
+
+    let others = view.state.list_read_grants(Some(consumer)).iter().filter(|(_, other)| other != member).count();
+    if others >= READ_GRANTS_PER_CONSUMER_MAX {
         return reject(Reason::TooManyReadGrants { consumer: consumer.clone(), max: READ_GRANTS_PER_CONSUMER_MAX });
     }
+
     match find_active(view, consumer, member)? {
         None => view.put(make_key(consumer, member), &ReadGrantRecord { created: view.time, expires }),
         Some(same) if same.expires == expires => {}
@@ -86,27 +87,17 @@ pub(crate) fn create_token(
     let Some((login, member)) = view.read(key::Login { token: token_id })?.zip(operator.member()) else {
         return reject(Reason::ReadNeedsLogin);
     };
+
+    // Use the first of the login's members that has an active grant.
     let mut granted = operator
         .members()
         .filter_map(|member| Some(find_active(view, consumer, member).transpose()?.map(|grant| (member, grant))));
     let Some((member, grant)) = granted.next().transpose()? else {
         return reject(Reason::ReadNotGranted { consumer: consumer.to_string(), member: member.name.clone() });
     };
-    let mut tokens = list_tokens(view)?;
-    let mut kept = 1;
-    let mut kept_of_login = 1;
-    tokens.sort_by_key(|(_, record)| std::cmp::Reverse(record.token.created));
-    for (key, ReadTokenRecord { token, .. }) in tokens {
-        let is_of_login = token.token_id == token_id;
-        if token.expires <= Some(view.time)
-            || kept >= READ_TOKENS_MAX
-            || is_of_login && kept_of_login >= READ_TOKENS_PER_LOGIN_MAX
-        {
-            view.delete(key);
-        } else {
-            (kept, kept_of_login) = (kept + 1, kept_of_login + usize::from(is_of_login));
-        }
-    }
+
+    evict_tokens(view, token_id)?;
+
     let expires = view.time.plus(READ_TOKEN_AGE).min(login.expires).min(grant.expires.unwrap_or(login.expires));
     let token =
         ConsumerTokenRecord { consumer: consumer.clone(), token_id, created: view.time, expires: Some(expires) };
@@ -117,14 +108,37 @@ pub(crate) fn create_token(
     Ok(ReplyBody::ReadTokenCreated { expires })
 }
 
+/// Makes room for a new read token of `login`: deletes expired tokens, and the oldest ones beyond the limits.
+fn evict_tokens(view: &mut View<'_>, login: TokenId) -> Result<(), Halt> {
+    let mut tokens = list_tokens(view)?;
+    tokens.sort_by_key(|(_, record)| std::cmp::Reverse(record.token.created));
+
+    // Both counts include the new token.
+    let mut kept = 1;
+    let mut kept_of_login = 1;
+    for (key, ReadTokenRecord { token, .. }) in tokens {
+        let is_of_login = token.token_id == login;
+        let is_over_limit = kept >= READ_TOKENS_MAX || (is_of_login && kept_of_login >= READ_TOKENS_PER_LOGIN_MAX);
+        if token.expires <= Some(view.time) || is_over_limit {
+            view.delete(key);
+        } else {
+            kept += 1;
+            kept_of_login += usize::from(is_of_login);
+        }
+    }
+    Ok(())
+}
+
 /// Deletes the tokens whose login or grant this command has revoked.
 pub(crate) fn remove_revoked_tokens(view: &mut View<'_>) -> Result<(), Halt> {
     for (key, ReadTokenRecord { token, member, .. }) in list_tokens(view)? {
-        let rules = view
-            .read(key::Login { token: token.token_id })?
-            .map(|login| view.state.list_rules_of_login(token.token_id, &login))
-            .transpose()?;
-        let has_login = rules.is_some_and(|rules| rules.into_iter().all(|rule| view.has(key::RuleLogins { rule })));
+        let has_login = match view.read(key::Login { token: token.token_id })? {
+            Some(login) => {
+                let rules = view.state.list_rules_of_login(token.token_id, &login)?;
+                rules.into_iter().all(|rule| view.has(key::RuleLogins { rule }))
+            }
+            None => false,
+        };
         if token.expires > Some(view.time) && !(has_login && view.has(make_key(&token.consumer, &member))) {
             view.delete(key);
         }

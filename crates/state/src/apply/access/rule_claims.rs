@@ -13,32 +13,46 @@ pub(crate) fn check(view: &View<'_>, issuer: &IssuerName, settings: &IssuerSetti
     let has_options = view.supports(Feature::IssuerOptions)?;
     let fits = |text: &str| (1..=CLAIM_BYTES_MAX).contains(&text.len()) && !text.contains('*');
     let is_valid = |(name, value): (&String, &String)| {
-        fits(name) && fits(value.strip_suffix('*').filter(|_| has_options).unwrap_or(value))
+        let literal = if has_options { value.strip_suffix('*').unwrap_or(value) } else { value.as_str() };
+        fits(name) && fits(literal)
     };
     if claims.len() > CLAIMS_MAX || !claims.iter().all(is_valid) {
         return reject(Reason::ClaimsMalformed { max: CLAIMS_MAX, max_bytes: CLAIM_BYTES_MAX });
     }
+
+    // Collect the claims that identify a caller of this issuer.
     let mut needed = settings.preset.identifying_claims().to_vec();
     let declared = view.state.issuer_options(issuer)?.identifying_claims;
     if settings.preset == Preset::Generic && !declared.is_empty() {
         needed = declared.iter().map(String::as_str).collect();
     } else if settings.preset == Preset::Generic {
-        if let Some(preset) = find_missing_preset(claims).filter(|_| has_options && settings.client_id.is_none()) {
+        if let Some(preset) = find_missing_preset(claims)
+            && has_options
+            && settings.client_id.is_none()
+        {
             return reject(Reason::RuleNeedsPreset { preset: preset.name() });
         }
+
         needed.extend(
             claims
                 .keys()
                 .map(String::as_str)
-                .filter(|pointer| has_exact(claims, pointer) && names_groups(pointer, has_options)),
+                .filter(|pointer| has_exact(claims, pointer) && is_groups_claim(pointer, has_options)),
         );
-        needed.extend((has_options && has_exact(claims, "/tid")).then_some("/oid"));
-        needed.extend((has_options && settings.client_id.is_some()).then_some("/hd"));
+        if has_options && has_exact(claims, "/tid") {
+            needed.push("/oid");
+        }
+        if has_options && settings.client_id.is_some() {
+            needed.push("/hd");
+        }
     }
+
+    // The rule must require an exact value for at least one of them.
     let mut present = needed.iter().filter(|pointer| has_exact(claims, pointer)).peekable();
     if present.peek().is_none() {
         return reject(Reason::RuleTooWide { claims: list_names(&needed) });
     }
+
     let relies_on_email = claims.contains_key("/email") && present.all(|pointer| ["/email", "/hd"].contains(pointer));
     if relies_on_email && claims.get("/email_verified").is_none_or(|value| value != "true") {
         return reject(Reason::EmailNotVerified);
@@ -46,11 +60,14 @@ pub(crate) fn check(view: &View<'_>, issuer: &IssuerName, settings: &IssuerSetti
     Ok(())
 }
 
+/// Checks that each existing rule of an issuer has an identifying claim of its new preset.
 pub(crate) fn check_existing(view: &View<'_>, issuer: &IssuerName, preset: Preset) -> Verdict<()> {
-    let unfit = view.state.rules_of(issuer)?.into_iter().find(|(_, record)| !has_id_of(&record.claims, preset));
-    unfit.map_or(Ok(()), |(rule, _)| {
-        reject(Reason::RuleLacksPresetClaim { rule, claims: list_names(preset.identifying_claims()) })
-    })
+    for (rule, record) in view.state.rules_of(issuer)? {
+        if !has_id_of(&record.claims, preset) {
+            return reject(Reason::RuleLacksPresetClaim { rule, claims: list_names(preset.identifying_claims()) });
+        }
+    }
+    Ok(())
 }
 
 fn list_names(pointers: &[&str]) -> List {
@@ -65,17 +82,17 @@ fn has_id_of(claims: &Claims, preset: Preset) -> bool {
     preset.identifying_claims().iter().any(|pointer| has_exact(claims, pointer))
 }
 
-/// Recognises a self-managed GitHub or GitLab, by a subject without an id or an id without a subject.
+/// Detects a rule for a self-managed GitHub or GitLab: it has a subject without an id, or an id without a subject.
 fn find_missing_preset(claims: &Claims) -> Option<Preset> {
-    let is_meant = |&(preset, start): &(Preset, &str)| match claims.get("/sub") {
-        Some(subject) => subject.starts_with(start) && !has_id_of(claims, preset),
-        None => has_id_of(claims, preset) && !claims.keys().any(|pointer| names_groups(pointer, true)),
+    let is_match = |&(preset, prefix): &(Preset, &str)| match claims.get("/sub") {
+        Some(subject) => subject.starts_with(prefix) && !has_id_of(claims, preset),
+        None => has_id_of(claims, preset) && !claims.keys().any(|pointer| is_groups_claim(pointer, true)),
     };
-    [(Preset::Github, "repo:"), (Preset::Gitlab, "project_path:")].into_iter().find(is_meant).map(|(preset, _)| preset)
+    [(Preset::Github, "repo:"), (Preset::Gitlab, "project_path:")].into_iter().find(is_match).map(|(preset, _)| preset)
 }
 
 /// Providers have many names for a person's groups, such as `cognito:groups` and `/realm_access/roles`.
-fn names_groups(pointer: &str, knows_variants: bool) -> bool {
+fn is_groups_claim(pointer: &str, knows_variants: bool) -> bool {
     let path = pointer.replace("~1", "/");
     let last = path.rsplit(['/', ':']).next().unwrap_or_default().to_ascii_lowercase();
     path.split(|character: char| !character.is_ascii_alphanumeric()).any(|word| matches!(word, "groups" | "roles"))

@@ -1,9 +1,9 @@
-//! Sessions in the dashboard. The holder of a token asks for a code, which goes into a link. The browser spends the
-//! code, and gets a session. So neither the link nor the browser ever holds the token.
+//! Dashboard sessions. A token holder requests a one-time code, which is put into a link. The browser exchanges the
+//! code for a session, so neither the link nor the browser ever holds the token.
 //!
 //! **Invariants**
 //! 1. A code starts at most one session, because one command removes the code and stores the session.
-//! 2. A session has no rights of its own. It stands for its token, and is removed with it.
+//! 2. A session has no permissions of its own. It acts as its token, and is removed with it.
 //! 3. A token has at most [`SESSIONS_PER_TOKEN_MAX`] sessions, and as many codes.
 
 use std::time::Duration;
@@ -31,8 +31,10 @@ pub(crate) fn start(view: &mut View<'_>, identity: &Identity, code: [u8; 32], se
     if !view.read(key::Session { hash: code })?.is_some_and(is_valid) {
         return reject(Reason::SignInCodeInvalid);
     }
+
     remove(view, code)?;
-    Ok(ReplyBody::SessionStarted { expires: insert(view, token, SessionStage::SignedIn, session, SESSION_AGE)? })
+    let expires = insert(view, token, SessionStage::SignedIn, session, SESSION_AGE)?;
+    Ok(ReplyBody::SessionStarted { expires })
 }
 
 pub(crate) fn end(view: &mut View<'_>, identity: &Identity, session: [u8; 32]) -> Verdict<ReplyBody> {
@@ -45,7 +47,10 @@ pub(crate) fn end(view: &mut View<'_>, identity: &Identity, session: [u8; 32]) -
 
 /// Removes all sessions and codes of a token.
 pub(crate) fn remove_all(view: &mut View<'_>, token: TokenId) -> Result<(), Halt> {
-    list_of_token(view, token)?.into_iter().try_for_each(|(hash, _)| remove(view, hash))
+    for (hash, _) in list_of_token(view, token)? {
+        remove(view, hash)?;
+    }
+    Ok(())
 }
 
 /// Removes a few sessions and codes that have expired.
@@ -53,9 +58,11 @@ pub(crate) fn sweep(view: &mut View<'_>) -> Result<(), Halt> {
     let all = Prefix::keyspace(Keyspace::SessionUntil);
     let state = view.state;
     let now = view.time;
-    let mut expired =
-        state.keys_of::<key::SessionUntil>(&all).take(SESSIONS_SWEPT_MAX).take_while(|key| key.until <= now);
-    expired.try_for_each(|key| remove(view, key.hash))
+
+    for key in state.keys_of::<key::SessionUntil>(&all).take(SESSIONS_SWEPT_MAX).take_while(|key| key.until <= now) {
+        remove(view, key.hash)?;
+    }
+    Ok(())
 }
 
 fn require_token(identity: &Identity) -> Verdict<&OperatorTokenRecord> {
@@ -65,29 +72,32 @@ fn require_token(identity: &Identity) -> Verdict<&OperatorTokenRecord> {
     }
 }
 
-/// Stores a session or a code, and returns when it expires. At the limit the oldest one makes room, so that forgotten
-/// browsers cannot lock anybody out.
+/// Stores a session or a code, and returns its expiry. At the limit, evicts the oldest one, so that abandoned sessions
+/// cannot lock anybody out.
 fn insert(
     view: &mut View<'_>,
     token: &OperatorTokenRecord,
     stage: SessionStage,
     hash: [u8; 32],
-    age: Duration,
+    lifetime: Duration,
 ) -> Result<UnixMillis, Halt> {
-    // A command may be in the log twice. Its first keys must not stay behind.
+    // A command may be in the log twice. Remove the records that its first run wrote.
     remove(view, hash)?;
+
     let mut held = list_of_token(view, token.token_id)?;
     held.retain(|(_, record)| record.stage == stage);
     for (oldest, _) in held.iter().rev().skip(SESSIONS_PER_TOKEN_MAX - 1) {
         remove(view, *oldest)?;
     }
-    let full = view.time.plus(age);
+
+    let max_expiry = view.time.plus(lifetime);
     let record = SessionRecord {
         stage,
         token: token.token_id,
         made: view.index,
-        expires: token.expires.map_or(full, |end| end.min(full)),
+        expires: token.expires.map_or(max_expiry, |end| end.min(max_expiry)),
     };
+
     view.put(key::Session { hash }, &record);
     view.put(key::SessionOf { token: record.token, made: record.made }, &hash);
     view.put(key::SessionUntil { until: record.expires, hash }, &());
@@ -113,8 +123,8 @@ fn list_of_token(view: &View<'_>, token: TokenId) -> Result<Vec<([u8; 32], Sessi
 }
 
 impl State {
-    /// Returns the hash of the token that a session or a code stands for, or `None` if it is unknown or has expired.
-    /// The later of `now` and log time counts. The caller must check that the token itself is still valid.
+    /// Returns the hash of the token behind a session or a code, or `None` if that is unknown or has expired. Uses the
+    /// later of `now` and log time. The caller must check that the token itself is still valid.
     pub fn token_of_session(
         &self,
         stage: SessionStage,

@@ -1,4 +1,4 @@
-//! Data keys: which one a value must be sealed under, how often, and how one replaces another.
+//! Data keys: which key may seal a value, how often it may be used, and how it is replaced.
 //!
 //! An account has one current data key in each key domain.
 
@@ -15,7 +15,7 @@ use crate::{
     record::{AccountRecord, CurrentDeksRecord, DekRecord, DekState, PreviousDek, WrappedDek},
 };
 
-/// Counts a use of the data key that has sealed a value, if this key is still accepted for the store.
+/// Checks that the data key that sealed `value` is still accepted for the store, and counts the use.
 pub(crate) fn count_use(view: &mut View<'_>, account: AccountId, store: StoreId, value: &SealedInput) -> Verdict<()> {
     let domain = domains::read_store_domain(view, store)?;
     let deks = read_current(view, account, &domain)?;
@@ -23,10 +23,12 @@ pub(crate) fn count_use(view: &mut View<'_>, account: AccountId, store: StoreId,
     if value.domain != domain && settings.supports(Feature::KeyDomains) {
         return reject(Reason::ValueOfOtherDomain { sealed_in: value.domain.clone(), domain });
     }
+
     let previous = deks.previous.filter(|previous| previous.dek == value.dek && view.time < previous.until);
     if deks.current != Some(value.dek) && previous.is_none() && !mutation::is_on(Mutation::GraceEndless) {
         return reject(Reason::DataKeyNotCurrent);
     }
+
     // A key of an earlier era may have been deleted.
     let dek = view.require(key::Dek { account, dek: value.dek }, || Reason::DataKeyNotCurrent)?;
     if dek.era != settings.dek_era {
@@ -35,6 +37,7 @@ pub(crate) fn count_use(view: &mut View<'_>, account: AccountId, store: StoreId,
     if dek.wrap(&value.domain).is_none() {
         return reject(Reason::DataKeyOfOtherDomain { domain: value.domain.clone() });
     }
+
     let key = key::DekUses { account, dek: value.dek };
     let uses: u64 = view.read(key.clone())?.unwrap_or(0);
     if uses >= settings.dek_uses_max {
@@ -44,8 +47,8 @@ pub(crate) fn count_use(view: &mut View<'_>, account: AccountId, store: StoreId,
     Ok(())
 }
 
-/// Installs the data key that a command brings with its value. If another key has become current meanwhile, the sealer
-/// must use that one.
+/// Installs the new data key that accompanies a value. If another key has become current meanwhile, the proposer must
+/// seal the value again with that key.
 pub(crate) fn install_if_new(view: &mut View<'_>, account: AccountId, new_dek: Option<&NewDek>) -> Verdict<()> {
     match new_dek {
         Some(dek) => install(view, account, dek, true, RejectionKind::Reseal),
@@ -58,13 +61,17 @@ pub(crate) fn mint(view: &mut View<'_>, account: AccountId, dek: &NewDek, grace:
     Ok(ReplyBody::DekMinted { dek: dek.id })
 }
 
-/// Makes a data key current. `stale` is the kind of rejection for a proposer that did not know the newest data key or
+/// Makes a data key current. `stale` is the kind of rejection to return if the proposer saw an outdated data key or
 /// epoch.
 fn install(view: &mut View<'_>, account: AccountId, new: &NewDek, grace: bool, stale: RejectionKind) -> Verdict<()> {
     let has_domains = view.supports(Feature::KeyDomains)?;
-    let domain = new.wraps.first().filter(|_| has_domains).map_or_else(KeyDomain::global, |wrap| wrap.domain.clone());
+    let domain = match new.wraps.first() {
+        Some(wrap) if has_domains => wrap.domain.clone(),
+        _ => KeyDomain::global(),
+    };
     let before = read_current(view, account, &domain)?;
     let settings = view.settings()?;
+
     if new.replaces != before.current {
         return reject(Rejection::from(Reason::DataKeyReplaced).with_kind(stale));
     }
@@ -73,11 +80,13 @@ fn install(view: &mut View<'_>, account: AccountId, new: &NewDek, grace: bool, s
         return reject(Reason::DataKeyIdTaken { key: new.id });
     }
     check_wraps(view, &new.wraps, if has_domains { 1 } else { WRAPS_MAX }, stale)?;
+
     for wrap in &new.wraps {
         view.change_count(epoch_uses_key(wrap), |uses| uses.checked_add(1))?;
     }
     let after = replace_current(view, account, before, new, grace)?;
     put_current(view, account, domain, after)?;
+
     let dek = DekRecord {
         account,
         id: new.id,
@@ -108,7 +117,7 @@ fn put_current(view: &mut View<'_>, account: AccountId, domain: KeyDomain, deks:
     Ok(())
 }
 
-/// Returns the current data keys after `new` has replaced one. Keys that may not seal any longer are retired.
+/// Returns the record with `new` as the current data key, and retires the keys that may no longer seal.
 fn replace_current(
     view: &mut View<'_>,
     account: AccountId,
@@ -123,6 +132,7 @@ fn replace_current(
             view.put(key, &DekRecord { state: DekState::Retired, ..old });
         }
     }
+
     Ok(CurrentDeksRecord {
         current: Some(new.id),
         previous: kept.map(|dek| PreviousDek { dek, until: view.time.plus(DEK_GRACE) }),
@@ -141,6 +151,7 @@ fn check_wrap(view: &View<'_>, wrap: &WrappedDek, stale: RejectionKind) -> Verdi
     if wrap.bytes.is_empty() || wrap.bytes.len() > WRAP_BYTES_MAX {
         return reject(Reason::WrapLength { bytes: wrap.bytes.len(), max: WRAP_BYTES_MAX });
     }
+
     match view.state.active_kek_epoch(&wrap.domain)? {
         Some(active) if active.n == wrap.epoch => Ok(()),
         Some(active) => {
@@ -151,25 +162,29 @@ fn check_wrap(view: &View<'_>, wrap: &WrappedDek, stale: RejectionKind) -> Verdi
     }
 }
 
-/// Keeps the counts of the epochs for a data key that belongs to no account.
+/// Updates the epochs' use counts for a data key that belongs to no account.
 pub(crate) fn replace_wrap(view: &mut View<'_>, old: Option<&WrappedDek>, new: Option<&WrappedDek>) -> Verdict<()> {
     if let Some(new) = new {
         check_wrap(view, new, RejectionKind::Reseal)?;
         view.change_count(epoch_uses_key(new), |uses| uses.checked_add(1))?;
     }
-    Ok(old.into_iter().try_for_each(|old| view.change_count(epoch_uses_key(old), |uses| uses.checked_sub(1)))?)
+    if let Some(old) = old {
+        view.change_count(epoch_uses_key(old), |uses| uses.checked_sub(1))?;
+    }
+    Ok(())
 }
 
 fn epoch_uses_key(wrap: &WrappedDek) -> key::EpochUses {
     key::EpochUses { domain: wrap.domain.clone(), epoch: wrap.epoch }
 }
 
-/// Wraps data keys again. An item is skipped if its key is not wrapped by the epoch that it names, because somebody
-/// else has done the work.
+/// Rewraps data keys. Skips a key that is no longer wrapped by the item's `from` epoch, because it was already
+/// rewrapped.
 pub(crate) fn rewrap(view: &mut View<'_>, items: &[Rewrap]) -> Verdict<ReplyBody> {
     if items.is_empty() || items.len() > ITEMS_MAX {
         return reject(Reason::DataKeyCount { count: items.len(), max: ITEMS_MAX });
     }
+
     let mut count = 0;
     for item in items {
         check_wrap(view, &item.wrap, RejectionKind::Precondition)?;
@@ -179,6 +194,7 @@ pub(crate) fn rewrap(view: &mut View<'_>, items: &[Rewrap]) -> Verdict<ReplyBody
         else {
             continue;
         };
+
         view.change_count(epoch_uses_key(wrap), |uses| uses.checked_sub(1))?;
         view.change_count(epoch_uses_key(&item.wrap), |uses| uses.checked_add(1))?;
         *wrap = item.wrap.clone();
@@ -188,7 +204,7 @@ pub(crate) fn rewrap(view: &mut View<'_>, items: &[Rewrap]) -> Verdict<ReplyBody
     Ok(ReplyBody::DeksRewrapped { count })
 }
 
-/// Begins a new era, so that no existing data key seals anything more. Returns its number.
+/// Starts a new era, in which no existing data key may seal new values. Returns its number.
 pub(crate) fn begin_era(view: &mut View<'_>) -> Verdict<u32> {
     let mut settings = view.settings()?;
     settings.dek_era = settings.dek_era.saturating_add(1);
@@ -196,7 +212,7 @@ pub(crate) fn begin_era(view: &mut View<'_>) -> Verdict<u32> {
     Ok(settings.dek_era)
 }
 
-/// Deletes a data key. Its account may go on naming it as current until the next value brings a new one.
+/// Deletes a data key. Its account may still list it as current until the next write installs a new one.
 pub(crate) fn delete(view: &mut View<'_>, dek: &DekRecord) -> Result<(), Halt> {
     view.delete(key::Dek { account: dek.account, dek: dek.id });
     view.delete(key::DekUses { account: dek.account, dek: dek.id });

@@ -23,13 +23,15 @@ pub(crate) fn create(view: &mut View<'_>, first: &NewEpoch) -> Verdict<ReplyBody
     if domains.len() >= DOMAINS_MAX {
         return reject(Reason::TooManyDomains { max: DOMAINS_MAX });
     }
+
     keks::announce(view, first, KekState::Active)?;
     Ok(ReplyBody::DomainCreated)
 }
 
 pub(crate) fn create_store(
     view: &mut View<'_>,
-    (account, store): (AccountId, StoreId),
+    account: AccountId,
+    store: StoreId,
     name: &StoreName,
     domain: &KeyDomain,
 ) -> Verdict<ReplyBody> {
@@ -48,7 +50,7 @@ pub(crate) fn move_store(
     if read_store_domain(view, store)? != *domain {
         assign(view, key::StoreDomain { store }, domain)?;
         view.put(key::Store { store }, &StoreRecord { modified: view.time, ..record });
-        rollouts::overtake_all(view, account, store, &RolloutEnd::Moved)?;
+        rollouts::preempt_all(view, account, store, &RolloutEnd::Moved)?;
         reseal::start_for_store(view, store);
     }
     Ok(ReplyBody::StoreEdited)
@@ -57,7 +59,8 @@ pub(crate) fn move_store(
 pub(crate) fn create_join_token(
     view: &mut View<'_>,
     identity: &Identity,
-    (token, hash): (&NewJoinToken, [u8; 32]),
+    token: &NewJoinToken,
+    hash: [u8; 32],
     domains: &DomainSet,
 ) -> Verdict<ReplyBody> {
     if token.role != NodeRole::Edge {
@@ -67,6 +70,7 @@ pub(crate) fn create_join_token(
         return reject(Reason::NoDomainNamed);
     }
     domains.iter().try_for_each(|domain| check_exists(view, domain))?;
+
     let reply = enrolment::create_token(view, identity, token, hash)?;
     view.put(key::JoinTokenDomains { token: token.id }, domains);
     Ok(reply)

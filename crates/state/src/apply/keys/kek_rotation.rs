@@ -1,6 +1,5 @@
-//! Planned rotation of KEKs. The state only remembers that a rotation was requested. The leader then announces and
-//! activates epochs, and wraps data keys again, by the commands for those steps. So any leader can continue where
-//! another one stopped.
+//! Planned KEK rotation. The state only records that a rotation was requested. The leader then announces epochs,
+//! activates them and rewraps data keys with separate commands, so any leader can resume the rotation.
 
 use types::{KekEpoch, KeyDomain};
 
@@ -19,37 +18,36 @@ pub(crate) fn change_settings(view: &mut View<'_>, edits: &[KeyEdit]) -> Verdict
     let mut settings = view.read(key::KeySettings)?.unwrap_or_default();
     for edit in edits {
         match *edit {
-            KeyEdit::KekEvery(Some(every))
-                if !(KEK_INTERVAL_MIN_DAYS * DAY_MS..=KEK_INTERVAL_MAX_DAYS * DAY_MS).contains(&every) =>
+            KeyEdit::KekEvery(Some(interval))
+                if !(KEK_INTERVAL_MIN_DAYS * DAY_MS..=KEK_INTERVAL_MAX_DAYS * DAY_MS).contains(&interval) =>
             {
                 return reject(Reason::KekInterval {
                     min_days: KEK_INTERVAL_MIN_DAYS,
                     max_days: KEK_INTERVAL_MAX_DAYS,
                 });
             }
-            KeyEdit::KekEvery(every) => settings.kek_every_ms = every,
+            KeyEdit::KekEvery(interval) => settings.kek_every_ms = interval,
             KeyEdit::ResealAfterRotation(reseal) => settings.reseal_after_rotation = reseal,
         }
     }
+
     view.put(key::KeySettings, &settings);
     Ok(ReplyBody::KeySettingsChanged)
 }
 
-/// Requests a new KEK for some domains, or for all if none is named. A rotation in progress takes the request in.
+/// Requests a new KEK for the given domains, or for all if there are none. Extends a rotation that is in progress.
 pub(crate) fn request(view: &mut View<'_>, domains: &[KeyDomain], reseal: bool) -> Verdict<ReplyBody> {
     let newest = list_newest_epochs(view);
     if let Some(unknown) = domains.iter().find(|domain| newest.iter().all(|(known, _)| known != *domain)) {
         return reject(Reason::NoDomain { domain: unknown.clone() });
     }
-    replace_epochs(
-        view,
-        newest.into_iter().filter(|(domain, _)| domains.is_empty() || domains.contains(domain)).collect(),
-        reseal,
-    )?;
+
+    let requested = newest.into_iter().filter(|(domain, _)| domains.is_empty() || domains.contains(domain));
+    replace_epochs(view, requested.collect(), reseal)?;
     Ok(ReplyBody::KekRotationRequested)
 }
 
-/// Starts or extends a rotation, which ends once a later epoch than each of these is active.
+/// Starts or extends a rotation, which finishes once each of `epochs` is superseded by a later active epoch.
 pub(crate) fn replace_epochs(
     view: &mut View<'_>,
     epochs: Vec<(KeyDomain, KekEpoch)>,
@@ -57,6 +55,8 @@ pub(crate) fn replace_epochs(
 ) -> Result<(), Halt> {
     let mut rotation =
         view.read(key::KekRotation)?.unwrap_or(KekRotationRecord { began: view.time, ..KekRotationRecord::default() });
+
+    // Keep one entry per domain, with the highest epoch.
     for (domain, epoch) in epochs {
         let last = rotation
             .replaces
@@ -64,6 +64,7 @@ pub(crate) fn replace_epochs(
             .fold(epoch, |last, (_, other)| last.max(other));
         rotation.replaces.push((domain, last));
     }
+
     rotation.reseal |= reseal || view.read(key::KeySettings)?.unwrap_or_default().reseal_after_rotation;
     view.put(key::KekRotation, &rotation);
     Ok(())
@@ -78,12 +79,13 @@ pub(crate) fn list_newest_epochs(view: &View<'_>) -> Vec<(KeyDomain, KekEpoch)> 
     newest
 }
 
-/// Ends the rotation, and starts the reseal if one was requested.
+/// Finishes the rotation, and starts the reseal if one was requested.
 pub(crate) fn finish(view: &mut View<'_>) -> Verdict<ReplyBody> {
     let rotation = view.require(key::KekRotation, || Reason::NoKekRotation)?;
     if let Some(domain) = view.state.find_unfinished_domain(&rotation)? {
         return reject(Reason::KekRotationUnfinished { domain });
     }
+
     view.delete(key::KekRotation);
     if rotation.reseal {
         reseal::start(view)?;

@@ -1,4 +1,4 @@
-//! The life of KEK epochs: announced, active, retired, destroyed.
+//! The lifecycle of KEK epochs: announced, active, retired, destroyed.
 
 use types::{KekEpoch, KeyDomain};
 
@@ -32,11 +32,11 @@ pub(crate) fn step_epoch(
         KekStep::Activate => {
             let record = find_epoch(view, domain, epoch, &[KekState::Announced])?;
             if view.supports(Feature::KekRotation)? {
-                // A revocation has come in between, and the revoked node may have this epoch.
+                // A revocation has activated a later epoch meanwhile, and the revoked node may have this one.
                 if view.state.active_kek_epoch(domain)?.is_some_and(|active| active.n > epoch) {
                     return reject(Reason::EpochOvertaken { epoch, domain: domain.clone() });
                 }
-                // Whoever has the old KEK has the data keys too, however they are wrapped from now on.
+                // Whoever has the old KEK also has the existing data keys, even after they are rewrapped.
                 deks::begin_era(view)?;
             }
             activate(view, record)?;
@@ -58,20 +58,26 @@ pub(crate) fn announce(view: &mut View<'_>, new: &NewEpoch, state: KekState) -> 
     for key in view.state.keys_of::<key::KekEpoch>(&Prefix::kek_epochs(&new.domain)) {
         if let Some(record) = view.read(key)? {
             newest = Some(record.n);
-            pending = pending.or((record.state == KekState::Announced).then_some(record.n));
+            if pending.is_none() && record.state == KekState::Announced {
+                pending = Some(record.n);
+            }
         }
     }
+
     let next = newest.map_or(Some(KekEpoch::new(1)), KekEpoch::next);
     if Some(new.epoch) != next {
         let newest = newest.map_or("none".to_owned(), |newest| newest.to_string());
         return reject(Reason::EpochNotNext { epoch: new.epoch, domain: new.domain.clone(), newest });
     }
-    if let (Some(pending), KekState::Announced) = (pending, state) {
+    if let Some(pending) = pending
+        && state == KekState::Announced
+    {
         return reject(Reason::EpochAnnounced { epoch: pending, domain: new.domain.clone() });
     }
     if count_open_epochs(view)? >= OPEN_EPOCHS_MAX {
         return reject(Reason::TooManyEpochs { max: OPEN_EPOCHS_MAX });
     }
+
     put_envelopes(view, &new.domain, new.epoch, &new.envelopes)?;
     let created = view.time;
     let record = KekEpochRecord {
@@ -81,6 +87,7 @@ pub(crate) fn announce(view: &mut View<'_>, new: &NewEpoch, state: KekState) -> 
         state: KekState::Announced,
         created,
     };
+
     match state {
         KekState::Active => activate(view, record),
         _ => {
@@ -90,7 +97,7 @@ pub(crate) fn announce(view: &mut View<'_>, new: &NewEpoch, state: KekState) -> 
     }
 }
 
-/// Counts the epochs of all domains that are not destroyed. A node with a full key ring could not take another one.
+/// Counts the epochs of all domains that are not destroyed. They must all fit into a node's key ring.
 fn count_open_epochs(view: &View<'_>) -> Verdict<usize> {
     let mut open = 0;
     for key in view.state.keys_of::<key::KekEpoch>(&Prefix::keyspace(Keyspace::KekEpoch)) {
@@ -110,18 +117,23 @@ fn activate(view: &mut View<'_>, record: KekEpochRecord) -> Verdict<()> {
 
 fn destroy(view: &mut View<'_>, domain: &KeyDomain, epoch: KekEpoch) -> Verdict<()> {
     let is_paced = view.supports(Feature::LargeFleets)?;
-    // The envelopes of a large fleet go in steps, so that no command takes long. The leader repeats the command until
-    // none is left.
+    // A large fleet's envelopes are deleted in batches, so that no command takes long. The leader repeats the command
+    // until none is left.
     let is_repeatable = is_paced && view.state.has_envelopes(domain, epoch);
     let states: &[KekState] =
         if is_repeatable { &[KekState::Retired, KekState::Destroyed] } else { &[KekState::Retired] };
     let record = find_epoch(view, domain, epoch, states)?;
+
     let uses = view.read(key::EpochUses { domain: domain.clone(), epoch })?.unwrap_or(0_u64);
     if uses > 0 {
         return reject(Reason::EpochInUse { epoch, domain: domain.clone(), count: uses });
     }
-    let most = if is_paced { ENVELOPES_MAX } else { usize::MAX };
-    view.state.keys(&Prefix::envelopes(domain, epoch)).take(most).for_each(|key| view.delete(key));
+
+    let batch_size = if is_paced { ENVELOPES_MAX } else { usize::MAX };
+    for key in view.state.keys(&Prefix::envelopes(domain, epoch)).take(batch_size) {
+        view.delete(key);
+    }
+
     put_epoch(view, KekEpochRecord { state: KekState::Destroyed, ..record });
     if is_paced {
         delete_old_records(view, domain)?;
@@ -138,6 +150,7 @@ fn delete_old_records(view: &mut View<'_>, domain: &KeyDomain) -> Verdict<()> {
             destroyed.push(key);
         }
     }
+
     for key in destroyed.into_iter().rev().skip(DESTROYED_EPOCHS_KEPT).take(ITEMS_MAX) {
         if !view.any(&Prefix::envelopes(domain, key.epoch)) {
             view.delete(key);
@@ -171,13 +184,14 @@ pub(crate) fn put_envelopes(
     if envelopes.len() > ENVELOPES_MAX {
         return reject(Reason::TooManyEnvelopes { count: envelopes.len(), max: ENVELOPES_MAX });
     }
+
     for (recipient, envelope) in envelopes {
         if envelope.bytes.is_empty() || envelope.bytes.len() > WRAP_BYTES_MAX {
             return reject(Reason::EnvelopeLength { bytes: envelope.bytes.len(), max: WRAP_BYTES_MAX });
         }
         match recipient {
             EnvelopeHolder::Node(node) => check_key_holder(view, *node, domain)?,
-            // The command was made before the retirement. Do not reject it: it may be a revocation.
+            // The command was built before the root key was retired. Do not reject it: it may be a revocation.
             EnvelopeHolder::Root(_) if view.has(key::RootKeyRetired) => continue,
             EnvelopeHolder::Root(_) | EnvelopeHolder::Recovery => {}
         }
@@ -186,13 +200,14 @@ pub(crate) fn put_envelopes(
     Ok(())
 }
 
-/// Only control nodes and edges in good standing may have key epochs. A node that was revoked a moment ago must not get
-/// one, and neither must an edge of other domains.
+/// Checks that a node may get an envelope: it must be a control node or an edge of this domain, and must not have been
+/// revoked meanwhile.
 fn check_key_holder(view: &View<'_>, node: types::NodeId, domain: &KeyDomain) -> Verdict<()> {
     let role = match view.read(key::Node { node })? {
         Some(record) if record.revoked.is_none() && record.role != NodeRole::Relay => record.role,
         _ => return reject(Reason::NodeMayHoldNoKey { node }),
     };
+
     let is_named = view.read(key::NodeDomains { node })?.map_or(domain.is_global(), |named| named.contains(domain));
     if role == NodeRole::Edge && !is_named && view.supports(Feature::KeyDomains)? {
         return reject(Reason::NodeOutsideDomain { node, domain: domain.clone() });

@@ -1,13 +1,12 @@
 //! Seals values again under current data keys, and deletes the keys that nothing needs any more.
 //!
-//! A reseal is a job with a cursor. The leader opens some values, seals them again, and proposes a step. Each value
-//! keeps its id, and the record of its secret is not touched. So versions, times and tags stay as they are, and readers
-//! notice nothing.
+//! A reseal is a job with a cursor. The leader opens some values, seals them again, and proposes a step. Value ids and
+//! secret records do not change, so readers see the same versions, timestamps and tags.
 //!
 //! **Invariants**
-//! 1. No value escapes a job. Once it has started, new values are rejected unless they are sealed as the job would seal
-//!    them. A secret that is deleted or undeleted keeps its place in the order of the job.
-//! 2. A data key is deleted only if no stored value names it, and no new value may.
+//! 1. A job misses no value. Once it has started, new values are rejected unless they are sealed as the job would seal
+//!    them. Deleting or undeleting a secret does not change its position in the job's order.
+//! 2. A data key is deleted only if no stored value uses it, and no new value may.
 
 use types::{SecretId, StoreId, ValueId};
 
@@ -20,7 +19,7 @@ use crate::{
     record::{ResealRecord, SecretRecord, ValueRecord},
 };
 
-/// Starts the job for all values. If it runs already, and no key has been replaced since it started, it just goes on.
+/// Starts the job for all values. A running job continues instead, unless keys were replaced since it started.
 pub(crate) fn start(view: &mut View<'_>) -> Verdict<ReplyBody> {
     let era = view.settings()?.dek_era;
     if !view.read(key::Reseal { store: None })?.is_some_and(|job| job.ended.is_none() && job.era == era) {
@@ -50,10 +49,10 @@ fn put_new_job(view: &mut View<'_>, store: Option<StoreId>, era: u32) {
     view.put(key::Reseal { store }, &job);
 }
 
-/// Finds the job, if it is at the place where the proposer saw it.
-fn find_job(view: &View<'_>, place: ResealCursor) -> Verdict<ResealRecord> {
-    match view.read(key::Reseal { store: place.job })? {
-        Some(job) if (job.id, job.cursor, job.ended) == (place.id, place.cursor, None) => Ok(job),
+/// Finds the job, and checks that it has not advanced since the proposer read it.
+fn find_job(view: &View<'_>, progress: ResealCursor) -> Verdict<ResealRecord> {
+    match view.read(key::Reseal { store: progress.job })? {
+        Some(job) if job.id == progress.id && job.cursor == progress.cursor && job.ended.is_none() => Ok(job),
         _ => reject(Reason::ResealMovedOn),
     }
 }
@@ -63,10 +62,12 @@ pub(crate) fn step(view: &mut View<'_>, step: &ResealStep) -> Verdict<ReplyBody>
     if step.values.len() > ITEMS_MAX {
         return reject(Reason::SecretCount { count: step.values.len(), max: ITEMS_MAX });
     }
+
     deks::install_if_new(view, step.account, step.new_dek.as_ref())?;
     for resealed in &step.values {
         job.values_resealed += u64::from(replace_value(view, step, resealed)?);
     }
+
     job.cursor = step.last_done.map(|secret| (step.store, secret)).or(job.cursor);
     job.secrets_done += u64::from(step.secrets_done);
     job.values_unreadable += u64::from(step.values_unreadable);
@@ -74,15 +75,17 @@ pub(crate) fn step(view: &mut View<'_>, step: &ResealStep) -> Verdict<ReplyBody>
     Ok(ReplyBody::ResealStepped)
 }
 
-/// Replaces a sealed value wherever it is kept. Returns false if the value is gone, or was replaced by somebody else.
+/// Replaces the live and deleted copies of a sealed value. Returns false if it is gone or was already replaced.
 fn replace_value(view: &mut View<'_>, step: &ResealStep, resealed: &ResealedValue) -> Verdict<bool> {
     let secret = resealed.secret;
     let new = &resealed.value;
     let value = resealed.value.value_id;
+
     let is_old = |record: &ValueRecord| record.dek == resealed.replaces;
     let live = view.read(key::Value { secret, value })?.filter(is_old);
     let deleted = view.read(key::DeletedValue { secret, value })?.filter(is_old);
     let Some(old) = live.as_ref().or(deleted.as_ref()) else { return Ok(false) };
+
     let owner = find_owner(view, step.store, secret, value)?.filter(|owner| owner.account == step.account);
     let Some(entry) = owner.iter().flat_map(|owner| &owner.versions).find(|entry| entry.value_id == value) else {
         return reject(Reason::NoSecret { secret });
@@ -91,11 +94,13 @@ fn replace_value(view: &mut View<'_>, step: &ResealStep, resealed: &ResealedValu
         return reject(Reason::ResealChangesValue { secret });
     }
     deks::count_use(view, step.account, step.store, new)?;
+
     if new.domain != old.domain {
         let mut origin = view.state.origin(secret, entry, &old.domain)?;
         origin.add_domain(&new.domain, view.time);
         view.put(key::Origin { secret, value }, &origin);
     }
+
     let record = ValueRecord { secret, dek: new.dek, domain: new.domain.clone(), sealed: new.sealed.clone() };
     if live.is_some() {
         view.put(key::Value { secret, value }, &record);
@@ -115,23 +120,27 @@ fn find_owner(view: &View<'_>, store: StoreId, secret: SecretId, value: ValueId)
     }
 }
 
-/// Deletes the data keys that a job has freed, and ends the job when none is left.
-pub(crate) fn finish(view: &mut View<'_>, place: ResealCursor) -> Verdict<ReplyBody> {
-    let job = find_job(view, place)?;
+/// Deletes the data keys that a job has freed, and finishes the job when none is left.
+pub(crate) fn finish(view: &mut View<'_>, progress: ResealCursor) -> Verdict<ReplyBody> {
+    let job = find_job(view, progress)?;
     let deleted = delete_unused(view)?;
-    // There may be more. The leader proposes this command again, so that nobody hears of the end while old keys are
-    // left.
+    // There may be more. The leader repeats this command, so the job is never reported as finished while old keys
+    // remain.
     if deleted == (ReplyBody::UnusedDeksDeleted { count: ITEMS_MAX as u32 }) {
         return Ok(deleted);
     }
-    if place.job.is_none() {
-        // This job has counted again what the jobs of stores could not open.
-        let ended =
-            view.state.reseals()?.into_iter().filter(|(_, other)| other.ended.is_some_and(|ended| ended <= job.began));
-        ended.for_each(|(store, _)| view.delete(key::Reseal { store }));
+
+    if progress.job.is_none() {
+        // The job for all values has recounted the values that earlier per-store jobs could not open.
+        for (store, other) in view.state.reseals()? {
+            if other.ended.is_some_and(|ended| ended <= job.began) {
+                view.delete(key::Reseal { store });
+            }
+        }
     }
-    let key = key::Reseal { store: place.job };
-    if place.job.is_some() && job.values_unreadable == 0 {
+
+    let key = key::Reseal { store: progress.job };
+    if progress.job.is_some() && job.values_unreadable == 0 {
         view.delete(key);
     } else {
         view.put(key, &ResealRecord { ended: Some(view.time), ..job });
@@ -139,7 +148,7 @@ pub(crate) fn finish(view: &mut View<'_>, place: ResealCursor) -> Verdict<ReplyB
     Ok(deleted)
 }
 
-/// Deletes data keys that no value needs, and the origins of values that are gone. One command deletes only so many.
+/// Deletes a bounded number of unused data keys, and of origin records whose values are gone.
 pub(crate) fn delete_unused(view: &mut View<'_>) -> Verdict<ReplyBody> {
     let unused = view.state.find_unused(ITEMS_MAX)?;
     for dek in &unused.deks {

@@ -1,8 +1,8 @@
-//! Rotations of the root, and the end of root key files.
+//! Root rotation, and the retirement of root key files.
 //!
-//! The root of a node is its keeper, which this crate never sees. So a rotation only records when it was asked for, and
-//! each node then locks its keys anew. A root key file is the older kind of root: it lies on a control node's disk, and
-//! opens every epoch.
+//! A node's root is in its keeper, which this crate never sees. A rotation therefore only records when it was
+//! requested, and each node then re-encrypts its own keys. A root key file is the older kind of root: it is stored on a
+//! control node's disk, and opens every epoch.
 
 use std::time::Duration;
 
@@ -14,21 +14,23 @@ use crate::{
 };
 
 pub(crate) fn rotate(view: &mut View<'_>) -> Verdict<ReplyBody> {
-    // Two rotations within one millisecond must differ, too.
+    // Two rotations within one millisecond must still get different timestamps.
     let earliest = view.read(key::RootRotation)?.map(|last| last.began.plus(Duration::from_millis(1)));
     let began = view.time.max(earliest.unwrap_or_default());
     view.put(key::RootRotation, &RootRotationRecord { began });
     Ok(ReplyBody::RootRotationBegun { began })
 }
 
-/// Deletes all envelopes for root key files. From now on, the state takes no new ones.
+/// Deletes all envelopes for root key files. No new ones are stored afterwards.
 pub(crate) fn retire_root_key(view: &mut View<'_>) -> Verdict<ReplyBody> {
     check_other_envelopes(view)?;
+
     for envelope in view.state.keys_of::<key::Envelope>(&Prefix::keyspace(Keyspace::Envelope)) {
         if matches!(envelope.recipient, EnvelopeHolder::Root(_)) {
             view.delete(envelope);
         }
     }
+
     if !view.has(key::RootKeyRetired) {
         view.put(key::RootKeyRetired, &RootKeyRetiredRecord { since: view.time });
     }
@@ -42,6 +44,7 @@ fn check_other_envelopes(view: &View<'_>) -> Verdict<()> {
         let Some(record) = view.read(key)?.filter(|record| record.state != KekState::Destroyed) else { continue };
         let domain = record.domain;
         let epoch = record.n;
+
         let lacks = |recipient| !view.has(key::Envelope { domain: domain.clone(), epoch, recipient });
         if lacks(EnvelopeHolder::Recovery) {
             return reject(Reason::EpochNotSealedForRecovery { epoch, domain });

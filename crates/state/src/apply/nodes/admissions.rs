@@ -1,4 +1,4 @@
-//! Edges that join by the token of their pod, since feature level 8.
+//! Edges that join with their pod's token, since feature level 8.
 //!
 //! **Invariants**
 //! 1. A token admits one edge. Its id is remembered until it expires.
@@ -13,26 +13,31 @@ use crate::{
     record::{NodeRole, RuleResult},
 };
 
-/// Does what [`enrolment::enrol`] does for a join token. `enrol.token` is the hash of the `jti` of the pod's token.
+/// Like [`enrolment::enrol`], but with a pod token. `enrol.token` is the hash of its `jti`.
 pub(crate) fn admit(view: &mut View<'_>, admission: &Admission, enrol: &EnrolNode) -> Verdict<ReplyBody> {
     let node = enrol.node.id;
     let machine = admission.machine;
-    let (RuleResult::Edge(domains), NodeRole::Edge) = (logins::find_result(view, &admission.matched)?, enrol.node.role)
-    else {
-        return reject(Reason::NoRule { rule: admission.matched.rule.clone() });
+    let domains = match logins::find_result(view, &admission.matched)? {
+        RuleResult::Edge(domains) if enrol.node.role == NodeRole::Edge => domains,
+        _ => return reject(Reason::NoRule { rule: admission.matched.rule.clone() }),
     };
+
+    // A retry gets the same response.
     if let Some(node) = view.state.find_admitted_node(machine, &enrol.node.public_key)? {
         return Ok(ReplyBody::NodeEnrolled { node });
     }
+
     check_admissible(view, admission, enrol.token)?;
     if registry::is_id_taken(view, node) {
         return reject(Reason::JoiningIdTaken { node });
     }
+
     nodes::register(view, &enrol.node)?;
     view.put(key::NodeDomains { node }, &domains);
     view.put(key::NodeMachine { node }, &machine);
     view.put(key::SpentToken { until: admission.expires, hash: enrol.token }, &());
-    enrolment::hand_over_keys(view, enrol)?;
+
+    enrolment::provision_keys(view, enrol)?;
     authorities::note_joined_node(view, node)?;
     Ok(ReplyBody::NodeEnrolled { node })
 }
@@ -47,21 +52,20 @@ fn check_admissible(view: &View<'_>, admission: &Admission, token: [u8; 32]) -> 
     Ok(())
 }
 
-/// Forgets some tokens that have expired.
+/// Removes a bounded number of used pod tokens that have expired.
 pub(crate) fn sweep(view: &mut View<'_>) {
     let all = Prefix::keyspace(Keyspace::SpentToken);
     let state = view.state;
     let now = view.time;
-    state
-        .keys_of::<key::SpentToken>(&all)
-        .take(LOGINS_SWEPT_MAX)
-        .take_while(|key| key.until <= now)
-        .for_each(|key| view.delete(key));
+
+    for key in state.keys_of::<key::SpentToken>(&all).take(LOGINS_SWEPT_MAX).take_while(|key| key.until <= now) {
+        view.delete(key);
+    }
 }
 
 impl State {
-    /// Returns the rejection that `apply` would give because of the machine or the token. Nodes ask this before they
-    /// remove the edge whose name the new one takes.
+    /// Checks the machine and the token as `apply` would. Control nodes call this before they remove an existing edge
+    /// with the same name.
     pub fn judge_admission(&self, admission: &Admission, token: [u8; 32]) -> Result<Result<(), Rejection>, Halt> {
         split_rejection(check_admissible(&View::new(self, self.applied, self.time), admission, token))
     }

@@ -1,5 +1,4 @@
-//! The replacement of the certificate authority. A new one issues certificates, the former ones stay trusted for a
-//! while, and then they are dropped.
+//! CA rotation. A new CA issues certificates, while the former ones stay trusted for a while and are then dropped.
 
 use std::time::Duration;
 
@@ -17,15 +16,15 @@ use crate::{
 /// How many nodes a rejection names.
 const NAMED_MAX: usize = 8;
 
-/// The current authorities, even if none of them was ever replaced.
+/// Reads the trusted CAs and the issuing one. If there is no trust record yet, derives it from the first CA.
 fn read_authorities(view: &View<'_>) -> Verdict<(TrustRecord, AuthorityRecord)> {
     let authority = view.authority()?;
     let trust = view.read(key::Trust)?.unwrap_or_else(|| TrustRecord::first(authority.certificate.clone()));
     Ok((trust, authority))
 }
 
-/// Lets a new authority take over. The proposer has made and checked the certificates. Here it is only checked for whom
-/// the key was encrypted.
+/// Switches to a new CA. The proposer has created and verified the certificates, so this checks only the recipients of
+/// the encrypted key.
 pub(crate) fn rotate(view: &mut View<'_>, identity: &Identity, new: &RotateAuthority) -> Verdict<ReplyBody> {
     view.settings()?;
     let (mut trust, before) = read_authorities(view)?;
@@ -39,6 +38,8 @@ pub(crate) fn rotate(view: &mut View<'_>, identity: &Identity, new: &RotateAutho
         return reject(Reason::AuthorityNotCrossSigned);
     }
     check_recipients(view, &before, &new.authority)?;
+
+    // Keep trusting the outgoing CA for a while.
     let keep_until = view.time.plus(Duration::from_millis(new.keep_ms));
     let drop_by = new.drop_after_ms.map(|after| view.time.plus(Duration::from_millis(after)));
     trust.former.push(FormerAuthority {
@@ -55,20 +56,23 @@ pub(crate) fn rotate(view: &mut View<'_>, identity: &Identity, new: &RotateAutho
             former.drop_by = former.drop_by.into_iter().chain(drop_by).min();
         }
     }
+
     let surplus = trust.former.len().saturating_sub(FORMER_AUTHORITIES_MAX);
     trust.former.drain(..surplus);
+
     trust.issuing = new.number;
     trust.certificate = new.authority.certificate.clone();
     trust.since = view.time;
     trust.version = trust.version.saturating_add(1);
+
     enrolment::put_authority(view, new.authority.clone())?;
     view.put(key::Trust, &trust);
-    void_join_tokens(view)?;
+    revoke_join_tokens(view)?;
     Ok(ReplyBody::AuthorityRotated { authority: new.number })
 }
 
-/// The new key must be encrypted for everyone who had the old one. Apart from the recovery key, only control nodes in
-/// good standing may get it.
+/// The new key must be encrypted for everyone who had the old one. Only the recovery key and active control nodes may
+/// be recipients.
 fn check_recipients(view: &View<'_>, before: &AuthorityRecord, new: &AuthorityRecord) -> Verdict<()> {
     for (recipient, _) in &new.envelopes {
         match recipient {
@@ -79,16 +83,18 @@ fn check_recipients(view: &View<'_>, before: &AuthorityRecord, new: &AuthorityRe
             }
         }
     }
-    let lacks = |(recipient, _): &&(EnvelopeHolder, _)| new.envelope(*recipient).is_none();
-    match before.envelopes.iter().find(lacks) {
-        Some((recipient, _)) => reject(Reason::AuthorityLacksRecipient { recipient: format!("{recipient:?}") }),
-        None => Ok(()),
+
+    for (recipient, _) in &before.envelopes {
+        if new.envelope(*recipient).is_none() {
+            return reject(Reason::AuthorityLacksRecipient { recipient: format!("{recipient:?}") });
+        }
     }
+    Ok(())
 }
 
-/// Revokes the join tokens, because they pin the old authority. With its stolen key, somebody could pose as the cluster
-/// and take the token from a joining node.
-fn void_join_tokens(view: &mut View<'_>) -> Verdict<()> {
+/// Revokes all join tokens, because they pin the old CA. An attacker with its key could impersonate the cluster and
+/// steal the token from a joining node.
+fn revoke_join_tokens(view: &mut View<'_>) -> Verdict<()> {
     for key in view.state.keys_of::<key::JoinToken>(&Prefix::keyspace(Keyspace::JoinToken)) {
         if let Some(token) = view.read(key.clone())?
             && token.is_usable(view.time)
@@ -99,7 +105,7 @@ fn void_join_tokens(view: &mut View<'_>) -> Verdict<()> {
     Ok(())
 }
 
-/// Drops former authorities: all of them for an operator, and otherwise those whose time is over.
+/// Drops former CAs: all of them if an operator calls, and only those that are due if a node does.
 pub(crate) fn finish(view: &mut View<'_>, identity: &Identity, number: u32, force: bool) -> Verdict<ReplyBody> {
     let (mut trust, _) = read_authorities(view)?;
     if trust.issuing != number {
@@ -108,6 +114,7 @@ pub(crate) fn finish(view: &mut View<'_>, identity: &Identity, number: u32, forc
     if trust.former.is_empty() {
         return reject(Reason::NoFormerAuthority);
     }
+
     let behind = list_nodes_behind(view, trust.issuing)?;
     match identity {
         Identity::Operator(_) if !behind.is_empty() && !force => {
@@ -124,12 +131,13 @@ pub(crate) fn finish(view: &mut View<'_>, identity: &Identity, number: u32, forc
             }
         }
     }
+
     trust.version = trust.version.saturating_add(1);
     view.put(key::Trust, &trust);
     Ok(ReplyBody::AuthoritiesDropped)
 }
 
-/// The names of the nodes in good standing without a certificate by this authority.
+/// Lists the active nodes that have no certificate from the CA `issuing`.
 fn list_nodes_behind(view: &View<'_>, issuing: u32) -> Verdict<Vec<types::NodeName>> {
     let mut found = Vec::new();
     for node in view.state.each_node() {
@@ -141,7 +149,7 @@ fn list_nodes_behind(view: &View<'_>, issuing: u32) -> Verdict<Vec<types::NodeNa
     Ok(found)
 }
 
-/// Records that a node has a certificate by this authority.
+/// Records which CA issued a node's certificate.
 pub(crate) fn note_certificate(view: &mut View<'_>, node: NodeId, authority: u32) -> Verdict<ReplyBody> {
     let (trust, _) = read_authorities(view)?;
     if view.node(node)?.revoked.is_some() {
@@ -150,11 +158,12 @@ pub(crate) fn note_certificate(view: &mut View<'_>, node: NodeId, authority: u32
     if authority == 0 || authority > trust.issuing {
         return reject(Reason::NoAuthority { authority });
     }
+
     view.put(key::Certified { node }, &CertifiedRecord { authority });
     Ok(ReplyBody::CertificateNoted)
 }
 
-/// Records that a joining node has got its certificate from the new authority, if there was a replacement.
+/// Records that a joining node's certificate is from the issuing CA. The first CA needs no record.
 pub(crate) fn note_joined_node(view: &mut View<'_>, node: NodeId) -> Verdict<()> {
     if let Some(trust) = view.read(key::Trust)? {
         view.put(key::Certified { node }, &CertifiedRecord { authority: trust.issuing });
@@ -171,7 +180,7 @@ pub(crate) fn mark_exposed(view: &mut View<'_>) -> Verdict<()> {
     Ok(())
 }
 
-/// Checks that an envelope was made for the key of the authority that issues now.
+/// Checks that an envelope holds the key of the issuing CA.
 pub(crate) fn check_number(view: &View<'_>, number: u32) -> Verdict<()> {
     let (trust, _) = read_authorities(view)?;
     if trust.issuing == number {

@@ -1,19 +1,19 @@
-//! Edges and relays that leave in good faith, since feature level 8.
+//! Graceful removal of edges and relays, since feature level 8.
 //!
-//! An autoscaler removes machines all day, and a new KEK costs an envelope for every node. So a departure ends the
-//! node's identity at once, but only notes that its epochs must be replaced. The leader does that once for all nodes
-//! that have left meanwhile.
+//! An autoscaler removes machines all day, and a new KEK costs an envelope for every node. A departure therefore
+//! invalidates the node's identity immediately, but only records that its epochs must be replaced. The leader replaces
+//! them once for all nodes that have left meanwhile.
 //!
 //! | when | registry, which edges hold too | only at control nodes |
 //! |---|---|---|
 //! | the node leaves | its record is marked as revoked | a record of the former node; its envelopes are deleted |
-//! | a later epoch becomes active | | the time is noted, up to which the node could open new values |
+//! | a later epoch becomes active | | the time until which the node could open new values is recorded |
 //! | a day later | its record is deleted | |
 //!
 //! **Invariants**
 //! 1. Edges and relays see no difference between a departure and a revocation.
-//! 2. The node with the highest id stays in the registry. So a restore, and whoever else takes the next id from there,
-//!    gives none twice.
+//! 2. The node with the highest id stays in the registry, so that ids are never reused by a restore or by anything else
+//!    that derives the next id from the registry.
 //! 3. Control nodes stay in the registry, because edges must reject the signatures of revoked ones.
 
 use std::collections::BTreeMap;
@@ -29,8 +29,7 @@ use crate::{
     record::{Departure, DeparturesRecord, FormerNodeRecord, LastRevokedRecord, NodeRecord, NodeRole},
 };
 
-/// Ends the identity of an edge or relay. A node that is gone already stays as it is, because shutdown hooks may run
-/// twice.
+/// Removes an edge or relay. This is idempotent, because shutdown hooks may run twice.
 pub(crate) fn remove(view: &mut View<'_>, node: NodeId) -> Verdict<ReplyBody> {
     if view.has(key::FormerNode { node }) {
         return Ok(ReplyBody::NodeRemoved { node });
@@ -42,9 +41,12 @@ pub(crate) fn remove(view: &mut View<'_>, node: NodeId) -> Verdict<ReplyBody> {
     if record.revoked.is_some() {
         return Ok(ReplyBody::NodeRemoved { node });
     }
+
     registry::release(view, node, &record)?;
     rotators::note_departure(view, &record)?;
     view.delete(key::Certified { node });
+
+    // In each domain, mark the node's newest epoch for replacement, unless it is already superseded.
     let mut epochs = Vec::new();
     for (domain, newest) in nodes::drop_envelopes(view, node).into_iter().collect::<BTreeMap<_, _>>() {
         if view.state.active_kek_epoch(&domain)?.is_some_and(|active| active.n <= newest) {
@@ -55,6 +57,7 @@ pub(crate) fn remove(view: &mut View<'_>, node: NodeId) -> Verdict<ReplyBody> {
             epochs.push((domain, newest));
         }
     }
+
     let record = NodeRecord { envelope_key: Vec::new(), revoked: Some(view.time), ..record };
     view.put(key::Node { node }, &record);
     put_former(view, node, record, Some(Departure { epochs, revoked: None }))?;
@@ -69,7 +72,7 @@ fn put_former(view: &mut View<'_>, node: NodeId, record: NodeRecord, departure: 
     Ok(())
 }
 
-/// Notes that an epoch has become active, which nodes that left before it was announced do not know.
+/// Records that `active` has replaced the older epochs that departed nodes still know.
 pub(crate) fn note_replacement(view: &mut View<'_>, domain: &KeyDomain, active: KekEpoch) -> Result<(), Halt> {
     for (epoch, departures) in view.state.list_waiting_departures(domain)? {
         if epoch < active {
@@ -82,7 +85,7 @@ pub(crate) fn note_replacement(view: &mut View<'_>, domain: &KeyDomain, active: 
     Ok(())
 }
 
-/// Revokes a node that has left. The epochs that it knows are replaced now, if the leader has not done that yet.
+/// Revokes a node that has left. Replaces its epochs now, if the leader has not done so yet.
 pub(crate) fn revoke(
     view: &mut View<'_>,
     node: NodeId,
@@ -94,6 +97,7 @@ pub(crate) fn revoke(
     };
     departure.revoked = Some(view.time);
     view.put(key::FormerNode { node }, &former);
+
     nodes::check_one_epoch_per_domain(epochs)?;
     if !epochs.is_empty() {
         deks::begin_era(view)?;
@@ -103,7 +107,7 @@ pub(crate) fn revoke(
     Ok(ReplyBody::NodeRevoked)
 }
 
-/// Lets the count of exposed secrets find this revoked node without a scan of the former ones.
+/// Indexes a revoked node, so that counting exposed secrets needs no scan of all former nodes.
 fn note_revoked(view: &mut View<'_>, node: NodeId) -> Result<(), Halt> {
     for (domain, until) in view.state.domains_held_until(node)? {
         let key = key::LastRevoked { domain };
@@ -115,7 +119,7 @@ fn note_revoked(view: &mut View<'_>, node: NodeId) -> Result<(), Halt> {
     Ok(())
 }
 
-/// Takes former nodes out of the registry, and so out of every edge's copy. Nodes that are not due are skipped.
+/// Deletes former nodes from the registry, and thus from every replica. Skips nodes that are not due.
 pub(crate) fn unlist(view: &mut View<'_>, nodes: &[NodeId]) -> Verdict<ReplyBody> {
     let highest = registry::complete_indexes(view)?.highest;
     let mut count = 0;
@@ -124,6 +128,7 @@ pub(crate) fn unlist(view: &mut View<'_>, nodes: &[NodeId]) -> Verdict<ReplyBody
         else {
             continue;
         };
+
         if !view.has(key::FormerNode { node }) {
             put_former(view, node, record, None)?;
             note_revoked(view, node)?;
@@ -137,7 +142,7 @@ pub(crate) fn unlist(view: &mut View<'_>, nodes: &[NodeId]) -> Verdict<ReplyBody
 }
 
 impl NodeRecord {
-    /// Returns true if this is an edge or relay whose identity ended so long ago that the registry need not list it.
+    /// Whether this is an edge or relay that left or was revoked long enough ago to be deleted from the registry.
     pub fn is_due_to_be_unlisted(&self, now: UnixMillis) -> bool {
         self.role != NodeRole::Control && self.revoked.is_some_and(|ended| ended.plus(FORMER_NODES_LISTED_FOR) <= now)
     }

@@ -1,4 +1,4 @@
-//! Join tokens, and the command by which a node joins with one.
+//! Join tokens, and node enrolment with them.
 
 use types::{NodeId, TokenId};
 
@@ -25,6 +25,7 @@ pub(crate) fn create_token(
         return reject(Reason::JoinTokenNeedsOperator);
     };
     check_token(view, new)?;
+
     let kept = sweep_tokens(view)?;
     if kept >= JOIN_TOKENS_MAX {
         return reject(Reason::TooManyJoinTokens { max: JOIN_TOKENS_MAX });
@@ -34,6 +35,7 @@ pub(crate) fn create_token(
     if view.has(key.clone()) || view.has(by_id.clone()) {
         return reject(Reason::JoinTokenExists { token: new.id });
     }
+
     let record = JoinTokenRecord {
         token_id: new.id,
         role: new.role,
@@ -55,6 +57,7 @@ fn check_token(view: &View<'_>, new: &NewJoinToken) -> Verdict<()> {
     if new.expires <= view.time || new.expires > view.time.plus(JOIN_TOKEN_AGE_MAX) {
         return reject(Reason::JoinTokenLifetime { max_hours: JOIN_TOKEN_AGE_MAX.as_secs() / 3600 });
     }
+
     let max = if view.supports(Feature::LargeFleets)? { JOIN_TOKEN_USES_MAX } else { JOIN_TOKEN_NODES_LISTED };
     if new.uses == 0 || new.uses > max {
         return reject(Reason::JoinTokenUses { max, count: new.uses });
@@ -65,7 +68,7 @@ fn check_token(view: &View<'_>, new: &NewJoinToken) -> Verdict<()> {
     nodes::check_labels(&new.labels)
 }
 
-/// Removes tokens that expired so long ago that nobody needs to see them. Returns how many are left.
+/// Removes tokens that expired at least [`JOIN_TOKEN_KEPT`] ago. Returns how many are left.
 fn sweep_tokens(view: &mut View<'_>) -> Result<usize, Halt> {
     let mut kept = 0;
     for key in view.state.keys_of::<key::JoinToken>(&Prefix::keyspace(Keyspace::JoinToken)) {
@@ -88,21 +91,22 @@ pub(crate) fn revoke_token(view: &mut View<'_>, token: TokenId) -> Verdict<Reply
     let Some(record) = view.read(key::JoinToken { hash })? else {
         return Err(Halt::Broken { what: "a join token id refers to a missing token" }.into());
     };
+
     if record.revoked.is_none() {
         view.put(key::JoinToken { hash }, &JoinTokenRecord { revoked: Some(view.time), ..record });
     }
     Ok(ReplyBody::JoinTokenRevoked)
 }
 
-/// Lets a node join in one command: it uses the token, and gives the node its registration, its envelopes and its place
-/// in the signer set. If a node missed the response and asks again, it gets the same answer, and the token is not used
-/// again.
+/// Enrols a node in one command: consumes one use of the token, registers the node, stores its envelopes and updates
+/// the signer set. A retry gets the same response, and does not use the token again.
 pub(crate) fn enrol(view: &mut View<'_>, enrol: &EnrolNode) -> Verdict<ReplyBody> {
     let key = key::JoinToken { hash: enrol.token };
     let Some(mut token) = view.read(key.clone())? else { return reject_token() };
     if let Some(node) = view.state.find_enrolled_node(&token, &enrol.node.public_key)? {
         return Ok(ReplyBody::NodeEnrolled { node });
     }
+
     if !token.is_usable(view.time) {
         return reject_token();
     }
@@ -110,6 +114,7 @@ pub(crate) fn enrol(view: &mut View<'_>, enrol: &EnrolNode) -> Verdict<ReplyBody
     if registry::is_id_taken(view, enrol.node.id) {
         return reject(Reason::JoiningIdTaken { node: enrol.node.id });
     }
+
     nodes::register(view, &enrol.node)?;
     if let Some(domains) = view.read(key::JoinTokenDomains { token: token.token_id })? {
         view.put(key::NodeDomains { node: enrol.node.id }, &domains);
@@ -118,19 +123,22 @@ pub(crate) fn enrol(view: &mut View<'_>, enrol: &EnrolNode) -> Verdict<ReplyBody
         let owner = NodeKeyRecord { node: enrol.node.id, token: Some(token.token_id) };
         view.put(key::NodeKey::for_public_key(&enrol.node.public_key), &owner);
     }
+
+    // Consume one use of the token.
     token.uses_left -= 1;
     if token.enrolled.len() >= JOIN_TOKEN_NODES_LISTED as usize {
         token.enrolled.remove(0);
     }
     token.enrolled.push(enrol.node.id);
     view.put(key, &token);
-    hand_over_keys(view, enrol)?;
+
+    provision_keys(view, enrol)?;
     authorities::note_joined_node(view, enrol.node.id)?;
     Ok(ReplyBody::NodeEnrolled { node: enrol.node.id })
 }
 
-/// The response for every invalid token, whether it is unknown, used up, expired or revoked. A stranger learns nothing
-/// from it.
+/// Rejects an invalid token, without revealing to an unauthenticated client whether it is unknown, used up, expired or
+/// revoked.
 fn reject_token<T>() -> Verdict<T> {
     reject(Reason::JoinTokenInvalid)
 }
@@ -146,19 +154,27 @@ fn check_node_matches_token(token: &JoinTokenRecord, node: &NewNode) -> Verdict<
 }
 
 /// Gives a node the keys that its role needs.
-pub(crate) fn hand_over_keys(view: &mut View<'_>, enrol: &EnrolNode) -> Verdict<()> {
+pub(crate) fn provision_keys(view: &mut View<'_>, enrol: &EnrolNode) -> Verdict<()> {
     let node = enrol.node.id;
     let role = enrol.node.role;
     if role == NodeRole::Relay && !enrol.envelopes.is_empty() {
         return reject(Reason::RelayWithEnvelope);
     }
-    for one in &enrol.envelopes {
-        let epoch = view.read(key::KekEpoch { domain: one.domain.clone(), epoch: one.epoch })?;
+
+    for item in &enrol.envelopes {
+        let epoch = view.read(key::KekEpoch { domain: item.domain.clone(), epoch: item.epoch })?;
         // An epoch that was destroyed meanwhile is not needed any more.
         if epoch.is_some_and(|epoch| epoch.state != KekState::Destroyed) {
-            keks::put_envelopes(view, &one.domain, one.epoch, &[(EnvelopeHolder::Node(node), one.envelope.clone())])?;
+            keks::put_envelopes(
+                view,
+                &item.domain,
+                item.epoch,
+                &[(EnvelopeHolder::Node(node), item.envelope.clone())],
+            )?;
         }
     }
+
+    // Only a control node becomes a signer and gets the CA's key.
     match (role, &enrol.authority, &enrol.signer_set) {
         (NodeRole::Control, Some(share), Some(set)) => {
             authorities::check_number(view, share.number)?;
@@ -193,14 +209,16 @@ pub(crate) fn unshare_authority(view: &mut View<'_>, node: NodeId) -> Verdict<bo
 /// Stores the authority, with its envelopes in order.
 pub(crate) fn put_authority(view: &mut View<'_>, mut authority: AuthorityRecord) -> Verdict<()> {
     authority.envelopes.sort_by_key(|(recipient, _)| *recipient);
+
     let fits = |bytes: &[u8]| !bytes.is_empty() && bytes.len() <= WRAP_BYTES_MAX;
-    let distinct = authority.envelopes.is_sorted_by(|(one, _), (next, _)| one < next);
+    let distinct = authority.envelopes.is_sorted_by(|(previous, _), (next, _)| previous < next);
     if !fits(&authority.certificate)
         || !authority.envelopes.iter().all(|(_, envelope)| fits(&envelope.bytes))
         || !distinct
     {
         return reject(Reason::AuthorityMalformed { max_bytes: WRAP_BYTES_MAX });
     }
+
     view.put(key::Authority, &authority);
     Ok(())
 }

@@ -1,8 +1,8 @@
 //! Replaces the registered keys of a node that stays in the cluster, since feature level 9.
 //!
-//! Existing envelopes stay as they are, because the node keeps its previous keys to open them. What they hold counts as
-//! exposed: the same command starts a KEK rotation. The CA waits for an operator, because outside clients must follow
-//! its rotation.
+//! Existing envelopes do not change, because the node keeps its previous keys to open them. Their contents count as
+//! exposed, so the same command starts a KEK rotation. CA rotation is left to an operator, because external clients
+//! must be updated for it.
 
 use types::NodeId;
 
@@ -16,7 +16,7 @@ use crate::{
 };
 
 pub(crate) fn request(view: &mut View<'_>, node: NodeId) -> Verdict<ReplyBody> {
-    require_member(view, node)?;
+    require_active_node(view, node)?;
     view.put(key::KeysRequested { node }, &());
     Ok(ReplyBody::NodeKeysRequested { node })
 }
@@ -25,16 +25,18 @@ pub(crate) fn replace(
     view: &mut View<'_>,
     node: NodeId,
     replaces: &[u8],
-    (public_key, envelope_key): (&[u8], &[u8]),
+    public_key: &[u8],
+    envelope_key: &[u8],
     signer_set: Option<&NewSignerSet>,
 ) -> Verdict<ReplyBody> {
-    let record = require_member(view, node)?;
+    let record = require_active_node(view, node)?;
     if record.public_key != replaces {
         return reject(Reason::NodeKeysChanged { node });
     }
     if public_key.is_empty() || public_key.len().max(envelope_key.len()) > WRAP_BYTES_MAX {
         return reject(Reason::NodeKeyLength { node });
     }
+
     index_new_key(view, node, &record, public_key)?;
     let authority = match (record.role, signer_set) {
         (NodeRole::Control, Some(set)) => {
@@ -44,6 +46,7 @@ pub(crate) fn replace(
         (NodeRole::Edge | NodeRole::Relay, None) => None,
         _ => return reject(Reason::KeysDoNotFitRole),
     };
+
     // The next epoch may already be on its way to the log, sealed for the old key. Only the one after it is certainly
     // safe.
     let domains = view.state.domains_of_node(node)?;
@@ -52,9 +55,11 @@ pub(crate) fn replace(
     if !epochs.is_empty() {
         kek_rotation::replace_epochs(view, epochs.clone(), false)?;
     }
-    // Whoever has taken the identity over must not clear the alert with another replacement.
+
+    // An attacker who has taken over the identity must not be able to clear the alert with another replacement.
     let old_key_seen = view.read(key::ReplacedKeys { node })?.and_then(|before| before.old_key_seen);
     view.put(key::ReplacedKeys { node }, &ReplacedKeysRecord { at: view.time, epochs, authority, old_key_seen });
+
     view.put(
         key::Node { node },
         &NodeRecord { public_key: public_key.to_vec(), envelope_key: envelope_key.to_vec(), ..record },
@@ -63,10 +68,12 @@ pub(crate) fn replace(
     Ok(ReplyBody::NodeUpdated)
 }
 
-/// No key is accepted twice. The new entry keeps the node's join token, which its revocation must find.
+/// Rejects a key that was ever used before. The new index entry keeps the node's join token, because revoking the node
+/// must find that token.
 fn index_new_key(view: &mut View<'_>, node: NodeId, record: &NodeRecord, public_key: &[u8]) -> Verdict<()> {
     registry::complete_indexes(view)?;
     registry::check_key_unused(view, public_key)?;
+
     let token = view.read(key::NodeKey::for_public_key(&record.public_key))?.and_then(|owner| owner.token);
     view.put(key::NodeKey::for_public_key(public_key), &NodeKeyRecord { node, token });
     Ok(())
@@ -78,7 +85,7 @@ pub(crate) fn note_old_key(view: &mut View<'_>, node: NodeId) -> Verdict<ReplyBo
     Ok(ReplyBody::NodeUpdated)
 }
 
-fn require_member(view: &View<'_>, node: NodeId) -> Verdict<NodeRecord> {
+fn require_active_node(view: &View<'_>, node: NodeId) -> Verdict<NodeRecord> {
     let record = view.node(node)?;
     if record.revoked.is_some() { reject(Reason::NodeRevoked { node }) } else { Ok(record) }
 }

@@ -1,7 +1,7 @@
-//! Keeps the indexes by which a node joins without a scan of the registry, since feature level 8.
+//! Maintains the indexes that let a node join without a scan of the registry, since feature level 8.
 //!
 //! The first command that needs the indexes builds them. A restore writes nodes without `apply`, and deletes the
-//! summary, so that they are completed again.
+//! summary ([`RegistryRecord`]) to force a rebuild.
 
 use types::NodeId;
 
@@ -24,6 +24,7 @@ pub(crate) fn admit(view: &mut View<'_>, node: &NewNode) -> Verdict<()> {
     if !view.supports(Feature::LargeFleets)? {
         return check_by_scan(view, node);
     }
+
     let mut registry = complete_indexes(view)?;
     check_key_unused(view, &node.public_key)?;
     if let Some(holder) = view.read(key::NodeName { name: node.name.clone() })?
@@ -34,6 +35,7 @@ pub(crate) fn admit(view: &mut View<'_>, node: &NewNode) -> Verdict<()> {
     if registry.members >= MEMBER_NODES_MAX {
         return reject(Reason::TooManyNodes { max: MEMBER_NODES_MAX });
     }
+
     let record = node.to_record(view.time);
     add_to_indexes(view, &mut registry, node.id, &record);
     view.put(key::Registry, &registry);
@@ -42,12 +44,14 @@ pub(crate) fn admit(view: &mut View<'_>, node: &NewNode) -> Verdict<()> {
 
 pub(crate) fn check_key_unused(view: &View<'_>, public_key: &[u8]) -> Verdict<()> {
     let Some(owner) = view.read(key::NodeKey::for_public_key(public_key))? else { return Ok(()) };
-    let former = view.read(key::FormerNode { node: owner.node })?;
-    let record = former.map_or_else(|| view.node(owner.node), |former| Ok(former.node))?;
+    let record = match view.read(key::FormerNode { node: owner.node })? {
+        Some(former) => former.node,
+        None => view.node(owner.node)?,
+    };
     reject(Reason::NodeKeyTaken { node: record.name })
 }
 
-/// Below feature level 8, revoked nodes count for ever.
+/// The checks below feature level 8, where revoked nodes count against the limit permanently.
 fn check_by_scan(view: &View<'_>, node: &NewNode) -> Verdict<()> {
     for key in view.state.keys_of::<key::Node>(&Prefix::keyspace(Keyspace::Node)) {
         let Some(other) = view.read(key)? else { continue };
@@ -58,6 +62,7 @@ fn check_by_scan(view: &View<'_>, node: &NewNode) -> Verdict<()> {
             return reject(Reason::NodeNameTaken { node: node.name.clone() });
         }
     }
+
     if view.totals()?.nodes >= NODES_MAX {
         return reject(Reason::TooManyNodes { max: NODES_MAX });
     }
@@ -69,12 +74,14 @@ pub(crate) fn complete_indexes(view: &mut View<'_>) -> Result<RegistryRecord, Ha
     if let Some(registry) = view.read(key::Registry)? {
         return Ok(registry);
     }
+
     let state = view.state;
     let mut registry = RegistryRecord::default();
     for node in state.each_node() {
         let (node, record) = node?;
         add_to_indexes(view, &mut registry, node, &record);
     }
+
     view.put(key::Registry, &registry);
     Ok(registry)
 }
@@ -84,18 +91,22 @@ fn add_to_indexes(view: &mut View<'_>, registry: &mut RegistryRecord, node: Node
     if !view.has(key.clone()) {
         view.put(key, &NodeKeyRecord { node, token: None });
     }
+
     registry.highest = registry.highest.max(node);
     if record.revoked.is_none() {
         view.put(key::NodeName { name: record.name.clone() }, &node);
         registry.members += 1;
-        registry.controls.extend((record.role == NodeRole::Control).then_some(node));
+        if record.role == NodeRole::Control {
+            registry.controls.insert(node);
+        }
     }
 }
 
-/// Frees the name and the place of a node whose identity ends.
+/// Frees the name and the slot of a node that leaves or is revoked.
 pub(crate) fn release(view: &mut View<'_>, node: NodeId, record: &NodeRecord) -> Result<(), Halt> {
     view.delete(key::KeysRequested { node });
     let Some(mut registry) = view.read(key::Registry)? else { return Ok(()) };
+
     registry.members = registry.members.saturating_sub(1);
     registry.controls.remove(&node);
     view.put(key::Registry, &registry);

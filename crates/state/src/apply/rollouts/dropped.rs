@@ -26,16 +26,15 @@ const PURGED_PER_COMMAND_MAX: usize = 300;
 /// Marks a candidate as dropped. Returns false if it is not retained, so that the caller must destroy it.
 pub(crate) fn retain(view: &mut View<'_>, at: SecretRef, version: Version) -> Result<bool, Halt> {
     let state = view.state;
-    let window = Duration::from_millis(view.state.limits(at.account)?.undelete_window_ms);
+    let mut window = Duration::from_millis(view.state.limits(at.account)?.undelete_window_ms);
     // Edges forget the uncertain holders of a destroyed version, so only retirement may destroy a rotated one.
-    let window = if view.has(key::Rotated { secret: at.secret }) {
-        Duration::from_millis(ROTATE_INTERVAL_MAX_MS)
-    } else {
-        window
-    };
+    if view.has(key::Rotated { secret: at.secret }) {
+        window = Duration::from_millis(ROTATE_INTERVAL_MAX_MS);
+    }
     if !view.supports(Feature::RolloutRetry)? || window.is_zero() {
         return Ok(false);
     }
+
     // This command has already deleted the rollout from the view.
     let rollout = match state.staged(at.secret)? {
         Some(staged) => state.rollout(at.account, staged.rollout)?.map(|record| (staged.rollout, record.plan)),
@@ -58,36 +57,41 @@ pub(crate) fn retry(
 ) -> Verdict<ReplyBody> {
     let record = secrets::find_secret(view, at)?;
     let version = version.unwrap_or(record.newest);
-    let Some(dropped) =
-        view.read(key::Dropped { secret: at.secret, version })?.filter(|_| record.version(version).is_some())
-    else {
-        return reject(Reason::NothingToRetry { secret: record.name, version });
+    let dropped = match view.read(key::Dropped { secret: at.secret, version })? {
+        Some(dropped) if record.version(version).is_some() => dropped,
+        _ => return reject(Reason::NothingToRetry { secret: record.name, version }),
     };
-    let Some(plan) = rollouts::choose_plan(view, at.store, plan.or(dropped.rollout.as_ref().map(|(_, plan)| plan)))?
-    else {
+
+    let old_plan = dropped.rollout.as_ref().map(|(_, plan)| plan);
+    let Some(plan) = rollouts::choose_plan(view, at.store, plan.or(old_plan))? else {
         return reject(Reason::RetryNeedsPlan { secret: record.name });
     };
+
     let mut values = vec![(at.secret, version)];
     for (secret, version, other) in view.state.list_dropped()? {
         let is_sibling = secret != at.secret && other.rollout.is_some() && other.rollout == dropped.rollout;
         if is_sibling
-            && view
-                .live_secret(at.store, secret)?
-                .is_some_and(|it| it.newest == version && it.version(version).is_some())
+            && let Some(sibling) = view.live_secret(at.store, secret)?
+            && sibling.newest == version
+            && sibling.version(version).is_some()
         {
             values.push((secret, version));
         }
     }
+
+    // Make each version its secret's candidate again.
     for &(secret, version) in &values {
         let at = SecretRef { secret, ..at };
-        rollouts::overtake(view, at, RolloutEnd::Replaced)?;
+        rollouts::preempt(view, at, RolloutEnd::Replaced)?;
         let mut record = secrets::find_secret(view, at)?;
         secrets::drop_candidate(view, at, &mut record)?;
-        (record.candidate, record.modified) = (Some(version), view.time);
+        record.candidate = Some(version);
+        record.modified = view.time;
         view.put(at.key(), &record);
         view.delete(key::Dropped { secret, version });
     }
-    let rollout = rollouts::start(view, (at.account, at.store), values.clone(), plan)?;
+
+    let rollout = rollouts::start(view, at.account, at.store, values.clone(), plan)?;
     Ok(ReplyBody::RolloutStarted { rollout, values, created: Vec::new(), modified: true })
 }
 

@@ -1,5 +1,5 @@
-//! Keeps ordinary commands from leading a rotated secret to a revoked user, or to one user's name with another's
-//! password.
+//! Prevents ordinary commands from pointing a rotated secret at a revoked user, or from combining one user's name with
+//! another's password.
 
 use types::{SecretId, Version};
 
@@ -14,9 +14,11 @@ use crate::{
     record::SecretRecord,
 };
 
-/// A copy or a deleted secret would keep a password beyond its revocation, and a deploy could write an old one back.
+/// Rejects writing, copying or deleting a rotated secret. A copy or a deleted secret would keep a password beyond its
+/// revocation, and a deploy could write an old one back.
 pub(crate) fn reject_direct_write(view: &View<'_>, body: &CommandBody) -> Verdict<()> {
     use CommandBody::*;
+
     let is_rotated = |secret: &SecretId| view.has(key::Rotated { secret: *secret });
     let (&account, &store, rotated) = match body {
         SetValue { account, store, secret, .. }
@@ -34,6 +36,7 @@ pub(crate) fn reject_direct_write(view: &View<'_>, body: &CommandBody) -> Verdic
         }
         _ => return Ok(()),
     };
+
     let Some(secret) = rotated else { return Ok(()) };
     reject(Reason::SecretIsRotated { secret: find_secret(view, SecretRef { account, store, secret })?.name })
 }
@@ -47,21 +50,27 @@ pub(crate) fn move_pointer(
 ) -> Verdict<ReplyBody> {
     let reply = secrets::move_pointer(view, at, to, expect)?;
     let Some(record) = view.state.rotator(at.store, at.secret)? else { return Ok(reply) };
+
+    // Find the user that owns the new current version, and switch the whole group to that user's versions.
     let current = (&at.secret, &find_secret(view, at)?.current);
-    let mut users = record.users.iter().map(|user| record.secrets.iter().zip(&user.versions));
-    for (&secret, &to) in
-        users.find(|versions| versions.clone().any(|version| version == current)).into_iter().flatten()
-    {
-        secrets::move_pointer(view, SecretRef { secret, ..at }, PointerMove::Rollback { to }, None)?;
+    let owner = record.users.iter().find(|user| record.secrets.iter().zip(&user.versions).any(|pair| pair == current));
+    if let Some(owner) = owner {
+        for (&secret, &to) in record.secrets.iter().zip(&owner.versions) {
+            secrets::move_pointer(view, SecretRef { secret, ..at }, PointerMove::Rollback { to }, None)?;
+        }
     }
-    confirm_served_users(view, at).map(|()| reply)
+
+    confirm_served_users(view, at)?;
+    Ok(reply)
 }
 
-/// Checks the users that a command has left current or made a candidate, and restarts their overlap.
+/// Checks that the group's current versions and its candidates each belong to a valid user, and resets the overlap
+/// period of those users.
 pub(crate) fn confirm_served_users(view: &mut View<'_>, at: SecretRef) -> Verdict<()> {
     if !view.has(key::Rotated { secret: at.secret }) {
         return Ok(());
     }
+
     let mut group = Group::load(view, at)?;
     let records: Vec<SecretRecord> = group
         .record
@@ -73,14 +82,17 @@ pub(crate) fn confirm_served_users(view: &mut View<'_>, at: SecretRef) -> Verdic
         records.iter().map(|record| record.current).collect(),
         records.iter().filter_map(|record| record.candidate).collect(),
     ];
+
     for versions in served.iter().filter(|versions| !versions.is_empty()) {
         match group.record.users.iter_mut().find(|user| user.versions == *versions) {
             Some(user) if !user.is_missing && user.generation == view.state.generation() => {
-                (user.old_since, user.has_sessions) = (None, false)
+                user.old_since = None;
+                user.has_sessions = false;
             }
             _ => return reject(Reason::VersionHasNoUser),
         }
     }
+
     group.save(view);
     Ok(())
 }

@@ -11,9 +11,11 @@ use crate::{
 
 pub(crate) fn note_newest(view: &mut View<'_>, secret: SecretId, record: &SecretRecord) -> Result<(), Halt> {
     let known = view.read(key::Authors { secret })?.unwrap_or_default();
-    if let Some(author) = view.author.filter(|author| known.runs.last().is_none_or(|(_, last)| last != *author))
+    if let Some(author) = view.author
+        && known.runs.last().is_none_or(|(_, last)| last != author)
         && view.supports(Feature::VersionAuthors)?
     {
+        // Keep only the runs that still cover a version.
         let mut runs: Vec<_> =
             record.versions.iter().filter_map(|entry| known.find_run(entry.version)).cloned().collect();
         runs.dedup();

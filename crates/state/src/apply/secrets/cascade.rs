@@ -1,8 +1,8 @@
 //! Deletions, which may be too large for one change set.
 //!
-//! A deletion takes effect at once. Records that do not fit are marked, and readers treat marked records as gone. A
-//! background job then removes them in steps. The job has no cursor, because removed records are gone from the state.
-//! So each step starts with what is left, whichever node proposes it.
+//! A deletion takes effect immediately. Records that do not fit are marked, and readers treat marked records as gone. A
+//! background job then removes them in steps. The job needs no cursor: each step starts with the remaining records,
+//! whichever node proposes it.
 
 use std::collections::BTreeSet;
 
@@ -29,14 +29,19 @@ pub(crate) fn delete_store(view: &mut View<'_>, account: AccountId, store: Store
     if !force && view.state.has_secrets(store) {
         return reject(Reason::StoreNotEmpty { store: record.name.clone() });
     }
-    if !force && let Some(Users { bindings, more, draining, standing_in }) = find_users(view, BoundTo::Store(store))? {
+    if !force
+        && let Some(BlockingBindings { bindings, more, draining, standing_in }) =
+            find_blocking_bindings(view, BoundTo::Store(store))?
+    {
         return reject(Reason::StoreInUse { store: record.name, bindings, more, draining, standing_in });
     }
+
     view.update(key::Usage { account }, |usage| usage.stores = usage.stores.saturating_sub(1))?;
     view.delete(key::StoreName { account, name: record.name.clone() });
     deleted::keep_store(view, store, &record)?;
     view.put(key::Store { store }, &StoreRecord { deleting: true, modified: view.time, ..record });
-    rollouts::overtake_all(view, account, store, &RolloutEnd::Deleted)?;
+    rollouts::preempt_all(view, account, store, &RolloutEnd::Deleted)?;
+
     let job = begin_job(view, JobRecord { account, kind: JobKind::ClearStore { store } })?;
     Ok(ReplyBody::StoreDeleted { store, job })
 }
@@ -51,24 +56,28 @@ pub(crate) fn delete_secrets(
     if secrets.is_empty() || secrets.len() > ITEMS_MAX || BTreeSet::from_iter(secrets).len() != secrets.len() {
         return reject(Reason::DeletionCount { count: secrets.len(), max: ITEMS_MAX });
     }
+
     let mut trash = Trash::new(view, account)?;
     for &secret in secrets {
         let at = SecretRef { account, store, secret };
         let record = find_secret(view, at)?;
         if !force
-            && let Some(Users { bindings, more, draining, standing_in }) = find_users(view, BoundTo::Secret(secret))?
+            && let Some(BlockingBindings { bindings, more, draining, standing_in }) =
+                find_blocking_bindings(view, BoundTo::Secret(secret))?
         {
             return reject(Reason::SecretInUse { secret: record.name, bindings, more, draining, standing_in });
         }
+
         release_secret(view, at, &record, Some(&mut trash))?;
         view.put(key::Secret { store, secret }, &SecretRecord { deleting: true, modified: view.time, ..record });
     }
+
     let job = begin_job(view, JobRecord { account, kind: JobKind::ClearSecrets { store, secrets: secrets.to_vec() } })?;
     Ok(ReplyBody::SecretsDeleted { job })
 }
 
-/// Destroys own secrets of one worker, and keeps no copies. A job removes all their values, because the command may be
-/// large already.
+/// Destroys one worker's own secrets without keeping copies. All values are left to a job, because the change set may
+/// already be large.
 pub(crate) fn destroy_secrets(view: &mut View<'_>, secrets: Vec<(SecretRef, SecretRecord)>) -> Result<(), Halt> {
     let Some(&(SecretRef { account, store, .. }, _)) = secrets.first() else { return Ok(()) };
     let kind = JobKind::ClearSecrets { store, secrets: secrets.iter().map(|(at, _)| at.secret).collect() };
@@ -79,24 +88,26 @@ pub(crate) fn destroy_secrets(view: &mut View<'_>, secrets: Vec<(SecretRef, Secr
             &SecretRecord { deleting: true, modified: view.time, ..record },
         );
     }
+
     let job = JobId::new(view.index);
     view.put(key::Job { job }, &JobRecord { account, kind });
     Ok(())
 }
 
 /// The bindings that keep a secret or a store from being deleted. The first few are named, and the others counted.
-struct Users {
+struct BlockingBindings {
     bindings: List,
     more: Optional<usize>,
-    /// The named consumers that are replaced versions of a worker, and let go by themselves.
+    /// The listed consumers that are replaced worker versions, and will release their bindings automatically.
     draining: List,
-    /// The named consumers that are replaced versions, but answer because their successor does not start.
+    /// The listed consumers that are replaced worker versions, but still serve because their successor fails to start.
     standing_in: List,
 }
 
-/// Finds what is bound to `target`. A replaced version of a worker counts only while it may answer requests.
-fn find_users(view: &View<'_>, target: BoundTo) -> Result<Option<Users>, Halt> {
+/// Finds the bindings to `target`. A replaced worker version counts only while it may serve requests.
+fn find_blocking_bindings(view: &View<'_>, target: BoundTo) -> Result<Option<BlockingBindings>, Halt> {
     const NAMED_MAX: usize = 3;
+
     let mut bound = Vec::new();
     let mut draining = BTreeSet::new();
     let mut standing_in = BTreeSet::new();
@@ -104,19 +115,19 @@ fn find_users(view: &View<'_>, target: BoundTo) -> Result<Option<Users>, Halt> {
         match view.state.replaced_version(&consumer)? {
             Some(replaced) if replaced.is_drained(view.time) => continue,
             Some(replaced) if bound.len() < NAMED_MAX => {
-                if replaced.stands_in { &mut standing_in } else { &mut draining }.insert(consumer.to_string());
+                let consumers = if replaced.stands_in { &mut standing_in } else { &mut draining };
+                consumers.insert(consumer.to_string());
             }
             _ => {}
         }
         bound.push(format!("{consumer} as {name}"));
     }
+
+    if bound.is_empty() {
+        return Ok(None);
+    }
     let (bindings, more) = List::first(&bound, NAMED_MAX);
-    Ok((!bound.is_empty()).then(|| Users {
-        bindings,
-        more,
-        draining: List::new(draining),
-        standing_in: List::new(standing_in),
-    }))
+    Ok(Some(BlockingBindings { bindings, more, draining: List::new(draining), standing_in: List::new(standing_in) }))
 }
 
 /// Runs the first step at once, and leaves a job if more is to be done.
@@ -137,26 +148,30 @@ pub(crate) fn step_job(view: &mut View<'_>, job: JobId) -> Verdict<ReplyBody> {
     Ok(ReplyBody::Stepped { done: rest.is_none() })
 }
 
-/// Removes as much as one step may. Returns what is left to do.
+/// Removes as many records as one step allows, and returns the remaining work.
 fn clear_records(view: &mut View<'_>, record: JobRecord) -> Result<Option<JobRecord>, Halt> {
-    let mut left = STEP_CHANGES_MAX;
+    let mut budget = STEP_CHANGES_MAX;
     let kind = match record.kind {
         JobKind::ClearStore { store } => {
-            let keeps = deleted::is_store_kept(view, record.account, store);
-            let mut trash = if keeps { Some(Trash::new(view, record.account)?) } else { None };
+            let is_kept = deleted::is_store_kept(view, record.account, store);
+            let mut trash = if is_kept { Some(Trash::new(view, record.account)?) } else { None };
             for secret in first_secrets(view, &Prefix::secrets(store)) {
-                if !remove_secret(view, store, secret, trash.as_mut(), &mut left)? {
+                if !remove_secret(view, store, secret, trash.as_mut(), &mut budget)? {
                     return Ok(Some(record));
                 }
             }
+
             // Without their store, these secrets can never be undeleted.
-            for secret in if keeps { Vec::new() } else { first_secrets(view, &Prefix::deleted(store)) } {
-                let changes = deleted::destroy(view, store, secret)?;
-                if left < changes {
-                    return Ok(Some(record));
+            if !is_kept {
+                for secret in first_secrets(view, &Prefix::deleted(store)) {
+                    let changes = deleted::destroy(view, store, secret)?;
+                    if budget < changes {
+                        return Ok(Some(record));
+                    }
+                    budget -= changes;
                 }
-                left -= changes;
             }
+
             deleted::remove_store(view, record.account, store)?;
             None
         }
@@ -164,7 +179,7 @@ fn clear_records(view: &mut View<'_>, record: JobRecord) -> Result<Option<JobRec
             let mut done = 0;
             // An unmarked secret was removed with its store before, and has been undeleted since.
             while let Some(secret) = secrets.get(done)
-                && (!is_marked(view, store, *secret)? || remove_secret(view, store, *secret, None, &mut left)?)
+                && (!is_marked(view, store, *secret)? || remove_secret(view, store, *secret, None, &mut budget)?)
             {
                 done += 1;
             }
@@ -175,8 +190,8 @@ fn clear_records(view: &mut View<'_>, record: JobRecord) -> Result<Option<JobRec
     Ok(kind.map(|kind| JobRecord { account: record.account, kind }))
 }
 
-/// The first secrets, or deleted secrets, under a prefix. One step cannot remove as many, because each takes several
-/// changes.
+/// Lists the first live or deleted secrets under a prefix. The cap is more than one step can remove, because each
+/// secret takes several changes.
 fn first_secrets(view: &View<'_>, prefix: &Prefix) -> Vec<SecretId> {
     let secrets = view.state.keys(prefix).filter_map(|key| match key {
         TypedKey::Secret { secret, .. } | TypedKey::Deleted { secret, .. } => Some(secret),
@@ -190,23 +205,25 @@ fn is_marked(view: &View<'_>, store: StoreId, secret: SecretId) -> Result<bool, 
     Ok(view.read(key::Secret { store, secret })?.is_some_and(|record| record.deleting))
 }
 
-/// Removes a secret with all its versions, if the remaining changes suffice. Returns whether the secret is gone. If it
-/// was not deleted before, `trash` keeps a copy.
+/// Removes a secret with all its versions, if `budget` has enough changes left. Returns whether the secret is gone. If
+/// it was not marked as deleting, `trash` keeps a copy.
 fn remove_secret(
     view: &mut View<'_>,
     store: StoreId,
     secret: SecretId,
     trash: Option<&mut Trash>,
-    left: &mut usize,
+    budget: &mut usize,
 ) -> Result<bool, Halt> {
     let key = key::Secret { store, secret };
     let Some(record) = view.read(key.clone())? else { return Ok(true) };
+
     let changes = record.versions.len() + 2;
-    // An own secret of a worker can have a few more values than a step has changes. It then gets a step of its own.
-    if changes > *left && *left < STEP_CHANGES_MAX {
+    // A per-Worker secret can slightly exceed the budget of a whole step. It then gets a step of its own.
+    if changes > *budget && *budget < STEP_CHANGES_MAX {
         return Ok(false);
     }
-    *left = left.saturating_sub(changes);
+    *budget = budget.saturating_sub(changes);
+
     if !record.deleting {
         release_secret(view, SecretRef { account: record.account, store, secret }, &record, trash)?;
     }
@@ -218,8 +235,7 @@ fn remove_secret(
     Ok(true)
 }
 
-/// Frees the name of a secret and its place in the quota, ends its rollout, and removes its reminder and its readers.
-/// `trash` keeps a copy.
+/// Frees a secret's name and quota, ends its rollout, and removes its reminder and its readers. `trash` keeps a copy.
 fn release_secret(
     view: &mut View<'_>,
     at: SecretRef,
@@ -228,21 +244,27 @@ fn release_secret(
 ) -> Result<(), Halt> {
     let owner = key::SecretOwner { secret: at.secret };
     let usage = key::Usage { account: record.account };
-    // An own secret of a worker has no place in the quota.
+    // Per-Worker secrets do not count against the quota.
     if view.has(owner.clone()) {
         view.delete(owner);
     } else {
         view.update(usage, |usage| usage.secrets = usage.secrets.saturating_sub(1))?;
     }
+
     view.delete(key::SecretName { store: at.store, name: record.name.clone() });
     let reminder = reminders::take(view, at)?;
     readers::forget(view, at);
+
     let mut copy = record.clone();
-    if rollouts::overtake(view, at, RolloutEnd::Deleted)?
+    if rollouts::preempt(view, at, RolloutEnd::Deleted)?
         && let Some(candidate) = copy.candidate.take()
         && !dropped::retain(view, at, candidate)?
     {
         copy.versions.retain(|entry| entry.version != candidate);
     }
-    trash.map_or(Ok(()), |trash| trash.keep_secret(view, at, &copy, reminder))
+
+    if let Some(trash) = trash {
+        trash.keep_secret(view, at, &copy, reminder)?;
+    }
+    Ok(())
 }

@@ -1,7 +1,7 @@
 //! Copies secrets. The proposer has encrypted each value again for its copy.
 //!
-//! Other people may bind a copy in another store, and other edges may decrypt it. So that takes the right to bind the
-//! source, and the right to choose key domains if the domains differ.
+//! In another store, other operators may bind the copy, and other edges may decrypt it. Copying across stores therefore
+//! requires the permission to bind the source, and to manage key domains if the domains differ.
 
 use types::{AccountId, ConsumerKind, Scope, StoreId, Version};
 
@@ -27,28 +27,35 @@ pub(crate) fn duplicate(
 pub(crate) fn copy_across(
     view: &mut View<'_>,
     identity: &Identity,
-    (account, from, store): (AccountId, StoreId, StoreId),
+    account: AccountId,
+    from: StoreId,
+    store: StoreId,
     items: &[CopiedSecret],
     new_dek: Option<&NewDek>,
 ) -> Verdict<ReplyBody> {
-    let domains = (domains::read_store_domain(view, from)?, domains::read_store_domain(view, store)?);
-    if domains.0 != domains.1 && gate::permit(identity, Right::ManageDomains, GrantScope::Cluster).is_err() {
-        return reject(Reason::CopyChangesDomain { from: domains.0, to: domains.1 });
+    let source_domain = domains::read_store_domain(view, from)?;
+    let target_domain = domains::read_store_domain(view, store)?;
+    if source_domain != target_domain && gate::permit(identity, Right::ManageDomains, GrantScope::Cluster).is_err() {
+        return reject(Reason::CopyChangesDomain { from: source_domain, to: target_domain });
     }
+
     for item in items {
         let source = inherit(view, SecretRef { account, store: from, secret: item.source }, item.version, &item.copy)?;
         let scopes = view.scopes_of(&source)?;
         if scopes.is_empty() {
             return reject(Reason::CopyNeedsScope { secret: source.name });
         }
-        // Binding such a key does not reveal it, but an Admin of the target can add any scope to the copy.
+
+        // Binding a gateway-only key does not reveal it, but an Admin of the target can add any scope to the copy.
         if scopes.iter().eq([Scope::of_kind(ConsumerKind::Gateway)])
             && gate::permit(identity, Right::ManageSecrets, GrantScope::Store(account, from)).is_err()
         {
             return reject(Reason::CopyExposesKey { secret: source.name });
         }
     }
-    secrets::create(view, account, store, &items.iter().map(|item| item.copy.clone()).collect::<Vec<_>>(), new_dek)
+
+    let copies: Vec<_> = items.iter().map(|item| item.copy.clone()).collect();
+    secrets::create(view, account, store, &copies, new_dek)
 }
 
 /// Gives the copy the type and the exposure of its source, and returns the source.
@@ -57,9 +64,11 @@ fn inherit(view: &mut View<'_>, source: SecretRef, source_version: Version, item
     let Some(entry) = record.version(source_version) else {
         return reject(Reason::CopiedVersionGone { version: source_version, secret: record.name.clone() });
     };
+
     if view.has(key::Plain { secret: source.secret }) {
         view.put(key::Plain { secret: item.id }, &());
     }
+
     // Whoever could open the source knows the copy, too.
     if view.supports(Feature::KekRotation)? {
         let sealed = view.read(key::Value { secret: source.secret, value: entry.value_id })?;

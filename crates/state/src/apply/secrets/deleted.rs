@@ -5,8 +5,8 @@
 //! rotation, because their data keys are kept, and a KEK epoch is destroyed only when it wraps none of them. If a
 //! revoked node could open the values, the secret is listed as exposed again.
 //!
-//! A secret is kept for a limited time, in log time. Each account may also keep only so many secrets and bytes, and its
-//! oldest secrets are destroyed first.
+//! Retention is limited in log time, and by the number of secrets and bytes per account. The oldest secrets are
+//! destroyed first.
 //!
 //! A deleted store is remembered as long as any of its secrets is kept. The store must be undeleted first. It gets its
 //! old id, so grants and bindings work again. Then each of its secrets can be undeleted.
@@ -30,7 +30,7 @@ pub(crate) struct Trash {
     account: AccountId,
     /// The limits of the account; `None` if nothing is kept.
     limits: Option<Limits>,
-    /// The place in the account's older copies up to which they have been considered for destruction.
+    /// The eviction cursor: the last of the account's older copies that was visited.
     after: Option<Key>,
     /// The secrets that this command has kept, the oldest first.
     kept: VecDeque<(StoreId, SecretId)>,
@@ -38,11 +38,13 @@ pub(crate) struct Trash {
 
 impl Trash {
     pub(crate) fn new(view: &View<'_>, account: AccountId) -> Result<Self, Halt> {
-        let limits = match view.supports(Feature::SecretUndelete)? {
-            true => Some(view.state.limits(account)?)
-                .filter(|limits| limits.undelete_window_ms > 0 && limits.undelete_secrets > 0),
-            false => None,
-        };
+        let mut limits = None;
+        if view.supports(Feature::SecretUndelete)? {
+            let configured = view.state.limits(account)?;
+            if configured.undelete_window_ms > 0 && configured.undelete_secrets > 0 {
+                limits = Some(configured);
+            }
+        }
         Ok(Self { account, limits, after: None, kept: VecDeque::new() })
     }
 
@@ -60,12 +62,14 @@ impl Trash {
         let bytes_of =
             |value| view.stored(&TypedKey::Value { secret, value }.encode()).map_or(0, |bytes| bytes.len() as u64);
         let Some((copy, bytes)) = trim_to_fit(record, limits.undelete_bytes, bytes_of) else { return Ok(()) };
+
         for entry in &copy.versions {
             view.copy_record(
                 key::Value { secret, value: entry.value_id },
                 key::DeletedValue { secret, value: entry.value_id },
             );
         }
+
         let until = view.time.plus(std::time::Duration::from_millis(limits.undelete_window_ms));
         let deleted = view.time;
         let index = view.index;
@@ -74,19 +78,21 @@ impl Trash {
         view.put(key::DeletedUntil { until, store, secret }, &());
         view.put(key::DeletedOf { account, index, store, secret }, &());
         self.kept.push_back((store, secret));
+
         let mut held = limits::holdings(view, account)?;
         held.deleted_secrets += 1;
         held.deleted_bytes += bytes;
         view.put(key::Holdings { account: Some(account) }, &held);
-        self.make_room(view, limits)
+        self.evict_oldest(view, limits)
     }
 
     /// Destroys the oldest copies while there are too many.
-    fn make_room(&mut self, view: &mut View<'_>, limits: Limits) -> Result<(), Halt> {
-        let full = |held: &HoldingsRecord| {
+    fn evict_oldest(&mut self, view: &mut View<'_>, limits: Limits) -> Result<(), Halt> {
+        let is_over_limit = |held: &HoldingsRecord| {
             held.deleted_secrets > limits.undelete_secrets || held.deleted_bytes > limits.undelete_bytes
         };
-        while full(&limits::holdings(view, self.account)?) {
+
+        while is_over_limit(&limits::holdings(view, self.account)?) {
             let all = Prefix::deleted_of(self.account);
             if let Some((key, _)) = view.state.scan_control_after(&all, self.after.clone().as_ref()).next() {
                 self.after = Some(key.clone());
@@ -108,14 +114,17 @@ pub(crate) fn destroy(view: &mut View<'_>, store: StoreId, secret: SecretId) -> 
     for entry in &record.secret.versions {
         view.delete(key::DeletedValue { secret, value: entry.value_id });
     }
+
     let account = record.secret.account;
     view.delete(key::Deleted { store, secret });
     view.delete(key::DeletedUntil { until: record.until, store, secret });
     view.delete(key::DeletedOf { account, index: record.index, store, secret });
+
     let mut held = limits::holdings(view, account)?;
     held.deleted_secrets = held.deleted_secrets.saturating_sub(1);
     held.deleted_bytes = held.deleted_bytes.saturating_sub(record.bytes);
     view.put(key::Holdings { account: Some(account) }, &held);
+
     forget_secret(view, store, secret);
     forget_store(view, account, store);
     Ok(record.secret.versions.len() + 3)
@@ -169,7 +178,8 @@ pub(crate) fn remove_store(view: &mut View<'_>, account: AccountId, store: Store
 /// Undeletes a store, under its own name or another one. Its secrets stay deleted.
 pub(crate) fn undelete_store(
     view: &mut View<'_>,
-    (account, store): (AccountId, StoreId),
+    account: AccountId,
+    store: StoreId,
     name: Option<&StoreName>,
 ) -> Verdict<ReplyBody> {
     view.account(account)?;
@@ -178,6 +188,7 @@ pub(crate) fn undelete_store(
         Some(record) if view.state.keeps_any(store, view.time)? => record,
         _ => return reject(Reason::NoDeletedStore { store }),
     };
+
     let name = name.unwrap_or(&record.store.name).clone();
     if view.has(key::Store { store }) {
         return reject(Reason::StoreBeingCleared { store: name.clone() });
@@ -185,6 +196,7 @@ pub(crate) fn undelete_store(
     if view.has(key::StoreName { account, name: name.clone() }) {
         return reject(Reason::DeletedStoreNameTaken { store: name.clone() });
     }
+
     stores::insert(view, store, &StoreRecord { name, modified: view.time, ..record.store })?;
     view.delete(key);
     if let Some(scopes) = view.read(key::DeletedStoreScopes { store })? {
@@ -194,7 +206,7 @@ pub(crate) fn undelete_store(
     Ok(ReplyBody::StoreUndeleted { store })
 }
 
-/// Destroys copies whose time is over. Each command destroys only a limited number.
+/// Destroys a bounded number of copies whose undelete window has expired.
 pub(crate) fn sweep(view: &mut View<'_>) -> Result<(), Halt> {
     let mut changes = 0;
     for key in view.state.keys(&Prefix::keyspace(Keyspace::DeletedUntil)) {
@@ -221,6 +233,7 @@ pub(crate) fn undelete(view: &mut View<'_>, at: SecretRef) -> Verdict<ReplyBody>
     let SecretRef { account, store, secret } = at;
     let key = key::Secret { store, secret };
     let name = record.secret.name.clone();
+
     if view.has(key.clone()) {
         return reject(Reason::SecretBeingCleared { secret: name.clone() });
     }
@@ -229,18 +242,20 @@ pub(crate) fn undelete(view: &mut View<'_>, at: SecretRef) -> Verdict<ReplyBody>
         return reject(Reason::DeletedSecretNameTaken { secret: name.clone() });
     }
     reserve_quota(view, account, 1)?;
+
     for entry in &record.secret.versions {
         view.copy_record(
             key::DeletedValue { secret, value: entry.value_id },
             key::Value { secret, value: entry.value_id },
         );
     }
-    let back = SecretRecord { modified: view.time, ..record.secret };
+
+    let restored = SecretRecord { modified: view.time, ..record.secret };
     view.put(by_name, &secret);
-    view.put(key, &back);
+    view.put(key, &restored);
     destroy(view, store, secret)?;
-    reminders::put(view, at, &back, record.reminder);
-    Ok(ReplyBody::SecretUndeleted { current: back.current })
+    reminders::put(view, at, &restored, record.reminder);
+    Ok(ReplyBody::SecretUndeleted { current: restored.current })
 }
 
 /// Destroys a deleted secret, or one version of a secret that exists.
@@ -258,6 +273,7 @@ pub(crate) fn destroy_secret_or_version(
         destroy(view, at.store, at.secret)?;
         return Ok(ReplyBody::SecretDestroyed);
     };
+
     let mut record = find_secret(view, at)?;
     if version == record.current {
         return reject(Reason::VersionIsCurrent { version, secret: record.name.clone() });
@@ -265,9 +281,11 @@ pub(crate) fn destroy_secret_or_version(
     let Some(entry) = record.version(version).copied() else {
         return reject(Reason::NoVersion { secret: record.name.clone(), version });
     };
+
     if record.candidate == Some(version) {
-        rollouts::overtake(view, at, RolloutEnd::Deleted)?;
+        rollouts::preempt(view, at, RolloutEnd::Deleted)?;
     }
+
     view.delete(key::Value { secret: at.secret, value: entry.value_id });
     record.versions.retain(|entry| entry.version != version);
     record.previous = record.previous.filter(|previous| *previous != version);

@@ -1,4 +1,4 @@
-//! Edits the metadata of a secret. Every command that changes scopes, comment or reminder of an existing secret ends in
+//! Edits a secret's metadata. Every change to the scopes, comment or reminder of an existing secret goes through
 //! [`apply_edits`].
 
 use types::{SecretId, SecretScopes};
@@ -15,6 +15,7 @@ pub(crate) fn edit(view: &mut View<'_>, at: SecretRef, edits: &[SecretEdit]) -> 
     let before = find_secret(view, at)?;
     let mut record = before.clone();
     apply_edits(view, at, &mut record, edits)?;
+
     // Edges get every record that is written, so do not write one that has not changed.
     if record != before {
         record.modified = view.time;
@@ -31,6 +32,7 @@ pub(crate) fn apply_edits(
     edits: &[SecretEdit],
 ) -> Verdict<()> {
     let scopes_before = view.scopes_of(record)?;
+
     for edit in edits {
         match edit {
             SecretEdit::SetScopes(scopes) => {
@@ -38,7 +40,7 @@ pub(crate) fn apply_edits(
                 record.scopes = *scopes;
             }
             SecretEdit::AddScopes(added) => {
-                // If nothing is new, a secret that follows its store goes on doing so.
+                // If no scope is new, a secret that inherits its store's scopes keeps inheriting them.
                 let scopes = view.scopes_of(record)?;
                 if scopes.with(*added) != scopes {
                     record.scopes = scopes.with(*added).into();
@@ -67,6 +69,8 @@ pub(crate) fn apply_edits(
             }
         }
     }
+
+    // Restoring an earlier backup would bring back a removed scope.
     if !scopes_before.without(view.scopes_of(record)?).is_empty() {
         backups::outdate(view)?;
     }
@@ -74,8 +78,8 @@ pub(crate) fn apply_edits(
 }
 
 impl State {
-    /// Returns the scopes that a secret would have after these edits, or the [`Rejection`] of an edit. It changes
-    /// nothing and checks no rights.
+    /// Returns the scopes that a secret would have after these edits, or the [`Rejection`] of an edit. Changes nothing
+    /// and checks no permissions.
     pub fn scopes_after(
         &self,
         secret: SecretId,

@@ -14,11 +14,18 @@ use crate::{
 };
 
 pub(crate) fn check(view: &View<'_>, body: &CommandBody) -> Verdict<()> {
-    view.modifiers.iter().try_for_each(|modifier| match (modifier, body) {
+    view.modifiers.iter().try_for_each(|modifier| check_modifier(view, modifier, body))
+}
+
+fn check_modifier(view: &View<'_>, modifier: &Modifier, body: &CommandBody) -> Verdict<()> {
+    match (modifier, body) {
         (Modifier::ExpectLostAccess(tag), &CommandBody::DeleteSecrets { account, store, ref secrets, .. }) => {
-            let lose_all =
-                |&secret| Ok((secret, view.scopes_of(&find_secret(view, SecretRef { account, store, secret })?)?));
-            check_lost_access(view, store, &secrets.iter().map(lose_all).collect::<Verdict<Vec<_>>>()?, *tag)
+            let mut removed = Vec::new();
+            for &secret in secrets {
+                let record = find_secret(view, SecretRef { account, store, secret })?;
+                removed.push((secret, view.scopes_of(&record)?));
+            }
+            check_lost_access(view, store, &removed, *tag)
         }
         (Modifier::ExpectLostAccess(tag), &CommandBody::ChangeSecret { account, store, secret, ref edits }) => {
             let before = find_secret(view, SecretRef { account, store, secret })?;
@@ -26,39 +33,35 @@ pub(crate) fn check(view: &View<'_>, body: &CommandBody) -> Verdict<()> {
                 scopes: view.state.scopes_after(secret, &before, edits)?.or_else(reject)?,
                 ..before.clone()
             };
-            check_lost_access(view, store, &[(secret, view.scopes_of(&before)?.without(view.scopes_of(&after)?))], *tag)
+            let removed = view.scopes_of(&before)?.without(view.scopes_of(&after)?);
+            check_lost_access(view, store, &[(secret, removed)], *tag)
         }
         (Modifier::OnlyNewBindings, CommandBody::ChangeWorker { account, worker, upload }) => {
-            let mut known = view
-                .state
-                .newest_worker_version(*account, worker)?
-                .into_iter()
-                .flat_map(|(_, newest)| newest.content.bindings);
-            let taken = known.find(|known| upload.bindings.iter().any(|new| new.name == known.name));
-            taken.map_or(Ok(()), |taken| reject(Reason::BindingNamedTwice { binding: taken.name }))
+            let Some((_, newest)) = view.state.newest_worker_version(*account, worker)? else { return Ok(()) };
+            for existing in newest.content.bindings {
+                if upload.bindings.iter().any(|new| new.name == existing.name) {
+                    return reject(Reason::BindingNamedTwice { binding: existing.name });
+                }
+            }
+            Ok(())
         }
         _ => Ok(()),
-    })
-}
-
-fn check_lost_access(view: &View<'_>, store: StoreId, removed: &[(SecretId, ScopeSet)], expected: u64) -> Verdict<()> {
-    if [0, expected].contains(&view.state.tag_lost_access(store, removed)) {
-        Ok(())
-    } else {
-        reject(Reason::LostAccessNotExpected)
     }
 }
 
+fn check_lost_access(view: &View<'_>, store: StoreId, removed: &[(SecretId, ScopeSet)], expected: u64) -> Verdict<()> {
+    let actual = view.state.tag_lost_access(store, removed);
+    if actual == 0 || actual == expected { Ok(()) } else { reject(Reason::LostAccessNotExpected) }
+}
+
 impl State {
-    /// Hashes the set of consumers that are cut off if each secret loses these scopes. Returns 0 if there are none.
+    /// Hashes the set of consumers that lose access if each secret loses these scopes. Returns 0 if there are none.
     pub fn tag_lost_access(&self, store: StoreId, removed: &[(SecretId, ScopeSet)]) -> u64 {
-        let of_any = removed.iter().fold(ScopeSet::default(), |all, (_, scopes)| all.with(*scopes));
+        let all_removed = removed.iter().fold(ScopeSet::default(), |all, (_, scopes)| all.with(*scopes));
+        let secrets = removed.iter().map(|(secret, scopes)| (BoundTo::Secret(*secret), *scopes));
+
         let mut lost = BTreeSet::new();
-        for (target, scopes) in removed
-            .iter()
-            .map(|(secret, scopes)| (BoundTo::Secret(*secret), *scopes))
-            .chain([(BoundTo::Store(store), of_any)])
-        {
+        for (target, scopes) in secrets.chain([(BoundTo::Store(store), all_removed)]) {
             let bound = Prefix::bound_by(target);
             lost.extend(
                 self.keys_of::<key::BoundBy>(&bound)
@@ -66,6 +69,7 @@ impl State {
                     .filter(|consumer| scopes.admits(consumer.kind)),
             );
         }
+
         lost.iter().fold(0, |tag: u64, consumer| {
             let hash = hash_parts("cinnabar lost access v1", &[&tag.to_be_bytes(), consumer.to_string().as_bytes()]);
             u64::from_be_bytes(hash.as_bytes().first_chunk().copied().unwrap_or_default())

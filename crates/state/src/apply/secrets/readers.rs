@@ -19,6 +19,7 @@ pub(crate) fn note_reads(view: &mut View<'_>, reads: &[ReportedRead]) -> Verdict
     if reads.len() > READS_NOTED_MAX {
         return reject(Reason::TooManyReads { count: reads.len(), max: READS_NOTED_MAX });
     }
+
     for read in reads {
         let store = read.store;
         let secret = read.secret;
@@ -27,6 +28,7 @@ pub(crate) fn note_reads(view: &mut View<'_>, reads: &[ReportedRead]) -> Verdict
         if record.is_none_or(|record| record.deleting) {
             continue;
         }
+
         let key = key::Readers { store, secret };
         let mut readers: ReadersRecord = view.read(key.clone())?.unwrap_or_default();
         if readers.add(read, view.time) {

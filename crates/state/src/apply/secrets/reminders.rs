@@ -52,7 +52,7 @@ pub(crate) fn edit(
 
 pub(crate) fn check_interval(rotate_every_ms: Option<u64>) -> Verdict<()> {
     match rotate_every_ms {
-        Some(every) if !(ROTATE_INTERVAL_MIN_MS..=ROTATE_INTERVAL_MAX_MS).contains(&every) => {
+        Some(interval) if !(ROTATE_INTERVAL_MIN_MS..=ROTATE_INTERVAL_MAX_MS).contains(&interval) => {
             reject(Reason::RotationOutOfRange)
         }
         _ => Ok(()),
@@ -63,15 +63,20 @@ fn make_record(secret: &SecretRecord, reminder: Reminder) -> ReminderRecord {
     let since = secret.current_entry().map_or(secret.created, |entry| entry.created);
     ReminderRecord {
         reminder,
-        rotate_due: reminder.rotate_every_ms.map(|every| since.plus(Duration::from_millis(every))),
+        rotate_due: reminder.rotate_every_ms.map(|interval| since.plus(Duration::from_millis(interval))),
     }
 }
 
-/// Adds or removes the entries that find reminders by time.
-fn update_index(view: &mut View<'_>, SecretRef { store, secret, .. }: SecretRef, record: &ReminderRecord, there: bool) {
-    let dues = [(ReminderKind::Expiry, record.reminder.expires), (ReminderKind::Rotation, record.rotate_due)];
-    for (kind, at) in dues.into_iter().filter_map(|(kind, at)| Some((kind, at?))) {
+/// Adds or removes the entries that index a reminder by due time.
+fn update_index(
+    view: &mut View<'_>,
+    SecretRef { store, secret, .. }: SecretRef,
+    record: &ReminderRecord,
+    is_present: bool,
+) {
+    let due_times = [(ReminderKind::Expiry, record.reminder.expires), (ReminderKind::Rotation, record.rotate_due)];
+    for (kind, at) in due_times.into_iter().filter_map(|(kind, at)| Some((kind, at?))) {
         let key = key::Due { at, kind, store, secret };
-        if there { view.put(key, &()) } else { view.delete(key) }
+        if is_present { view.put(key, &()) } else { view.delete(key) }
     }
 }

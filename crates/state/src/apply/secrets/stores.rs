@@ -15,12 +15,14 @@ pub(crate) fn create_account(view: &mut View<'_>, account: AccountId, name: &Acc
     if view.has(key::Account { account }) {
         return reject(Reason::AccountExists { account });
     }
+
     let mut totals = view.totals()?;
     if totals.accounts >= ACCOUNTS_MAX {
         return reject(Reason::TooManyAccounts { max: ACCOUNTS_MAX });
     }
     totals.accounts += 1;
     view.put(key::Totals, &totals);
+
     let record = AccountRecord { name: name.clone(), created: view.time, current_dek: None, previous_dek: None };
     view.put(key::Account { account }, &record);
     Ok(ReplyBody::AccountCreated { account })
@@ -40,8 +42,10 @@ pub(crate) fn create_store(
     if view.has(key::StoreName { account, name: name.clone() }) {
         return reject(Reason::StoreExists { store: name.clone() });
     }
+
     let record = StoreRecord { account, name: name.clone(), created: view.time, modified: view.time, deleting: false };
     insert(view, store, &record)?;
+
     let domain = view.state.default_domain(account)?;
     domains::assign(view, key::StoreDomain { store }, &domain)?;
     Ok(ReplyBody::StoreCreated { store })
@@ -55,6 +59,7 @@ pub(crate) fn edit(view: &mut View<'_>, account: AccountId, store: StoreId, scop
     if !before.without(scopes).is_empty() {
         backups::outdate(view)?;
     }
+
     if before != scopes {
         if scopes == ScopeSet::WORKERS {
             view.delete(key)
@@ -66,7 +71,7 @@ pub(crate) fn edit(view: &mut View<'_>, account: AccountId, store: StoreId, scop
     Ok(ReplyBody::StoreEdited)
 }
 
-/// Stores a store under its id and its name, if the quota has room for it.
+/// Writes a store's record and name index, if the quota allows another store.
 pub(crate) fn insert(view: &mut View<'_>, store: StoreId, record: &StoreRecord) -> Verdict<()> {
     let account = record.account;
     let mut usage = view.usage(account)?;
@@ -74,6 +79,7 @@ pub(crate) fn insert(view: &mut View<'_>, store: StoreId, record: &StoreRecord) 
     if usage.stores >= quota.stores {
         return reject(Reason::StoreQuotaReached { count: usage.stores, max: quota.stores });
     }
+
     usage.stores += 1;
     view.put(key::Usage { account }, &usage);
     view.put(key::StoreName { account, name: record.name.clone() }, &store);
@@ -93,19 +99,19 @@ pub(crate) fn set_quota(view: &mut View<'_>, account: AccountId, quota: Option<Q
     Ok(ReplyBody::QuotaSet)
 }
 
-/// Changes the named limits of a quota. The others stay as they are now, so two edits of different limits do not undo
-/// each other.
+/// Changes only the given limits of a quota, so that concurrent edits of different limits do not undo each other.
 pub(crate) fn edit_quota(view: &mut View<'_>, account: AccountId, edit: &LimitsEdit) -> Verdict<ReplyBody> {
     let LimitsEdit { stores, secrets, value_bytes, .. } = *edit;
     view.account(account)?;
     if stores.or(secrets).or(value_bytes).is_none() {
         return reject(Reason::NoQuotaNamed);
     }
-    let now = view.state.quota(account)?;
+
+    let current = view.state.quota(account)?;
     let quota = Quota {
-        stores: stores.unwrap_or(now.stores),
-        secrets: secrets.unwrap_or(now.secrets),
-        value_bytes: value_bytes.unwrap_or(now.value_bytes),
+        stores: stores.unwrap_or(current.stores),
+        secrets: secrets.unwrap_or(current.secrets),
+        value_bytes: value_bytes.unwrap_or(current.value_bytes),
     };
     set_quota(view, account, Some(quota))
 }

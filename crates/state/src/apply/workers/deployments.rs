@@ -1,12 +1,12 @@
-//! Decides which versions of a worker answer requests, and which may read secrets.
+//! Decides which versions of a worker serve requests, and which may read secrets.
 //!
 //! Each running version has an identity of its own: the consumer `worker/NAME.VERSION`, with a binding for each of its
-//! secrets. So a lookup by a worker is judged like any other, two running versions can read different secrets under one
-//! name, and a version that no longer runs reads nothing.
+//! secrets. So a worker's lookup is authorized like any other, two running versions can read different secrets under
+//! one name, and a version that no longer runs reads nothing.
 //!
-//! A replaced version keeps its identity for a while, because it answers until its successor listens. Below feature
-//! level 8, that lasts until the next deployment. Since then the leader retires it, when runners have reported that
-//! they do not need it.
+//! A replaced version keeps its identity for a while, because it serves until its successor is listening. Below feature
+//! level 8, that lasts until the next deployment. From level 8 on, the leader retires the version once runners report
+//! that they no longer need it.
 
 use std::collections::BTreeSet;
 
@@ -24,7 +24,7 @@ use crate::{
     record::{BoundTo, Deployment, ReplacedVersion, WorkerServingRecord, WorkerVersionRecord},
 };
 
-/// Decides which versions answer requests from now on.
+/// Sets the versions that serve requests from now on.
 pub(crate) fn deploy(
     view: &mut View<'_>,
     identity: &Identity,
@@ -36,9 +36,11 @@ pub(crate) fn deploy(
         return restore_identities(view, identity, at, new);
     }
     check_shares(new)?;
-    let served = at.serving(view, &record)?;
-    let answered = record.deployed().collect::<Vec<_>>();
-    let ran = record.running(&served);
+
+    let serving_before = at.serving(view, &record)?;
+    let deployed_before = record.deployed().collect::<Vec<_>>();
+    let running_before = record.running(&serving_before);
+
     let deployment = Deployment {
         id: new.id,
         created: view.time,
@@ -48,29 +50,32 @@ pub(crate) fn deploy(
     };
     record.deployments.insert(0, deployment);
     record.deployments.truncate(WORKER_DEPLOYMENTS_KEPT);
+
     let serving = if view.supports(Feature::WorkerVersionRetirement)? {
-        for version in record.deployed().filter(|version| !answered.contains(version)) {
+        for version in record.deployed().filter(|version| !deployed_before.contains(version)) {
             check_secrets_exist(view, &find_version(view, at, version)?.content)?;
         }
-        let serving = replace_versions(view, at, served, &answered, new)?;
+        let serving = replace_versions(view, at, serving_before, &deployed_before, new)?;
         view.put(at.serving_key(), &serving);
         serving
     } else {
         at.serving(view, &record)?
     };
-    let runs = record.running(&serving);
-    for version in ran.difference(&runs) {
-        take_identity(view, at, *version)?;
+
+    // Only running versions have an identity.
+    let running = record.running(&serving);
+    for version in running_before.difference(&running) {
+        delete_identity(view, at, *version)?;
     }
-    for version in runs.difference(&ran) {
-        give_identity(view, identity, at, *version)?;
+    for version in running.difference(&running_before) {
+        create_identity(view, identity, at, *version)?;
     }
+
     view.put(at.key(), &record);
     restore_identities(view, identity, at, new)
 }
 
-/// Somebody may have deleted the identity of a version by hand. Since level 8, deploying the version again brings it
-/// back.
+/// Recreates the identities of deployed versions that were deleted manually, since feature level 8.
 fn restore_identities(
     view: &mut View<'_>,
     identity: &Identity,
@@ -79,7 +84,7 @@ fn restore_identities(
 ) -> Verdict<ReplyBody> {
     for share in &new.shares {
         if view.supports(Feature::WorkerVersionRetirement)? && !has_identity(view, at, share.version) {
-            give_identity(view, identity, at, share.version)?;
+            create_identity(view, identity, at, share.version)?;
         }
     }
     Ok(ReplyBody::WorkerDeployed)
@@ -93,11 +98,11 @@ pub(crate) fn deploy_keeping_secrets(
     at: WorkerRef<'_>,
     new: &NewDeployment,
 ) -> Verdict<ReplyBody> {
-    let answering: Vec<_> = at.find(view)?.deployed().collect();
-    let live = answering.iter().map(|version| find_version(view, at, *version)).collect::<Verdict<Vec<_>>>()?;
+    let deployed: Vec<_> = at.find(view)?.deployed().collect();
+    let live = deployed.iter().map(|version| find_version(view, at, *version)).collect::<Verdict<Vec<_>>>()?;
     if let Some(live) = live.into_iter().max_by_key(|version| version.number) {
         let mut changed = BTreeSet::new();
-        for share in new.shares.iter().filter(|share| !answering.contains(&share.version)) {
+        for share in new.shares.iter().filter(|share| !deployed.contains(&share.version)) {
             let wanted = find_version(view, at, share.version)?;
             if wanted.number < live.number {
                 let before: BTreeSet<_> = live.content.own_values().collect();
@@ -109,6 +114,7 @@ pub(crate) fn deploy_keeping_secrets(
             return reject(Reason::SecretsChanged { secrets: List::new(changed) });
         }
     }
+
     deploy(view, identity, at, new)
 }
 
@@ -120,47 +126,48 @@ fn check_shares(new: &NewDeployment) -> Verdict<()> {
     if sum != 10_000 {
         return reject(Reason::SharesNotWhole);
     }
-    if new
-        .shares
-        .iter()
-        .enumerate()
-        .any(|(place, share)| new.shares[..place].iter().any(|before| before.version == share.version))
-    {
-        return reject(Reason::VersionNamedTwice);
+
+    for (index, share) in new.shares.iter().enumerate() {
+        if new.shares[..index].iter().any(|earlier| earlier.version == share.version) {
+            return reject(Reason::VersionNamedTwice);
+        }
     }
     Ok(())
 }
 
-/// Moves the versions that have `answered` to the replaced ones. If these become too many, some go. The oldest stays
+/// Adds the previously deployed versions to the replaced ones, and evicts those beyond the limits. The oldest is kept
 /// longest, because it is the last one that is known to start.
 fn replace_versions(
     view: &View<'_>,
     at: WorkerRef<'_>,
-    served: WorkerServingRecord,
-    answered: &[WorkerVersionId],
+    serving_before: WorkerServingRecord,
+    deployed_before: &[WorkerVersionId],
     new: &NewDeployment,
 ) -> Verdict<WorkerServingRecord> {
     let just_replaced =
-        answered.iter().map(|version| ReplacedVersion { version: *version, since: view.time, stands_in: false });
-    let mut weighed = Vec::new();
-    for replaced in
-        just_replaced.chain(served.replaced).filter(|old| new.shares.iter().all(|share| share.version != old.version))
+        deployed_before.iter().map(|version| ReplacedVersion { version: *version, since: view.time, stands_in: false });
+    let mut retained = Vec::new();
+    for replaced in just_replaced
+        .chain(serving_before.replaced)
+        .filter(|old| new.shares.iter().all(|share| share.version != old.version))
     {
         let content = find_version(view, at, replaced.version)?.content;
-        weighed.push((replaced, content.bindings.iter().filter(|binding| binding.target.secret().is_some()).count()));
+        let secret_bindings = content.bindings.iter().filter(|binding| binding.target.secret().is_some()).count();
+        retained.push((replaced, secret_bindings));
     }
-    while weighed.len() > WORKER_REPLACED_MAX
-        || weighed.iter().map(|(_, bindings)| bindings).sum::<usize>() > WORKER_REPLACED_BINDINGS_MAX
+
+    while retained.len() > WORKER_REPLACED_MAX
+        || retained.iter().map(|(_, bindings)| bindings).sum::<usize>() > WORKER_REPLACED_BINDINGS_MAX
     {
-        let before_oldest = weighed.len().saturating_sub(1);
-        let idle = weighed[..before_oldest].iter().rposition(|(replaced, _)| !replaced.stands_in);
-        weighed.remove(idle.unwrap_or(before_oldest));
+        let before_oldest = retained.len().saturating_sub(1);
+        let idle = retained[..before_oldest].iter().rposition(|(replaced, _)| !replaced.stands_in);
+        retained.remove(idle.unwrap_or(before_oldest));
     }
-    Ok(WorkerServingRecord { replaced: weighed.into_iter().map(|(replaced, _)| replaced).collect(), ..served })
+    Ok(WorkerServingRecord { replaced: retained.into_iter().map(|(replaced, _)| replaced).collect(), ..serving_before })
 }
 
-/// Notes which replaced versions still answer at some runner, and ends the `retired` ones. The leader may have decided
-/// this before a rollback and another deployment, so a version whose drain is not over stays.
+/// Records which replaced versions still serve on some runner, and removes the `retired` ones. A version that is still
+/// draining stays, because the leader's decision may predate a rollback and another deployment.
 pub(crate) fn retire(
     view: &mut View<'_>,
     at: WorkerRef<'_>,
@@ -169,14 +176,16 @@ pub(crate) fn retire(
 ) -> Verdict<ReplyBody> {
     let Some(record) = view.read(at.key())? else { return Ok(ReplyBody::WorkerEdited) };
     let mut serving = at.serving(view, &record)?;
+
     for replaced in std::mem::take(&mut serving.replaced) {
         let replaced = ReplacedVersion { stands_in: standing_in.contains(&replaced.version), ..replaced };
         if retired.contains(&replaced.version) && replaced.is_drained(view.time) {
-            take_identity(view, at, replaced.version)?;
+            delete_identity(view, at, replaced.version)?;
         } else {
             serving.replaced.push(replaced);
         }
     }
+
     view.put(at.serving_key(), &serving);
     Ok(ReplyBody::WorkerEdited)
 }
@@ -189,7 +198,7 @@ fn has_identity(view: &View<'_>, at: WorkerRef<'_>, version: WorkerVersionId) ->
     view.has(key::Consumer { consumer: ConsumerRef::worker_version(at.account, at.worker, version) })
 }
 
-pub(crate) fn take_identity(view: &mut View<'_>, at: WorkerRef<'_>, version: WorkerVersionId) -> Verdict<()> {
+pub(crate) fn delete_identity(view: &mut View<'_>, at: WorkerRef<'_>, version: WorkerVersionId) -> Verdict<()> {
     if !view.supports(Feature::WorkerVersionRetirement)? || has_identity(view, at, version) {
         consumers::delete(view, &ConsumerRef::worker_version(at.account, at.worker, version))?;
     }
@@ -197,14 +206,20 @@ pub(crate) fn take_identity(view: &mut View<'_>, at: WorkerRef<'_>, version: Wor
 }
 
 /// Lets a version read its secrets.
-fn give_identity(view: &mut View<'_>, identity: &Identity, at: WorkerRef<'_>, version: WorkerVersionId) -> Verdict<()> {
+fn create_identity(
+    view: &mut View<'_>,
+    identity: &Identity,
+    at: WorkerRef<'_>,
+    version: WorkerVersionId,
+) -> Verdict<()> {
     let record = find_version(view, at, version)?;
     let consumer = ConsumerRef::worker_version(at.account, at.worker, version);
     consumers::create(view, &consumer)?;
+
     for binding in &record.content.bindings {
         let Some((store, secret)) = binding.target.secret() else { continue };
         let name = binding_name(&binding.name)?;
-        consumers::bind(view, identity, &consumer, &name, (store, BoundTo::Secret(secret)), false)
+        consumers::bind(view, identity, &consumer, &name, store, BoundTo::Secret(secret), false)
             .map_err(|stop| name_binding_in_rejection(&binding.name, stop))?;
     }
     Ok(())

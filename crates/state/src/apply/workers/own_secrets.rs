@@ -1,13 +1,12 @@
-//! The own secrets of workers, since feature level 8.
+//! Per-Worker secrets ("own secrets"), since feature level 8.
 //!
-//! An own secret is a secret in the store `worker-secrets`, so it is sealed, sent and read like any other. A record
-//! that names its worker makes the difference: the secret does not count toward the account's quota, and it lives as
-//! long as a kept version of that worker names it.
+//! An own secret is stored in `worker-secrets`, and is sealed, replicated and read like any other. It differs only by
+//! an owner record: it does not count against the account's quota, and it exists as long as a kept version of its
+//! worker refers to it.
 //!
 //! **Invariants**
-//! 1. A value that a kept version names is never pruned.
-//! 2. A secret that is bound like one of any store, by anybody, is never removed here. It is an ordinary secret from
-//!    then on.
+//! 1. A value that a kept version refers to is never pruned.
+//! 2. An own secret that also has an ordinary binding is never removed here. It becomes an ordinary secret instead.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,10 +26,11 @@ use crate::{
     record::{BoundTo, OWN_SECRETS_STORE, SecretRecord, WorkerContent, WorkerTarget, WorkerVersionRecord},
 };
 
-/// The own secrets that some versions name, each with the versions of its value.
+/// The own secrets that some worker versions refer to, each with the referenced versions of its value.
 type NamedValues = BTreeMap<(StoreId, SecretId), BTreeSet<Version>>;
 
-/// Since feature level 9. At level 8, the proposer checks the same rule on its own state.
+/// Rejects a write that would not reach the worker, since feature level 9. At level 8, the proposer checks the same
+/// rule on its own state.
 pub(crate) fn reject_direct_write(view: &View<'_>, body: &CommandBody) -> Verdict<()> {
     match view.state.check_own_secret_write(body)? {
         Some(reason) if view.supports(Feature::OwnedSecretGuard)? => reject(reason),
@@ -51,6 +51,7 @@ pub(crate) fn store_values(
         let store = *store;
         let secret = *secret;
         prepare_store(view, at, store)?;
+
         let version = match view.read(key::SecretName { store, name: name.clone() })? {
             Some(known) if known == secret => {
                 if let Some(owner) = read_owner(view, secret)?.filter(|owner| owner != at.worker) {
@@ -60,9 +61,9 @@ pub(crate) fn store_values(
                         binding: new.name.clone(),
                     });
                 }
-                let place = SecretRef { account: at.account, store, secret };
-                secrets::set_value(view, place, value, None, Stage::Current, &[])?;
-                secrets::find_secret(view, place)?.current
+                let secret_ref = SecretRef { account: at.account, store, secret };
+                secrets::set_value(view, secret_ref, value, None, Stage::Current, &[])?;
+                secrets::find_secret(view, secret_ref)?.current
             }
             None if !view.has(TypedKey::Secret { store, secret }) && !view.has(TypedKey::Deleted { store, secret }) => {
                 let comment = Comment::new(format!("{} of the worker {}", new.name, at.worker)).unwrap_or_default();
@@ -79,6 +80,7 @@ pub(crate) fn store_values(
             // The seal binds the value to the secret's id.
             _ => return reject(Reason::OwnSecretChanged),
         };
+
         for binding in content.bindings.iter_mut().filter(|binding| binding.name == new.name) {
             binding.target = WorkerTarget::OwnSecret { store, secret, version };
         }
@@ -86,8 +88,8 @@ pub(crate) fn store_values(
     Ok(())
 }
 
-/// Creates the store for own secrets if it is missing. If it has another id than the sealer expected, the value must be
-/// sealed again.
+/// Creates the store for own secrets if it is missing. If its id is not the one that the proposer expected, the value
+/// must be sealed again.
 fn prepare_store(view: &mut View<'_>, at: WorkerRef<'_>, store: StoreId) -> Verdict<()> {
     let name = StoreName::new(OWN_SECRETS_STORE)
         .map_err(|_| Halt::Broken { what: "the store for Worker secrets has an invalid name" })?;
@@ -102,8 +104,8 @@ fn read_owner(view: &View<'_>, secret: SecretId) -> Result<Option<WorkerName>, H
     view.read(key::SecretOwner { secret })
 }
 
-/// Gives a worker those of a version's own secrets that nobody owns yet. They come from an older level, or were made or
-/// undeleted by hand.
+/// Makes the worker the owner of any unowned own secrets in `content`. These come from an older feature level, or were
+/// created or undeleted manually.
 pub(crate) fn adopt(view: &mut View<'_>, at: WorkerRef<'_>, content: &WorkerContent) -> Result<(), Halt> {
     for (_, (store, secret, _)) in content.own_values() {
         if read_owner(view, secret)?.is_none() && view.live_secret(store, secret)?.is_some() {
@@ -122,8 +124,8 @@ fn list_named_values(versions: &[(WorkerVersionId, WorkerVersionRecord)]) -> Nam
     named
 }
 
-/// Rejects a version that takes a worker over its limits. It is the last one in `kept`. A worker that was over them
-/// before may stay so.
+/// Rejects the new version, the last in `kept`, if it takes the worker over its limits. A worker that already exceeded
+/// them may continue to.
 pub(crate) fn check_counts(kept: &Versions) -> Verdict<()> {
     let Some(((_, new), older)) = kept.split_last() else { return Ok(()) };
     let count = new.content.own_values().count();
@@ -137,7 +139,7 @@ pub(crate) fn check_counts(kept: &Versions) -> Verdict<()> {
     Ok(())
 }
 
-/// Removes the own secrets that only `dropped` versions name, and old values that no `kept` version names.
+/// Removes the own secrets that only `dropped` versions use, and old values that no `kept` version uses.
 pub(crate) fn remove_unused(
     view: &mut View<'_>,
     at: WorkerRef<'_>,
@@ -146,11 +148,16 @@ pub(crate) fn remove_unused(
 ) -> Result<(), Halt> {
     let named = list_named_values(kept);
     let mut unused = Vec::new();
-    let mut values_left = OWN_VALUES_DROPPED_MAX;
+    let mut budget = OWN_VALUES_DROPPED_MAX;
+
     for (store, secret) in list_named_values(dropped).into_keys() {
         let is_owned = read_owner(view, secret)?.as_ref() == Some(at.worker);
-        let Some(record) = view.live_secret(store, secret)?.filter(|_| is_owned) else { continue };
-        let place = SecretRef { account: at.account, store, secret };
+        let Some(record) = view.live_secret(store, secret)? else { continue };
+        if !is_owned {
+            continue;
+        }
+        let secret_ref = SecretRef { account: at.account, store, secret };
+
         let is_bound_as_stored =
             |target: &WorkerTarget| matches!(target, WorkerTarget::Secret { secret: bound, .. } if *bound == secret);
         let is_shared = is_bound_by_others(view, at, secret)
@@ -158,14 +165,15 @@ pub(crate) fn remove_unused(
                 .iter()
                 .flat_map(|(_, version)| &version.content.bindings)
                 .any(|binding| is_bound_as_stored(&binding.target));
+
         match (named.get(&(store, secret)), is_shared) {
             (Some(_), true) => {}
-            (Some(versions), false) => drop_values(view, place, record, versions, &mut values_left),
+            (Some(versions), false) => drop_values(view, secret_ref, record, versions, &mut budget),
             (None, true) => {
                 view.delete(key::SecretOwner { secret });
                 view.update(key::Usage { account: at.account }, |usage| usage.secrets += 1)?;
             }
-            (None, false) => unused.push((place, record)),
+            (None, false) => unused.push((secret_ref, record)),
         }
     }
     cascade::destroy_secrets(view, unused)
@@ -177,21 +185,22 @@ fn is_bound_by_others(view: &View<'_>, at: WorkerRef<'_>, secret: SecretId) -> b
     view.state.bound_by(BoundTo::Secret(secret)).iter().any(|(consumer, _)| !is_own_version(consumer))
 }
 
-/// Deletes values that are older than the newest `named` one and are not needed, but no more than `left`.
+/// Deletes up to `budget` unused values that are older than the newest one in `named`.
 fn drop_values(
     view: &mut View<'_>,
     at: SecretRef,
     mut record: SecretRecord,
     named: &BTreeSet<Version>,
-    left: &mut usize,
+    budget: &mut usize,
 ) {
     let pointed = [Some(record.current), record.previous, record.candidate];
     let is_unused = |version: &Version| {
         Some(version) < named.last() && !named.contains(version) && !pointed.contains(&Some(*version))
     };
     let unused: Vec<_> =
-        record.versions.iter().filter(|entry| is_unused(&entry.version)).take(*left).copied().collect();
-    *left -= unused.len();
+        record.versions.iter().filter(|entry| is_unused(&entry.version)).take(*budget).copied().collect();
+    *budget -= unused.len();
+
     for entry in &unused {
         view.delete(key::Value { secret: at.secret, value: entry.value_id });
     }
@@ -199,7 +208,7 @@ fn drop_values(
     view.put(key::Secret { store: at.store, secret: at.secret }, &record);
 }
 
-/// Adds up the stored bytes of the values that these versions name.
+/// Sums the stored bytes of the values that these versions use.
 pub(crate) fn measure_values(view: &View<'_>, kept: &Versions) -> Result<u64, Halt> {
     let mut bytes = 0;
     for ((store, secret), named) in list_named_values(kept) {

@@ -16,7 +16,7 @@ use crate::{
     },
 };
 
-/// Adds a version with exactly this content. The same version is added once, however often it is sent.
+/// Adds a version with exactly this content. Idempotent for the same version id.
 pub(crate) fn upload(
     view: &mut View<'_>,
     identity: &Identity,
@@ -32,7 +32,7 @@ pub(crate) fn upload(
     Ok(ReplyBody::WorkerUploaded { number })
 }
 
-/// Adds a version that builds on the newest one, and deploys it if the upload asks for that.
+/// Adds a version based on the newest one, and deploys it if requested.
 pub(crate) fn change(
     view: &mut View<'_>,
     identity: &Identity,
@@ -42,21 +42,29 @@ pub(crate) fn change(
     view.account(at.account)?;
     let newest = view.state.newest_worker_version(at.account, at.worker)?;
     let mut content = upload.build_on(newest.as_ref().map(|(_, newest)| &newest.content))?;
-    if let (Some((newest, _)), None, Some(_)) = (&newest, &upload.code, upload.deploy) {
+    if let Some((newest, _)) = &newest
+        && upload.code.is_none()
+        && upload.deploy.is_some()
+    {
         at.find(view)?.check_deployed_alone(*newest)?;
     }
+
     own_secrets::store_values(view, at, upload, &mut content)?;
     let (version, number) = match newest {
         Some((version, newest)) if newest.content == content => (version, newest.number),
         _ => (upload.version, add_version(view, identity, at, upload.version, content)?),
     };
+
     if let Some(id) = upload.deploy {
-        // If this version answers alone already, its deployment stays.
+        // If this version already gets all traffic, keep its deployment.
         let record = at.find(view)?;
-        let id = record.deployments.first().filter(|_| record.deployed().eq([version])).map_or(id, |newest| newest.id);
-        let alone =
+        let id = match record.deployments.first() {
+            Some(newest) if record.deployed().eq([version]) => newest.id,
+            _ => id,
+        };
+        let deployment =
             NewDeployment { id, message: String::new(), shares: vec![VersionShare { version, basis_points: 10_000 }] };
-        deployments::deploy(view, identity, at, &alone)?;
+        deployments::deploy(view, identity, at, &deployment)?;
     }
     Ok(ReplyBody::WorkerChanged { version, number })
 }
@@ -72,6 +80,7 @@ fn add_version(
     let limits = view.state.worker_limits(at.account)?;
     check_content(&content, &limits)?;
     check_secrets(view, at, &content)?;
+
     let mut record = match view.read(at.key())? {
         Some(record) => record,
         None => new_record(view, at)?,
@@ -79,9 +88,11 @@ fn add_version(
     record.newest += 1;
     let uploaded =
         WorkerVersionRecord { number: record.newest, created: view.time, author: author(identity)?, content };
+
     let (mut kept, dropped) = drop_old_versions(view, at, &mut record, limits.versions)?;
     view.put(at.version_key(id), &uploaded);
     view.put(at.key(), &record);
+
     if view.supports(Feature::WorkerOwnedSecrets)? {
         own_secrets::adopt(view, at, &uploaded.content)?;
         kept.push((id, uploaded));
@@ -116,11 +127,12 @@ fn check_content(content: &WorkerContent, limits: &WorkerLimitsRecord) -> Verdic
     Ok(())
 }
 
-/// Checks that each secret is there and that workers may use it.
+/// Checks that each bound secret exists and that workers may use it.
 fn check_secrets(view: &View<'_>, at: WorkerRef<'_>, content: &WorkerContent) -> Verdict<()> {
     if view.supports(Feature::WorkerSecretChecks)? {
         check_secrets_exist(view, content)?;
     }
+
     // Messages name the worker itself, because a version has no identity before it runs.
     let consumer = ConsumerRef::worker(at.account, at.worker);
     for binding in &content.bindings {
@@ -145,7 +157,7 @@ pub(crate) fn binding_name(name: &str) -> Verdict<BindingName> {
     })
 }
 
-/// Says in a rejection which binding it is about.
+/// Adds the binding's name to a rejection.
 pub(crate) fn name_binding_in_rejection(name: &str, stop: Stop) -> Stop {
     match stop {
         Stop::Rejected(rejection) => rejection.in_worker_binding(name).into(),
@@ -173,20 +185,21 @@ pub(crate) fn check_secrets_exist(view: &View<'_>, content: &WorkerContent) -> V
     Ok(())
 }
 
-/// Makes room for one more version, and returns the versions that stay and those that go. Running versions stay. A
+/// Makes room for one more version, and returns the kept and the dropped versions. Running versions are always kept. A
 /// deployment is removed as soon as one of its versions is.
 fn drop_old_versions(
     view: &mut View<'_>,
     at: WorkerRef<'_>,
     record: &mut WorkerRecord,
-    most: u32,
+    max_versions: u32,
 ) -> Verdict<(Versions, Versions)> {
     let mut kept = view.state.worker_versions(at.account, at.worker)?;
     kept.sort_by_key(|(_, stored)| stored.number);
     let running = record.running(&at.serving(view, record)?);
-    let excess = (kept.len() + 1).saturating_sub(most as usize);
+    let excess = (kept.len() + 1).saturating_sub(max_versions as usize);
     let old: Vec<_> =
         kept.iter().map(|(version, _)| *version).filter(|version| !running.contains(version)).take(excess).collect();
+
     for version in &old {
         view.delete(at.version_key(*version));
     }
@@ -194,15 +207,16 @@ fn drop_old_versions(
     Ok(kept.into_iter().partition(|(version, _)| !old.contains(version)))
 }
 
-/// Counts the bytes that the kept versions of a worker hold, if the account has room. A worker that does not grow
-/// always has room.
+/// Counts a worker's kept versions against the account's byte quotas. A worker that does not grow always passes.
 fn reserve_bytes(view: &mut View<'_>, at: WorkerRef<'_>, kept: &Versions) -> Verdict<()> {
     let before = view.read(at.usage_key())?.unwrap_or_default();
     let after = measure_usage(view, kept)?;
     let account = view.state.worker_usage(at.account)?;
-    let exceeds = |all: u64, before, after, max| {
-        Some(all.saturating_sub(before) + after).filter(|total| after > before && *total > max)
+    let exceeds = |account_total: u64, before: u64, after: u64, max: u64| {
+        let total = account_total.saturating_sub(before) + after;
+        if after > before && total > max { Some(total) } else { None }
     };
+
     let max = view.state.script_quota(at.account)?;
     if let Some(bytes) = exceeds(account.script_bytes, before.script_bytes, after.script_bytes, max) {
         return reject(Reason::ScriptQuotaReached { bytes, max });
@@ -210,11 +224,12 @@ fn reserve_bytes(view: &mut View<'_>, at: WorkerRef<'_>, kept: &Versions) -> Ver
     if let Some(bytes) = exceeds(account.secret_bytes, before.secret_bytes, after.secret_bytes, OWN_SECRET_BYTES_MAX) {
         return reject(Reason::OwnSecretQuotaReached { bytes, max: OWN_SECRET_BYTES_MAX });
     }
+
     view.put(at.usage_key(), &after);
     Ok(())
 }
 
-/// Adds up the modules and the values that versions name. What several of them share counts once.
+/// Sums the sizes of the modules and values that these versions use. Shared ones count once.
 fn measure_usage(view: &View<'_>, kept: &Versions) -> Result<WorkerUsageRecord, Halt> {
     let modules: BTreeSet<_> = kept
         .iter()
@@ -225,8 +240,8 @@ fn measure_usage(view: &View<'_>, kept: &Versions) -> Result<WorkerUsageRecord, 
     Ok(WorkerUsageRecord { script_bytes, secret_bytes: own_secrets::measure_values(view, kept)?, returned_to: None })
 }
 
-/// Brings the workers of older levels up to level 8: they get their own secrets, and their bytes are counted. No limit
-/// rejects anything here, and edges see no change.
+/// Migrates existing workers to feature level 8: records the owners of their secrets, and counts their bytes. No limits
+/// are enforced here, and edges see no change.
 pub(crate) fn migrate_workers(view: &mut View<'_>) -> Result<(), Halt> {
     for key in view.state.keys(&Prefix::keyspace(Keyspace::Worker)) {
         let TypedKey::Worker { account, worker } = key else { continue };
@@ -235,6 +250,7 @@ pub(crate) fn migrate_workers(view: &mut View<'_>) -> Result<(), Halt> {
         for (_, version) in &kept {
             own_secrets::adopt(view, at, &version.content)?;
         }
+
         let returned_to = view.state.worker(account, &worker)?.and_then(|record| record.find_returned_version(&kept));
         let usage = WorkerUsageRecord { returned_to, ..measure_usage(view, &kept)? };
         view.put(at.usage_key(), &usage);
