@@ -1,4 +1,4 @@
-//! An export of the audit log arrives as a stream of entries.
+//! Streams an export of the audit log.
 
 use std::time::Duration;
 
@@ -7,10 +7,9 @@ use wire::{ErrorKind, PublicError, v1, v1::audit_client::AuditClient};
 
 use crate::{Client, ClientError, connect::Route, error::to_public_error};
 
-/// The server may be silent for this long between two parts. It may have to read a gibibyte of entries that the filter
-/// leaves out.
+/// The longest wait between two parts. The server may have to scan a gibibyte of entries that the filter excludes.
 const PART_TIMEOUT: Duration = Duration::from_secs(60);
-/// The largest part. An entry names at most some thousand secrets.
+/// The maximum size of a part. An entry lists at most a few thousand secrets.
 const PART_BYTES_MAX: usize = 4 << 20;
 
 impl Client {
@@ -42,24 +41,18 @@ impl AuditParts {
         if self.ended {
             return Ok(None);
         }
+
         let failed = |error| ClientError::new("audit.export", &self.route.server, error);
-        let silent = || {
-            PublicError::new(
-                ErrorKind::DeadlineExceeded,
-                format!("no audit entry received within {} s", PART_TIMEOUT.as_secs()),
-            )
+        let Ok(received) = tokio::time::timeout(PART_TIMEOUT, self.stream.message()).await else {
+            let message = format!("no audit entry received within {} s", PART_TIMEOUT.as_secs());
+            return Err(failed(PublicError::new(ErrorKind::DeadlineExceeded, message)));
         };
-        let cut = || {
-            PublicError::new(
-                ErrorKind::Unavailable,
-                "the connection closed before the export was complete: run it again",
-            )
+        let reply = received.map_err(|status| failed(to_public_error(&status)))?;
+        let Some(part) = reply.and_then(|reply| reply.part) else {
+            let message = "the connection closed before the export was complete: run it again";
+            return Err(failed(PublicError::new(ErrorKind::Unavailable, message)));
         };
-        let next = tokio::time::timeout(PART_TIMEOUT, self.stream.message()).await.map_err(|_| failed(silent()))?;
-        let part = next
-            .map_err(|status| failed(to_public_error(&status)))?
-            .and_then(|reply| reply.part)
-            .ok_or_else(|| failed(cut()))?;
+
         self.ended = matches!(part, v1::export_audit_reply::Part::End(_));
         Ok(Some(part))
     }

@@ -1,5 +1,5 @@
-//! This module has one typed method for each unary call of the public API. Most are made from the files in `proto`, and
-//! named after their request: `CreateStoreRequest` goes to `create_store`.
+//! One typed method for each unary call of the public API. Most are generated from the files in `proto`, and named
+//! after their request: `CreateStoreRequest` becomes `create_store`.
 //!
 //! A call that creates a token is retried like any change, but only the attempt that creates the token gets its text.
 //! If that response is lost, the call fails with the token's id. A caller who chose the request id gets the reply
@@ -11,9 +11,9 @@ use tokio::time::Instant;
 use types::{Position, to_millis};
 use wire::{LOOKUP_REPLY_BYTES_MAX, PublicError, internal, v1};
 
-use crate::{Client, ClientError, client::Ticket};
+use crate::{Client, ClientError, client::CallPolicy};
 
-/// These calls may take long to answer, so one attempt gets all the time that the client has.
+/// These calls may be slow to respond, so a single attempt gets the client's whole timeout.
 const SLOW_CALLS: [&str; 7] = [
     "cluster.add",
     "cluster.promote",
@@ -26,31 +26,44 @@ const SLOW_CALLS: [&str; 7] = [
 
 macro_rules! write_methods {
     ($($service:ident $module:ident $_server:ident $client_module:ident :: $client:ident {
-        $($doc:literal $retry:ident $method:ident = $rpc:ident $function:ident $_operation:ident($request:ident) -> $reply:ident;)*
+        $(
+            $doc:literal $retry:ident $method:ident =
+                $rpc:ident $function:ident $_operation:ident($request:ident) -> $reply:ident;
+        )*
     } streams $_streams:tt)*) => {
         impl Client {
             $($(
                 #[doc = concat!(" Calls `", stringify!($service), ".", stringify!($rpc), "`.\n", $doc)]
                 pub async fn $method(&self, request: v1::$request) -> Result<v1::$reply, ClientError> {
                     let call = concat!(stringify!($module), ".", stringify!($function));
-                    let send = |channel, request| async move { v1::$client_module::$client::new(channel).$function(request).await };
+                    let send = |channel, request| async move {
+                        v1::$client_module::$client::new(channel).$function(request).await
+                    };
                     write_methods!(@call $retry self call request send)
                 }
             )*)*
         }
     };
-    (@call repeatable $client:ident $call:ident $request:ident $send:ident) => {
-        $client.call($call, if SLOW_CALLS.contains(&$call) { Ticket::patient() } else { Ticket::read() }, $request, $send).await
-    };
+    (@call repeatable $client:ident $call:ident $request:ident $send:ident) => {{
+        let policy = if SLOW_CALLS.contains(&$call) { CallPolicy::slow() } else { CallPolicy::read() };
+        $client.call($call, policy, $request, $send).await
+    }};
     (@call change $client:ident $call:ident $request:ident $send:ident) => {{
         let mut request = $request;
-        $client.call($call, Ticket::change(&mut request.request_id), request, $send).await
+        $client.call($call, CallPolicy::change(&mut request.request_id), request, $send).await
     }};
     (@call once $client:ident $call:ident $request:ident $send:ident) => {{
-        let (needs_text, mut request) = ($request.request_id.is_empty(), $request);
-        let (ticket, id) = (Ticket::change(&mut request.request_id), request.request_id.clone());
-        let reply = $client.call($call, ticket, request, $send).await?;
-        if needs_text && reply.token.is_empty() { Err($client.explain_lost_token($call, &id, &reply.token_id)) } else { Ok(reply) }
+        let mut request = $request;
+        let needs_text = request.request_id.is_empty();
+        let policy = CallPolicy::change(&mut request.request_id);
+        let id = request.request_id.clone();
+
+        let reply = $client.call($call, policy, request, $send).await?;
+        if needs_text && reply.token.is_empty() {
+            Err($client.explain_lost_token($call, &id, &reply.token_id))
+        } else {
+            Ok(reply)
+        }
     }};
 }
 
@@ -65,7 +78,7 @@ impl Client {
     /// Registers a token signed with the recovery key. The client's own token is ignored. Repeating the call changes
     /// nothing and returns an `already_exists` error.
     pub async fn recover_access(&self, request: internal::RecoverRequest) -> Result<(), ClientError> {
-        self.call("enrol.recover", Ticket::once(), request, |channel, request| async move {
+        self.call("enrol.recover", CallPolicy::once(), request, |channel, request| async move {
             internal::enrol_client::EnrolClient::new(channel).recover(request).await
         })
         .await
@@ -85,13 +98,14 @@ impl Client {
         position: Position,
         wait: Duration,
     ) -> Result<v1::WaitLiveReply, ClientError> {
-        let end = Instant::now() + wait;
+        let deadline = Instant::now() + wait;
         loop {
-            let step = end.saturating_duration_since(Instant::now()).min(WAIT_STEP);
+            let step = deadline.saturating_duration_since(Instant::now()).min(WAIT_STEP);
             let deadline_ms = to_millis(step);
             let request = v1::WaitLiveRequest { position: Some(position.into()), deadline_ms, store: store.clone() };
+
             let reply = self.timeout(step + WAIT_MARGIN).wait_live_once(request).await?;
-            if reply.is_everywhere() || end.saturating_duration_since(Instant::now()).is_zero() {
+            if reply.is_everywhere() || deadline.saturating_duration_since(Instant::now()).is_zero() {
                 return Ok(reply);
             }
         }
@@ -101,7 +115,7 @@ impl Client {
     pub async fn get(&self, mut request: v1::GetRequest) -> Result<v1::Found, ClientError> {
         self.raise_freshness(&mut request.freshness);
         let send = |channel, request| async move { v1::lookup_client::LookupClient::new(channel).get(request).await };
-        self.call("lookup.get", Ticket::lookup(), request, send)
+        self.call("lookup.get", CallPolicy::lookup(), request, send)
             .await
             .inspect(|found| self.require_position(found.position))
     }
@@ -110,13 +124,13 @@ impl Client {
     pub async fn report_use(&self, request: v1::ReportUseRequest) -> Result<v1::ReportUseReply, ClientError> {
         let send =
             |channel, request| async move { v1::lookup_client::LookupClient::new(channel).report_use(request).await };
-        self.call("lookup.report_use", Ticket::lookup(), request, send).await
+        self.call("lookup.report_use", CallPolicy::lookup(), request, send).await
     }
 
     /// Lists the names under which the caller reads secrets, without their values.
     pub async fn list_bound(&self, mut request: v1::ListBoundRequest) -> Result<v1::ListBoundReply, ClientError> {
         self.raise_freshness(&mut request.freshness);
-        self.call("lookup.list", Ticket::lookup(), request, |channel, request| async move {
+        self.call("lookup.list", CallPolicy::lookup(), request, |channel, request| async move {
             let client = v1::lookup_client::LookupClient::new(channel);
             client.max_decoding_message_size(LOOKUP_REPLY_BYTES_MAX).list(request).await
         })
@@ -134,21 +148,24 @@ impl Client {
         mut request: v1::GetManyRequest,
     ) -> Result<Vec<Result<v1::Found, PublicError>>, ClientError> {
         self.raise_freshness(&mut request.freshness);
-        let reply = self.call("lookup.get_many", Ticket::lookup(), request, |channel, request| async move {
+
+        let reply = self.call("lookup.get_many", CallPolicy::lookup(), request, |channel, request| async move {
             let client = v1::lookup_client::LookupClient::new(channel);
             let reply = client.max_decoding_message_size(LOOKUP_REPLY_BYTES_MAX).get_many(request).await?;
             let reply = reply.map(|reply| reply.outcomes.into_iter().map(v1::Outcome::into_result).collect::<Vec<_>>());
+
             // Another edge may have the key that this one lacks.
             let transient = reply
                 .get_ref()
                 .iter()
                 .filter_map(|outcome| outcome.as_ref().err())
                 .find(|error| error.kind.retryable());
-            match transient.filter(|_| self.remote().is_some()) {
-                Some(error) => Err(error.clone().into()),
-                None => Ok(reply),
+            match transient {
+                Some(error) if self.remote().is_some() => Err(error.clone().into()),
+                _ => Ok(reply),
             }
         });
+
         reply
             .await
             .inspect(|outcomes| self.require_position(outcomes.iter().flatten().find_map(|found| found.position)))

@@ -1,4 +1,4 @@
-//! This module holds the client, and the one loop that sends every unary call.
+//! The client, and the retry loop that sends every unary call.
 
 mod failover;
 
@@ -34,17 +34,17 @@ pub struct Client {
     shared: Arc<Shared>,
     timeout: Duration,
     token: Option<Arc<Token>>,
-    is_patient: bool,
+    uses_retry_callback: bool,
 }
 
 struct Shared {
     trust: Trust,
     /// The number of servers that the routes lead to.
     servers: usize,
-    /// The server that answered last. All calls use it until it fails. For remote edges, this counts on instead of
-    /// wrapping around.
+    /// The server that responded last. All calls use it until it fails. For remote edges, the index keeps increasing
+    /// instead of wrapping around.
     current: AtomicUsize,
-    /// Counts the calls, so that they take the connections in turn.
+    /// Counts calls, to assign connections round-robin.
     turn: AtomicUsize,
     remote: Option<Arc<Remote>>,
     reader: Option<(wire::ReaderKind, String)>,
@@ -53,8 +53,8 @@ struct Shared {
     changes_seen: Option<Arc<AtomicBool>>,
 }
 
-/// The request id of a call, and the rules for repeating it.
-pub(crate) struct Ticket {
+/// A call's request id and retry rules.
+pub(crate) struct CallPolicy {
     /// 32 hex digits. It is empty for a lookup, and if the system gave no random bytes.
     id: String,
     repeatable: bool,
@@ -63,7 +63,7 @@ pub(crate) struct Ticket {
     failover: Failover,
 }
 
-/// Says when an attempt without a response is given up for another server.
+/// When to abandon an unresponsive attempt for another server.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Failover {
     Never,
@@ -76,31 +76,29 @@ enum Failover {
 /// A change above this size counts as an upload.
 const UPLOAD_BYTES_MIN: usize = 32 << 10;
 
-/// The first attempt of a call leaves a frozen or partitioned server after this time. Such a server still looks alive
-/// to the transport. The time doubles with each server that is left, so that a call finishes even if all of them only
-/// seem to be down.
+/// The first attempt of a call abandons a frozen or partitioned server after this time. Such a server still looks alive
+/// to the transport. The time doubles with each failover, so that a call finishes even if all servers are merely slow.
 ///
-/// The time must not be shorter. While the leader hangs, a healthy server waits two seconds for it before it asks the
-/// next one. A client that gives up sooner would leave the server that is about to answer, and might come to the one
-/// that hangs.
+/// Do not shorten it. While the leader hangs, a healthy server waits two seconds for it before trying the next node. A
+/// client that gave up sooner would abandon the server that is about to respond, and might switch to the hung one.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
 
 /// A call is repeated only if this much time is left, or a tenth of a short timeout. An attempt that the deadline cuts
 /// off would replace a clear error, such as "connection refused", with "no response".
 const ATTEMPT_MIN: Duration = Duration::from_millis(200);
 
-impl Ticket {
+impl CallPolicy {
     pub(crate) fn read() -> Self {
         Self { id: retry::make_request_id(), repeatable: true, changes: false, failover: Failover::WhenUnhealthy }
     }
 
-    /// Makes the ticket of a lookup, which should cost as little as possible. If it fails, the edge gives it an id.
+    /// For a lookup. To stay cheap it has no request id; the edge assigns one if the lookup fails.
     pub(crate) fn lookup() -> Self {
         Self { id: String::new(), repeatable: true, changes: false, failover: Failover::WhenSilent }
     }
 
-    /// For a call with a slow answer. It changes nothing, or nothing more when it is repeated.
-    pub(crate) fn patient() -> Self {
+    /// For a slow call that is read-only or idempotent.
+    pub(crate) fn slow() -> Self {
         Self { failover: Failover::Never, ..Self::read() }
     }
 
@@ -137,17 +135,19 @@ impl Client {
         let patience = config.patience.clone();
         let changes_seen = config.changes_seen.clone();
         let remote = config.remote.clone();
-        let every = config.trust_asked_every;
+        let poll_interval = config.trust_asked_every;
+
         let trust = Trust::new(config)?;
         let current = AtomicUsize::new(0);
         let turn = AtomicUsize::new(0);
         let shared =
             Arc::new(Shared { trust, servers, current, turn, remote, reader, retries, patience, changes_seen });
-        let client = Self { shared, timeout, token: token.clone(), is_patient: true };
-        if let Some(every) = every {
+        let client = Self { shared, timeout, token: token.clone(), uses_retry_callback: true };
+
+        if let Some(poll_interval) = poll_interval {
             let shared = Arc::downgrade(&client.shared);
-            tokio::spawn(trust::ask_every(every, move || {
-                Some(Self { shared: shared.upgrade()?, timeout, token: token.clone(), is_patient: true })
+            tokio::spawn(trust::poll_for_updates(poll_interval, move || {
+                Some(Self { shared: shared.upgrade()?, timeout, token: token.clone(), uses_retry_callback: true })
             }));
         }
         Ok(client)
@@ -168,18 +168,18 @@ impl Client {
     /// Returns a client that ignores [`Config::patience`] and shares this client's connections.
     #[must_use]
     pub fn impatient(&self) -> Self {
-        Self { is_patient: false, ..self.clone() }
+        Self { uses_retry_callback: false, ..self.clone() }
     }
 
     pub(crate) fn remote(&self) -> Option<&Remote> {
         self.shared.remote.as_deref()
     }
 
-    /// Sends `request` until the server answers, the error is final, or the deadline passes.
+    /// Sends `request` until it succeeds, the error is permanent, or the deadline passes.
     pub(crate) async fn call<Q, A, F>(
         &self,
         call: &'static str,
-        ticket: Ticket,
+        policy: CallPolicy,
         request: Q,
         send: impl Fn(Channel, Request<Q>) -> F,
     ) -> Result<A, ClientError>
@@ -189,54 +189,65 @@ impl Client {
     {
         let deadline = Instant::now() + self.timeout;
         let has_others = self.shared.servers > 1 || self.remote().is_some();
-        let failover = if has_others && ticket.repeatable { ticket.failover } else { Failover::Never };
-        let is_upload = ticket.changes && request.encoded_len() > UPLOAD_BYTES_MIN;
-        // A frozen server gets at most half of the time, so that another one can respond.
+        let failover = if has_others && policy.repeatable { policy.failover } else { Failover::Never };
+        let is_upload = policy.changes && request.encoded_len() > UPLOAD_BYTES_MIN;
         let mut attempts = 0;
-        let mut silence = SILENCE_MAX.min(self.timeout / 2);
+        // A frozen server gets at most half of the time, so that another one can respond.
+        let mut silence_limit = SILENCE_MAX.min(self.timeout / 2);
+
         loop {
             let (server, route) = self.pick_route();
-            let begun = Instant::now();
-            let end = if failover == Failover::WhenSilent { deadline.min(begun + silence) } else { deadline };
-            let mut request = self.build_request(&ticket.id, request.clone());
-            // The same text each time is sent as a single byte.
-            request.set_timeout(round_up_to_millis(end.saturating_duration_since(begun)));
+            let started = Instant::now();
+            let attempt_deadline =
+                if failover == Failover::WhenSilent { deadline.min(started + silence_limit) } else { deadline };
+            let mut request = self.build_request(&policy.id, request.clone());
+            // Rounding keeps the header identical between calls, so HTTP/2 compresses it to one byte.
+            request.set_timeout(round_up_to_millis(attempt_deadline.saturating_duration_since(started)));
             attempts += 1;
+
             let trace = |outcome: &str| {
-                let took = begun.elapsed();
+                let took = started.elapsed();
                 let server = &*route.server;
-                let id = &ticket.id;
+                let id = &policy.id;
                 tracing::debug!(call, server, request = id, attempt = attempts, ?took, outcome, "called");
             };
+
+            // Send the request, racing it against the search for a healthier server.
             let channel = if is_upload { route.uploads.clone() } else { route.channel.clone() };
             let abandon = async {
-                let healthier = Box::pin(self.wait_for_healthier_server(server, &route, silence)).await;
+                let healthier = Box::pin(self.wait_for_healthier_server(server, &route, silence_limit)).await;
                 self.shared.current.store(healthier, Ordering::Relaxed);
             };
             let outcome = tokio::select! {
                 biased;
-                outcome = timeout_at(end, send(channel, request)) => outcome.ok(),
+                outcome = timeout_at(attempt_deadline, send(channel, request)) => outcome.ok(),
                 () = abandon, if failover == Failover::WhenUnhealthy => None,
             };
+
             let (error, unsent) = match outcome {
                 Some(Ok(response)) => {
                     trace("ok");
                     self.note_trust(&response);
-                    if let Some(seen) = self.shared.changes_seen.as_ref().filter(|_| ticket.changes) {
+                    if policy.changes
+                        && let Some(seen) = &self.shared.changes_seen
+                    {
                         seen.store(true, Ordering::Relaxed);
                     }
                     return Ok(response.into_inner());
                 }
                 Some(Err(status)) => (to_public_error(&status), connect::never_sent(&status)),
                 None => (
-                    PublicError::new(ErrorKind::Unavailable, format!("no response within {:.0?}", begun.elapsed())),
+                    PublicError::new(ErrorKind::Unavailable, format!("no response within {:.0?}", started.elapsed())),
                     false,
                 ),
             };
-            // A server reports a timeout shortly before it is due.
-            if begun.elapsed() > silence / 2 {
-                silence = silence.saturating_mul(2).min(self.timeout);
+
+            // After a slow attempt, give the next server longer. The threshold is half of the limit, because a server
+            // reports a timeout shortly before it is due.
+            if started.elapsed() > silence_limit / 2 {
+                silence_limit = silence_limit.saturating_mul(2).min(self.timeout);
             }
+
             let left = deadline.saturating_duration_since(Instant::now());
             // The transport has a timer for the same deadline. If it fires first, the transport reports a cancelled
             // call.
@@ -246,31 +257,35 @@ impl Client {
                 error
             };
             trace(error.kind.name());
-            if error.kind.retryable() && !self.deserves_second_attempt(&error, attempts, unsent) {
-                self.leave_server(server);
+
+            if error.kind.retryable() && !self.should_retry_same_edge(&error, attempts, unsent) {
+                self.fail_over_from(server);
             }
             let error = ClientError {
                 attempts,
-                is_change: ticket.changes,
-                ..ClientError::new(call, &route.server, error).or_request_id(&ticket.id)
+                is_change: policy.changes,
+                ..ClientError::new(call, &route.server, error).or_request_id(&policy.id)
             };
-            if !ticket.repeatable && !unsent {
+
+            // Retry only if the call cannot take effect twice.
+            if !policy.repeatable && !unsent {
                 return Err(error);
             }
             match self.pause_after(&error, attempts, left) {
                 Some(pause) => retry::wait(pause).await,
                 None => return Err(error),
             }
-            // Look at the clock after the pause, because a busy machine makes it longer.
+
+            // Check the deadline after the pause, because a busy machine can oversleep.
             if deadline.saturating_duration_since(Instant::now()) < ATTEMPT_MIN.min(self.timeout / 10) {
                 return Err(error);
             }
         }
     }
 
-    /// A healthy edge closes old connections, which can cut off a request. Leaving it for that would lose the reports
-    /// on its candidates.
-    fn deserves_second_attempt(&self, error: &PublicError, attempts: u32, unsent: bool) -> bool {
+    /// Whether to retry at the same edge. A healthy edge closes old connections, which can interrupt a request. Failing
+    /// over for that would lose the reports on its rollout candidates.
+    fn should_retry_same_edge(&self, error: &PublicError, attempts: u32, unsent: bool) -> bool {
         self.remote().is_some() && attempts == 1 && !unsent && error.reason == wire::reason::CONNECTION_FAILED
     }
 
@@ -285,17 +300,19 @@ impl Client {
         Q: Clone,
         F: Future<Output = Result<Response<A>, Status>>,
     {
-        let ticket = Ticket::read();
+        let policy = CallPolicy::read();
         let deadline = Instant::now() + self.timeout;
         let mut attempts = 0;
+
         loop {
             let (server, route) = self.pick_route();
             attempts += 1;
             let opened =
-                timeout_at(deadline, send(route.channel.clone(), self.build_request(&ticket.id, request.clone())))
+                timeout_at(deadline, send(route.channel.clone(), self.build_request(&policy.id, request.clone())))
                     .await;
             let outcome = if matches!(opened, Ok(Ok(_))) { "open" } else { "failed" };
-            tracing::debug!(call, server = &*route.server, request = ticket.id, outcome, "opened a stream");
+            tracing::debug!(call, server = &*route.server, request = policy.id, outcome, "opened a stream");
+
             let (error, unsent) = match opened {
                 Ok(Ok(response)) => {
                     self.note_trust(&response);
@@ -304,15 +321,16 @@ impl Client {
                 Ok(Err(status)) => (to_public_error(&status), connect::never_sent(&status)),
                 Err(_) => (deadline_exceeded(self.timeout), false),
             };
-            if self.deserves_second_attempt(&error, attempts, unsent) {
+
+            if self.should_retry_same_edge(&error, attempts, unsent) {
                 continue;
             }
             if error.kind.retryable() {
-                self.leave_server(server);
+                self.fail_over_from(server);
             }
             return Err(ClientError {
                 attempts,
-                ..ClientError::new(call, &route.server, error).or_request_id(&ticket.id)
+                ..ClientError::new(call, &route.server, error).or_request_id(&policy.id)
             });
         }
     }
@@ -338,33 +356,37 @@ impl Client {
         }
     }
 
-    /// Returns the pause before the next attempt, or none if this failure ends the call. Streams need it to reopen
-    /// themselves.
+    /// Returns the delay before the next attempt, or `None` if the call must fail. Streams also use this to reconnect.
     pub(crate) fn pause_after(&self, error: &ClientError, attempts: u32, left: Duration) -> Option<Duration> {
         let Shared { retries, patience, .. } = &*self.shared;
         let random = retry::random().map_or(0, u64::from_le_bytes);
         if attempts < retries.attempts_max {
             return retries.pause_after(&error.error, attempts, left, random);
         }
-        let Patience(goes_on) = patience.as_ref().filter(|_| self.is_patient)?;
+
+        // The retries are exhausted, so only `Config::patience` can extend them.
+        if !self.uses_retry_callback {
+            return None;
+        }
+        let Patience(should_retry) = patience.as_ref()?;
         let pause = retries.pause_after(&error.error, retries.attempts_max.saturating_sub(1), left, random)?;
-        goes_on(error).then_some(pause)
+        should_retry(error).then_some(pause)
     }
 
-    /// Returns the server in use and one of its connections, which are taken in turn.
+    /// Returns the current server and one of its connections, chosen round-robin.
     fn pick_route(&self) -> (usize, Route) {
         let Shared { trust, servers, current, turn, .. } = &*self.shared;
         let server = current.load(Ordering::Relaxed);
         trust.routes(|routes| {
             let connection = turn.fetch_add(1, Ordering::Relaxed) % (routes.len() / servers);
-            // `connect::make_routes` makes at least one connection for each server. It lists the first connections of
-            // all servers, then the second ones.
+            // `connect::make_routes` creates at least one connection per server. It lists the first connections of all
+            // servers, then the second ones.
             (server, routes[connection * servers + server % servers].clone())
         })
     }
 
-    /// Makes the error for a token that an earlier attempt has created. The server stores only its hash, and cannot
-    /// return it again.
+    /// Builds the error for a token that an earlier attempt created. The server stores only the token's hash, and
+    /// cannot return it again.
     pub(crate) fn explain_lost_token(&self, call: &'static str, request_id: &str, token_id: &str) -> ClientError {
         let message = format!("token {token_id} was created, but the response was lost: revoke it, and create another");
         let error =
@@ -381,8 +403,8 @@ impl Client {
         self.shared.current.load(Ordering::Relaxed)
     }
 
-    /// Moves on to the next server, unless another call has done so already.
-    fn leave_server(&self, server: usize) {
+    /// Fails over to the next server, unless another call already has.
+    fn fail_over_from(&self, server: usize) {
         let advance =
             |next| self.shared.current.compare_exchange(server, next, Ordering::Relaxed, Ordering::Relaxed).is_ok();
         if self.remote().is_some() {
@@ -402,12 +424,14 @@ impl Client {
             bearer.set_sensitive(true);
             request.metadata_mut().insert("authorization", bearer);
         }
+
         if let Some((kind, instance)) = &self.shared.reader {
             request.metadata_mut().insert(wire::READER_METADATA, MetadataValue::from_static(kind.name()));
             if let Ok(instance) = MetadataValue::try_from(instance) {
                 request.metadata_mut().insert(wire::INSTANCE_METADATA, instance);
             }
         }
+
         if !id.is_empty()
             && let Ok(id) = MetadataValue::try_from(id)
         {

@@ -1,4 +1,4 @@
-//! A program describes with a [`Config`] which servers a client uses, and how.
+//! Client configuration: servers, credentials, timeouts and retries.
 
 use std::{
     fmt, io,
@@ -17,8 +17,8 @@ use zeroize::Zeroizing;
 
 use crate::{ClientError, ConfigError, Retries};
 
-/// The default time for a call, its repetitions included.
-const TIMEOUT_USUAL: Duration = Duration::from_secs(10);
+/// The default timeout of a call, including retries.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A bearer token. It is zeroed on drop and never printed.
 #[derive(Clone)]
@@ -82,7 +82,7 @@ pub(crate) enum Target {
     Tls { addresses: Vec<String>, tls: Tls },
 }
 
-/// Decides whether to go on after a failure.
+/// The callback of [`Config::patience`].
 #[derive(Clone)]
 pub(crate) struct Patience(pub(crate) Arc<dyn Fn(&ClientError) -> bool + Send + Sync>);
 
@@ -139,7 +139,7 @@ impl Config {
         Self {
             target,
             token: None,
-            timeout: TIMEOUT_USUAL,
+            timeout: DEFAULT_TIMEOUT,
             retries: Retries::default(),
             patience: None,
             changes_seen: None,
@@ -183,12 +183,12 @@ impl Config {
         self
     }
 
-    /// Calls `goes_on` after each transient failure once [`Retries`] is exhausted. While it returns true, calls are
-    /// retried until their deadline and watches indefinitely. Use it to wait for a server to start and to report the
-    /// delay.
+    /// Calls `should_retry` after each transient failure once [`Retries`] is exhausted. While it returns true, calls
+    /// are retried until their deadline and watches indefinitely. Use it to wait for a server to start and to report
+    /// the delay.
     #[must_use]
-    pub fn patience(mut self, goes_on: impl Fn(&ClientError) -> bool + Send + Sync + 'static) -> Self {
-        self.patience = Some(Patience(Arc::new(goes_on)));
+    pub fn patience(mut self, should_retry: impl Fn(&ClientError) -> bool + Send + Sync + 'static) -> Self {
+        self.patience = Some(Patience(Arc::new(should_retry)));
         self
     }
 
@@ -234,8 +234,8 @@ impl Config {
     /// revoked, the previous CA is trusted for only ten minutes. A client connected to edges also needs it, because it
     /// receives new bundles only through the file.
     #[must_use]
-    pub fn trust_asked_every(mut self, every: Duration) -> Self {
-        self.trust_asked_every = Some(every.max(Duration::from_secs(1)));
+    pub fn trust_asked_every(mut self, interval: Duration) -> Self {
+        self.trust_asked_every = Some(interval.max(Duration::from_secs(1)));
         self
     }
 

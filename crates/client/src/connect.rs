@@ -1,5 +1,4 @@
-//! This module creates the connections to the servers. A channel connects at its first call, and again after the
-//! connection was lost.
+//! Creates the connections to the servers. A channel connects at its first call, and reconnects when needed.
 
 use std::{
     io,
@@ -33,8 +32,8 @@ use crate::{
 
 /// The time for connecting and the TLS handshake together.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The client probes a connection that has calls but was silent for this long. It would not notice a cut without a
-/// reset otherwise.
+/// The client pings a connection that has calls but has been idle for this long, to detect one that was dropped without
+/// a reset.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// The client closes the connection if a probe has no response after this time.
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -52,26 +51,26 @@ const REDIALS_MAX: usize = 8;
 /// The connection could not be made, so the request was not sent.
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]
-struct Unconnected(#[from] io::Error);
+struct ConnectError(#[from] io::Error);
 
-/// Tells if a call failed before any part of it was sent. The server then cannot have carried it out.
+/// Whether a call failed before any part of it was sent, so that the server cannot have executed it.
 pub(crate) fn never_sent(status: &Status) -> bool {
     find_connect_error(status).is_some()
 }
 
-/// Returns the reason why the connection of a call could not be made, if that is how it failed.
+/// Returns the I/O error of a call that failed to connect.
 pub(crate) fn find_connect_error(status: &Status) -> Option<&io::Error> {
-    types::list_causes(status).find_map(|cause| cause.downcast_ref()).map(|Unconnected(error)| error)
+    types::list_causes(status).find_map(|cause| cause.downcast_ref()).map(|ConnectError(error)| error)
 }
 
-/// Connects within a time limit. tonic has such a limit too, but its error does not say that nothing was sent.
-async fn connect_timeout<T>(
+/// Connects with a timeout. tonic has one too, but its error does not show that nothing was sent.
+async fn connect_with_timeout<T>(
     limit: Duration,
     connect: impl Future<Output = io::Result<T>>,
-) -> Result<TokioIo<T>, Unconnected> {
+) -> Result<TokioIo<T>, ConnectError> {
     let connected = tokio::time::timeout(limit, connect).await;
-    let late = || io::Error::new(io::ErrorKind::TimedOut, format!("no connection within {limit:?}"));
-    Ok(TokioIo::new(connected.unwrap_or_else(|_| Err(late()))?))
+    let timed_out = || io::Error::new(io::ErrorKind::TimedOut, format!("no connection within {limit:?}"));
+    Ok(TokioIo::new(connected.unwrap_or_else(|_| Err(timed_out()))?))
 }
 
 /// One connection to one server.
@@ -85,7 +84,7 @@ pub(crate) struct Route {
     pub(crate) server: Arc<str>,
 }
 
-/// Creates all connections of a configuration. It lists one for each server before the second for the first server.
+/// Creates all connections of a configuration: the first one to each server, then the second one to each, and so on.
 pub(crate) fn make_routes(config: &Config) -> Result<Vec<Route>, ConfigError> {
     let mut routes = Vec::new();
     match &config.target {
@@ -99,6 +98,7 @@ pub(crate) fn make_routes(config: &Config) -> Result<Vec<Route>, ConfigError> {
             if addresses.is_empty() {
                 return Err(ConfigError::NoAddress);
             }
+
             let connector = TlsConnector::from(Arc::new(tls_config(tls, config.control_only)?));
             for _ in 0..config.connections {
                 for address in addresses {
@@ -124,12 +124,12 @@ pub(crate) fn make_routes(config: &Config) -> Result<Vec<Route>, ConfigError> {
 fn make_unix_channel(socket: PathBuf) -> Result<Channel, ConfigError> {
     let connector = tower::service_fn(move |_: Uri| {
         let socket = socket.clone();
-        async move { connect_timeout(CONNECT_TIMEOUT, connect_unix(&socket)).await }
+        async move { connect_with_timeout(CONNECT_TIMEOUT, connect_unix(&socket)).await }
     });
     Ok(make_endpoint("localhost")?.connect_with_connector_lazy(connector))
 }
 
-/// Connects to a socket. The error says what it means for a socket.
+/// Connects to a UNIX socket, and explains common failures in the error.
 pub(crate) async fn connect_unix(socket: &Path) -> io::Result<UnixStream> {
     UnixStream::connect(socket).await.map_err(|error| explain_socket_error(socket, error))
 }
@@ -138,7 +138,7 @@ fn is_socket(path: &Path) -> bool {
     std::fs::metadata(path).is_ok_and(|found| std::os::unix::fs::FileTypeExt::is_socket(&found.file_type()))
 }
 
-/// Adds the path of the socket to the error, and says what the error means for a socket.
+/// Adds the socket's path and the likely cause to the error.
 fn explain_socket_error(socket: &Path, error: io::Error) -> io::Error {
     let meaning = match error.kind() {
         io::ErrorKind::NotFound => "this socket does not exist: the edge has not started yet, or uses another path",
@@ -163,14 +163,15 @@ fn make_tcp_channel(
     remote: Option<Arc<Remote>>,
     keep_alive: Duration,
 ) -> Result<Channel, ConfigError> {
-    let reject = || ConfigError::Address { address: address.to_owned() };
-    let authority: Authority = address.parse().map_err(|_| reject())?;
-    let port = authority.port_u16().ok_or_else(reject)?;
+    let invalid_address = || ConfigError::Address { address: address.to_owned() };
+    let authority: Authority = address.parse().map_err(|_| invalid_address())?;
+    let port = authority.port_u16().ok_or_else(invalid_address)?;
     let host = authority.host().trim_start_matches('[').trim_end_matches(']').to_owned();
     if address.contains('@') || host.is_empty() {
-        return Err(reject());
+        return Err(invalid_address());
     }
-    let name = ServerName::try_from(server_name.unwrap_or(&host).to_owned()).map_err(|_| reject())?;
+    let name = ServerName::try_from(server_name.unwrap_or(&host).to_owned()).map_err(|_| invalid_address())?;
+
     let last_edge = Arc::default();
     let connector = tower::service_fn(move |_: Uri| {
         let host = host.clone();
@@ -178,7 +179,7 @@ fn make_tcp_channel(
         let tls = tls.clone();
         let remote = remote.clone();
         let last_edge = Arc::clone(&last_edge);
-        connect_timeout(CONNECT_TIMEOUT, async move {
+        connect_with_timeout(CONNECT_TIMEOUT, async move {
             let dial = |tls| dial_tls((&host, port), name.clone(), tls);
             match remote {
                 Some(remote) => remote.connect(&last_edge, dial).await,
@@ -186,6 +187,7 @@ fn make_tcp_channel(
             }
         })
     });
+
     Ok(make_endpoint(address)?.keep_alive_timeout(keep_alive).connect_with_connector_lazy(connector))
 }
 
@@ -201,6 +203,7 @@ impl Remote {
     {
         let tls = tls_config(&Tls { ca_pem: (self.read_ca)()?, ..Tls::default() }, false).map_err(io::Error::other)?;
         let tls = TlsConnector::from(Arc::new(tls));
+
         let wanted = last.lock().clone();
         let identify = |stream: &TlsStream<TcpStream>| read_subject(stream.get_ref().1.peer_certificates()?.first()?);
         let mut stream = dial(tls.clone()).await?;
@@ -209,6 +212,7 @@ impl Remote {
                 stream = dial(tls.clone()).await.unwrap_or(stream);
             }
         }
+
         *last.lock() = identify(&stream);
         Ok(stream)
     }
@@ -231,9 +235,10 @@ async fn dial_tls(
 /// The connector decides where to connect. The URI only sets the `:authority` header. It says `http` because tonic must
 /// not start TLS a second time.
 fn make_endpoint(authority: &str) -> Result<Endpoint, ConfigError> {
-    let reject = || ConfigError::Address { address: authority.to_owned() };
-    let endpoint = Endpoint::from_shared(format!("http://{authority}")).map_err(|_| reject())?;
-    let endpoint = endpoint.user_agent(concat!("cinnabar-client/", env!("CARGO_PKG_VERSION"))).map_err(|_| reject())?;
+    let invalid_address = || ConfigError::Address { address: authority.to_owned() };
+    let endpoint = Endpoint::from_shared(format!("http://{authority}")).map_err(|_| invalid_address())?;
+    let endpoint =
+        endpoint.user_agent(concat!("cinnabar-client/", env!("CARGO_PKG_VERSION"))).map_err(|_| invalid_address())?;
     Ok(endpoint
         .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
         .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
@@ -246,10 +251,12 @@ fn make_endpoint(authority: &str) -> Result<Endpoint, ConfigError> {
 fn tls_config(tls: &Tls, control_only: bool) -> Result<ClientConfig, ConfigError> {
     let mut provider = aws_lc_rs::default_provider();
     provider.kx_groups = vec![aws_lc_rs::kx_group::X25519MLKEM768];
+
     let mut roots = RootCertStore::empty();
     for certificate in parse_certificates("CA certificate", &tls.ca_pem)? {
         roots.add(certificate).map_err(ConfigError::Tls)?;
     }
+
     let provider = Arc::new(provider);
     let builder =
         ClientConfig::builder_with_provider(provider.clone()).with_protocol_versions(&[&rustls::version::TLS13]);
@@ -258,6 +265,7 @@ fn tls_config(tls: &Tls, control_only: bool) -> Result<ClientConfig, ConfigError
         provider,
         control_only,
     )?);
+
     let mut config = match &tls.identity {
         None => builder.with_no_client_auth(),
         Some(identity) => {
@@ -267,6 +275,7 @@ fn tls_config(tls: &Tls, control_only: bool) -> Result<ClientConfig, ConfigError
             builder.with_client_auth_cert(chain, key).map_err(ConfigError::Tls)?
         }
     };
+
     config.alpn_protocols = vec![b"h2".to_vec()];
     config.resumption = Resumption::disabled();
     Ok(config)
@@ -288,11 +297,12 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn server_that_is_silent_while_connecting_was_sent_nothing() {
+    async fn connect_timeout_counts_as_never_sent() {
         let connector = tower::service_fn(|_: Uri| {
-            connect_timeout(Duration::ZERO, std::future::pending::<io::Result<UnixStream>>())
+            connect_with_timeout(Duration::ZERO, std::future::pending::<io::Result<UnixStream>>())
         });
         let channel = make_endpoint("localhost").unwrap().connect_with_connector_lazy(connector);
+
         let request = wire::v1::CreateTokenRequest::default();
         let status = wire::v1::tokens_client::TokensClient::new(channel).create(request).await.unwrap_err();
         assert!(never_sent(&status), "{status:?}");

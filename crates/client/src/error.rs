@@ -1,4 +1,4 @@
-//! This module holds the errors between a caller and a server.
+//! Configuration errors and failed calls.
 
 use std::{error::Error, io, time::Duration};
 
@@ -63,7 +63,7 @@ pub struct ClientError {
 }
 
 impl ClientError {
-    /// Makes the error of a call that was tried once and changes nothing.
+    /// Creates the error for a read-only call with one attempt.
     pub(crate) fn new(call: &'static str, server: &str, error: PublicError) -> Self {
         Self { call, server: server.to_owned(), error, attempts: 1, is_change: false }
     }
@@ -94,19 +94,21 @@ pub(crate) fn to_public_error(status: &Status) -> PublicError {
     if status.metadata().get_bin(ERROR_METADATA).is_some() || status.source().is_none() {
         return error;
     }
+
     let mut cause = types::and_causes(error.message, status).replace(": transport error", "");
     if was_closed(status) {
         cause.push_str(
             "; the server closed it. It may be stopping, or have too many connections: see its log or /readyz",
         );
     }
-    // The transport calls a broken connection an internal error. That would tell people to report a bug.
+
+    // The transport reports a broken connection as an internal error, whose advice is to report a bug.
     let kind = if error.kind == ErrorKind::Internal { ErrorKind::Unavailable } else { error.kind };
     let reason = find_connect_error(status).and_then(find_reason).unwrap_or(reason::CONNECTION_FAILED);
     PublicError::new(kind, format!("the connection failed: {cause}")).with_reason(reason).with_argument("cause", cause)
 }
 
-/// Recognises the failures of a connection that do not pass with time.
+/// Returns the reason for a permanent connection failure.
 fn find_reason(error: &io::Error) -> Option<&'static str> {
     match error.get_ref().and_then(|inner| inner.downcast_ref()) {
         Some(rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer)) => {
@@ -117,7 +119,7 @@ fn find_reason(error: &io::Error) -> Option<&'static str> {
     }
 }
 
-/// Tells if the other side closed the connection. A server does so when it has too many connections.
+/// Whether the peer closed the connection. A server does so when it has too many connections.
 fn was_closed(status: &Status) -> bool {
     use io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, UnexpectedEof};
     list_causes(status)

@@ -24,9 +24,9 @@ use crate::{ClientError, Token, connect::connect_unix, error::deadline_exceeded}
 const CALL: &str = "lookup.frames";
 /// The buffer space for one read.
 const READ_BYTES: usize = 32 << 10;
-/// The client sends this many bytes of requests before it reads the replies. A socket buffer holds them. Otherwise both
-/// sides could wait for the other to read.
-const WRITE_AT: usize = 8 << 10;
+/// The client sends this many bytes of requests before it reads the replies. They must fit into a socket buffer, or
+/// each side could block waiting for the other to read.
+const BATCH_BYTES: usize = 8 << 10;
 /// The same requests are sent on at most this many new connections.
 const RECONNECTS_MAX: u32 = 3;
 
@@ -56,6 +56,7 @@ impl Frames {
             .await
             .unwrap_or_else(|_| Err(deadline_exceeded(timeout_each)));
         let stream = connected.map_err(|error| ClientError::new(CALL, &server, error))?;
+
         Ok(Self {
             stream,
             socket: socket.to_owned(),
@@ -100,8 +101,9 @@ impl Frames {
         let mut outcomes = Vec::with_capacity(requests.len());
         let mut requests = requests.into_iter();
         loop {
-            let first = self.tag + 1;
-            while self.out.len() < WRITE_AT
+            // Encode the next batch.
+            let first_tag = self.tag + 1;
+            while self.out.len() < BATCH_BYTES
                 && let Some(get) = requests.next()
             {
                 self.tag += 1;
@@ -113,8 +115,10 @@ impl Frames {
             if self.out.is_empty() {
                 return Ok(outcomes);
             }
+
+            // Send it, and resend it on a new connection if this one was lost.
             let mut reconnects = 0;
-            while let Err(error) = self.send_and_read(first, &mut outcomes).await {
+            while let Err(error) = self.send_and_read(first_tag, &mut outcomes).await {
                 if error.kind != ErrorKind::Unavailable || reconnects == RECONNECTS_MAX {
                     return Err(error);
                 }
@@ -126,17 +130,19 @@ impl Frames {
         }
     }
 
-    /// Sends the requests in `out`, whose tags begin at `first`, and reads their replies. It adds all outcomes, or
+    /// Sends the requests in `out`, whose tags begin at `first_tag`, and reads their replies. Appends all outcomes or
     /// none.
     async fn send_and_read(
         &mut self,
-        first: u64,
+        first_tag: u64,
         outcomes: &mut Vec<Result<v1::Found, PublicError>>,
     ) -> Result<(), PublicError> {
         self.stream.write_all(&self.out).await.map_err(connection_lost)?;
-        let count = usize::try_from(self.tag - first + 1).unwrap_or(usize::MAX);
-        let mut places: Vec<Option<Result<v1::Found, PublicError>>> = Vec::new();
-        places.resize_with(count, || None);
+
+        // Replies arrive in any order, so each request has a slot.
+        let count = usize::try_from(self.tag - first_tag + 1).unwrap_or(usize::MAX);
+        let mut slots: Vec<Option<Result<v1::Found, PublicError>>> = Vec::new();
+        slots.resize_with(count, || None);
         let mut missing = count;
         while missing > 0 {
             let Some(reply) = self.take_reply()? else {
@@ -147,20 +153,22 @@ impl Frames {
                 }
                 continue;
             };
+
             let outcome = reply.outcome.unwrap_or_default().into_result();
-            let place = reply.tag.checked_sub(first).and_then(|at| places.get_mut(usize::try_from(at).ok()?));
-            match place {
-                Some(place @ None) => *place = Some(outcome),
+            let slot = reply.tag.checked_sub(first_tag).and_then(|at| slots.get_mut(usize::try_from(at).ok()?));
+            match slot {
+                Some(slot @ None) => *slot = Some(outcome),
                 // This is an error of the whole connection, or a reply to a request that was never sent.
                 _ => {
-                    let unasked = || PublicError::new(ErrorKind::Internal, "the edge sent an unexpected reply");
+                    let unexpected = || PublicError::new(ErrorKind::Internal, "the edge sent an unexpected reply");
                     let error = if reply.tag == frames::TAG_OF_CONNECTION { outcome.err() } else { None };
-                    return Err(error.unwrap_or_else(unasked));
+                    return Err(error.unwrap_or_else(unexpected));
                 }
             }
             missing -= 1;
         }
-        outcomes.extend(places.into_iter().flatten());
+
+        outcomes.extend(slots.into_iter().flatten());
         Ok(())
     }
 
@@ -170,6 +178,7 @@ impl Frames {
         let Some((frame, rest)) = frames::split(&self.received, frames::REPLY_BYTES_MAX).map_err(broken)? else {
             return Ok(None);
         };
+
         let reply = frames::decode(frame).map_err(broken)?;
         let used = self.received.len() - rest.len();
         self.received.advance(used);
@@ -177,14 +186,15 @@ impl Frames {
     }
 }
 
-/// Connects, and says who calls.
+/// Connects, and sends the preface and the credential.
 async fn connect(socket: &Path, token: Option<&Token>) -> Result<UnixStream, PublicError> {
-    // This buffer holds the token. The allocator wipes it where it is set up to do so.
+    // This buffer holds the token. It is wiped only if the program uses a wiping allocator.
     let mut hello = frames::PREFACE.to_vec();
     match token {
         Some(token) => frames::append_bytes(token.bearer().as_bytes(), &mut hello),
         None => frames::append_bytes(b"", &mut hello),
     }
+
     let unconnected = |error| PublicError::new(ErrorKind::Unavailable, format!("cannot connect to the edge: {error}"));
     let mut stream = connect_unix(socket).await.map_err(unconnected)?;
     stream.write_all(&hello).await.map_err(unconnected)?;

@@ -5,6 +5,22 @@
 //! and jitter, as set by [`Retries`]. Over TLS, the client follows CA rotations without a restart. For lookups, use
 //! [`Client::get`], [`Client::get_many`], [`Client::watch`] or the pipelined [`Client::stream`].
 //!
+//! This reads the secret bound as `API_KEY` from the local edge, which identifies the caller by its uid:
+//!
+//! ```no_run
+//! use client::{Client, Config, v1};
+//!
+//! #[tokio::main]
+//! async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//!     let client = Client::new(Config::unix("/run/cinnabar/edge.sock"))?;
+//!
+//!     let wanted = v1::Wanted { binding: "API_KEY".into(), ..Default::default() };
+//!     let found = client.get(v1::GetRequest { wanted: Some(wanted), ..Default::default() }).await?;
+//!     println!("version {} has {} bytes", found.version, found.value.len());
+//!     Ok(())
+//! }
+//! ```
+//!
 //! **Invariants**
 //! 1. Neither `Debug` output nor an error shows a token. The client sends it over TLS or a UNIX socket only.
 //! 2. A call is retried only if it cannot take effect twice. Reads are always safe to retry. The server deduplicates

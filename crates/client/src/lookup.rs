@@ -1,4 +1,4 @@
-//! These lookups keep a stream open: a watch on one value, and many lookups on one stream.
+//! Streaming lookups: a watch on one value, and many pipelined lookups on one stream.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 use wire::{ErrorKind, PublicError, v1, v1::lookup_client::LookupClient};
 
-use crate::{Client, ClientError, client::Ticket, connect::Route, error::to_public_error, retry};
+use crate::{Client, ClientError, client::CallPolicy, connect::Route, error::to_public_error, retry};
 
 impl Client {
     /// Watches one value. [`Watch::next`] connects on first use, and returns the current value followed by each new
@@ -43,6 +43,7 @@ impl Client {
         let mut get = v1::GetRequest::default();
         self.raise_freshness(&mut get.freshness);
         let request = v1::StreamRequest { tag: 1, identify: Some(request), get: Some(get), ..Default::default() };
+
         let send = |channel, request: tonic::Request<v1::StreamRequest>| async move {
             let reply = LookupClient::new(channel)
                 .stream(request.map(tokio_stream::once))
@@ -54,11 +55,13 @@ impl Client {
                 reply.ok_or_else(|| tonic::Status::unavailable("the edge closed the stream"))?;
             match outcome.and_then(|outcome| outcome.into_result().err()) {
                 Some(error) if error.kind != ErrorKind::Unavailable => Err(error.into()),
-                error => Ok(tonic::Response::new(error.map_or_else(|| Ok(identity.unwrap_or_default()), Err))),
+                Some(error) => Ok(tonic::Response::new(Err(error))),
+                None => Ok(tonic::Response::new(Ok(identity.unwrap_or_default()))),
             }
         };
+
         Ok(self
-            .call("lookup.identify", Ticket::lookup(), request, send)
+            .call("lookup.identify", CallPolicy::lookup(), request, send)
             .await?
             .inspect(|identity| self.require_position(identity.position)))
     }
@@ -87,11 +90,13 @@ impl Client {
         let result = result.into();
         let failure = failure.map(str::to_owned);
         let request = v1::StreamRequest { tag: 1, get: Some(get), result, failure, ..Default::default() };
+
         let opened = self.open(CALL, request, |channel, request| async move {
             let mut replies = LookupClient::new(channel).stream(request.map(tokio_stream::once)).await?.into_inner();
             replies.message().await.map(tonic::Response::new)
         });
         let (reply, route) = opened.await?;
+
         let rejection = match reply {
             Some(reply) => reply.outcome.and_then(|outcome| outcome.into_result().err()),
             None => Some(PublicError::new(ErrorKind::Unavailable, "the edge closed the stream")),
@@ -180,7 +185,7 @@ impl Watch {
         }
     }
 
-    /// Asks for at least this position from now on.
+    /// Requires at least this position from now on.
     fn raise_min_position(&mut self, position: v1::Position) {
         let wanted = &mut self.request.freshness.get_or_insert_default().min_position;
         let order = |position: &v1::Position| types::Position::from(*position);
@@ -200,6 +205,7 @@ impl Watch {
                 none.insert(opened.await?)
             }
         };
+
         let failed = |error| Err(ClientError::new("lookup.watch", &route.server, error));
         match stream.message().await {
             Ok(Some(reply)) => Ok(reply.outcome.unwrap_or_default().into_result()),

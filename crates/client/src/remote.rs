@@ -34,9 +34,10 @@ pub fn find_cluster(ca_pem: &str) -> Option<ClusterId> {
 pub fn parse_edge_urls(urls: &str) -> Result<Vec<String>, &'static str> {
     let parse = |url: &str| {
         let authority: Authority = url.trim().strip_prefix("https://")?.trim_end_matches('/').parse().ok()?;
-        (authority.port_u16()? != 0 && !authority.host().is_empty() && !url.contains('@'))
-            .then(|| authority.to_string())
+        let is_valid = authority.port_u16()? != 0 && !authority.host().is_empty() && !url.contains('@');
+        is_valid.then(|| authority.to_string())
     };
+
     let addresses: Option<Vec<_>> = urls.split([',', '\n']).filter(|url| !url.trim().is_empty()).map(parse).collect();
     addresses
         .filter(|all| !all.is_empty())
@@ -70,11 +71,12 @@ impl Token {
             text.split('.').nth(1).and_then(|claims| BASE64_URL_SAFE_NO_PAD.decode(claims).ok()).unwrap_or_default();
         let is_for_lookups =
             text.trim().starts_with(prefixes::CONSUMER_TOKEN) || String::from_utf8_lossy(&claims).contains(":lookup\"");
-        let token = Self::new(Zeroizing::new(text.to_owned())).ok().filter(|_| is_for_lookups);
-        token.ok_or(
-            "the token was not sent: an edge takes a consumer token, or a JWT with the audience \
-             cinnabar:CLUSTER_ID:lookup",
-        )
+
+        if is_for_lookups && let Ok(token) = Self::new(Zeroizing::new(text.to_owned())) {
+            return Ok(token);
+        }
+        Err("the token was not sent: an edge takes a consumer token, or a JWT with the audience \
+             cinnabar:CLUSTER_ID:lookup")
     }
 }
 

@@ -1,4 +1,4 @@
-//! This module decides if a failed call is repeated, and after which pause.
+//! Decides whether a failed call is retried, and after what delay.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -28,8 +28,8 @@ impl Retries {
     /// Sends each call only once.
     pub const NONE: Self = Self { attempts_max: 1, pause: Duration::ZERO, pause_max: Duration::ZERO };
 
-    /// Returns the pause before the next attempt. It returns none if the error is final, `attempts` has reached the
-    /// limit, or the pause would not end before the deadline.
+    /// Returns the delay before the next attempt, or `None` if the error is permanent, `attempts` has reached the
+    /// limit, or the delay would pass the deadline.
     pub(crate) fn pause_after(
         &self,
         error: &PublicError,
@@ -40,26 +40,21 @@ impl Retries {
         if !error.kind.retryable() || attempts >= self.attempts_max {
             return None;
         }
-        let most = Backoff::new(self.pause, self.pause_max).pause_after(attempts.saturating_sub(1));
-        let pause = jitter_between(most / 2, most, random).max(error.retry_after.unwrap_or_default());
+
+        let max = Backoff::new(self.pause, self.pause_max).pause_after(attempts.saturating_sub(1));
+        let pause = jitter_between(max / 2, max, random).max(error.retry_after.unwrap_or_default());
         (pause < left).then_some(pause)
     }
 }
 
 /// Waits between two attempts.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "a client is the rim: it runs in the caller's process and is never simulated"
-)]
+#[expect(clippy::disallowed_methods, reason = "the client runs in the caller's process and is never simulated")]
 pub(crate) async fn wait(pause: Duration) {
     tokio::time::sleep(pause).await;
 }
 
 /// Returns random bytes for request ids and jitter, or none if the system has none.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "a client is the rim: it runs in the caller's process and is never simulated"
-)]
+#[expect(clippy::disallowed_methods, reason = "the client runs in the caller's process and is never simulated")]
 pub(crate) fn random<const N: usize>() -> Option<[u8; N]> {
     let mut bytes = [0; N];
     getrandom::fill(&mut bytes).ok()?;
@@ -92,14 +87,14 @@ mod tests {
     }
 
     #[test]
-    fn pause_doubles_to_its_bound_and_stays_in_the_upper_half() {
-        let rule = Retries { attempts_max: 40, ..Retries::default() };
+    fn backoff_doubles_up_to_limit_with_bounded_jitter() {
+        let retries = Retries { attempts_max: 40, ..Retries::default() };
         let error = PublicError::new(ErrorKind::Unavailable, "down");
-        for (attempts, most) in [(1, 50), (2, 100), (3, 200), (6, 1600), (7, 2000), (39, 2000)] {
+        for (attempts, max) in [(1, 50), (2, 100), (3, 200), (6, 1600), (7, 2000), (39, 2000)] {
             for random in [0, 1, 977, u64::MAX] {
-                let pause = rule.pause_after(&error, attempts, LEFT, random).unwrap();
+                let pause = retries.pause_after(&error, attempts, LEFT, random).unwrap();
                 assert!(
-                    pause >= Duration::from_millis(most / 2) && pause <= Duration::from_millis(most),
+                    pause >= Duration::from_millis(max / 2) && pause <= Duration::from_millis(max),
                     "{attempts}: {pause:?}"
                 );
             }
@@ -107,17 +102,18 @@ mod tests {
     }
 
     #[test]
-    fn pause_only_for_kinds_that_pass_within_limit_and_deadline() {
-        let rule = Retries::default();
+    fn retry_needs_transient_error_attempts_and_time() {
+        let retries = Retries::default();
         for kind in ErrorKind::all() {
             let error = PublicError::new(kind, "no");
-            assert_eq!(rule.pause_after(&error, 1, LEFT, 0).is_some(), kind.retryable(), "{kind:?}");
-            assert_eq!(rule.pause_after(&error, rule.attempts_max, LEFT, 0), None, "{kind:?}");
-            assert_eq!(rule.pause_after(&error, 1, Duration::from_millis(20), 0), None, "{kind:?}");
+            assert_eq!(retries.pause_after(&error, 1, LEFT, 0).is_some(), kind.retryable(), "{kind:?}");
+            assert_eq!(retries.pause_after(&error, retries.attempts_max, LEFT, 0), None, "{kind:?}");
+            assert_eq!(retries.pause_after(&error, 1, Duration::from_millis(20), 0), None, "{kind:?}");
         }
+
         let busy = PublicError::new(ErrorKind::Busy, "full").with_retry_after(Duration::from_secs(5));
-        assert_eq!(rule.pause_after(&busy, 1, LEFT, 0), Some(Duration::from_secs(5)));
-        assert_eq!(rule.pause_after(&busy, 1, Duration::from_secs(5), 0), None);
+        assert_eq!(retries.pause_after(&busy, 1, LEFT, 0), Some(Duration::from_secs(5)));
+        assert_eq!(retries.pause_after(&busy, 1, Duration::from_secs(5), 0), None);
         assert_eq!(Retries::NONE.pause_after(&busy, 1, LEFT, 0), None);
     }
 }

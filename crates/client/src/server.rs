@@ -1,5 +1,5 @@
-//! The client accepts a server if the cluster's CA signed its certificate for the dialled name. Where only control
-//! nodes may answer, it also rejects certificates that were issued to edges and relays.
+//! Verifies server certificates. The cluster's CA must have signed the certificate for the dialled name. A client that
+//! requires control nodes also rejects certificates issued to edges and relays.
 
 use std::sync::Arc;
 
@@ -43,14 +43,14 @@ fn has_other_role(certificate: &CertificateDer<'_>) -> bool {
 impl ServerCertVerifier for ControlNodeVerifier {
     fn verify_server_cert(
         &self,
-        end: &CertificateDer<'_>,
-        between: &[CertificateDer<'_>],
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let verified = self.0.verify_server_cert(end, between, name, ocsp, now)?;
-        if has_other_role(end) {
+        let verified = self.0.verify_server_cert(end_entity, intermediates, name, ocsp, now)?;
+        if has_other_role(end_entity) {
             return Err(Error::General("this server is an edge or relay: use the address of a control node".into()));
         }
         Ok(verified)

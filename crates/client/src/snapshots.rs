@@ -1,4 +1,4 @@
-//! A saved snapshot arrives as a stream of the bytes of one file.
+//! Streams a backup file from a control node.
 
 use std::{error::Error, time::Duration};
 
@@ -7,8 +7,8 @@ use wire::{ErrorKind, PublicError, v1, v1::snapshots_client::SnapshotsClient};
 
 use crate::{Client, ClientError, connect::Route, error::to_public_error};
 
-/// The server may be silent for this long between two parts. It seals a part in milliseconds, but hashes the whole
-/// state before the first.
+/// The longest wait between two parts. The server seals a part in milliseconds, but hashes the whole state before the
+/// first one.
 const PART_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Client {
@@ -33,8 +33,7 @@ impl Client {
     }
 }
 
-/// Describes why a stream ended: with the server's own error, or as a lost connection, after which the caller may try
-/// again.
+/// Returns the server's own error, or a retryable error if the connection was lost.
 fn explain_broken_stream(status: &Status) -> PublicError {
     let error = to_public_error(status);
     if status.source().is_none() {
@@ -60,24 +59,18 @@ impl SavedParts {
         if self.ended {
             return Ok(None);
         }
+
         let failed = |error| ClientError::new("snapshots.save", &self.route.server, error);
-        let silent = || {
-            PublicError::new(
-                ErrorKind::DeadlineExceeded,
-                format!("no backup data received within {} s", PART_TIMEOUT.as_secs()),
-            )
+        let Ok(received) = tokio::time::timeout(PART_TIMEOUT, self.stream.message()).await else {
+            let message = format!("no backup data received within {} s", PART_TIMEOUT.as_secs());
+            return Err(failed(PublicError::new(ErrorKind::DeadlineExceeded, message)));
         };
-        let cut = || {
-            PublicError::new(
-                ErrorKind::Unavailable,
-                "the connection closed before the backup was complete: save it again",
-            )
+        let reply = received.map_err(|status| failed(explain_broken_stream(&status)))?;
+        let Some(part) = reply.and_then(|reply| reply.part) else {
+            let message = "the connection closed before the backup was complete: save it again";
+            return Err(failed(PublicError::new(ErrorKind::Unavailable, message)));
         };
-        let next = tokio::time::timeout(PART_TIMEOUT, self.stream.message()).await.map_err(|_| failed(silent()))?;
-        let part = next
-            .map_err(|status| failed(explain_broken_stream(&status)))?
-            .and_then(|reply| reply.part)
-            .ok_or_else(|| failed(cut()))?;
+
         self.ended = matches!(part, v1::save_snapshot_reply::Part::End(_));
         Ok(Some(part))
     }

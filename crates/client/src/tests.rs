@@ -24,7 +24,7 @@ fn token() -> Token {
     Token::new(format!(" {CANARY}\n")).unwrap()
 }
 
-/// These repetitions have short pauses, so that the tests stay fast.
+/// Short delays keep the tests fast.
 const QUICK: Retries =
     Retries { attempts_max: 3, pause: Duration::from_millis(2), pause_max: Duration::from_millis(4) };
 
@@ -49,6 +49,7 @@ async fn call_carries_token_and_request_id() {
     let server = Server::unix(Script::default()).await;
     let reply = client(&server.socket).create_store(create("")).await.unwrap();
     assert_eq!(reply.store.unwrap().name, "default");
+
     let seen = server.script.seen();
     assert_eq!(seen.len(), 1);
     assert_eq!(seen[0].authorization, format!("Bearer {CANARY}"));
@@ -58,7 +59,7 @@ async fn call_carries_token_and_request_id() {
 }
 
 #[tokio::test]
-async fn change_that_may_pass_is_sent_again_under_the_same_id() {
+async fn transient_failure_is_retried_with_same_request_id() {
     let server = Server::unix(Script::failing([unavailable(), unavailable()])).await;
     client(&server.socket).create_store(create("")).await.unwrap();
     let ids: Vec<_> = server.script.seen().into_iter().map(|seen| seen.request_id).collect();
@@ -67,7 +68,7 @@ async fn change_that_may_pass_is_sent_again_under_the_same_id() {
 }
 
 #[tokio::test]
-async fn change_that_keeps_failing_ends_at_the_limit_with_kind_and_request_id() {
+async fn exhausted_retries_report_kind_and_request_id() {
     let server = Server::unix(Script::failing([unavailable(), unavailable(), unavailable(), unavailable()])).await;
     let error = client(&server.socket).create_store(create("00112233445566778899aabbccddeeff")).await.unwrap_err();
     assert_eq!((error.kind(), error.request_id(), error.attempts), (ErrorKind::Unavailable, "5e11", 3));
@@ -76,7 +77,7 @@ async fn change_that_keeps_failing_ends_at_the_limit_with_kind_and_request_id() 
 }
 
 #[tokio::test]
-async fn change_rejected_for_good_is_sent_once() {
+async fn permanent_error_is_not_retried() {
     for kind in ErrorKind::all().filter(|kind| !kind.retryable()) {
         let server = Server::unix(Script::failing([PublicError::new(kind, "no").into()])).await;
         let error = client(&server.socket).create_store(create("")).await.unwrap_err();
@@ -87,7 +88,7 @@ async fn change_rejected_for_good_is_sent_once() {
 }
 
 #[tokio::test]
-async fn token_call_that_was_rejected_is_retried_under_one_request_id() {
+async fn token_creation_is_retried_with_same_request_id() {
     let server = Server::unix(Script::failing([unavailable(), PublicError::new(ErrorKind::Busy, "full").into()])).await;
     assert_eq!(client(&server.socket).create_consumer_token(Default::default()).await.unwrap().token, "cbc_made");
     let ids: Vec<_> = server.script.seen().into_iter().map(|seen| seen.request_id).collect();
@@ -95,19 +96,21 @@ async fn token_call_that_was_rejected_is_retried_under_one_request_id() {
 }
 
 #[tokio::test]
-async fn token_whose_response_was_lost_is_an_error_unless_the_caller_chose_the_request_id() {
+async fn lost_token_fails_unless_caller_chose_request_id() {
     let mut script = Script::failing([unavailable()]);
     script.has_shown_token = true;
     let server = Server::unix(script).await;
+
     let error = client(&server.socket).create_consumer_token(Default::default()).await.unwrap_err();
     assert!(error.is_change && error.error.message.contains("token 70ce"), "{error:?}");
+
     let request =
         v1::CreateConsumerTokenRequest { request_id: "00112233445566778899aabbccddeeff".into(), ..Default::default() };
     assert_eq!(client(&server.socket).create_consumer_token(request).await.unwrap().token_id, "70ce");
 }
 
 #[tokio::test]
-async fn call_without_answer_ends_at_its_deadline() {
+async fn unresponsive_call_fails_at_deadline() {
     let server = Server::unix(Script::silent()).await;
     let error = client(&server.socket).timeout(Duration::from_millis(30)).create_store(create("")).await.unwrap_err();
     assert_eq!((error.kind(), error.attempts), (ErrorKind::DeadlineExceeded, 1));
@@ -115,7 +118,7 @@ async fn call_without_answer_ends_at_its_deadline() {
 }
 
 #[tokio::test]
-async fn call_with_hardly_any_time_left_is_not_repeated_and_keeps_its_error() {
+async fn call_near_deadline_is_not_retried() {
     let busy = PublicError::new(ErrorKind::Unavailable, "no majority").with_retry_after(Duration::from_millis(3_850));
     let server = Server::unix(Script::failing([busy.into()])).await;
     let error = client(&server.socket).timeout(Duration::from_secs(4)).create_store(create("")).await.unwrap_err();
@@ -123,7 +126,7 @@ async fn call_with_hardly_any_time_left_is_not_repeated_and_keeps_its_error() {
 }
 
 #[tokio::test]
-async fn server_that_is_absent_is_unavailable_and_named_with_the_cause() {
+async fn missing_socket_error_names_path_and_cause() {
     let dir = tempfile::tempdir().unwrap();
     let error = client(&dir.path().join("none.sock")).show_store(v1::ShowStoreRequest::default()).await.unwrap_err();
     assert_eq!((error.kind(), error.attempts), (ErrorKind::Unavailable, 3));
@@ -132,35 +135,42 @@ async fn server_that_is_absent_is_unavailable_and_named_with_the_cause() {
 }
 
 #[tokio::test]
-async fn server_that_restarts_is_found_again() {
+async fn client_reconnects_after_server_restart() {
     let server = Server::unix(Script::default()).await;
     let client = client(&server.socket);
     client.create_store(create("")).await.unwrap();
+
     let (socket, _dir) = server.stop().await;
     let error = client.create_store(create("")).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unavailable, "{}", error.error.message);
+
     let _server = Server::unix_at(socket, Script::default()).await;
     client.create_store(create("")).await.unwrap();
 }
 
 #[tokio::test]
-async fn call_of_a_patient_client_waits_for_its_server_and_ends_when_patience_does() {
+async fn retry_callback_extends_exhausted_retries() {
     let server = Server::unix(Script::default()).await;
     let (socket, _dir) = server.stop().await;
-    let asked = Arc::new(AtomicU32::new(0));
+    let callbacks = Arc::new(AtomicU32::new(0));
     let seen = Arc::new(AtomicBool::new(false));
-    let patient = |most: u32| {
-        let asked = asked.clone();
+    let retrying_client = |max_retries: u32| {
+        let callbacks = callbacks.clone();
         let config = Config::unix(&socket).retries(QUICK).changes_seen(seen.clone());
-        Client::new(config.patience(move |error| error.attempts >= 3 && asked.fetch_add(1, Ordering::Relaxed) < most))
-            .unwrap()
+        Client::new(
+            config
+                .patience(move |error| error.attempts >= 3 && callbacks.fetch_add(1, Ordering::Relaxed) < max_retries),
+        )
+        .unwrap()
     };
-    let error = patient(4).create_store(create("")).await.unwrap_err();
-    assert_eq!((error.kind(), error.attempts, asked.load(Ordering::Relaxed)), (ErrorKind::Unavailable, 7, 5));
+
+    let error = retrying_client(4).create_store(create("")).await.unwrap_err();
+    assert_eq!((error.kind(), error.attempts, callbacks.load(Ordering::Relaxed)), (ErrorKind::Unavailable, 7, 5));
     assert!(!seen.load(Ordering::Relaxed));
-    let client = patient(u32::MAX);
+
+    let client = retrying_client(u32::MAX);
     let call = tokio::spawn(async move { client.create_store(create("")).await });
-    while asked.load(Ordering::Relaxed) < 8 {
+    while callbacks.load(Ordering::Relaxed) < 8 {
         tokio::task::yield_now().await;
     }
     let _server = Server::unix_at(socket.clone(), Script::default()).await;
@@ -169,10 +179,11 @@ async fn call_of_a_patient_client_waits_for_its_server_and_ends_when_patience_do
 }
 
 #[tokio::test]
-async fn server_that_dies_within_a_call_is_unavailable() {
+async fn connection_lost_during_call_is_unavailable() {
     let mut server = Server::unix(Script::silent()).await;
     let client = Client::new(Config::unix(&server.socket).retries(Retries::NONE)).unwrap();
     let call = tokio::spawn(async move { client.show_store(v1::ShowStoreRequest::default()).await });
+
     server.script.called().await;
     server.cut();
     let error = call.await.unwrap().unwrap_err();
@@ -180,13 +191,14 @@ async fn server_that_dies_within_a_call_is_unavailable() {
 }
 
 #[tokio::test]
-async fn get_many_of_the_greatest_size_passes_with_each_outcome_in_its_place() {
+async fn largest_get_many_keeps_request_order() {
     let server = Server::unix(Script::default()).await;
-    let wanted = |place: usize| v1::Wanted {
-        binding: if place == 7 { "UNBOUND".into() } else { "LARGE".into() },
+    let wanted = |index: usize| v1::Wanted {
+        binding: if index == 7 { "UNBOUND".into() } else { "LARGE".into() },
         ..Default::default()
     };
     let request = v1::GetManyRequest { wanted: (0..wire::GET_MANY_MAX).map(wanted).collect(), ..Default::default() };
+
     let outcomes = client(&server.socket).get_many(request).await.unwrap();
     assert_eq!(outcomes.len(), wire::GET_MANY_MAX);
     assert_eq!(outcomes[7].as_ref().unwrap_err().kind, ErrorKind::NotBound);
@@ -194,7 +206,7 @@ async fn get_many_of_the_greatest_size_passes_with_each_outcome_in_its_place() {
 }
 
 #[tokio::test]
-async fn lookups_on_one_stream_come_back_by_tag_until_all_is_answered() {
+async fn stream_returns_one_reply_per_tag() {
     let server = Server::unix(Script::default()).await;
     let (requests, mut replies) = client(&server.socket).stream(16).await.unwrap();
     let sender = tokio::spawn(async move {
@@ -202,30 +214,33 @@ async fn lookups_on_one_stream_come_back_by_tag_until_all_is_answered() {
             requests.send(tag, get(if tag % 100 == 0 { "UNBOUND" } else { "A" })).await.unwrap();
         }
     });
+
     let mut tags = Vec::new();
     while let Some((tag, outcome)) = replies.next().await.unwrap() {
         assert_eq!(outcome.is_err(), tag % 100 == 0);
         tags.push(tag);
     }
     sender.await.unwrap();
+
     tags.sort_unstable();
     assert_eq!(tags, (0..1000).collect::<Vec<_>>());
 }
 
 #[tokio::test]
-async fn watch_reconnects_and_demands_the_position_it_has_seen() {
+async fn watch_reconnects_at_last_seen_position() {
     let server = Server::unix(Script::default()).await;
     let mut watch = client(&server.socket).watch(get("A"));
     for version in 1..=3 {
         // The server ends each watch after one value.
         assert_eq!(watch.next().await.unwrap().unwrap().version, version);
     }
+
     let demanded: Vec<_> = server.script.seen().iter().map(|seen| seen.min_revision).collect();
     assert_eq!(demanded, [None, Some(1), Some(2)]);
 }
 
 #[tokio::test]
-async fn watch_rejected_for_good_says_so_and_can_be_tried_again() {
+async fn watch_is_reusable_after_permanent_error() {
     let server = Server::unix(Script::failing([PublicError::new(ErrorKind::NotBound, "no").into()])).await;
     let mut watch = client(&server.socket).watch(get("A"));
     assert_eq!(watch.next().await.unwrap_err().kind(), ErrorKind::NotBound);
@@ -233,17 +248,17 @@ async fn watch_rejected_for_good_says_so_and_can_be_tried_again() {
 }
 
 #[tokio::test]
-async fn wait_live_asks_again_until_all_edges_are_live() {
+async fn wait_live_polls_until_all_edges_are_live() {
     let server = Server::unix(Script::default()).await;
     let reply = client(&server.socket).wait_live("1.7".parse().unwrap(), Duration::from_secs(30)).await.unwrap();
     assert_eq!((reply.edges_live, reply.edges_known), (2, 2));
     let reply = client(&server.socket).wait_live("1.7".parse().unwrap(), Duration::ZERO).await.unwrap();
     assert_eq!((reply.edges_live, reply.edges_known), (2, 2));
-    assert_eq!(server.script.seen().len(), 3, "the first answer said 1 of 2");
+    assert_eq!(server.script.seen().len(), 3, "the first response reported 1 of 2");
 }
 
 #[tokio::test]
-async fn tls_with_the_cluster_ca_works_with_and_without_a_certificate() {
+async fn tls_client_certificate_is_optional() {
     let authority = Authority::new();
     let server = Server::tls(&authority, Script::default()).await;
     for identity in [None, Some(authority.identity("spiffe://c/account/a/worker/web"))] {
@@ -256,13 +271,14 @@ async fn tls_with_the_cluster_ca_works_with_and_without_a_certificate() {
 }
 
 #[tokio::test]
-async fn tls_with_another_ca_or_another_name_never_sends_the_token() {
+async fn token_is_never_sent_to_unverified_server() {
     let authority = Authority::new();
     let server = Server::tls(&authority, Script::default()).await;
     let cases = [
         Tls { ca_pem: Authority::new().ca_pem(), ..Default::default() },
         Tls { ca_pem: authority.ca_pem(), server_name: Some("elsewhere.example".into()), ..Default::default() },
     ];
+
     for tls in cases {
         let client = Client::new(Config::tls([&server.address], tls).token(token()).retries(QUICK)).unwrap();
         let error = client.create_store(create("")).await.unwrap_err();
@@ -275,19 +291,19 @@ async fn tls_with_another_ca_or_another_name_never_sends_the_token() {
     assert!(server.script.seen().is_empty());
 }
 
-/// Makes calls until the client trusts the list of this version.
-async fn until_held(client: &Client, version: u32) {
+/// Sends calls until the client trusts this version of the CA bundle.
+async fn wait_for_bundle(client: &Client, version: u32) {
     let held = async {
         while client.trust_held() != version {
             client.create_store(create("")).await.unwrap();
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(30), held).await.expect("the list is taken over");
+    tokio::time::timeout(Duration::from_secs(30), held).await.expect("the bundle is adopted");
 }
 
 #[tokio::test]
-async fn client_follows_its_cluster_from_authority_to_authority_and_keeps_the_list() {
+async fn client_follows_ca_rotations_and_saves_bundle() {
     let [first, second, third] = [Authority::new(), Authority::new(), Authority::new()];
     let server = Server::tls(&first, Script::default()).await;
     let dir = tempfile::tempdir().unwrap();
@@ -303,14 +319,15 @@ async fn client_follows_its_cluster_from_authority_to_authority_and_keeps_the_li
     // Each round has three steps. The next authority issues certificates beside the old one, the server gets such a
     // certificate, and the old one is dropped.
     for (version, (before, next)) in [(1, (&first, &second)), (3, (&second, &third))] {
-        server.script.trusts(version, &[next, before]);
-        until_held(&client, version).await;
+        server.script.set_bundle(version, &[next, before]);
+        wait_for_bundle(&client, version).await;
         assert_eq!(crate::trust_version(&std::fs::read_to_string(&file).unwrap()), version);
-        server.shows(next);
-        server.script.trusts(version + 1, &[next]);
-        until_held(&client, version + 1).await;
+        server.use_certificate_from(next);
+        server.script.set_bundle(version + 1, &[next]);
+        wait_for_bundle(&client, version + 1).await;
     }
-    // A new client with the file starts with the newest list. One without the file starts with the first list, and
+
+    // A new client with the file starts with the newest bundle. Without the file it starts with the first bundle, and
     // fails.
     Client::new(config()).unwrap().create_store(create("")).await.unwrap();
     std::fs::remove_file(&file).unwrap();
@@ -319,7 +336,7 @@ async fn client_follows_its_cluster_from_authority_to_authority_and_keeps_the_li
 }
 
 #[tokio::test]
-async fn list_that_no_server_is_verified_by_is_not_taken_over_and_calls_go_on() {
+async fn ca_bundle_that_verifies_no_server_is_ignored() {
     let authority = Authority::new();
     let other = Authority::new();
     let server = Server::tls(&authority, Script::default()).await;
@@ -327,47 +344,49 @@ async fn list_that_no_server_is_verified_by_is_not_taken_over_and_calls_go_on() 
     let file = dir.path().join("ca.pem");
     let tls = Tls { ca_pem: authority.ca_pem(), ..Default::default() };
     let client = Client::new(Config::tls([&server.address], tls).retries(QUICK).trust_file(&file)).unwrap();
-    server.script.trusts(7, &[&other]);
-    let asked = || server.script.asked();
-    while asked() == 0 {
+
+    server.script.set_bundle(7, &[&other]);
+    let bundle_requests = || server.script.bundle_requests();
+    while bundle_requests() == 0 {
         client.create_store(create("")).await.unwrap();
     }
-    // The attempt is over when another one may begin.
     client.wait_for_update().await;
     client.create_store(create("")).await.unwrap();
     assert_eq!((client.trust_held(), file.exists()), (0, false));
-    // An unusable list and an older list change nothing either.
-    server.script.trusts(8, &[]);
+
+    // An invalid bundle and an older bundle are ignored too.
+    server.script.set_bundle(8, &[]);
     client.create_store(create("")).await.unwrap();
-    server.script.trusts(9, &[&other, &authority]);
-    until_held(&client, 9).await;
-    server.script.trusts(4, &[&other]);
+    server.script.set_bundle(9, &[&other, &authority]);
+    wait_for_bundle(&client, 9).await;
+    server.script.set_bundle(4, &[&other]);
     client.create_store(create("")).await.unwrap();
     assert_eq!(client.trust_held(), 9);
 }
 
 #[tokio::test]
-async fn client_that_makes_no_calls_asks_by_itself_when_it_was_told_to() {
+async fn idle_client_polls_for_ca_bundle() {
     let authority = Authority::new();
     let other = Authority::new();
     let server = Server::tls(&authority, Script::default()).await;
     let tls = Tls { ca_pem: authority.ca_pem(), ..Default::default() };
     let client = Client::new(Config::tls([&server.address], tls).trust_asked_every(Duration::ZERO)).unwrap();
-    server.script.trusts(1, &[&other, &authority]);
+
+    server.script.set_bundle(1, &[&other, &authority]);
     let held = async {
         while client.trust_held() != 1 {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(30), held).await.expect("the list is taken over");
+    tokio::time::timeout(Duration::from_secs(30), held).await.expect("the bundle is adopted");
     assert!(server.script.seen().is_empty(), "no call was made");
 }
 
 #[tokio::test]
-async fn list_that_somebody_put_into_the_file_is_taken_over_while_the_client_lives() {
+async fn running_client_reloads_ca_bundle_file() {
     let first = Authority::new();
     let second = Authority::new();
-    // This server behaves like an edge: it does not report any list.
+    // Like an edge, this server reports no bundle.
     let server = Server::tls(&first, Script::default()).await;
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("ca.pem");
@@ -377,9 +396,9 @@ async fn list_that_somebody_put_into_the_file_is_taken_over_while_the_client_liv
     client.create_store(create("")).await.unwrap();
 
     let put = |version: u32, list: &str| {
-        let beside = dir.path().join("new.pem");
-        std::fs::write(&beside, format!("cinnabar-trust-version: {version}\n{list}")).unwrap();
-        std::fs::rename(&beside, &file).unwrap();
+        let temporary = dir.path().join("new.pem");
+        std::fs::write(&temporary, format!("cinnabar-trust-version: {version}\n{list}")).unwrap();
+        std::fs::rename(&temporary, &file).unwrap();
     };
     let until = async |what: &str, done: &dyn Fn() -> bool| {
         let waited = async {
@@ -389,24 +408,27 @@ async fn list_that_somebody_put_into_the_file_is_taken_over_while_the_client_liv
         };
         tokio::time::timeout(Duration::from_secs(30), waited).await.expect(what);
     };
-    // An unusable file changes nothing, and the client still looks at the next one.
+
+    // An invalid file is ignored, and the client keeps polling.
     put(2, "-----BEGIN CERTIFICATE-----\nnonsense\n");
-    let asked = server.script.asked();
-    until("it is looked at", &|| server.script.asked() > asked + 1).await;
+    let bundle_requests = server.script.bundle_requests();
+    until("the file is polled", &|| server.script.bundle_requests() > bundle_requests + 1).await;
     assert_eq!(client.trust_held(), 0);
+
     put(3, &format!("{}{}", second.ca_pem(), first.ca_pem()));
-    until("the list is taken over", &|| client.trust_held() == 3).await;
-    server.shows(&second);
+    until("the bundle is adopted", &|| client.trust_held() == 3).await;
+    server.use_certificate_from(&second);
     client.create_store(create("")).await.unwrap();
 }
 
 #[tokio::test]
-async fn call_that_fails_at_one_server_is_repeated_at_the_next() {
+async fn call_fails_over_to_next_server() {
     let authority = Authority::new();
     let server = Server::tls(&authority, Script::default()).await;
     let dead = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
     let tls = Tls { ca_pem: authority.ca_pem(), ..Default::default() };
     let client = Client::new(Config::tls([dead, server.address.clone()], tls).retries(QUICK)).unwrap();
+
     for _ in 0..4 {
         client.create_store(create("")).await.unwrap();
         // A call that may be sent only once goes to the next server too, because nothing was sent to the dead one.
@@ -415,19 +437,20 @@ async fn call_that_fails_at_one_server_is_repeated_at_the_next() {
 }
 
 #[tokio::test]
-async fn stream_is_opened_at_the_next_server_when_one_is_not_there() {
+async fn stream_fails_over_to_next_server() {
     let authority = Authority::new();
     let server = Server::tls(&authority, Script::default()).await;
     let dead = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
     let tls = Tls { ca_pem: authority.ca_pem(), ..Default::default() };
     let client = Client::new(Config::tls([dead, server.address.clone()], tls)).unwrap();
+
     let watch = |channel, request| async move { v1::lookup_client::LookupClient::new(channel).watch(request).await };
     client.open_at_any("lookup.watch", get("KEY"), watch).await.unwrap();
     assert_eq!((client.server_in_use(), server.script.seen().len()), (1, 1));
 }
 
 #[tokio::test]
-async fn remote_edge_is_kept_after_one_closed_connection_and_left_after_two_by_every_kind_of_call() {
+async fn remote_edge_fails_over_after_second_closed_connection() {
     let authority = Authority::new();
     let closed =
         || PublicError::new(ErrorKind::Unavailable, "closed").with_reason(wire::reason::CONNECTION_FAILED).into();
@@ -439,12 +462,14 @@ async fn remote_edge_is_kept_after_one_closed_connection_and_left_after_two_by_e
             let config =
                 Config::edges(vec![first.address.clone(), second.address.clone()], move || Ok(ca.clone())).unwrap();
             let client = Client::new(config.retries(QUICK)).unwrap();
+
             let has_succeeded = match kind {
                 "get" => client.get(get("A")).await.is_ok(),
                 "watch" => client.watch(get("A")).next().await.is_ok(),
                 "stream" => client.stream(1).await.is_ok(),
                 _ => client.report_failure(get("A"), "it crashed").await.is_ok(),
             };
+
             assert_eq!((client.server_in_use(), first.script.seen().len()), (edge, 2), "{kind} after {closes}");
             assert!(has_succeeded || closes == 2, "{kind}");
         }
@@ -452,24 +477,27 @@ async fn remote_edge_is_kept_after_one_closed_connection_and_left_after_two_by_e
 }
 
 #[tokio::test]
-async fn server_that_is_silent_is_left_for_the_next_and_the_one_that_answered_is_asked_again() {
+async fn failover_from_hung_server_is_sticky() {
     let authority = Authority::new();
     let server = Server::tls(&authority, Script::default()).await;
-    // This listener accepts connections and says nothing, like a process that hangs.
+    // This listener accepts connections and never responds, like a hung process.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let tls = Tls { ca_pem: authority.ca_pem(), ..Default::default() };
     let addresses = [silent.local_addr().unwrap().to_string(), server.address.clone()];
     let client = Client::new(Config::tls(addresses, tls).retries(QUICK)).unwrap();
+
     client.create_store(create("")).await.unwrap();
     assert_eq!(client.server_in_use(), 1);
+
     client.create_store(create("")).await.unwrap();
     assert_eq!((client.server_in_use(), server.script.seen().len()), (1, 2));
 }
 
 #[tokio::test]
-async fn config_that_cannot_be_used_is_rejected_before_any_call() {
+async fn invalid_config_is_rejected_before_any_call() {
     let ca_pem = Authority::new().ca_pem();
     let tls = || Tls { ca_pem: ca_pem.clone(), ..Default::default() };
+
     for address in ["", "localhost", "a b:1", "user@host:7400", "host:99999", ":7400", "http://host:1/"] {
         let error = Client::new(Config::tls([address], tls())).unwrap_err();
         assert!(matches!(error, ConfigError::Address { .. }), "{address}: {error}");
@@ -478,6 +506,7 @@ async fn config_that_cannot_be_used_is_rejected_before_any_call() {
         assert!(Client::new(Config::tls([address], tls())).is_ok(), "{address}");
     }
     assert!(matches!(Client::new(Config::tls([""; 0], tls())), Err(ConfigError::NoAddress)));
+
     for pem in ["", "text", "-----BEGIN CERTIFICATE-----\n%%%\n-----END CERTIFICATE-----\n"] {
         let error = Client::new(Config::tls(["a:1"], Tls { ca_pem: pem.into(), ..Default::default() })).unwrap_err();
         assert!(
@@ -485,27 +514,30 @@ async fn config_that_cannot_be_used_is_rejected_before_any_call() {
             "{pem}: {error}"
         );
     }
+
     let identity = Identity { certificate_pem: ca_pem.clone(), key_pem: Zeroizing::new(CANARY.into()) };
     let error = Client::new(Config::tls(["a:1"], Tls { identity: Some(identity), ..tls() })).unwrap_err();
     assert!(!format!("{error} {error:?}").contains(CANARY));
+
     for bad in ["", " ", "two words", "line\nbreak", "é"] {
         assert!(matches!(Token::new(bad.to_owned()), Err(ConfigError::Token)), "{bad:?}");
     }
 }
 
 #[tokio::test]
-async fn nothing_printed_shows_a_token_or_a_key() {
+async fn debug_output_and_errors_hide_credentials() {
     let server = Server::unix(Script::failing([PublicError::new(ErrorKind::Denied, "no").into()])).await;
     let identity = Identity { certificate_pem: String::new(), key_pem: Zeroizing::new(CANARY.into()) };
     let config = Config::tls(["a:1"], Tls { identity: Some(identity), ..Default::default() }).token(token());
     let client = client(&server.socket);
     let error = client.create_store(create("")).await.unwrap_err();
+
     for text in [format!("{config:?}"), format!("{client:?}"), format!("{error:?} {error}"), format!("{:?}", token())] {
         assert!(!text.contains("canary"), "{text}");
     }
 }
 
-/// Makes one call with a client of three servers, and returns how many attempts each of them got.
+/// Sends one call with a client of three servers, and returns the number of attempts that each received.
 async fn count_attempts<T>(
     scripts: [Script; 3],
     call: impl AsyncFn(Client) -> Result<T, crate::ClientError>,
@@ -515,31 +547,35 @@ async fn count_attempts<T>(
     for script in &scripts {
         addresses.push(Server::tls(&authority, script.clone()).await.address);
     }
+
     let config = Config::tls(addresses, Tls { ca_pem: authority.ca_pem(), ..Default::default() });
     call(Client::new(config.timeout(Duration::from_secs(30))).unwrap()).await.unwrap();
     scripts.map(|script| script.seen().len())
 }
 
 #[tokio::test]
-async fn slow_call_is_not_cut_off_while_no_server_is_healthier() {
+async fn slow_call_stays_unless_another_server_is_healthier() {
     let slow = || [(); 3].map(|()| Script::slow(Duration::from_secs(5)));
     let upload = v1::CreateStoreRequest { name: "x".repeat(1 << 20), ..Default::default() };
+
     let (read, upload, busy, lookup) = tokio::join!(
         count_attempts(slow(), async |client| client.show_store(Default::default()).await),
         count_attempts(slow(), async |client| client.create_store(upload.clone()).await),
         count_attempts(slow().map(Script::without_quorum), async |client| client.create_store(create("")).await),
         count_attempts(slow(), async |client| client.get(get("A")).await),
     );
+
     assert_eq!([read, upload, busy], [[1, 0, 0]; 3]);
     assert_eq!(lookup, [1, 1, 0], "a lookup moves on, and gets more time there");
 }
 
 #[tokio::test]
-async fn response_that_blocks_its_connection_is_not_cut_off() {
+async fn blocked_connection_does_not_cause_failover() {
     use tokio::{
         io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
         net::{TcpListener, TcpStream},
     };
+
     let authority = Authority::new();
     let slow = Script::default();
     let other = Script::default();
@@ -550,6 +586,8 @@ async fn response_that_blocks_its_connection_is_not_cut_off() {
         format!("{host}:{}", proxy.local_addr().unwrap().port()),
         Server::tls(&authority, other.clone()).await.address,
     ];
+
+    // The proxy stalls the response on its first connection for five seconds.
     tokio::spawn(async move {
         for mut is_blocked in [true, false] {
             let (mut from_client, mut to_client) = proxy.accept().await.unwrap().0.into_split();
@@ -568,13 +606,14 @@ async fn response_that_blocks_its_connection_is_not_cut_off() {
             });
         }
     });
+
     let config = Config::tls(addresses, Tls { ca_pem: authority.ca_pem(), ..Default::default() });
     Client::new(config.timeout(Duration::from_secs(30))).unwrap().show_store(Default::default()).await.unwrap();
     assert!(other.seen().is_empty());
 }
 
 #[tokio::test]
-async fn call_leaves_a_frozen_or_partitioned_server_for_the_healthiest() {
+async fn frozen_or_partitioned_server_fails_over_to_healthiest() {
     let call = async |client: Client| client.timeout(Duration::from_secs(6)).create_store(create("")).await;
     let attempts = tokio::join!(
         count_attempts([Script::silent(), Script::silent(), Script::default()], call),

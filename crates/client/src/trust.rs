@@ -1,28 +1,26 @@
-//! A client trusts a list of certificate authorities, and updates the list when the cluster replaces its authority.
+//! Keeps the client's CA bundle current when the cluster rotates its CA.
 //!
-//! Each reply of a control node names the version of the current list ([`wire::TRUST_METADATA`]). If that is newer than
-//! the client's list, the client takes four steps:
+//! Each response from a control node carries the current bundle version ([`wire::TRUST_METADATA`]). If that is newer
+//! than the client's, the client takes four steps:
 //!
-//! 1. It asks for the new list over a connection that its own list verifies.
-//! 2. It opens new connections, which only the new list verifies, and asks again.
-//! 3. If both answers are the same, new calls use the new connections. Running calls and open streams end on the old
-//!    ones.
-//! 4. It keeps the new list in memory, and in the file that [`Config::trust_file`] names.
+//! 1. It fetches the new bundle over a connection verified by the old one.
+//! 2. It opens connections verified only by the new bundle, and fetches it again.
+//! 3. If both responses match, new calls use the new connections. Running calls and streams finish on the old ones.
+//! 4. It keeps the new bundle in memory and in the [`Config::trust_file`].
 //!
-//! Edges do not report the list, so a client of edges learns of a new one from that file. It looks there if the program
-//! has set [`Config::trust_asked_every`].
+//! Edges do not report the bundle, so their clients get a new one from that file, which they poll if
+//! [`Config::trust_asked_every`] is set.
 //!
 //! **Invariants**
-//! 1. The client takes a list from a server only if it is newer, and if both a server that the old list verifies and
-//!    one that the new list verifies return it. It trusts a newer list in the file as it trusts its configuration.
-//! 2. Only one attempt runs at a time. After a failed one, the next waits [`RETRY_AFTER`]. No call waits for an
-//!    attempt.
+//! 1. A bundle from a server is accepted only if it is newer, and is returned both by a server that the old bundle
+//!    verifies and by one that the new bundle verifies. A newer bundle in the file is trusted like configuration.
+//! 2. Only one update runs at a time. After a failure, the next waits [`RETRY_AFTER`]. No call waits for an update.
 //!
 //! **Limits**
-//! - The client never takes a list from an edge. The harm that a stolen edge can do ends with its certificate, but a
-//!   false list would stay for ever.
-//! - Someone who holds the key of a former authority can pass for a server, and return any list, until the client has
-//!   learned of the replacement.
+//! - A bundle is never accepted from an edge. A compromised edge is harmless once its certificate expires, but a
+//!   forged bundle would be permanent.
+//! - The holder of a former CA's key can impersonate a server and return any bundle, until the client has learned of
+//!   the rotation.
 
 use std::{
     fs, io,
@@ -43,17 +41,17 @@ use crate::{
     retry,
 };
 
-/// The line before the first certificate names the version of the list. PEM readers skip it (RFC 7468, section 2).
-/// Nodes write the same format.
-const VERSION: &str = "cinnabar-trust-version: ";
-/// The time to ask for a list, and again to try it.
+/// Prefixes the bundle's version, on the line before the first certificate. PEM parsers skip that line (RFC 7468,
+/// section 2). Nodes write the same format.
+const VERSION_PREFIX: &str = "cinnabar-trust-version: ";
+/// The timeout for fetching a bundle, and again for verifying it.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause after a failed attempt.
 const RETRY_AFTER: Duration = Duration::from_secs(2);
 
 /// Returns the version of a PEM CA bundle. It is 0 if the CA has never been rotated.
 pub fn trust_version(text: &str) -> u32 {
-    text.lines().find_map(|line| line.strip_prefix(VERSION)?.trim().parse().ok()).unwrap_or(0)
+    text.lines().find_map(|line| line.strip_prefix(VERSION_PREFIX)?.trim().parse().ok()).unwrap_or(0)
 }
 
 /// Encodes a reply's CA bundle as PEM, in the format that nodes use.
@@ -62,51 +60,53 @@ pub fn trust_pem(reply: &v1::ShowAuthorityReply) -> String {
     let blocks = reply
         .authorities
         .iter()
-        .map(|one| pem::encode_config(&pem::Pem::new("CERTIFICATE", &one.certificate[..]), lines));
-    std::iter::once(format!("{VERSION}{}\n", reply.version)).chain(blocks).collect()
+        .map(|authority| pem::encode_config(&pem::Pem::new("CERTIFICATE", &authority.certificate[..]), lines));
+    std::iter::once(format!("{VERSION_PREFIX}{}\n", reply.version)).chain(blocks).collect()
 }
 
-/// The list of authorities that a client trusts, and the connections that it verifies.
+/// The trusted CA bundle, and the connections verified by it.
 pub(crate) struct Trust {
-    /// The settings for all routes, with the current list.
+    /// The settings for all routes, including the current bundle.
     config: RwLock<Config>,
     routes: RwLock<Vec<Route>>,
-    /// The version of the current list.
+    /// The version of the current bundle.
     held: AtomicU32,
-    /// An update of the list is running.
-    busy: AtomicBool,
+    /// Whether an update is running.
+    is_updating: AtomicBool,
 }
 
 impl Trust {
-    /// Starts with the configured list, or with the one in the file if that is newer.
+    /// Starts with the configured bundle, or with the file's if that is newer.
     pub(crate) fn new(mut config: Config) -> Result<Self, ConfigError> {
         let mut held = 0;
         if let Target::Tls { tls, .. } = &mut config.target {
-            if let Some(saved) = read_list(config.trust_file.as_deref())?
+            if let Some(saved) = read_bundle(config.trust_file.as_deref())?
                 && trust_version(&saved) > trust_version(&tls.ca_pem)
             {
                 tls.ca_pem = saved;
             }
             held = trust_version(&tls.ca_pem);
         }
+
         let routes = connect::make_routes(&config)?;
         Ok(Self {
             routes: RwLock::new(routes),
             held: AtomicU32::new(held),
             config: RwLock::new(config),
-            busy: AtomicBool::new(false),
+            is_updating: AtomicBool::new(false),
         })
     }
 
-    pub(crate) fn routes<T>(&self, look: impl FnOnce(&[Route]) -> T) -> T {
-        look(&self.routes.read())
+    pub(crate) fn routes<T>(&self, inspect: impl FnOnce(&[Route]) -> T) -> T {
+        inspect(&self.routes.read())
     }
 
-    /// Drops the connections if `is_due` says so. No call takes a route in between.
+    /// Replaces the connections if `is_due` returns true. No call can pick a route between the check and the
+    /// replacement.
     pub(crate) fn reconnect_if(&self, is_due: impl FnOnce() -> bool) {
         let config = self.config();
         let mut routes = self.routes.write();
-        // This cannot fail, because the same settings have made the present routes.
+        // This cannot fail, because the current routes were created from the same settings.
         if is_due()
             && let Ok(new) = connect::make_routes(&config)
         {
@@ -118,31 +118,32 @@ impl Trust {
         self.config.read().clone()
     }
 
-    /// Switches to a new list. Calls use these routes from now on.
-    fn switch_list(&self, config: Config, routes: Vec<Route>, version: u32) {
+    /// Switches to a new bundle. Calls use these routes from now on.
+    fn switch_bundle(&self, config: Config, routes: Vec<Route>, version: u32) {
         *self.routes.write() = routes;
         *self.config.write() = config;
         self.held.store(version, Ordering::Release);
         tracing::info!(version, "the cluster CA was rotated; now using the new CA bundle");
     }
 
-    /// Switches to the list in the file if it is newer than the current one.
+    /// Switches to the file's bundle if it is newer than the current one.
     fn update_from_file(&self) -> Result<(), ConfigError> {
         let mut config = self.config();
         let Target::Tls { tls, .. } = &mut config.target else { return Ok(()) };
-        let Some(saved) = read_list(config.trust_file.as_deref())? else { return Ok(()) };
+        let Some(saved) = read_bundle(config.trust_file.as_deref())? else { return Ok(()) };
+
         let version = trust_version(&saved);
         if version > self.held.load(Ordering::Acquire) {
             tls.ca_pem = saved;
             let routes = connect::make_routes(&config)?;
-            self.switch_list(config, routes, version);
+            self.switch_bundle(config, routes, version);
         }
         Ok(())
     }
 }
 
-/// Reads the list in a file. Returns none if there is no such file yet.
-fn read_list(path: Option<&Path>) -> Result<Option<String>, ConfigError> {
+/// Returns `None` if the file does not exist yet.
+fn read_bundle(path: Option<&Path>) -> Result<Option<String>, ConfigError> {
     let Some(path) = path else { return Ok(None) };
     match fs::read_to_string(path) {
         Ok(text) => Ok(Some(text)),
@@ -151,7 +152,7 @@ fn read_list(path: Option<&Path>) -> Result<Option<String>, ConfigError> {
     }
 }
 
-/// Returns the version of the list that a reply names, or 0 if it names none.
+/// Returns the bundle version in a response's metadata, or 0 if there is none.
 pub(crate) fn read_version(metadata: &MetadataMap) -> u32 {
     metadata.get(TRUST_METADATA).and_then(|version| version.to_str().ok()?.parse().ok()).unwrap_or(0)
 }
@@ -165,17 +166,21 @@ impl Client {
         }
     }
 
-    /// Looks at the version that a reply names, and starts an update if it is newer than the current list.
+    /// Starts an update if the response reports a newer bundle version.
     pub(crate) fn note_trust<A>(&self, response: &Response<A>) {
         self.note_token_expiry(response.metadata());
-        let named = read_version(response.metadata());
-        if named == 0 {
+
+        let reported = read_version(response.metadata());
+        if reported == 0 {
             return;
         }
+
         let trust = self.trust();
         match &trust.config.read().trust_seen {
-            Some(seen) => drop(seen.fetch_max(named, Ordering::Relaxed)),
-            None if named > trust.held.load(Ordering::Acquire) && !trust.busy.swap(true, Ordering::AcqRel) => {
+            Some(seen) => drop(seen.fetch_max(reported, Ordering::Relaxed)),
+            None if reported > trust.held.load(Ordering::Acquire)
+                && !trust.is_updating.swap(true, Ordering::AcqRel) =>
+            {
                 drop(tokio::spawn(run_update(self.clone())))
             }
             None => {}
@@ -190,12 +195,12 @@ impl Client {
     /// Waits until no update is running.
     #[cfg(test)]
     pub(crate) async fn wait_for_update(&self) {
-        while self.trust().busy.load(Ordering::Acquire) {
+        while self.trust().is_updating.load(Ordering::Acquire) {
             tokio::task::yield_now().await;
         }
     }
 
-    /// Takes the cluster's list of authorities if it is newer.
+    /// Fetches the cluster's bundle, and switches to it if it is newer.
     async fn update_from_cluster(&self) -> Result<(), UpdateError> {
         let trust = self.trust();
         let offered = self
@@ -206,24 +211,28 @@ impl Client {
         if offered.version <= trust.held.load(Ordering::Acquire) {
             return Ok(());
         }
+
+        // Fetch the bundle again, this time trusting only the new one.
         let mut config = trust.config();
         let Target::Tls { tls, .. } = &mut config.target else { return Ok(()) };
         tls.ca_pem = trust_pem(&offered);
-        // The trial client must not start an update of its own.
-        let trial = Self::new(Config { trust_seen: Some(Default::default()), trust_file: None, ..config.clone() })
-            .map_err(UpdateError::Unusable)?;
-        let again = trial
+        // The test client must not start an update of its own.
+        let test_client =
+            Self::new(Config { trust_seen: Some(Default::default()), trust_file: None, ..config.clone() })
+                .map_err(UpdateError::Unusable)?;
+        let confirmed = test_client
             .timeout(REQUEST_TIMEOUT)
             .show_authority(v1::ShowAuthorityRequest {})
             .await
             .map_err(UpdateError::NotProven)?;
-        if again.version != offered.version || trust_pem(&again) != trust_pem(&offered) {
-            return Err(UpdateError::ListsDiffer);
+        if confirmed.version != offered.version || trust_pem(&confirmed) != trust_pem(&offered) {
+            return Err(UpdateError::BundlesDiffer);
         }
-        // Keep the connections that the trial has just used.
-        let routes = trial.trust().routes(<[Route]>::to_vec);
-        if let Some((path, Err(error))) =
-            config.trust_file.as_deref().map(|path| (path, write_list(path, &trust_pem(&offered))))
+
+        // Keep the connections that were just verified.
+        let routes = test_client.trust().routes(<[Route]>::to_vec);
+        if let Some(path) = config.trust_file.as_deref()
+            && let Err(error) = write_bundle(path, &trust_pem(&offered))
         {
             tracing::warn!(
                 path = %path.display(),
@@ -231,12 +240,11 @@ impl Client {
                 "cannot save the new CA bundle; this client will revert to the old one on restart"
             );
         }
-        trust.switch_list(config, routes, offered.version);
+        trust.switch_bundle(config, routes, offered.version);
         Ok(())
     }
 }
 
-/// The reason why a list was not taken.
 #[derive(Debug, thiserror::Error)]
 enum UpdateError {
     #[error("the cluster did not return the CA bundle")]
@@ -246,7 +254,7 @@ enum UpdateError {
     #[error("no server has a certificate from a CA in the new bundle")]
     NotProven(#[source] ClientError),
     #[error("two servers returned different CA bundles")]
-    ListsDiffer,
+    BundlesDiffer,
 }
 
 /// The future is boxed because it contains calls, and a call can start this function again.
@@ -256,31 +264,33 @@ fn run_update(client: Client) -> Pin<Box<dyn Future<Output = ()> + Send>> {
             tracing::warn!(error = types::with_causes(&error), "cannot verify the cluster's new CA yet; will retry");
             retry::wait(RETRY_AFTER).await;
         }
-        client.trust().busy.store(false, Ordering::Release);
+        client.trust().is_updating.store(false, Ordering::Release);
     })
 }
 
-/// Regularly looks for a newer list in the file and asks for one, until the client is dropped.
-pub(crate) async fn ask_every(every: Duration, client: impl Fn() -> Option<Client>) {
+/// Polls the file and the cluster for a newer bundle, until the client is dropped.
+pub(crate) async fn poll_for_updates(interval: Duration, client: impl Fn() -> Option<Client>) {
     loop {
-        retry::wait(every).await;
+        retry::wait(interval).await;
         let Some(client) = client() else { return };
+
         let trust = client.trust();
-        if !trust.busy.swap(true, Ordering::AcqRel) {
+        if !trust.is_updating.swap(true, Ordering::AcqRel) {
             if let Err(error) = trust.update_from_file() {
                 tracing::warn!(
                     error = types::with_causes(&error),
                     "cannot load the CA bundle file; keeping the current bundle"
                 );
             }
-            trust.busy.store(false, Ordering::Release);
+            trust.is_updating.store(false, Ordering::Release);
         }
-        // The reply names the version of the list, and `note_trust` does the rest.
+
+        // The response carries the bundle version, which `note_trust` acts on.
         let _ = client.timeout(REQUEST_TIMEOUT).show_authority(v1::ShowAuthorityRequest {}).await;
     }
 }
 
-/// Replaces the list in the file. Certificates are no secret, and programs of other users may read the same file.
-fn write_list(path: &Path, text: &str) -> io::Result<()> {
+/// Replaces the file. It is world-readable, because certificates are public and other users' programs may share it.
+fn write_bundle(path: &Path, text: &str) -> io::Result<()> {
     disk::replace_file(path, text.as_bytes(), Some(disk::FileAccess { mode: 0o644, owner: None, group: None }))
 }

@@ -1,9 +1,8 @@
 //! Parses files with lines NAME=VALUE, in one of three forms.
 //!
-//! **`.env` and `.dev.vars`.** A value is bare, or stands in single quotes, double quotes or backticks. A value in
-//! quotes may have several lines. In double quotes, `\n` and `\r` are line breaks. A comment begins with `#`. Programs
-//! that read such files disagree about the following cases. Such a line is rejected, and the error says how to write it
-//! so that all programs agree:
+//! **`.env` and `.dev.vars`.** A value is bare, or enclosed in single quotes, double quotes or backticks. A quoted
+//! value may span lines. In double quotes, `\n` and `\r` are line breaks. A comment begins with `#`. Parsers disagree
+//! about the following cases, so such a line is rejected with advice on how to write it unambiguously:
 //! - `#` in a bare value without a blank before it, or within a quote or bracket. Some programs read a comment, others
 //!   a part of the value.
 //! - `$NAME` and `${NAME}` outside single quotes and backticks. Some programs replace them, others keep them.
@@ -12,7 +11,7 @@
 //! **Exported files.** Shells and secret managers write each value as a word that a shell reads back, such as
 //! `A='it'\''s'` or `A="va\"l"`.
 //!
-//! **Files for `docker run --env-file`.** The value is the rest of the line as it stands, quotes included.
+//! **Files for `docker run --env-file`.** The value is the rest of the line verbatim, including quotes.
 
 use types::{CURLY_QUOTES, describe_invisible, is_visible};
 use zeroize::Zeroizing;
@@ -25,6 +24,7 @@ pub(super) fn parse(text: &str, form: FileForm) -> ParsedFile {
     let mut rest = Cursor { text: &text, line: 1 };
     let mut parsed = ParsedFile::default();
     let mut strays = StrayLines::default();
+
     loop {
         rest.skip_blanks();
         match rest.peek() {
@@ -32,7 +32,7 @@ pub(super) fn parse(text: &str, form: FileForm) -> ParsedFile {
             Some('\n') => rest.advance(1),
             Some('#') => rest.skip_line(),
             // A shell exports such a name without setting it.
-            Some(_) if form == FileForm::Export && without_export(rest.line_text()).is_some_and(is_name) => {
+            Some(_) if form == FileForm::Export && strip_export(rest.line_text()).is_some_and(is_name) => {
                 rest.skip_line()
             }
             Some(_) => match take_name(&mut rest, !strays.is_empty()) {
@@ -41,14 +41,15 @@ pub(super) fn parse(text: &str, form: FileForm) -> ParsedFile {
                     rest.skip_line();
                 }
                 Some(name) => {
-                    strays.report(&mut parsed.faults);
+                    strays.report(&mut parsed.errors);
                     read_entry(&mut rest, &name, form, &mut parsed);
                     rest.skip_line();
                 }
             },
         }
     }
-    strays.report(&mut parsed.faults);
+
+    strays.report(&mut parsed.errors);
     parsed
 }
 
@@ -66,8 +67,8 @@ impl<'a> Cursor<'a> {
 
     /// Skips this many bytes, and counts the lines in them.
     fn advance(&mut self, bytes: usize) {
-        let (over, rest) = self.text.split_at(bytes);
-        self.line += over.matches('\n').count();
+        let (skipped, rest) = self.text.split_at(bytes);
+        self.line += skipped.matches('\n').count();
         self.text = rest;
     }
 
@@ -91,7 +92,8 @@ impl<'a> Cursor<'a> {
     }
 }
 
-/// Lines in a row that are not NAME=VALUE. They are reported as one fault, because they are often parts of one value.
+/// Consecutive lines that are not NAME=VALUE. They are reported as one error, because they are often parts of one
+/// value.
 #[derive(Default)]
 struct StrayLines {
     first: usize,
@@ -118,16 +120,16 @@ impl StrayLines {
         self.count += 1;
     }
 
-    fn report(&mut self, faults: &mut Vec<Fault>) {
+    fn report(&mut self, errors: &mut Vec<Fault>) {
         let Self { first, count, hint } = std::mem::take(self);
         let more = if count > 1 { format!(" in this line and the {} after it", count - 1) } else { String::new() };
         if count > 0 {
-            faults.push(Fault::new(first, format!("expected NAME=VALUE{more}. {hint}")));
+            errors.push(Fault::new(first, format!("expected NAME=VALUE{more}. {hint}")));
         }
     }
 }
 
-/// Says what a line that is no NAME=VALUE may be, and what to do with it.
+/// Guesses what a line that is not NAME=VALUE is, and returns advice.
 fn explain_stray_line(line: &str, form: FileForm) -> String {
     let is_too_long =
         |(name, _): (&str, &str)| name.len() > types::SecretName::BYTES_MAX && name.get(..1).is_some_and(is_name);
@@ -154,14 +156,15 @@ fn explain_stray_line(line: &str, form: FileForm) -> String {
     hint.to_owned()
 }
 
-/// Takes the name and the `=` of a line. Returns none if the line is something else, which may be a part of a value. So
-/// a text that can hardly be a name is never shown as one. `after_stray` says that the line before was no NAME=VALUE.
+/// Consumes a line's name and `=`. Returns `None` if the text is unlikely to be a name: it may be part of a value, and
+/// must not appear in a message. `after_stray` is true if the previous line was not NAME=VALUE.
 fn take_name(rest: &mut Cursor<'_>, after_stray: bool) -> Option<String> {
     let line = rest.line_text();
     let (name, value) = line.split_once('=')?;
     let bytes = name.len() + 1;
     let name = name.trim_end();
-    let name = without_export(name).unwrap_or(name);
+    let name = strip_export(name).unwrap_or(name);
+
     let is_namelike =
         name.len() <= 64 && name.chars().all(|c| c.is_alphanumeric() || "_-.:/".contains(c)) && !name.contains("//");
     // Base64 has `/` and `+`, and ends with one or two `=`.
@@ -172,13 +175,14 @@ fn take_name(rest: &mut Cursor<'_>, after_stray: bool) -> Option<String> {
     {
         return None;
     }
+
     let name = name.to_owned();
     rest.advance(bytes);
     Some(name)
 }
 
-/// Returns what follows the word by which a shell exports a variable, if there is such a word.
-fn without_export(line: &str) -> Option<&str> {
+/// Strips a leading `export`, or its equivalent in another shell.
+fn strip_export(line: &str) -> Option<&str> {
     let after = |word| line.strip_prefix(word).and_then(|rest: &str| rest.strip_prefix([' ', '\t']));
     ["export", "declare -x", "set -gx"].into_iter().find_map(after).map(str::trim)
 }
@@ -196,14 +200,15 @@ fn ends_like_base64(line: &str) -> bool {
         && digits.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+/".contains(&byte))
 }
 
-/// Reads the value of a secret, and ends in the last line of it.
+/// Reads a secret's value, and leaves the cursor on its last line.
 fn read_entry(rest: &mut Cursor<'_>, name: &str, form: FileForm, parsed: &mut ParsedFile) {
     let line = rest.line;
     let bad_name = check_name(line, name, is_surely_name(name));
-    let is_good = bad_name.is_none();
-    parsed.faults.extend(bad_name);
-    // A line of a value may look like a name, so a message shows only what surely is one.
-    let shown = if is_good || is_surely_name(name) { name } else { "NAME" };
+    let is_valid = bad_name.is_none();
+    parsed.errors.extend(bad_name);
+
+    // A line of a value may look like a name, so messages show the name only if it certainly is one.
+    let shown = if is_valid || is_surely_name(name) { name } else { "NAME" };
     let value = match form {
         FileForm::Docker => read_to_line_end(rest),
         FileForm::Export => read_shell_word(rest),
@@ -216,8 +221,9 @@ fn read_entry(rest: &mut Cursor<'_>, name: &str, form: FileForm, parsed: &mut Pa
             }
         }
     };
+
     match value {
-        Ok(value) if is_good => parsed.entries.push(Entry {
+        Ok(value) if is_valid => parsed.entries.push(Entry {
             name: name.to_owned(),
             value: Zeroizing::new(value.into_bytes()),
             scopes: None,
@@ -225,7 +231,7 @@ fn read_entry(rest: &mut Cursor<'_>, name: &str, form: FileForm, parsed: &mut Pa
             line,
         }),
         Ok(_) => {}
-        Err(what) => parsed.faults.push(Fault::new(line, format!("{shown}: {what}"))),
+        Err(what) => parsed.errors.push(Fault::new(line, format!("{shown}: {what}"))),
     }
 }
 
@@ -233,24 +239,27 @@ fn read_entry(rest: &mut Cursor<'_>, name: &str, form: FileForm, parsed: &mut Pa
 fn read_bare(rest: &mut Cursor<'_>, name: &str, after_blank: bool) -> Result<String, String> {
     let text = rest.line_text();
     if text.starts_with("-----BEGIN ") && !text.contains("-----END ") {
-        // The following lines belong to it, and must not be taken for others.
+        // Skip the whole PEM block, so that its lines are not parsed as entries.
         let end = rest.text.find("-----END ").unwrap_or(rest.text.len());
         rest.advance(end);
         return Err("a value that spans several lines must be in quotes".to_owned());
     }
     rest.advance(text.len());
+
+    // A `#` unambiguously starts a comment only after a blank, and outside quotes and brackets.
     let end = text.find('#').unwrap_or(text.len());
     let value = &text[..end];
     if end < text.len() {
-        let is_apart = if value.is_empty() { after_blank } else { value.ends_with([' ', '\t']) };
-        let is_within = value.starts_with(['{', '[']) || value.matches('"').count() % 2 == 1;
-        if !is_apart || is_within {
+        let follows_blank = if value.is_empty() { after_blank } else { value.ends_with([' ', '\t']) };
+        let is_enclosed = value.starts_with(['{', '[']) || value.matches('"').count() % 2 == 1;
+        if !follows_blank || is_enclosed {
             return Err(format!(
                 "some parsers treat this `#` as a comment and others do not: {}",
                 advise_quoting(name, text)
             ));
         }
     }
+
     let value = value.trim_end_matches([' ', '\t']);
     if has_variable(value) {
         return Err(advise_on_variable(&advise_quoting(name, value)));
@@ -278,9 +287,10 @@ fn read_quoted(rest: &mut Cursor<'_>, name: &str, quote: char) -> Result<String,
             "the quote {quote} that opens here is never closed, so the lines after it were not checked"
         ));
     };
+
     let inner = &rest.text[..end];
     if inner.ends_with('\\') {
-        // Continue after the quote that most programs take for the end.
+        // Skip the line, because most parsers end the value at a later quote.
         let line_end = rest.text[end..].find('\n').map_or(rest.text.len(), |at| end + at);
         let line = &rest.text[..line_end];
         rest.advance(line_end);
@@ -290,12 +300,15 @@ fn read_quoted(rest: &mut Cursor<'_>, name: &str, quote: char) -> Result<String,
             format!("some parsers end the value at `\\{quote}` and others do not: put this value into a JSON file")
         });
     }
+
     rest.advance(end + 1);
-    let behind = rest.line_text().trim_end();
+    let trailing = rest.line_text().trim_end();
     rest.skip_blanks();
     if !matches!(rest.peek(), None | Some('\n' | '#')) {
         // JSON in double quotes looks like this. `'it'\''s'` does too, but only a shell writes that.
-        if let Some(more) = behind.strip_suffix(quote).filter(|more| !more.starts_with(['\\', quote])) {
+        if let Some(more) = trailing.strip_suffix(quote)
+            && !more.starts_with(['\\', quote])
+        {
             return Err(format!(
                 "the value contains the same quote {quote} that surrounds it: {}",
                 advise_quoting(name, &format!("{inner}{quote}{more}"))
@@ -306,12 +319,15 @@ fn read_quoted(rest: &mut Cursor<'_>, name: &str, quote: char) -> Result<String,
              add --as export"
         ));
     }
+
     if let Some(character) = inner.chars().find(|c| is_control(*c)) {
         return Err(format!(
             "the value contains the invisible control character {}: delete it",
             character.escape_unicode()
         ));
     }
+
+    // Only double quotes have variables and escapes.
     if quote != '"' {
         return Ok(inner.to_owned());
     }
@@ -325,7 +341,7 @@ fn read_quoted(rest: &mut Cursor<'_>, name: &str, quote: char) -> Result<String,
     unescape_line_breaks(inner).ok_or_else(|| advise_on_escapes(name, inner))
 }
 
-/// Says how to write a value so that all programs agree.
+/// Returns advice on how to quote a value unambiguously.
 fn advise_quoting(name: &str, value: &str) -> String {
     match ['\'', '`'].into_iter().find(|quote| !value.contains(*quote) && !value.ends_with('\\')) {
         Some(quote) => format!("write {name}={quote}…{quote}"),
@@ -333,7 +349,7 @@ fn advise_quoting(name: &str, value: &str) -> String {
     }
 }
 
-/// Says what to do about `$`. `quoting` says how to keep it.
+/// Returns advice about `$`. `quoting` explains how to keep it literal.
 fn advise_on_variable(quoting: &str) -> String {
     format!(
         "some parsers expand `$` as a variable. For a literal `$`, {quoting}. Otherwise replace the variable with \
@@ -341,7 +357,7 @@ fn advise_on_variable(quoting: &str) -> String {
     )
 }
 
-/// Says what to do about `\` in double quotes. `inner` is the text between them.
+/// Returns advice about `\` in double quotes. `inner` is the text between them.
 fn advise_on_escapes(name: &str, inner: &str) -> String {
     let quoting = advise_quoting(name, &inner.replace('\\', ""));
     let quoting = if quoting.contains('…') {
@@ -365,13 +381,13 @@ fn is_control(c: char) -> bool {
     c.is_control() && !matches!(c, '\t' | '\n')
 }
 
-/// Describes the first character that nobody sees, if there is one.
+/// Describes the first invisible character, if any.
 fn find_invisible(text: &str) -> Option<String> {
     let (at, character) = text.chars().enumerate().find(|(_, c)| !is_visible(*c) && *c != '\t')?;
     Some(describe_invisible(at, character))
 }
 
-/// Replaces `\n` and `\r` by the characters that they stand for. Returns none if `\` stands before another one.
+/// Decodes `\n` and `\r`. Returns `None` for any other escape.
 fn unescape_line_breaks(text: &str) -> Option<String> {
     let mut value = String::with_capacity(text.len());
     let mut characters = text.chars();
@@ -388,7 +404,7 @@ fn unescape_line_breaks(text: &str) -> Option<String> {
     Some(value)
 }
 
-/// Reads the rest of the line as it stands, as Docker does.
+/// Reads the rest of the line verbatim, as Docker does.
 fn read_to_line_end(rest: &mut Cursor<'_>) -> Result<String, String> {
     let text = rest.line_text();
     rest.advance(text.len());
@@ -406,13 +422,17 @@ fn read_shell_word(rest: &mut Cursor<'_>) -> Result<String, String> {
     let mut value = Zeroizing::new(Vec::new());
     let mut quote = None;
     let mut was_quoted = false;
+
     while let Some(character) = rest.peek() {
         if quote.is_none() && matches!(character, ' ' | '\t' | '\n') {
             break;
         }
         rest.advance(character.len_utf8());
         match (quote, character) {
-            (Some(open), _) if character == open => (quote, was_quoted) = (None, true),
+            (Some(open), _) if character == open => {
+                quote = None;
+                was_quoted = true;
+            }
             (Some('\''), _) => push(&mut value, character),
             (None, '\'' | '"') => quote = Some(character),
             // `$'…'` of bash.
@@ -427,7 +447,7 @@ fn read_shell_word(rest: &mut Cursor<'_>) -> Result<String, String> {
                     (Some(_), Some('r')) => '\r',
                     (Some(_), Some(next @ ('"' | '\\' | '$' | '`' | '!'))) => next,
                     (None, Some(next)) if next != '\n' => next,
-                    _ => return Err(UNCERTAIN.to_owned()),
+                    _ => return Err(AMBIGUOUS_ESCAPE.to_owned()),
                 },
             ),
             (_, '$') if has_variable(&format!("${}", rest.peek().unwrap_or(' '))) => {
@@ -445,6 +465,7 @@ fn read_shell_word(rest: &mut Cursor<'_>) -> Result<String, String> {
             _ => push(&mut value, character),
         }
     }
+
     if quote.is_some() {
         return Err("a quote is never closed, so the lines after it were not checked".to_owned());
     }
@@ -452,6 +473,7 @@ fn read_shell_word(rest: &mut Cursor<'_>) -> Result<String, String> {
     if !matches!(rest.peek(), None | Some('\n' | '#')) {
         return Err("unexpected text after the value: use single quotes if the value contains spaces".to_owned());
     }
+
     let value = std::str::from_utf8(&value)
         .map_err(|_| "the value is not text: store it separately with `cinnabar secret create --file`")?;
     match value.chars().find(|c| is_control(*c) && *c != '\r') {
@@ -462,7 +484,7 @@ fn read_shell_word(rest: &mut Cursor<'_>) -> Result<String, String> {
     }
 }
 
-const UNCERTAIN: &str = "the `\\` in it is ambiguous: put this value into a JSON file";
+const AMBIGUOUS_ESCAPE: &str = "the `\\` in it is ambiguous: put this value into a JSON file";
 
 fn push(value: &mut Vec<u8>, character: char) {
     value.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
@@ -482,10 +504,13 @@ fn read_dollar_quoted(rest: &mut Cursor<'_>, value: &mut Vec<u8>) -> Result<(), 
                 Some(next @ ('\'' | '"' | '\\' | '?')) => next,
                 Some(first @ '0'..='3') => {
                     let digits: String = [Some(first), rest.take(), rest.take()].into_iter().flatten().collect();
-                    value.push(u8::from_str_radix(&digits, 8).ok().filter(|_| digits.len() == 3).ok_or(UNCERTAIN)?);
+                    match u8::from_str_radix(&digits, 8) {
+                        Ok(byte) if digits.len() == 3 => value.push(byte),
+                        _ => return Err(AMBIGUOUS_ESCAPE.to_owned()),
+                    }
                     continue;
                 }
-                _ => return Err(UNCERTAIN.to_owned()),
+                _ => return Err(AMBIGUOUS_ESCAPE.to_owned()),
             },
             Some(character) => character,
             None => return Err("a quote is never closed, so the lines after it were not checked".to_owned()),
@@ -500,7 +525,7 @@ mod tests {
 
     fn read(text: &str, form: FileForm) -> Vec<(String, String)> {
         let parsed = parse(text, form);
-        assert!(parsed.faults.is_empty(), "{text}: {:?}", parsed.faults);
+        assert!(parsed.errors.is_empty(), "{text}: {:?}", parsed.errors);
         parsed.entries.into_iter().map(|entry| (entry.name, String::from_utf8(entry.value.to_vec()).unwrap())).collect()
     }
 
@@ -509,7 +534,7 @@ mod tests {
     }
 
     #[test]
-    fn env_lines_are_read_as_all_readers_do() {
+    fn unambiguous_env_lines_are_parsed() {
         for (text, wanted) in [
             ("A=1", &[("A", "1")][..]),
             ("A=1\r\nB=2\r\n", &[("A", "1"), ("B", "2")]),
@@ -543,7 +568,7 @@ mod tests {
     }
 
     #[test]
-    fn env_lines_on_which_readers_differ_are_rejected_with_their_line_and_a_form_that_does() {
+    fn ambiguous_env_lines_are_rejected_with_advice() {
         for (text, line, advice) in [
             ("A=1\nB=pa#ss", 2, "B='…'"),
             ("A=1\r\nB=pa#ss", 2, "B='…'"),
@@ -584,16 +609,16 @@ mod tests {
             ("=1", 1, "expected"),
             ("export A", 1, "expected"),
         ] {
-            let faults = parse(text, FileForm::Env).faults;
-            assert_eq!(faults.len(), 1, "{text:?}: {faults:?}");
-            assert!(faults[0].line == line && faults[0].what.contains(advice), "{text:?}: {faults:?}");
-            let words = faults[0].what.split([' ', ':']).collect::<Vec<_>>();
-            assert!(!["open", "WORD", "pa", "ss", "tok", "abc"].iter().any(|part| words.contains(part)), "{faults:?}");
+            let errors = parse(text, FileForm::Env).errors;
+            assert_eq!(errors.len(), 1, "{text:?}: {errors:?}");
+            assert!(errors[0].line == line && errors[0].what.contains(advice), "{text:?}: {errors:?}");
+            let words = errors[0].what.split([' ', ':']).collect::<Vec<_>>();
+            assert!(!["open", "WORD", "pa", "ss", "tok", "abc"].iter().any(|part| words.contains(part)), "{errors:?}");
         }
     }
 
     #[test]
-    fn exported_lines_are_read_as_their_writer_meant_them() {
+    fn exported_values_follow_shell_quoting() {
         for (text, value) in [
             ("E=\"va\\\"l\"", "va\"l"),
             ("export E='it'\\''s'", "it's"),
@@ -613,6 +638,7 @@ mod tests {
                 "{text}"
             );
         }
+
         for text in [
             "E=\"a\\db\"",
             "E=\"$HOME\"",
@@ -625,17 +651,17 @@ mod tests {
             "E=\"{\"a\":1}\"",
             "E=$'\\377'",
         ] {
-            assert_eq!(parse(text, FileForm::Export).faults.len(), 1, "{text}");
+            assert_eq!(parse(text, FileForm::Export).errors.len(), 1, "{text}");
         }
     }
 
     #[test]
-    fn lines_for_docker_are_taken_as_they_stand() {
+    fn docker_values_are_verbatim() {
         let text = "# c\nA=\"12345\"\nB=pa#ss # $HOME '\nC=$2b$12$abc\n";
         assert_eq!(
             read(text, FileForm::Docker),
             pairs(&[("A", "\"12345\""), ("B", "pa#ss # $HOME '"), ("C", "$2b$12$abc")])
         );
-        assert!(parse("FROM_OUTSIDE", FileForm::Docker).faults[0].what.contains("from its environment"));
+        assert!(parse("FROM_OUTSIDE", FileForm::Docker).errors[0].what.contains("from its environment"));
     }
 }

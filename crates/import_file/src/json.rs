@@ -1,8 +1,8 @@
 //! Parses secrets from JSON. The file is an object of names and values, an object of names and objects, or an array of
 //! objects as the REST API takes it to create secrets.
 //!
-//! The text is first read into a tree that knows the line of each part and keeps names that stand there twice. So all
-//! faults are found in one run, and each has its line.
+//! The text is first parsed into a tree that records line numbers and keeps duplicate keys, so that one run reports
+//! every error with its line.
 
 use std::{cell::Cell, fmt, io};
 
@@ -14,19 +14,20 @@ use crate::{Entry, Fault, ParsedFile, check_name};
 
 const SHAPE: &str =
     "expected {\"NAME\": \"VALUE\", …}, {\"NAME\": {\"value\": …}, …} or [{\"name\": …, \"value\": …}, …]";
-/// These keys may describe a secret.
-const KNOWN: [&str; 4] = ["name", "value", "scopes", "comment"];
-/// An error names at most this many of a secret's other keys.
+/// The fields of a secret.
+const KNOWN_FIELDS: [&str; 4] = ["name", "value", "scopes", "comment"];
+/// An error lists at most this many unknown fields.
 const UNKNOWN_SHOWN: usize = 3;
 
 pub(super) fn parse(text: &str) -> ParsedFile {
     let mut parsed = ParsedFile::default();
     let line = Cell::new(1);
     let mut json = serde_json::Deserializer::from_reader(LineCounter { rest: text.as_bytes(), line: &line });
+
     match TreeReader(&line).deserialize(&mut json).and_then(|tree| json.end().map(|()| tree)) {
         Ok(Part { line, node: Node::Object(members) }) => {
             if let Some(advice) = recognise_other_file(&members) {
-                parsed.faults.push(Fault::new(line, advice));
+                parsed.errors.push(Fault::new(line, advice));
                 return parsed;
             }
             for (name, part) in members {
@@ -43,20 +44,20 @@ pub(super) fn parse(text: &str) -> ParsedFile {
                 match part.node {
                     Node::Object(members) => read_secret(part.line, None, members, &mut parsed),
                     other => {
-                        parsed.faults.push(Fault::new(part.line, format!("{SHAPE}, but this is {}", other.kind())))
+                        parsed.errors.push(Fault::new(part.line, format!("{SHAPE}, but this is {}", other.kind())))
                     }
                 }
             }
         }
         Ok(Part { line, node }) => {
-            parsed.faults.push(Fault::new(line, format!("{SHAPE}, but this is {}", node.kind())))
+            parsed.errors.push(Fault::new(line, format!("{SHAPE}, but this is {}", node.kind())))
         }
-        Err(error) => parsed.faults.push(explain_syntax_error(text, &error)),
+        Err(error) => parsed.errors.push(explain_syntax_error(text, &error)),
     }
     parsed
 }
 
-/// Recognises files of other programs, which are no lists of secrets, and says what to do with them.
+/// Recognises other programs' files that are not lists of secrets, and returns advice.
 fn recognise_other_file(members: &[(String, Part)]) -> Option<&'static str> {
     let has = |name: &str| members.iter().any(|(member, _)| member == name);
     let holds = |(_, part): &(String, Part), name: &str| {
@@ -65,12 +66,14 @@ fn recognise_other_file(members: &[(String, Part)]) -> Option<&'static str> {
             Node::Object(inner) if inner.iter().any(|(member, _)| member == name)
         )
     };
+
     if has("lease_id") && has("data") {
         return Some(
             "this is a full response from another secret manager: pass only the part with the secrets, for \
              example with `jq .data.data`",
         );
     }
+
     let is_login = has("auths") || members.len() == 1 && members.iter().any(|member| holds(member, "client_id"));
     is_login.then_some(
         "this file is one credential, so store it as a single secret: `cinnabar secret create STORE/NAME --file FILE`",
@@ -83,12 +86,13 @@ fn read_secret(line: usize, key: Option<String>, members: Vec<(String, Part)>, p
     let mut value = None;
     let mut scopes = None;
     let mut comment = None;
-    let mut faults = Vec::new();
+    let mut errors = Vec::new();
     let mut unknown = Vec::new();
+
     for (member, part) in members {
         match (member.as_str(), part.node) {
             ("name", _) if key.is_some() => {
-                faults.push("the key is already the secret's name, so delete `name`".to_owned())
+                errors.push("the key is already the secret's name, so delete `name`".to_owned())
             }
             ("name", Node::Text(text)) => name = Some(text.to_string()),
             ("value", Node::Text(text)) => value = Some(text),
@@ -96,33 +100,35 @@ fn read_secret(line: usize, key: Option<String>, members: Vec<(String, Part)>, p
             ("comment" | "scopes", Node::Null) => {}
             ("scopes", Node::Array(parts)) => match parts.into_iter().map(|part| part.node.text()).collect() {
                 Some(texts) => scopes = Some(texts),
-                None => faults.push("`scopes` must be a list of strings".to_owned()),
+                None => errors.push("`scopes` must be a list of strings".to_owned()),
             },
             ("scopes", other) => {
-                faults.push(format!("`scopes` is {}, but must be a list such as [\"workers\"]", other.kind()))
+                errors.push(format!("`scopes` is {}, but must be a list such as [\"workers\"]", other.kind()))
             }
             ("value", other @ (Node::Number | Node::Bool)) => {
-                faults.push(format!("the value is {}: put it in quotes", other.kind()))
+                errors.push(format!("the value is {}: put it in quotes", other.kind()))
             }
-            (known, other) if KNOWN.contains(&known) => {
-                faults.push(format!("its {known} is {}, but must be a string", other.kind()))
+            (known, other) if KNOWN_FIELDS.contains(&known) => {
+                errors.push(format!("its {known} is {}, but must be a string", other.kind()))
             }
             _ => unknown.push(format!("`{}`", escape_invisible(&member))),
         }
     }
+
     let has_unknown = !unknown.is_empty();
     if has_unknown {
-        faults.push(format!(
+        errors.push(format!(
             "unknown fields: {}. The known fields are `name`, `value`, `scopes` and `comment`",
             join_first(&unknown, UNKNOWN_SHOWN)
         ));
     }
+
     let shown = name.as_deref().map_or("this secret".into(), escape_invisible);
     match (&name, value) {
-        (None, _) if faults.is_empty() || has_unknown => faults.insert(0, "`name` is missing".to_owned()),
-        (_, None) if faults.is_empty() || has_unknown => faults.insert(0, "`value` is missing".to_owned()),
-        (Some(name), Some(value)) if faults.is_empty() => match check_name(line, name, true) {
-            Some(fault) => parsed.faults.push(fault),
+        (None, _) if errors.is_empty() || has_unknown => errors.insert(0, "`name` is missing".to_owned()),
+        (_, None) if errors.is_empty() || has_unknown => errors.insert(0, "`value` is missing".to_owned()),
+        (Some(name), Some(value)) if errors.is_empty() => match check_name(line, name, true) {
+            Some(error) => parsed.errors.push(error),
             None => {
                 let value = Zeroizing::new(value.as_bytes().to_vec());
                 parsed.entries.push(Entry { name: name.clone(), value, scopes, comment, line });
@@ -130,8 +136,9 @@ fn read_secret(line: usize, key: Option<String>, members: Vec<(String, Part)>, p
         },
         _ => {}
     }
-    if !faults.is_empty() {
-        parsed.faults.push(Fault::new(line, format!("{shown}: {}", faults.join("; "))));
+
+    if !errors.is_empty() {
+        parsed.errors.push(Fault::new(line, format!("{shown}: {}", errors.join("; "))));
     }
 }
 
@@ -141,6 +148,7 @@ fn explain_syntax_error(text: &str, error: &serde_json::Error) -> Fault {
     // The library counts a line break as column 0 of the next line.
     let at = (start + error.column()).saturating_sub(1).min(text.len());
     let (before, rest) = text.as_bytes().split_at(at);
+
     let why = match rest.first() {
         _ if error.is_eof() => "unexpected end of file: a quote, brace or bracket is not closed",
         Some(b'}' | b']') if before.trim_ascii_end().ends_with(b",") => "delete the comma before it",
@@ -150,6 +158,7 @@ fn explain_syntax_error(text: &str, error: &serde_json::Error) -> Fault {
         Some(b'"') => "a comma may be missing before it",
         _ => "unexpected character",
     };
+
     let (line, column) = if error.column() == 0 {
         (error.line() - 1, "the end".to_owned())
     } else {
@@ -158,7 +167,7 @@ fn explain_syntax_error(text: &str, error: &serde_json::Error) -> Fault {
     Fault::new(line, format!("invalid JSON at {column}: {why}"))
 }
 
-/// Gives the text to the parser, and counts the lines. The parser takes one byte at a time.
+/// Counts lines while feeding the parser, which reads one byte at a time.
 struct LineCounter<'a> {
     rest: &'a [u8],
     line: &'a Cell<usize>,
@@ -172,8 +181,7 @@ impl io::Read for LineCounter<'_> {
     }
 }
 
-/// A part of the file, and the line where it begins. A text ends in that line too, because JSON has no line breaks in
-/// texts.
+/// A JSON value and its first line. A string also ends on that line, because it cannot contain a raw line break.
 struct Part {
     line: usize,
     node: Node,
@@ -185,7 +193,7 @@ enum Node {
     Number,
     Text(Zeroizing<String>),
     Array(Vec<Part>),
-    /// The members in the order of the file. A name may stand there twice.
+    /// The members in file order, including duplicates.
     Object(Vec<(String, Part)>),
 }
 
@@ -206,7 +214,7 @@ impl Node {
     }
 }
 
-/// Reads one part of the file. It knows the line that the parser has reached.
+/// Deserializes one [`Part`]. The cell holds the parser's current line.
 #[derive(Clone, Copy)]
 struct TreeReader<'a>(&'a Cell<usize>);
 
@@ -280,7 +288,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn json_is_read_in_its_three_shapes() {
+    fn all_three_json_shapes_are_parsed() {
         let workers = vec!["workers".to_owned()];
         let both = vec!["workers".to_owned(), "ai_gateway".to_owned()];
         for (text, wanted) in [
@@ -294,8 +302,9 @@ mod tests {
                 vec![("A", "1", Some(&both), None), ("B", "2", None, Some(""))],
             ),
         ] {
-            let ParsedFile { entries, faults } = parse(text);
-            assert!(faults.is_empty(), "{text}: {faults:?}");
+            let ParsedFile { entries, errors } = parse(text);
+            assert!(errors.is_empty(), "{text}: {errors:?}");
+
             let shown: Vec<_> = entries
                 .iter()
                 .map(|entry| {
@@ -312,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn json_of_another_shape_is_rejected_with_line_name_and_cause_but_without_values() {
+    fn json_errors_give_line_and_cause_without_values() {
         for (text, line, words) in [
             (r#"{"A": 5273}"#, 1, "A: the value is a number: put it in quotes"),
             ("{\n\"A\": null}", 2, "A: its value is null"),
@@ -340,23 +349,23 @@ mod tests {
             (r#"{"A": "s3cret" "B": "s3cret"}"#, 1, "comma may be missing"),
             (r#"{"A": "s3cret"} s3cret"#, 1, "invalid JSON"),
         ] {
-            let ParsedFile { faults, .. } = parse(text);
-            assert_eq!(faults.len(), 1, "{text}: {faults:?}");
-            let Fault { line: at, what } = &faults[0];
+            let ParsedFile { errors, .. } = parse(text);
+            assert_eq!(errors.len(), 1, "{text}: {errors:?}");
+            let Fault { line: at, what } = &errors[0];
             assert!(
                 *at == line && what.contains(words) && !what.contains("s3") && !what.contains("5273"),
-                "{text}: {faults:?}"
+                "{text}: {errors:?}"
             );
         }
     }
 
     #[test]
-    fn json_with_several_faults_names_each() {
-        let ParsedFile { entries, faults } = parse(
+    fn every_json_error_is_reported() {
+        let ParsedFile { entries, errors } = parse(
             "[{\"name\": \"A\", \"value\": 1},\n{\"name\": \"B\", \"value\": \"b\"},\n\n{\"name\": \"c.d\", \
              \"value\": \"e\"}]",
         );
-        assert_eq!(faults.iter().map(|fault| fault.line).collect::<Vec<_>>(), [1, 4]);
+        assert_eq!(errors.iter().map(|error| error.line).collect::<Vec<_>>(), [1, 4]);
         assert_eq!(entries.len(), 1);
     }
 }

@@ -42,7 +42,7 @@ pub struct Entry {
     pub line: usize,
 }
 
-/// A fault in a file, and its line, which is 0 if the fault concerns the whole file.
+/// An error in a file. `line` is 0 if it concerns the whole file.
 #[derive(Debug)]
 pub struct Fault {
     pub line: usize,
@@ -55,49 +55,50 @@ impl Fault {
     }
 }
 
-/// The secrets that a parser could read, and all that it could not.
 #[derive(Default)]
 struct ParsedFile {
     entries: Vec<Entry>,
-    faults: Vec<Fault>,
+    errors: Vec<Fault>,
 }
 
-/// Says how to read a file of secrets.
 #[derive(Clone, Copy, Default)]
 pub struct ReadOptions {
-    /// Without a form, the beginning of the file tells `.env` from JSON.
+    /// If `None`, the form (`.env` or JSON) is detected from the start of the file.
     pub form: Option<FileForm>,
     /// Leave out names without a value.
     pub skip_empty: bool,
 }
 
-/// Returns the secrets of a file, or all its faults in the order of their lines.
-pub fn parse(bytes: &[u8], reading: ReadOptions) -> Result<Vec<Entry>, Vec<Fault>> {
+/// Returns the secrets of a file, or all its errors in line order.
+pub fn parse(bytes: &[u8], options: ReadOptions) -> Result<Vec<Entry>, Vec<Fault>> {
     let text = types::decode_text(bytes).map(Zeroizing::new).map_err(|error| {
         vec![Fault::new(
             error.line,
             format!("{error}. Store a binary value separately with `cinnabar secret create --file`"),
         )]
     })?;
-    let ParsedFile { mut entries, mut faults } = match reading.form {
+
+    let ParsedFile { mut entries, mut errors } = match options.form {
         None if begins_like_json(&text) => json::parse(&text),
         None => env::parse(&text, FileForm::Env),
         Some(FileForm::Json) => json::parse(&text),
         Some(form) => env::parse(&text, form),
     };
-    if reading.skip_empty {
+    if options.skip_empty {
         entries.retain(|entry| !entry.value.is_empty());
     }
-    check_entries(&entries, &mut faults);
-    if entries.is_empty() && faults.is_empty() {
-        faults.push(Fault::new(0, "it contains no secrets"));
+
+    check_entries(&entries, &mut errors);
+    if entries.is_empty() && errors.is_empty() {
+        errors.push(Fault::new(0, "it contains no secrets"));
     }
-    faults.sort_by_key(|fault| fault.line);
-    if faults.is_empty() { Ok(entries) } else { Err(faults) }
+
+    errors.sort_by_key(|error| error.line);
+    if errors.is_empty() { Ok(entries) } else { Err(errors) }
 }
 
-/// Tells JSON from lines. A file with comments before its first brace is still meant as JSON. `[default]` alone in the
-/// first line is not: INI and TOML files have such sections.
+/// Whether the file is meant as JSON, even if comments precede its first brace. A first line such as `[default]` is an
+/// INI or TOML section instead.
 fn begins_like_json(text: &str) -> bool {
     let text = text.trim_start();
     let line = text.lines().next().unwrap_or_default().trim_end();
@@ -111,38 +112,39 @@ fn begins_like_json(text: &str) -> bool {
 }
 
 /// Checks what the cluster would reject, so that a dry run finds it too.
-fn check_entries(entries: &[Entry], faults: &mut Vec<Fault>) {
+fn check_entries(entries: &[Entry], errors: &mut Vec<Fault>) {
     let mut seen = BTreeMap::new();
-    let mut without = Vec::new();
+    let mut empty = Vec::new();
     for Entry { name, value, line, scopes, comment } in entries {
-        let mut fault = |what| faults.push(Fault::new(*line, what));
+        let mut report = |what| errors.push(Fault::new(*line, what));
         if value.is_empty() {
-            without.push((*line, name.as_str()));
+            empty.push((*line, name.as_str()));
         }
         if value.len() > types::VALUE_BYTES_MAX {
-            fault(format!("the value of {name} is longer than {} bytes", types::VALUE_BYTES_MAX));
+            report(format!("the value of {name} is longer than {} bytes", types::VALUE_BYTES_MAX));
         }
         if let Some(error) = scopes.as_deref().and_then(|scopes| wire::parse::scopes("scopes", scopes).err()) {
-            fault(format!("{name}: {}; scopes are written in lower case", error.reason));
+            report(format!("{name}: {}; scopes are written in lower case", error.reason));
         }
         if let Some(error) = comment.as_deref().and_then(|comment| types::Comment::new(comment).err()) {
-            fault(format!("{name}: {error}"));
+            report(format!("{name}: {error}"));
         }
         if let Some(before) = seen.insert(name, *line) {
-            fault(format!("{name} is already defined in line {before}"));
+            report(format!("{name} is already defined in line {before}"));
         }
     }
-    match without.as_slice() {
+
+    match empty.as_slice() {
         [] => {}
-        [(line, name)] => faults.push(Fault::new(*line, format!("{name} has no value. {SKIP}"))),
+        [(line, name)] => errors.push(Fault::new(*line, format!("{name} has no value. {SKIP_EMPTY_ADVICE}"))),
         [(first, _), ..] => {
-            let names: Vec<_> = without.iter().map(|(line, name)| format!("{name} (line {line})")).collect();
-            faults.push(Fault::new(*first, format!("no value for {}. {SKIP}", names.join(", "))));
+            let names: Vec<_> = empty.iter().map(|(line, name)| format!("{name} (line {line})")).collect();
+            errors.push(Fault::new(*first, format!("no value for {}. {SKIP_EMPTY_ADVICE}", names.join(", "))));
         }
     }
 }
 
-const SKIP: &str = "An empty value usually means \"not set\": add --skip-empty to leave it out";
+const SKIP_EMPTY_ADVICE: &str = "An empty value usually means \"not set\": add --skip-empty to leave it out";
 
 /// Returns whether a text before `=` is a name, even if not a valid one. Otherwise it may be a part of a value.
 fn is_surely_name(text: &str) -> bool {
@@ -150,21 +152,26 @@ fn is_surely_name(text: &str) -> bool {
     is_word && !(text.contains(char::is_lowercase) && text.contains(char::is_uppercase))
 }
 
-/// Returns what is wrong with a name, and a name that would do. If it may be a part of a value (`is_sure` is false), it
-/// is not shown.
+/// Returns an error for an invalid name, with a suggested replacement. If `is_sure` is false, the text may be part of a
+/// value, and is not shown.
 fn check_name(line: usize, name: &str, is_sure: bool) -> Option<Fault> {
     let error = types::SecretName::new(name).err()?;
-    if let Some(odd) = name.chars().find(|c| !c.is_ascii_alphanumeric() && !"_-".contains(*c))
+    if let Some(invalid) = name.chars().find(|c| !c.is_ascii_alphanumeric() && !"_-".contains(*c))
         && !is_sure
     {
-        return Some(Fault::new(line, format!("a name may contain only letters, digits, `-` and `_`, not `{odd}`")));
+        return Some(Fault::new(
+            line,
+            format!("a name may contain only letters, digits, `-` and `_`, not `{invalid}`"),
+        ));
     }
-    let close: String = name.chars().map(|c| if c.is_ascii_alphanumeric() || c == '-' { c } else { '_' }).collect();
-    let what = match types::SecretName::new(close.as_str()) {
+
+    let suggestion: String =
+        name.chars().map(|c| if c.is_ascii_alphanumeric() || c == '-' { c } else { '_' }).collect();
+    let what = match types::SecretName::new(suggestion.as_str()) {
         // A name of another script leaves nothing to suggest.
-        Ok(close) if close.as_str().matches('_').count() * 2 <= name.chars().count() => {
+        Ok(suggestion) if suggestion.as_str().matches('_').count() * 2 <= name.chars().count() => {
             format!(
-                "{}: names may contain only letters, digits, `-` and `_`. {close} would work",
+                "{}: names may contain only letters, digits, `-` and `_`. {suggestion} would work",
                 escape_invisible(name)
             )
         }
@@ -173,11 +180,10 @@ fn check_name(line: usize, name: &str, is_sure: bool) -> Option<Fault> {
     Some(Fault::new(line, what))
 }
 
-/// Returns whether the secrets look like the parts of one file, which a service reads as a whole. Such are the keys of
-/// a service account.
+/// Whether the entries look like the fields of one credential file, such as a service account key.
 pub fn is_one_credential(entries: &[Entry]) -> bool {
     let has = |name: &str| entries.iter().any(|entry| entry.name == name);
-    // `kty` stands in each JSON Web Key.
+    // Every JSON Web Key has `kty`.
     has("type") && ["private_key", "client_secret", "refresh_token"].into_iter().any(has) || has("kty")
 }
 
@@ -196,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn file_form_is_told_by_its_beginning_unless_said() {
+    fn file_form_is_detected_unless_specified() {
         for (text, form, wanted) in [
             ("A=1", None, "A=1"),
             ("\u{feff}A=1", None, "A=1"),
@@ -204,14 +210,14 @@ mod tests {
             ("[{\"name\": \"A\", \"value\": \"1\"}]", None, "A=1"),
             ("{\"A\": \"1\"}", Some(FileForm::Json), "A=1"),
         ] {
-            let entries = parse_as(text.as_bytes(), form).unwrap_or_else(|faults| panic!("{text}: {faults:?}"));
+            let entries = parse_as(text.as_bytes(), form).unwrap_or_else(|errors| panic!("{text}: {errors:?}"));
             assert_eq!(shown(&entries), [wanted]);
         }
         assert!(parse_as(b"{\"A\": \"1\"}", Some(FileForm::Env)).is_err());
     }
 
     #[test]
-    fn file_rejected_names_all_faults_in_order_and_never_a_value() {
+    fn errors_are_in_line_order_and_omit_values() {
         for (text, wanted) in [
             ("A=s3cret\nA=s3cret2", &[(2, "A is already defined in line 1")][..]),
             ("A=s3cret\n\nB=", &[(3, "B has no value")]),
@@ -234,25 +240,26 @@ mod tests {
             ),
             ("{\"A\": {\"value\": \"s3cret\", \"comment\": \"\\u0000\"}}", &[(1, "A: a comment")]),
         ] {
-            let faults = parse_as(text.as_bytes(), None).err().unwrap_or_else(|| panic!("{text} is accepted"));
+            let errors = parse_as(text.as_bytes(), None).err().unwrap_or_else(|| panic!("{text} is accepted"));
             assert_eq!(
-                faults.iter().map(|fault| fault.line).collect::<Vec<_>>(),
+                errors.iter().map(|error| error.line).collect::<Vec<_>>(),
                 wanted.iter().map(|(line, _)| *line).collect::<Vec<_>>()
             );
-            for (fault, (_, words)) in faults.iter().zip(wanted) {
+            for (error, (_, words)) in errors.iter().zip(wanted) {
                 assert!(
-                    fault.what.contains(words) && !fault.what.contains("s3") && !fault.what.contains("#cret"),
-                    "{text}: {fault:?}"
+                    error.what.contains(words) && !error.what.contains("s3") && !error.what.contains("#cret"),
+                    "{text}: {error:?}"
                 );
             }
         }
+
         assert_eq!(parse_as(b"A=1\nB=\xff", None).err().unwrap()[0].line, 2);
         let long = format!("A={}", "x".repeat(types::VALUE_BYTES_MAX + 1));
         assert!(parse_as(long.as_bytes(), None).is_err());
     }
 
     #[test]
-    fn names_without_a_value_are_left_out_on_request() {
+    fn skip_empty_omits_names_without_values() {
         let text = b"API_KEY=abc\nSENTRY_DSN=\nDEBUG_TOKEN= # only on staging\nPROXY=\"\"\n";
         assert_eq!(shown(&parse(text, ReadOptions { form: None, skip_empty: true }).unwrap()), ["API_KEY=abc"]);
         assert!(
@@ -261,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn credentials_of_one_service_are_noticed() {
+    fn credential_files_are_detected() {
         let account = br#"{"type": "service_account", "project_id": "p", "private_key": "k", "client_email": "a@b"}"#;
         assert!(is_one_credential(&parse_as(account, None).unwrap()));
         assert!(is_one_credential(&parse_as(br#"{"kty": "RSA", "n": "1", "e": "AQAB", "d": "2"}"#, None).unwrap()));
@@ -270,17 +277,19 @@ mod tests {
 
     proptest! {
         #[test]
-        fn file_of_any_text_is_understood_or_rejected(text in "[A-Z=\"'`\\\\#$ \t\r\n{}\\[\\]:,a-zé]{0,80}", form in 0_u8..5) {
-            let form = [None, Some(FileForm::Env), Some(FileForm::Json), Some(FileForm::Export), Some(FileForm::Docker)][usize::from(form)];
+        fn arbitrary_text_never_panics(text in "[A-Z=\"'`\\\\#$ \t\r\n{}\\[\\]:,a-zé]{0,80}", form in 0_u8..5) {
+            let forms =
+                [None, Some(FileForm::Env), Some(FileForm::Json), Some(FileForm::Export), Some(FileForm::Docker)];
+            let form = forms[usize::from(form)];
             if let Ok(entries) = parse_as(text.as_bytes(), form) {
                 prop_assert!(entries.iter().all(|entry| !entry.value.is_empty()));
             }
         }
 
         #[test]
-        fn value_in_quotes_arrives_as_it_is(value in r"([^'\\\p{Cc}]|\n|\t){1,60}") {
+        fn single_quoted_value_is_verbatim(value in r"([^'\\\p{Cc}]|\n|\t){1,60}") {
             let entries = parse_as(format!("BEFORE=1\nA='{value}' # why\nAFTER=2").as_bytes(), None);
-            let entries = entries.map_err(|faults| TestCaseError::fail(format!("{faults:?}")))?;
+            let entries = entries.map_err(|errors| TestCaseError::fail(format!("{errors:?}")))?;
             prop_assert_eq!(entries.len(), 3);
             prop_assert_eq!(&entries[1].value[..], value.as_bytes());
         }

@@ -1,26 +1,25 @@
 //! Recognises texts that another tool still has to decrypt or look up, such as `ENC[AES256_GCM,…]` and
 //! `op://prod/db/password`.
 //!
-//! Such a file looks like any other. If it were imported, every service would get the ciphertext or the reference as
-//! its password. Only marks that a tool writes at the start of a value or file count, so a real password is hardly ever
-//! taken for one.
+//! If such a file were imported, every service would get the ciphertext or the reference as its password. Only a tool's
+//! prefix at the start of a value or file counts, so false positives are rare.
 
 use types::join_first;
 
 use crate::Entry;
 
-/// A tool whose output is not the secret yet.
+/// A tool that encrypts secrets or replaces them with references.
 struct Tool {
     /// Its values or files begin with one of these.
-    marks: &'static [&'static str],
+    prefixes: &'static [&'static str],
     /// Completes "the value is …".
     state: &'static str,
     /// This command prints the file with the real values.
     unlock: Option<&'static str>,
 }
 
-const fn tool(marks: &'static [&'static str], state: &'static str, unlock: Option<&'static str>) -> Tool {
-    Tool { marks, state, unlock }
+const fn tool(prefixes: &'static [&'static str], state: &'static str, unlock: Option<&'static str>) -> Tool {
+    Tool { prefixes, state, unlock }
 }
 
 const TOOLS: &[Tool] = &[
@@ -55,11 +54,11 @@ const TOOLS: &[Tool] = &[
 /// A message names at most this many secrets.
 const NAMES_SHOWN: usize = 5;
 
-/// Returns the tool whose mark stands at the start of a value or a file.
+/// Returns the tool whose prefix starts the value or file.
 fn find_tool(text: &[u8]) -> Option<&'static Tool> {
     // A file for `docker run` keeps its quotes in the value.
     let start = text.iter().position(|byte| !b" \t\r\n\"'".contains(byte))?;
-    TOOLS.iter().find(|tool| tool.marks.iter().any(|mark| text[start..].starts_with(mark.as_bytes())))
+    TOOLS.iter().find(|tool| tool.prefixes.iter().any(|prefix| text[start..].starts_with(prefix.as_bytes())))
 }
 
 /// Warns of a value that was copied from a masked field, as a whole or in part: `postgres://app:••••@db`,
@@ -70,6 +69,7 @@ pub fn describe_mask(value: &[u8]) -> Option<String> {
     let has_run = |masks: &[char], length| {
         text.split(|c| !masks.contains(&c)).any(|run| run.chars().count() >= length || !run.is_empty() && run == text)
     };
+
     // Multi-line files often have rows of asterisks in their comments.
     let is_masked = has_run(&BULLETS, 3) || !text.contains('\n') && text.len() > 2 && has_run(&['*'], 4);
     is_masked.then(|| {
@@ -83,7 +83,7 @@ pub fn describe_locked(value: &[u8]) -> Option<String> {
 }
 
 impl Tool {
-    fn describe_way_out(&self) -> String {
+    fn advice(&self) -> String {
         match self.unlock {
             Some(command) => format!("Import the real values: `{command} | cinnabar secret import STORE -`"),
             None => {
@@ -93,28 +93,23 @@ impl Tool {
     }
 }
 
-/// Says which secrets have no real value yet, and how to get it. Returns `None` if all have one.
+/// Lists the secrets that are still encrypted or references, with advice. Returns `None` if there are none.
 pub fn explain_locked_values(entries: &[Entry]) -> Option<String> {
     let tool = entries.iter().find_map(|entry| find_tool(&entry.value))?;
     let is_of_tool = |entry: &&Entry| find_tool(&entry.value).is_some_and(|found| found.state == tool.state);
     let names: Vec<_> = entries.iter().filter(is_of_tool).map(|entry| entry.name.clone()).collect();
-    Some(format!(
-        "the value of {} is still {}. {}",
-        join_first(&names, NAMES_SHOWN),
-        tool.state,
-        tool.describe_way_out()
-    ))
+    Some(format!("the value of {} is still {}. {}", join_first(&names, NAMES_SHOWN), tool.state, tool.advice()))
 }
 
-/// Explains a file that cannot be parsed because it is encrypted as a whole, or has a tool's marks where they are not
-/// valid.
+/// Explains a file that cannot be parsed because it is encrypted as a whole, or has a tool's prefixes in an unsupported
+/// syntax.
 pub fn explain_locked_file(bytes: &[u8]) -> Option<String> {
     let values = bytes.split(|byte| *byte == b'\n').flat_map(|line| {
         let separators = line.iter().enumerate().filter(|(_, byte)| b"=:".contains(byte));
-        separators.map(move |(place, _)| &line[place + 1..])
+        separators.map(move |(index, _)| &line[index + 1..])
     });
     let tool = std::iter::once(bytes).chain(values).find_map(find_tool)?;
-    Some(format!("Its content still appears to be {}. {}", tool.state, tool.describe_way_out()))
+    Some(format!("Its content still appears to be {}. {}", tool.state, tool.advice()))
 }
 
 #[cfg(test)]
@@ -132,8 +127,8 @@ mod tests {
     }
 
     #[test]
-    fn encrypted_values_and_references_are_rejected_with_their_tool_and_without_their_text() {
-        for (file, way_out) in [
+    fn encrypted_values_are_rejected_without_being_shown() {
+        for (file, advice) in [
             (format!("PORT_unencrypted=80\nDB={SOPS}\nsops_version=3.13.1\n"), "sops decrypt"),
             (format!(r#"{{"DB": "{SOPS}", "sops": {{"mac": "{SOPS}", "version": "3.13.1"}}}}"#), "sops decrypt"),
             (format!("db:\n    password: {SOPS}\n"), "sops decrypt"),
@@ -144,12 +139,12 @@ mod tests {
             ("\0GITCRYPT\0c2VjcmV0".to_owned(), "git-crypt"),
         ] {
             let rejection = find_rejection(&file).unwrap_or_else(|| panic!("accepted: {file}"));
-            assert!(rejection.contains(way_out) && !rejection.contains("c2VjcmV0"), "{rejection}");
+            assert!(rejection.contains(advice) && !rejection.contains("c2VjcmV0"), "{rejection}");
         }
     }
 
     #[test]
-    fn masked_values_are_recognised_and_ordinary_ones_are_not() {
+    fn only_masked_values_get_mask_warning() {
         for value in ["••", "••••••\n••••", "postgres://app:•••••••@db/shop", "●●●●1234", "sk-****abcd\n", "***"]
         {
             assert!(describe_mask(value.as_bytes()).is_some(), "{value}");
@@ -160,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn values_that_only_contain_a_mark_are_imported() {
+    fn tool_prefix_inside_value_is_ignored() {
         assert_eq!(
             find_rejection("# was op://prod/db\nURL=https://shop://x\nNOTE='see op://prod/db'\nMODE=encrypted:yes\n"),
             None

@@ -14,8 +14,11 @@ pub fn read_mount(response: &str) -> Option<Mount> {
     let engine: String = read_field(response, &["data", "type"])?;
     let is_versioned =
         read_field::<String>(response, &["data", "options", "version"]).is_some_and(|version| version == "2");
-    matches!(engine.as_str(), "kv" | "generic")
-        .then(|| Mount { path: path.trim_end_matches('/').to_owned(), is_versioned })
+
+    if !matches!(engine.as_str(), "kv" | "generic") {
+        return None;
+    }
+    Some(Mount { path: path.trim_end_matches('/').to_owned(), is_versioned })
 }
 
 pub fn read_keys(response: &str) -> Option<Vec<String>> {
@@ -38,7 +41,7 @@ pub fn read_secret(response: &str, is_versioned: bool) -> Option<(&str, Option<u
     fields.starts_with('{').then_some((fields, version))
 }
 
-/// Tells Vault's own 404 for a missing or deleted secret from that of a proxy or an unmounted engine.
+/// Whether a 404 is Vault's own, for a missing or deleted secret, rather than from a proxy or an unmounted engine.
 pub fn is_absent(response: &str) -> bool {
     read_errors(response).map_or_else(|| find_field(response, "data").is_some(), |errors| errors.is_empty())
 }

@@ -1,4 +1,4 @@
-//! The pauses between the attempts of a retry loop.
+//! Exponential backoff and jitter for retry loops.
 
 use std::time::Duration;
 
@@ -28,17 +28,16 @@ impl Backoff {
         pause
     }
 
-    /// Begins again with the first pause.
+    /// Resets the backoff to the first pause.
     pub const fn reset(&mut self) {
         self.failures = 0;
     }
 }
 
-/// Turns a random number into a time from `least` up to just below `most`. Such jitter keeps those who failed together
-/// from coming back together.
-pub fn jitter_between(least: Duration, most: Duration, random: u64) -> Duration {
-    let span = u64::try_from(most.saturating_sub(least).as_micros()).unwrap_or(u64::MAX);
-    least + Duration::from_micros(random % span.max(1))
+/// Maps a random number to a duration in `min..max`, so that clients that failed together do not retry together.
+pub fn jitter_between(min: Duration, max: Duration, random: u64) -> Duration {
+    let span = u64::try_from(max.saturating_sub(min).as_micros()).unwrap_or(u64::MAX);
+    min + Duration::from_micros(random % span.max(1))
 }
 
 #[cfg(test)]
@@ -46,11 +45,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_double_up_to_their_limit_until_they_are_reset() {
+    fn backoff_doubles_up_to_limit_until_reset() {
         let mut backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
         let seconds: Vec<_> = (0..8).map(|_| backoff.next_pause().as_secs()).collect();
         assert_eq!(seconds, [1, 2, 4, 8, 16, 32, 60, 60]);
         assert_eq!(backoff.pause_after(u32::MAX).as_secs(), 60);
+
         backoff.reset();
         assert_eq!(backoff.next_pause().as_secs(), 1);
     }

@@ -1,4 +1,4 @@
-//! These functions write an error and its causes in one line, for people.
+//! Formats an error and its causes on one line.
 
 use std::error::Error;
 
@@ -8,16 +8,16 @@ pub fn with_causes(error: &dyn Error) -> String {
     and_causes(error.to_string(), error)
 }
 
-/// Appends the causes of `error` to `told`, the text that already describes the error itself.
-pub fn and_causes(mut told: String, error: &dyn Error) -> String {
+/// Appends the causes of `error` to `message`, which already describes the error itself.
+pub fn and_causes(mut message: String, error: &dyn Error) -> String {
     for cause in list_causes(error) {
         let text = cause.to_string();
-        if !told.contains(&text) {
-            told.push_str(": ");
-            told.push_str(&text);
+        if !message.contains(&text) {
+            message.push_str(": ");
+            message.push_str(&text);
         }
     }
-    told
+    message
 }
 
 /// Lists the causes of `error`, the nearest first.
@@ -31,19 +31,20 @@ mod tests {
 
     #[derive(Debug, thiserror::Error)]
     #[error("{text}")]
-    struct Told {
+    struct TestError {
         text: &'static str,
-        source: Option<Box<Told>>,
+        source: Option<Box<TestError>>,
     }
 
-    fn told(texts: &[&'static str]) -> Told {
-        Told { text: texts[0], source: (texts.len() > 1).then(|| Box::new(told(&texts[1..]))) }
+    fn error_chain(texts: &[&'static str]) -> TestError {
+        TestError { text: texts[0], source: (texts.len() > 1).then(|| Box::new(error_chain(&texts[1..]))) }
     }
 
     #[test]
-    fn each_cause_is_told_once() {
-        assert_eq!(with_causes(&told(&["it stopped", "the disk is full"])), "it stopped: the disk is full");
-        let repeated = told(&[
+    fn repeated_causes_are_omitted() {
+        assert_eq!(with_causes(&error_chain(&["it stopped", "the disk is full"])), "it stopped: the disk is full");
+
+        let repeated = error_chain(&[
             "when Write: log: stopped; source: the disk is full",
             "log: stopped; source: the disk is full",
             "the disk is full",

@@ -30,7 +30,10 @@ pub enum ConsumerKind {
 pub enum ParseConsumerError {
     /// The kind is unknown. The message leaves out the text, which may be a secret value that was typed in the wrong
     /// place.
-    #[error("unknown consumer kind: use one of {}", ConsumerKind::all().map(|k| k.name()).collect::<Vec<_>>().join(", "))]
+    #[error(
+        "unknown consumer kind: use one of {}",
+        ConsumerKind::all().map(|k| k.name()).collect::<Vec<_>>().join(", ")
+    )]
     Kind,
     /// The `/` between kind and name is missing.
     #[error("not a consumer: expected KIND/NAME, such as worker/web")]
@@ -106,19 +109,22 @@ impl ConsumerRef {
         Ok(Self { account, kind: kind.parse()?, name: name.parse()? })
     }
 
-    /// Returns the consumer for which `cinnabar bind worker/NAME` binds.
+    /// Returns the consumer that `cinnabar bind worker/NAME` refers to.
     pub fn worker(account: AccountId, worker: &WorkerName) -> Self {
         Self { account, kind: ConsumerKind::Worker, name: ConsumerName::of_worker(worker, None) }
     }
 
-    /// Returns the consumer that one running version of a worker is.
+    /// Returns the consumer that identifies one version of a worker.
     pub fn worker_version(account: AccountId, worker: &WorkerName, version: WorkerVersionId) -> Self {
         Self { account, kind: ConsumerKind::Worker, name: ConsumerName::of_worker(worker, Some(version)) }
     }
 
-    /// Returns the worker and its version, if this consumer is named like the identity of one.
+    /// The inverse of [`Self::worker_version`]. Returns `None` for any other consumer.
     pub fn split_worker_version(&self) -> Option<(WorkerName, WorkerVersionId)> {
-        let (worker, version) = self.name.as_str().split_once('.').filter(|_| self.kind == ConsumerKind::Worker)?;
+        if self.kind != ConsumerKind::Worker {
+            return None;
+        }
+        let (worker, version) = self.name.as_str().split_once('.')?;
         Some((worker.parse().ok()?, version.parse().ok()?))
     }
 }

@@ -1,4 +1,4 @@
-//! Bytes as hex digits, for things that are not secret.
+//! Hex encoding for data that is not secret.
 
 /// Writes two lowercase digits for each byte.
 pub fn to_hex(bytes: &[u8]) -> String {

@@ -1,5 +1,4 @@
-//! These types hold identifiers: random 128-bit ids that are shown as 32 lower-case hex digits, node numbers, and
-//! SHA-256 hashes.
+//! Identifiers: random 128-bit ids that are shown as 32 lower-case hex digits, node numbers, and SHA-256 hashes.
 
 use std::{fmt, str::FromStr};
 
@@ -15,7 +14,7 @@ pub struct ParseIdError {
     got: usize,
 }
 
-fn hex<const N: usize>(what: &'static str, text: &str) -> Result<[u8; N], ParseIdError> {
+fn parse_hex<const N: usize>(what: &'static str, text: &str) -> Result<[u8; N], ParseIdError> {
     let reject = || ParseIdError {
         what,
         form: if N == 16 { "32 hex digits" } else { "64 hex digits" },
@@ -24,6 +23,7 @@ fn hex<const N: usize>(what: &'static str, text: &str) -> Result<[u8; N], ParseI
     if text.len() != 2 * N {
         return Err(reject());
     }
+
     let mut bytes = [0; N];
     for (byte, pair) in bytes.iter_mut().zip(text.as_bytes().chunks_exact(2)) {
         let digit = |c: u8| (c as char).to_digit(16).map(|d| d as u8);
@@ -69,15 +69,14 @@ macro_rules! bytes_id {
         impl FromStr for $name {
             type Err = ParseIdError;
             fn from_str(text: &str) -> Result<Self, ParseIdError> {
-                hex($what, text).map(Self)
+                parse_hex($what, text).map(Self)
             }
         }
     };
 }
 
 bytes_id!(
-    /// Names one cluster for ever. Signed and sealed bytes carry it, so that data of one cluster is rejected in
-    /// another.
+    /// Identifies a cluster permanently. Signed and sealed data includes it, so other clusters reject that data.
     ClusterId, 16, "a cluster id");
 bytes_id!(
     /// Names an account, which owns stores, consumers and quotas.
@@ -86,8 +85,7 @@ bytes_id!(
     /// Names a store, unique over all accounts.
     StoreId, 16, "a store id");
 bytes_id!(
-    /// Names a secret, unique over all stores. It is never reused, so a binding to a deleted secret cannot come back to
-    /// life.
+    /// Names a secret, unique over all stores. It is never reused, so a deleted secret's bindings match no new one.
     SecretId, 16, "a secret id");
 bytes_id!(
     /// Names one sealed value. It is random, because the sealer needs it before the value has a version.
@@ -105,10 +103,10 @@ bytes_id!(
     /// Names a request. A caller sends the same id again with a retry, so that it is not taken for a new request.
     RequestId, 16, "a request id");
 bytes_id!(
-    /// A version of a worker. It follows from the content, so equal uploads give the same version.
+    /// A version of a worker. It is derived from the content, so identical uploads have the same version.
     WorkerVersionId, 16, "a worker version id");
 bytes_id!(
-    /// A decision about which versions of a worker answer requests.
+    /// Names a deployment, which selects the versions of a worker that serve requests.
     DeploymentId, 16, "a deployment id");
 bytes_id!(
     /// A SHA-256 hash. The hashed bytes carry a label and lengths, so that hashes of different kinds of data never
@@ -154,7 +152,7 @@ impl FromStr for NodeId {
 }
 
 impl ValueId {
-    /// Returns the first 8 bytes as a number. This short form is enough to tell the values of one secret apart.
+    /// Returns the first 8 bytes as a number, which is enough to distinguish the values of one secret.
     pub fn tag(&self) -> u64 {
         self.0.iter().take(8).fold(0, |tag, byte| tag << 8 | u64::from(*byte))
     }
@@ -180,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn id_bad_text_rejected_with_what_was_expected() {
+    fn invalid_id_error_states_expected_format() {
         for text in [
             "",
             "30",

@@ -1,8 +1,8 @@
 //! A mutation is a deliberate bug that a test must catch. Each one stands for a class of bug that would break a promise
 //! of the product.
 //!
-//! The product asks `if mutation::is_on(Mutation::X)` at the place of the bug. Without this crate's feature `sim` the
-//! response is a constant, so a release contains none of these bugs. With the feature, a test turns one mutation on for
+//! The product checks `if mutation::is_on(Mutation::X)` where the bug would be. Without this crate's `sim` feature the
+//! result is a constant, so a release contains none of these bugs. With the feature, a test enables one mutation for
 //! its own thread (see `with`).
 //!
 //! This module is here, and not beside the simulated clock and disk in `seams`, because `state` may not use `seams`.
@@ -17,6 +17,9 @@
 pub enum Mutation {
     /// A voter reports an append as durable as soon as it can be read back.
     AppendAcknowledgedEarly,
+    /// No longer injects a bug, and is not in [`Mutation::ALL`].
+    #[deprecated(note = "this mutation has no effect")]
+    LeaderRestored,
     /// A voter writes a snapshot before the audit entries that it covers are durable.
     AuditLeftBehind,
     /// A voter never writes its vote to disk, so a restart forgets it.
@@ -27,18 +30,19 @@ pub enum Mutation {
     StallIgnored,
     /// A voter purges its log before the snapshot file that replaces the entries is durable.
     PurgedEarly,
-    /// The log of a voter or an edge takes a block for whole if its last byte is there, as if disks wrote in order.
+    /// The log of a voter or an edge treats a block as complete if its last byte is present, as if disks wrote in
+    /// order.
     EndBelieved,
-    /// After a failed sync, the log of a voter or an edge takes what it reads at the next start for durable after one
-    /// more sync.
+    /// After a failed sync and a restart, the log of a voter or an edge assumes that one more sync makes the data it
+    /// reads durable.
     FailedSyncBelieved,
     /// A voter applies every command twice.
     AppliedTwice,
     /// A voter merges a received snapshot with the keys that only control nodes hold, instead of replacing them.
     SnapshotMerged,
-    /// A voter answers a linearizable read from its own state, without asking the leader.
+    /// A voter serves a linearizable read from its own state, without contacting the leader.
     ReadIndexSkipped,
-    /// A voter repeats a proposal whose answer was lost, although no request id protects it from being applied twice.
+    /// A voter retries a proposal whose response was lost, although no request id protects it from being applied twice.
     LostProposalRepeated,
     /// `apply` gives the same revision to two change sets in a row.
     RevisionReused,
@@ -59,11 +63,11 @@ pub enum Mutation {
     QuotaIgnored,
     /// A voter, leader or not, ticks every second by its own clock, without waiting for a quorum to commit the tick.
     TickUncommitted,
-    /// A leader stamps commands by its own clock, whatever the clocks of the others say.
+    /// A leader timestamps commands by its own clock, ignoring the other nodes' clocks.
     OwnClockBelieved,
-    /// A control node serves an edge that presents less than it once acknowledged, and does not report it.
+    /// A control node serves an edge that is behind its last acknowledged position, and does not report it.
     BackupUnnoticed,
-    /// A control node shows an account to a caller who has no rights in it.
+    /// A control node shows an account to a caller who has no permissions in it.
     ForeignAccountShown,
     /// A control node treats a request that the client marks as a retry as a new request.
     RepetitionUnseen,
@@ -73,13 +77,13 @@ pub enum Mutation {
     RefusalUnnoted,
     /// A control node counts a change as durable on an edge as soon as it has sent it.
     ReceiptEarly,
-    /// A node takes a report from a relay without verifying its signature.
+    /// A node accepts a report from a relay without verifying its signature.
     ReportUnchecked,
-    /// A control node takes a report from a relay however old it is.
+    /// A control node accepts a report from a relay however old it is.
     ReportRepeated,
     /// A relay ignores the paths that show a loop.
     LoopUnnoticed,
-    /// A relay goes on feeding a node that was revoked.
+    /// A relay keeps replicating to a revoked node.
     RevokedFed,
     /// An edge keeps the unsigned chain points that a relay sends with a snapshot.
     RelayPointsBelieved,
@@ -89,9 +93,9 @@ pub enum Mutation {
     StatementUnchecked,
     /// An edge does not verify the signature of a batch or a checkpoint.
     SignatureUnchecked,
-    /// An edge shows half of a change set before the rest.
+    /// An edge publishes half of a change set before the rest.
     HalfShown,
-    /// An edge shows a batch before it is durable.
+    /// An edge publishes a batch before it is durable.
     PublishedBeforeDurable,
     /// An edge acknowledges a batch that it never writes to its log.
     AcknowledgedBeforeDurable,
@@ -99,26 +103,26 @@ pub enum Mutation {
     SnapshotPutOnTop,
     /// An edge does not check the records of a snapshot against the signed state root.
     SnapshotUnproven,
-    /// An edge forgets how far the previous process had shown changes. If a restart lost some of them, readers go back
+    /// An edge forgets the position that the previous process had published. If a restart lost changes, readers go back
     /// in time.
     MarkForgotten,
     /// An edge accepts a checkpoint that is not newer than the last one.
     CheckpointRepeated,
     /// A lookup reports a binding as absent while the node has not received its first state.
     AbsentWhenNotSynced,
-    /// A lookup goes on after its node was revoked. It also accepts an expired token, and takes an unknown token for
-    /// the consumer that the request names.
+    /// A revoked node keeps serving lookups. It also accepts an expired token, and treats an unknown token as the
+    /// consumer that the request names.
     RevocationIgnored,
     /// A lookup ignores `min_position`.
     MinPositionIgnored,
     /// An edge serves the candidate of a rollout that has not reached it.
     StageIgnored,
-    /// A lookup serves a copy of any age.
+    /// A lookup is served from a replica of any age.
     AgeUnbounded,
 }
 
 impl Mutation {
-    /// All mutations, in the order of their declaration.
+    /// All mutations that have an effect, in declaration order.
     pub const ALL: &[Self] = &[
         Self::AppendAcknowledgedEarly,
         Self::AuditLeftBehind,
@@ -171,7 +175,7 @@ impl Mutation {
     ];
 }
 
-/// Tells if a mutation is on in this thread. Without the feature `sim`, none ever is.
+/// Whether a mutation is enabled in this thread. Always false without the `sim` feature.
 #[cfg(not(feature = "sim"))]
 #[inline(always)]
 pub const fn is_on(_mutation: Mutation) -> bool {
@@ -191,7 +195,7 @@ mod switch {
     // others.
     thread_local!(static ON: Cell<Option<Mutation>> = const { Cell::new(None) });
 
-    /// Tells if a mutation is on in this thread.
+    /// Whether a mutation is enabled in this thread.
     pub fn is_on(mutation: Mutation) -> bool {
         ON.get() == Some(mutation)
     }
@@ -199,24 +203,24 @@ mod switch {
     /// Runs `run` with a mutation turned on in this thread. Work that `run` hands to other threads does not have the
     /// mutation.
     pub fn with<T>(mutation: Mutation, run: impl FnOnce() -> T) -> T {
-        having(Some(mutation), run)
+        run_with(Some(mutation), run)
     }
 
-    /// Runs `run` with all mutations off. The code that judges a simulation uses this, so that it does not have the bug
-    /// itself.
+    /// Runs `run` with all mutations off. The simulation's checker uses this, so that it does not have the bug itself.
     pub fn without<T>(run: impl FnOnce() -> T) -> T {
-        having(None, run)
+        run_with(None, run)
     }
 
-    fn having<T>(mutation: Option<Mutation>, run: impl FnOnce() -> T) -> T {
-        struct Before(Option<Mutation>);
-        impl Drop for Before {
+    fn run_with<T>(mutation: Option<Mutation>, run: impl FnOnce() -> T) -> T {
+        struct RestoreOnDrop(Option<Mutation>);
+        impl Drop for RestoreOnDrop {
             fn drop(&mut self) {
                 ON.set(self.0);
             }
         }
+
         // The guard restores the switch even if `run` panics, as a caught mutation often does.
-        let _before = Before(ON.replace(mutation));
+        let _guard = RestoreOnDrop(ON.replace(mutation));
         run()
     }
 }
@@ -226,13 +230,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mutation_is_on_in_its_thread_and_until_its_run_ends() {
+    fn mutation_is_scoped_to_thread_and_closure() {
         let seen = with(Mutation::AppliedTwice, || {
             let other = std::thread::spawn(|| is_on(Mutation::AppliedTwice)).join().unwrap_or(true);
-            let judge = without(|| is_on(Mutation::AppliedTwice));
-            (judge, is_on(Mutation::AppliedTwice), is_on(Mutation::VoteForgotten), other)
+            let checker = without(|| is_on(Mutation::AppliedTwice));
+            (checker, is_on(Mutation::AppliedTwice), is_on(Mutation::VoteForgotten), other)
         });
         assert_eq!((seen, is_on(Mutation::AppliedTwice)), ((false, true, false, false), false));
+
         let panicked = std::panic::catch_unwind(|| with(Mutation::AppliedTwice, || panic!("as it should")));
         assert!(panicked.is_err() && !is_on(Mutation::AppliedTwice));
     }

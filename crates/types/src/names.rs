@@ -1,4 +1,4 @@
-//! These types hold the names that people choose. Each kind of name has its own alphabet and maximum length.
+//! User-chosen names. Each kind of name has its own alphabet and maximum length.
 
 use std::{fmt, str::FromStr};
 
@@ -31,7 +31,7 @@ pub enum NameError {
         what: &'static str,
         /// The character.
         found: char,
-        /// The place of the character, counted from 1 in characters.
+        /// The position of the character, counted from 1 in characters.
         place: usize,
         /// The allowed characters, in words.
         allowed: &'static str,
@@ -43,7 +43,7 @@ fn check(
     text: &str,
     max: usize,
     allowed: &'static str,
-    fits: impl Fn(usize, char) -> bool,
+    is_allowed: impl Fn(usize, char) -> bool,
 ) -> Result<(), NameError> {
     if text.is_empty() {
         return Err(NameError::Empty { what });
@@ -51,14 +51,15 @@ fn check(
     if text.len() > max {
         return Err(NameError::TooLong { what, got: text.len(), max });
     }
-    match text.chars().enumerate().find(|&(place, c)| !fits(place, c)) {
-        Some((place, found)) => Err(NameError::Character { what, found, place: place + 1, allowed }),
+
+    match text.chars().enumerate().find(|&(index, c)| !is_allowed(index, c)) {
+        Some((index, found)) => Err(NameError::Character { what, found, place: index + 1, allowed }),
         None => Ok(()),
     }
 }
 
 macro_rules! name {
-    ($(#[$doc:meta])* $name:ident, $what:literal, $max:literal, $allowed:literal, $fits:expr) => {
+    ($(#[$doc:meta])* $name:ident, $what:literal, $max:literal, $allowed:literal, $is_allowed:expr) => {
         $(#[$doc])*
         #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
         #[serde(try_from = "String", into = "String")]
@@ -74,7 +75,7 @@ macro_rules! name {
             /// Returns [`NameError`], which names the kind of name and the first problem.
             pub fn new(text: impl Into<String>) -> Result<Self, NameError> {
                 let text = text.into();
-                check($what, &text, $max, $allowed, $fits)?;
+                check($what, &text, $max, $allowed, $is_allowed)?;
                 Ok(Self(text))
             }
 
@@ -112,49 +113,54 @@ macro_rules! name {
     };
 }
 
-fn word(c: char) -> bool {
+fn is_word_char(c: char) -> bool {
     c.is_ascii_alphanumeric() || c == '-' || c == '_'
+}
+
+fn is_dns_label_char(c: char) -> bool {
+    c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-'
 }
 
 name!(
     /// The name of a store, unique in its account.
-    StoreName, "a store name", 255, "letters, digits, '-' and '_'", |_, c| word(c));
+    StoreName, "a store name", 255, "letters, digits, '-' and '_'", |_, c| is_word_char(c));
 name!(
     /// The name of a secret, unique in its store. It cannot change.
-    SecretName, "a secret name", 255, "letters, digits, '-' and '_'", |_, c| word(c));
+    SecretName, "a secret name", 255, "letters, digits, '-' and '_'", |_, c| is_word_char(c));
 name!(
     /// The name of a consumer, unique among the account's consumers of the same kind.
-    ConsumerName, "a consumer name", 255, "letters, digits, '-', '_' and '.' (not first)", |place, c| word(c) || c == '.' && place > 0);
+    ConsumerName, "a consumer name", 255, "letters, digits, '-', '_' and '.' (not first)",
+    |index, c| is_word_char(c) || c == '.' && index > 0);
 name!(
     /// The name of a worker, unique in its account.
-    WorkerName, "a worker name", 200, "letters, digits, '-' and '_'", |_, c| word(c));
+    WorkerName, "a worker name", 200, "letters, digits, '-' and '_'", |_, c| is_word_char(c));
 name!(
     /// The name under which a consumer reads a secret that is bound to it. It is a valid identifier in a program.
     BindingName, "a binding name", 255, "letters, digits (not first), '_' and '$'",
-    |place, c| c == '_' || c == '$' || c.is_ascii_alphabetic() || place > 0 && c.is_ascii_digit());
+    |index, c| c == '_' || c == '$' || c.is_ascii_alphabetic() || index > 0 && c.is_ascii_digit());
 name!(
     /// The display name of an account.
     AccountName, "an account name", 255, "printable characters", |_, c| !c.is_control());
 name!(
     /// The name of an operator, pipeline or node that acts. The audit log shows it.
-    PrincipalName, "a principal name", 255, "printable characters without spaces", |_, c| !c.is_control() && !c.is_whitespace());
+    PrincipalName, "a principal name", 255, "printable characters without spaces",
+    |_, c| !c.is_control() && !c.is_whitespace());
 name!(
-    /// The name of a node, such as `edge-1`. People use it; the cluster tells nodes apart by their ids.
-    NodeName, "a node name", 63, "lowercase letters, digits and '-'", |_, c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-');
+    /// The display name of a node, such as `edge-1`. The cluster identifies nodes by id.
+    NodeName, "a node name", 63, "lowercase letters, digits and '-'", |_, c| is_dns_label_char(c));
 name!(
     /// A key domain has keys of its own. Each store belongs to one, and an edge opens only the values of the domains
     /// that it holds.
-    KeyDomain, "a key domain", 63, "lowercase letters, digits and '-'", |_, c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-');
+    KeyDomain, "a key domain", 63, "lowercase letters, digits and '-'", |_, c| is_dns_label_char(c));
 name!(
-    /// The name of an issuer of signed identities, such as `github`.
-    IssuerName, "an issuer name", 63, "lowercase letters, digits and '-'", |_, c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-');
+    /// The name of an OIDC issuer, such as `github`.
+    IssuerName, "an issuer name", 63, "lowercase letters, digits and '-'", |_, c| is_dns_label_char(c));
 name!(
     /// The name of a rule, unique among the rules of its issuer.
-    RuleName, "a rule name", 63, "lowercase letters, digits and '-'", |_, c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-');
+    RuleName, "a rule name", 63, "lowercase letters, digits and '-'", |_, c| is_dns_label_char(c));
 
 impl PrincipalName {
-    /// Returns whether the audit log shows a part of the system under this name. An operator of this name could pass
-    /// for it.
+    /// Whether the audit log uses this name for a system component, which an operator with the name could impersonate.
     pub fn is_of_system(&self) -> bool {
         matches!(self.as_str(), "system" | "recovery-key") || self.as_str().starts_with("node:")
     }
@@ -172,28 +178,30 @@ impl PrincipalName {
     /// Precedes an e-mail address that the provider has not verified.
     pub const UNVERIFIED: &str = "unverified:";
 
-    /// A person's login also goes by its label, by `MEMBER/SUBJECT`, and by the subject alone.
+    /// Whether `name` refers to this principal. A person's login also matches its label, `MEMBER/SUBJECT`, and the
+    /// subject alone.
     pub fn is_called(&self, name: &str) -> bool {
-        self.as_str() == name
-            || Self::split_label(self.as_str()).is_some_and(|(label, login)| {
-                [label, label.trim_start_matches(Self::UNVERIFIED)].iter().any(|label| label.eq_ignore_ascii_case(name))
-                    || login == name
-                    || login.split_once('/').is_some_and(|(_, subject)| subject == name)
-            })
+        if self.as_str() == name {
+            return true;
+        }
+        let Some((label, login)) = Self::split_label(self.as_str()) else { return false };
+
+        label.eq_ignore_ascii_case(name)
+            || label.trim_start_matches(Self::UNVERIFIED).eq_ignore_ascii_case(name)
+            || login == name
+            || login.split_once('/').is_some_and(|(_, subject)| subject == name)
     }
 }
 
-/// Returns whether a person can see the character, or sees a plain space. Control characters, spaces of no width and
-/// marks for the direction of a text are not visible.
+/// Whether the character is visible or a plain space. Control characters, zero-width spaces and bidirectional marks are
+/// not.
 pub fn is_visible(c: char) -> bool {
-    // The standard library escapes what cannot be printed. It escapes quotes too, and at the beginning also accents, so
-    // one letter is put before.
+    // `escape_debug` escapes unprintable characters, but also quotes and a leading combining accent, hence the `x`.
     c.is_ascii_graphic() || c == ' ' || !c.is_ascii() && ['x', c].iter().collect::<String>().escape_debug().count() == 2
 }
 
 impl ConsumerName {
-    /// Makes the name of a worker, or of one of its versions: `shop.3f2a…`. Both fit within the bounds of a consumer's
-    /// name.
+    /// Builds the name of a worker, or of one of its versions: `shop.3f2a…`. Both are valid consumer names.
     pub(crate) fn of_worker(worker: &WorkerName, version: Option<crate::WorkerVersionId>) -> Self {
         Self(version.map_or_else(|| worker.to_string(), |version| format!("{worker}.{version}")))
     }
@@ -228,8 +236,8 @@ impl Comment {
     pub fn new(text: impl Into<String>) -> Result<Self, NameError> {
         let text = text.into();
         if !text.is_empty() {
-            let fits = |_, c: char| !c.is_control() || matches!(c, '\n' | '\r' | '\t');
-            check("a comment", &text, Self::BYTES_MAX, "printable characters, tabs and line breaks", fits)?;
+            let is_allowed = |_, c: char| !c.is_control() || matches!(c, '\n' | '\r' | '\t');
+            check("a comment", &text, Self::BYTES_MAX, "printable characters, tabs and line breaks", is_allowed)?;
         }
         Ok(Self(text))
     }
@@ -275,6 +283,7 @@ mod tests {
     fn secret_name_bounds_are_checked() {
         assert!(SecretName::new("API_KEY-2").is_ok());
         assert!(SecretName::new("a".repeat(255)).is_ok());
+
         let cases = [
             ("", "a secret name is empty"),
             ("a b", "a secret name has ' ' at position 2; use only letters, digits, '-' and '_'"),
@@ -291,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn name_deserialized_is_checked_too() {
+    fn deserialization_validates_names() {
         let bytes = postcard::to_allocvec("a b").unwrap();
         assert!(postcard::from_bytes::<SecretName>(&bytes).is_err());
         let bytes = postcard::to_allocvec("a_b").unwrap();
@@ -307,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn comment_may_be_empty_but_not_hold_control_characters() {
+    fn comment_rejects_control_characters_and_excess_length() {
         assert!(Comment::new("").is_ok());
         assert!(Comment::new("two\nlines").is_ok());
         assert!(Comment::new("bell\u{7}").is_err());

@@ -102,7 +102,7 @@ impl FromStr for Position {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct UnixMillis(u64);
 
-/// Converts a duration to whole milliseconds. One that is too long becomes the largest number.
+/// Converts a duration to whole milliseconds, saturating at `u64::MAX`.
 pub fn to_millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
@@ -123,7 +123,7 @@ impl UnixMillis {
         Duration::from_millis(self.0.saturating_sub(earlier.0))
     }
 
-    /// Returns the time that is `after` later, or the end of the range if that comes first.
+    /// Adds a duration, saturating at the end of the range.
     pub fn plus(self, after: Duration) -> Self {
         Self(self.0.saturating_add(to_millis(after)))
     }

@@ -1,4 +1,4 @@
-//! The first characters of tokens and keys. They tell people and programs what a text is.
+//! The prefixes that identify each kind of token and key.
 
 /// The token of an operator.
 pub const OPERATOR_TOKEN: &str = "cbo_";
@@ -6,7 +6,7 @@ pub const OPERATOR_TOKEN: &str = "cbo_";
 pub const CONSUMER_TOKEN: &str = "cbc_";
 /// The token with which a node joins.
 pub const JOIN_TOKEN: &str = "cbj_";
-/// The key that opens backups, and lets operators in again.
+/// The key that decrypts backups and restores operator access.
 pub const RECOVERY_KEY: &str = "cbr_";
 /// The code in a link that signs in to the dashboard.
 pub const SIGN_IN_CODE: &str = "cbl_";

@@ -19,7 +19,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rough_duration_has_two_or_more_of_its_unit() {
+    fn duration_uses_largest_unit_that_fits_twice() {
         for (millis, text) in [
             (0, "0 ms"),
             (1999, "1999 ms"),

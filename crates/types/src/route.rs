@@ -1,10 +1,10 @@
-//! Routes say which requests a worker answers. The control plane and the runners parse them in the same way.
+//! Routes select the requests that a worker serves. The control plane and the runners share this parser.
 
 use std::{fmt, str::FromStr};
 
-/// A pattern of requests, as `routes` in `wrangler.toml` have it: `shop.example.com/*`, `*.example.com/api/*`.
+/// A request pattern, as in the `routes` of `wrangler.toml`: `shop.example.com/*`, `*.example.com/api/*`.
 ///
-/// A `*` may stand at the start of the host, at the end of the path, or in both places.
+/// A `*` is allowed at the start of the host, at the end of the path, or both.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RoutePattern {
     hosts: HostPattern,
@@ -12,14 +12,14 @@ pub struct RoutePattern {
     any_end: bool,
 }
 
-/// One host, or with a `*` in front, all hosts that end in the same way: `shop.example.com`, `*.example.com`.
+/// One host or, with a leading `*`, all hosts with a suffix: `shop.example.com`, `*.example.com`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct HostPattern {
     host: String,
     any_start: bool,
 }
 
-/// The text is no route.
+/// The text is not a route pattern.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{pattern:?} is not a route pattern: write HOST/PATH, with * at the start of the host, at the end of the \
@@ -37,20 +37,24 @@ impl FromStr for RoutePattern {
         let rest = text.strip_prefix("https://").or_else(|| text.strip_prefix("http://")).unwrap_or(text);
         let (host, path) = rest.split_once('/').unwrap_or((rest, "*"));
         let (path, any_end) = path.strip_suffix('*').map_or((path, false), |path| (path, true));
-        let hosts = HostPattern::parse(host).filter(|_| !path.contains('*')).ok_or_else(reject)?;
+        if path.contains('*') {
+            return Err(reject());
+        }
+
+        let hosts = HostPattern::parse(host).ok_or_else(reject)?;
         Ok(Self { hosts, path: format!("/{}", normalise_escapes(path)), any_end })
     }
 }
 
 impl RoutePattern {
-    /// Tells if a request for `path` at `host` fits. The host is as for [`HostPattern::matches`], and the path comes
+    /// Whether a request for `path` at `host` matches. The host is as for [`HostPattern::matches`], and the path comes
     /// from [`normalise_path`].
     pub fn matches(&self, host: &str, path: &str) -> bool {
         self.hosts.matches(host) && if self.any_end { path.starts_with(&self.path) } else { path == self.path }
     }
 
-    /// If several patterns fit, the one with the greatest rank decides: an exact host before any, then the longer host,
-    /// then the longer path.
+    /// If several patterns match, the highest rank wins: an exact host before a wildcard, then the longer host, then
+    /// the longer path.
     pub fn rank(&self) -> ((bool, usize), usize, bool) {
         (self.hosts.rank(), self.path.len(), !self.any_end)
     }
@@ -62,7 +66,7 @@ impl RoutePattern {
 }
 
 impl HostPattern {
-    /// Returns none if the text is empty, has a path, or has a `*` behind its start.
+    /// Returns `None` if the text is empty, has a path, or has a `*` after its first character.
     pub fn parse(text: &str) -> Option<Self> {
         let (host, any_start) = text.strip_prefix('*').map_or((text, false), |host| (host, true));
         let host = host.trim_end_matches('.').to_ascii_lowercase();
@@ -74,12 +78,12 @@ impl HostPattern {
         if self.any_start { host.ends_with(&self.host) } else { host == self.host }
     }
 
-    /// If several patterns fit, the one with the greatest rank decides.
+    /// If several patterns match, the highest rank wins.
     pub fn rank(&self) -> (bool, usize) {
         (!self.any_start, self.host.len())
     }
 
-    /// Tells if this is `*`, which fits every host.
+    /// Whether this is `*`, which matches every host.
     pub fn is_any(&self) -> bool {
         self.host.is_empty()
     }
@@ -91,7 +95,7 @@ impl fmt::Display for HostPattern {
     }
 }
 
-/// Gives all spellings of a path one form, which a worker's `new URL()` does not change: `/a/../%62` becomes `/b`.
+/// Returns the canonical form of a path, which a worker's `new URL()` does not change: `/a/../%62` becomes `/b`.
 pub fn normalise_path(path: &str) -> String {
     let path = normalise_escapes(path);
     let mut segments = Vec::new();
@@ -102,27 +106,31 @@ pub fn normalise_path(path: &str) -> String {
             _ => segments.push(segment),
         }
     }
+
     if path.ends_with("/.") || path.ends_with("/..") {
         segments.push("");
     }
     format!("/{}", segments.join("/"))
 }
 
-/// Decodes the escapes of letters, digits and `-._~`, writes the others in upper case, and escapes what may not stand
-/// in a path.
+/// Decodes the escapes of letters, digits and `-._~`, uppercases the others, and escapes bytes that are not allowed in
+/// a path.
 fn normalise_escapes(path: &str) -> String {
     let mut normal = String::with_capacity(path.len());
     let mut rest = path.as_bytes();
     while let [first, after @ ..] = rest {
         let digit = |at: usize| char::from(*after.get(at)?).to_digit(16);
-        let escaped = digit(0).zip(digit(1)).filter(|_| *first == b'%').map(|(high, low)| (high * 16 + low) as u8);
+        let escaped = match (*first, digit(0), digit(1)) {
+            (b'%', Some(high), Some(low)) => Some((high * 16 + low) as u8),
+            _ => None,
+        };
         rest = if escaped.is_some() { &after[2..] } else { after };
+
         match (escaped.unwrap_or(*first), escaped.is_some()) {
             (byte, _) if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) => normal.push(char::from(byte)),
             (b'\\', false) => normal.push('/'),
             (byte, false) if b"/!$&'()*+,;=:@[]|".contains(&byte) => normal.push(char::from(byte)),
-            // A lone `%` is escaped too. Otherwise it could form a new escape with the digits that are decoded behind
-            // it.
+            // A lone `%` is escaped too, or it could form a new escape with the digits decoded after it.
             (byte, _) => normal.push_str(&format!("%{byte:02X}")),
         }
     }
@@ -134,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pattern_fits_as_in_a_configuration_of_wrangler() {
+    fn route_patterns_match_like_wrangler() {
         let cases = [
             ("shop.example.com/*", "shop.example.com", "/", true),
             ("shop.example.com/*", "shop.example.com", "/a/b", true),
@@ -152,6 +160,7 @@ mod tests {
         for (pattern, host, path, fits) in cases {
             assert_eq!(pattern.parse::<RoutePattern>().unwrap().matches(host, path), fits, "{pattern} {host}{path}");
         }
+
         for wrong in ["", "/a", "a.*.com/*", "example.com/*/b", "exa*mple.com"] {
             assert!(wrong.parse::<RoutePattern>().is_err(), "{wrong}");
         }

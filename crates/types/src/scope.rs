@@ -1,4 +1,4 @@
-//! A scope says in which product a secret may be used. The scopes are the rows of a table.
+//! Scopes restrict the products in which a secret may be used.
 
 use std::{fmt, str::FromStr};
 
@@ -6,21 +6,20 @@ use serde::{Deserialize, Serialize};
 
 use crate::ConsumerKind;
 
-/// One row of the table of scopes.
 struct ScopeRow {
     name: &'static str,
-    also: &'static [&'static str],
+    aliases: &'static [&'static str],
     kind: ConsumerKind,
 }
 
 /// The position of a row is the scope's number. That number is stored, so new rows are only added at the end.
 const TABLE: [ScopeRow; 6] = [
-    ScopeRow { name: "workers", also: &[], kind: ConsumerKind::Worker },
-    ScopeRow { name: "ai_gateway", also: &["ai-gateway"], kind: ConsumerKind::Gateway },
-    ScopeRow { name: "dex", also: &[], kind: ConsumerKind::Dex },
-    ScopeRow { name: "access", also: &[], kind: ConsumerKind::Access },
-    ScopeRow { name: "containers", also: &[], kind: ConsumerKind::Container },
-    ScopeRow { name: "websearch", also: &[], kind: ConsumerKind::Websearch },
+    ScopeRow { name: "workers", aliases: &[], kind: ConsumerKind::Worker },
+    ScopeRow { name: "ai_gateway", aliases: &["ai-gateway"], kind: ConsumerKind::Gateway },
+    ScopeRow { name: "dex", aliases: &[], kind: ConsumerKind::Dex },
+    ScopeRow { name: "access", aliases: &[], kind: ConsumerKind::Access },
+    ScopeRow { name: "containers", aliases: &[], kind: ConsumerKind::Container },
+    ScopeRow { name: "websearch", aliases: &[], kind: ConsumerKind::Websearch },
 ];
 
 /// A product in which a secret may be used. Consumers of the matching kind may read secrets that have the scope.
@@ -72,8 +71,8 @@ impl From<Scope> for u8 {
 impl FromStr for Scope {
     type Err = ParseScopeError;
     fn from_str(text: &str) -> Result<Self, ParseScopeError> {
-        let row = TABLE.iter().position(|row| row.name == text || row.also.contains(&text));
-        row.map(|place| Self(place as u8)).ok_or(ParseScopeError)
+        let row = TABLE.iter().position(|row| row.name == text || row.aliases.contains(&text));
+        row.map(|index| Self(index as u8)).ok_or(ParseScopeError)
     }
 }
 
@@ -92,12 +91,12 @@ impl ScopeSet {
     /// The scope `workers` alone. A store has this set until someone chooses other scopes.
     pub const WORKERS: Self = Self(1);
 
-    /// Tells if the set contains `scope`.
+    /// Whether the set contains `scope`.
     pub fn contains(self, scope: Scope) -> bool {
         self.0 & 1 << scope.0 != 0
     }
 
-    /// Tells if consumers of `kind` may read a secret with these scopes. They need a binding to it too.
+    /// Whether consumers of `kind` may read a secret with these scopes. They also need a binding to it.
     pub fn admits(self, kind: ConsumerKind) -> bool {
         self.contains(Scope::of_kind(kind))
     }
@@ -114,7 +113,7 @@ impl ScopeSet {
         Self(self.0 & !other.0)
     }
 
-    /// Tells if the set is empty.
+    /// Whether the set is empty.
     pub fn is_empty(self) -> bool {
         self.0 == 0
     }
@@ -146,7 +145,7 @@ impl From<ScopeSet> for u32 {
     }
 }
 
-/// A secret has its own scopes, or follows its store. The stored number is the bits of its own set, or the highest bit
+/// A secret has its own scopes or inherits its store's. It is stored as the bits of its own set, or as the highest bit
 /// alone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(try_from = "u32", into = "u32")]
@@ -210,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn scopes_of_a_secret_are_stored_as_the_set_was_before_or_as_the_store_s() {
+    fn secret_scopes_encoding_is_compatible_with_scope_set() {
         let own: SecretScopes = [Scope(0), Scope(3)].into_iter().collect();
         for (scopes, stored) in
             [(own, 0b1001), (SecretScopes::Own(ScopeSet::default()), 0), (SecretScopes::OfStore, OF_STORE)]
@@ -219,6 +218,7 @@ mod tests {
             assert_eq!(SecretScopes::try_from(stored), Ok(scopes));
         }
         assert!(SecretScopes::try_from(OF_STORE | 1).is_err());
+
         assert_eq!(
             SecretScopes::OfStore.within(ScopeSet::WORKERS).iter().map(Scope::name).collect::<Vec<_>>(),
             ["workers"]

@@ -1,4 +1,4 @@
-//! Decodes the text that people write, and shows parts of it in messages.
+//! Decodes text files, and formats user input for messages.
 
 use std::borrow::Cow;
 
@@ -24,6 +24,7 @@ pub fn decode_text(bytes: &[u8]) -> Result<String, NotText> {
         }
         _ => {}
     }
+
     let text = std::str::from_utf8(bytes).map_err(|error| {
         let line = bytes[..error.valid_up_to()].split(|byte| *byte == b'\n').count();
         NotText { line, reason: "this line is not UTF-8 text" }
@@ -34,13 +35,14 @@ pub fn decode_text(bytes: &[u8]) -> Result<String, NotText> {
 fn from_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, NotText> {
     let (pairs, rest) = bytes.as_chunks::<2>();
     let text: Result<String, _> = char::decode_utf16(pairs.iter().map(|pair| unit(*pair))).collect();
-    text.ok()
-        .filter(|_| rest.is_empty())
-        .ok_or(NotText { line: 0, reason: "the file has a UTF-16 byte order mark, but is corrupt" })
+    match text {
+        Ok(text) if rest.is_empty() => Ok(text),
+        _ => Err(NotText { line: 0, reason: "the file has a UTF-16 byte order mark, but is corrupt" }),
+    }
 }
 
-/// Makes a text fit for a table or message, where it must stay on one line. Line breaks, control characters and
-/// characters that nobody sees are shown as escapes, such as `\n` and `\u{200b}`.
+/// Escapes line breaks, control characters and invisible characters, as in `\n` and `\u{200b}`, so that the text stays
+/// on one line of a table or message.
 pub fn escape_invisible(text: &str) -> Cow<'_, str> {
     if text.chars().all(is_visible) {
         return text.into();
@@ -52,7 +54,7 @@ pub fn escape_invisible(text: &str) -> Cow<'_, str> {
 pub const CURLY_QUOTES: [char; 7] =
     ['\u{201c}', '\u{201d}', '\u{201e}', '\u{2018}', '\u{2019}', '\u{201a}', '\u{201f}'];
 
-/// Names a character of a value that nobody sees. `at` is counted from 0.
+/// Describes an invisible character in a value. `at` is counted from 0.
 pub fn describe_invisible(at: usize, character: char) -> String {
     format!("character {} of the value is invisible: {}", at + 1, character.escape_unicode())
 }
@@ -71,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cell_is_one_line_and_shows_what_is_hidden() {
+    fn invisible_characters_are_escaped() {
         for (text, shown) in [
             ("it's \"so\" \\ äöü € 漢字 e\u{301}", "it's \"so\" \\ äöü € 漢字 e\u{301}"),
             ("first\nGREETING  old\rX\t", "first\\nGREETING  old\\rX\\t"),
@@ -83,16 +85,18 @@ mod tests {
     }
 
     #[test]
-    fn text_is_decoded_by_the_mark_of_its_file() {
+    fn byte_order_mark_selects_encoding() {
         let text = "a = \"\u{e4}\u{1f511}\"\r\n";
         assert_eq!(decode_text(text.as_bytes()).unwrap(), text);
         assert_eq!(decode_text(format!("\u{feff}{text}").as_bytes()).unwrap(), text);
+
         for unit in [u16::to_le_bytes, u16::to_be_bytes] {
             let bytes: Vec<u8> = [0xfeff].into_iter().chain(text.encode_utf16()).flat_map(unit).collect();
             assert_eq!(decode_text(&bytes).unwrap(), text);
             assert!(decode_text(&bytes[2..]).unwrap_err().to_string().contains("UTF-16"));
             assert!(decode_text(&bytes[..bytes.len() - 1]).unwrap_err().to_string().contains("corrupt"));
         }
+
         assert_eq!(decode_text(b"a = 1\n# \xe4\n").unwrap_err().line, 2);
         assert_eq!(decode_text(b"").unwrap(), "");
     }

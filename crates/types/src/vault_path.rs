@@ -30,10 +30,11 @@ pub fn from_name(name: &str) -> String {
         path.push(byte);
         rest = &rest[length..];
     }
-    String::from_utf8(path)
-        .ok()
-        .filter(|path| is_valid(path) && to_name(path) == name)
-        .unwrap_or_else(|| name.to_owned())
+
+    match String::from_utf8(path) {
+        Ok(path) if is_valid(&path) && to_name(&path) == name => path,
+        _ => name.to_owned(),
+    }
 }
 
 /// Clients normalize URLs, so they cannot request a path with an empty or relative segment.
@@ -76,14 +77,14 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(4096))]
 
         #[test]
-        fn every_path_has_a_valid_name_that_leads_back(segments in prop::collection::vec("([-_x2E.]|_x2D|[^/]){1,5}", 1..4)) {
+        fn path_round_trips_through_name(segments in prop::collection::vec("([-_x2E.]|_x2D|[^/]){1,5}", 1..4)) {
             let path = segments.join("/");
             prop_assume!(is_valid(&path));
             prop_assert_eq!(from_name(SecretName::new(to_name(&path))?.as_str()), path);
         }
 
         #[test]
-        fn every_name_has_a_path_that_finds_it(name in "([-_xa]|_x2[DEF]|_xFF){1,8}") {
+        fn every_name_is_reachable_by_a_path(name in "([-_xa]|_x2[DEF]|_xFF){1,8}") {
             let path = from_name(&name);
             prop_assert!(is_valid(&path) && (to_name(&path) == name || path == name));
         }

@@ -6,7 +6,7 @@
 //! `Vec<u8>`. They get no derived `Debug`, either: `src/redact.rs` has one that shows only lengths. A test compares the
 //! list with the descriptors.
 
-#![allow(clippy::print_stdout, reason = "cargo reads its orders from stdout")]
+#![allow(clippy::print_stdout, reason = "cargo reads build instructions from stdout")]
 
 mod services;
 
@@ -71,6 +71,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     );
     fs::write(out.join("cinnabar.descriptors"), compiler.encode_file_descriptor_set())?;
     fs::write(out.join("services.rs"), services::generate(&descriptors)?)?;
+
     let mut builder = tonic_prost_build::configure().codec_path("crate::codec::FieldLimitCodec");
     builder = builder.btree_map(".cinnabar.v1.ErrorDetail").btree_map(".cinnabar.v1.AuditEntry");
     for message in &messages {
@@ -78,6 +79,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         builder = if CARRIERS.contains(&message.as_str()) { builder.skip_debug([path]) } else { builder.bytes(path) };
     }
     builder.compile_fds(descriptors)?;
+
     println!("cargo:rerun-if-changed={PROTO}");
     println!("cargo:rerun-if-changed=src/carriers.rs");
     Ok(())

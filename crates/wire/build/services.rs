@@ -1,5 +1,4 @@
-//! Writes the table of the services that control nodes offer, so that servers, clients and tests need no list of their
-//! own.
+//! Generates the table of control node services, so that servers, clients and tests need no list of their own.
 
 use std::fmt::Write as _;
 
@@ -7,10 +6,10 @@ use prost_types::{FileDescriptorProto, FileDescriptorSet, MethodDescriptorProto}
 
 use crate::CARRIERS;
 
-/// Edges serve this one, and it has no operations.
+/// Omitted from the table, because edges serve it and it has no operations.
 const LOOKUP: &str = "Lookup";
 
-/// The client names a method after its request, except here.
+/// Client methods are named after their request, with these exceptions. The names are released API.
 const CLIENT_NAMES: [(&str, &str); 3] =
     [("exposure", "node_exposure"), ("show_status", "status"), ("wait_live", "wait_live_once")];
 
@@ -20,6 +19,7 @@ pub(crate) fn generate(descriptors: &FileDescriptorSet) -> Result<String, std::f
     let messages = files.iter().flat_map(|file| &file.message_type);
     let with_id: Vec<_> =
         messages.filter(|message| message.field.iter().any(|field| field.name() == "request_id")).collect();
+
     let mut table = String::new();
     let mut changes = String::new();
     for file in files {
@@ -34,6 +34,7 @@ pub(crate) fn generate(descriptors: &FileDescriptorSet) -> Result<String, std::f
                     writeln!(streams, "{}Stream = {row};", method.name())?;
                     continue;
                 }
+
                 let has_id = with_id.iter().any(|message| message.name() == request);
                 if has_id {
                     writeln!(
@@ -42,6 +43,7 @@ pub(crate) fn generate(descriptors: &FileDescriptorSet) -> Result<String, std::f
                          self.request_id }} }}"
                     )?;
                 }
+
                 let shows_token = CARRIERS.contains(&method.output_type().trim_start_matches('.'));
                 let retry = match (has_id, shows_token) {
                     (false, _) => "repeatable",
@@ -51,6 +53,7 @@ pub(crate) fn generate(descriptors: &FileDescriptorSet) -> Result<String, std::f
                 let comment = find_comment(file, service_index, method_index);
                 writeln!(unary, "{comment:?} {retry} {} = {row};", name_client_method(request))?;
             }
+
             let name = service.name();
             let module = snake_case(service.name());
             writeln!(
@@ -59,6 +62,7 @@ pub(crate) fn generate(descriptors: &FileDescriptorSet) -> Result<String, std::f
             )?;
         }
     }
+
     let header = include_str!("services.md");
     Ok(format!(
         "#[doc = {header:?}]\n#[macro_export]\nmacro_rules! with_services {{ ($then:ident) => {{ $then! {{\n\
@@ -79,7 +83,7 @@ fn describe_method(method: &MethodDescriptorProto) -> String {
 
 fn name_client_method(request: &str) -> String {
     let name = snake_case(request.trim_end_matches("Request"));
-    CLIENT_NAMES.iter().find(|(usual, _)| *usual == name).map_or(name, |(_, other)| (*other).to_owned())
+    CLIENT_NAMES.iter().find(|(derived, _)| *derived == name).map_or(name, |(_, other)| (*other).to_owned())
 }
 
 fn find_comment(file: &FileDescriptorProto, service: usize, method: usize) -> &str {

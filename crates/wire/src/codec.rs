@@ -1,4 +1,4 @@
-//! This codec is protobuf on gRPC with one more check: it rejects a message with too many fields before it decodes it.
+//! A protobuf codec for gRPC that rejects a message with too many fields before decoding it.
 //!
 //! An empty entry of a list takes two bytes on the wire and about a hundred in memory. A limit on the size of a message
 //! therefore does not limit the memory that it needs. A limit on the number of its fields does.
@@ -26,7 +26,7 @@ const BUFFER_BYTES: usize = 2 << 10;
 /// A stream sends its waiting messages once they have this many bytes.
 const SEND_BYTES: usize = 32 << 10;
 
-/// The codec of all services. The build script tells the generated code to use it.
+/// The codec of all services, as configured in the build script.
 pub(crate) struct FieldLimitCodec<T, U>(PhantomData<(T, U)>);
 
 impl<T, U> Default for FieldLimitCodec<T, U> {
@@ -62,7 +62,7 @@ impl<D: Decoder<Error = Status>> Decoder for FieldLimitDecoder<D> {
     type Error = Status;
 
     fn decode(&mut self, src: &mut DecodeBuf<'_>) -> Result<Option<D::Item>, Status> {
-        // tonic calls this with a complete message, which lies in one piece.
+        // tonic passes a complete message in one contiguous chunk.
         if has_too_many_fields(src.chunk()) {
             return Err(Status::invalid_argument(format!(
                 "the message has more than {FIELDS_MAX} entries: split it into smaller requests"
@@ -99,11 +99,12 @@ mod tests {
     use crate::v1;
 
     #[test]
-    fn fields_are_counted_one_by_one_and_up_to_what_is_none() {
+    fn field_count_stops_at_first_malformed_field() {
         let secrets = vec![v1::NewSecret { name: "A".into(), value: vec![7; 300], ..Default::default() }; 40];
         let mut message =
             v1::CreateSecretsRequest { secrets, request_id: "one".into(), ..Default::default() }.encode_to_vec();
         assert_eq!(count_fields(&message), 41);
+
         message.extend([0xff; 3]);
         assert_eq!(count_fields(&message), 41);
         assert_eq!(count_fields(&[0x12, 0].repeat(70_000)), 70_000);

@@ -1,4 +1,4 @@
-//! A public error holds what a caller may know about a failure. This module also converts it to a gRPC status and back.
+//! The error that callers see, and its conversion to and from a gRPC status.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -16,26 +16,26 @@ use types::to_millis;
 
 use crate::{ErrorKind, v1};
 
-/// A failed call has this metadata: an encoded `ErrorDetail`. Its message is left out, because the status has it.
+/// The metadata key for a failed call's encoded `ErrorDetail`. Its message is omitted, because the status has it.
 pub const ERROR_METADATA: &str = "cinnabar-error-bin";
 
-/// Every call has this metadata: an id that finds the call in the logs. The caller sends it, or else the server picks
-/// one.
+/// The metadata key for the id that identifies a call in the logs. The server generates an id if the caller sends none.
 pub const REQUEST_ID_METADATA: &str = "cinnabar-request-id";
 
-/// A reply has this metadata once a certificate authority was replaced: the version of the list of trusted authorities.
+/// The metadata key for the CA bundle version. Responses have it once the CA has been rotated.
 pub const TRUST_METADATA: &str = "cinnabar-trust";
 
-/// A reply has this metadata if the caller's token is due for replacement: the milliseconds until it expires.
+/// The metadata key for the milliseconds until the caller's token expires. Responses have it once the token is due for
+/// rotation.
 pub const TOKEN_EXPIRY_METADATA: &str = "cinnabar-token-expires-in-ms";
 
 /// The longest message in bytes. It travels in a header, and all headers together have 16 KiB.
 const MESSAGE_BYTES_MAX: usize = 2048;
 
-/// The most bytes of all arguments with their names. They travel in a header, too.
+/// The maximum total size of the arguments and their names, which are also sent in a header.
 const ARGUMENTS_BYTES_MAX: usize = 2048;
 
-/// The longest subject, which is the path of a field, and the longest reason. A client cuts a longer one.
+/// The maximum length of a subject (a field path) or a reason. Clients truncate longer ones.
 const SUBJECT_BYTES_MAX: usize = 128;
 
 /// An error as a caller sees it. It holds no secret bytes, because the server writes the message from names, numbers
@@ -43,31 +43,39 @@ const SUBJECT_BYTES_MAX: usize = 128;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct PublicError {
-    /// Says what the caller should do about the error.
+    /// Indicates how the caller should react.
     pub kind: ErrorKind,
-    /// Says what failed and why. Each front end adds its own advice. The wording may change, so no code may look at it.
+    /// What failed and why. Each front end adds its own advice. The wording may change, so never match on it.
     pub message: String,
-    /// Finds the call in the server's log. It is empty when it is not known.
+    /// Identifies the call in the server's log. Empty if unknown.
     pub request_id: String,
     /// The caller should wait at least this long before it tries again.
     pub retry_after: Option<Duration>,
-    /// Tells programs what the error is about: `account`, `store`, `secret` and so on if that was not found, or the
-    /// path of a field. It may be empty.
+    /// The kind of resource that was not found, such as `account`, `store` or `secret`, or the path of a field. May be
+    /// empty.
     pub subject: String,
-    /// Tells programs what went wrong, by a stable name from [`reason`](crate::reason) or from the table of the crate
-    /// `state`. It is empty if the kind says enough, or if the server is older.
+    /// A stable, machine-readable name from [`reason`](crate::reason) or from the table in the `state` crate. Empty if
+    /// the kind is specific enough, or if the server is older.
     pub reason: String,
     /// The names, ids and numbers that belong to the reason.
     pub arguments: BTreeMap<String, String>,
 }
 
 impl PublicError {
-    /// Creates an error of `kind`. It cuts a message that is longer than 2 KiB.
+    /// Creates an error of `kind`. The message is truncated to 2 KiB.
     pub fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
         let mut message = message.into();
         message.truncate(message.floor_char_boundary(MESSAGE_BYTES_MAX));
-        let (reason, arguments) = Default::default();
-        Self { kind, message, request_id: String::new(), retry_after: None, subject: String::new(), reason, arguments }
+
+        Self {
+            kind,
+            message,
+            request_id: String::new(),
+            retry_after: None,
+            subject: String::new(),
+            reason: String::new(),
+            arguments: BTreeMap::new(),
+        }
     }
 
     #[must_use]
@@ -76,8 +84,8 @@ impl PublicError {
         self
     }
 
-    /// Adds an argument of the reason. One that does not fit is left out, because a part of a name could name something
-    /// else.
+    /// Adds an argument of the reason. An oversized argument is omitted, because a truncated name could refer to
+    /// something else.
     #[must_use]
     pub fn with_argument(mut self, name: &str, value: impl ToString) -> Self {
         let value = value.to_string();
@@ -141,8 +149,9 @@ impl PublicError {
         // tonic reports a broken connection as unknown, and gives the transport's error as the cause.
         let broken = std::error::Error::source(status).is_some_and(|cause| cause.is::<tonic::transport::Error>());
         let fallback = if broken && fallback == ErrorKind::Internal { ErrorKind::Unavailable } else { fallback };
-        let ours = status.metadata().get_bin(ERROR_METADATA).and_then(|value| value.to_bytes().ok());
-        match ours.and_then(|bytes| v1::ErrorDetail::decode(bytes).ok()) {
+
+        let encoded_detail = status.metadata().get_bin(ERROR_METADATA).and_then(|value| value.to_bytes().ok());
+        match encoded_detail.and_then(|bytes| v1::ErrorDetail::decode(bytes).ok()) {
             Some(detail) => Self::from_parts(detail, fallback, Some(status.message())),
             None => {
                 let message = if status.message().is_empty() { status.code().description() } else { status.message() };
@@ -175,6 +184,7 @@ fn build_status(code: Code, error: PublicError) -> Status {
     let message = std::mem::take(&mut detail.message);
     let mut metadata = MetadataMap::new();
     metadata.insert_bin(ERROR_METADATA, BinaryMetadataValue::from_bytes(&detail.encode_to_vec()));
+
     // The standard details repeat everything in Base64, and many clients accept only 8 KiB of headers.
     let escaped: usize = message.bytes().map(|byte| if byte.is_ascii_alphanumeric() { 1 } else { 3 }).sum();
     if escaped + (message.len() + 2 * detail.encoded_len()) * 4 / 3 > 7 << 10 {
@@ -188,6 +198,7 @@ fn build_standard_details(error: &PublicError) -> ErrorDetails {
     let own = [("error_kind", error.kind.name()), ("error_subject", &error.subject), ("request_id", &error.request_id)];
     let own = own.into_iter().filter(|(_, text)| !text.is_empty()).map(|(key, text)| (key.to_owned(), text.to_owned()));
     let metadata: HashMap<_, _> = error.arguments.clone().into_iter().chain(own).collect();
+
     let reason = if error.reason.is_empty() { error.kind.name() } else { &error.reason };
     let mut details = ErrorDetails::with_error_info(reason.to_ascii_uppercase(), "cinnabar", metadata);
     if error.kind.retryable() {
@@ -216,7 +227,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn error_through_a_status_comes_out_the_same() {
+    fn error_round_trips_through_status() {
         for kind in ErrorKind::all() {
             let error = PublicError::new(kind, format!("what went wrong: {kind:?}, in Zürich"))
                 .with_request_id("0123456789abcdef0123456789abcdef")
@@ -224,9 +235,11 @@ mod tests {
                 .with_reason("store_in_use")
                 .with_argument("store", "Zürich")
                 .with_retry_after(Duration::from_millis(250));
+
             let status = Status::from(error.clone());
             assert_eq!((status.code(), status.message()), (kind.code(), error.message.as_str()));
             assert_eq!(PublicError::from_status(&status), error);
+
             let plain = PublicError::new(kind, "short");
             assert_eq!(PublicError::from_status(&Status::from(plain.clone())), plain);
             assert_eq!(PublicError::from_detail(plain.clone().detail()), plain);
@@ -234,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn error_through_http_headers_keeps_its_kind() {
+    fn error_round_trips_through_http_headers() {
         let error = PublicError::new(ErrorKind::NotSynced, "at 1.4, wanted 1.9").with_request_id("aa");
         let response = Status::from(error.clone()).into_http::<()>();
         let status = Status::from_header_map(response.headers()).unwrap();
@@ -242,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn status_of_a_stranger_takes_the_kind_of_its_code() {
+    fn status_without_details_maps_code_to_kind() {
         let error = PublicError::from_status(&Status::not_found("gone"));
         assert_eq!((error.kind, error.message.as_str(), error.request_id.as_str()), (ErrorKind::NotFound, "gone", ""));
         let error = PublicError::from_status(&Status::unavailable(""));
@@ -250,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn status_with_corrupt_or_newer_details_falls_back_to_its_code() {
+    fn corrupt_or_newer_details_fall_back_to_code() {
         let with = |bytes: &[u8]| {
             let mut status = Status::permission_denied("no");
             status.metadata_mut().insert_bin(ERROR_METADATA, BinaryMetadataValue::from_bytes(bytes));
@@ -260,19 +273,20 @@ mod tests {
             let error = with(bytes);
             assert_eq!((error.kind, error.message.as_str()), (ErrorKind::Denied, "no"), "{bytes:?}");
         }
+
         let newer = v1::ErrorDetail { kind: 900, request_id: "id\r\nx: y".into(), ..Default::default() };
         assert_eq!(with(&newer.encode_to_vec()).request_id, "idx:y", "nothing that could break a log line");
     }
 
     #[test]
-    fn argument_too_long_is_left_out() {
+    fn oversized_argument_is_omitted() {
         let error =
             PublicError::new(ErrorKind::Internal, "").with_argument("long", "x".repeat(3000)).with_argument("short", 1);
         assert_eq!((error.argument("long"), error.argument("short")), (None, Some("1")));
     }
 
     #[test]
-    fn message_too_long_is_cut_at_a_character() {
+    fn long_message_is_truncated_at_character_boundary() {
         let error = PublicError::new(ErrorKind::Internal, "é".repeat(3000));
         assert_eq!(error.message.len(), MESSAGE_BYTES_MAX);
         assert_eq!(
@@ -282,13 +296,14 @@ mod tests {
     }
 
     #[test]
-    fn standard_details_name_the_reason_and_fit_the_header_limit_of_other_clients() {
+    fn standard_details_carry_reason_within_header_limit() {
         let status = Status::from(
             PublicError::new(ErrorKind::Busy, "wait").with_reason("too_fast").with_retry_after(Duration::from_secs(2)),
         );
         let info = status.get_details_error_info().unwrap();
         assert_eq!([&info.reason, &info.metadata["error_kind"]], ["TOO_FAST", "busy"]);
         assert_eq!(status.get_details_retry_info().unwrap().retry_delay, Some(Duration::from_secs(2)));
+
         for words in 0..400 {
             let error = PublicError::new(ErrorKind::Denied, "word ".repeat(words))
                 .with_argument("names", "name,".repeat(words));

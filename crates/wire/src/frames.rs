@@ -6,10 +6,10 @@
 //! | from | bytes | content |
 //! |---|---|---|
 //! | client | 4 | [`PREFACE`]: three letters and the version of the protocol |
-//! | client | a frame | the text that gRPC has as `authorization` metadata. If it is empty, the uid that the kernel reports decides |
-//! | client | frames | [`StreamRequest`](crate::v1::StreamRequest), each with a tag that the client chooses, but not 0 |
+//! | client | a frame | the value of gRPC's `authorization` metadata, or empty to authenticate by uid |
+//! | client | frames | [`StreamRequest`](crate::v1::StreamRequest), each with a non-zero tag chosen by the client |
 //! | server | frames | [`StreamReply`](crate::v1::StreamReply), each with the tag of its request, in any order |
-//! | server | a frame | at most one, and the last: a reply with the tag 0. Its error says why the server ends the connection |
+//! | server | a frame | optionally, a final reply with tag 0, whose error explains why the connection is closing |
 //!
 //! A frame is the length of its content (4 bytes, big-endian) and the content. The content is at most
 //! [`REQUEST_BYTES_MAX`] bytes from a client and [`REPLY_BYTES_MAX`] bytes from a server. An HTTP/2 connection begins
@@ -88,7 +88,7 @@ pub fn append(message: &impl Message, to: &mut Vec<u8>) {
     let _ = message.encode(to);
 }
 
-/// A request for the current value without further conditions, as it lies in its frame.
+/// An unconditional request for the current value, borrowed from its frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BorrowedRequest<'a> {
     pub tag: u64,
@@ -101,8 +101,8 @@ pub struct BorrowedRequest<'a> {
 }
 
 impl<'a> BorrowedRequest<'a> {
-    /// Reads a request without copying anything. Returns none for any other request, and
-    /// for one that is not written as libraries write it. [`decode`] reads all of them.
+    /// Parses a request without copying. Returns `None` for any other kind of request or a non-canonical encoding;
+    /// [`decode`] handles those.
     pub fn read(frame: &'a [u8]) -> Option<Self> {
         let (tag, rest) = read_number(frame, key::TAG)?;
         let (get, rest) = read_bytes(rest, key::GET)?;
@@ -114,21 +114,21 @@ impl<'a> BorrowedRequest<'a> {
     }
 }
 
-/// Reads a field's key, and the number behind it.
+/// Reads a field's key and the varint after it.
 fn read_number(bytes: &[u8], key: u8) -> Option<(u64, &[u8])> {
     let mut rest = bytes.strip_prefix(&[key])?;
     let number = decode_varint(&mut rest).ok()?;
     Some((number, rest))
 }
 
-/// Reads a field with a length, and returns its content and what follows.
+/// Reads a length-delimited field, and returns its content and the remaining bytes.
 fn read_bytes(field: &[u8], key: u8) -> Option<(&[u8], &[u8])> {
     let (length, rest) = read_number(field, key)?;
     rest.split_at_checked(usize::try_from(length).ok()?)
 }
 
-/// Appends a reply with a value as a frame, and returns the place for the value.
-/// `found` has all other fields. So the value is written once, where it is sent from.
+/// Appends a reply frame with the fields of `found`, and returns the slice reserved for the value. The caller writes
+/// the value directly into the send buffer.
 pub fn append_found<'a>(tag: u64, found: &v1::Found, value_bytes: usize, to: &'a mut Vec<u8>) -> &'a mut [u8] {
     let field = |length: usize| 1 + encoded_len_varint(length as u64) + length;
     let found_bytes = found.encoded_len() + field(value_bytes);
@@ -136,6 +136,7 @@ pub fn append_found<'a>(tag: u64, found: &v1::Found, value_bytes: usize, to: &'a
     let length = 1 + encoded_len_varint(tag) + field(outcome_bytes);
     to.reserve(LENGTH_BYTES + length);
     to.extend_from_slice(&u32::try_from(length).unwrap_or(u32::MAX).to_be_bytes());
+
     let mut put = |key: u8, number: u64| {
         to.push(key);
         encode_varint(number, to);
@@ -145,6 +146,7 @@ pub fn append_found<'a>(tag: u64, found: &v1::Found, value_bytes: usize, to: &'a
     put(key::FOUND, found_bytes as u64);
     // The fields of a message may come in any order.
     put(key::VALUE, value_bytes as u64);
+
     let begin = to.len();
     to.resize(begin + value_bytes, 0);
     // Encoding fails only when the buffer is full, and a vector grows.
@@ -152,7 +154,7 @@ pub fn append_found<'a>(tag: u64, found: &v1::Found, value_bytes: usize, to: &'a
     &mut to[begin..begin + value_bytes]
 }
 
-/// The keys of fields in `lookup.proto`: the field's number and the kind of its value.
+/// The keys of fields in `lookup.proto`: the field number and the wire type.
 mod key {
     pub(super) const TAG: u8 = 1 << 3;
     pub(super) const GET: u8 = 2 << 3 | 2;
@@ -181,10 +183,11 @@ mod tests {
     }
 
     #[test]
-    fn frames_are_split_off_one_by_one_and_only_when_whole() {
+    fn split_returns_only_complete_frames() {
         let mut bytes = Vec::new();
         append_bytes(b"", &mut bytes);
         append(&request(7), &mut bytes);
+
         for end in 0..bytes.len() {
             let first = split(&bytes[..end], 100).unwrap();
             assert_eq!(first.is_some(), end >= 4, "{end}");
@@ -192,6 +195,7 @@ mod tests {
             assert!(frame.is_empty());
             assert_eq!(split(rest, 100), Ok(None), "{end}");
         }
+
         let (_, rest) = split(&bytes, 100).unwrap().unwrap();
         let (frame, rest) = split(rest, 100).unwrap().unwrap();
         assert_eq!(decode::<v1::StreamRequest>(frame), Ok(request(7)));
@@ -199,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn frame_that_is_announced_too_long_is_rejected_before_it_comes() {
+    fn oversized_frame_is_rejected_by_length_prefix() {
         assert_eq!(split(&[0, 0, 0, 101], 100), Err(FrameError::TooLong { bytes: 101, max: 100 }));
         assert_eq!(
             split(&[0xff; 4], REPLY_BYTES_MAX),
@@ -209,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn plain_request_is_read_without_decoding_and_every_other_one_is_left() {
+    fn zero_copy_parser_accepts_only_plain_requests() {
         let consumer = v1::ConsumerRef { name: "web".into(), ..Default::default() };
         let get = |wanted| v1::GetRequest { consumer: Some(consumer.clone()), wanted: Some(wanted), freshness: None };
         let of_store = v1::Wanted { binding: "ALL".into(), secret: "DB".into(), ..Default::default() };
@@ -222,14 +226,17 @@ mod tests {
             BorrowedRequest::read(&frame),
             Some(BorrowedRequest { tag: 300, consumer: &encoded, binding, secret })
         );
+
         let frame = request(1).encode_to_vec();
         assert_eq!(
             BorrowedRequest::read(&frame),
             Some(BorrowedRequest { tag: 1, consumer: b"", binding: b"DB", secret: b"" })
         );
+
         for other in [&frame[..frame.len() - 1], &frame[2..], &[&frame[..], b"\x08\x01"].concat(), b""] {
             assert_eq!(BorrowedRequest::read(other), None);
         }
+
         let previous = v1::Wanted { which: Some(v1::wanted::Which::Version(3)), ..of_store.clone() };
         let fresh = v1::GetRequest {
             freshness: Some(v1::Freshness { max_age_ms: Some(1), ..Default::default() }),
@@ -246,11 +253,12 @@ mod tests {
     }
 
     #[test]
-    fn reply_that_is_written_in_place_is_the_usual_message() {
+    fn reply_written_in_place_decodes_normally() {
         for value in [&b""[..], b"value", &[7; 300]] {
             let found = v1::Found { version: 3, age_ms: Some(0), edge: "edge-1".into(), tag: 9, ..Default::default() };
             let mut bytes = b"before".to_vec();
             append_found(300, &found, value.len(), &mut bytes).copy_from_slice(value);
+
             let (frame, rest) = split(&bytes[6..], REPLY_BYTES_MAX).unwrap().unwrap();
             let reply: v1::StreamReply = decode(frame).unwrap();
             let found = v1::Found { value: value.into(), ..found };
@@ -260,7 +268,7 @@ mod tests {
 
     /// Clients in other languages rely on these bytes. They must never change.
     #[test]
-    fn bytes_of_a_connection_are_as_documented() {
+    fn frame_encoding_matches_documentation() {
         let mut bytes = PREFACE.to_vec();
         append_bytes(b"", &mut bytes);
         append(&request(1), &mut bytes);

@@ -1,5 +1,4 @@
-//! Each kind of public error has one row in a table here. The row gives its gRPC code, HTTP status, exit code and
-//! advice.
+//! The table of public error kinds, with the gRPC code, HTTP status, exit code and advice for each.
 
 use tonic::Code;
 
@@ -50,7 +49,7 @@ pub enum ErrorKind {
     ScopeNotAllowed,
     /// The binding exists, but the secret or the version does not. Only a node with a complete replica returns this.
     Absent,
-    /// The node has no complete replica yet, or has not reached the position that was asked for.
+    /// The node has no complete replica yet, or has not reached the requested position.
     NotSynced,
     /// This node's replica is older than the caller or the cluster allows.
     TooStale,
@@ -71,7 +70,7 @@ struct KindFacts {
     advice: &'static str,
 }
 
-/// One row for each kind, in the order of the enum. The table in `docs/reference/errors.md` is made from it.
+/// One row for each kind, in the order of the enum. `docs/reference/errors.md` is generated from it.
 #[rustfmt::skip]
 static TABLE: [KindFacts; 25] = {
     use ErrorKind::*;
@@ -233,8 +232,7 @@ impl ErrorKind {
         self.facts().http
     }
 
-    /// Tells if the same request may succeed later or on another node. Send a change again only with the same request
-    /// id.
+    /// Whether the same request may succeed later or on another node. Retry a write only with the same request id.
     pub const fn retryable(self) -> bool {
         self.facts().retryable
     }
@@ -287,13 +285,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn table_has_every_kind_of_the_proto_file_exactly_once() {
+    fn table_lists_each_proto_error_kind_once() {
         let mut numbers: Vec<_> = ErrorKind::all().map(|kind| kind.number() as i32).collect();
         assert_eq!(numbers, (1..=25).collect::<Vec<_>>(), "in the order of the proto file, none missing, none twice");
         assert!(
             v1::ErrorKind::try_from(26).is_err(),
             "a kind was added to error.proto: add its row and raise the numbers here"
         );
+
         numbers.dedup();
         assert_eq!(ErrorKind::all().map(ErrorKind::name).collect::<BTreeSet<_>>().len(), numbers.len(), "names differ");
         for kind in ErrorKind::all() {
@@ -308,7 +307,8 @@ mod tests {
         for kind in ErrorKind::all() {
             assert_ne!(kind.code(), Code::Ok, "{kind:?}");
             assert!(kind.advice().ends_with('.') && kind.advice().len() > 20, "{kind:?}");
-            // The exit code must tell scripts the same as the HTTP status tells programs.
+
+            // The exit code and the HTTP status must mean the same.
             let exits: &[u8] = match kind.http_status() {
                 400 | 413 => &[2],
                 401 => &[4],
@@ -335,23 +335,24 @@ mod tests {
     fn write_table() -> String {
         let mut table = TABLE_HEADER.to_owned();
         for kind in ErrorKind::all() {
-            let again = if kind.retryable() { "yes" } else { "no" };
+            let retryable = if kind.retryable() { "yes" } else { "no" };
             let name = kind.name();
             let code = kind.code();
             let http = kind.http_status();
             let exit = kind.exit_code();
             let advice = kind.advice();
-            table += &format!("| `{name}` | {code:?} | {http} | {again} | {exit} | {advice} |\n");
+            table += &format!("| `{name}` | {code:?} | {http} | {retryable} | {exit} | {advice} |\n");
         }
         table
     }
 
     #[test]
-    fn page_of_errors_equals_the_table() {
+    fn error_reference_matches_table() {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/errors.md");
         let page = std::fs::read_to_string(path).unwrap();
         let shown = page[page.find(TABLE_HEADER).unwrap()..].split_inclusive("|\n\n").next().unwrap();
         let table = write_table() + "\n";
+
         if std::env::var_os("CINNABAR_REGENERATE").is_some() {
             std::fs::write(path, page.replace(shown, &table)).unwrap();
         } else {
@@ -360,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn kind_from_a_bare_code_has_that_code_where_one_exists() {
+    fn grpc_code_round_trips_through_kind() {
         for code in (1..=16).map(Code::from_i32) {
             let kind = ErrorKind::from_code(code);
             let excepted =

@@ -4,7 +4,7 @@
 /// the values.
 pub const REQUEST_BYTES_MAX: usize = 9 << 20;
 
-/// The most lookups in one `GetMany`.
+/// The maximum number of lookups in one `GetMany`.
 pub const GET_MANY_MAX: usize = 256;
 
 /// The largest reply of a lookup: [`GET_MANY_MAX`] values of the greatest length, and the fields beside each.
@@ -13,8 +13,8 @@ pub const LOOKUP_REPLY_BYTES_MAX: usize = GET_MANY_MAX * (types::VALUE_BYTES_MAX
 /// The largest message of the feed. It holds a batch, which may be one change set of 8 MiB, and its signed statement.
 pub const FEED_MESSAGE_BYTES_MAX: usize = 12 << 20;
 
-/// The number of entries in one reply of a list when the caller asks for no number.
+/// The default page size of a list.
 pub const PAGE_USUAL: usize = 100;
 
-/// The most entries in one reply of a list.
+/// The maximum page size of a list.
 pub const PAGE_MAX: usize = 1000;

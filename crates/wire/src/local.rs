@@ -1,4 +1,4 @@
-//! What an edge tells `cinnabar app` over its UNIX socket, as JSON. This is not a public API.
+//! The JSON that an edge returns to `cinnabar app` over its UNIX socket. That endpoint is internal.
 
 use serde::{Deserialize, Serialize};
 use types::{AccountId, Position};

@@ -1,8 +1,8 @@
-//! A service calls these functions first. They turn the messages of strangers into checked values.
+//! Converts untrusted messages into validated values. Services call these functions first.
 //!
-//! They take messages by value, so that a text moves into its name without a copy. An error names the field by its path
-//! from the start of the message, such as `secrets[2].name`. A parser knows only its own message, so the caller adds
-//! the outer part with [`FieldError::under`].
+//! They take messages by value, to avoid copying strings. An error names the field by its path from the start of the
+//! message, such as `secrets[2].name`. A parser knows only its own message, so the caller adds the outer part with
+//! [`FieldError::under`].
 
 use std::{fmt, str::FromStr, time::Duration};
 
@@ -25,7 +25,7 @@ pub const SCOPES_OF_STORE: &str = "store";
 pub struct FieldError {
     /// The path of the field in the message.
     pub field: String,
-    /// Says what is wrong with the field, and what would be right.
+    /// What is wrong with the field, and what is expected.
     pub reason: String,
     too_large: bool,
     public_reason: &'static str,
@@ -86,12 +86,13 @@ pub fn name<T: TryFrom<String, Error: fmt::Display>>(field: &str, text: String) 
     })
 }
 
-/// Parses the name of a new operator or pipeline. It must not pass for another one in the audit log.
+/// Parses the name of a new operator or pipeline. It must not be mistakable for another name in the audit log.
 pub fn new_principal(field: &str, text: String) -> Result<PrincipalName, FieldError> {
     let name: PrincipalName = name(field, text)?;
     if name.is_of_system() {
         return Err(FieldError::new(field, "is reserved for system entries in the audit log: choose another name"));
     }
+
     match name.as_str().chars().find(|c| !is_visible(*c)) {
         Some(hidden) => Err(FieldError::new(
             field,
@@ -111,7 +112,7 @@ pub fn fixed<const N: usize>(field: &str, bytes: &[u8]) -> Result<[u8; N], Field
     bytes.try_into().map_err(|_| FieldError::new(field, format_args!("has {} bytes, expected {N}", bytes.len())))
 }
 
-/// A caller names a thing by its id or by its name. Some texts are valid as both. Then the id is tried first.
+/// A reference to a resource by id or name. If the text is valid as both, the id is tried first.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct IdOrName<I, N> {
     /// The text as an id, if it is a valid one.
@@ -136,7 +137,7 @@ impl<I: FromStr + Copy, N: TryFrom<String, Error: fmt::Display>> IdOrName<I, N> 
         if text.is_empty() { Ok(None) } else { Self::parse(field, text).map(Some) }
     }
 
-    /// Looks for the thing by id, and then by name.
+    /// Looks up the resource by id, and then by name.
     pub fn resolve<T>(&self, by_id: impl FnOnce(I) -> Option<T>, by_name: impl FnOnce(&N) -> Option<T>) -> Option<T> {
         self.id.and_then(by_id).or_else(|| self.name.as_ref().and_then(by_name))
     }
@@ -227,23 +228,19 @@ pub fn scopes(field: &str, names: &[String]) -> Result<SecretScopes, FieldError>
     match names {
         [one] if one == SCOPES_NONE => Ok(SecretScopes::Own(ScopeSet::default())),
         [one] if one == SCOPES_OF_STORE => Ok(SecretScopes::OfStore),
-        names => {
-            let parse = |(place, name): (usize, &String)| {
-                let field = || format!("{field}[{place}]");
-                match name.as_str() {
-                    SCOPES_NONE | SCOPES_OF_STORE => Err(FieldError::new(
-                        field(),
-                        format_args!("is `{name}`, which cannot be combined with other scopes"),
-                    )),
-                    "" => Err(FieldError::new(
-                        field(),
-                        format_args!("is empty; use `{SCOPES_NONE}` to deny all consumers"),
-                    )),
-                    name => name.parse::<Scope>().map_err(|error| FieldError::malformed(field(), error)),
-                }
-            };
-            names.iter().enumerate().map(parse).collect()
+        names => names.iter().enumerate().map(|(index, name)| scope_at(field, index, name)).collect(),
+    }
+}
+
+/// Parses one entry in a list of scope names.
+fn scope_at(field: &str, index: usize, name: &str) -> Result<Scope, FieldError> {
+    let path = || format!("{field}[{index}]");
+    match name {
+        SCOPES_NONE | SCOPES_OF_STORE => {
+            Err(FieldError::new(path(), format_args!("is `{name}`, which cannot be combined with other scopes")))
         }
+        "" => Err(FieldError::new(path(), format_args!("is empty; use `{SCOPES_NONE}` to deny all consumers"))),
+        _ => name.parse::<Scope>().map_err(|error| FieldError::malformed(path(), error)),
     }
 }
 
@@ -252,7 +249,7 @@ pub fn new_scopes(field: &str, names: &[String]) -> Result<SecretScopes, FieldEr
     if names.is_empty() { Ok(SecretScopes::OfStore) } else { scopes(field, names) }
 }
 
-/// Parses the scopes of a store, which cannot follow anything.
+/// Parses the scopes of a store, which has nothing to inherit from.
 pub fn store_scopes(field: &str, names: &[String]) -> Result<ScopeSet, FieldError> {
     match scopes(field, names)? {
         SecretScopes::Own(scopes) => Ok(scopes),
@@ -263,8 +260,7 @@ pub fn store_scopes(field: &str, names: &[String]) -> Result<ScopeSet, FieldErro
     }
 }
 
-/// Parses the id that a caller repeats with a retry, so that it is not taken for a new request: 32 hex digits, a UUID,
-/// or empty for none.
+/// Parses the id that deduplicates retries: 32 hex digits, a UUID, or empty for none.
 pub fn request_id(text: &str) -> Result<Option<RequestId>, FieldError> {
     if text.split('-').map(str::len).eq([8, 4, 4, 4, 12]) {
         return id("request_id", &text.replace('-', "").to_ascii_lowercase()).map(Some);
@@ -299,12 +295,12 @@ pub fn new_secret(message: v1::NewSecret) -> Result<(NewSecret, Vec<u8>), FieldE
     Ok((secret, message.value))
 }
 
-/// The part of a list that a caller asks for.
+/// The requested page of a list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PageTarget {
     /// The most entries to return, 1 to [`PAGE_MAX`].
     pub size: usize,
-    /// The token that the server gave out with the page before. None asks for the first page.
+    /// The token returned with the previous page, or `None` for the first page.
     pub token: Option<String>,
 }
 
@@ -351,7 +347,7 @@ impl TryFrom<v1::Wanted> for LookupTarget {
     }
 }
 
-/// Limits how old the state may be that answers.
+/// Limits the staleness of the state that serves a lookup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FreshnessTarget {
     /// The state must have reached this position.
@@ -404,8 +400,9 @@ impl TryFrom<v1::GetManyRequest> for GetManyTarget {
                 format_args!("has {count} entries, at most {GET_MANY_MAX} are allowed"),
             ));
         }
-        let parse = |(place, wanted): (usize, v1::Wanted)| {
-            LookupTarget::try_from(wanted).map_err(|error| error.under(format_args!("wanted[{place}]")))
+
+        let parse = |(index, wanted): (usize, v1::Wanted)| {
+            LookupTarget::try_from(wanted).map_err(|error| error.under(format_args!("wanted[{index}]")))
         };
         let wanted = message.wanted.into_iter().enumerate().map(parse).collect();
         Ok(Self { consumer: optional_consumer(message.consumer)?, wanted, freshness: message.freshness.into() })
@@ -416,7 +413,7 @@ fn optional_consumer(message: Option<v1::ConsumerRef>) -> Result<Option<Consumer
     message.map(|consumer| ConsumerTarget::try_from(consumer).map_err(|error| error.under("consumer"))).transpose()
 }
 
-/// A subscriber of the feed says in a `Hello` where it stands.
+/// A validated `Hello`, in which a subscriber of the feed reports its position and keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HelloTarget {
     pub cluster: ClusterId,
@@ -437,9 +434,10 @@ impl TryFrom<&internal::Hello> for HelloTarget {
             None => return Err(FieldError::new("chain_hash", "needs a position")),
             Some(position) => Some((position.into(), Hash::from_bytes(fixed("chain_hash", &message.chain_hash)?))),
         };
-        let epoch = |(place, key): (usize, &internal::KeyEpoch)| {
+
+        let epoch = |(index, key): (usize, &internal::KeyEpoch)| {
             let domain = KeyDomain::new(key.domain.clone())
-                .map_err(|error| FieldError::malformed(format!("holds[{place}].domain"), error))?;
+                .map_err(|error| FieldError::malformed(format!("holds[{index}].domain"), error))?;
             Ok((domain, KekEpoch::new(key.epoch)))
         };
         let epochs = message.holds.iter().enumerate().map(epoch).collect::<Result<_, FieldError>>()?;
@@ -459,14 +457,12 @@ impl From<internal::FeedPosition> for Position {
     }
 }
 
-#[cfg(test)]
-mod tests;
-
 /// Splits a loopback redirect URI into its host, its port (0 for any) and its path.
 pub fn redirect_uri(uri: &str) -> Result<(&str, u16, &str), FieldError> {
     let is_plain = uri.len() <= 255 && uri.bytes().all(|byte| byte.is_ascii_alphanumeric() || b":/.-_".contains(&byte));
-    let rest = uri.strip_prefix("http://").filter(|_| is_plain).unwrap_or_default();
+    let rest = if is_plain { uri.strip_prefix("http://").unwrap_or_default() } else { "" };
     let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+
     match authority.split_once(':').map_or((authority, Ok(0)), |(host, port)| (host, port.parse())) {
         (host @ ("localhost" | "127.0.0.1"), Ok(port)) => Ok((host, port, path)),
         _ => Err(FieldError::new(
@@ -475,3 +471,6 @@ pub fn redirect_uri(uri: &str) -> Result<(&str, u16, &str), FieldError> {
         )),
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,9 +1,9 @@
-//! A client can say how it uses the values that it reads. That decides what counts as holding a value and as evidence
-//! for a rollout. It grants no access, and hides nothing from the access log.
+//! A client can declare how it uses the values that it reads. That determines what counts as holding a value and as
+//! evidence for a rollout. It grants no access, and hides nothing from the access log.
 
 /// The header with the name of a [`ReaderKind`].
 pub const READER_METADATA: &str = "cinnabar-reader";
-/// The header that tells replicas apart, and recognises one after its restart.
+/// The header that identifies an instance of a consumer, including across restarts.
 pub const INSTANCE_METADATA: &str = "cinnabar-instance";
 
 /// Nodes store the position of a variant, so add new ones at the end.
@@ -11,14 +11,14 @@ pub const INSTANCE_METADATA: &str = "cinnabar-instance";
 pub enum ReaderKind {
     #[default]
     Unmarked,
-    /// A person looks at the value.
+    /// A person is viewing the value.
     Inspection,
-    /// `exec`, which becomes its command.
+    /// `exec`, which replaces itself with its command.
     Exec,
     /// `exec --on-change restart`, which no process of its command outlives.
     Supervisor,
     Render,
-    /// It reads the value for each request, and reports the results of candidates.
+    /// A client that reads the value for each request, and reports the results of rollout candidates.
     Requests,
 }
 
@@ -34,7 +34,7 @@ impl ReaderKind {
         }
     }
 
-    /// An unknown name comes from a newer client, and counts as no mark.
+    /// An unknown name comes from a newer client, and counts as [`Self::Unmarked`].
     pub fn from_name(name: &[u8]) -> Self {
         let all = [Self::Inspection, Self::Exec, Self::Supervisor, Self::Render, Self::Requests];
         all.into_iter().find(|kind| kind.name().as_bytes() == name).unwrap_or_default()

@@ -1,7 +1,8 @@
 //! The reasons of errors that arise outside the replicated log. The crate `state` has the table of the others.
 //!
-//! An error needs a reason only if a front end or a program must tell it from others of its kind, for example to add
-//! advice. A released name and its arguments never change. `docs/reference/reasons.md` is made from both tables.
+//! An error needs a reason only if a front end or a program must distinguish it from others of its kind, for example to
+//! add advice. A released name and its arguments never change. `docs/reference/reasons.md` is generated from both
+//! tables.
 
 macro_rules! reasons {
     ($($constant:ident = $name:literal [$($argument:ident),*] $meaning:literal;)*) => {
@@ -15,9 +16,11 @@ macro_rules! reasons {
 reasons! {
     // Requests.
     FIELD_EMPTY = "field_empty" [field, problem] "A field is missing or empty.";
-    FIELD_INVALID = "field_invalid" [field, problem] "A field is invalid. `problem` is a phrase that follows the field name.";
+    FIELD_INVALID = "field_invalid" [field, problem]
+        "A field is invalid. `problem` is a phrase that follows the field name.";
     FIELD_MALFORMED = "field_malformed" [field, problem] "A field cannot be parsed. `problem` is a complete message.";
-    ACCOUNT_AMBIGUOUS = "account_ambiguous" [] "The token can access several accounts, and the request does not specify one.";
+    ACCOUNT_AMBIGUOUS = "account_ambiguous" []
+        "The token can access several accounts, and the request does not specify one.";
     ABSENT_OR_HIDDEN = "absent_or_hidden" [] "The resource does not exist, or is not visible to the token.";
     SCOPE_NEEDED = "scope_needed" [store, secret, scope] "The secret lacks the scope that the consumer needs.";
     LEVEL_NEEDED = "level_needed" [needed] "The request needs a higher feature level.";
@@ -26,7 +29,8 @@ reasons! {
     UNKNOWN_TOKEN = "unknown_token" [] "No token has this id or name.";
     UNKNOWN_WORKER_VERSION = "unknown_worker_version" [worker] "The Worker has no such version.";
     UNKNOWN_OWN_SECRET = "unknown_own_secret" [] "A binding refers to a Worker secret that does not exist.";
-    WORKER_NOT_STARTING = "worker_not_starting" [worker] "An older version of the Worker is still serving, and would keep its secrets.";
+    WORKER_NOT_STARTING = "worker_not_starting" [worker]
+        "An older version of the Worker is still serving, and would keep its secrets.";
     AUDIT_ENTRIES_MISSING = "audit_entries_missing" [] "This node never received some of the entries to export.";
 
     // The cluster.
@@ -41,14 +45,18 @@ reasons! {
     // Lookups.
     CONSUMER_NOT_ALLOWED = "consumer_not_allowed" [account] "The caller may not act as the requested consumer.";
     CONSUMER_ABSENT = "consumer_absent" [consumer] "The credential maps to a consumer that does not exist.";
-    BINDING_TARGET_DELETED = "binding_target_deleted" [consumer, binding] "The secret or store behind the binding was deleted.";
-    NOT_IN_BOUND_STORE = "not_in_bound_store" [] "The bound store has no secret of this name that the consumer may read.";
+    BINDING_TARGET_DELETED = "binding_target_deleted" [consumer, binding]
+        "The secret or store behind the binding was deleted.";
+    NOT_IN_BOUND_STORE = "not_in_bound_store" []
+        "The bound store has no secret of this name that the consumer may read.";
     KEY_MISSING = "key_missing" [] "This node does not have the key for the value yet.";
-    SIGNING_KEY_UNKNOWN = "signing_key_unknown" [] "This node does not have the key that signed the caller's JWT, and has requested it.";
+    SIGNING_KEY_UNKNOWN = "signing_key_unknown" []
+        "This node does not have the key that signed the caller's JWT, and has requested it.";
 
     // The client's own errors, which no server sends.
     CONNECTION_FAILED = "connection_failed" [cause] "The connection could not be established, or was lost.";
-    CONNECTION_FORBIDDEN = "connection_forbidden" [cause] "The operating system denied this user permission to connect.";
+    CONNECTION_FORBIDDEN = "connection_forbidden" [cause]
+        "The operating system denied this user permission to connect.";
     CERTIFICATE_INVALID = "certificate_invalid" [cause] "The client does not accept the server's certificate.";
     ISSUER_UNKNOWN = "issuer_unknown" [cause] "The server's certificate was issued by an untrusted CA.";
 }

@@ -1,5 +1,4 @@
-//! Messages with a plaintext or a token have a `Debug` of their own. It shows the length of each secret field in place
-//! of its content.
+//! `Debug` for messages with a plaintext or a token. It shows the length of each secret field instead of its content.
 
 use std::fmt;
 
@@ -29,7 +28,9 @@ macro_rules! redacted_debug {
 
 redacted_debug! { v1::NewSecret { name, value as Length, scopes, comment } }
 redacted_debug! { v1::NewValue { secret, value as Length, expect_version, comment, scopes } }
-redacted_debug! { v1::SetValueRequest { secret, value as Length, expect_version, stage, request_id, comment, scopes, plan } }
+redacted_debug! { v1::SetValueRequest {
+    secret, value as Length, expect_version, stage, request_id, comment, scopes, plan
+} }
 redacted_debug! { v1::ConsumerTokenReply { token_id, token as Length, expires_ms, receipt } }
 redacted_debug! { v1::Found { value as Length, version, position, age_ms, edge, tag, fallback_version, rollout } }
 redacted_debug! { v1::IdentifyRequest { consumer, token as Length } }
@@ -39,16 +40,23 @@ redacted_debug! { v1::SignInCode { code as Length, expires_ms, url as Length } }
 redacted_debug! { v1::StartSessionRequest { code as Length } }
 redacted_debug! { v1::StartedSession { session as Length, expires_ms } }
 redacted_debug! { v1::TestTokenRequest { token as Length } }
-redacted_debug! { v1::LoginRequest { token as Length, issuer, code as Length, code_verifier as Length, redirect_uri, nonce, rule } }
+redacted_debug! { v1::LoginRequest {
+    token as Length, issuer, code as Length, code_verifier as Length, redirect_uri, nonce, rule
+} }
 redacted_debug! { v1::ReadTokenReply { token as Length, expires_ms, receipt, lookup_addresses } }
-redacted_debug! { v1::LoginReply { token as Length, token_id, expires_ms, name, member, issuer, rule, other_rules, warning, all_rules } }
+redacted_debug! { v1::LoginReply {
+    token as Length, token_id, expires_ms, name, member, issuer, rule, other_rules, warning, all_rules
+} }
 redacted_debug! { v1::Variable { id, name, value as Length, version } }
-redacted_debug! { v1::EditIssuerRequest { name, create, client_secret as Length, remove_client_secret, all_rules, userinfo, redirect_uri, identifying_claims, request_id } }
+redacted_debug! { v1::EditIssuerRequest {
+    name, create, client_secret as Length, remove_client_secret, all_rules, userinfo, redirect_uri, identifying_claims,
+    request_id
+} }
 redacted_debug! { v1::WorkerValue { value as Length } }
 redacted_debug! { internal::DescribeJoinRequest { token as Length } }
 redacted_debug! { internal::JoinRequest {
-    token as Length, certificate_request as Length, name, envelope_key as Length, feature_level, signing_key as Length, address,
-    software, role, replace, pod_token as Length
+    token as Length, certificate_request as Length, name, envelope_key as Length, feature_level, signing_key as Length,
+    address, software, role, replace, pod_token as Length
 } }
 redacted_debug! { internal::HandOverRequest {
     cluster, from, to, operation, message as Length, token as Length, peer, request, within_ms, first_try
@@ -66,37 +74,39 @@ mod tests {
 
     const CANARY: &str = "canary-7f3a";
 
-    /// Tells if a log line with this message would show the canary, as text or as the numbers of its bytes.
-    fn shows(message: &impl Debug) -> bool {
+    /// Whether logging this message would reveal the canary, as text or as byte values.
+    fn leaks_canary(message: &impl Debug) -> bool {
         [format!("{message:?}"), format!("{message:#?}")]
             .iter()
             .any(|text| text.contains(CANARY) || text.contains("99, 97, 110"))
     }
 
     #[test]
-    fn debug_of_a_carrier_shows_a_length_and_no_content() {
+    fn debug_shows_only_length_of_secret_fields() {
         let value = || CANARY.as_bytes().to_vec();
         let new = v1::NewSecret { name: "A".into(), value: value(), ..Default::default() };
         assert!(format!("{new:?}").contains("<11 bytes>"));
-        assert!(!shows(&new));
-        assert!(!shows(&v1::CreateSecretsRequest { secrets: vec![new], ..Default::default() }));
-        assert!(!shows(&v1::NewValue { value: value(), ..Default::default() }));
-        assert!(!shows(&v1::SetValueRequest { value: value(), ..Default::default() }));
-        assert!(!shows(&v1::ConsumerTokenReply { token: CANARY.into(), ..Default::default() }));
-        assert!(!shows(&v1::IdentifyRequest { token: CANARY.into(), consumer: None }));
-        assert!(!shows(&v1::JoinTokenReply { token: CANARY.into(), ..Default::default() }));
-        assert!(!shows(&v1::TokenReply { token: CANARY.into(), ..Default::default() }));
-        assert!(!shows(&v1::worker_binding::Target::OwnValue(v1::WorkerValue { value: value() })));
+        assert!(!leaks_canary(&new));
+        assert!(!leaks_canary(&v1::CreateSecretsRequest { secrets: vec![new], ..Default::default() }));
+
+        assert!(!leaks_canary(&v1::NewValue { value: value(), ..Default::default() }));
+        assert!(!leaks_canary(&v1::SetValueRequest { value: value(), ..Default::default() }));
+        assert!(!leaks_canary(&v1::ConsumerTokenReply { token: CANARY.into(), ..Default::default() }));
+        assert!(!leaks_canary(&v1::IdentifyRequest { token: CANARY.into(), consumer: None }));
+        assert!(!leaks_canary(&v1::JoinTokenReply { token: CANARY.into(), ..Default::default() }));
+        assert!(!leaks_canary(&v1::TokenReply { token: CANARY.into(), ..Default::default() }));
+        assert!(!leaks_canary(&v1::worker_binding::Target::OwnValue(v1::WorkerValue { value: value() })));
+
         let found = v1::Found { value: value(), ..Default::default() };
-        assert!(!shows(&found));
+        assert!(!leaks_canary(&found));
         let outcome = v1::Outcome { outcome: Some(v1::outcome::Outcome::Found(found)) };
-        assert!(!shows(&v1::StreamReply { tag: 1, outcome: Some(outcome), identity: None }));
-        assert!(!shows(&internal::JoinRequest { token: value(), ..Default::default() }));
-        assert!(!shows(&internal::HandOverRequest { message: value(), token: value(), ..Default::default() }));
+        assert!(!leaks_canary(&v1::StreamReply { tag: 1, outcome: Some(outcome), identity: None }));
+        assert!(!leaks_canary(&internal::JoinRequest { token: value(), ..Default::default() }));
+        assert!(!leaks_canary(&internal::HandOverRequest { message: value(), token: value(), ..Default::default() }));
     }
 
     #[test]
-    fn every_public_field_that_could_hold_a_secret_belongs_to_a_carrier() {
+    fn every_message_with_secret_field_is_redacted() {
         let files = FileDescriptorSet::decode(DESCRIPTORS).unwrap().file;
         let mut carriers = Vec::new();
         for file in &files {
@@ -105,11 +115,11 @@ mod tests {
                 let secret = message.field.iter().any(|field| {
                     // These messages have public bytes: a saved snapshot is sealed, a certificate is public, an audit
                     // entry has only ids and names, and a module is code.
-                    let open =
+                    let is_public =
                         ["SaveSnapshotReply", "Authority", "AuditEntry", "WorkerModule"].contains(&message.name());
-                    let public_bytes = field.r#type() == Type::Bytes && file.package() == "cinnabar.v1" && !open;
+                    let public_bytes = field.r#type() == Type::Bytes && file.package() == "cinnabar.v1" && !is_public;
                     let signs_in = file.name().ends_with("sessions.proto") && field.r#type() == Type::String;
-                    // The token of a page marks a place in a list, and is no secret.
+                    // A page token is a cursor into a list, and is not secret.
                     public_bytes
                         || signs_in
                         || ["token", "client_secret"].contains(&field.name()) && message.name() != "Page"
@@ -119,6 +129,7 @@ mod tests {
                 }
             }
         }
+
         carriers.sort();
         let mut listed = CARRIERS.to_vec();
         listed.sort();

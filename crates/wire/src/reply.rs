@@ -1,4 +1,4 @@
-//! These conversions turn checked values into the messages of replies.
+//! Converts validated values into response messages.
 
 use types::{ConsumerKind, ConsumerRef, Position, SecretScopes};
 
@@ -54,8 +54,8 @@ impl v1::Secret {
 }
 
 impl v1::WaitLiveReply {
-    /// Tells if every edge has the position. It is false when there is no edge, and when a control node did not answer,
-    /// because its edges are then unknown.
+    /// Whether every edge has the position. False if there is no edge, or if a control node did not respond, because
+    /// its edges are then unknown.
     pub const fn is_everywhere(&self) -> bool {
         self.edges_known > 0 && self.edges_live >= self.edges_known && self.controls_unheard == 0
     }

@@ -1,7 +1,7 @@
 //! Decides when a call that is still waiting moves to another control node.
 //!
-//! Silence alone says nothing: the link may be slow, or the whole cluster busy, and a new attempt would only add load.
-//! So the client probes the node with a cheap read that needs a quorum. The call moves only if the node fails two
+//! A missing response is not enough: the link may be slow, or the whole cluster busy, and a new attempt would only add
+//! load. So the client probes the node with a cheap read that needs a quorum. The call moves only if the node fails two
 //! probes in a row, and another node does better at the same time.
 
 use std::time::Duration;
@@ -31,6 +31,8 @@ impl Client {
             if self.probe_route(route, step).await == Health::Serving {
                 continue;
             }
+
+            // Probe this server again, concurrently with all the others.
             let mut others = JoinSet::new();
             for other in (0..self.shared.servers).filter(|other| *other != server) {
                 let client = self.clone();
@@ -38,25 +40,28 @@ impl Client {
                 others.spawn(async move { (client.probe_health(channel, step).await, other) });
             }
             let own = self.probe_route(route, step).await;
-            if let Some((_, best)) = others.join_all().await.into_iter().max().filter(|(health, _)| *health > own) {
+
+            if let Some((health, best)) = others.join_all().await.into_iter().max()
+                && health > own
+            {
                 return best;
             }
         }
     }
 
     /// Probes on both connections, because a probe waits behind a large request or response.
-    async fn probe_route(&self, route: &Route, within: Duration) -> Health {
-        let (one, other) = tokio::join!(
-            self.probe_health(route.channel.clone(), within),
-            self.probe_health(route.uploads.clone(), within)
+    async fn probe_route(&self, route: &Route, timeout: Duration) -> Health {
+        let (calls, uploads) = tokio::join!(
+            self.probe_health(route.channel.clone(), timeout),
+            self.probe_health(route.uploads.clone(), timeout)
         );
-        one.max(other)
+        calls.max(uploads)
     }
 
-    async fn probe_health(&self, channel: Channel, within: Duration) -> Health {
+    async fn probe_health(&self, channel: Channel, timeout: Duration) -> Health {
         let mut request = self.build_request("", v1::WhoAmIRequest::default());
-        request.set_timeout(within);
-        match tokio::time::timeout(within, v1::status_client::StatusClient::new(channel).who_am_i(request)).await {
+        request.set_timeout(timeout);
+        match tokio::time::timeout(timeout, v1::status_client::StatusClient::new(channel).who_am_i(request)).await {
             Ok(Ok(_)) => Health::Serving,
             // A caller without a token cannot learn more than that the node responds.
             Ok(Err(status)) if !to_public_error(&status).kind.retryable() => Health::Serving,

@@ -1,4 +1,4 @@
-//! This server follows the script of a test and records the calls that it gets.
+//! A scripted server that records the calls it receives.
 
 use std::{
     collections::VecDeque,
@@ -37,7 +37,7 @@ pub(super) struct Seen {
     pub(super) min_revision: Option<u64>,
 }
 
-/// Says what the server does: the next calls fail in this order, and later ones succeed. A silent server never answers.
+/// The server's behaviour: the next calls fail with `fails`, and later ones succeed. A silent server never responds.
 #[derive(Clone, Default)]
 pub(super) struct Script {
     fails: Arc<Mutex<VecDeque<Status>>>,
@@ -48,10 +48,9 @@ pub(super) struct Script {
     delay: Duration,
     /// Health probes fail with this error.
     unhealthy: Option<Status>,
-    /// The list of authorities. Every answer names its version.
+    /// The CA bundle. Responses carry its version.
     trust: Arc<Mutex<v1::ShowAuthorityReply>>,
-    /// The number of calls that asked for the list.
-    asked: Arc<std::sync::atomic::AtomicUsize>,
+    bundle_requests: Arc<std::sync::atomic::AtomicUsize>,
 }
 
 impl Script {
@@ -73,8 +72,8 @@ impl Script {
         Self { unhealthy: Some(PublicError::new(ErrorKind::Unavailable, "no quorum").into()), ..self }
     }
 
-    /// Sets the list of authorities that the server reports from now on.
-    pub(super) fn trusts(&self, version: u32, authorities: &[&Authority]) {
+    /// Sets the CA bundle that the server reports from now on.
+    pub(super) fn set_bundle(&self, version: u32, authorities: &[&Authority]) {
         let authority =
             |one: &&Authority| v1::Authority { certificate: one.issuer.der().to_vec().into(), ..Default::default() };
         *self.trust.lock().unwrap() = v1::ShowAuthorityReply {
@@ -84,8 +83,8 @@ impl Script {
         };
     }
 
-    /// Creates a response that names the version of the list.
-    fn labelled<T>(&self, reply: T) -> RpcResult<T> {
+    /// Creates a response that carries the bundle version.
+    fn with_bundle_version<T>(&self, reply: T) -> RpcResult<T> {
         let mut response = Response::new(reply);
         let version = self.trust.lock().unwrap().version;
         if version > 0 {
@@ -94,8 +93,8 @@ impl Script {
         Ok(response)
     }
 
-    pub(super) fn asked(&self) -> usize {
-        self.asked.load(std::sync::atomic::Ordering::Relaxed)
+    pub(super) fn bundle_requests(&self) -> usize {
+        self.bundle_requests.load(std::sync::atomic::Ordering::Relaxed)
     }
 
     pub(super) fn seen(&self) -> Vec<Seen> {
@@ -107,8 +106,8 @@ impl Script {
         self.seen.subscribe().wait_for(|seen| !seen.is_empty()).await.unwrap();
     }
 
-    /// Records a call, and then does what the script says. Returns the number of calls so far.
-    async fn note<T>(
+    /// Records a call, and then follows the script. Returns the number of calls so far.
+    async fn record<T>(
         &self,
         request: &Request<T>,
         request_id: &str,
@@ -125,6 +124,7 @@ impl Script {
             min_revision: freshness.and_then(|freshness| freshness.min_position).map(|position| position.revision),
         };
         self.seen.send_modify(|all| all.push(seen));
+
         if self.silent {
             std::future::pending::<()>().await;
         }
@@ -160,9 +160,9 @@ impl Server {
     pub(super) async fn unix_at(socket: PathBuf, script: Script) -> Self {
         let _ = std::fs::remove_file(&socket);
         let listener = UnixListener::bind(&socket).unwrap();
-        let (pass, connections) = mpsc::channel(64);
+        let (sender, connections) = mpsc::channel(64);
         // The test gets a second handle of each connection, so that it can cut the connection.
-        let incoming = async_incoming(listener, pass);
+        let incoming = async_incoming(listener, sender);
         let task = tokio::spawn(serve(script.clone(), incoming));
         Self { script, socket, address: String::new(), dir: None, task, connections, acceptor: None }
     }
@@ -172,17 +172,19 @@ impl Server {
         let address = listener.local_addr().unwrap().to_string();
         let acceptor = Arc::new(Mutex::new(authority.acceptor()));
         let present = acceptor.clone();
-        let (pass, accepted) = mpsc::channel(16);
+
+        let (sender, accepted) = mpsc::channel(16);
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let acceptor = acceptor.lock().unwrap().clone();
                 if let Ok(stream) = acceptor.accept(stream).await
-                    && pass.send(Ok::<_, io::Error>(Encrypted(stream))).await.is_err()
+                    && sender.send(Ok::<_, io::Error>(Encrypted(stream))).await.is_err()
                 {
                     return;
                 }
             }
         });
+
         let task = tokio::spawn(serve(script.clone(), ReceiverStream::new(accepted)));
         Self {
             script,
@@ -196,11 +198,11 @@ impl Server {
     }
 
     /// Presents another certificate on new connections.
-    pub(super) fn shows(&self, authority: &Authority) {
+    pub(super) fn use_certificate_from(&self, authority: &Authority) {
         *self.acceptor.as_ref().unwrap().lock().unwrap() = authority.acceptor();
     }
 
-    /// Ends the server and its connections. Returns the path of the socket and the directory that holds it.
+    /// Stops the server and closes its connections. Returns the socket's path and directory.
     pub(super) async fn stop(mut self) -> (PathBuf, Option<tempfile::TempDir>) {
         self.cut();
         self.task.abort();
@@ -217,13 +219,13 @@ impl Server {
     }
 }
 
-fn async_incoming(listener: UnixListener, pass: mpsc::Sender<UnixStream>) -> ReceiverStream<io::Result<UnixStream>> {
+fn async_incoming(listener: UnixListener, sender: mpsc::Sender<UnixStream>) -> ReceiverStream<io::Result<UnixStream>> {
     let (accepted, incoming) = mpsc::channel(16);
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
             let stream = stream.into_std().unwrap();
             let second = UnixStream::from_std(stream.try_clone().unwrap()).unwrap();
-            pass.try_send(second).unwrap();
+            sender.try_send(second).unwrap();
             if accepted.send(UnixStream::from_std(stream)).await.is_err() {
                 return;
             }
@@ -249,7 +251,7 @@ where
     let _ = router.serve_with_incoming(incoming).await;
 }
 
-/// Says if the client presented a certificate.
+/// Whether the client presented a certificate.
 #[derive(Clone)]
 struct Certified(bool);
 
@@ -310,11 +312,13 @@ impl Authority {
         let key = rcgen::KeyPair::generate().unwrap();
         let certificate =
             rcgen::CertificateParams::new(vec!["127.0.0.1".into()]).unwrap().signed_by(&key, &self.issuer).unwrap();
+
         let mut roots = rustls::RootCertStore::empty();
         roots.add(CertificateDer::from_pem_slice(self.ca_pem().as_bytes()).unwrap()).unwrap();
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let verifier = rustls::server::WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone());
         let verifier = verifier.allow_unauthenticated().build().unwrap();
+
         let mut config = rustls::ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&rustls::version::TLS13])
             .unwrap()
@@ -331,50 +335,50 @@ impl Authority {
 
 type RpcResult<T> = Result<Response<T>, Status>;
 
-fn not_here<T>() -> RpcResult<T> {
+fn unsupported<T>() -> RpcResult<T> {
     Err(PublicError::new(ErrorKind::Unsupported, "not in this test").into())
 }
 
 #[tonic::async_trait]
 impl v1::stores_server::Stores for Script {
     async fn create(&self, request: Request<v1::CreateStoreRequest>) -> RpcResult<v1::CreateStoreReply> {
-        self.note(&request, &request.get_ref().request_id, None).await?;
+        self.record(&request, &request.get_ref().request_id, None).await?;
         let store = v1::Store { name: request.into_inner().name, ..Default::default() };
-        self.labelled(v1::CreateStoreReply { store: Some(store), receipt: None })
+        self.with_bundle_version(v1::CreateStoreReply { store: Some(store), receipt: None })
     }
     async fn show(&self, request: Request<v1::ShowStoreRequest>) -> RpcResult<v1::Store> {
-        self.note(&request, "", None).await?;
+        self.record(&request, "", None).await?;
         Ok(Response::new(v1::Store::default()))
     }
     async fn list(&self, _: Request<v1::ListStoresRequest>) -> RpcResult<v1::ListStoresReply> {
-        not_here()
+        unsupported()
     }
     async fn compare(&self, _: Request<v1::CompareStoresRequest>) -> RpcResult<v1::CompareStoresReply> {
-        not_here()
+        unsupported()
     }
     async fn compare_many(&self, _: Request<v1::CompareManyStoresRequest>) -> RpcResult<v1::CompareManyStoresReply> {
-        not_here()
+        unsupported()
     }
     async fn edit(&self, _: Request<v1::EditStoreRequest>) -> RpcResult<v1::EditStoreReply> {
-        not_here()
+        unsupported()
     }
     async fn change_domain(&self, _: Request<v1::MoveStoreRequest>) -> RpcResult<v1::MoveStoreReply> {
-        not_here()
+        unsupported()
     }
     async fn delete(&self, _: Request<v1::DeleteStoreRequest>) -> RpcResult<v1::DeleteStoreReply> {
-        not_here()
+        unsupported()
     }
     async fn preview_edit(&self, _: Request<v1::PreviewStoreEditRequest>) -> RpcResult<v1::LostAccess> {
-        not_here()
+        unsupported()
     }
     async fn preview_delete(&self, _: Request<v1::PreviewDeleteRequest>) -> RpcResult<v1::PreviewDeleteReply> {
-        not_here()
+        unsupported()
     }
     async fn list_deleted(&self, _: Request<v1::ListDeletedStoresRequest>) -> RpcResult<v1::ListStoresReply> {
-        not_here()
+        unsupported()
     }
     async fn undelete(&self, _: Request<v1::UndeleteStoreRequest>) -> RpcResult<v1::UndeleteStoreReply> {
-        not_here()
+        unsupported()
     }
 }
 
@@ -384,85 +388,85 @@ impl v1::consumers_server::Consumers for Script {
         &self,
         request: Request<v1::CreateConsumerTokenRequest>,
     ) -> RpcResult<v1::ConsumerTokenReply> {
-        self.note(&request, &request.get_ref().request_id, None).await?;
+        self.record(&request, &request.get_ref().request_id, None).await?;
         let token = if self.has_shown_token { "" } else { "cbc_made" };
         Ok(Response::new(v1::ConsumerTokenReply { token: token.into(), token_id: "70ce".into(), ..Default::default() }))
     }
     async fn create(&self, _: Request<v1::CreateConsumerRequest>) -> RpcResult<v1::CreateConsumerReply> {
-        not_here()
+        unsupported()
     }
     async fn list(&self, _: Request<v1::ListConsumersRequest>) -> RpcResult<v1::ListConsumersReply> {
-        not_here()
+        unsupported()
     }
     async fn delete(&self, _: Request<v1::DeleteConsumerRequest>) -> RpcResult<v1::DeleteConsumerReply> {
-        not_here()
+        unsupported()
     }
     async fn roll_token(&self, _: Request<v1::RollConsumerTokenRequest>) -> RpcResult<v1::ConsumerTokenReply> {
-        not_here()
+        unsupported()
     }
     async fn revoke_token(
         &self,
         _: Request<v1::RevokeConsumerTokenRequest>,
     ) -> RpcResult<v1::RevokeConsumerTokenReply> {
-        not_here()
+        unsupported()
     }
     async fn list_tokens(&self, _: Request<v1::ListConsumerTokensRequest>) -> RpcResult<v1::ListConsumerTokensReply> {
-        not_here()
+        unsupported()
     }
     async fn create_grant(&self, _: Request<v1::CreateReadGrantRequest>) -> RpcResult<v1::ReadGrantReply> {
-        not_here()
+        unsupported()
     }
     async fn revoke_grant(&self, _: Request<v1::RevokeReadGrantRequest>) -> RpcResult<v1::ReadGrantReply> {
-        not_here()
+        unsupported()
     }
     async fn list_grants(&self, _: Request<v1::ListReadGrantsRequest>) -> RpcResult<v1::ListReadGrantsReply> {
-        not_here()
+        unsupported()
     }
     async fn create_read_token(&self, _: Request<v1::CreateReadTokenRequest>) -> RpcResult<v1::ReadTokenReply> {
-        not_here()
+        unsupported()
     }
 }
 
 #[tonic::async_trait]
 impl v1::cluster_server::Cluster for Script {
     async fn show_authority(&self, _: Request<v1::ShowAuthorityRequest>) -> RpcResult<v1::ShowAuthorityReply> {
-        self.asked.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
-        let told = self.trust.lock().unwrap().clone();
-        self.labelled(told)
+        self.bundle_requests.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+        let bundle = self.trust.lock().unwrap().clone();
+        self.with_bundle_version(bundle)
     }
     async fn rotate_authority(&self, _: Request<v1::RotateAuthorityRequest>) -> RpcResult<v1::ShowAuthorityReply> {
-        not_here()
+        unsupported()
     }
     async fn reset_time(&self, _: Request<v1::ResetTimeRequest>) -> RpcResult<v1::ResetTimeReply> {
-        not_here()
+        unsupported()
     }
     async fn finish_authority(&self, _: Request<v1::FinishAuthorityRequest>) -> RpcResult<v1::ShowAuthorityReply> {
-        not_here()
+        unsupported()
     }
     async fn members(&self, _: Request<v1::ClusterMembersRequest>) -> RpcResult<v1::ClusterMembersReply> {
-        not_here()
+        unsupported()
     }
     async fn status(&self, _: Request<v1::ClusterStatusRequest>) -> RpcResult<v1::ClusterStatusReply> {
-        not_here()
+        unsupported()
     }
     async fn add(&self, _: Request<v1::ClusterAddRequest>) -> RpcResult<v1::ClusterChangeReply> {
-        not_here()
+        unsupported()
     }
     async fn promote(&self, _: Request<v1::ClusterPromoteRequest>) -> RpcResult<v1::ClusterChangeReply> {
-        not_here()
+        unsupported()
     }
     async fn remove(&self, _: Request<v1::ClusterRemoveRequest>) -> RpcResult<v1::ClusterChangeReply> {
-        not_here()
+        unsupported()
     }
     async fn transfer(&self, _: Request<v1::ClusterTransferRequest>) -> RpcResult<v1::ClusterChangeReply> {
-        not_here()
+        unsupported()
     }
 }
 
 #[tonic::async_trait]
 impl v1::receipts_server::Receipts for Script {
     async fn wait_live(&self, request: Request<v1::WaitLiveRequest>) -> RpcResult<v1::WaitLiveReply> {
-        let calls = self.note(&request, "", None).await?;
+        let calls = self.record(&request, "", None).await?;
         let position = request.into_inner().position;
         Ok(Response::new(v1::WaitLiveReply {
             position,
@@ -493,29 +497,29 @@ impl v1::lookup_server::Lookup for Script {
     type StreamStream = Pin<Box<dyn Stream<Item = Result<v1::StreamReply, Status>> + Send>>;
 
     async fn get(&self, request: Request<v1::GetRequest>) -> RpcResult<v1::Found> {
-        self.note(&request, "", None).await?;
+        self.record(&request, "", None).await?;
         Ok(Response::new(look_up(request.into_inner().wanted)?))
     }
 
     async fn list(&self, _: Request<v1::ListBoundRequest>) -> RpcResult<v1::ListBoundReply> {
-        not_here()
+        unsupported()
     }
 
     async fn get_many(&self, request: Request<v1::GetManyRequest>) -> RpcResult<v1::GetManyReply> {
-        self.note(&request, "", None).await?;
+        self.record(&request, "", None).await?;
         let outcomes = request.into_inner().wanted.into_iter().map(|wanted| look_up(Some(wanted)).into()).collect();
         Ok(Response::new(v1::GetManyReply { outcomes }))
     }
 
     async fn watch(&self, request: Request<v1::GetRequest>) -> RpcResult<Self::WatchStream> {
-        let calls = self.note(&request, "", request.get_ref().freshness.as_ref()).await?;
+        let calls = self.record(&request, "", request.get_ref().freshness.as_ref()).await?;
         let position = Some(v1::Position { generation: 0, revision: calls });
         let found = look_up(request.into_inner().wanted).map(|found| v1::Found { version: calls, position, ..found });
         Ok(Response::new(tokio_stream::once(Ok(v1::WatchReply { outcome: Some(found.into()) }))))
     }
 
     async fn stream(&self, request: Request<Streaming<v1::StreamRequest>>) -> RpcResult<Self::StreamStream> {
-        self.note(&request, "", None).await?;
+        self.record(&request, "", None).await?;
         let reply = |request: v1::StreamRequest| {
             let outcome = look_up(request.get.and_then(|get| get.wanted));
             v1::StreamReply { tag: request.tag, outcome: Some(outcome.into()), identity: None }
@@ -527,7 +531,7 @@ impl v1::lookup_server::Lookup for Script {
 #[tonic::async_trait]
 impl v1::status_server::Status for Script {
     async fn show(&self, _: Request<v1::ShowStatusRequest>) -> RpcResult<v1::NodeStatus> {
-        not_here()
+        unsupported()
     }
     async fn who_am_i(&self, _: Request<v1::WhoAmIRequest>) -> RpcResult<v1::WhoAmIReply> {
         match &self.unhealthy {
