@@ -1,5 +1,5 @@
-//! This module connects the node to others. It bootstraps clusters, enrols nodes, carries Raft calls, keeps the
-//! scripts of workers at several nodes, collects the positions of edges, and calls the issuers of signed identities.
+//! This node's interaction with other nodes: bootstrap, enrolment, Raft RPCs, replication of Worker scripts, tracking
+//! of edge positions, and requests to OIDC issuers.
 
 pub(crate) mod bootstrap;
 pub(crate) mod doctor;

@@ -1,5 +1,4 @@
-//! Bootstraps a cluster with the first command in its log, and registers the nodes that this node's configuration
-//! names.
+//! Bootstraps a cluster by proposing its first log entry, and registers the nodes listed in this node's configuration.
 
 use crate::{
     api::call::own_call,
@@ -26,13 +25,12 @@ use state::{
 use types::{ClusterId, KekEpoch, NameError, NodeId, PrincipalName, TokenId};
 use wire::PublicError;
 
-/// Lists the nodes that this node's configuration vouches for: first itself, then those under `[[register]]`.
+/// Lists this node, followed by the nodes under `[[register]]`.
 pub(crate) fn list_configured_nodes(
     config: &ControlConfig,
     certificate: &PeerCertificate,
     envelope_key: &NodePublicKey,
 ) -> Result<Vec<NewNode>, BootstrapError> {
-    let unreadable = |path: &Path, source: std::io::Error| BootstrapError::File { path: path.to_owned(), source };
     let own = NewNode {
         id: certificate.identity.node().unwrap_or_default(),
         name: config.node.name.clone(),
@@ -43,46 +41,59 @@ pub(crate) fn list_configured_nodes(
         address: Some(config.advertise().to_string()),
         feature_level: FEATURE_LEVEL_MAX,
     };
-    let own_cluster = certificate.identity.cluster();
-    let row = |node: &Registered| {
-        let certificate =
-            PeerCertificate::read_pem(&node.certificate).map_err(|source| unreadable(&node.certificate, source))?;
-        if certificate.identity.cluster() != own_cluster || certificate.identity.node() != Some(node.id) {
-            return Err(BootstrapError::Certificate {
-                path: node.certificate.clone(),
-                names: certificate.identity.to_string(),
-                node: node.id,
-            });
-        }
-        let envelope_key =
-            node.envelope_key.as_deref().map(|path| std::fs::read(path).map_err(|source| unreadable(path, source)));
-        Ok(NewNode {
-            id: node.id,
-            name: node.name.clone(),
-            role: match node.role {
-                RegisteredRole::Edge => NodeRole::Edge,
-                RegisteredRole::Relay => NodeRole::Relay,
-            },
-            public_key: certificate.public_key,
-            envelope_key: envelope_key.transpose()?.unwrap_or_default(),
-            labels: BTreeMap::new(),
-            address: None,
-            feature_level: FEATURE_LEVEL_MAX,
-        })
-    };
-    std::iter::once(Ok(own)).chain(config.register.iter().map(row)).collect()
+
+    let cluster = certificate.identity.cluster();
+    let mut nodes = vec![own];
+    for node in &config.register {
+        nodes.push(load_configured_node(cluster, node)?);
+    }
+    Ok(nodes)
 }
 
-/// The log is in this directory of the data directory.
+/// Reads the certificate and envelope key of a `[[register]]` entry.
+fn load_configured_node(cluster: ClusterId, node: &Registered) -> Result<NewNode, BootstrapError> {
+    let unreadable = |path: &Path, source: std::io::Error| BootstrapError::File { path: path.to_owned(), source };
+
+    let certificate =
+        PeerCertificate::read_pem(&node.certificate).map_err(|source| unreadable(&node.certificate, source))?;
+    if certificate.identity.cluster() != cluster || certificate.identity.node() != Some(node.id) {
+        return Err(BootstrapError::Certificate {
+            path: node.certificate.clone(),
+            names: certificate.identity.to_string(),
+            node: node.id,
+        });
+    }
+
+    let envelope_key = match node.envelope_key.as_deref() {
+        Some(path) => std::fs::read(path).map_err(|source| unreadable(path, source))?,
+        None => Vec::new(),
+    };
+
+    Ok(NewNode {
+        id: node.id,
+        name: node.name.clone(),
+        role: match node.role {
+            RegisteredRole::Edge => NodeRole::Edge,
+            RegisteredRole::Relay => NodeRole::Relay,
+        },
+        public_key: certificate.public_key,
+        envelope_key,
+        labels: BTreeMap::new(),
+        address: None,
+        feature_level: FEATURE_LEVEL_MAX,
+    })
+}
+
+/// The Raft log's directory, relative to the data directory.
 pub(crate) const LOG_DIR: &str = "raft";
 pub(crate) const FIRST_OPERATOR: &str = "first-operator";
 
-/// The reason why a cluster was not bootstrapped, or a node was not registered.
+/// A failure to bootstrap a cluster or register a node.
 #[derive(Debug, thiserror::Error)]
 pub enum BootstrapError {
     #[error("could not {what}: {message}")]
     Rejected {
-        /// The purpose of the command, such as "found the cluster".
+        /// The purpose of the command, such as "bootstrap the cluster".
         what: &'static str,
         message: String,
     },
@@ -103,7 +114,7 @@ pub enum BootstrapError {
         path.display()
     )]
     NotBootstrapped {
-        /// The data directory, in which both the log and the file `bootstrap` would be.
+        /// The data directory, which should contain the log or the `founding` file.
         path: PathBuf,
     },
     #[error("{} is for cluster {bootstrap}, but this node's certificate is for cluster {own}: run `cinnabar cluster \
@@ -131,18 +142,18 @@ fn rejection_for(what: &'static str) -> impl Fn(PublicError) -> BootstrapError {
     move |error| BootstrapError::Rejected { what, message: error.message }
 }
 
-/// Everything that founding a cluster needs, apart from the file that `cluster init` left.
+/// The inputs to a bootstrap, apart from the file written by `cluster init`.
 pub(crate) struct BootstrapOptions<'a> {
     pub(crate) signing_key: [u8; 32],
     pub(crate) settings: SettingsRecord,
     pub(crate) root: Option<&'a dyn RootProvider>,
     /// This node comes first.
     pub(crate) nodes: &'a [NewNode],
-    /// The data directory, in which `cluster init` left its file.
+    /// The data directory, which contains the file written by `cluster init`.
     pub(crate) data: &'a Path,
 }
 
-/// Refuses to begin a new log. Only a node that bootstraps or joins a cluster may do that.
+/// Fails if there is no Raft log. Only a node that bootstraps or joins a cluster may create one.
 pub(crate) fn require_log(data: &Path) -> Result<(), BootstrapError> {
     if data.join(LOG_DIR).exists() { Ok(()) } else { Err(BootstrapError::NotBootstrapped { path: data.to_owned() }) }
 }
@@ -154,28 +165,31 @@ pub(crate) fn require_log(data: &Path) -> Result<(), BootstrapError> {
 ///
 /// Without that file, an empty log never becomes a new cluster. The disk may be lost or not mounted, or the node should
 /// join an existing cluster. Otherwise two clusters with the same name could both accept writes.
-pub(crate) async fn bootstrap_cluster(core: &Core, fixture: BootstrapOptions<'_>) -> Result<(), BootstrapError> {
+pub(crate) async fn bootstrap_cluster(core: &Core, options: BootstrapOptions<'_>) -> Result<(), BootstrapError> {
     let bytes = core
         .node_keys
         .get(KeyName::Bootstrap)
-        .map_err(|_| BootstrapError::NotBootstrapped { path: fixture.data.to_owned() })?;
+        .map_err(|_| BootstrapError::NotBootstrapped { path: options.data.to_owned() })?;
     let path = core.node_keys.path(KeyName::Bootstrap);
     let bootstrap = BootstrapData::decode(&path, bytes.expose())?;
     if bootstrap.cluster != core.cluster {
         return Err(BootstrapError::OtherBootstrap { path, bootstrap: bootstrap.cluster, own: core.cluster });
     }
+
+    // Generate the first KEK, wrapped for the recovery key and for every node except relays.
     let recovery_key = NodePublicKey::decode(&bootstrap.recovery.envelope)?;
-    let holders = fixture.nodes.iter().filter(|node| node.role != NodeRole::Relay);
+    let holders = options.nodes.iter().filter(|node| node.role != NodeRole::Relay);
     let recipients = holders.map(|node| Ok((node.id.into(), NodePublicKey::decode(&node.envelope_key)?)));
     let recovery = std::iter::once(Ok((seal::Recipient::Recovery, recovery_key.clone())));
     let recipients = recipients.chain(recovery).collect::<Result<Vec<_>, SealError>>()?;
     let domain = types::KeyDomain::global();
     let name = KekName { cluster: core.cluster, domain: &domain, epoch: KekEpoch::new(1) };
-    let epoch = NewKek::make(&*core.entropy, fixture.root, &name, recipients)?;
+    let epoch = NewKek::make(&*core.entropy, options.root, &name, recipients)?;
+
     let init = InitCluster {
         cluster: core.cluster,
-        settings: fixture.settings,
-        signers: vec![MemberKey { node: core.node, key: fixture.signing_key }],
+        settings: options.settings,
+        signers: vec![MemberKey { node: core.node, key: options.signing_key }],
         threshold: 1,
         operator_token: bootstrap.operator_token,
         operator_token_id: TokenId::from_bytes(core.entropy.id()),
@@ -183,7 +197,7 @@ pub(crate) async fn bootstrap_cluster(core: &Core, fixture: BootstrapOptions<'_>
         domain,
         commitment: epoch.commitment,
         envelopes: epoch.envelopes,
-        nodes: fixture.nodes.to_vec(),
+        nodes: options.nodes.to_vec(),
         authority: build_authority_record(core, &bootstrap, &recovery_key)?,
         recovery: Some(RecoveryRecord {
             signing_key: bootstrap.recovery.signing,
@@ -194,6 +208,7 @@ pub(crate) async fn bootstrap_cluster(core: &Core, fixture: BootstrapOptions<'_>
     core.propose(&own_call(core), Principal::System, CommandBody::InitCluster(Box::new(init)))
         .await
         .map_err(rejection_for("bootstrap the cluster"))?;
+
     core.node_keys.forget_bootstrap().await?;
     tracing::info!(cluster = %core.cluster, "bootstrapped a new cluster");
     Ok(())
@@ -209,16 +224,18 @@ fn build_authority_record(
         let bytes = seal_authority(&*core.entropy, core.cluster, recipient, key, &bootstrap.authority_key)?;
         Ok::<_, SealError>((stored_recipient(recipient), EnvelopeRecord { bytes }))
     };
+
     let own = sealed(core.node.into(), core.enrolment.envelope_key().public())?;
     let envelopes = vec![own, sealed(seal::Recipient::Recovery, recovery)?];
     Ok(AuthorityRecord { certificate: bootstrap.authority_certificate.clone(), envelopes })
 }
 
-/// Registers the nodes that the log does not know yet. [`epochs`](crate::keys::epochs) adds the envelopes that they
-/// lack, as for every node.
+/// Registers the nodes that are not in the registry yet. [`epochs`](crate::keys::epochs) adds their missing envelopes
+/// later.
 pub(crate) async fn register(core: &Core, nodes: &[NewNode]) -> Result<(), BootstrapError> {
     let own = Principal::Node { node: core.node };
     let call = own_call(core);
+
     for node in nodes {
         let known = core
             .consensus
@@ -226,6 +243,7 @@ pub(crate) async fn register(core: &Core, nodes: &[NewNode]) -> Result<(), Boots
             .node_even_former(node.id)
             .map_err(corrupt)
             .map_err(rejection_for("register a node"))?;
+
         match known {
             None => {
                 core.propose(&call, own, CommandBody::RegisterNode { node: node.clone() })
@@ -234,8 +252,12 @@ pub(crate) async fn register(core: &Core, nodes: &[NewNode]) -> Result<(), Boots
                 tracing::info!(node = %node.id, name = %node.name, "registered a node");
             }
             Some(record) if record.public_key != node.public_key && !has_replaced_keys(core, node.id) => {
-                tracing::error!(node = %node.id, name = %node.name, "the node's configured key differs from its registered key, which remains in effect. Restore \
-                     the old key, or assign a new node id");
+                tracing::error!(
+                    node = %node.id,
+                    name = %node.name,
+                    "the node's configured key differs from its registered key, which remains in effect. Restore \
+                     the old key, or assign a new node id"
+                );
             }
             Some(_) => {}
         }
@@ -243,7 +265,8 @@ pub(crate) async fn register(core: &Core, nodes: &[NewNode]) -> Result<(), Boots
     Ok(())
 }
 
-/// The configuration may then name an old key, and this node's own certificate one that is not registered yet.
+/// Whether a key replacement can explain a key mismatch. The configuration may still list an old key, and this node's
+/// certificate may have a key that is not registered yet.
 fn has_replaced_keys(core: &Core, node: NodeId) -> bool {
     node == core.node || matches!(core.consensus.local_state().replaced_keys(node), Ok(Some(_)))
 }

@@ -1,5 +1,5 @@
-//! Finds out whether the cluster is safe right now. `cinnabar doctor`, `cinnabar cluster status` and the metrics show
-//! the same findings.
+//! Diagnoses the cluster's current health. `cinnabar doctor`, `cinnabar cluster status` and the metrics show the same
+//! findings.
 //!
 //! A finding has a kind, such as `edge_silent`, and a case for each node that it applies to. [`survey`] gathers what
 //! this node knows, and [`rules`] turns that into findings.
@@ -38,7 +38,7 @@ use wire::{
     v1::FindingKind,
 };
 
-use self::memory::{Progress, Stock};
+use self::memory::{Progress, Scan};
 use crate::{
     cluster::{
         bootstrap::{FIRST_OPERATOR, LOG_DIR},
@@ -50,26 +50,25 @@ use crate::{
 };
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
-/// A node whose voter has stopped stays this long, so that its last report reaches the others.
+/// How long a node delays its exit after Raft has stopped, so that its last report reaches its peers.
 const LAST_REPORT_TIMEOUT: Duration = Duration::from_millis(500);
-/// A diagnosis looks at every node, so a large fleet gets one less often.
+/// A diagnosis examines every node, so the interval grows with the fleet.
 const PUBLISH_INTERVAL_MIN: Duration = Duration::from_secs(3);
 const PUBLISH_INTERVAL_MAX: Duration = Duration::from_secs(15);
 const PUBLISH_PAUSE_PER_EDGE: Duration = Duration::from_millis(15);
-/// Taking stock reads all secrets. The pause after it is this many times as long as the work, and at least
-/// [`STOCK_INTERVAL`].
-const STOCK_PAUSE_FACTOR: u32 = 100;
-const STOCK_INTERVAL: Duration = Duration::from_secs(10);
-/// A caller gets a fresh stock if the last one took no longer than this.
-const STOCK_QUICK: Duration = Duration::from_millis(250);
-/// Secrets are counted up to this number. A larger one would say no more.
+/// A scan reads all secrets. The pause after a scan is its duration times this factor, and at least [`SCAN_INTERVAL`].
+const SCAN_PAUSE_FACTOR: u32 = 100;
+const SCAN_INTERVAL: Duration = Duration::from_secs(10);
+/// A request triggers a new scan only if the last one took no longer than this.
+const QUICK_SCAN_MAX: Duration = Duration::from_millis(250);
+/// Secret counts are capped at this value, because a higher one would not be more useful.
 const COUNTED_MAX: usize = 10_000;
 
-/// These findings say that a member does not follow the log. Raft itself logs nothing about that.
+/// The findings for a member that is not keeping up with the log. Raft itself does not log this.
 const LAGGING: [FindingKind; 3] =
     [FindingKind::ControlDiverged, FindingKind::ControlWentBack, FindingKind::ControlBehind];
 
-/// Works on a thread that may block, because it looks at every node.
+/// Runs on a blocking thread, because it examines every node.
 pub(crate) async fn diagnose(
     core: &Arc<Core>,
     state: State,
@@ -81,13 +80,13 @@ pub(crate) async fn diagnose(
         Ok(v1::DiagnoseReply {
             node: core.name.to_string(),
             summary: Some(rules::summarize(&survey)),
-            findings: rules::judge(&survey),
+            findings: rules::list_findings(&survey),
         })
     };
     run_blocking(work).await?
 }
 
-/// Returns the findings about members that do not follow the log, and about too few voters.
+/// Returns the findings about lagging members and about too few voters.
 pub(crate) async fn diagnose_voters(
     core: &Arc<Core>,
     state: State,
@@ -95,6 +94,7 @@ pub(crate) async fn diagnose_voters(
 ) -> Result<Vec<v1::Finding>, PublicError> {
     let voters = core.name_nodes(core.consensus.membership().voters.into_iter().map(|(voter, _)| voter));
     let mut findings = diagnose(core, state, leader).await?.findings;
+
     findings.retain_mut(|finding| match finding.kind() {
         FindingKind::WritesStalled | FindingKind::NoSpareVoter | FindingKind::Removed => true,
         FindingKind::DiskStalled => {
@@ -107,24 +107,27 @@ pub(crate) async fn diagnose_voters(
     Ok(findings)
 }
 
-/// Takes stock again if that is cheap, so that an operator sees the effect of a repair at once.
+/// Repeats the scan if that is cheap, so that an operator sees the effect of a fix immediately.
 pub(crate) async fn refresh_stock_if_quick(core: &Arc<Core>, state: &State) -> Result<(), PublicError> {
-    if core.doctor.stock().took > STOCK_QUICK {
+    if core.doctor.scan().took > QUICK_SCAN_MAX {
         return Ok(());
     }
+
     let core = core.clone();
     let state = state.clone();
-    run_blocking(move || take_stock(&core, &state)).await?.map_err(corrupt)
+    run_blocking(move || run_scan(&core, &state)).await?.map_err(corrupt)
 }
 
-fn take_stock(core: &Core, state: &State) -> Result<(), state::RecordError> {
+fn run_scan(core: &Core, state: &State) -> Result<(), state::RecordError> {
     let started = core.clock.monotonic();
     let now = core.now();
+
     let is_first = |operator: &state::Operator| {
         operator.token.name.as_str() == FIRST_OPERATOR && operator.token.expires.is_none_or(|expires| expires > now)
     };
     let is_first_token_valid =
         state::read_all_pages(|after| state.operators(after, PAGE_MAX, is_first)).next().transpose()?.is_some();
+
     let exposed = exposure::count_exposed(state, &core.runners, COUNTED_MAX)?;
     let cases = [
         workers::list_outdated(state, &core.runners)?,
@@ -134,7 +137,8 @@ fn take_stock(core: &Core, state: &State) -> Result<(), state::RecordError> {
     .concat();
     let overdue = state.overdue(now, COUNTED_MAX).iter().map(|(_, count)| count).sum();
     let expiring = expiry::find_expiring_tokens(state, now.max(state.last_time()))?;
-    core.doctor.record_stock(Stock {
+
+    core.doctor.record_scan(Scan {
         is_first_token_valid,
         expiring,
         exposed,
@@ -145,35 +149,37 @@ fn take_stock(core: &Core, state: &State) -> Result<(), state::RecordError> {
     Ok(())
 }
 
-/// Starts to report this node's condition to the others, and to show the findings as metrics.
+/// Starts the jobs that report this node's condition to its peers and export findings as metrics.
 pub(crate) fn start(core: &Arc<Core>, config: &ControlConfig, tls: ServerTls, entrance: Entrance) {
     core.spawn(
         "report this node's condition",
-        report_condition(Arc::new(Host { core: core.clone(), config: config.clone(), tls, entrance })),
+        report_condition(Arc::new(ConditionSource { core: core.clone(), config: config.clone(), tls, entrance })),
     );
     setup::watch(core, Arc::new(config.clone()));
+
     let job = |name, interval| Job { delay: interval, ..Job::new(name, interval) };
-    core.jobs.start(job("scan_secrets", STOCK_INTERVAL), core.clone(), |core| step(refresh_stock(core)));
+    core.jobs.start(job("scan_secrets", SCAN_INTERVAL), core.clone(), |core| step(refresh_scan(core)));
     core.jobs.start(job("diagnose", PUBLISH_INTERVAL_MIN), (core.clone(), Vec::new()), |(core, lagging)| {
         step(publish_findings(core, lagging))
     });
 }
 
-/// The parts from which this node's condition is read.
-struct Host {
+/// The inputs for measuring this node's condition.
+struct ConditionSource {
     core: Arc<Core>,
     config: ControlConfig,
     tls: ServerTls,
     entrance: Entrance,
 }
 
-impl Host {
-    /// Returns the fields that need the disk. Blocks.
+impl ConditionSource {
+    /// Measures the fields that require disk access. Blocking.
     fn measure(&self, has_stopped: bool) -> ControlCondition {
         let data_dir = &self.config.node.data_dir;
         let has_write_failed =
             self.core.consensus.status().snapshot_trouble.is_some() || has_stopped && !is_writable(data_dir);
         let corrupt_files = consensus::list_corrupt_files(&*self.core.enrolment.disk, &data_dir.join(LOG_DIR));
+
         ControlCondition {
             machine: Some(enrol::measure_condition(
                 data_dir,
@@ -189,14 +195,15 @@ impl Host {
     }
 }
 
-/// Runs even before the node serves, because a node that went back never gets that far.
-async fn report_condition(host: Arc<Host>) {
-    let core = &host.core;
+/// Starts before the node serves requests, because a node that has lost log entries never reaches that point.
+async fn report_condition(source: Arc<ConditionSource>) {
+    let core = &source.core;
     let mut sampler = Sampler::default();
     let mut stop_reason = None;
+
     loop {
         let has_stopped = stop_reason.is_some();
-        let measuring = host.clone();
+        let measuring = source.clone();
         let measured = sampler.sample(move || measuring.measure(has_stopped)).await;
 
         let status = core.consensus.status();
@@ -217,10 +224,13 @@ async fn report_condition(host: Arc<Host>) {
             members: members.iter().map(|node| node.get()).collect(),
             ..measured
         };
+
         core.standings.record_condition(core.node, Some(condition));
         if has_stopped {
             return core.standings.notify_change();
         }
+
+        // Record the cluster's progress, as the baseline for detecting lag.
         let comparable = members.iter().filter(|node| !status.peer_faults.contains_key(node));
         let index = comparable
             .filter_map(|node| core.standings.condition(*node))
@@ -230,9 +240,10 @@ async fn report_condition(host: Arc<Host>) {
         let progress =
             Progress { index: index.unwrap_or(0), position, wanted: core.publisher.acks().wanted().min(position) };
         core.doctor.record_progress(core.clock.monotonic(), progress);
+
         tokio::select! {
             biased;
-            goes_on = core.pause(REPORT_INTERVAL) => if !goes_on { return },
+            is_running = core.pause(REPORT_INTERVAL) => if !is_running { return },
             reason = core.consensus.stopped() => stop_reason = Some(reason.to_string()),
         }
     }
@@ -247,55 +258,59 @@ fn describe_failing_jobs(core: &Core, scrub_failure: Option<&str>) -> String {
     }
 }
 
-/// Tries a write, because a file system that rejects writes after an error does not always call itself read-only.
+/// Attempts a write, because a file system that rejects writes after an error is not always flagged read-only.
 fn is_writable(dir: &Path) -> bool {
     let probe = dir.join("probe");
     let written = fs::write(&probe, [1]);
     fs::remove_file(&probe).and(written).is_ok()
 }
 
-/// If the voter has stopped by itself, this gives the others time to hear why. They would see only silence otherwise.
+/// If Raft has stopped by itself, waits for the reason to reach the peers. They would otherwise see only a timeout.
 pub(crate) async fn wait_for_last_report(core: &Core) {
     if core.consensus.stopped().now_or_never().is_some() && !core.standings.hears().is_empty() {
         core.pause(LAST_REPORT_TIMEOUT).await;
     }
 }
 
-async fn refresh_stock(core: &Arc<Core>) -> JobResult {
+async fn refresh_scan(core: &Arc<Core>) -> JobResult {
     let counting = core.clone();
-    run_blocking(move || take_stock(&counting, &counting.consensus.local_state())).await?.map_err(corrupt)?;
-    Ok(Outcome::RunAgainIn(STOCK_INTERVAL.max(core.doctor.stock().took * STOCK_PAUSE_FACTOR)))
+    run_blocking(move || run_scan(&counting, &counting.consensus.local_state())).await?.map_err(corrupt)?;
+    Ok(Outcome::RunAgainIn(SCAN_INTERVAL.max(core.doctor.scan().took * SCAN_PAUSE_FACTOR)))
 }
 
 async fn publish_findings(core: &Arc<Core>, lagging: &mut Vec<(String, FindingKind)>) -> JobResult {
-    // A node that does not serve yet knows too little.
+    // A node that is not serving yet has incomplete information.
     if !core.is_open() {
         return Ok(Outcome::Skipped);
     }
+
     let leader = core.leader().await;
     let diagnosis = diagnose(core, core.consensus.local_state(), leader).await?;
-    let leads = leader == Some(core.node);
-    set_gauges(&diagnosis, leads);
-    *lagging = if leads { log_lagging(&diagnosis.findings, lagging) } else { Vec::new() };
+
+    let is_leader = leader == Some(core.node);
+    set_gauges(&diagnosis, is_leader);
+    *lagging = if is_leader { log_lagging(&diagnosis.findings, lagging) } else { Vec::new() };
+
     let edges = diagnosis.summary.map_or(0, |summary| summary.edges);
     Ok(Outcome::RunAgainIn((PUBLISH_PAUSE_PER_EDGE * edges).clamp(PUBLISH_INTERVAL_MIN, PUBLISH_INTERVAL_MAX)))
 }
 
-fn set_gauges(diagnosis: &v1::DiagnoseReply, leads: bool) {
+fn set_gauges(diagnosis: &v1::DiagnoseReply, is_leader: bool) {
     for kind in kinds::KINDS {
         let count =
             diagnosis.findings.iter().find(|finding| finding.kind() == kind.kind).map_or(0, |finding| finding.count);
         let grade = if kind.is_fault { "fault" } else { "warning" };
         metrics::gauge!("cinnabar_control_findings", "kind" => kind.name(), "grade" => grade).set(count);
     }
-    metrics::gauge!("cinnabar_control_leads").set(u8::from(leads));
+
+    metrics::gauge!("cinnabar_control_leads").set(u8::from(is_leader));
     if let Some(summary) = &diagnosis.summary {
         metrics::gauge!("cinnabar_control_voters").set(summary.voters);
         metrics::gauge!("cinnabar_control_voters_up_to_date").set(summary.voters_up_to_date);
     }
 }
 
-/// Logs the members that have begun or ceased to lag, or lag for another reason. Returns those that lag now.
+/// Logs the members that have started or stopped lagging, or whose reason has changed. Returns the lagging members.
 fn log_lagging(findings: &[v1::Finding], before: &[(String, FindingKind)]) -> Vec<(String, FindingKind)> {
     let mut lagging = Vec::new();
     for finding in findings.iter().filter(|finding| LAGGING.contains(&finding.kind())) {
@@ -312,6 +327,7 @@ fn log_lagging(findings: &[v1::Finding], before: &[(String, FindingKind)]) -> Ve
             lagging.push(member);
         }
     }
+
     for (node, _) in before.iter().filter(|(node, _)| lagging.iter().all(|(other, _)| other != node)) {
         tracing::info!(node, "a lagging member has caught up or is gone");
     }

@@ -2,14 +2,14 @@
 //!
 //! A new node calls `Describe` and `Join` with a token, and the holder of the recovery key calls `Recover`. A
 //! registered node calls `Renew`, `RegisterKeys`, `BecomeMember` and `Leave`, even if its certificate has expired.
-//! `apply` decides in one command who is registered. The certificate is made afterwards, from the resulting state.
+//! `apply` registers a node in a single command. The certificate is issued afterwards, from the resulting state.
 //!
 //! **Invariants**
 //! 1. Another node gets a certificate only for a key that the newest state has registered and not revoked, or that such
 //!    a key endorses.
 //! 2. The certificate authority's key is opened for one certificate at a time, and wiped afterwards. A locked node can
 //!    do this, too.
-//! 3. The work that strangers can cause is bounded, however many they are: [`Visitors`].
+//! 3. [`Visitors`] bounds the work that any number of unauthenticated clients can cause.
 
 pub(crate) mod authority;
 pub(crate) mod describe;

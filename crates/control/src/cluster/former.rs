@@ -1,15 +1,15 @@
-//! Clears away what is left of edges and relays that have left or were revoked, so that a changing fleet does not slow
-//! anything down.
+//! Cleans up after edges and relays that have left or were revoked, so that fleet churn does not slow the cluster down.
 
 use std::{sync::Arc, time::Duration};
 
 use runtime::jobs::{Job, Outcome, step};
-use state::{CommandBody, Feature, RecordError, limits::ITEMS_MAX};
+use state::{CommandBody, Feature, RecordError, State, limits::ITEMS_MAX};
+use types::{NodeId, UnixMillis};
 use wire::PublicError;
 
 use crate::{core::Core, error::corrupt, keys};
 
-/// Receipts that wait only for an edge that has vanished end this soon after its removal.
+/// A receipt that waits only for a removed edge completes within this time.
 const INTERVAL: Duration = Duration::from_secs(2);
 /// The leader reads the whole registry this often.
 const UNLIST_INTERVAL: Duration = Duration::from_secs(10 * 60);
@@ -17,6 +17,7 @@ const UNLIST_INTERVAL: Duration = Duration::from_secs(10 * 60);
 pub(crate) fn start_jobs(core: &Arc<Core>) {
     let job = Job { delay: INTERVAL, ..Job::new("unlist_nodes", UNLIST_INTERVAL) };
     core.leader_jobs().start(job, core.clone(), |core| step(unlist_due_nodes(core)));
+
     let core = core.clone();
     let mut gone = None;
     core.jobs.clone().watch(Job { delay: INTERVAL, ..Job::new("forget_nodes", INTERVAL) }, move || {
@@ -32,7 +33,7 @@ fn count_gone(core: &Core) -> Result<u32, RecordError> {
     Ok(state.totals()?.nodes.saturating_sub(state.count_members()?))
 }
 
-/// A row with an open stream stays for now, because that stream is about to tell its node.
+/// Keeps rows with an open stream for now, because the stream is about to notify its node.
 fn forget_acknowledgements(core: &Core) {
     let state = core.consensus.local_state();
     let acks = core.publisher.acks();
@@ -50,21 +51,27 @@ async fn unlist_due_nodes(core: &Core) -> Result<Outcome, PublicError> {
     if !state.supports(Feature::NodeRemoval).map_err(corrupt)? {
         return Ok(Outcome::Done);
     }
+
     let now = keys::now(core, &state);
-    let list = move || -> Result<Vec<_>, RecordError> {
-        let highest = state.highest_node()?;
-        let mut due = Vec::new();
-        for node in state.each_node() {
-            let (node, record) = node?;
-            due.extend((node != highest && record.is_due_to_be_unlisted(now)).then_some(node));
-        }
-        due.truncate(ITEMS_MAX);
-        Ok(due)
-    };
-    let nodes = keys::run_blocking(list).await?.map_err(corrupt)?;
+    let nodes = keys::run_blocking(move || list_due_nodes(&state, now)).await?.map_err(corrupt)?;
     let is_full = nodes.len() == ITEMS_MAX;
     if !nodes.is_empty() {
         core.propose_own(CommandBody::UnlistNodes { nodes }).await?;
     }
+
     Ok(if is_full { Outcome::RunAgainIn(INTERVAL) } else { Outcome::Done })
+}
+
+fn list_due_nodes(state: &State, now: UnixMillis) -> Result<Vec<NodeId>, RecordError> {
+    let highest = state.highest_node()?;
+    let mut due = Vec::new();
+    for node in state.each_node() {
+        let (node, record) = node?;
+        if node != highest && record.is_due_to_be_unlisted(now) {
+            due.push(node);
+        }
+    }
+
+    due.truncate(ITEMS_MAX);
+    Ok(due)
 }

@@ -1,5 +1,5 @@
-//! Hands a request over to another control node, if this node cannot do it itself. This is the case for writes whose
-//! keys it lacks, for its own removal from the cluster, and for edits of scopes that only the leader can put in order.
+//! Forwards a request that this node cannot execute to another control node. This applies to writes whose keys it
+//! lacks, to its own removal from the cluster, and to scope edits that only the leader can serialise.
 //!
 //! The whole request goes to the other node over mutual TLS, including the plaintext, and the response comes back. The
 //! caller is checked twice. This node checks it first. The other node gets only the hash of the caller's token, looks
@@ -7,11 +7,11 @@
 //! control nodes, which it identifies by the certificate of the connection.
 //!
 //! **Invariants**
-//! 1. A request that was handed over is never handed on. If the other node lacks the keys, too, it says so, and the
-//!    next one is asked.
-//! 2. If a node may have done a request, another node is asked only if doing it twice is safe. That is so for requests
-//!    with an id, which `apply` recognises, and for the removal of a node.
-//! 3. The copy of the request is wiped when the response has come. Transport buffers are wiped when they are freed.
+//! 1. A request is forwarded at most one hop. If the receiver also lacks the keys, it returns an error and the sender
+//!    tries the next node.
+//! 2. If a node may have executed a request, another node is tried only if the request is idempotent. That holds for
+//!    requests with an id, which `apply` deduplicates, and for the removal of a node.
+//! 3. The copy of the request is wiped when the response arrives. Transport buffers are wiped when they are freed.
 
 use std::{sync::Arc, time::Duration};
 
@@ -33,22 +33,22 @@ use crate::{
     core::Core,
 };
 
-/// A request grows by at most this much when it is handed over.
+/// The maximum overhead of forwarding a request.
 const ENVELOPE_BYTES_MAX: usize = 4096;
 pub(crate) const MESSAGE_BYTES_MAX: usize = REQUEST_BYTES_MAX + ENVELOPE_BYTES_MAX;
-/// The response waits at most this long until this node has applied the write, so that the caller can read it here.
+/// How long the response waits for this node to apply the write, so that the caller can read it here.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The reason why a node, or every node, has not done the request.
+/// Why forwarding to one node, or to all nodes, failed.
 enum HandOverError {
-    /// Unless the node is only locked, its reason holds at every node.
+    /// Every node would reject the request, unless this one is merely locked.
     Rejected(PublicError),
-    /// The response of this node was lost, so the request may have been done there.
+    /// The node's response was lost, so it may have executed the request.
     Lost(NodeId, String),
-    NotTaken,
+    NotAccepted,
 }
 
-/// Has a control node that holds the keys do the whole request.
+/// Forwards the request to a control node that holds the keys.
 pub(crate) async fn hand_over<M: Message, R: Message + Default>(
     core: Arc<Core>,
     call: Call,
@@ -61,18 +61,20 @@ pub(crate) async fn hand_over<M: Message, R: Message + Default>(
             "this node is locked, and only forwards requests that carry an operator token",
         ));
     };
+
     // This is the first check of the caller. The node that seals the value makes the second one.
     core.find(&call, |_, _| Ok(())).await?;
-    let again = call.sent.is_some();
-    match ask_in_turn(&core, &call, token, rank_members(&core), operation, message, again).await {
+
+    let is_idempotent = call.sent.is_some();
+    match try_each_node(&core, &call, token, rank_members(&core), operation, message, is_idempotent).await {
         Ok(reply) => {
-            // Let the caller read its own write here, unless that takes too long. Reads ask the leader anyway.
+            // Let the caller read its own write here, unless that takes too long. Reads consult the leader anyway.
             timeout(&*core.clock, APPLY_TIMEOUT.min(call.time_left(&core)), core.newest_state()).await;
             Ok(reply)
         }
         Err(HandOverError::Rejected(error)) => Err(error),
         Err(HandOverError::Lost(node, reason)) => Err(explain_lost_response(node, &reason)),
-        Err(HandOverError::NotTaken) => Err(PublicError::new(
+        Err(HandOverError::NotAccepted) => Err(PublicError::new(
             ErrorKind::Locked,
             "this node is locked and cannot reach an unlocked control node. If all are locked, install the root \
              key on one, restart it, and try again",
@@ -81,7 +83,7 @@ pub(crate) async fn hand_over<M: Message, R: Message + Default>(
     }
 }
 
-/// Has the leader do the whole request.
+/// Forwards the request to the leader.
 pub(crate) async fn hand_to_leader<M: Message, R: Message + Default>(
     core: &Core,
     call: &Call,
@@ -93,11 +95,12 @@ pub(crate) async fn hand_to_leader<M: Message, R: Message + Default>(
     let Credential::Token(token) = call.credential else {
         return Err(PublicError::new(ErrorKind::Denied, "only an operator may make this change"));
     };
+
     let nodes = rank_members(core).into_iter().filter(|(node, _)| *node == leader).collect();
-    ask_in_turn(core, call, token, nodes, operation, message, false).await.map_err(|undone| match undone {
+    try_each_node(core, call, token, nodes, operation, message, false).await.map_err(|failure| match failure {
         HandOverError::Rejected(error) => error,
         HandOverError::Lost(node, reason) => explain_lost_response(node, &reason),
-        HandOverError::NotTaken => {
+        HandOverError::NotAccepted => {
             PublicError::new(ErrorKind::Unavailable, "this node cannot reach the leader, so nothing was changed")
         }
     })
@@ -109,8 +112,8 @@ fn explain_lost_response(node: NodeId, reason: &str) -> PublicError {
     PublicError::new(ErrorKind::DeadlineExceeded, message)
 }
 
-/// Has another node remove this one from the cluster. A node that has left the log learns of nothing that comes later,
-/// so it could not finish its own removal.
+/// Forwards this node's removal to another node. A removed node receives no further log entries, so it could not finish
+/// its own removal.
 pub(crate) async fn remove_this_node(
     core: &Core,
     call: &Call,
@@ -120,8 +123,10 @@ pub(crate) async fn remove_this_node(
     let Credential::Token(token) = call.credential else {
         return Err(PublicError::new(ErrorKind::Denied, "only an operator may remove a node from the cluster"));
     };
+
     let message = v1::ClusterRemoveRequest { node: core.node.to_string(), force };
-    ask_in_turn(core, call, token, rank_members(core), operation, message, true).await.map_err(|undone| match undone {
+    let result = try_each_node(core, call, token, rank_members(core), operation, message, true).await;
+    result.map_err(|failure| match failure {
         HandOverError::Rejected(error) => error,
         HandOverError::Lost(node, reason) => {
             let message = format!(
@@ -130,7 +135,7 @@ pub(crate) async fn remove_this_node(
             );
             PublicError::new(ErrorKind::DeadlineExceeded, message)
         }
-        HandOverError::NotTaken => {
+        HandOverError::NotAccepted => {
             let message = "a node cannot remove itself, and this one cannot reach its peers: run the command against \
                  another control node";
             PublicError::new(ErrorKind::Unavailable, message)
@@ -138,30 +143,32 @@ pub(crate) async fn remove_this_node(
     })
 }
 
-/// Asks one node after the other until one has done the request. If `again` is true, the next node is asked even if a
-/// response was lost. Each node then gets only its share of the time that is left, so that a silent one does not use it
-/// up.
-async fn ask_in_turn<M: Message, R: Message + Default>(
+/// Tries the nodes in order until one executes the request. An idempotent request moves on to the next node even after
+/// a lost response. Each node then gets only a share of the remaining time, so that an unresponsive one cannot use it
+/// all.
+async fn try_each_node<M: Message, R: Message + Default>(
     core: &Core,
     call: &Call,
     token: [u8; 32],
     nodes: Vec<(NodeId, String)>,
     operation: &'static str,
     message: M,
-    again: bool,
+    is_idempotent: bool,
 ) -> Result<R, HandOverError> {
-    // The node that does the request also writes its audit entry.
+    // The node that executes the request also writes its audit entry.
     call.lock_trace().audited_elsewhere = true;
     let content = Bytes::from_owner(Zeroizing::new(message.encode_to_vec()));
     drop(message);
-    let mut undone = HandOverError::NotTaken;
-    let end = core.clock.monotonic().saturating_add(call.time_left(core));
-    for (to_ask, (node, address)) in (1..=nodes.len() as u32).rev().zip(nodes) {
-        let left = end.saturating_sub(core.clock.monotonic());
-        if left.is_zero() {
+
+    let mut failure = HandOverError::NotAccepted;
+    let deadline = core.clock.monotonic().saturating_add(call.time_left(core));
+    for (nodes_left, (node, address)) in (1..=nodes.len() as u32).rev().zip(nodes) {
+        let time_left = deadline.saturating_sub(core.clock.monotonic());
+        if time_left.is_zero() {
             break;
         }
-        let within = if again { left / to_ask } else { left };
+
+        let attempt_timeout = if is_idempotent { time_left / nodes_left } else { time_left };
         let request = HandOverRequest {
             cluster: core.cluster.as_bytes().to_vec(),
             from: core.node.get(),
@@ -171,50 +178,53 @@ async fn ask_in_turn<M: Message, R: Message + Default>(
             token: token.to_vec(),
             peer: call.origin.peer.clone(),
             request: call.origin.request.clone(),
-            within_ms: u32::try_from(within.as_millis()).unwrap_or(u32::MAX),
-            // After a lost answer, the known one may belong to this very request.
-            first_try: call.first_try && !matches!(undone, HandOverError::Lost(..)),
+            within_ms: u32::try_from(attempt_timeout.as_millis()).unwrap_or(u32::MAX),
+            // After a lost response, a stored outcome may belong to this same request.
+            first_try: call.first_try && !matches!(failure, HandOverError::Lost(..)),
         };
-        match ask_node(core, node, &address, request, within).await {
+
+        match send_to_node(core, node, &address, request, attempt_timeout).await {
             Ok(reply) => {
                 metrics::counter!("cinnabar_control_handed_over_total").increment(1);
                 return R::decode(reply).map_err(|_| HandOverError::Rejected(unreadable("response")));
             }
             Err(HandOverError::Rejected(error)) if error.kind == ErrorKind::Locked => {}
-            Err(HandOverError::NotTaken) => {}
-            Err(lost @ HandOverError::Lost(..)) if again => undone = lost,
+            Err(HandOverError::NotAccepted) => {}
+            Err(lost @ HandOverError::Lost(..)) if is_idempotent => failure = lost,
             Err(last) => return Err(last),
         }
     }
-    Err(undone)
+    Err(failure)
 }
 
-/// Lists the other members in the order in which to ask them: first those that hold keys and are heard now, then silent
-/// ones that last held keys, then all others.
+/// Lists the other members in order of preference: connected and unlocked, then silent but last known to be unlocked,
+/// then the rest.
 fn rank_members(core: &Core) -> Vec<(NodeId, String)> {
     let members = core.consensus.membership();
     let all = members.voters.into_iter().chain(members.learners).filter(|(node, _)| *node != core.node);
     let rank = |node: NodeId| match core.standings.last_report(node) {
-        Some(known) if known.standing.unlocked && known.now => 0,
-        Some(known) if known.standing.unlocked => 1,
+        Some(report) if report.standing.unlocked && report.now => 0,
+        Some(report) if report.standing.unlocked => 1,
         _ => 2,
     };
+
     let mut nodes: Vec<_> = all.collect();
     nodes.sort_by_cached_key(|(node, _)| (rank(*node), *node));
     nodes
 }
 
-async fn ask_node(
+async fn send_to_node(
     core: &Core,
     node: NodeId,
     address: &str,
     request: HandOverRequest,
-    within: Duration,
+    attempt_timeout: Duration,
 ) -> Result<Bytes, HandOverError> {
-    let channel = core.transport.channel(node, address).map_err(|_| HandOverError::NotTaken)?;
+    let channel = core.transport.channel(node, address).map_err(|_| HandOverError::NotAccepted)?;
     let mut client = PeersClient::new(channel).max_encoding_message_size(MESSAGE_BYTES_MAX);
-    let late = || HandOverError::Lost(node, format!("no response within {} ms", within.as_millis()));
-    let response = timeout(&*core.clock, within, client.hand_over(request)).await.ok_or_else(late)?;
+    let timed_out = || HandOverError::Lost(node, format!("no response within {} ms", attempt_timeout.as_millis()));
+    let response = timeout(&*core.clock, attempt_timeout, client.hand_over(request)).await.ok_or_else(timed_out)?;
+
     match response.map(|reply| reply.into_inner().outcome).map_err(|status| classify_failure(node, &status)) {
         Ok(Some(Outcome::Reply(reply))) => Ok(reply),
         Ok(Some(Outcome::Error(detail))) => Err(HandOverError::Rejected(
@@ -223,7 +233,7 @@ async fn ask_node(
         Ok(None) => Err(HandOverError::Lost(node, "empty response".to_owned())),
         Err(PeerError::Unreachable { reason, .. }) => {
             tracing::debug!(%node, reason, "cannot forward a request");
-            Err(HandOverError::NotTaken)
+            Err(HandOverError::NotAccepted)
         }
         Err(error) => Err(HandOverError::Lost(node, error.to_string())),
     }

@@ -1,4 +1,4 @@
-//! Combines the nodes' reports into the holders of one secret, and the nodes that may have more.
+//! Combines the nodes' reports into a list of a secret's holders, and of the nodes whose reports may be incomplete.
 
 use std::{sync::Arc, time::Duration};
 
@@ -12,7 +12,7 @@ use wire::{PAGE_MAX, internal::HoldersReport, v1};
 use super::usage_reports::Received;
 use crate::core::Core;
 
-/// Nodes outside `domain` are not named as unreported.
+/// Nodes outside `domain` are not listed as unreported.
 pub(crate) fn collect_holders(
     core: &Core,
     state: &State,
@@ -24,6 +24,7 @@ pub(crate) fn collect_holders(
     let is_wanted = |holder: &v1::SecretHolder| {
         holder.error.is_empty() != request.denied && [0, holder.version].contains(&request.version)
     };
+
     let mut holders = Vec::new();
     let mut unreported = Vec::new();
     for found in state.each_node() {
@@ -31,12 +32,14 @@ pub(crate) fn collect_holders(
         if !serves_lookups(&node) {
             continue;
         }
+
         let report = reports.get(&id).map(Arc::as_ref);
         let entries = report
             .iter()
             .flat_map(|report| &report.content.holders)
             .filter(|entry| entry.secret_id == secret.as_bytes()[..]);
         let entries = entries.filter_map(|entry| entry.holder.clone()).filter(is_wanted);
+
         // Whether the processes on a silent node still run is unknown.
         let is_fresh = report.is_some_and(|report| core.clock.monotonic() < report.expires);
         holders.extend(entries.map(|holder| v1::SecretHolder {
@@ -44,19 +47,23 @@ pub(crate) fn collect_holders(
             certain: holder.certain && is_fresh,
             ..holder
         }));
+
         let domains = state.domains_of_node(id)?;
-        if let Some(reason) = explain_gap(core, (secret, record), request.version, report)
-            .filter(|_| domain.as_ref().is_none_or(|it| domains.contains(it)))
+        if let Some(reason) = explain_gap(core, secret, record, request.version, report)
+            && domain.as_ref().is_none_or(|domain| domains.contains(domain))
         {
             unreported.push(v1::UnreportedNode { node: node.name.to_string(), reason });
         }
     }
+
     let current_version = record.current.get();
     for holder in &mut holders {
         let version = types::Version::new(holder.version);
         holder.lost =
             record.version(version).map_or(version > record.newest, |entry| entry.value_id.tag() != holder.tag);
     }
+
+    // List outdated holders first, so that they survive truncation.
     holders.sort_by_key(|holder| (holder.version == current_version && !holder.lost, holder.version, !holder.certain));
     let left_out = holders.drain(holders.len().min(PAGE_MAX)..).count() as u32;
     let unreported_left_out = unreported.drain(unreported.len().min(PAGE_MAX)..).count() as u32;
@@ -67,8 +74,8 @@ fn serves_lookups(node: &NodeRecord) -> bool {
     node.revoked.is_none() && matches!(node.role, NodeRole::Edge | NodeRole::Control)
 }
 
-/// Names the nodes that had joined by then, and have been silent for less than `time`. A control node counts at most
-/// from its own start.
+/// Names the nodes that had joined by `joined_by` and have been silent for less than `time`. Silence is measured from
+/// this process's start at the earliest.
 pub(crate) fn list_newly_silent(
     core: &Core,
     state: &State,
@@ -77,6 +84,7 @@ pub(crate) fn list_newly_silent(
 ) -> Result<Vec<String>, RecordError> {
     let reports = core.usage.holders.list();
     let now = core.clock.monotonic();
+
     let mut names = Vec::new();
     for found in state.each_node() {
         let (id, node) = found?;
@@ -91,10 +99,11 @@ pub(crate) fn list_newly_silent(
     Ok(names)
 }
 
-/// Says why a node may have holders that its report lacks.
+/// Explains why a node may have holders that are missing from its report.
 fn explain_gap(
     core: &Core,
-    (secret, record): (SecretId, &SecretRecord),
+    secret: SecretId,
+    record: &SecretRecord,
     version: u64,
     report: Option<&Received<HoldersReport>>,
 ) -> Option<String> {
@@ -104,14 +113,16 @@ fn explain_gap(
     let position = Position::from(content.position?);
     let now = core.clock.monotonic();
     let created = record.version(types::Version::new(version)).map_or(record.created, |entry| entry.created);
-    let gaps = [
-        (now >= *expires, format!("no report for {}", roughly(now.saturating_sub(*at)))),
-        (position < core.recent.changed_at(secret), "no report since the secret last changed".to_owned()),
-        (content.truncated, "too many holders to report all".to_owned()),
-        (
-            created.get() <= content.incomplete_until_ms,
-            "earlier reads were lost in an upgrade, a crash or an overflow".to_owned(),
-        ),
-    ];
-    gaps.into_iter().find_map(|(applies, reason)| applies.then_some(reason))
+
+    if now >= *expires {
+        Some(format!("no report for {}", roughly(now.saturating_sub(*at))))
+    } else if position < core.recent.changed_at(secret) {
+        Some("no report since the secret last changed".to_owned())
+    } else if content.truncated {
+        Some("too many holders to report all".to_owned())
+    } else if created.get() <= content.incomplete_until_ms {
+        Some("earlier reads were lost in an upgrade, a crash or an overflow".to_owned())
+    } else {
+        None
+    }
 }

@@ -19,10 +19,10 @@ use crate::{core::Core, keys::run_blocking};
 const MARKER_FILE: &str = "voter";
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Returns the members as this node last saw them, or else the control nodes that it was `told` of when it joined.
-pub(crate) fn read_saved_peers(config: &ControlConfig, told: &Peers) -> Peers {
+/// Returns the last saved membership, or else the control nodes that this node received when it joined.
+pub(crate) fn read_saved_peers(config: &ControlConfig, peers_at_join: &Peers) -> Peers {
     let saved = Peers::read_discovered(&Layout::control(config).discovered_peers());
-    if saved.0.is_empty() { told.clone() } else { saved }
+    if saved.0.is_empty() { peers_at_join.clone() } else { saved }
 }
 
 pub(crate) fn build_options(config: &ControlConfig, node: NodeId, saved: &Peers, audit: &AuditLog) -> IntegrityOptions {
@@ -38,7 +38,7 @@ pub(crate) fn build_options(config: &ControlConfig, node: NodeId, saved: &Peers,
     }
 }
 
-/// Call this once the node has caught up, so that the saved members are never older ones.
+/// Call this once the node has caught up, so that the saved membership never regresses.
 pub(crate) fn start_jobs(core: &Arc<Core>, config: &ControlConfig) {
     let saver =
         PeerSaver { core: core.clone(), file: Layout::control(config).discovered_peers(), saved: Peers::default() };
@@ -49,7 +49,7 @@ pub(crate) fn start_jobs(core: &Arc<Core>, config: &ControlConfig) {
     core.jobs.watch(Job::new("check_divergence", CHECK_INTERVAL), move || distrust_diverged_peers(&watched));
 }
 
-/// Keeps the edges of control nodes with another state out of receipts.
+/// Excludes the edges of diverged control nodes from receipts.
 pub(crate) fn distrust_diverged_peers(core: &Core) {
     let mut faults = core.consensus.status().peer_faults;
     faults.retain(|_, fault| matches!(fault, DataFault::Diverged(_) | DataFault::Mismatch { .. }));

@@ -1,7 +1,7 @@
-//! Checks the signed identities of strangers, and keeps the keys of their issuers current.
+//! Verifies the JWTs of unauthenticated clients, and keeps their issuers' keys current.
 //!
-//! Each control node fetches each issuer's keys once a minute, and at once when it or an edge meets an unknown key. So
-//! the keys stay current while any node reaches the issuer, and each knows whether it does.
+//! Each control node fetches each issuer's keys once a minute, and immediately when it or an edge encounters an unknown
+//! key. So the keys stay current while any node can reach the issuer, and each node knows whether it can.
 //!
 //! **Invariants**
 //! 1. The last good keys stay in force while a provider is down. A well-formed key set revokes every key that it lacks,
@@ -26,7 +26,7 @@ use wire::{ErrorKind, PublicError, parse, parse::FieldError};
 
 use crate::{
     api::{call::Call, operation::run_detached},
-    cluster::doctor::memory::FetchFailures,
+    cluster::doctor::memory::{FetchFailure, FetchFailures},
     core::Core,
     error::corrupt,
 };
@@ -34,7 +34,7 @@ use crate::{
 const FETCH_INTERVAL: Duration = Duration::from_secs(60);
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// A valid token, and the rules that it matches, by name. There is at least one.
+/// A valid token and its matching rules, ordered by name. There is at least one rule.
 pub(crate) struct Identified {
     pub(crate) token: ValidToken,
     pub(crate) rules: Vec<(RuleRef, RuleRecord)>,
@@ -46,7 +46,7 @@ impl Identified {
     }
 }
 
-/// Identifies the holder of a token. The local state comes first. If that rejects the token, the newest one decides.
+/// Identifies the holder of a token using the local state. If that fails, the newest state decides.
 pub(crate) async fn identify_holder(
     core: &Arc<Core>,
     call: &Call,
@@ -59,6 +59,7 @@ pub(crate) async fn identify_holder(
             token,
         })
     };
+
     let local = core.consensus.local_state();
     if let Ok(token) = verify_on(&local, text)?.and_then(&accept) {
         let identified = select_rules(&local, token)?;
@@ -67,53 +68,61 @@ pub(crate) async fn identify_holder(
         }
     }
     drop(local);
+
+    // The slow path consults the leader and possibly the issuer, so it is rate limited.
     core.limits.count_unknown_token(call.address)?;
     let busy = || {
         PublicError::new(ErrorKind::Busy, "this node is checking too many unknown tokens: try again")
             .with_retry_after(RETRY_AFTER)
     };
-    let _place = core.limits.place_to_ask().ok_or_else(busy)?;
+    let _permit = core.limits.place_to_ask().ok_or_else(busy)?;
+
     let (verified, state) = verify_with_newest_keys(core, text).await?;
     let message = match verified.and_then(&accept) {
         Ok(token) => match select_rules(&state, token)? {
             identified if !identified.rules.is_empty() => return Ok(identified),
-            // Do not say what the rules ask for: anybody can get a valid token from a public issuer.
-            Identified { token, .. } => {
-                let issuer = &token.issuer;
-                let holder = token.describe_holder();
-                let holder =
-                    token.find_label().map_or_else(|| holder.clone(), |label| format!("{label} (sub={holder})"));
-                let help = match token.describe_groups(1300) {
-                    Some(groups) => {
-                        if let Some(all) = token.describe_groups(32 << 10).filter(|all| *all != groups) {
-                            tracing::warn!(
-                                %issuer,
-                                holder,
-                                claims = all,
-                                "the claims of a denied sign-in do not fit into its error"
-                            );
-                        }
-                        crate::audit::note_denied_sign_in(core, call, name_login(issuer.as_str(), &token)?);
-                        format!("The provider sent {groups}")
-                    }
-                    None => "An administrator can diagnose this with `cinnabar issuer test`".to_owned(),
-                };
-                format!("no rule of the issuer {issuer} matches {holder}. {help}")
-            }
+            Identified { token, .. } => report_unmatched_token(core, call, &token)?,
         },
         Err(error) => error.to_string(),
     };
+
     metrics::counter!("cinnabar_control_failed_logins_total").increment(1);
     Err(PublicError::new(ErrorKind::Unauthenticated, message))
 }
 
-/// Names a login after its holder, so that each entry of the audit log says who acted.
+/// Audits a denied sign-in, and returns the error message for a valid token that matches no rule. The message does not
+/// reveal what the rules require, because anyone can get a valid token from a public issuer.
+fn report_unmatched_token(core: &Core, call: &Call, token: &ValidToken) -> Result<String, PublicError> {
+    let issuer = &token.issuer;
+    let holder = token.describe_holder();
+    let holder = token.find_label().map_or_else(|| holder.clone(), |label| format!("{label} (sub={holder})"));
+
+    let help = match token.describe_groups(1300) {
+        Some(groups) => {
+            if let Some(all) = token.describe_groups(32 << 10).filter(|all| *all != groups) {
+                tracing::warn!(
+                    %issuer,
+                    holder,
+                    claims = all,
+                    "the claims of a denied sign-in do not fit into its error"
+                );
+            }
+            crate::audit::note_denied_sign_in(core, call, name_login(issuer.as_str(), token)?);
+            format!("The provider sent {groups}")
+        }
+        None => "An administrator can diagnose this with `cinnabar issuer test`".to_owned(),
+    };
+    Ok(format!("no rule of the issuer {issuer} matches {holder}. {help}"))
+}
+
+/// Names a login after its holder, so that each audit entry shows who acted.
 pub(crate) fn name_login(member: &str, token: &SignedToken) -> Result<PrincipalName, FieldError> {
     let login = format!("{member}/{}", token.describe_holder());
     let labelled = token
         .find_label()
         .map(|label| format!("{label}({login})"))
         .filter(|name| name.len() <= PrincipalName::BYTES_MAX);
+
     let mut name = labelled.unwrap_or(login).replace(char::is_whitespace, "_");
     name.truncate(name.floor_char_boundary(PrincipalName::BYTES_MAX));
     parse::name("sub", name)
@@ -123,7 +132,7 @@ fn verify_on(state: &State, text: &str) -> Result<Result<SignedToken, TokenError
     Ok(SignedToken::verify(text, &state.issuers().map_err(corrupt)?))
 }
 
-/// Verifies a token on the newest state, which it also returns. If the key is unknown, this asks the issuer first.
+/// Verifies a token against the newest state, which is also returned. An unknown key triggers a fetch first.
 pub(crate) async fn verify_with_newest_keys(
     core: &Arc<Core>,
     text: &str,
@@ -134,33 +143,37 @@ pub(crate) async fn verify_with_newest_keys(
         verified => return Ok((verified, state)),
     };
     drop(state);
-    // A caller who hangs up must not waste the one fetch that the rate limit allows.
+
+    // A caller that disconnects must not waste the one fetch that the rate limit allows.
     run_detached(core, "fetch keys", fetch_for_unknown_key(core.clone(), issuers).boxed()).await?;
     let state = core.newest_state().await?;
     Ok((verify_on(&state, text)?, state))
 }
 
 async fn fetch_for_unknown_key(core: Arc<Core>, issuers: Vec<IssuerName>) -> Result<(), PublicError> {
-    // After a change of keys many jobs come at once. The others wait here for the fetch of the first.
-    let _turn = core.limits.turn_to_fetch_keys().await;
+    // After a key rotation, many requests arrive together. They wait here for the first one's fetch.
+    let _guard = core.limits.turn_to_fetch_keys().await;
     for issuer in &issuers {
         let record = core.consensus.local_state().issuer(issuer).map_err(corrupt)?;
-        let Some(record) = record.filter(|_| core.limits.may_fetch_keys(issuer)) else { continue };
-        refresh_or_warn(core.clone(), issuer.clone(), record).await;
+        if let Some(record) = record
+            && core.limits.may_fetch_keys(issuer)
+        {
+            refresh_or_warn(core.clone(), issuer.clone(), record).await;
+        }
     }
     Ok(())
 }
 
-/// Fetches in the background, because a whole fleet may ask at once.
+/// Fetches in the background, because the whole fleet may request keys at once.
 pub(crate) fn request_keys(core: &Arc<Core>, issuers: impl IntoIterator<Item = IssuerName>) {
     for issuer in issuers {
         if let Ok(Some(record)) = core.consensus.local_state().issuer(&issuer)
             && core.limits.may_fetch_keys(&issuer)
         {
-            let owned = core.clone();
+            let task_core = core.clone();
             core.spawn("fetch keys", async move {
-                let _turn = owned.limits.turn_to_fetch_keys().await;
-                refresh_or_warn(owned.clone(), issuer, record).await;
+                let _guard = task_core.limits.turn_to_fetch_keys().await;
+                refresh_or_warn(task_core.clone(), issuer, record).await;
             });
         }
     }
@@ -176,15 +189,17 @@ async fn refresh_or_warn(core: Arc<Core>, issuer: IssuerName, record: IssuerReco
     }
 }
 
-/// Fails only if the issuer does.
+/// Returns an error only if the fetch fails. A failure to store the keys is logged.
 async fn refresh_keys(core: &Core, issuer: &IssuerName, record: &IssuerRecord) -> Result<(), PublicError> {
     if !record.settings.fetches_keys {
         return Ok(());
     }
+
     let fetched = provider::fetch_keys(core, issuer, &record.settings).await;
     let outcome = if fetched.is_ok() { "ok" } else { "failed" };
     metrics::counter!("cinnabar_control_key_fetches_total", "issuer" => issuer.to_string(), "outcome" => outcome)
         .increment(1);
+
     let (published, result) = match fetched {
         Ok((published, _)) => (published, Ok(())),
         Err(provider::FetchError { error, still_published }) => {
@@ -193,6 +208,7 @@ async fn refresh_keys(core: &Core, issuer: &IssuerName, record: &IssuerRecord) -
             (kept, Err(error))
         }
     };
+
     if published != record.published {
         let note = CommandBody::NoteIssuerKeys { issuer: issuer.clone(), published, modified: record.modified };
         if let Err(error) = core.propose_own(note).await {
@@ -206,7 +222,7 @@ async fn refresh_keys(core: &Core, issuer: &IssuerName, record: &IssuerRecord) -
     result
 }
 
-/// This is how edges get new keys, and how keys end that an issuer has withdrawn.
+/// Starts the periodic refresh, which delivers new keys to edges and revokes withdrawn ones.
 pub(crate) fn start_job(core: &Arc<Core>) {
     // After a restore or a long stop, the stored keys may be old.
     let has_issuers = core.consensus.local_state().issuers().is_ok_and(|issuers| !issuers.is_empty());
@@ -222,10 +238,11 @@ async fn refresh_all(core: &Arc<Core>) -> Result<(), PublicError> {
     let issuers = core.consensus.local_state().issuers().map_err(corrupt)?;
     let outcomes =
         join_all(issuers.iter().map(|(issuer, record)| refresh_keys(core, issuer, record)).collect::<Vec<_>>()).await;
-    let before = core.doctor.fetch_failures();
+
+    let previous_failures = core.doctor.fetch_failures();
     let mut failures = FetchFailures::new();
     for ((issuer, record), outcome) in issuers.iter().zip(outcomes) {
-        match (&outcome, before.contains_key(issuer)) {
+        match (&outcome, previous_failures.contains_key(issuer)) {
             (Err(error), false) => {
                 tracing::warn!(
                     %issuer,
@@ -236,13 +253,17 @@ async fn refresh_all(core: &Arc<Core>) -> Result<(), PublicError> {
             (Ok(()), true) => tracing::info!(%issuer, "issuer key fetching resumed"),
             _ => {}
         }
-        // Revoking keys modifies the record, which the doctor must not take for a repair.
+
+        // Revoking keys modifies the record, which the doctor must not mistake for a fix.
         let current = core.consensus.local_state().issuer(issuer).ok().flatten();
         let modified = current
             .filter(|current| current.settings == record.settings)
             .map_or(record.modified, |current| current.modified);
-        failures.extend(outcome.err().map(|error| (issuer.clone(), (modified, error.message))));
+        if let Err(error) = outcome {
+            failures.insert(issuer.clone(), FetchFailure { modified, reason: error.message });
+        }
     }
+
     core.doctor.record_fetch_failures(failures);
     Ok(())
 }

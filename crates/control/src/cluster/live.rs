@@ -1,4 +1,4 @@
-//! Finds out on which edges a position is live, and waits until it is live on all of them.
+//! Counts the edges on which a position is live, and waits until it is live on all of them.
 //!
 //! For a change in one store, only the edges of its key domain count. The functions here take that domain, or none for
 //! all edges.
@@ -16,23 +16,22 @@ use crate::core::Core;
 
 /// Check this often whether a silent control node is still a member.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// A walk up the tree ends after this many relays. Reports of different ages can form a circle.
+/// Limits a walk up the relay tree, because reports of different ages can form a cycle.
 pub(crate) const DEPTH_MAX: usize = 64;
 
 impl Core {
-    /// Call this before showing a status that depends on who holds `position`, because nodes report a change at once
-    /// only when they are asked. The response to a write must not call it: each change would then cost a response from
-    /// each node.
+    /// Call this before showing a status that depends on which nodes hold `position`, because nodes report promptly
+    /// only on demand. The write path must not call it, or each change would cost a response from every node.
     pub(crate) async fn refresh_receipts(&self, position: Position) {
         self.publisher.acks().refresh(position).await;
     }
 
-    /// Waits until `position` is live on every edge that counts. The wait also goes on while another running control
-    /// node is silent here, because its edges are unknown then. It is safe to cancel this.
+    /// Waits until `position` is live on every edge that counts. Also waits while another running control node is
+    /// unreachable from here, because its edges are then unknown. Cancel safe.
     pub(crate) async fn wait_live(&self, position: Position, domain: Option<&KeyDomain>) -> Liveness {
-        let mut heard = self.standings.subscribe();
+        let mut peer_changes = self.standings.subscribe();
         loop {
-            heard.read_latest();
+            peer_changes.read_latest();
             if self.heard_elsewhere().is_empty() {
                 let live = self
                     .publisher
@@ -43,12 +42,12 @@ impl Core {
                     return live;
                 }
             }
-            timeout(&*self.clock, POLL_INTERVAL, heard.changed()).await;
+
+            timeout(&*self.clock, POLL_INTERVAL, peer_changes.changed()).await;
         }
     }
 
-    /// Lists the other members that are silent here but heard by another node. It is unknown here what their
-    /// subscribers hold.
+    /// Lists the members that are silent here but connected to another node. Their subscribers' positions are unknown.
     pub(crate) fn heard_elsewhere(&self) -> Vec<NodeId> {
         let elsewhere = self.standings.heard_elsewhere(self.node);
         if elsewhere.is_empty() {
@@ -63,12 +62,13 @@ impl Core {
         self.publisher.acks().count_live(position, |node| counts_for_receipts(&state, node, domain))
     }
 
-    /// Returns the position that every edge that counts holds. It is none if there is no such edge, if one of them has
-    /// reported nothing yet, or if there may be edges that this node does not know.
+    /// Returns the lowest position among the edges that count. Returns `None` if there is no such edge, if one has not
+    /// reported yet, or if there may be edges unknown to this node.
     pub(crate) fn live_everywhere(&self, state: &State, domain: Option<&KeyDomain>) -> Option<Position> {
         if !self.heard_elsewhere().is_empty() {
             return None;
         }
+
         let rows = self.publisher.acks().rows().into_iter();
         let counted = rows.filter(|row| row.active && counts_for_receipts(state, row.node, domain));
         counted.map(|row| row.durable).min().flatten()
@@ -84,12 +84,12 @@ impl Core {
         }
     }
 
-    /// Names up to `most` edges that do not hold `position` yet, and up to `most` relays behind which such edges are.
+    /// Names up to `limit` edges that do not hold `position` yet, and up to `limit` relays upstream of such edges.
     pub(crate) fn name_missing(
         &self,
         position: Position,
         domain: Option<&KeyDomain>,
-        most: usize,
+        limit: usize,
     ) -> (Vec<String>, Vec<v1::MissingBehindRelay>) {
         let state = self.consensus.local_state();
         let rows: BTreeMap<NodeId, AckRow> =
@@ -97,13 +97,15 @@ impl Core {
         let is_missing =
             |row: &&AckRow| row.active && row.durable < Some(position) && counts_for_receipts(&state, row.node, domain);
         let missing: Vec<&AckRow> = rows.values().filter(is_missing).collect();
+
         let is_silent = |relay: &NodeId| rows.get(relay).is_none_or(|row| !row.connected);
         let mut counts = BTreeMap::<NodeId, u32>::new();
-        // An edge that has fallen silent behind a relay that is well has a reason of its own.
+        // A silent edge behind a healthy relay has failed independently, so it does not count against the relay.
         for relay in missing.iter().filter_map(|row| row.relay.filter(|relay| row.connected || is_silent(relay))) {
-            let above = std::iter::successors(Some(relay), |relay| rows.get(relay)?.relay).take(DEPTH_MAX);
-            *counts.entry(above.take_while(is_silent).last().unwrap_or(relay)).or_default() += 1;
+            let upstreams = std::iter::successors(Some(relay), |relay| rows.get(relay)?.relay).take(DEPTH_MAX);
+            *counts.entry(upstreams.take_while(is_silent).last().unwrap_or(relay)).or_default() += 1;
         }
+
         let mut counts = Vec::from_iter(counts);
         counts.sort_by_key(|(_, edges)| std::cmp::Reverse(*edges));
         let describe = |(relay, edges)| v1::MissingBehindRelay {
@@ -112,8 +114,8 @@ impl Core {
             silent: is_silent(&relay),
         };
         (
-            self.name_nodes(missing.iter().map(|row| row.node).take(most)),
-            counts.into_iter().take(most).map(describe).collect(),
+            self.name_nodes(missing.iter().map(|row| row.node).take(limit)),
+            counts.into_iter().take(limit).map(describe).collect(),
         )
     }
 
@@ -130,8 +132,8 @@ impl Core {
     }
 }
 
-/// Returns the key domain whose edges count for a change in this store, or none if all edges count. They do while the
-/// store moves, because the edges of its former domain still serve some of its values.
+/// Returns the key domain whose edges count for a change in this store, or `None` for all edges. All edges count while
+/// the store moves, because the edges of its former domain still serve some of its values.
 pub(crate) fn find_counted_domain(state: &State, store: StoreId) -> Option<KeyDomain> {
     if state.domains().len() < 2
         || state.reseals().ok()?.iter().any(|(of, job)| *of == Some(store) && job.ended.is_none())
@@ -141,8 +143,8 @@ pub(crate) fn find_counted_domain(state: &State, store: StoreId) -> Option<KeyDo
     state.domain_of_store(store).ok()
 }
 
-/// Returns true if a receipt waits for this node: it must be a registered edge of the domain that is not revoked. The
-/// acknowledgements say which edges were seen lately.
+/// Whether receipts wait for this node, which must be a registered, unrevoked edge of the domain. Whether it was seen
+/// recently is tracked by the acknowledgements.
 pub(crate) fn counts_for_receipts(state: &State, node: NodeId, domain: Option<&KeyDomain>) -> bool {
     let is_edge =
         state.node(node).ok().flatten().is_some_and(|record| record.revoked.is_none() && record.role == NodeRole::Edge);

@@ -1,4 +1,4 @@
-//! Watches this node's own place in the cluster: it may wait to be added, be a member, or have been removed.
+//! Monitors this node's membership: waiting to be added, a member, or removed.
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,12 +15,12 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 const REMOVED: &str =
     "this node was removed from the cluster: stop it, and delete its data before rejoining it as a new node";
-const REPAIR_ADVICE: &str = "The repair is automatic, but needs a quorum of intact voters. Without one, see \"Recover from quorum loss\" \
-     in the manual";
+const REPAIR_ADVICE: &str = "The repair is automatic, but needs a quorum of intact voters. Without one, see \
+     \"Recover from quorum loss\" in the manual";
 
 impl Core {
-    /// Returns true if the other members say that this node was removed. Its own log may end before the entry that
-    /// removed it.
+    /// Whether the other members report that this node was removed. Its own log may end before the entry that removed
+    /// it.
     pub(crate) fn is_removed(&self) -> bool {
         self.standings.is_dropped(self.node, self.consensus.status().last_log.map_or(0, LogIndex::get))
     }
@@ -29,6 +29,7 @@ impl Core {
 /// Shows in `/readyz` whether this node is a working member, and what to do if it is not.
 pub(crate) fn watch(core: &Arc<Core>, check: Check) {
     core.jobs.start(Job::new("announce_address", POLL_INTERVAL), core.clone(), |core| step(announce_address(core)));
+
     let core = core.clone();
     let mut was_member = false;
     let mut has_logged = false;
@@ -59,11 +60,14 @@ pub(crate) fn watch(core: &Arc<Core>, check: Check) {
     });
 }
 
-/// Tells the members this node's address if they know another one. The leader records it.
+/// Sends this node's address to the leader if the membership lists a different one.
 async fn announce_address(core: &Core) -> JobResult {
     let members = core.consensus.membership();
     let is_working = !core.is_removed() && core.consensus.is_intact();
-    if let Some(known) = members.address(core.node).filter(|known| is_working && *known != core.advertised) {
+    if is_working
+        && let Some(known) = members.address(core.node)
+        && known != core.advertised
+    {
         core.consensus.add_learner(core.node, core.advertised.clone()).await?;
         tracing::info!(known, address = core.advertised, "announced this node's new address to the other members");
     }

@@ -1,17 +1,17 @@
-//! Raft's calls between control nodes, over gRPC and mutual TLS.
+//! Raft RPCs between control nodes, over gRPC and mutual TLS.
 //!
-//! [`Transport`] makes the calls, and [`RaftService`] answers them. [`Registry`] decides on both sides of a connection
-//! whether the other one is a control node. The crate `consensus` defines the content of the calls.
+//! [`Transport`] is the client and [`RaftService`] the server. On both sides, [`Registry`] checks that the peer is a
+//! control node. The `consensus` crate defines the messages.
 //!
 //! **Invariants**
-//! 1. A call is answered only if the CA signed the caller's certificate, the registry has the caller's key, and the
+//! 1. A call is served only if the CA signed the caller's certificate, the registry has the caller's key, and the
 //!    caller is not revoked. This is checked again for every message of a stream. The caller checks the same about the
 //!    other node when it connects.
 //! 2. Invariant 1 has one exception. A node that was off does not know which nodes were registered meanwhile. If it has
 //!    had no leader for a while, it accepts entries, votes and snapshots from an unknown node, but nothing else, and
-//!    only if the CA certified that node as a control node ([`Standing::Vouched`]). It always rejects a node that it
-//!    knows as revoked. A sole voter accepts only a report from such a node ([`Standing::Witness`]), which can stop it
-//!    but not change its state.
+//!    only if the CA certified that node as a control node ([`PeerTrust::CertificateOnly`]). It always rejects a node
+//!    that it knows as revoked. A sole voter accepts only a report from such a node ([`PeerTrust::Witness`]), which can
+//!    stop it but not change its state.
 //! 3. A node rejects messages for another node or cluster. So it does no harm if an address now belongs to another
 //!    node.
 //!
@@ -22,9 +22,8 @@
 //! **Failure**: a failed call says whether it may have arrived ([`consensus::PeerError`]). Connections recover on their
 //! own.
 //!
-//! **Left out**: a control node may be registered and revoked again while this one is off. This node then does not know
-//! the revocation. The revoked node could call it as a peer until its certificate expires, or until this node learns of
-//! the revocation.
+//! **Limitation**: a control node may be registered and then revoked while this one is down. The revoked node can call
+//! this one as a peer until its certificate expires, or until this node learns of the revocation.
 
 mod leader_exit;
 mod registry;
@@ -32,11 +31,11 @@ mod service;
 mod stream;
 mod transport;
 
-pub(crate) use registry::{Registry, Standing};
+pub(crate) use registry::{PeerTrust, Registry};
 pub(crate) use service::RaftService;
 pub(crate) use transport::{Transport, classify_failure};
 
-/// The largest message. An append to or from an older release holds an entry of any size.
+/// An append to or from an older release may contain an entry of any size.
 const MESSAGE_BYTES_MAX: usize = 16 << 20;
 
 /// The receiving half of a gRPC stream from another node.

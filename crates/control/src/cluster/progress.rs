@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_node_that_the_cluster_can_spare_fails_its_liveness_probe() {
+    fn only_a_sidelined_node_fails_its_liveness_probe() {
         let long = Duration::from_secs(100);
         let stalled = Health { idle_for: long, ..Health::default() };
         let probe = |health: Health| {

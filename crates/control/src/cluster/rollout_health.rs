@@ -1,5 +1,5 @@
-//! Edges report how the candidates of rollouts fare with them. Any control node takes a report, and puts what is new
-//! into the log. So a failure outlives the leader that heard of it.
+//! Edges report the health of rollout candidates. Any control node accepts a report and records new information in the
+//! Raft log, so that a failure survives a change of leader.
 
 use state::{CommandBody, HealthReport, limits::HEALTH_REPORTS_MAX, record::HealthOutcome};
 use types::{AccountId, ConsumerKind, ConsumerRef, NodeId};
@@ -11,33 +11,37 @@ use wire::{
 
 use crate::{core::Core, error::corrupt};
 
-/// An edge cuts a reason far shorter than this.
+/// Edges truncate reasons to far less than this.
 const REASON_BYTES_MAX: usize = 4096;
 
+/// Proposes the entries of an edge's report that add to the state.
 pub(crate) async fn note(core: &Core, node: NodeId, report: TrialsReport) -> Result<(), PublicError> {
     if report.trials.len() > HEALTH_REPORTS_MAX {
         return Err(FieldError::new("trials", format!("has more than {HEALTH_REPORTS_MAX} entries")).into());
     }
-    let mut trials = Vec::new();
-    for trial in report.trials {
-        let trial = read_trial(trial)?;
-        if core.consensus.local_state().is_new_health_report(node, &trial).map_err(corrupt)? {
-            trials.push(trial);
+
+    let mut new_reports = Vec::new();
+    for entry in report.trials {
+        let health = parse_report(entry)?;
+        if core.consensus.local_state().is_new_health_report(node, &health).map_err(corrupt)? {
+            new_reports.push(health);
         }
     }
-    if !trials.is_empty() {
-        core.propose_own(CommandBody::RecordRolloutHealth { node, trials }).await?;
+
+    if !new_reports.is_empty() {
+        core.propose_own(CommandBody::RecordRolloutHealth { node, trials: new_reports }).await?;
     }
     Ok(())
 }
 
-fn read_trial(report: TrialReport) -> Result<HealthReport, FieldError> {
+fn parse_report(report: TrialReport) -> Result<HealthReport, FieldError> {
     let account = AccountId::from_bytes(parse::fixed("account_id", &report.account_id)?);
     let outcome = match report.failure {
-        Some(failure) => read_failure(account, failure)?,
+        Some(failure) => parse_failure(account, failure)?,
         None if report.healthy => HealthOutcome::Healthy,
         None => HealthOutcome::Unread,
     };
+
     Ok(HealthReport {
         account,
         rollout: parse::required("rollout", report.rollout)?.into(),
@@ -46,10 +50,11 @@ fn read_trial(report: TrialReport) -> Result<HealthReport, FieldError> {
     })
 }
 
-fn read_failure(account: AccountId, failure: TrialFailure) -> Result<HealthOutcome, FieldError> {
+fn parse_failure(account: AccountId, failure: TrialFailure) -> Result<HealthOutcome, FieldError> {
     if failure.reason.len() > REASON_BYTES_MAX {
         return Err(FieldError::too_large("reason", format!("has more than {REASON_BYTES_MAX} bytes")));
     }
+
     let kind = u8::try_from(failure.consumer_kind).ok().and_then(|kind| ConsumerKind::try_from(kind).ok());
     let kind = kind.ok_or_else(|| FieldError::new("consumer_kind", "has an unknown value"))?;
     let consumer = ConsumerRef { account, kind, name: parse::name("consumer_name", failure.consumer_name)? };

@@ -1,4 +1,4 @@
-//! Runs the leader's work on rollouts: it proposes a step for each rollout that is due for one.
+//! The leader's rollout jobs, which propose the next step of each rollout when it is due.
 //!
 //! Plans and failures are in the state, and every control node gets the evidence, so a new leader simply continues.
 //! Without a leader nothing moves, and each edge stays at its stage.
@@ -12,18 +12,18 @@ use wire::{ErrorKind, PublicError};
 
 use crate::{cluster::usage, core::Core, error::corrupt, keys};
 
-/// The leader looks this often, so a reported failure is taken back this soon.
+/// The polling interval, which bounds the delay between a reported failure and its rollback.
 const INTERVAL: Duration = Duration::from_millis(200);
-/// A look may read the registry of a large fleet for each rollout. The leader rests this many times as long as the last
-/// look took.
-const REST_FACTOR: u32 = 4;
+/// A check may read a large registry for each rollout. The pause after a check is its duration times this factor.
+const PAUSE_FACTOR: u32 = 4;
 
-/// Failed rollouts have their own job, so a rollback never waits for the slow looks at the others.
+/// Failed rollouts have their own job, so that a rollback never waits for slow checks of the others.
 pub(crate) fn start_jobs(core: &Arc<Core>) {
     for (name, have_failed) in [("roll_back", true), ("advance_rollouts", false)] {
         let job = Job { backoff: Backoff::new(INTERVAL, Duration::from_secs(1)), ..Job::new(name, INTERVAL) };
-        core.leader_jobs().start(job, core.clone(), move |core| jobs::step(take_due_steps(core, have_failed)));
+        core.leader_jobs().start(job, core.clone(), move |core| jobs::step(propose_due_steps(core, have_failed)));
     }
+
     core.leader_jobs().start(Job::new("purge_candidates", Duration::from_secs(5)), core.clone(), |core| {
         jobs::step(purge_candidates(core))
     });
@@ -31,27 +31,30 @@ pub(crate) fn start_jobs(core: &Arc<Core>) {
 
 async fn purge_candidates(core: &Core) -> Result<(), PublicError> {
     let state = core.consensus.local_state();
-    if !keys::run_blocking(move || state.list_expired_candidates(state.last_time())).await?.map_err(corrupt)?.is_empty()
-    {
+    let expired =
+        keys::run_blocking(move || state.list_expired_candidates(state.last_time())).await?.map_err(corrupt)?;
+    if !expired.is_empty() {
         core.propose_own(CommandBody::PurgeCandidates).await?;
     }
     Ok(())
 }
 
-async fn take_due_steps(core: &Arc<Core>, have_failed: bool) -> Result<Outcome, PublicError> {
+async fn propose_due_steps(core: &Arc<Core>, have_failed: bool) -> Result<Outcome, PublicError> {
     let state = core.consensus.local_state();
     if state.list_running_rollouts().is_empty() {
         return Ok(Outcome::Done);
     }
-    let began = core.clock.monotonic();
+
+    let started = core.clock.monotonic();
     let now = keys::now(core, &state);
-    let judging = core.clone();
+    let task_core = core.clone();
     let steps =
-        keys::run_blocking(move || list_due_steps(&judging, &state, have_failed, now)).await?.map_err(corrupt)?;
-    let mut result = Ok(Outcome::RunAgainIn(INTERVAL.max(core.clock.monotonic().saturating_sub(began) * REST_FACTOR)));
+        keys::run_blocking(move || list_due_steps(&task_core, &state, have_failed, now)).await?.map_err(corrupt)?;
+
+    let mut result =
+        Ok(Outcome::RunAgainIn(INTERVAL.max(core.clock.monotonic().saturating_sub(started) * PAUSE_FACTOR)));
     for step in steps {
-        // A step that fails must not hold up the others. A precondition fails if somebody has changed the rollout
-        // meanwhile.
+        // A failed step must not block the others. A precondition error means that the rollout changed concurrently.
         if let Err(error) = core.propose_own(step).await
             && error.kind != ErrorKind::Precondition
         {
@@ -72,13 +75,12 @@ fn list_due_steps(
         let Some(record) = state.rollout(account, rollout)?.filter(|record| record.has_failed() == have_failed) else {
             continue;
         };
-        steps.extend(match usage::judge_rollout(core, state, rollout, &record, now)? {
-            Some(judgement) => judgement.into_command(account, rollout, &record),
-            None => state
-                .find_rollout_step(rollout, &record, now)?
-                .is_due()
-                .then_some(CommandBody::StepRollout { account, rollout }),
-        });
+
+        if let Some(judgement) = usage::judge_rollout(core, state, rollout, &record, now)? {
+            steps.extend(judgement.into_command(account, rollout, &record));
+        } else if state.find_rollout_step(rollout, &record, now)?.is_due() {
+            steps.push(CommandBody::StepRollout { account, rollout });
+        }
     }
     Ok(steps)
 }

@@ -1,9 +1,9 @@
-//! Decides what each old user of an automatic rotation is waiting for. The same list is shown to people and guards
-//! retirement.
+//! Determines what blocks the retirement of each old user in an automatic rotation. The same list is shown to operators
+//! and enforced at retirement.
 //!
-//! Open sessions and running holders always keep a user. Uncertain holders, and nodes that are silent or gone, do until
-//! the operator's deadline, if any. For a node, that counts from its silence or departure, because it may have had a
-//! running holder until then.
+//! Open sessions and running holders always block it. Uncertain holders, and silent or departed nodes, block it until
+//! the operator's deadline, if there is one. A node's deadline starts at its silence or departure, because it may have
+//! had a running holder until then.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -20,6 +20,15 @@ use crate::core::Core;
 const OVERDUE_AFTER: Duration = Duration::from_secs(15 * 60);
 const REASONS_MAX: usize = 10;
 
+/// The holders that block a retirement, described for operators.
+#[derive(Default)]
+struct Blockers {
+    /// These block it regardless of the deadline.
+    certain: BTreeSet<String>,
+    uncertain: BTreeSet<String>,
+}
+
+/// A rotator record together with the secrets that it rotates.
 pub(crate) struct Rotation<'a> {
     core: &'a Core,
     state: &'a State,
@@ -46,6 +55,7 @@ impl<'a> Rotation<'a> {
         let first = &self.secrets[0];
         let generation = self.state.generation();
         let RotatorSchedule { every_ms, overlap_ms, deadline_ms } = record.schedule;
+
         let unmanaged = record.unmanaged.iter().map(|name| {
             Ok(v1::RotatedUser {
                 name: name.clone(),
@@ -60,15 +70,12 @@ impl<'a> Rotation<'a> {
             user.state != UserState::Retired && user.generation != generation
                 || user.is_old(first) && user.old_since.is_none()
         };
+
+        let secret_names: BTreeSet<_> = self.secrets.iter().map(|secret| secret.name.to_string()).collect();
+        let users = record.users.iter().rev().map(|user| self.describe_user(user)).chain(unmanaged);
         Ok(v1::Rotator {
             store_name: self.state.store(first.store)?.map(|store| store.name.into()).unwrap_or_default(),
-            secrets: self
-                .secrets
-                .iter()
-                .map(|secret| secret.name.to_string())
-                .collect::<BTreeSet<_>>()
-                .into_iter()
-                .collect(),
+            secrets: secret_names.into_iter().collect(),
             schedule: Some(v1::RotatorSchedule { every_ms, overlap_ms, deadline_ms }),
             due_ms: record.compute_due_time(first).get(),
             requested: record.requested.is_some(),
@@ -76,13 +83,7 @@ impl<'a> Rotation<'a> {
             restored: record.users.iter().any(|user| user.state == UserState::Issued && user.generation != generation),
             may_begin: record.may_begin(first, generation, self.now),
             needs_survey: record.users.iter().any(is_unchecked),
-            users: record
-                .users
-                .iter()
-                .rev()
-                .map(|user| self.describe_user(user))
-                .chain(unmanaged)
-                .collect::<Result<_, _>>()?,
+            users: users.collect::<Result<_, _>>()?,
             problem: self.find_problem().unwrap_or_default(),
             check_error: record.check_error.clone(),
         })
@@ -93,17 +94,20 @@ impl<'a> Rotation<'a> {
         let first = &self.secrets[0];
         let late = self.now.since(record.compute_due_time(first));
         let is_idle = first.candidate.is_none() || record.is_urgent();
-        let problems = [
-            (!record.attempt_error.is_empty(), record.attempt_error.clone()),
-            (!record.check_error.is_empty(), record.check_error.clone()),
-            (record.is_full(first), format!("stopped, because {} old users are waiting", RotatorRecord::WAITING_MAX)),
-            (is_idle && late > OVERDUE_AFTER, format!("overdue by {}: is a rotator running?", roughly(late))),
-            (
-                is_idle && record.requested.is_none() && record.attempts > 0 && first.current != first.newest,
-                "the new value was rolled back".to_owned(),
-            ),
-        ];
-        problems.into_iter().find_map(|(applies, problem)| applies.then_some(problem))
+
+        if !record.attempt_error.is_empty() {
+            Some(record.attempt_error.clone())
+        } else if !record.check_error.is_empty() {
+            Some(record.check_error.clone())
+        } else if record.is_full(first) {
+            Some(format!("stopped, because {} old users are waiting", RotatorRecord::WAITING_MAX))
+        } else if is_idle && late > OVERDUE_AFTER {
+            Some(format!("overdue by {}: is a rotator running?", roughly(late)))
+        } else if is_idle && record.requested.is_none() && record.attempts > 0 && first.current != first.newest {
+            Some("the new value was rolled back".to_owned())
+        } else {
+            None
+        }
     }
 
     fn describe_user(&self, user: &RotatedUser) -> Result<v1::RotatedUser, RecordError> {
@@ -116,11 +120,16 @@ impl<'a> Rotation<'a> {
             }
             UserState::Issued => (v1::UserState::Candidate, Vec::new()),
         };
+
         let overlap = Duration::from_millis(self.record.schedule.overlap_ms);
-        // The rotator may have died before it saw that this user is old.
-        let blocked = state == v1::UserState::Retired
-            || state == v1::UserState::Old
-                && self.now.since(user.old_since.unwrap_or(self.secrets[0].modified)) >= overlap;
+        // `old_since` is unset if the rotator stopped before it saw that this user is old.
+        let old_since = user.old_since.unwrap_or(self.secrets[0].modified);
+        let blocked = match state {
+            v1::UserState::Retired => true,
+            v1::UserState::Old => self.now.since(old_since) >= overlap,
+            _ => false,
+        };
+
         Ok(v1::RotatedUser {
             name: user.name.clone(),
             state: state.into(),
@@ -131,68 +140,92 @@ impl<'a> Rotation<'a> {
         })
     }
 
+    /// Lists everything that blocks the retirement of `user`. An empty list means that it may be retired.
     pub(crate) fn list_waits(&self, user: &RotatedUser) -> Result<Vec<String>, RecordError> {
         let schedule = self.record.schedule;
         let age = user.old_since.map(|since| self.now.since(since));
         let deadline = schedule.deadline_ms.map(Duration::from_millis);
         let passed_deadline = deadline.filter(|deadline| age >= Some(*deadline));
-        let newly_silent = user
-            .old_since
-            .zip(passed_deadline)
-            .map(|(since, deadline)| list_newly_silent(self.core, self.state, since, deadline))
-            .transpose()?;
+
+        let mut blockers = self.find_holders(user, passed_deadline)?;
+        self.add_lost_holders(user, passed_deadline, &mut blockers);
+
+        // The overlap starts when the rotator first sees that the user is old.
+        let mut waits = Vec::new();
+        let overlap = Duration::from_millis(schedule.overlap_ms);
+        match age {
+            None => waits.push("the rotator's next check".to_owned()),
+            Some(age) if age < overlap => {
+                waits.push(format!("the overlap ({} left)", roughly(overlap.saturating_sub(age))))
+            }
+            Some(_) => {}
+        }
+
+        if user.has_sessions {
+            waits.push("open database sessions".to_owned());
+        }
+        waits.extend(blockers.certain);
+        waits.extend(blockers.uncertain);
+
+        if waits.len() > REASONS_MAX {
+            let more = waits.len() - REASONS_MAX;
+            waits.truncate(REASONS_MAX);
+            waits.push(format!("{more} more"));
+        }
+        Ok(waits)
+    }
+
+    /// Finds the holders of the user's credentials on registered nodes, and the nodes with incomplete reports.
+    fn find_holders(&self, user: &RotatedUser, passed_deadline: Option<Duration>) -> Result<Blockers, RecordError> {
+        // Once the deadline has passed, uncertainty counts only on nodes that went silent recently.
+        let newly_silent = match (user.old_since, passed_deadline) {
+            (Some(since), Some(deadline)) => Some(list_newly_silent(self.core, self.state, since, deadline)?),
+            _ => None,
+        };
         let is_awaited = |node: &String| newly_silent.as_ref().is_none_or(|nodes| nodes.contains(node));
-        let mut certain = BTreeSet::new();
-        let mut uncertain = BTreeSet::new();
+
+        let mut blockers = Blockers::default();
         for (secret, version) in self.record.secrets.iter().copied().zip(&self.secrets).zip(&user.versions) {
-            // Every version from before the rotation may name the original user.
+            // Any version from before the first rotation may contain the original user.
             let request = v1::ListHoldersRequest {
                 version: if user.name == ORIGINAL_USER { 0 } else { version.get() },
                 ..Default::default()
             };
             // A silent edge outside the key domain may not know that the store has moved.
             let found = collect_holders(self.core, self.state, secret, None, &request)?;
+
             let holders = found.holders.into_iter().filter(|holder| holder.version <= version.get());
             for v1::SecretHolder { consumer, node, certain: is_running, .. } in holders {
                 if is_running {
-                    certain.insert(format!("{consumer} on {node} (running)"));
+                    blockers.certain.insert(format!("{consumer} on {node} (running)"));
                 } else if is_awaited(&node) {
-                    uncertain.insert(format!("{consumer} on {node} (may still hold it)"));
+                    blockers.uncertain.insert(format!("{consumer} on {node} (may still hold it)"));
                 }
             }
-            uncertain.extend(
-                found
-                    .unreported
-                    .iter()
-                    .filter(|gap| is_awaited(&gap.node))
-                    .map(|gap| format!("{}: {}", gap.node, gap.reason)),
-            );
+
+            for gap in found.unreported.iter().filter(|gap| is_awaited(&gap.node)) {
+                blockers.uncertain.insert(format!("{}: {}", gap.node, gap.reason));
+            }
         }
-        if let Some(LostHolders { node, at }) = &user.lost_holders
-            && passed_deadline.is_none_or(|deadline| self.now.since(*at) < deadline)
-        {
-            let node = node
-                .as_ref()
-                .map_or("nodes that a restore has forgotten".to_owned(), |node| format!("the former node {node}"));
-            uncertain.insert(format!("readers of {node} (may still hold it)"));
+        Ok(blockers)
+    }
+
+    /// Adds possible holders on nodes that have left, or that a restore has dropped from the registry.
+    fn add_lost_holders(&self, user: &RotatedUser, passed_deadline: Option<Duration>, blockers: &mut Blockers) {
+        let Some(LostHolders { node, at }) = &user.lost_holders else { return };
+
+        if passed_deadline.is_none_or(|deadline| self.now.since(*at) < deadline) {
+            let node = match node {
+                Some(node) => format!("the former node {node}"),
+                None => "nodes that a restore has forgotten".to_owned(),
+            };
+            blockers.uncertain.insert(format!("readers of {node} (may still hold it)"));
         }
-        if user.lost_holders.is_some() {
-            let forgotten = self.core.unregistered.list_unknown_to(self.state, self.core.clock.wall());
-            certain.extend(
-                forgotten
-                    .iter()
-                    .map(|node| format!("node {}, which a restore has forgotten, to rejoin or stop", node.node_id)),
-            );
+
+        // An unregistered node that still connects is known to be running.
+        for node in self.core.unregistered.list_unknown_to(self.state, self.core.clock.wall()) {
+            blockers.certain.insert(format!("node {}, which a restore has forgotten, to rejoin or stop", node.node_id));
         }
-        let overlap = match age.map(|age| Duration::from_millis(schedule.overlap_ms).saturating_sub(age)) {
-            None => Some("the rotator's next check".to_owned()),
-            Some(left) => (!left.is_zero()).then(|| format!("the overlap ({} left)", roughly(left))),
-        };
-        let sessions = user.has_sessions.then(|| "open database sessions".to_owned());
-        let mut waits: Vec<_> = overlap.into_iter().chain(sessions).chain(certain).chain(uncertain).collect();
-        let more = waits.drain(waits.len().min(REASONS_MAX)..).count();
-        waits.extend((more > 0).then(|| format!("{more} more")));
-        Ok(waits)
     }
 }
 
@@ -203,9 +236,11 @@ pub(crate) fn list_findings(core: &Core, state: &State) -> Result<Vec<(FindingKi
         let rotator = rotation.describe()?;
         let account = state.account(rotation.secrets[0].account)?.map(|account| account.name.to_string());
         let name = format!("{}/{} in account {}", rotator.store_name, rotator.secrets[0], account.unwrap_or_default());
-        cases.extend(
-            (!rotator.problem.is_empty()).then(|| (FindingKind::RotatorFailed, format!("{name}: {}", rotator.problem))),
-        );
+
+        if !rotator.problem.is_empty() {
+            cases.push((FindingKind::RotatorFailed, format!("{name}: {}", rotator.problem)));
+        }
+
         for user in rotation.record.users.iter().filter(|user| user.is_missing && user.is_served(&rotation.secrets[0]))
         {
             cases.push((
@@ -213,6 +248,7 @@ pub(crate) fn list_findings(core: &Core, state: &State) -> Result<Vec<(FindingKi
                 format!("{name}: {} is served, but is not in the database", user.name),
             ));
         }
+
         for user in rotator.users.iter().filter(|user| user.blocked) {
             let waits =
                 if user.waiting_for.is_empty() { "the rotator".to_owned() } else { user.waiting_for.join("; ") };

@@ -1,4 +1,4 @@
-//! Keeps what runners of workers have reported: which versions run, and which do not start.
+//! Tracks the reports of Worker runners: which versions are running, and which fail to start.
 //!
 //! A runner (`cinnabar worker run`) reports to its edge every few seconds. The edge sends that to one control node,
 //! which passes it on to the others. Reports stay in memory only. Users see them beside a worker's versions, and the
@@ -24,8 +24,8 @@ use wire::{
 
 use crate::{core::Core, error::corrupt};
 
-/// A runner that was silent for this long is forgotten.
-const FORGOTTEN_AFTER: Duration = Duration::from_secs(16);
+/// A runner is forgotten after this long without a report.
+const REPORT_TTL: Duration = Duration::from_secs(16);
 
 const RETIRE_INTERVAL: Duration = Duration::from_secs(2);
 const RUNNERS_PER_EDGE_MAX: usize = 16;
@@ -38,10 +38,10 @@ pub(crate) struct Runners(Mutex<BTreeMap<(NodeId, u32), Arc<Report>>>);
 
 struct Report {
     edge: NodeId,
-    /// The time of its arrival, by the monotonic clock.
+    /// The monotonic time of arrival.
     received: Duration,
     accounts: Vec<AccountId>,
-    /// The ids of versions are unique among all workers.
+    /// Version ids are unique across all Workers.
     versions: BTreeMap<WorkerVersionId, (WorkerRunState, String)>,
 }
 
@@ -52,8 +52,8 @@ impl Runners {
     fn insert(&self, user: u32, report: Report) {
         let mut all = self.0.lock();
         let key = (report.edge, user);
-        let of_edge = (report.edge, 0)..=(report.edge, u32::MAX);
-        if all.contains_key(&key) || all.range(of_edge).count() < RUNNERS_PER_EDGE_MAX {
+        let edge_range = (report.edge, 0)..=(report.edge, u32::MAX);
+        if all.contains_key(&key) || all.range(edge_range).count() < RUNNERS_PER_EDGE_MAX {
             all.insert(key, Arc::new(report));
         }
     }
@@ -81,6 +81,7 @@ impl AccountRunners {
     ) -> Result<Option<NodeId>, state::RecordError> {
         let Some(record) = state.worker(account, worker)? else { return Ok(None) };
         let replaced = state.worker_serving(account, worker, &record)?.replaced;
+
         let fails = |report: &Report| {
             record.deployed().any(|new| matches!(report.versions.get(&new), Some((WorkerRunState::Failed, _))))
         };
@@ -105,7 +106,9 @@ impl AccountRunners {
                 WorkerRunState::Failed => {
                     let name =
                         state.node(edge).ok().flatten().map_or_else(|| edge.to_string(), |node| node.name.to_string());
-                    (run.failed, run.failed_at, run.reason) = (1, name, reason.clone());
+                    run.failed = 1;
+                    run.failed_at = name;
+                    run.reason = reason.clone();
                 }
                 WorkerRunState::Starting | WorkerRunState::Unspecified => {}
             }
@@ -120,7 +123,7 @@ impl Report {
     }
 }
 
-/// Takes a report from an edge, and passes it on to the other control nodes.
+/// Stores an edge's report, and forwards it to the other control nodes.
 pub(crate) async fn take_from_edge(
     core: &Core,
     edge: NodeId,
@@ -137,6 +140,7 @@ pub(crate) fn keep_report(core: &Core, report: &RunnerReport) -> Result<RunnerRe
     if report.versions.len().max(report.accounts.len()) > VERSIONS_MAX {
         return Err(FieldError::too_large("versions", format_args!("has more than {VERSIONS_MAX} entries")).into());
     }
+
     let parse_version = |row: &RunnerVersion| {
         let reason = row.reason[..row.reason.floor_char_boundary(REASON_BYTES_MAX)].to_owned();
         Ok((row.version_id.parse().map_err(|error| FieldError::malformed("versions", error))?, (row.state(), reason)))
@@ -148,18 +152,20 @@ pub(crate) fn keep_report(core: &Core, report: &RunnerReport) -> Result<RunnerRe
         accounts: report.accounts.iter().map(parse_account).collect::<Result<_, _>>()?,
         versions: report.versions.iter().map(parse_version).collect::<Result<_, FieldError>>()?,
     };
+
     core.runners.insert(report.user, parsed);
     Ok(RunnerReported {})
 }
 
 /// Forgets silent runners, and retires replaced versions while this node leads.
 pub(crate) fn start_jobs(core: &Arc<Core>) {
-    // A node that has just started has not heard all runners yet.
+    // The job is delayed, because a node that has just started lacks reports from some runners.
     let core = core.clone();
-    let job = Job { delay: FORGOTTEN_AFTER, ..Job::new("retire_worker_versions", RETIRE_INTERVAL) };
+    let job = Job { delay: REPORT_TTL, ..Job::new("retire_worker_versions", RETIRE_INTERVAL) };
     core.leader_jobs().start(job, core.clone(), |core| step(retire_versions(core)));
+
     core.jobs.clone().watch(Job::new("forget_runners", RETIRE_INTERVAL), move || {
-        core.runners.0.lock().retain(|_, report| core.clock.monotonic() < report.received + FORGOTTEN_AFTER);
+        core.runners.0.lock().retain(|_, report| core.clock.monotonic() < report.received + REPORT_TTL);
     });
 }
 
@@ -176,11 +182,12 @@ fn plan_retirements(core: &Core) -> Result<Vec<CommandBody>, state::RecordError>
     if !state.supports(Feature::WorkerVersionRetirement)? {
         return Ok(commands);
     }
+
     for account in state.accounts_with_workers() {
         let runners = core.runners.of_account(account);
         for (worker, record) in state.workers(account)? {
             let replaced = state.worker_serving(account, &worker, &record)?.replaced;
-            commands.extend(plan_retirement((account, worker), &record, &replaced, &runners, core.clock.wall()));
+            commands.extend(plan_retirement(account, worker, &record, &replaced, &runners, core.clock.wall()));
         }
     }
     Ok(commands)
@@ -188,7 +195,8 @@ fn plan_retirements(core: &Core) -> Result<Vec<CommandBody>, state::RecordError>
 
 /// Returns the command for one worker, if anything should change.
 fn plan_retirement(
-    (account, worker): (AccountId, WorkerName),
+    account: AccountId,
+    worker: WorkerName,
     record: &WorkerRecord,
     replaced: &[ReplacedVersion],
     AccountRunners(reports): &AccountRunners,
@@ -197,31 +205,32 @@ fn plan_retirement(
     let successor_starts = reports.iter().any(|report| record.deployed().all(|version| report.runs(version)));
     let mut retired = Vec::new();
     let mut standing_in = Vec::new();
-    let mut has_news = false;
-    for (place, old) in replaced.iter().enumerate() {
-        // After every deploy, the old version answers for a moment. That is not worth a command.
+    let mut has_changed = false;
+
+    for (index, old) in replaced.iter().enumerate() {
+        // After every deploy, the old version keeps serving briefly. That is not worth a command.
         let is_late = old.since.plus(WORKER_DRAIN / 2) <= now;
         let stands_in = if reports.is_empty() {
             old.stands_in
         } else {
             is_late && reports.iter().any(|report| report.runs(old.version))
         };
+
         // Until a successor is known to start, a runner that comes up may need the last version, or the last one known
         // to be good.
-        let is_spare = !successor_starts && (place == 0 || place + 1 == replaced.len());
+        let is_fallback = !successor_starts && (index == 0 || index + 1 == replaced.len());
         if stands_in {
             standing_in.push(old.version);
-        } else if !is_spare && old.since.plus(WORKER_DRAIN) <= now {
+        } else if !is_fallback && old.since.plus(WORKER_DRAIN) <= now {
             retired.push(old.version);
         }
-        has_news |= stands_in != old.stands_in;
+        has_changed |= stands_in != old.stands_in;
     }
-    (has_news || !retired.is_empty()).then_some(CommandBody::RetireWorkerVersions {
-        account,
-        worker,
-        retired,
-        standing_in,
-    })
+
+    if !has_changed && retired.is_empty() {
+        return None;
+    }
+    Some(CommandBody::RetireWorkerVersions { account, worker, retired, standing_in })
 }
 
 #[cfg(test)]
@@ -245,14 +254,17 @@ mod tests {
         let deployments = vec![Deployment { id, created: since, author, message: String::new(), shares }];
         let record = WorkerRecord { created: since, newest: 4, tags: Vec::new(), routes: Vec::new(), deployments };
         let replaced = [3, 2, 1].map(|number| ReplacedVersion { version: version(number), since, stands_in: false });
+
         let report = |number: &u8| {
             let versions = [(version(*number), (WorkerRunState::Running, String::new()))].into();
             Arc::new(Report { edge: NodeId::new(1), received: Duration::ZERO, accounts: Vec::new(), versions })
         };
-        let worker = (AccountId::from_bytes([0; 16]), "shop".parse().unwrap());
+        let account = AccountId::from_bytes([0; 16]);
+        let worker = "shop".parse().unwrap();
         let runners = AccountRunners(runners.iter().map(report).collect());
+
         let numbers = |versions: Vec<WorkerVersionId>| versions.iter().map(|version| version.as_bytes()[0]).collect();
-        match plan_retirement(worker, &record, &replaced, &runners, UnixMillis::new(seconds * 1000))? {
+        match plan_retirement(account, worker, &record, &replaced, &runners, UnixMillis::new(seconds * 1000))? {
             CommandBody::RetireWorkerVersions { retired, standing_in, .. } => {
                 Some((numbers(retired), numbers(standing_in)))
             }
@@ -261,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn replaced_version_is_retired_after_the_drain_unless_a_runner_needs_it_or_may_need_it() {
+    fn replaced_version_is_retired_after_drain_unless_needed() {
         assert_eq!(plan(&[4], 29), None);
         assert_eq!(plan(&[4], 30), Some((vec![3, 2, 1], vec![])));
         assert_eq!(plan(&[4, 2], 1), None);

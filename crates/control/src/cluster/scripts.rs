@@ -1,12 +1,11 @@
-//! The files of workers' scripts at control nodes.
+//! Stores Worker scripts on control nodes.
 //!
-//! The log and the state name a script by its hash, because their memory is for secrets. The node that takes an upload
-//! keeps the files, and has a quorum of the voters keep them, before it proposes the command that names them. So a
-//! version that is in the state can always be fetched.
+//! The log and the state refer to a script by its hash, which saves their memory for secrets. The node that receives an
+//! upload stores the files on itself and a quorum of voters before it proposes the version. So a version in the state
+//! can always be fetched.
 //!
-//! **Failure**: a node that missed a file fetches it from another one: when somebody asks for it, and by itself every
-//! few seconds. Files that no version names are removed after an hour, because an upload that is still under way may
-//! need them.
+//! **Failure**: a node that lacks a file fetches it from a peer, both on demand and every few seconds. Unreferenced
+//! files are kept for an hour, because an upload in progress may need them.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -28,16 +27,16 @@ use wire::{
 
 use crate::{core::Core, error::corrupt};
 
-/// The longest message with a script.
+/// The maximum size of a message that contains a script.
 pub(crate) const MESSAGE_BYTES_MAX: usize = state::limits::WORKER_VERSION_BYTES_MAX as usize + 4096;
 /// Files are compared with the state at this interval.
-const COMPARE_INTERVAL: Duration = Duration::from_secs(5);
-/// Files that no version names are kept for this long.
-const UNUSED_KEPT: Duration = Duration::from_secs(3600);
+const SYNC_INTERVAL: Duration = Duration::from_secs(5);
+/// How long unreferenced files are kept.
+const UNUSED_RETENTION: Duration = Duration::from_secs(3600);
 
 pub(crate) struct Scripts {
     files: ScriptFiles,
-    /// The time since which no version has named each file.
+    /// When each unreferenced file was first seen to be unused.
     unused: Mutex<HashMap<Hash, Duration>>,
 }
 
@@ -60,19 +59,21 @@ impl Scripts {
 }
 
 impl Core {
-    /// Keeps the files of an upload at a quorum of the voters.
+    /// Stores the files of an upload on a quorum of voters.
     pub(crate) async fn replicate_scripts(&self, contents: Vec<Bytes>) -> Result<(), PublicError> {
         for content in &contents {
             self.scripts.store(content.clone()).await?;
         }
+
         let voters = self.consensus.membership().voters;
         let is_voter = voters.iter().any(|(node, _)| *node == self.node);
         let mut needed = (voters.len() / 2 + 1).saturating_sub(usize::from(is_voter));
         let others = voters.into_iter().filter(|(node, _)| *node != self.node);
-        let mut keeping: FuturesUnordered<_> =
+        let mut uploads: FuturesUnordered<_> =
             others.map(|(node, address)| self.send_scripts(node, address, contents.clone())).collect();
+
         while needed > 0 {
-            match keeping.next().await {
+            match uploads.next().await {
                 Some(Ok(())) => needed -= 1,
                 Some(Err(error)) => {
                     tracing::debug!(reason = error.message, "could not replicate a script to a control node")
@@ -114,6 +115,7 @@ impl Core {
             Err(error) if error.kind == ErrorKind::NotFound => {}
             found => return found,
         }
+
         let members = self.consensus.membership();
         for (node, address) in members.voters.into_iter().chain(members.learners).filter(|(node, _)| *node != self.node)
         {
@@ -132,6 +134,7 @@ impl Core {
                 }
             }
         }
+
         let message = format!("no control node has the script {hash}: after a restore, deploy the Worker again");
         Err(PublicError::new(ErrorKind::NotFound, message))
     }
@@ -140,43 +143,47 @@ impl Core {
         let request = FetchScriptRequest { hash: Bytes::copy_from_slice(hash.as_bytes()) };
         let response = self.scripts_client(node, address)?.fetch(request).await;
         let content = response.map_err(|status| PublicError::from_status(&status))?.into_inner().content;
+
         if hash_of_script(&content) != hash {
             return Err(PublicError::new(ErrorKind::Internal, "the content does not match the requested hash"));
         }
         Ok(content)
     }
 
-    /// Fetches the files that versions name and this node lacks, and removes those that no version names any more.
-    /// `reported` holds the missing files that the log has named already.
-    async fn compare_scripts(&self, reported: &mut BTreeSet<Hash>) -> Result<(), PublicError> {
-        // The state of a node that awaits its repair names no scripts.
+    /// Fetches missing scripts and removes unreferenced ones. `reported` holds the missing scripts that were already
+    /// logged.
+    async fn sync_scripts(&self, reported: &mut BTreeSet<Hash>) -> Result<(), PublicError> {
+        // The state of a node that awaits repair references no scripts.
         if !self.consensus.is_intact() {
             return Ok(());
         }
 
-        let named = self.consensus.local_state().worker_scripts().map_err(corrupt)?;
-        let held: BTreeSet<Hash> =
+        let referenced = self.consensus.local_state().worker_scripts().map_err(corrupt)?;
+        let stored: BTreeSet<Hash> =
             self.scripts.files.run(ScriptFiles::list).await.map_err(unusable)?.into_iter().collect();
-        reported.retain(|hash| named.contains(hash) && !held.contains(hash));
-        for hash in named.difference(&held) {
+
+        reported.retain(|hash| referenced.contains(hash) && !stored.contains(hash));
+        for hash in referenced.difference(&stored) {
             if let Err(error) = self.script(*hash).await
                 && reported.insert(*hash)
             {
                 tracing::warn!(%hash, reason = error.message, "a Worker's script is missing");
             }
         }
+
         let now = self.clock.monotonic();
         let mut outdated = Vec::new();
         {
             let mut unused = self.scripts.unused.lock();
-            unused.retain(|hash, _| held.contains(hash) && !named.contains(hash));
-            for hash in held.difference(&named) {
+            unused.retain(|hash, _| stored.contains(hash) && !referenced.contains(hash));
+            for hash in stored.difference(&referenced) {
                 let since = *unused.entry(*hash).or_insert(now);
-                if now.saturating_sub(since) >= UNUSED_KEPT {
+                if now.saturating_sub(since) >= UNUSED_RETENTION {
                     outdated.push(*hash);
                 }
             }
         }
+
         let removed =
             self.scripts.files.run(move |files| outdated.into_iter().try_for_each(|hash| files.remove(hash))).await;
         removed.map_err(unusable)
@@ -186,11 +193,11 @@ impl Core {
 /// Keeps the directory of scripts in step with the state until the node stops.
 pub(crate) fn start_job(core: &Arc<Core>) {
     let job =
-        Job { hung_after: Duration::from_secs(600), writes_files: true, ..Job::new("sync_scripts", COMPARE_INTERVAL) };
-    core.jobs.start(job, (core.clone(), BTreeSet::new()), |(core, reported)| step(core.compare_scripts(reported)));
+        Job { hung_after: Duration::from_secs(600), writes_files: true, ..Job::new("sync_scripts", SYNC_INTERVAL) };
+    core.jobs.start(job, (core.clone(), BTreeSet::new()), |(core, reported)| step(core.sync_scripts(reported)));
 }
 
-/// The log has the cause.
+/// The cause has already been logged.
 fn unusable(_: io::Error) -> PublicError {
     let message = "this control node cannot use its script directory: try another node, and check this node's log";
     PublicError::new(ErrorKind::Unavailable, message)

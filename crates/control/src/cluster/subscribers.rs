@@ -1,4 +1,4 @@
-//! Decides who may follow the feed. A node's certificate says which node it is, and the registry says whether it may
+//! Authorises subscriptions to the feed. The certificate identifies the node, and the registry decides whether it may
 //! subscribe.
 
 use std::sync::Arc;
@@ -24,12 +24,14 @@ pub(crate) async fn identify_subscriber(
     if certificate.is_expired(core.now()) {
         return Err(Caller::expired());
     }
+
     // The key in the registry identifies the node. The certificate is only a lease on that.
     let record = match core.consensus.local_state().node_even_former(node).map_err(corrupt)? {
         // The node may have joined at another control node a moment ago.
         None => core.newest_state().await?.node_even_former(node).map_err(corrupt)?,
         known => known,
     };
+
     let reason = match record {
         None => {
             let address = peer.and_then(Peer::address).map(|address| address.ip().to_string()).unwrap_or_default();
@@ -44,7 +46,7 @@ pub(crate) async fn identify_subscriber(
         Some(record) if record.role == NodeRole::Control => {
             "control nodes replicate through the Raft log, not the replication stream"
         }
-        // A revoked node may pass: the feed tells it that it was revoked, with a proof.
+        // A revoked node is admitted, so that the feed can send it proof of its revocation.
         Some(record) => return Ok((node, record.public_key, certificate.not_after)),
     };
     Err(PublicError::new(ErrorKind::Denied, reason))

@@ -1,6 +1,5 @@
-//! Remembers nodes that ask for the feed with a certificate of this cluster, although the registry lacks them. They
-//! joined after the backup from which the cluster was restored. They go on serving the lost history, so `fleet` shows
-//! them.
+//! Tracks nodes that subscribe with a certificate of this cluster but are not in the registry. They joined after the
+//! backup from which the cluster was restored. They still serve the lost history, so `fleet` shows them.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -9,34 +8,38 @@ use state::State;
 use types::{NodeId, UnixMillis};
 use wire::v1;
 
-/// A node is shown for this long after its last call. Its calls end at the handshake once the former certificate
-/// authority is dropped.
+/// How long a node is shown after its last call. Once the former CA is dropped, its calls fail at the TLS handshake.
 const SHOWN_FOR: Duration = Duration::from_secs(3600);
 const NODES_MAX: usize = 1000;
 
 #[derive(Default)]
-pub(crate) struct Unregistered(Mutex<BTreeMap<NodeId, (String, UnixMillis)>>);
+pub(crate) struct Unregistered(Mutex<BTreeMap<NodeId, LastCall>>);
+
+struct LastCall {
+    address: String,
+    at: UnixMillis,
+}
 
 impl Unregistered {
     pub(crate) fn record_call(&self, node: NodeId, address: String, now: UnixMillis) {
         let mut nodes = self.0.lock();
-        nodes.retain(|_, (_, seen)| now.since(*seen) < SHOWN_FOR);
+        nodes.retain(|_, call| now.since(call.at) < SHOWN_FOR);
         if nodes.len() < NODES_MAX || nodes.contains_key(&node) {
-            nodes.insert(node, (address, now));
+            nodes.insert(node, LastCall { address, at: now });
         }
     }
 
-    /// Lists the recent callers. The configuration may have registered one since its call, so `state` is asked again.
+    /// Lists the recent callers that are still not in `state`. The configuration may have registered some since.
     pub(crate) fn list_unknown_to(&self, state: &State, now: UnixMillis) -> Vec<v1::UnregisteredNode> {
         let nodes = self.0.lock();
         let recent = nodes
             .iter()
-            .filter(|(node, (_, seen))| now.since(*seen) < SHOWN_FOR && matches!(state.node(**node), Ok(None)));
+            .filter(|(node, call)| now.since(call.at) < SHOWN_FOR && matches!(state.node(**node), Ok(None)));
         recent
-            .map(|(node, (address, seen))| v1::UnregisteredNode {
+            .map(|(node, call)| v1::UnregisteredNode {
                 node_id: node.get(),
-                address: address.clone(),
-                seen_ms: seen.get(),
+                address: call.address.clone(),
+                seen_ms: call.at.get(),
             })
             .collect()
     }

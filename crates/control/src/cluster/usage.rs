@@ -16,13 +16,13 @@ use wire::{
     parse::{self, FieldError},
 };
 
-use super::usage_reports::EXPIRY_MARGIN;
+use super::usage_reports::{EXPIRY_MARGIN, EvidenceStreak};
 use crate::core::Core;
 
-/// The nodes share this much memory for their holders.
+/// The memory budget for holder reports, divided among the nodes.
 const HOLDER_BYTES_MAX: usize = 64 << 20;
 
-/// Judges a running rollout by the current reports. Returns `None` for one of feature level 8.
+/// Evaluates a running rollout against the unexpired reports. Returns `None` for a rollout from feature level 8.
 pub(crate) fn judge_rollout(
     core: &Core,
     state: &State,
@@ -34,17 +34,20 @@ pub(crate) fn judge_rollout(
     let uptime = core.clock.monotonic();
     let current = reports.iter().filter(|(_, report)| uptime < report.expires);
     let edges: BTreeMap<_, _> = current.filter_map(|(node, report)| Some((*node, report.content.get(&id)?))).collect();
+
     // After a restart or an outage, the first edge that reports must not decide for all.
-    let heard_for = core.usage.heard.lock().map_or(Duration::ZERO, |(since, _)| uptime.saturating_sub(since));
-    let is_recovering = heard_for + EXPIRY_MARGIN / 4 < now.since(record.stage_began)
-        && heard_for < state.report_interval() + EXPIRY_MARGIN;
-    state.judge_rollout(id, record, &Evidence { is_recovering: is_recovering && !edges.is_empty(), edges }, now)
+    let streak = core.usage.streak.lock().map_or(Duration::ZERO, |streak| uptime.saturating_sub(streak.since));
+    let missed_stage_start = streak + EXPIRY_MARGIN / 4 < now.since(record.stage_began);
+    let is_recovering = missed_stage_start && streak < state.report_interval() + EXPIRY_MARGIN && !edges.is_empty();
+
+    state.judge_rollout(id, record, &Evidence { is_recovering, edges }, now)
 }
 
-/// Keeps a node's own report, and forwards it. Evidence counts as delivered only if the leader has it.
+/// Stores a node's report and forwards it to the peers. Evidence counts as delivered only if the leader has it.
 pub(crate) async fn publish(core: &Core, node: NodeId, report: UsageReport) -> Result<(), PublicError> {
     let report = UsageReport { node: node.get(), ..report };
     keep(core, report.clone())?;
+
     let missed =
         core.forward_report(|channel| async { UsageClient::new(channel).report(report.clone()).await.is_ok() }).await;
     if report.evidence.is_some() && core.leader().await.is_none_or(|leader| missed.contains(&leader)) {
@@ -53,46 +56,63 @@ pub(crate) async fn publish(core: &Core, node: NodeId, report: UsageReport) -> R
     Ok(())
 }
 
+/// Stores a report on this node only.
 pub(crate) fn keep(core: &Core, mut report: UsageReport) -> Result<(), PublicError> {
     let usage = &core.usage;
     let now = core.clock.monotonic();
+
     if let Some(evidence) = report.evidence.take() {
         usage.evidence.insert(&report, parse_evidence(evidence)?, now);
-        let mut heard = usage.heard.lock();
-        *heard = Some((heard.filter(|(_, last)| now < *last + EXPIRY_MARGIN).map_or(now, |(since, _)| since), now));
+
+        // A long gap between reports starts a new streak.
+        let mut streak = usage.streak.lock();
+        let since = match *streak {
+            Some(current) if now < current.last + EXPIRY_MARGIN => current.since,
+            _ => now,
+        };
+        *streak = Some(EvidenceStreak { since, last: now });
     }
+
     if let Some(mut holders) = report.holders.take() {
-        let mut room = HOLDER_BYTES_MAX / (usage.holders.0.lock().len() + 1);
-        holders.holders.retain_mut(|entry| {
-            // The id would otherwise keep the whole request in memory.
-            entry.secret_id = entry.secret_id.to_vec().into();
-            room = room.saturating_sub(entry.encoded_len() + size_of_val(entry));
-            room > 0
-        });
-        holders.holders.shrink_to_fit();
-        holders.truncated |= room == 0;
+        let budget = HOLDER_BYTES_MAX / (usage.holders.0.lock().len() + 1);
+        truncate_holders(&mut holders, budget);
         usage.holders.insert(&report, holders, now);
     }
     Ok(())
 }
 
+/// Drops the holders that do not fit into `bytes_left`.
+fn truncate_holders(report: &mut HoldersReport, mut bytes_left: usize) {
+    report.holders.retain_mut(|entry| {
+        // Copy the id, which would otherwise keep the whole request buffer in memory.
+        entry.secret_id = entry.secret_id.to_vec().into();
+        bytes_left = bytes_left.saturating_sub(entry.encoded_len() + size_of_val(entry));
+        bytes_left > 0
+    });
+
+    report.holders.shrink_to_fit();
+    report.truncated |= bytes_left == 0;
+}
+
 fn parse_evidence(report: EvidenceReport) -> Result<BTreeMap<Position, EdgeEvidence>, FieldError> {
     let mut all = BTreeMap::new();
-    for sent in report.rollouts {
+    for rollout in report.rollouts {
         let mut evidence = EdgeEvidence {
-            stage: sent.stage,
-            has_soaked: sent.soaked,
-            is_partial: sent.partial,
+            stage: rollout.stage,
+            has_soaked: rollout.soaked,
+            is_partial: rollout.partial,
             readers: BTreeMap::new(),
         };
-        for reader in sent.readers {
+
+        for reader in rollout.readers {
             let state = ReaderState::ALL
                 .get(reader.state as usize)
                 .ok_or_else(|| FieldError::new("state", "has an unknown value"))?;
             let secret = SecretId::from_bytes(parse::fixed("secret_id", &reader.secret_id)?);
             evidence.readers.entry(secret).or_default().insert(reader.consumer, *state);
         }
-        all.insert(parse::required("rollout", sent.rollout)?.into(), evidence);
+
+        all.insert(parse::required("rollout", rollout.rollout)?.into(), evidence);
     }
     Ok(all)
 }
@@ -101,15 +121,16 @@ pub(crate) fn start_job(core: &Arc<Core>) {
     core.jobs.start(Job::new("maintain_usage", Duration::from_secs(3)), core.clone(), |core| step(maintain(core)));
 }
 
-/// Forgets useless reports. A control node without lookups says so, or the others would list it as silent.
+/// Drops expired evidence, and the expired holder reports of nodes that are no longer registered.
 async fn maintain(core: &Core) -> Result<(), PublicError> {
     core.usage.evidence.0.lock().retain(|_, report| core.clock.monotonic() < report.expires);
-    for (node, _) in core.usage.holders.list().into_iter().filter(|(_, report)| report.expires < core.clock.monotonic())
-    {
-        if matches!(core.consensus.local_state().node(node), Ok(None)) {
+    for (node, report) in core.usage.holders.list() {
+        if report.expires < core.clock.monotonic() && matches!(core.consensus.local_state().node(node), Ok(None)) {
             core.usage.holders.0.lock().remove(&node);
         }
     }
+
+    // A control node without lookups publishes an empty report, or its peers would list it as silent.
     if core.lookups.is_some() {
         return Ok(());
     }

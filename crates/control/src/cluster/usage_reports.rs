@@ -7,15 +7,21 @@ use state::EdgeEvidence;
 use types::{NodeId, Position};
 use wire::internal::{HoldersReport, UsageReport};
 
-/// A report expires after two of its intervals and this time, in which an edge can fail over to another upstream.
+/// A report expires after two of its intervals plus this margin, which lets an edge fail over to another upstream.
 pub(super) const EXPIRY_MARGIN: Duration = Duration::from_secs(12);
 
 #[derive(Default)]
 pub(crate) struct UsageReports {
     pub(crate) holders: Reports<HoldersReport>,
     pub(super) evidence: Reports<BTreeMap<Position, EdgeEvidence>>,
-    /// Since when evidence has arrived without a long break, and when it last did.
-    pub(super) heard: Mutex<Option<(Duration, Duration)>>,
+    pub(super) streak: Mutex<Option<EvidenceStreak>>,
+}
+
+/// The period, in monotonic time, during which evidence has arrived without a long gap.
+#[derive(Clone, Copy)]
+pub(super) struct EvidenceStreak {
+    pub(super) since: Duration,
+    pub(super) last: Duration,
 }
 
 #[derive(Default)]
@@ -35,6 +41,8 @@ impl<T> Reports<T> {
         let UsageReport { node, started_ms, uptime_ms, interval_ms, .. } = *report;
         let mut all = self.0.lock();
         let node = NodeId::new(node);
+
+        // Ignore a report that is older than the stored one from the same process.
         if all.get(&node).is_none_or(|known| known.started_ms != started_ms || known.uptime_ms <= uptime_ms) {
             let expires = at + Duration::from_millis(interval_ms) * 2 + EXPIRY_MARGIN;
             all.insert(node, Arc::new(Received { content, at, expires, started_ms, uptime_ms }));

@@ -1,38 +1,37 @@
-//! Makes the acknowledgements of all edges known at every control node.
+//! Shares the acknowledgements of all edges among the control nodes.
 //!
 //! An edge follows one control node, and only that node receives its acknowledgements. A receipt must count all edges,
-//! whichever node is asked for it. So each control node reports its own subscribers to the others ([`Reporter`]): first
+//! whichever node serves it. So each control node reports its own subscribers to the others ([`Reporter`]): first
 //! all rows, then changes, at most every 100 ms. It merges the reports of the others into [`feed::Acks`]
 //! ([`mod@listen`]). Receipts, the status of a secret, `status` and `fleet` are computed from that table, so they are
 //! the same at every node, apart from these 100 ms and the time on the network.
 //!
-//! Nodes behind relays report only on demand. So each message also says which position its sender wants, and while such
-//! a demand is answered, messages follow each other within milliseconds.
+//! Nodes behind relays report only on demand. So each message also carries the position that its sender is waiting for.
+//! While there is such a demand, messages are sent every few milliseconds.
 //!
 //! **Invariants**
-//! 1. A node reports only what its own subscribers told it. It passes no reports on, so they cannot circulate.
+//! 1. A node reports only its own subscribers. It never forwards reports, so they cannot loop.
 //! 2. A node that is silent for [`SILENCE_MAX`] counts as gone. Its subscribers keep their last reported positions and
 //!    age from then on. A receipt waits for them until they appear at another node or are ten minutes old.
-//! 3. If a node is silent here, but another control node hears it and is itself heard here, nothing counts as live
-//!    everywhere. The silent node is running, and what its subscribers hold is unknown here
-//!    ([`Standings::heard_elsewhere`]). A node that nobody hears delays nothing.
-//! 4. A node that was just started has lost its own data, so it asks the others when they last saw each edge
-//!    ([`mod@recall`]).
+//! 3. If a node is silent here but connected to a peer that is connected here, nothing counts as live everywhere. The
+//!    silent node is running, and its subscribers' positions are unknown ([`Standings::heard_elsewhere`]). A node that
+//!    no peer can reach delays nothing.
+//! 4. A restarted node has lost its table, so it queries its peers for when they last saw each edge ([`mod@recall`]).
 //!
 //! **Concurrency**: one task listens to all other nodes, and each of them gets a stream of its own from this node.
 //!
 //! **Failure**: the table is in memory only. After any failure, a stream starts again with all rows, after a pause with
 //! jitter.
 //!
-//! **Left out**: nodes do not relay reports between nodes that cannot reach each other. A control node that cannot
-//! reach another one does not know about its subscribers, and reports "pending" until it does.
+//! **Limitation**: reports are not relayed between nodes that cannot reach each other. A control node reports "pending"
+//! until it can reach the other node and learn about its subscribers.
 
 mod calls;
 mod listen;
+mod peer_reports;
 mod recall;
+mod reporter;
 mod service;
-mod standings;
-mod tell;
 #[cfg(test)]
 mod tests;
 
@@ -47,18 +46,18 @@ use wire::internal;
 
 pub(crate) use self::{
     listen::listen,
+    peer_reports::{ControlStatus, Standings},
     recall::recall,
+    reporter::Reporter,
     service::PeersService,
-    standings::{Standing, Standings},
-    tell::Reporter,
 };
 use crate::core::Core;
 
 /// A message has at most this many rows, which take about 64 KiB.
 const ROWS_MAX: usize = 1000;
-/// Two messages with changes are at least this far apart.
+/// The minimum interval between two messages with changes.
 const INTERVAL: Duration = Duration::from_millis(100);
-/// The same while a receipt waits.
+/// The minimum interval while a receipt is waiting.
 const INTERVAL_IN_DEMAND: Duration = Duration::from_millis(3);
 /// A message is sent this often even if nothing has changed.
 const HEARTBEAT: Duration = Duration::from_secs(1);
@@ -77,9 +76,9 @@ pub(crate) trait PeerCalls: Send + Sync + 'static {
         node: NodeId,
     ) -> BoxFuture<'_, Result<Box<dyn RecvHalf<internal::WatermarksReply>>, DialError>>;
 
-    /// Asks `node` when it last saw these edges, at most [`ROWS_MAX`] of them. The response has one entry for each
-    /// edge, in the same order.
-    fn ask_last_seen(&self, node: NodeId, edges: Vec<NodeId>) -> BoxFuture<'_, Result<Vec<LastSeen>, DialError>>;
+    /// Queries when `node` last saw these edges, at most [`ROWS_MAX`] of them. The response has one entry per edge, in
+    /// the same order.
+    fn query_last_seen(&self, node: NodeId, edges: Vec<NodeId>) -> BoxFuture<'_, Result<Vec<LastSeen>, DialError>>;
 }
 
 /// The data that both sides of the exchange use.
@@ -89,19 +88,20 @@ pub(crate) struct Exchange {
     pub(crate) standings: Arc<Standings>,
     pub(crate) clock: Arc<dyn Clock>,
     /// Returns this node's report about itself.
-    pub(crate) own: Box<dyn Fn() -> Standing + Send + Sync>,
+    pub(crate) own: Box<dyn Fn() -> ControlStatus + Send + Sync>,
 }
 
 impl Exchange {
     pub(crate) fn new(core: &Arc<Core>, tls: ServerTls) -> Arc<Self> {
-        let standing = core.clone();
-        let own = move || Standing {
-            applied: standing.consensus.local_state().position(),
-            level: standing.level_max,
-            unlocked: !crate::keys::is_locked(&standing),
+        let status_core = core.clone();
+        let own = move || ControlStatus {
+            applied: status_core.consensus.local_state().position(),
+            level: status_core.level_max,
+            unlocked: !crate::keys::is_locked(&status_core),
             // Read this each time, because certificates are renewed while the node runs.
             certificate_ends: Some(tls.own_certificate().not_after),
         };
+
         Arc::new(Self {
             node: core.node,
             acks: core.publisher.acks().clone(),
@@ -111,11 +111,11 @@ impl Exchange {
         })
     }
 
-    /// Builds a message from what this node's subscribers have reported after version `after`. Also returns the version
-    /// up to which it goes.
+    /// Builds a message from the subscriber reports after version `after`. Also returns the last version included.
     fn build_report(&self, after: u64) -> (internal::WatermarksReply, u64) {
         let (reports, version) = self.acks.own_reports(after, ROWS_MAX);
         let own = (self.own)();
+
         let rows = reports.iter().map(|report| internal::Watermark {
             node: report.node.get(),
             durable: report.durable.map(Into::into),
@@ -130,6 +130,7 @@ impl Exchange {
             diverged: report.is_diverged,
             cloned_ms_ago: report.cloned_ago.map(to_millis),
         });
+
         let standing = internal::ControlStanding {
             applied: Some(own.applied.into()),
             feature_level: own.level.get(),
@@ -148,27 +149,31 @@ impl Exchange {
         for row in &reply.rows {
             self.standings.record_certificate(NodeId::new(row.node), parse_expiry(row.certificate_ends_ms));
         }
-        if let Some(told) = reply.standing {
-            let standing = Standing {
-                applied: told.applied.map(Into::into).unwrap_or_default(),
-                level: FeatureLevel::new(told.feature_level),
-                unlocked: told.unlocked,
-                certificate_ends: parse_expiry(told.certificate_ends_ms),
+
+        if let Some(reported) = reply.standing {
+            let standing = ControlStatus {
+                applied: reported.applied.map(Into::into).unwrap_or_default(),
+                level: FeatureLevel::new(reported.feature_level),
+                unlocked: reported.unlocked,
+                certificate_ends: parse_expiry(reported.certificate_ends_ms),
             };
-            match told.wanted {
+
+            match reported.wanted {
                 Some(wanted) => self.acks.want_for_other(wanted.into()),
-                // An older control node cannot say which receipts it waits for, so it may be any.
+                // An older release does not report which position it is waiting for, so it may be any.
                 None => self.acks.want_sparingly(standing.applied),
             }
-            self.standings.record_keepers(from, told.keepers);
-            self.standings.record_condition(from, told.condition);
+
+            self.standings.record_keepers(from, reported.keepers);
+            self.standings.record_condition(from, reported.condition);
             self.standings.record_report(
                 from,
                 standing,
-                told.hears.into_iter().map(NodeId::new),
+                reported.hears.into_iter().map(NodeId::new),
                 self.clock.monotonic(),
             );
         }
+
         self.acks.merge(from, &reports);
     }
 

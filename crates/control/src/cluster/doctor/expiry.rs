@@ -1,4 +1,4 @@
-//! Finds tokens that expire soon. Nothing renews a token, so a person has to replace it in time.
+//! Finds tokens that expire soon. Tokens are not renewed automatically, so an operator must replace them in time.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ pub(super) const NOTICE_MAX: Duration = Duration::from_secs(14 * 86_400);
 /// A token with this lifetime or less is meant to expire.
 const SHORT_LIVED: Duration = Duration::from_secs(86_400);
 
-/// One sentence for each token.
+/// A description of each expiring token.
 #[derive(Clone, Default)]
 pub(super) struct ExpiringTokens {
     /// The most urgent comes first.
@@ -19,27 +19,35 @@ pub(super) struct ExpiringTokens {
 
 /// Returns the time left if a long-lived token is due for replacement.
 pub(crate) fn check_long_lived(created: UnixMillis, expires: Option<UnixMillis>, now: UnixMillis) -> Option<Duration> {
-    check_expiry(created, expires.filter(|expires| expires.since(created) > SHORT_LIVED)?, now)
+    let expires = expires?;
+    if expires.since(created) > SHORT_LIVED { check_expiry(created, expires, now) } else { None }
 }
 
 fn check_expiry(created: UnixMillis, expires: UnixMillis, now: UnixMillis) -> Option<Duration> {
-    Some(expires.since(now)).filter(|left| !left.is_zero() && *left < NOTICE_MAX.min(expires.since(created) / 3))
+    let left = expires.since(now);
+    let notice = NOTICE_MAX.min(expires.since(created) / 3);
+    (!left.is_zero() && left < notice).then_some(left)
 }
 
 pub(super) fn find_expiring_tokens(state: &State, now: UnixMillis) -> Result<ExpiringTokens, RecordError> {
     let mut due = Vec::new();
     let mut administrators = Vec::new();
+
     for operator in read_all_pages(|after| state.operators(after, PAGE_MAX, |_| true)) {
         let state::Operator { token, rights, .. } = operator?;
         if state.is_login(token.token_id)? {
             continue;
         }
+
         let name = format!("the token {} ({})", token.name, token.token_id);
-        due.extend(check_long_lived(token.created, token.expires, now).map(|left| (left, name.clone())));
+        if let Some(left) = check_long_lived(token.created, token.expires, now) {
+            due.push((left, name.clone()));
+        }
         if rights.allows(Right::ManageTokens, GrantScope::Cluster) {
             administrators.push((token.expires.unwrap_or(UnixMillis::new(u64::MAX)), token.created, name));
         }
     }
+
     for token in read_all_pages(|after| state.all_consumer_tokens(after, PAGE_MAX)) {
         let token = token?;
         if let Some(left) = check_long_lived(token.created, token.expires, now)
@@ -48,11 +56,16 @@ pub(super) fn find_expiring_tokens(state: &State, now: UnixMillis) -> Result<Exp
             due.push((left, format!("the token {} of {} in account {}", token.token_id, token.consumer, account.name)));
         }
     }
+
     for token in read_all_pages(|after| state.join_tokens(after, PAGE_MAX)) {
         let token = token?;
-        let left = check_long_lived(token.created, Some(token.expires), now).filter(|_| token.is_usable(now));
-        due.extend(left.map(|left| (left, format!("the join token {}", token.token_id))));
+        if let Some(left) = check_long_lived(token.created, Some(token.expires), now)
+            && token.is_usable(now)
+        {
+            due.push((left, format!("the join token {}", token.token_id)));
+        }
     }
+
     due.sort();
     let last = administrators
         .into_iter()

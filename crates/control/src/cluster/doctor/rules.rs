@@ -1,4 +1,4 @@
-//! Turns a survey into findings. This is pure, and all thresholds are here, except the one for being behind.
+//! Pure functions that turn a survey into findings. All thresholds are defined here, except the one for lag.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -10,27 +10,27 @@ use super::{
     COUNTED_MAX,
     kinds::KINDS,
     memory::BEHIND_AFTER,
-    survey::{Contact, Node, Place, Survey},
+    survey::{ClusterRole, Contact, Node, Survey},
     tree::assign_blame,
 };
 
 /// A finding lists this many cases, and counts the rest.
 const CASES_MAX: usize = 1000;
-/// An edge that moves to another control node is away for less than this.
+/// An edge fails over to another control node in less than this time.
 const EDGE_SILENT_AFTER: Duration = Duration::from_secs(5);
-/// Without a leader, edges get no checkpoints. They then try one control node after the other, and pause in between.
+/// Without a leader, edges receive no checkpoints, so they cycle through the control nodes with backoff.
 const EDGE_SILENT_WITHOUT_LEADER_AFTER: Duration = Duration::from_secs(30);
-/// A control node whose clock is off by more gives up leadership.
+/// A control node with a larger clock error gives up leadership.
 const CONTROL_CLOCK_ERROR_MS_MAX: u64 = 1000;
-/// The reading of an edge's clock includes the time on the way.
+/// The measurement of an edge's clock includes network latency.
 const EDGE_CLOCK_ERROR_MS_MAX: u64 = 10_000;
 /// The use of a replaced key is a finding for this long.
 const OLD_KEY_ALERT_FOR: Duration = Duration::from_secs(86_400);
-/// A disk with less is full.
+/// A disk with less free space counts as full.
 const DISK_FULL_BYTES: u64 = 1 << 20;
 /// A disk is low if less than a tenth is free, and also less than this.
 const DISK_LOW_BYTES: u64 = 5 << 30;
-/// Every outside client needs the new CA certificate, which takes time.
+/// Distributing a new CA certificate to all external clients takes time.
 const AUTHORITY_NOTICE: Duration = Duration::from_secs(90 * 86_400);
 
 #[derive(Default)]
@@ -40,59 +40,72 @@ impl Cases {
     fn add(&mut self, kind: FindingKind, node: &str, seen: impl Into<String>) {
         self.0.entry(kind).or_default().push(v1::FindingCase { node: node.to_owned(), seen: seen.into() });
     }
+
+    fn into_findings(mut self) -> Vec<v1::Finding> {
+        let mut findings = Vec::new();
+        for kind in KINDS {
+            let Some(mut cases) = self.0.remove(&kind.kind) else { continue };
+            let count = cases.len() as u32;
+            cases.truncate(CASES_MAX);
+
+            findings.push(v1::Finding {
+                kind: kind.kind.into(),
+                name: kind.name(),
+                fault: kind.is_fault,
+                count,
+                cases,
+                causes: kind.causes.to_owned(),
+            });
+        }
+        findings
+    }
 }
 
-/// Returns the findings, the gravest first.
-pub(super) fn judge(survey: &Survey) -> Vec<v1::Finding> {
+/// Returns the findings, most severe first.
+pub(super) fn list_findings(survey: &Survey) -> Vec<v1::Finding> {
     let mut cases = Cases::default();
     if survey.is_removed {
         // Everything else that this node knows is out of date.
         cases.add(FindingKind::Removed, &survey.own, "is not a member of the cluster");
-    } else {
-        judge_quorum(survey, &mut cases);
-        survey.time_lead.iter().for_each(|lead| cases.add(FindingKind::TimeAhead, "", lead));
-        let blame = assign_blame(&survey.nodes);
-        for node in &survey.nodes {
-            judge_keys(node, &mut cases);
-            let is_explained = judge_data(survey, node, &mut cases);
-            if !is_explained && !blame.excused.contains(&node.id) {
-                judge_contact(survey, node, blame.affected.get(&node.id).copied().unwrap_or(0), &mut cases);
-            }
-            judge_machine(survey, node, &mut cases);
-            judge_files(node, &mut cases);
-        }
-        judge_setup(survey, &mut cases);
-        judge_versions(survey, &mut cases);
-        judge_backup(survey, &mut cases);
-        judge_secrets(survey, &mut cases);
-        judge_expiry(survey, &mut cases);
+        return cases.into_findings();
     }
-    let found = KINDS.iter().filter_map(|kind| {
-        let mut cases = cases.0.remove(&kind.kind)?;
-        let count = cases.len() as u32;
-        cases.truncate(CASES_MAX);
-        Some(v1::Finding {
-            kind: kind.kind.into(),
-            name: kind.name(),
-            fault: kind.is_fault,
-            count,
-            cases,
-            causes: kind.causes.to_owned(),
-        })
-    });
-    found.collect()
+
+    check_quorum(survey, &mut cases);
+    if let Some(lead) = &survey.time_lead {
+        cases.add(FindingKind::TimeAhead, "", lead);
+    }
+
+    let blame = assign_blame(&survey.nodes);
+    for node in &survey.nodes {
+        check_keys(node, &mut cases);
+        let is_explained = check_data(survey, node, &mut cases);
+        if !is_explained && !blame.excused.contains(&node.id) {
+            check_contact(survey, node, blame.affected.get(&node.id).copied().unwrap_or(0), &mut cases);
+        }
+        check_machine(survey, node, &mut cases);
+        check_files(node, &mut cases);
+    }
+
+    check_setup(survey, &mut cases);
+    check_versions(survey, &mut cases);
+    check_backup(survey, &mut cases);
+    check_secrets(survey, &mut cases);
+    check_expiry(survey, &mut cases);
+    cases.into_findings()
 }
 
 pub(super) fn summarize(survey: &Survey) -> v1::ClusterSummary {
-    let (voters, voters_up_to_date) = count_nodes(survey, Place::Voter);
-    let (edges, edges_up_to_date) = count_nodes(survey, Place::Edge);
-    let heard = || survey.nodes.iter().filter(|node| node.contact == Contact::Heard);
+    let (voters, voters_up_to_date) = count_nodes(survey, ClusterRole::Voter);
+    let (edges, edges_up_to_date) = count_nodes(survey, ClusterRole::Edge);
+
+    let connected = || survey.nodes.iter().filter(|node| node.contact == Contact::Connected);
     let mut versions = BTreeMap::<String, u32>::new();
-    for node in heard().filter(|node| !node.machine.version.is_empty()) {
+    for node in connected().filter(|node| !node.machine.version.is_empty()) {
         *versions.entry(node.machine.version.clone()).or_default() += 1;
     }
     let with_keeper =
         survey.nodes.iter().filter(|node| node.keepers.as_ref().is_some_and(|report| !report.keepers.is_empty()));
+
     v1::ClusterSummary {
         leader: survey.leader.clone().unwrap_or_default(),
         voters,
@@ -102,42 +115,41 @@ pub(super) fn summarize(survey: &Survey) -> v1::ClusterSummary {
         edges_up_to_date,
         versions: versions.into_iter().collect(),
         feature_level: survey.level.get(),
-        clock_error_ms: heard().filter_map(|node| node.clock_ahead_ms).map(i64::unsigned_abs).max(),
-        least_disk_free_bytes: heard()
+        clock_error_ms: connected().filter_map(|node| node.clock_ahead_ms).map(i64::unsigned_abs).max(),
+        least_disk_free_bytes: connected()
             .filter(|node| node.machine.disk_bytes > 0)
             .map(|node| node.machine.disk_free_bytes)
             .min(),
-        first_certificate_ends_in_ms: heard().filter_map(|node| node.certificate_ends_in).min().map(to_millis),
+        first_certificate_ends_in_ms: connected().filter_map(|node| node.certificate_expires_in).min().map(to_millis),
         nodes_with_keeper: with_keeper.count() as u32,
         archive_age_ms: survey.backup_age.map(to_millis),
         member_addresses: survey.member_addresses.clone(),
     }
 }
 
-/// Counts the nodes in a place, and those of them that are up to date. As in receipts, a node with the role `relay` is
-/// no edge.
-fn count_nodes(survey: &Survey, place: Place) -> (u32, u32) {
-    let nodes = || survey.nodes.iter().filter(move |node| node.place == place && !node.has_relay_role);
-    let follows = |node: &&Node| {
-        let has_bad_data = node.went_back
-            || node.is_diverged
-            || matches!(node.data_fault, Some(DataFault::Lost(_) | DataFault::Diverged(_)));
-        let is_stuck = survey.stall.is_some() || node.lag.is_some() || node.machine.stale || node.machine.disk_stalled;
-        matches!(node.contact, Contact::Heard | Contact::HeardElsewhere)
-            && !has_bad_data
-            && !is_stuck
-            && !node.is_cloned
-    };
-    (nodes().count() as u32, nodes().filter(follows).count() as u32)
+/// Returns the total and up-to-date node counts for a role. As in receipts, relays do not count as edges.
+fn count_nodes(survey: &Survey, role: ClusterRole) -> (u32, u32) {
+    let nodes = || survey.nodes.iter().filter(move |node| node.role == role && !node.has_relay_role);
+    (nodes().count() as u32, nodes().filter(|node| is_up_to_date(survey, node)).count() as u32)
+}
+
+fn is_up_to_date(survey: &Survey, node: &Node) -> bool {
+    let is_reachable = matches!(node.contact, Contact::Connected | Contact::ConnectedElsewhere);
+    let has_bad_data = node.went_back
+        || node.is_diverged
+        || matches!(node.data_fault, Some(DataFault::Lost(_) | DataFault::Diverged(_)));
+    let is_stuck = survey.stall.is_some() || node.lag.is_some() || node.machine.stale || node.machine.disk_stalled;
+    is_reachable && !has_bad_data && !is_stuck && !node.is_cloned
 }
 
 /// Returns none if there is no working quorum.
 fn count_spare_voters(survey: &Survey) -> Option<u32> {
-    let (voters, up_to_date) = count_nodes(survey, Place::Voter);
-    up_to_date.checked_sub(voters / 2 + 1).filter(|_| survey.leader.is_some())
+    let (voters, up_to_date) = count_nodes(survey, ClusterRole::Voter);
+    let quorum = voters / 2 + 1;
+    if survey.leader.is_some() { up_to_date.checked_sub(quorum) } else { None }
 }
 
-fn judge_quorum(survey: &Survey, cases: &mut Cases) {
+fn check_quorum(survey: &Survey, cases: &mut Cases) {
     if let Some((leader, health)) = survey.leader.as_ref().zip(survey.stall.as_ref()) {
         let cause = if health.is_transferring { "; a large transfer is making progress" } else { "" };
         return cases.add(
@@ -147,7 +159,7 @@ fn judge_quorum(survey: &Survey, cases: &mut Cases) {
         );
     }
 
-    let (voters, up_to_date) = count_nodes(survey, Place::Voter);
+    let (voters, up_to_date) = count_nodes(survey, ClusterRole::Voter);
     let counted = format!("{up_to_date} of {voters} voters are up to date");
     match count_spare_voters(survey) {
         None if survey.leader.is_none() => {
@@ -157,7 +169,7 @@ fn judge_quorum(survey: &Survey, cases: &mut Cases) {
                 format!("has had no leader for {}; {counted}", roughly(survey.without_leader)),
             );
         }
-        None if survey.nodes.iter().any(|node| node.place == Place::Voter && node.has_stalled_disk()) => {
+        None if survey.nodes.iter().any(|node| node.role == ClusterRole::Voter && node.has_stalled_disk()) => {
             cases.add(FindingKind::WritesStalled, "", format!("{counted}, so writes wait for a stalled disk"));
         }
         None => cases.add(FindingKind::NoMajority, "", format!("{counted}, so there is no quorum for writes")),
@@ -167,7 +179,7 @@ fn judge_quorum(survey: &Survey, cases: &mut Cases) {
     }
 }
 
-fn judge_keys(node: &Node, cases: &mut Cases) {
+fn check_keys(node: &Node, cases: &mut Cases) {
     match node.replacement {
         v1::KeyReplacement::Unspecified => {}
         v1::KeyReplacement::NodeKeys => {
@@ -180,6 +192,7 @@ fn judge_keys(node: &Node, cases: &mut Cases) {
             cases.add(FindingKind::OldKeysHoldCa, &node.name, "had keys that can decrypt a trusted CA's private key")
         }
     }
+
     if let Some(ago) = node.old_key_seen_ago.filter(|ago| *ago < OLD_KEY_ALERT_FOR) {
         cases.add(
             FindingKind::OldKeyUsed,
@@ -190,7 +203,7 @@ fn judge_keys(node: &Node, cases: &mut Cases) {
 }
 
 /// Returns true if the node's data or disk is the reason why it is silent or behind.
-fn judge_data(survey: &Survey, node: &Node, cases: &mut Cases) -> bool {
+fn check_data(survey: &Survey, node: &Node, cases: &mut Cases) -> bool {
     let name = &node.name;
     if node.corrupt_files > 0 {
         cases.add(FindingKind::CorruptionFound, name, "has moved corrupt files to raft/corrupt/");
@@ -218,21 +231,23 @@ fn judge_data(survey: &Survey, node: &Node, cases: &mut Cases) -> bool {
     true
 }
 
-/// `affected` is the number of nodes behind this one that share its trouble.
-fn judge_contact(survey: &Survey, node: &Node, affected: usize, cases: &mut Cases) {
+/// `affected` is the number of downstream nodes that have the same problem.
+fn check_contact(survey: &Survey, node: &Node, affected: usize, cases: &mut Cases) {
     let name = &node.name;
-    let is_edge = node.place == Place::Edge;
+    let is_edge = node.role == ClusterRole::Edge;
     let add_affected = |seen: String| match affected {
         0 => seen,
         1 => format!("{seen}, along with 1 downstream node"),
         _ => format!("{seen}, along with {affected} downstream nodes"),
     };
-    match node.place {
-        Place::Outside => return cases.add(FindingKind::NotVoting, name, "is registered, but is not a member"),
-        Place::Learner => cases.add(FindingKind::NotVoting, name, "is a learner"),
-        Place::Voter | Place::Edge => {}
+
+    match node.role {
+        ClusterRole::NonMember => return cases.add(FindingKind::NotVoting, name, "is registered, but is not a member"),
+        ClusterRole::Learner => cases.add(FindingKind::NotVoting, name, "is a learner"),
+        ClusterRole::Voter | ClusterRole::Edge => {}
     }
-    // An edge without checkpoints keeps reconnecting, so its last report counts between two streams, too.
+
+    // An edge without checkpoints keeps reconnecting, so its last report stays valid between two streams.
     let is_gone = matches!(node.contact, Contact::Silent(time) if time.is_none_or(|time| time >= EDGE_SILENT_AFTER));
     if node.machine.stale
         && survey.leader.is_some()
@@ -247,6 +262,7 @@ fn judge_contact(survey: &Survey, node: &Node, affected: usize, cases: &mut Case
             add_affected("has a replica that is stale or of unknown age".to_owned()),
         );
     }
+
     if let Contact::Silent(time) = node.contact {
         let grace = if survey.leader.is_some() { EDGE_SILENT_AFTER } else { EDGE_SILENT_WITHOUT_LEADER_AFTER };
         let seen = match time {
@@ -254,17 +270,18 @@ fn judge_contact(survey: &Survey, node: &Node, affected: usize, cases: &mut Case
             Some(time) => format!("has been unreachable for {}", roughly(time)),
             None => format!("has not been seen since {} started", survey.own),
         };
-        let seen = node
-            .stop_reason
-            .iter()
-            .fold(seen, |seen, reason| format!("{seen}, after stopping with an error: {reason}"));
-        let kind = match node.place {
-            Place::Edge if node.has_relay_role || affected > 0 => FindingKind::RelaySilent,
-            Place::Edge => FindingKind::EdgeSilent,
+        let seen = match &node.stop_reason {
+            Some(reason) => format!("{seen}, after stopping with an error: {reason}"),
+            None => seen,
+        };
+        let kind = match node.role {
+            ClusterRole::Edge if node.has_relay_role || affected > 0 => FindingKind::RelaySilent,
+            ClusterRole::Edge => FindingKind::EdgeSilent,
             _ => FindingKind::ControlSilent,
         };
         cases.add(kind, name, add_affected(seen));
     }
+
     if node.went_back {
         cases.add(FindingKind::ControlWentBack, name, "is missing log entries that it acknowledged");
     } else if let Some(lag) = &node.lag
@@ -273,29 +290,31 @@ fn judge_contact(survey: &Survey, node: &Node, affected: usize, cases: &mut Case
         let kind = if is_edge { FindingKind::EdgeBehind } else { FindingKind::ControlBehind };
         cases.add(kind, name, add_affected(format!("{lag}, and is more than {} behind", roughly(BEHIND_AFTER))));
     } else if node.is_locked {
-        // A node that lags may just not have got its keys yet.
+        // Not reported for a lagging node, which may simply not have received its keys yet.
         cases.add(FindingKind::ControlLocked, name, "cannot encrypt or decrypt values");
     }
-    if !node.deaf_to.is_empty() {
-        cases.add(FindingKind::LinkCut, name, format!("cannot reach {}", node.deaf_to.join(", ")));
+
+    if !node.unreachable_peers.is_empty() {
+        cases.add(FindingKind::LinkCut, name, format!("cannot reach {}", node.unreachable_peers.join(", ")));
     }
 }
 
-/// The last report of a silent node counts for its disk and its keepers, because these may be the reason for its
-/// silence.
-fn judge_machine(survey: &Survey, node: &Node, cases: &mut Cases) {
-    if node.place == Place::Outside {
+/// Disk and keeper problems are reported even for a silent node, because they may be the cause of its silence.
+fn check_machine(survey: &Survey, node: &Node, cases: &mut Cases) {
+    if node.role == ClusterRole::NonMember {
         return;
     }
+
     let name = &node.name;
     let machine = &node.machine;
-    let room = || format!("{} of {} MiB free", machine.disk_free_bytes >> 20, machine.disk_bytes >> 20);
+    let free_space = || format!("{} of {} MiB free", machine.disk_free_bytes >> 20, machine.disk_bytes >> 20);
     if machine.cannot_store || machine.disk_bytes > 0 && machine.disk_free_bytes < DISK_FULL_BYTES {
         let when = if matches!(node.contact, Contact::Silent(_)) { "last reported that it " } else { "" };
-        cases.add(FindingKind::DiskFailing, name, format!("{when}cannot write to its disk, with {}", room()));
+        cases.add(FindingKind::DiskFailing, name, format!("{when}cannot write to its disk, with {}", free_space()));
     } else if machine.disk_free_bytes < DISK_LOW_BYTES.min(machine.disk_bytes / 10) {
-        cases.add(FindingKind::DiskLow, name, format!("has {}", room()));
+        cases.add(FindingKind::DiskLow, name, format!("has {}", free_space()));
     }
+
     match &node.keepers {
         Some(report) if !report.problem.is_empty() => {
             cases.add(FindingKind::KeeperFails, name, format!("reports: {}", report.problem))
@@ -305,15 +324,20 @@ fn judge_machine(survey: &Survey, node: &Node, cases: &mut Cases) {
         }
         _ => {}
     }
-    if node.contact != Contact::Heard {
+
+    // The remaining checks need a current report.
+    if node.contact != Contact::Connected {
         return;
     }
-    let error_ms_max = if node.place == Place::Edge { EDGE_CLOCK_ERROR_MS_MAX } else { CONTROL_CLOCK_ERROR_MS_MAX };
+
+    let error_ms_max =
+        if node.role == ClusterRole::Edge { EDGE_CLOCK_ERROR_MS_MAX } else { CONTROL_CLOCK_ERROR_MS_MAX };
     if let Some(ahead_ms) = node.clock_ahead_ms.filter(|ahead_ms| ahead_ms.unsigned_abs() > error_ms_max) {
         let error = roughly(Duration::from_millis(ahead_ms.unsigned_abs()));
-        let way = if ahead_ms < 0 { "behind" } else { "ahead" };
-        cases.add(FindingKind::ClockWrong, name, format!("has a clock that is {error} {way}"));
+        let direction = if ahead_ms < 0 { "behind" } else { "ahead" };
+        cases.add(FindingKind::ClockWrong, name, format!("has a clock that is {error} {direction}"));
     }
+
     if !node.certificate_begins_in.is_zero() {
         cases.add(
             FindingKind::CertificateNotYetValid,
@@ -322,9 +346,10 @@ fn judge_machine(survey: &Survey, node: &Node, cases: &mut Cases) {
         );
     }
     // A node renews its certificate when a third of the lifetime is left.
-    if let Some(left) = node.certificate_ends_in.filter(|left| *left < survey.certificate_lifetime / 6) {
+    if let Some(left) = node.certificate_expires_in.filter(|left| *left < survey.certificate_lifetime / 6) {
         cases.add(FindingKind::CertificateEnds, name, format!("has a certificate that {}", describe_expiry(left)));
     }
+
     if machine.refuses_callers {
         cases.add(FindingKind::CallersRefused, name, "has run out of connections or file descriptors");
     }
@@ -342,7 +367,7 @@ fn judge_machine(survey: &Survey, node: &Node, cases: &mut Cases) {
     }
 }
 
-fn judge_files(node: &Node, cases: &mut Cases) {
+fn check_files(node: &Node, cases: &mut Cases) {
     // Without a keeper, the disk holds the node's own keys anyway.
     let keepers = node.keepers.as_ref().filter(|report| !report.keepers.is_empty());
     let files = [
@@ -354,14 +379,16 @@ fn judge_files(node: &Node, cases: &mut Cases) {
         (node.machine.has_operator_token, "operator.token in its data directory"),
         (node.machine.has_recovery_key, "recovery.key next to its configuration"),
     ];
+
     for (_, file) in files.iter().filter(|(is_left, _)| *is_left) {
         cases.add(FindingKind::SecretFileLeft, &node.name, format!("still has {file}"));
     }
 }
 
-fn judge_setup(survey: &Survey, cases: &mut Cases) {
+fn check_setup(survey: &Survey, cases: &mut Cases) {
     let reports = || survey.nodes.iter().filter_map(|node| Some((node, node.setup.as_ref()?)));
     let is_scheduled = reports().any(|(_, setup)| setup.has_backup_schedule);
+
     for (node, setup) in reports() {
         for (kind, problem) in
             [(FindingKind::DashboardFails, &setup.dashboard_problem), (FindingKind::BackupFails, &setup.backup_problem)]
@@ -370,6 +397,7 @@ fn judge_setup(survey: &Survey, cases: &mut Cases) {
                 cases.add(kind, &node.name, problem);
             }
         }
+
         if let Some(expiry) = setup.dashboard_expires_in_ms.map(Duration::from_millis).map(describe_expiry) {
             cases.add(
                 FindingKind::DashboardCertificateExpires,
@@ -377,13 +405,14 @@ fn judge_setup(survey: &Survey, cases: &mut Cases) {
                 format!("has a dashboard certificate that {expiry}"),
             );
         }
-        if is_scheduled && !setup.has_backup_schedule && node.place == Place::Voter {
+
+        if is_scheduled && !setup.has_backup_schedule && node.role == ClusterRole::Voter {
             cases.add(FindingKind::BackupUnscheduled, &node.name, "has no backup schedule");
         }
     }
 }
 
-fn judge_versions(survey: &Survey, cases: &mut Cases) {
+fn check_versions(survey: &Survey, cases: &mut Cases) {
     let rank = |node: &Node| {
         (node.level, node.machine.version.split(['.', '-']).map_while(|part| part.parse().ok()).collect::<Vec<u32>>())
     };
@@ -391,17 +420,20 @@ fn judge_versions(survey: &Survey, cases: &mut Cases) {
         "" => format!("an older version (level {})", node.level),
         version => format!("{version} (level {})", node.level),
     };
-    let heard = || survey.nodes.iter().filter(|node| node.contact == Contact::Heard);
-    let Some(newest) = heard().max_by_key(|node| rank(node)) else { return };
+
+    let connected = || survey.nodes.iter().filter(|node| node.contact == Contact::Connected);
+    let Some(newest) = connected().max_by_key(|node| rank(node)) else { return };
     let highest = rank(newest);
-    for node in heard().filter(|node| rank(node) < highest) {
+    for node in connected().filter(|node| rank(node) < highest) {
         cases.add(
             FindingKind::VersionsDiffer,
             &node.name,
             format!("runs {}, but {} runs {}", describe(node), newest.name, describe(newest)),
         );
     }
-    let counted = survey.nodes.iter().filter(|node| node.contact == Contact::Heard || node.place != Place::Edge);
+
+    let counted =
+        survey.nodes.iter().filter(|node| node.contact == Contact::Connected || node.role != ClusterRole::Edge);
     if let Some(known) = counted.map(|node| node.level).min().filter(|known| *known > survey.level) {
         let support = match survey.nodes.iter().find(|node| node.level <= survey.level) {
             Some(outdated) => {
@@ -420,7 +452,7 @@ fn judge_versions(survey: &Survey, cases: &mut Cases) {
     }
 }
 
-fn judge_backup(survey: &Survey, cases: &mut Cases) {
+fn check_backup(survey: &Survey, cases: &mut Cases) {
     for node in &survey.unregistered {
         cases.add(
             FindingKind::NodeUnregistered,
@@ -428,6 +460,7 @@ fn judge_backup(survey: &Survey, cases: &mut Cases) {
             format!("connects from {}, but is not registered", node.address),
         );
     }
+
     let Some(backup) = &survey.backup else { return };
     let seen = survey.backup_age.map_or_else(
         || "no backup has been recorded".to_owned(),
@@ -444,11 +477,11 @@ fn judge_backup(survey: &Survey, cases: &mut Cases) {
     }
 }
 
-fn judge_expiry(survey: &Survey, cases: &mut Cases) {
-    for token in &survey.stock.expiring.long_lived {
+fn check_expiry(survey: &Survey, cases: &mut Cases) {
+    for token in &survey.scan.expiring.long_lived {
         cases.add(FindingKind::TokenExpires, "", token);
     }
-    if let Some(token) = &survey.stock.expiring.last_administrator {
+    if let Some(token) = &survey.scan.expiring.last_administrator {
         cases.add(FindingKind::AdminTokenExpires, "", token);
     }
     if let Some(left) = survey.authority_expires_in.filter(|left| *left < AUTHORITY_NOTICE) {
@@ -460,28 +493,31 @@ fn describe_expiry(left: Duration) -> String {
     if left.is_zero() { "has expired".to_owned() } else { format!("expires in {}", roughly(left)) }
 }
 
-fn judge_secrets(survey: &Survey, cases: &mut Cases) {
+fn check_secrets(survey: &Survey, cases: &mut Cases) {
     let count = |count: usize| if count >= COUNTED_MAX { format!("at least {count}") } else { count.to_string() };
+
     if survey.is_authority_exposed {
         cases.add(FindingKind::AuthorityExposed, "", "a revoked node had access to the CA's private key");
     }
     for (issuer, reason) in &survey.failing_issuers {
         cases.add(FindingKind::IssuerFails, &survey.own, format!("cannot fetch the keys of issuer {issuer}: {reason}"));
     }
-    if survey.stock.is_first_token_valid {
+    if survey.scan.is_first_token_valid {
         cases.add(FindingKind::FirstTokenValid, "", "the token first-operator is still valid");
     }
+
     for (node, name, secrets) in &survey.exposed {
         // The name may belong to a new node by now, so the case names the number.
         let seen =
             format!("({name}) is revoked, and could decrypt the current value of {} of the secrets", count(*secrets));
         cases.add(FindingKind::SecretsExposed, &node.to_string(), seen);
     }
-    for (kind, seen) in &survey.stock.cases {
+
+    for (kind, seen) in &survey.scan.cases {
         cases.add(*kind, "", seen);
     }
-    if survey.stock.overdue > 0 {
-        cases.add(FindingKind::SecretsOverdue, "", format!("overdue reminders: {}", count(survey.stock.overdue)));
+    if survey.scan.overdue > 0 {
+        cases.add(FindingKind::SecretsOverdue, "", format!("overdue reminders: {}", count(survey.scan.overdue)));
     }
 }
 
@@ -496,22 +532,28 @@ mod tests {
 
     const HOUR: Duration = Duration::from_secs(3600);
 
-    fn make_node(name: String, place: Place) -> Node {
+    fn make_node(name: String, role: ClusterRole) -> Node {
         let machine = NodeCondition {
             version: "0.10.0".into(),
             disk_bytes: 1 << 40,
             disk_free_bytes: 6 << 30,
             ..Default::default()
         };
-        Node { name, place, machine, clock_ahead_ms: Some(900), certificate_ends_in: Some(8 * HOUR), ..Node::default() }
+        Node {
+            name,
+            role,
+            machine,
+            clock_ahead_ms: Some(900),
+            certificate_expires_in: Some(8 * HOUR),
+            ..Node::default()
+        }
     }
 
-    /// Makes a healthy cluster. The voters are n0 to n2, and the edges follow.
+    /// Builds a healthy cluster. The voters are n0 to n2, and the edges follow.
     fn make_survey(edges: usize) -> Survey {
-        let place = |n| if n < 3 { Place::Voter } else { Place::Edge };
-        let nodes = (0..3 + edges)
-            .map(|n| Node { id: NodeId::new(n as u64), ..make_node(format!("n{n}"), place(n)) })
-            .collect();
+        let role = |n| if n < 3 { ClusterRole::Voter } else { ClusterRole::Edge };
+        let nodes =
+            (0..3 + edges).map(|n| Node { id: NodeId::new(n as u64), ..make_node(format!("n{n}"), role(n)) }).collect();
         Survey {
             own: "n0".into(),
             leader: Some("n0".into()),
@@ -522,9 +564,9 @@ mod tests {
     }
 
     #[test]
-    fn each_trouble_gives_its_findings_and_no_others() {
-        type Trouble = fn(&mut Survey);
-        let troubles: &[(Trouble, &str)] = &[
+    fn each_problem_produces_exactly_its_findings() {
+        type Injection = fn(&mut Survey);
+        let scenarios: &[(Injection, &str)] = &[
             (|_| (), ""),
             (
                 |survey| survey.backup = Some(v1::ArchiveStatus { overdue: true, ..Default::default() }),
@@ -546,7 +588,10 @@ mod tests {
             (|survey| survey.nodes[1].contact = Contact::Silent(None), "no_spare_voter: control_silent:n1"),
             (|survey| survey.nodes[1].lag = Some("lags".into()), "no_spare_voter: control_behind:n1"),
             (
-                |survey| (survey.nodes[1].went_back, survey.nodes[2].contact) = (true, Contact::Silent(None)),
+                |survey| {
+                    survey.nodes[1].went_back = true;
+                    survey.nodes[2].contact = Contact::Silent(None);
+                },
                 "no_majority: control_silent:n2 control_went_back:n1",
             ),
             (
@@ -569,12 +614,19 @@ mod tests {
             ),
             (|survey| survey.stall = Some(consensus::Health::default()), "writes_stalled:n0"),
             (|survey| survey.nodes[1].resigned_because = Some("slow".into()), "leader_resigned:n1"),
-            (|survey| survey.nodes[2].place = Place::Learner, "no_spare_voter: not_voting:n2"),
+            (|survey| survey.nodes[2].role = ClusterRole::Learner, "no_spare_voter: not_voting:n2"),
             (|survey| drop(survey.nodes.drain(1..3)), "single_voter:"),
-            (|survey| (survey.is_removed, survey.leader) = (true, None), "removed:n0"),
             (
                 |survey| {
-                    (survey.nodes[0].deaf_to, survey.nodes[1].contact) = (vec!["n1".into()], Contact::HeardElsewhere)
+                    survey.is_removed = true;
+                    survey.leader = None;
+                },
+                "removed:n0",
+            ),
+            (
+                |survey| {
+                    survey.nodes[0].unreachable_peers = vec!["n1".into()];
+                    survey.nodes[1].contact = Contact::ConnectedElsewhere;
                 },
                 "link_cut:n0",
             ),
@@ -593,17 +645,26 @@ mod tests {
             (|survey| survey.nodes[1].certificate_begins_in = Duration::from_secs(60), "certificate_not_yet_valid:n1"),
             (|survey| survey.nodes[3].replacement = v1::KeyReplacement::Keks, "key_replacement_due:n3"),
             (|survey| survey.nodes[3].old_key_seen_ago = Some(OLD_KEY_ALERT_FOR), ""),
-            (|survey| survey.nodes[3].certificate_ends_in = Some(HOUR), "certificate_ends:n3"),
+            (|survey| survey.nodes[3].certificate_expires_in = Some(HOUR), "certificate_ends:n3"),
             (|survey| survey.nodes[3].machine.refuses_callers = true, "callers_refused:n3"),
             (|survey| survey.nodes[3].machine.unready = "no socket".into(), "edge_not_ready:n3"),
             (|survey| survey.nodes[3].machine.failing_jobs = "report_reads: timeout".into(), "job_failing:n3"),
             (|survey| survey.authority_expires_in = Some(2000 * HOUR), "authority_expires:"),
             (|survey| survey.nodes[3].machine.stale = true, "edge_stale:n3"),
             (
-                |survey| (survey.nodes[3].machine.stale, survey.nodes[3].contact) = (true, Contact::Silent(Some(HOUR))),
+                |survey| {
+                    survey.nodes[3].machine.stale = true;
+                    survey.nodes[3].contact = Contact::Silent(Some(HOUR));
+                },
                 "edge_silent:n3",
             ),
-            (|survey| (survey.nodes[3].machine.stale, survey.leader) = (true, None), "no_majority:n0"),
+            (
+                |survey| {
+                    survey.nodes[3].machine.stale = true;
+                    survey.leader = None;
+                },
+                "no_majority:n0",
+            ),
             (|survey| survey.nodes[0].machine.has_operator_token = true, "secret_file_left:n0"),
             (|survey| survey.nodes[3].machine.has_join_token = true, ""),
             (
@@ -612,7 +673,8 @@ mod tests {
             ),
             (
                 |survey| {
-                    (0..2).for_each(|n| survey.nodes[n].setup.get_or_insert_default().has_backup_schedule = n == 0)
+                    survey.nodes[0].setup.get_or_insert_default().has_backup_schedule = true;
+                    survey.nodes[1].setup.get_or_insert_default().has_backup_schedule = false;
                 },
                 "backup_unscheduled:n1",
             ),
@@ -628,24 +690,31 @@ mod tests {
             (|survey| survey.nodes[3].machine.version = "0.9.1".into(), "versions_differ:n3"),
             (|survey| survey.nodes.iter_mut().for_each(|node| node.level = FeatureLevel::new(99)), "level_not_raised:"),
             (
-                |survey| (survey.is_authority_exposed, survey.stock.overdue) = (true, 1),
+                |survey| {
+                    survey.is_authority_exposed = true;
+                    survey.scan.overdue = 1;
+                },
                 "authority_exposed: secrets_overdue:",
             ),
         ];
-        for (cause_trouble, expected) in troubles {
+
+        for (inject, expected) in scenarios {
             let mut survey = make_survey(1);
-            cause_trouble(&mut survey);
+            inject(&mut survey);
+
             let name_nodes = |finding: &v1::Finding| {
                 finding.cases.iter().map(|case| case.node.as_str()).collect::<Vec<_>>().join(",")
             };
-            let found: Vec<_> =
-                judge(&survey).iter().map(|finding| format!("{}:{}", finding.name, name_nodes(finding))).collect();
+            let found: Vec<_> = list_findings(&survey)
+                .iter()
+                .map(|finding| format!("{}:{}", finding.name, name_nodes(finding)))
+                .collect();
             assert_eq!(found.join(" "), *expected);
         }
     }
 
     #[test]
-    fn dead_relay_is_the_one_case_for_all_nodes_that_fell_silent_with_it() {
+    fn dead_relay_and_its_downstream_nodes_are_one_case() {
         // n3 feeds n4, and n4 feeds the rest. n9 was gone long before.
         let mut survey = make_survey(7);
         for (number, node) in survey.nodes.iter_mut().enumerate().skip(3) {
@@ -656,21 +725,27 @@ mod tests {
             let describe = |finding: v1::Finding| {
                 finding.cases.into_iter().map(move |case| format!("{} {} {}", finding.name, case.node, case.seen))
             };
-            judge(survey).into_iter().flat_map(describe).collect::<Vec<_>>()
+            list_findings(survey).into_iter().flat_map(describe).collect::<Vec<_>>()
         };
+
         let cases = list_cases(&survey);
         assert_eq!(cases[0], "relay_silent n3 has been unreachable for 20 s, along with 5 downstream nodes");
         assert!(cases.len() == 2 && cases[1].starts_with("edge_silent n9"), "{cases:?}");
+
         survey.nodes[3].relay = Some(NodeId::new(4));
-        assert_eq!(list_cases(&survey).len(), 7, "a circle excuses nobody");
+        assert_eq!(list_cases(&survey).len(), 7, "each node in a cycle keeps its own case");
     }
 
     #[test]
-    fn many_silent_edges_make_one_finding_that_counts_them_all() {
+    fn finding_truncates_cases_but_counts_all() {
         let mut survey = make_survey(1500);
-        survey.nodes[3..].iter_mut().for_each(|node| node.contact = Contact::Silent(None));
-        let findings = judge(&survey);
+        for node in &mut survey.nodes[3..] {
+            node.contact = Contact::Silent(None);
+        }
+
+        let findings = list_findings(&survey);
         let summary = summarize(&survey);
+
         assert_eq!(
             findings.iter().map(|finding| (finding.count, finding.cases.len())).collect::<Vec<_>>(),
             [(1500, CASES_MAX)]
@@ -681,9 +756,13 @@ mod tests {
     #[test]
     fn level_warning_names_an_outdated_edge_that_is_down() {
         let mut survey = make_survey(1);
-        survey.nodes[..3].iter_mut().for_each(|node| node.level = FeatureLevel::new(99));
+        for node in &mut survey.nodes[..3] {
+            node.level = FeatureLevel::new(99);
+        }
         survey.nodes[3].contact = Contact::Silent(None);
-        let finding = judge(&survey).into_iter().find(|finding| finding.kind() == FindingKind::LevelNotRaised).unwrap();
+
+        let finding =
+            list_findings(&survey).into_iter().find(|finding| finding.kind() == FindingKind::LevelNotRaised).unwrap();
         assert!(finding.cases[0].seen.contains("upgrade or remove n3"), "{finding:?}");
     }
 }

@@ -34,12 +34,14 @@ fn check_setup(core: &Core, config: &ControlConfig) -> SetupReport {
     let mut report = SetupReport { has_backup_schedule: core.backups.every.is_some(), ..SetupReport::default() };
     let directory = &config.snapshots.folder;
     let now = core.now();
+
     let create = || if directory.is_dir() { Ok(()) } else { RealDisk.create_dir_all(directory) };
     if report.has_backup_schedule
         && let Err(error) = create().and_then(|()| runtime::check_writable(directory))
     {
         report.backup_problem = format!("cannot write to {}: {error}", directory.display());
     }
+
     let Some(dashboard) = &config.dashboard else { return report };
     if core.is_open() && core.dashboard.get().is_none() {
         report.dashboard_problem = format!("could not listen on {} (dashboard.listen)", dashboard.listen);

@@ -13,7 +13,7 @@ use wire::{
     v1,
 };
 
-use super::memory::{Progress, Stock};
+use super::memory::{FetchFailure, Progress, Scan};
 use crate::{
     cluster::progress::STALLED_AFTER, core::Core, error::corrupt, keys::keepers::find_replacement_step, node::snapshots,
 };
@@ -36,10 +36,10 @@ pub(super) struct Survey {
     pub(super) certificate_lifetime: Duration,
     pub(super) is_authority_exposed: bool,
     pub(super) authority_expires_in: Option<Duration>,
-    pub(super) stock: Stock,
-    /// The number, the name and the count of each node in [`Stock::exposed`].
+    pub(super) scan: Scan,
+    /// The id, name and secret count of each node in [`Scan::exposed`].
     pub(super) exposed: Vec<(NodeId, String, usize)>,
-    /// This is none if another node may know of a newer backup.
+    /// `None` if another node may know of a newer backup.
     pub(super) backup: Option<v1::ArchiveStatus>,
     pub(super) backup_age: Option<Duration>,
     pub(super) unregistered: Vec<v1::UnregisteredNode>,
@@ -48,11 +48,11 @@ pub(super) struct Survey {
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub(super) enum Place {
+pub(super) enum ClusterRole {
     Voter,
     Learner,
-    /// A registered control node that is no member.
-    Outside,
+    /// A registered control node that is not a Raft member.
+    NonMember,
     #[default]
     Edge,
 }
@@ -60,12 +60,12 @@ pub(super) enum Place {
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum Contact {
     #[default]
-    Heard,
-    /// Only other control nodes hear it, so its last report here may be old.
-    HeardElsewhere,
-    /// The time since it was last heard, if it ever was.
+    Connected,
+    /// Connected only to other control nodes, so its last report here may be stale.
+    ConnectedElsewhere,
+    /// Holds the time since the last contact, if there was any.
     Silent(Option<Duration>),
-    /// It has not connected yet, but it has only just joined, or this process has only just started.
+    /// Not connected yet, but the node has only just joined or this process has only just started.
     Awaited,
 }
 
@@ -73,32 +73,32 @@ pub(super) enum Contact {
 pub(super) struct Node {
     pub(super) id: NodeId,
     pub(super) name: String,
-    pub(super) place: Place,
+    pub(super) role: ClusterRole,
     pub(super) has_relay_role: bool,
-    /// The relay that it follows, or followed when it was last heard.
+    /// The node's current or last known upstream relay.
     pub(super) relay: Option<NodeId>,
     pub(super) contact: Contact,
-    /// If the node is behind, this says what it holds and what it should.
+    /// If the node is behind, describes its actual and expected positions.
     pub(super) lag: Option<String>,
     pub(super) went_back: bool,
     /// Releases up to 0.2.0 report only `went_back`.
     pub(super) data_fault: Option<DataFault>,
     pub(super) corrupt_files: u32,
-    /// True for an edge or relay that may hold another history.
+    /// Whether this edge or relay may have a divergent history.
     pub(super) is_diverged: bool,
     pub(super) is_cloned: bool,
     pub(super) resigned_because: Option<String>,
-    /// The reason why its voter stopped, if its last report gave one.
+    /// Why Raft stopped on the node, according to its last report.
     pub(super) stop_reason: Option<String>,
     pub(super) is_locked: bool,
-    /// The running members that it does not hear.
-    pub(super) deaf_to: Vec<String>,
+    /// The running members that the node cannot reach.
+    pub(super) unreachable_peers: Vec<String>,
     pub(super) level: FeatureLevel,
     pub(super) clock_ahead_ms: Option<i64>,
     pub(super) replacement: v1::KeyReplacement,
     pub(super) old_key_seen_ago: Option<Duration>,
     pub(super) certificate_begins_in: Duration,
-    pub(super) certificate_ends_in: Option<Duration>,
+    pub(super) certificate_expires_in: Option<Duration>,
     pub(super) machine: NodeCondition,
     pub(super) setup: Option<SetupReport>,
     pub(super) keepers: Option<Arc<KeeperReport>>,
@@ -106,7 +106,7 @@ pub(super) struct Node {
 
 impl Node {
     pub(super) fn has_stalled_disk(&self) -> bool {
-        self.machine.disk_stalled && self.contact == Contact::Heard
+        self.machine.disk_stalled && self.contact == Contact::Connected
     }
 }
 
@@ -114,7 +114,7 @@ impl Node {
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Core {
-    /// Returns a node's last report about its program and machine.
+    /// Returns a node's last report about its software and machine.
     pub(crate) fn find_condition(&self, node: NodeId, role: NodeRole) -> Option<NodeCondition> {
         match role {
             NodeRole::Control => self.standings.condition(node)?.machine,
@@ -133,46 +133,52 @@ pub(super) fn take(core: &Core, state: &State, leader: Option<NodeId>) -> Result
         heard_elsewhere: core.heard_elsewhere(),
         due: core.doctor.due_progress(core.clock.monotonic()),
     };
+
     let mut nodes = Vec::new();
     for node in state.each_node() {
         let (id, record) = node.map_err(corrupt)?;
         if record.revoked.is_some() {
             continue;
         }
+
         let machine = core.find_condition(id, record.role).unwrap_or_default();
         let mut node =
             Node { id, name: record.name.to_string(), level: record.feature_level, machine, ..Node::default() };
         node.has_relay_role = record.role == NodeRole::Relay;
-        node.certificate_ends_in = surveyor.measure_time_until(node.machine.certificate_ends_ms);
+        node.certificate_expires_in = surveyor.measure_time_until(node.machine.certificate_ends_ms);
         match record.role {
             NodeRole::Control => surveyor.describe_control(id, &mut node),
             NodeRole::Edge | NodeRole::Relay => surveyor.describe_edge(id, record.created, &mut node),
         }
+
         node.certificate_begins_in = UnixMillis::new(node.machine.certificate_begins_ms).since(surveyor.now);
         node.replacement = find_replacement_step(state, id, &record, node.keepers.as_deref()).map_err(corrupt)?;
         node.old_key_seen_ago =
             state.replaced_keys(id).map_err(corrupt)?.and_then(|keys| Some(surveyor.now.since(keys.old_key_seen?)));
         nodes.push(node);
     }
-    let stock = core.doctor.stock();
+
+    let scan = core.doctor.scan();
     let name = |node: NodeId| core.name_nodes([node]).concat();
     let level = state.feature_level().map_err(corrupt)?;
     let backup = snapshots::describe(core, state)?;
-    // At lower levels each node knows only the backups that it has saved itself, and the schedule runs at the leader.
-    let knows_backups = Feature::BackupTracking.is_enabled_at(level) || leader == Some(core.node);
+    // Below this feature level, a node knows only of its own backups. Scheduled backups run on the leader.
+    let has_backup_status = Feature::BackupTracking.is_enabled_at(level) || leader == Some(core.node);
+
     let mut failing_issuers = Vec::new();
-    for (issuer, (modified, reason)) in core.doctor.fetch_failures() {
-        // An issuer that was replaced or deleted since is mended.
+    for (issuer, FetchFailure { modified, reason }) in core.doctor.fetch_failures() {
+        // Ignore the failure if the issuer has since been replaced or deleted.
         if state.issuer(&issuer).map_err(corrupt)?.is_some_and(|record| record.modified == modified) {
             failing_issuers.push((issuer, reason));
         }
     }
+
     let authority = state.authority().map_err(corrupt)?.and_then(|authority| Validity::read(&authority.certificate));
     Ok(Survey {
         authority_expires_in: authority.map(|validity| validity.not_after.since(surveyor.now)),
         failing_issuers,
         backup_age: (backup.saved_ms != 0).then(|| surveyor.now.since(UnixMillis::new(backup.saved_ms))),
-        backup: knows_backups.then_some(backup),
+        backup: has_backup_status.then_some(backup),
         unregistered: core.unregistered.list_unknown_to(state, core.clock.wall()),
         own: core.name.to_string(),
         is_removed: core.is_removed() || !surveyor.members.is_member(core.node),
@@ -191,8 +197,8 @@ pub(super) fn take(core: &Core, state: &State, leader: Option<NodeId>) -> Result
         level,
         certificate_lifetime: core.enrolment.lifetime,
         is_authority_exposed: state.trust().map_err(corrupt)?.is_some_and(|trust| trust.exposed.is_some()),
-        exposed: stock.exposed.iter().map(|(node, count)| (*node, name(*node), *count)).collect(),
-        stock,
+        exposed: scan.exposed.iter().map(|(node, count)| (*node, name(*node), *count)).collect(),
+        scan,
     })
 }
 
@@ -220,25 +226,30 @@ impl Surveyor<'_> {
         let standings = &self.core.standings;
         let report = standings.last_report(id);
         let condition = standings.condition(id);
-        node.place = match (self.members.votes(id), self.members.is_member(id)) {
-            (true, _) => Place::Voter,
-            (false, true) => Place::Learner,
-            (false, false) => Place::Outside,
+
+        node.role = match (self.members.votes(id), self.members.is_member(id)) {
+            (true, _) => ClusterRole::Voter,
+            (false, true) => ClusterRole::Learner,
+            (false, false) => ClusterRole::NonMember,
         };
         node.contact = match report {
-            _ if id == core.node || standings.is_heard(id) => Contact::Heard,
-            _ if self.heard_elsewhere.contains(&id) => Contact::HeardElsewhere,
+            _ if id == core.node || standings.is_heard(id) => Contact::Connected,
+            _ if self.heard_elsewhere.contains(&id) => Contact::ConnectedElsewhere,
             report => Contact::Silent(report.map(|report| core.clock.monotonic().saturating_sub(report.at))),
         };
+
         node.keepers = standings.keepers(id);
         node.clock_ahead_ms = self.clocks.ahead_ms(id);
         node.data_fault =
             if id == core.node { self.status.data_fault.clone() } else { self.status.peer_faults.get(&id).cloned() };
         node.stop_reason =
             condition.as_ref().map(|condition| condition.stop_reason.clone()).filter(|reason| !reason.is_empty());
-        if node.contact != Contact::Heard {
+
+        // The remaining fields need a current report.
+        if node.contact != Contact::Connected {
             return;
         }
+
         node.is_locked = if id == core.node {
             crate::keys::is_locked(core)
         } else {
@@ -249,42 +260,48 @@ impl Surveyor<'_> {
         node.resigned_because =
             condition.as_ref().map(|condition| condition.resigned_because.clone()).filter(|reason| !reason.is_empty());
         node.went_back = condition.as_ref().is_some_and(|condition| condition.went_back);
+
         node.lag = match (condition, self.due) {
             (Some(condition), Some(due)) if condition.applied_index < due.index => {
                 Some(format!("has applied entry {} of at least {}", condition.applied_index, due.index))
             }
             (Some(_), _) => None,
-            // An older program tells only its position.
+            // Older releases report only their position.
             (None, _) => report.and_then(|report| describe_lag(Some(report.standing.applied), self.due?.position)),
         };
-        let hears =
+
+        let peers =
             if id == core.node { Some(standings.hears().into_iter().collect()) } else { standings.heard_by(id) };
-        if let Some(hears) = hears {
+        if let Some(peers) = peers {
             let members = self.members.voters.iter().chain(&self.members.learners).map(|(other, _)| *other);
-            let runs = |other: &NodeId| {
+            let is_running = |other: &NodeId| {
                 *other == core.node || standings.is_heard(*other) || self.heard_elsewhere.contains(other)
             };
-            node.deaf_to =
-                core.name_nodes(members.filter(|other| *other != id && runs(other) && !hears.contains(other)));
+            node.unreachable_peers =
+                core.name_nodes(members.filter(|other| *other != id && is_running(other) && !peers.contains(other)));
         }
     }
 
     fn describe_edge(&self, id: NodeId, joined: UnixMillis, node: &mut Node) {
         let acks = self.core.publisher.acks();
         let row = acks.row(id);
-        (node.keepers, node.relay) = (acks.keepers(id), row.and_then(|row| row.relay));
+        node.keepers = acks.keepers(id);
+        node.relay = row.and_then(|row| row.relay);
         node.is_diverged = row.is_some_and(|row| row.is_diverged);
         node.is_cloned = row.is_some_and(|row| row.is_cloned);
+
         let is_new = self.now.since(joined) < JOIN_TIMEOUT;
         match row {
             Some(row) if row.connected => {
                 node.level = row.level;
-                let due =
-                    self.due.filter(|_| !is_new).map(|due| if row.relay.is_some() { due.wanted } else { due.position });
-                node.lag = due.and_then(|due| describe_lag(row.durable, due));
-                let wall_ms = Some(node.machine.wall_ms).filter(|wall_ms| *wall_ms != 0);
-                node.clock_ahead_ms = wall_ms
-                    .map(|wall_ms| i64::try_from(wall_ms).unwrap_or(i64::MAX).saturating_sub_unsigned(self.now.get()));
+                if !is_new && let Some(due) = self.due {
+                    let expected = if row.relay.is_some() { due.wanted } else { due.position };
+                    node.lag = describe_lag(row.durable, expected);
+                }
+                if node.machine.wall_ms != 0 {
+                    let wall_ms = i64::try_from(node.machine.wall_ms).unwrap_or(i64::MAX);
+                    node.clock_ahead_ms = Some(wall_ms.saturating_sub_unsigned(self.now.get()));
+                }
             }
             _ => {
                 let unseen_for = row.and_then(|row| row.unseen_for);
@@ -302,6 +319,7 @@ impl Surveyor<'_> {
 fn describe_lag(held: Option<Position>, due: Position) -> Option<String> {
     match held {
         None => Some("has not acknowledged any position".to_owned()),
-        Some(held) => (held < due).then(|| format!("is at position {held} of at least {due}")),
+        Some(held) if held < due => Some(format!("is at position {held} of at least {due}")),
+        Some(_) => None,
     }
 }

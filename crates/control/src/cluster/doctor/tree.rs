@@ -1,4 +1,4 @@
-//! Finds the nodes whose trouble is only that of a relay above them, so that a dead relay makes one case and not a
+//! Attributes the problems of downstream nodes to their relay, so that a dead relay produces one case instead of a
 //! hundred.
 
 use std::{
@@ -11,24 +11,25 @@ use types::NodeId;
 use super::survey::{Contact, Node};
 use crate::cluster::live::DEPTH_MAX;
 
-/// A node that fell silent this much earlier than its relay has a reason of its own.
-const TOGETHER_TIMEOUT: Duration = Duration::from_secs(30);
+/// A node that went silent more than this long before its relay has failed independently.
+const SHARED_OUTAGE_WINDOW: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
 pub(super) struct Blame {
-    /// These nodes are silent or behind because a relay above them is.
+    /// The nodes that are silent or behind only because an upstream relay is.
     pub(super) excused: BTreeSet<NodeId>,
-    /// The number of such nodes for each relay that has no such excuse itself.
+    /// The number of such nodes under each relay that is a root cause.
     pub(super) affected: BTreeMap<NodeId, usize>,
 }
 
 pub(super) fn assign_blame(nodes: &[Node]) -> Blame {
     let by_id: BTreeMap<NodeId, &Node> = nodes.iter().map(|node| (node.id, node)).collect();
-    let find_cause = |node: &&Node| by_id.get(&node.relay?).copied().filter(|relay| shares_trouble(node, relay));
+    let find_cause = |node: &&Node| by_id.get(&node.relay?).copied().filter(|relay| shares_problem(node, relay));
+
     let mut blame = Blame::default();
     for node in nodes {
         let top = std::iter::successors(find_cause(&node), find_cause).take(DEPTH_MAX).last();
-        // In a circle nobody is on top, and each node keeps its own case.
+        // A cycle has no root cause, so each of its nodes keeps its own case.
         if let Some(top) = top.filter(|top| find_cause(top).is_none()) {
             blame.excused.insert(node.id);
             *blame.affected.entry(top.id).or_default() += 1;
@@ -37,11 +38,11 @@ pub(super) fn assign_blame(nodes: &[Node]) -> Blame {
     blame
 }
 
-fn shares_trouble(node: &Node, relay: &Node) -> bool {
+fn shares_problem(node: &Node, relay: &Node) -> bool {
     match (node.contact, relay.contact) {
-        (Contact::Silent(Some(own)), Contact::Silent(Some(above))) => own <= above + TOGETHER_TIMEOUT,
+        (Contact::Silent(Some(own)), Contact::Silent(Some(upstream))) => own <= upstream + SHARED_OUTAGE_WINDOW,
         (Contact::Silent(_), Contact::Silent(_)) => true,
-        (Contact::Heard, _) if node.lag.is_none() => node.machine.stale && relay.machine.stale,
+        (Contact::Connected, _) if node.lag.is_none() => node.machine.stale && relay.machine.stale,
         _ => node.lag.is_some() && relay.lag.is_some(),
     }
 }

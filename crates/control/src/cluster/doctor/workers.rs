@@ -1,4 +1,4 @@
-//! Finds workers that do not run with the code or the own secrets that were written last.
+//! Finds Workers that are not running their latest code or per-Worker secrets.
 
 use state::{RecordError, State, record::WorkerTarget};
 use wire::v1::FindingKind;
@@ -10,6 +10,7 @@ pub(super) fn list_outdated(state: &State, runners: &Runners) -> Result<Vec<(Fin
     for account in state.accounts_with_workers() {
         let runners = runners.of_account(account);
         let owner = state.account(account)?.map(|record| record.name.to_string());
+
         for (worker, record) in state.workers(account)? {
             let name = format!("Worker {worker} in account {}", owner.as_deref().unwrap_or_default());
             if let Some(edge) = runners.find_stand_in(state, account, &worker)? {
@@ -19,12 +20,10 @@ pub(super) fn list_outdated(state: &State, runners: &Runners) -> Result<Vec<(Fin
                     format!("{name} fails to start on {edge}, so an older version is serving"),
                 ));
             }
+
             for deployed in record.deployed() {
-                for binding in state
-                    .worker_version(account, &worker, deployed)?
-                    .into_iter()
-                    .flat_map(|found| found.content.bindings)
-                {
+                let Some(found) = state.worker_version(account, &worker, deployed)? else { continue };
+                for binding in found.content.bindings {
                     if let WorkerTarget::OwnSecret { store, secret, version } = binding.target
                         && state.secret(store, secret)?.is_some_and(|record| record.current != version)
                     {

@@ -1,5 +1,4 @@
-//! The certificate authority (CA): this control node opens its key, issues certificates with it, and makes its
-//! successor.
+//! The certificate authority (CA): decrypts its key, issues certificates, and creates its successor.
 
 use std::time::Duration;
 
@@ -19,16 +18,17 @@ use crate::{
     keys,
 };
 
-/// Older versions of `cinnabar dev` made CAs with names that begin like this. Their certificates name no roles.
-const DEVELOPMENT: &str = "cinnabar development CA ";
+/// Identifies CAs created by older versions of `cinnabar dev`. Their certificates carry no roles.
+const DEVELOPMENT_CA_PREFIX: &str = "cinnabar development CA ";
 
-/// Returns the CA's record and its opened key.
+/// Returns the CA's record and its decrypted private key.
 fn open(core: &Core, state: &State) -> Result<(AuthorityRecord, Plaintext), PublicError> {
     let unavailable = |message: &str| PublicError::new(ErrorKind::Unavailable, message);
     let record = state.authority().map_err(corrupt)?.ok_or_else(|| unavailable("the cluster has no CA yet"))?;
     let envelope = record.envelope(EnvelopeHolder::Node(core.node));
     let envelope =
         envelope.ok_or_else(|| unavailable("this control node may not issue certificates: try another node"))?;
+
     let pkcs8 =
         open_authority(core.cluster, core.node, &core.enrolment.envelope_key(), &envelope.bytes).map_err(|error| {
             tracing::error!(%error, "cannot decrypt the certificate authority's key with this node's key");
@@ -59,20 +59,23 @@ pub(super) fn share_key(
     Ok(AuthorityShare { number: issuing_number(state)?, envelope: EnvelopeRecord { bytes } })
 }
 
-/// Makes a new CA that takes over from the current one. It fits this state only.
+/// Creates the CA that replaces the current one. The command is valid only for `state`.
 pub(super) fn make_successor(core: &Core, state: &State, terms: Terms) -> Result<RotateAuthority, PublicError> {
     let (record, pkcs8) = open(core, state)?;
-    let before = Issuer::open(&record.certificate, pkcs8.expose()).map_err(not_issued)?;
-    if before.name().starts_with(DEVELOPMENT) {
+    let current = Issuer::open(&record.certificate, pkcs8.expose()).map_err(not_issued)?;
+    if current.name().starts_with(DEVELOPMENT_CA_PREFIX) {
         let message = "this CA was created by an older development cluster and cannot be rotated";
         return Err(PublicError::new(ErrorKind::Precondition, message).with_reason(reason::DEVELOPMENT_AUTHORITY));
     }
+
     let number = issuing_number(state)?.checked_add(1).ok_or_else(unexpected)?;
     let validity = Validity::lease(core.now(), AUTHORITY_LIFETIME);
-    let made = Issuer::create(&format!("cinnabar CA {} {number}", core.cluster), validity).map_err(not_issued)?;
-    let next = made.0;
-    let pkcs8 = Plaintext::from_vec(made.1);
-    let crossed = before.cross_sign(&next, validity).map_err(not_issued)?;
+    let (next, next_key) =
+        Issuer::create(&format!("cinnabar CA {} {number}", core.cluster), validity).map_err(not_issued)?;
+    let pkcs8 = Plaintext::from_vec(next_key);
+    let crossed = current.cross_sign(&next, validity).map_err(not_issued)?;
+
+    // The recovery key receives the new CA's key only if it held the current one.
     let mut envelopes = Vec::new();
     for (recipient, key) in keys::recipients::list_first(state, &types::KeyDomain::global(), 0).map_err(corrupt)? {
         if recipient != seal::Recipient::Recovery || record.envelope(EnvelopeHolder::Recovery).is_some() {
@@ -81,16 +84,17 @@ pub(super) fn make_successor(core: &Core, state: &State, terms: Terms) -> Result
             envelopes.push((keys::stored_recipient(recipient), EnvelopeRecord { bytes }));
         }
     }
+
     let authority = AuthorityRecord { certificate: next.certificate().to_vec(), envelopes };
     Ok(RotateAuthority { number, authority, crossed, keep_ms: terms.keep_ms, drop_after_ms: terms.drop_after_ms })
 }
 
-/// The time for which the previous CA is still trusted.
+/// How long the previous CA stays trusted.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Terms {
-    /// The shortest time, in log time.
+    /// The minimum, in log time.
     pub(crate) keep_ms: u64,
-    /// The longest time. If it is none, the CA is trusted as long as a node needs it.
+    /// The maximum. With `None`, the CA is trusted as long as a node needs it.
     pub(crate) drop_after_ms: Option<u64>,
 }
 
@@ -99,7 +103,7 @@ const SERVING_LIFETIME_MAX: Duration = Duration::from_secs(820 * 86_400);
 
 /// A node's certificates as DER.
 pub(super) struct Issued {
-    /// The node certificate, then those that lead to former CAs, and last that of the CA itself.
+    /// The node certificate, the cross-signed certificates for former CAs, and finally the CA certificate.
     pub(super) chain: Vec<bytes::Bytes>,
     /// The certificate for the listeners of an edge or relay. A control node needs none, because it renews its own
     /// during an outage.
@@ -109,8 +113,10 @@ pub(super) struct Issued {
 pub(super) fn certify(
     core: &Core,
     state: &State,
-    (node, role): (NodeId, NodeRole),
-    (public_key, endorsements): (&[u8], Endorsements),
+    node: NodeId,
+    role: NodeRole,
+    public_key: &[u8],
+    endorsements: Endorsements,
     names: &[String],
 ) -> Result<Issued, PublicError> {
     let issuer = open_issuer(core, state)?;
@@ -121,6 +127,8 @@ pub(super) fn certify(
         issuer.issue_with(&leaf, &LeafExtras { endorsements: endorsements.clone(), is_server_only }).map_err(not_issued)
     };
     let leaf = issue(validity, false)?;
+
+    // The serving certificate outlasts the node certificate by the time that an edge may stay offline.
     let offline_max = state
         .settings()
         .map_err(corrupt)?
@@ -129,8 +137,10 @@ pub(super) fn certify(
     let not_after =
         validity.not_after.plus(offline_max.min(SERVING_LIFETIME_MAX.saturating_sub(core.enrolment.lifetime)));
     let serving = if role == NodeRole::Control { Vec::new() } else { issue(Validity { not_after, ..validity }, true)? };
+
     tracing::info!(%node, not_after = validity.not_after.get(), "issued a certificate");
     metrics::counter!("cinnabar_control_certificates_issued_total").increment(1);
+
     let trust = state.trust().map_err(corrupt)?;
     let crossed = trust.iter().flat_map(TrustRecord::crossed).map(bytes::Bytes::copy_from_slice);
     let own = bytes::Bytes::copy_from_slice(issuer.certificate());

@@ -1,5 +1,5 @@
-//! What `cinnabar join` learns before it writes a configuration: role and addresses from the token, and settings from
-//! `Describe`.
+//! The information that `cinnabar join` needs to write a configuration: the role and addresses in the token, and the
+//! settings returned by `Describe`.
 
 use state::{Feature, State, record::NodeRole};
 use wire::{PublicError, internal::DescribeJoinReply};
@@ -7,12 +7,14 @@ use wire::{PublicError, internal::DescribeJoinReply};
 use super::{join::role_name, terms::no_token};
 use crate::{core::Core, error::corrupt, keys};
 
-/// Returns the end of a join token. Below feature level 9 it is empty, because the new node may run a release that
-/// cannot parse it.
+/// Returns the `@role@address…` suffix of a join token. It is empty below feature level 9, because the new node may run
+/// a release that cannot parse it.
 pub(crate) fn format_hints(core: &Core, state: &State, role: NodeRole) -> Result<String, PublicError> {
     if !state.supports(Feature::JoinHints).map_err(corrupt)? {
         return Ok(String::new());
     }
+
+    // List this node first.
     let mut voters = core.consensus.membership().voters;
     voters.sort_by_key(|(node, _)| *node != core.node);
     Ok(voters.iter().fold(format!("@{}", role_name(role)), |hints, (_, address)| format!("{hints}@{address}")))
@@ -25,6 +27,7 @@ pub(crate) async fn describe(core: &Core, token: [u8; 32]) -> Result<DescribeJoi
         .map_err(corrupt)?
         .filter(|token| token.is_usable(keys::now(core, &state)))
         .ok_or_else(no_token)?;
+
     Ok(DescribeJoinReply {
         name: token.name.map(|name| name.to_string()).unwrap_or_default(),
         settings: if token.role == NodeRole::Control { core.enrolment.shared_settings.clone() } else { String::new() },

@@ -14,25 +14,24 @@ use types::RootKeyId;
 use super::{Renewals, Visitors};
 
 pub(crate) struct Enrolment {
-    /// This key opens what is sealed for this node: key epochs, and the certificate authority's key.
+    /// Decrypts the KEKs and the CA key that are wrapped for this node.
     pub(crate) envelope_key: Mutex<Arc<NodeKeyPair>>,
     /// The path of the root key. The file need not exist.
     pub(crate) root_file: PathBuf,
-    /// The id of the root key, if the file existed at the start.
+    /// The id of the root key, if the file existed at startup.
     pub(crate) root_id: Option<RootKeyId>,
     pub(crate) disk: Arc<dyn Disk>,
     /// The lifetime of the certificates that this node issues.
     pub(crate) lifetime: Duration,
     /// This node's own names. Nodes of other roles do not get them in their certificates.
     pub(crate) names: Vec<String>,
-    /// The TOML that `Describe` gives to new control nodes.
+    /// The TOML that `Describe` returns to new control nodes.
     pub(crate) shared_settings: String,
-    /// The number of the certificate authority that issued this node's certificate, if the registry does not know it
-    /// yet. Otherwise it is 0.
+    /// The number of the CA that issued this node's certificate, if the registry has not recorded it yet. Otherwise 0.
     pub(crate) certified_by: AtomicU32,
     pub(crate) visitors: Visitors,
     pub(crate) renewals: Renewals,
-    /// Held while the use of an old key is recorded, so that a flood of calls makes one entry.
+    /// Held while recording the use of an old key, so that a flood of requests produces one entry.
     pub(crate) noting_old_key: Arc<tokio::sync::Mutex<()>>,
 }
 

@@ -1,5 +1,5 @@
-//! `Join`, from top to bottom: read the request, find the terms of its proof, make everything that the node needs,
-//! propose it, and issue a certificate.
+//! The `Join` RPC: parses the request, checks its proof, prepares the node's record and keys, proposes them, and issues
+//! a certificate.
 
 use runtime::config::HostPort;
 use seal::NodePublicKey;
@@ -18,7 +18,7 @@ use super::{
     authority, leave, names,
     registry::{certificate_request, control_nodes, next_id},
     signers,
-    terms::{Proof, Standing, Terms},
+    terms::{JoinStatus, JoinTerms, Proof},
 };
 use crate::{
     api::call::Call,
@@ -27,15 +27,15 @@ use crate::{
     keys,
 };
 
-/// If another node joins first, everything must be made again for this one. Try this many times.
+/// A concurrent join invalidates the prepared command, which must then be rebuilt.
 const ATTEMPTS_MAX: u32 = 8;
-/// The node's text about its software is cut to this many bytes.
+/// The reported software version is truncated to this length.
 const SOFTWARE_BYTES_MAX: usize = 64;
 
-/// A node that wants to join, as it describes itself.
-struct Visitor {
+/// A parsed join request.
+struct JoiningNode {
     public_key: Vec<u8>,
-    /// The names that the node wants in its certificate.
+    /// The names requested for the certificate.
     names: Vec<String>,
     name: Option<NodeName>,
     envelope_key: Option<NodePublicKey>,
@@ -43,67 +43,72 @@ struct Visitor {
     address: Option<HostPort>,
     feature_level: FeatureLevel,
     software: String,
-    /// The server's role, if the request names one.
+    /// The server's role, if the request specifies one.
     role: Option<NodeRole>,
-    /// True if the node takes the name of an edge that has vanished.
+    /// Whether the node takes over the name of an edge that no longer exists.
     replace: bool,
 }
 
-/// Admits a node that shows a valid proof. A node that was admitted before gets its response again.
+/// Admits a node that presents a valid proof. A retry by an admitted node gets the response again.
 pub(crate) async fn join(
     core: &Core,
     call: &Call,
     proof: &Proof,
     message: JoinRequest,
 ) -> Result<JoinReply, PublicError> {
-    let visitor = Visitor::read(message)?;
+    let joining = JoiningNode::read(message)?;
+
     for _ in 0..ATTEMPTS_MAX {
         let state = core.newest_state().await?;
-        let terms = match proof.find_standing(core, &state, &visitor.public_key)? {
-            Standing::Member(node) => return build_reply(core, &state, node, &visitor),
-            Standing::New(terms) => terms,
+        let terms = match proof.find_status(core, &state, &joining.public_key)? {
+            JoinStatus::Member(node) => return build_reply(core, &state, node, &joining),
+            JoinStatus::New(terms) => terms,
         };
-        check_role(&terms, &visitor)?;
-        let enrol = plan_enrolment(core, &state, (proof.hash, &terms), &visitor)?;
+        check_role(&terms, &joining)?;
+
+        let enrol = plan_enrolment(core, &state, proof.hash, &terms, &joining)?;
         let node = enrol.node.id;
         let role = enrol.node.role;
         let name = enrol.node.name.clone();
-        if visitor.replace || proof.is_of_pod() {
-            leave::remove_predecessor(core, call, &state, (proof, &terms), &name).await?;
+        if joining.replace || proof.is_of_pod() {
+            leave::remove_predecessor(core, call, &state, proof, &terms, &name).await?;
         }
+
         match core.propose(call, Principal::Node { node: core.node }, proof.make_command(enrol)).await {
-            // Another node took the number, or the signer set or a key epoch has changed.
+            // Another node took the id, or the signer set or a key epoch has changed.
             Err(error) if error.kind == ErrorKind::Precondition => continue,
             Err(error) if error.kind == ErrorKind::AlreadyExists => {
-                return Err(explain_taken(&core.newest_state().await?, &name, role)?);
+                return Err(explain_conflict(&core.newest_state().await?, &name, role)?);
             }
             Err(error) => return Err(error),
-            Ok(done) => {
-                let ReplyBody::NodeEnrolled { node: enrolled } = done.body else { return Err(unexpected()) };
+            Ok(applied) => {
+                let ReplyBody::NodeEnrolled { node: enrolled } = applied.body else { return Err(unexpected()) };
                 if enrolled == node {
                     tracing::info!(
                         %node,
                         %name,
                         ?role,
-                        software = visitor.software,
+                        software = joining.software,
                         peer = call.origin.peer,
                         "a node joined"
                     );
                 }
-                return build_reply(core, &core.newest_state().await?, enrolled, &visitor);
+                return build_reply(core, &core.newest_state().await?, enrolled, &joining);
             }
         }
     }
+
     Err(PublicError::new(ErrorKind::Busy, "too many nodes are joining concurrently: try again"))
 }
 
-/// Says how to go on if the name or the key of a new node is taken.
-fn explain_taken(state: &State, name: &NodeName, role: NodeRole) -> Result<PublicError, PublicError> {
+/// Builds the error, with advice, for a node whose name or key is already registered.
+fn explain_conflict(state: &State, name: &NodeName, role: NodeRole) -> Result<PublicError, PublicError> {
     if state.member_named(name).map_err(corrupt)?.is_none() {
         let message =
             "this node's key was registered before and cannot be reused: empty its data directory and restart it";
         return Ok(PublicError::new(ErrorKind::AlreadyExists, message));
     }
+
     let can_be_removed = role != NodeRole::Control && state.supports(Feature::NodeRemoval).map_err(corrupt)?;
     let step = if can_be_removed {
         format!("`cinnabar node remove {name}`, and restart this node")
@@ -116,6 +121,7 @@ fn explain_taken(state: &State, name: &NodeName, role: NodeRole) -> Result<Publi
              afterwards and restart this node with it"
         )
     };
+
     let message = format!(
         "a node named {name} is already registered. If this node replaces it, run {step}. Otherwise give this \
          node another name (`--name` or `node.name`)"
@@ -123,7 +129,7 @@ fn explain_taken(state: &State, name: &NodeName, role: NodeRole) -> Result<Publi
     Ok(PublicError::new(ErrorKind::AlreadyExists, message))
 }
 
-impl Visitor {
+impl JoiningNode {
     fn read(message: JoinRequest) -> Result<Self, PublicError> {
         let role = match message.role() {
             EnrolledRole::Control => Some(NodeRole::Control),
@@ -132,6 +138,8 @@ impl Visitor {
             EnrolledRole::Unspecified => None,
         };
         let request = certificate_request(&message.certificate_request)?;
+
+        // An empty field means that the value is absent.
         let signing_key = Some(&message.signing_key)
             .filter(|key| !key.is_empty())
             .map(|key| parse::fixed("signing_key", key))
@@ -144,8 +152,10 @@ impl Visitor {
             address.map(|address| address.parse::<HostPort>().map_err(|error| FieldError::malformed("address", error)));
         let name =
             Some(message.name).filter(|name| !name.is_empty()).map(|name| parse::name("name", name)).transpose()?;
+
         let mut software = message.software;
         software.truncate(software.floor_char_boundary(SOFTWARE_BYTES_MAX));
+
         Ok(Self {
             public_key: request.public_key,
             names: request.names,
@@ -161,10 +171,9 @@ impl Visitor {
     }
 }
 
-/// Rejects a token for another role than this server has. Otherwise the token would be used up for a node that cannot
-/// start.
-fn check_role(terms: &Terms, visitor: &Visitor) -> Result<(), PublicError> {
-    match visitor.role {
+/// Rejects a token whose role differs from the server's. Otherwise a node that cannot start would consume the token.
+fn check_role(terms: &JoinTerms, joining: &JoiningNode) -> Result<(), PublicError> {
+    match joining.role {
         Some(role) if role != terms.role => Err(PublicError::new(
             ErrorKind::InvalidArgument,
             format!(
@@ -178,41 +187,47 @@ fn check_role(terms: &Terms, visitor: &Visitor) -> Result<(), PublicError> {
     }
 }
 
-/// Makes everything that the node needs as a member: its row in the registry and its envelopes. A control node also
-/// gets the certificate authority's key and a place in the signer set.
+/// Prepares the node's registry record and envelopes. A control node also gets the CA key and joins the signer set.
 fn plan_enrolment(
     core: &Core,
     state: &State,
-    (token, terms): ([u8; 32], &Terms),
-    visitor: &Visitor,
+    token: [u8; 32],
+    terms: &JoinTerms,
+    joining: &JoiningNode,
 ) -> Result<EnrolNode, PublicError> {
-    let in_force = state.settings().map_err(corrupt)?.map_or(FeatureLevel::new(1), |settings| settings.feature_level);
-    if visitor.feature_level < in_force {
+    let cluster_level =
+        state.settings().map_err(corrupt)?.map_or(FeatureLevel::new(1), |settings| settings.feature_level);
+    if joining.feature_level < cluster_level {
         let message = format!(
-            "the cluster is at feature level {in_force}, but this node supports only {}: upgrade it, then join again",
-            visitor.feature_level
+            "the cluster is at feature level {cluster_level}, but this node supports only {}: upgrade it, then \
+             join again",
+            joining.feature_level
         );
         return Err(PublicError::new(ErrorKind::Level, message));
     }
+
     let id = next_id(state)?;
     let missing = |field: &str, what: &str| PublicError::from(FieldError::new(field, format!("is missing: {what}")));
     let envelope_key = match terms.role {
         NodeRole::Relay => None,
         _ => Some(
-            visitor
+            joining
                 .envelope_key
                 .as_ref()
                 .ok_or_else(|| missing("envelope_key", "required for nodes that hold keys"))?,
         ),
     };
-    let envelopes =
-        envelope_key.map(|key| seal_envelopes(core, state, &terms.domains, id, key)).transpose()?.unwrap_or_default();
+    let envelopes = match envelope_key {
+        Some(key) => seal_envelopes(core, state, &terms.domains, id, key)?,
+        None => Vec::new(),
+    };
+
     let (authority, signer_set, address) = match (terms.role, envelope_key) {
         (NodeRole::Control, Some(key)) => {
-            let signing = visitor
+            let signing = joining
                 .signing_key
                 .ok_or_else(|| missing("signing_key", "control nodes need it to sign the replication stream"))?;
-            let address = visitor
+            let address = joining
                 .address
                 .as_ref()
                 .ok_or_else(|| missing("address", "other nodes need it to reach a control node"))?;
@@ -221,7 +236,8 @@ fn plan_enrolment(
         }
         _ => (None, None, None),
     };
-    let name = match (&terms.name, &visitor.name) {
+
+    let name = match (&terms.name, &joining.name) {
         (Some(name), _) | (None, Some(name)) => name.clone(),
         (None, None) => parse::name("name", format!("{}-{id}", role_name(terms.role)))?,
     };
@@ -229,11 +245,11 @@ fn plan_enrolment(
         id,
         name,
         role: terms.role,
-        public_key: visitor.public_key.clone(),
+        public_key: joining.public_key.clone(),
         envelope_key: envelope_key.map(NodePublicKey::encode).unwrap_or_default(),
         labels: terms.labels.clone(),
         address,
-        feature_level: visitor.feature_level,
+        feature_level: joining.feature_level,
     };
     Ok(EnrolNode { token, node, envelopes, authority, signer_set })
 }
@@ -246,8 +262,8 @@ pub(super) fn role_name(role: NodeRole) -> &'static str {
     }
 }
 
-/// Seals the epochs of these domains for the new node. This node must hold the active ones. Another node adds the
-/// others later ([`epochs`](crate::keys::epochs)).
+/// Wraps the KEKs of these domains for the new node. This node must hold the active epochs. Another node adds any
+/// missing ones later ([`epochs`](crate::keys::epochs)).
 fn seal_envelopes(
     core: &Core,
     state: &State,
@@ -256,12 +272,12 @@ fn seal_envelopes(
     key: &NodePublicKey,
 ) -> Result<Vec<NodeEnvelope>, PublicError> {
     keys::refresh_ring(core, state);
-    let mut made = Vec::new();
-    for epoch in keys::all_epochs(state)
-        .map_err(corrupt)?
-        .into_iter()
-        .filter(|epoch| epoch.state != KekState::Destroyed && domains.contains(&epoch.domain))
-    {
+
+    let mut envelopes = Vec::new();
+    for epoch in keys::all_epochs(state).map_err(corrupt)? {
+        if epoch.state == KekState::Destroyed || !domains.contains(&epoch.domain) {
+            continue;
+        }
         if !core.ring.has_epoch(&epoch.domain, epoch.n) {
             if epoch.state == KekState::Active {
                 return Err(PublicError::new(
@@ -271,26 +287,32 @@ fn seal_envelopes(
             }
             continue;
         }
+
         let bytes = core.ring.seal_envelope(&*core.entropy, &epoch.domain, epoch.n, node, key).map_err(not_sealed)?;
-        made.push(NodeEnvelope { domain: epoch.domain, epoch: epoch.n, envelope: EnvelopeRecord { bytes } });
+        envelopes.push(NodeEnvelope { domain: epoch.domain, epoch: epoch.n, envelope: EnvelopeRecord { bytes } });
     }
-    Ok(made)
+    Ok(envelopes)
 }
 
-fn build_reply(core: &Core, state: &State, node: NodeId, visitor: &Visitor) -> Result<JoinReply, PublicError> {
+fn build_reply(core: &Core, state: &State, node: NodeId, joining: &JoiningNode) -> Result<JoinReply, PublicError> {
     let record = state.node(node).map_err(corrupt)?.ok_or_else(unexpected)?;
     let first = state.first_signer_set().map_err(corrupt)?.ok_or_else(unexpected)?;
-    let own =
-        visitor.address.as_ref().filter(|_| record.role == NodeRole::Control).map(|address| address.host().to_owned());
-    let names: Vec<String> =
-        own.into_iter().chain(names::select_allowed(core, state, record.role, &visitor.names)?).collect();
+
+    let mut names = Vec::new();
+    if record.role == NodeRole::Control
+        && let Some(address) = &joining.address
+    {
+        names.push(address.host().to_owned());
+    }
+    names.extend(names::select_allowed(core, state, record.role, &joining.names)?);
+
     let role = match record.role {
         NodeRole::Control => EnrolledRole::Control,
         NodeRole::Edge => EnrolledRole::Edge,
         NodeRole::Relay => EnrolledRole::Relay,
     };
-    let issued =
-        authority::certify(core, state, (node, record.role), (&record.public_key, Default::default()), &names)?;
+    let issued = authority::certify(core, state, node, record.role, &record.public_key, Default::default(), &names)?;
+
     Ok(JoinReply {
         node: node.get(),
         cluster: core.cluster.as_bytes().to_vec().into(),

@@ -1,6 +1,5 @@
-//! Limits the work that enrolment can cause. Anyone who can reach the port may call `Join`. Even a node that is
-//! revoked, or whose certificate has expired, can ask for a renewal, and each costs a few signatures and a question to
-//! the leader.
+//! Rate limits for enrolment. Anyone who can reach the port may call `Join`. Even a revoked node, or one with an
+//! expired certificate, can request a renewal, which costs a few signatures and a round trip to the leader.
 
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Duration};
 
@@ -12,38 +11,36 @@ use wire::{ErrorKind, PublicError};
 
 /// At most this many requests run at the same time. Each costs about a millisecond of cryptography and one entry in the
 /// log.
-const AT_ONCE_MAX: usize = 8;
+const CONCURRENT_MAX: usize = 8;
 /// One address, or one IPv6 network, may send this many requests without a usable join token within [`WINDOW`].
-const FROM_ONE_MAX: u32 = 30;
-/// A usable join token may be shown this often within [`WINDOW`]. Its address does not count, because all edges behind
-/// a relay share one, also with every stranger who reaches that relay.
-const WITH_ONE_TOKEN_MAX: u32 = 2000;
+const PER_ADDRESS_MAX: u32 = 30;
+/// The limit per usable join token within [`WINDOW`]. These requests are exempt from the per-address limit, because all
+/// edges behind a relay share one address with each other and with its unauthenticated clients.
+const PER_TOKEN_MAX: u32 = 2000;
 const WINDOW: Duration = Duration::from_secs(10);
-/// Remember at most this many addresses. If the table is full, strangers from new addresses wait until the oldest
-/// window is over.
+/// The number of addresses tracked. When the table is full, new addresses wait until the oldest window expires.
 const ADDRESSES_MAX: usize = 4096;
 
-/// One node may ask this control node for so many renewals within [`RENEWALS_WINDOW`]. Even a node whose certificates
-/// last only a minute needs far fewer.
+/// The limit per node within [`RENEWALS_WINDOW`], on this control node. Even one-minute certificates need far fewer.
 const RENEWALS_MAX: u32 = 20;
 const RENEWALS_WINDOW: Duration = Duration::from_secs(60);
-/// Remember at most this many nodes, as many as can be registered. If the table is full, others wait until the oldest
-/// window is over.
+/// The number of nodes tracked, which matches the registry's limit. When the table is full, other nodes wait until the
+/// oldest window expires.
 const NODES_MAX: usize = 16_384;
 
-/// Counts the requests of strangers.
+/// Limits the rate and concurrency of requests from unauthenticated clients.
 pub(crate) struct Visitors {
-    places: Arc<Semaphore>,
-    recent: Attempts<IpAddr>,
-    tokens: Attempts<[u8; 32]>,
+    permits: Arc<Semaphore>,
+    addresses: RateLimiter<IpAddr>,
+    tokens: RateLimiter<[u8; 32]>,
 }
 
 impl Default for Visitors {
     fn default() -> Self {
         Self {
-            places: Arc::new(Semaphore::new(AT_ONCE_MAX)),
-            recent: Attempts::new(FROM_ONE_MAX, WINDOW, ADDRESSES_MAX),
-            tokens: Attempts::new(WITH_ONE_TOKEN_MAX, WINDOW, NODES_MAX),
+            permits: Arc::new(Semaphore::new(CONCURRENT_MAX)),
+            addresses: RateLimiter::new(PER_ADDRESS_MAX, WINDOW, ADDRESSES_MAX),
+            tokens: RateLimiter::new(PER_TOKEN_MAX, WINDOW, NODES_MAX),
         }
     }
 }
@@ -51,10 +48,10 @@ impl Default for Visitors {
 impl Visitors {
     /// Admits a request. The caller keeps the permit until the response is ready.
     pub(crate) fn enter(&self, from: Option<IpAddr>, now: Duration) -> Result<OwnedSemaphorePermit, PublicError> {
-        self.acquire_permit(from.is_some_and(|address| self.recent.count(network(address), now).is_err()))
+        self.acquire_permit(from.is_some_and(|address| self.addresses.count(network(address), now).is_err()))
     }
 
-    /// Admits a request that shows the usable join token with this hash.
+    /// Admits a request that presents a usable join token, identified by its hash.
     pub(crate) fn enter_with_token(&self, token: [u8; 32], now: Duration) -> Result<OwnedSemaphorePermit, PublicError> {
         self.acquire_permit(self.tokens.count(token, now).is_err())
     }
@@ -64,24 +61,25 @@ impl Visitors {
             PublicError::new(ErrorKind::Busy, "too many nodes are trying to join: wait, then try again")
                 .with_retry_after(wait)
         };
+
         if is_over_limit {
             return Err(busy(WINDOW));
         }
-        self.places.clone().try_acquire_owned().map_err(|_| busy(Duration::from_millis(200)))
+        self.permits.clone().try_acquire_owned().map_err(|_| busy(Duration::from_millis(200)))
     }
 }
 
-pub(crate) struct Renewals(Attempts<Option<NodeId>>);
+pub(crate) struct Renewals(RateLimiter<Option<NodeId>>);
 
 impl Default for Renewals {
     fn default() -> Self {
-        Self(Attempts::new(RENEWALS_MAX, RENEWALS_WINDOW, NODES_MAX))
+        Self(RateLimiter::new(RENEWALS_MAX, RENEWALS_WINDOW, NODES_MAX))
     }
 }
 
 impl Renewals {
     /// Counts an attempt. `node` is set if the caller has proved that it holds the node's registered key. All other
-    /// callers count as one.
+    /// callers share one limit.
     pub(crate) fn enter(&self, node: Option<NodeId>, now: Duration) -> Result<(), PublicError> {
         self.0.count(node, now).map_err(|wait| {
             let seconds = RENEWALS_WINDOW.as_secs();
@@ -93,35 +91,44 @@ impl Renewals {
     }
 }
 
-/// Allows each key `most` attempts in a window of time.
-struct Attempts<K> {
-    most: u32,
+/// Allows each key `limit` attempts per fixed window.
+struct RateLimiter<K> {
+    limit: u32,
     window: Duration,
     keys_max: usize,
-    /// The start of each key's window, and its attempts since then.
-    recent: Mutex<BTreeMap<K, (Duration, u32)>>,
+    recent: Mutex<BTreeMap<K, Window>>,
 }
 
-impl<K: Ord> Attempts<K> {
-    fn new(most: u32, window: Duration, keys_max: usize) -> Self {
-        Self { most, window, keys_max, recent: Mutex::default() }
+struct Window {
+    start: Duration,
+    attempts: u32,
+}
+
+impl<K: Ord> RateLimiter<K> {
+    fn new(limit: u32, window: Duration, keys_max: usize) -> Self {
+        Self { limit, window, keys_max, recent: Mutex::default() }
     }
 
-    /// Counts an attempt. If it is one too many, returns how long to wait.
+    /// Counts an attempt. If it exceeds the limit, returns how long to wait.
     fn count(&self, key: K, now: Duration) -> Result<(), Duration> {
         let mut recent = self.recent.lock();
         if recent.len() >= self.keys_max && !recent.contains_key(&key) {
-            recent.retain(|_, (since, _)| now.saturating_sub(*since) < self.window);
+            recent.retain(|_, window| now.saturating_sub(window.start) < self.window);
             if recent.len() >= self.keys_max {
                 return Err(self.window);
             }
         }
-        let (since, count) = recent.entry(key).or_insert((now, 0));
-        if now.saturating_sub(*since) >= self.window {
-            (*since, *count) = (now, 0);
+
+        let current = recent.entry(key).or_insert(Window { start: now, attempts: 0 });
+        if now.saturating_sub(current.start) >= self.window {
+            *current = Window { start: now, attempts: 0 };
         }
-        *count = count.saturating_add(1);
-        if *count <= self.most { Ok(()) } else { Err(self.window.saturating_sub(now.saturating_sub(*since))) }
+
+        current.attempts = current.attempts.saturating_add(1);
+        if current.attempts > self.limit {
+            return Err(self.window.saturating_sub(now.saturating_sub(current.start)));
+        }
+        Ok(())
     }
 }
 
@@ -136,14 +143,16 @@ mod tests {
     }
 
     #[test]
-    fn visitor_who_asks_too_often_waits_for_the_window_and_others_do_not() {
+    fn join_rate_limit_is_per_address() {
         let visitors = Visitors::default();
         let at = Duration::from_secs;
-        for _ in 0..FROM_ONE_MAX {
+        for _ in 0..PER_ADDRESS_MAX {
             drop(visitors.enter(address(1), at(100)).unwrap());
         }
+
         let rejected = visitors.enter(address(1), at(109)).err().unwrap();
         assert_eq!(rejected.kind, ErrorKind::Busy);
+
         assert!(visitors.enter(address(2), at(109)).is_ok());
         assert!(
             (0..1000).all(|_| visitors.enter_with_token([7; 32], at(109)).is_ok()),
@@ -153,60 +162,71 @@ mod tests {
     }
 
     #[test]
-    fn visitor_with_a_whole_network_of_addresses_counts_as_one() {
+    fn ipv6_network_shares_one_join_rate_limit() {
         let visitors = Visitors::default();
-        let of = |network: u16, host: u16| Some(IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, network, 0, 0, 0, host)));
+        let ipv6 = |network: u16, host: u16| Some(IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, network, 0, 0, 0, host)));
         let now = Duration::from_secs(1);
-        for host in 0..FROM_ONE_MAX as u16 {
-            drop(visitors.enter(of(1, host), now).unwrap());
+        for host in 0..PER_ADDRESS_MAX as u16 {
+            drop(visitors.enter(ipv6(1, host), now).unwrap());
         }
-        assert!(visitors.enter(of(1, u16::MAX), now).is_err());
-        assert!(visitors.enter(of(2, 1), now).is_ok());
+
+        assert!(visitors.enter(ipv6(1, u16::MAX), now).is_err());
+        assert!(visitors.enter(ipv6(2, 1), now).is_ok());
+
         // A server that listens for both IP versions sees an IPv4 address in its IPv6 form.
         let mapped = |number: u32| Some(IpAddr::V6(Ipv4Addr::from(number).to_ipv6_mapped()));
-        for number in 0..=FROM_ONE_MAX {
+        for number in 0..=PER_ADDRESS_MAX {
             assert!(visitors.enter(mapped(number), now).is_ok(), "each IPv4 address counts by itself");
         }
     }
 
     #[test]
-    fn visitors_at_once_are_bounded_and_a_place_is_free_again() {
+    fn concurrent_joins_are_bounded() {
         let visitors = Visitors::default();
         let now = Duration::from_secs(1);
         let held: Vec<_> =
-            (0..AT_ONCE_MAX as u32).map(|number| visitors.enter(address(number), now).unwrap()).collect();
+            (0..CONCURRENT_MAX as u32).map(|number| visitors.enter(address(number), now).unwrap()).collect();
         assert!(visitors.enter(address(99), now).is_err());
+
         drop(held);
         assert!(visitors.enter(address(99), now).is_ok());
     }
 
     #[test]
-    fn visitors_of_more_addresses_than_are_remembered_wait() {
+    fn full_address_table_delays_new_addresses() {
         let visitors = Visitors::default();
         for number in 0..ADDRESSES_MAX as u32 {
             drop(visitors.enter(address(number), Duration::from_secs(1)).unwrap());
         }
+
         assert!(visitors.enter(address(u32::MAX), Duration::from_secs(2)).is_err());
         assert!(visitors.enter(address(5), Duration::from_secs(2)).is_ok());
         assert!(visitors.enter(address(u32::MAX), Duration::from_secs(11)).is_ok());
     }
 
     #[test]
-    fn node_that_renews_too_often_waits_and_holds_up_nobody_else() {
+    fn renewal_rate_limit_is_per_node() {
         let renewals = Renewals::default();
         let node = NodeId::new(1);
         let now = Duration::from_secs(5);
-        (0..RENEWALS_MAX).for_each(|_| renewals.enter(Some(node), now).unwrap());
+        for _ in 0..RENEWALS_MAX {
+            renewals.enter(Some(node), now).unwrap();
+        }
+
         let rejected = renewals.enter(Some(node), now + Duration::from_secs(20)).unwrap_err();
         assert_eq!((rejected.kind, rejected.retry_after), (ErrorKind::Busy, Some(Duration::from_secs(40))));
+
         renewals.enter(Some(NodeId::new(2)), now).unwrap();
         renewals.enter(Some(node), now + RENEWALS_WINDOW).unwrap();
     }
 
     #[test]
-    fn nodes_that_are_remembered_are_bounded() {
+    fn full_renewal_table_delays_new_nodes() {
         let renewals = Renewals::default();
-        (0..NODES_MAX as u64).for_each(|node| renewals.enter(Some(NodeId::new(node)), Duration::ZERO).unwrap());
+        for node in 0..NODES_MAX as u64 {
+            renewals.enter(Some(NodeId::new(node)), Duration::ZERO).unwrap();
+        }
+
         assert!(renewals.enter(Some(NodeId::new(u64::MAX)), Duration::from_secs(1)).is_err());
         assert!(renewals.enter(Some(NodeId::new(5)), Duration::from_secs(1)).is_ok());
         assert!(renewals.enter(Some(NodeId::new(u64::MAX)), RENEWALS_WINDOW).is_ok());

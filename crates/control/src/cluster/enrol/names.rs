@@ -9,24 +9,25 @@ use wire::PublicError;
 use super::registry::control_nodes;
 use crate::core::Core;
 
-/// Returns the names that a node gets. A control node gets all that it asks for, because it can issue certificates
-/// itself. Other nodes must not get a name of a control node. Otherwise clients that check only the name would take
-/// them for one, and send them their tokens.
+/// Filters the requested names. A control node gets all of them, because it can issue certificates itself. Other nodes
+/// must not get a control node's name, or clients that check only the name would send them their tokens.
 pub(super) fn select_allowed(
     core: &Core,
     state: &State,
     role: NodeRole,
-    asked: &[String],
+    requested: &[String],
 ) -> Result<Vec<String>, PublicError> {
     if role == NodeRole::Control {
-        return Ok(asked.to_vec());
+        return Ok(requested.to_vec());
     }
+
     let addresses = control_nodes(state)?.into_iter().filter_map(|node| HostPort::from_str(&node.address).ok());
     let hosts = addresses.map(|address| address.host().to_owned());
-    // Further names of control nodes are only in their own configurations. Usually they all have the same ones, so use
-    // those of this node. They include `CONTROL_SERVER_NAME`.
+    // A control node's additional names appear only in its own configuration. They are usually the same on all control
+    // nodes, so use this node's. They include `CONTROL_SERVER_NAME`.
     let reserved: Vec<String> = hosts.chain(core.enrolment.names.iter().cloned()).collect();
-    let (given, left_out) = partition_names(&reserved, asked);
+
+    let (allowed, left_out) = partition_names(&reserved, requested);
     if !left_out.is_empty() {
         tracing::warn!(
             ?left_out,
@@ -34,14 +35,14 @@ pub(super) fn select_allowed(
              certificate"
         );
     }
-    Ok(given)
+    Ok(allowed)
 }
 
-/// Separates the names that a node may have from those that it may not. Rejected are reserved names in any spelling,
-/// and wildcards, because they would match other names, too.
-fn partition_names(reserved: &[String], asked: &[String]) -> (Vec<String>, Vec<String>) {
+/// Returns the allowed and the rejected names. Reserved names are rejected in any spelling. So are wildcards, which
+/// would also match other names.
+fn partition_names(reserved: &[String], requested: &[String]) -> (Vec<String>, Vec<String>) {
     let reserved: BTreeSet<String> = reserved.iter().map(|name| normalize_name(name)).collect();
-    asked.iter().cloned().partition(|name| !name.contains('*') && !reserved.contains(&normalize_name(name)))
+    requested.iter().cloned().partition(|name| !name.contains('*') && !reserved.contains(&normalize_name(name)))
 }
 
 fn normalize_name(name: &str) -> String {
@@ -56,11 +57,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn name_that_could_stand_for_a_control_node_is_left_out_however_it_is_written() {
+    fn control_node_names_are_rejected_in_any_spelling() {
         let strings = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
         let reserved = strings(&["control-1.example", "10.0.0.1", "fd00:0:0:0:0:0:0:1", "Cinnabar.Example."]);
+
         let good = strings(&["edge-1.example", "10.0.0.2", "fd00::2", "1.control-1.example"]);
         assert_eq!(partition_names(&reserved, &good), (good, Vec::new()));
+
         let bad = [
             "Control-1.EXAMPLE",
             "control-1.example.",

@@ -18,10 +18,10 @@ use crate::{
     keys,
 };
 
-/// The node's own connections with its old key are gone after this time.
+/// The time that a node has to close the connections that use its old key.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The use of an old key is recorded at most this often for each node.
-const NOTE_INTERVAL: Duration = Duration::from_secs(3600);
+const RECORD_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// Registers the new keys of the calling edge or relay.
 pub(crate) async fn register(
@@ -36,6 +36,7 @@ pub(crate) async fn register(
     if record.public_key == public_key {
         return Ok(());
     }
+
     let envelope_key = if record.role == NodeRole::Relay { Vec::new() } else { envelope_key.to_vec() };
     let body =
         CommandBody::ReplaceNodeKeys { node, replaces: record.public_key, public_key, envelope_key, signer_set: None };
@@ -54,11 +55,15 @@ pub(super) async fn register_own(
     if replaces == certificate.public_key || !certificate.continues(&replaces) {
         return Ok(());
     }
+
     let file = core.node_keys.get(KeyName::Signing).map_err(|_| unexpected())?;
     let key = SigningKey::read_with_previous(file.expose()).map_err(|_| unexpected())?.0.public();
     let set = signers::sign_next_set(core, &state, |keys| {
-        keys.iter_mut().filter(|own| own.node == node).for_each(|own| own.key = key)
+        for member in keys.iter_mut().filter(|member| member.node == node) {
+            member.key = key;
+        }
     })?;
+
     core.transport.reconnect();
     let public_key = certificate.public_key;
     core.propose_own(CommandBody::ReplaceNodeKeys { node, replaces, public_key, envelope_key, signer_set: Some(set) })
@@ -66,33 +71,38 @@ pub(super) async fn register_own(
         .map(drop)
 }
 
-/// Records a rejected caller that claims to be a node whose keys were replaced. Two machines have had that node's keys
-/// then, and the one that registered the new keys may be the thief.
+/// Records a rejected caller that claims to be a node whose keys were replaced. This means that two machines have held
+/// the node's keys, and the one that registered the new keys may be the attacker.
 pub(crate) fn report_old_key(core: &Arc<Core>, certificate: &PeerCertificate, peer: &str) {
-    let (state, Some(node)) = (core.consensus.local_state(), certificate.identity.node()) else { return };
+    let state = core.consensus.local_state();
+    let Some(node) = certificate.identity.node() else { return };
     let (Ok(Some(replaced)), Ok(Some(record))) = (state.replaced_keys(node), state.node(node)) else { return };
+
     let now = keys::now(core, &state);
     let is_recent = now.since(replaced.at) < RECONNECT_TIMEOUT
-        || replaced.old_key_seen.is_some_and(|seen| now.since(seen) < NOTE_INTERVAL);
+        || replaced.old_key_seen.is_some_and(|seen| now.since(seen) < RECORD_INTERVAL);
     if is_recent || record.revoked.is_some() || certificate.continues(&record.public_key) {
         return;
     }
-    let Ok(turn) = core.enrolment.noting_old_key.clone().try_lock_owned() else { return };
+
+    let Ok(guard) = core.enrolment.noting_old_key.clone().try_lock_owned() else { return };
     tracing::error!(
         %node,
         name = %record.name,
         peer,
         "rejected a replaced key of this node: a copy of its old disk is in use"
     );
-    let noting = core.clone();
+
+    let task_core = core.clone();
     let mut call = own_call(core);
     peer.clone_into(&mut call.origin.peer);
     core.spawn("note an old key", async move {
-        if let Err(error) =
-            noting.propose(&call, Principal::Node { node: noting.node }, CommandBody::NoteOldNodeKey { node }).await
+        if let Err(error) = task_core
+            .propose(&call, Principal::Node { node: task_core.node }, CommandBody::NoteOldNodeKey { node })
+            .await
         {
             tracing::warn!(%node, reason = error.message, "cannot record the use of a replaced key");
         }
-        drop(turn);
+        drop(guard);
     });
 }

@@ -1,4 +1,4 @@
-//! Renews this node's own certificate. The node issues it itself, or asks another control node if it cannot.
+//! Renews this node's own certificate. The node issues it locally, and falls back to another control node.
 
 use std::{
     path::PathBuf,
@@ -13,6 +13,7 @@ use runtime::{
     tls::{Endorsements, ServerTls, TlsIdentity},
 };
 use state::record::NodeRole;
+use tonic::transport::Channel;
 use wire::PublicError;
 
 use super::{
@@ -31,30 +32,18 @@ pub(crate) fn set_up_renewal(
     peers_at_join: Peers,
     readiness: Readiness,
 ) -> Renewal {
-    let asking = core.clone();
-    let others = Remote::over(
-        move || {
-            let mut known = Vec::new();
-            let state = control_nodes(&asking.consensus.local_state()).unwrap_or_default();
-            known.extend(state.into_iter().map(|node| (types::NodeId::new(node.node), node.address)));
-            known.extend(peers_at_join.0.iter().map(|peer| (peer.node, peer.address.clone())));
-            known.retain(|(node, address)| *node != asking.node && !address.is_empty());
-            known.sort_unstable();
-            known.dedup();
-            let channel =
-                |(node, address): (_, String)| Some((address.clone(), asking.transport.channel(node, &address).ok()?));
-            known.into_iter().filter_map(channel).collect()
-        },
-        core.clock.clone(),
-    );
-    let calling = core.transport.clone();
+    let source_core = core.clone();
+    let others = Remote::over(move || open_peer_channels(&source_core, &peers_at_join), core.clock.clone());
+
+    let transport = core.transport.clone();
     let users: Vec<Reload> = vec![
         Box::new(move |identity| server_tls.reload(identity)),
         Box::new(move |_| {
-            calling.reload();
+            transport.reload();
             Ok(())
         }),
     ];
+
     Renewal {
         layout: Layout::control(config),
         identity,
@@ -74,15 +63,31 @@ pub(crate) fn set_up_renewal(
     }
 }
 
-/// Returns the certificate authorities (CAs) that this node's state names. If this node's certificate comes from the CA
-/// that issues now, and the registry does not know it yet, this also remembers to report it.
+/// Returns the address of each other known control node, with a channel to it.
+fn open_peer_channels(core: &Core, peers_at_join: &Peers) -> Vec<(String, Channel)> {
+    let mut known = Vec::new();
+    let registered = control_nodes(&core.consensus.local_state()).unwrap_or_default();
+    known.extend(registered.into_iter().map(|node| (types::NodeId::new(node.node), node.address)));
+    known.extend(peers_at_join.0.iter().map(|peer| (peer.node, peer.address.clone())));
+
+    known.retain(|(node, address)| *node != core.node && !address.is_empty());
+    known.sort_unstable();
+    known.dedup();
+
+    let channel = |(node, address): (_, String)| Some((address.clone(), core.transport.channel(node, &address).ok()?));
+    known.into_iter().filter_map(channel).collect()
+}
+
+/// Returns a function that reads the trusted CAs from this node's state. If the current CA issued this node's
+/// certificate and the registry has not recorded that, the function also flags it for reporting.
 fn trust_reader(core: Arc<Core>, certificate: PathBuf) -> impl Fn() -> Option<Trust> {
     move || {
         let state = core.consensus.local_state();
         let record = state.trust().ok().flatten()?;
         let trust = Trust::from_record(&record, core.now());
-        let noted = state.certified_by(core.node).unwrap_or(record.issuing);
-        if noted < record.issuing && trust.has_issued(&certificate).unwrap_or(false) {
+
+        let recorded = state.certified_by(core.node).unwrap_or(record.issuing);
+        if recorded < record.issuing && trust.has_issued(&certificate).unwrap_or(false) {
             core.enrolment.certified_by.store(record.issuing, Ordering::Relaxed);
         }
         Some(trust)
@@ -92,7 +97,7 @@ fn trust_reader(core: Arc<Core>, certificate: PathBuf) -> impl Fn() -> Option<Tr
 struct OwnKeyHolder(Arc<Core>);
 
 impl KeyHolder for OwnKeyHolder {
-    /// Until the node serves, it replays old states.
+    /// Returns `None` until the node serves requests, because it is still replaying old entries.
     fn read_state(&self) -> Option<state::Propagated> {
         self.0.is_open().then(|| self.0.consensus.local_state().propagated().clone())
     }
@@ -116,17 +121,20 @@ struct CertificateSource {
 }
 
 impl CertificateSource {
-    /// Issues the certificate here, if this node can open the CA's key. So a cluster that was off until every
-    /// certificate had expired can start again.
+    /// Issues the certificate locally, if this node can decrypt the CA key. This lets a cluster restart after all of
+    /// its certificates have expired.
     fn issue_locally(&self, request: &[u8], endorsements: Endorsements) -> Result<Vec<Vec<u8>>, PublicError> {
         let core = &*self.core;
         let request = certificate_request(request)?;
         let state = core.consensus.local_state();
+
         let certificates = authority::certify(
             core,
             &state,
-            (core.node, NodeRole::Control),
-            (&request.public_key, endorsements),
+            core.node,
+            NodeRole::Control,
+            &request.public_key,
+            endorsements,
             &request.names,
         )?;
         Ok(certificates.chain.iter().map(|der| der.to_vec()).collect())

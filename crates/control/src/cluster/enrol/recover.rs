@@ -1,6 +1,6 @@
-//! `Recover`: gives access to a running cluster whose operators have lost their tokens. The holder of the offline
-//! recovery key makes a token and signs a statement about it. A control node verifies the signature and proposes the
-//! token.
+//! The `Recover` RPC restores access to a running cluster whose operators have lost their tokens. The holder of the
+//! offline recovery key generates a token and signs a statement about it. A control node verifies the signature and
+//! proposes the token.
 
 use std::time::Duration;
 
@@ -14,10 +14,9 @@ use wire::{
 
 use crate::{api::call::Call, core::Core, error::corrupt};
 
-/// The signature may be this old, or this far in the future, by the node's clock. So a copied signature soon becomes
-/// useless.
-const SIGNED_TIMEOUT: Duration = Duration::from_secs(300);
-/// The longest lifetime of such a token. It is long enough to make a permanent one.
+/// How far the signing time may differ from this node's clock, in either direction. This limits replays.
+const SIGNATURE_AGE_MAX: Duration = Duration::from_secs(300);
+/// The maximum lifetime of a recovery token, which is enough to create a permanent one.
 const LIFETIME_MAX: Duration = Duration::from_secs(86_400);
 
 /// Adds the token, if the recovery key has signed the statement.
@@ -28,6 +27,7 @@ pub(crate) async fn recover(core: &Core, call: &Call, message: RecoverRequest) -
         expires: UnixMillis::new(message.expires_ms),
         signed: UnixMillis::new(message.signed_ms),
     };
+
     let state = core.newest_state().await?;
     let reject = |kind, message: &str| Err(PublicError::new(kind, message));
     let Some(recovery) = state.recovery().map_err(corrupt)? else {
@@ -36,21 +36,24 @@ pub(crate) async fn recover(core: &Core, call: &Call, message: RecoverRequest) -
     if !feed::is_valid_signature(&recovery.signing_key, &statement.signing_bytes(), &message.signature) {
         return reject(ErrorKind::Unauthenticated, "this is not the recovery key of this cluster");
     }
+
     let now = core.now();
-    if now.since(statement.signed).max(statement.signed.since(now)) > SIGNED_TIMEOUT {
+    if now.since(statement.signed).max(statement.signed.since(now)) > SIGNATURE_AGE_MAX {
         return reject(
             ErrorKind::Unauthenticated,
             "your machine's clock and the cluster's differ by more than five minutes: correct whichever is wrong",
         );
     }
-    if statement.expires.since(now) > LIFETIME_MAX + SIGNED_TIMEOUT {
+    if statement.expires.since(now) > LIFETIME_MAX + SIGNATURE_AGE_MAX {
         let message = "a recovery token is valid for at most one day: use it to create a permanent token";
         return Err(PublicError::new(ErrorKind::InvalidArgument, message).with_reason(reason::RECOVERY_TOKEN_TOO_LONG));
     }
+
     // The token must work even while cluster time is days ahead.
     let expires = statement.expires.plus(core.measure_time_lead(&state).unwrap_or_default());
     let body = CommandBody::RecoverAccess { token: statement.token, hash: *statement.hash.as_bytes(), expires };
     core.propose(call, Principal::Node { node: core.node }, body).await?;
+
     tracing::warn!(
         token = %statement.token,
         peer = call.origin.peer,

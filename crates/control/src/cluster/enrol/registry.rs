@@ -1,4 +1,4 @@
-//! Reads certificate requests, and finds in the registry what joining and renewing nodes need to know.
+//! Certificate request parsing and registry queries, shared by `Join` and `Renew`.
 
 use state::{State, record::NodeRecord};
 use types::NodeId;
@@ -6,21 +6,21 @@ use wire::{ErrorKind, PublicError, internal::ControlNode};
 
 use crate::error::corrupt;
 
-/// A reply names at most this many control nodes, because there can be no more signers.
+/// The most control nodes in a response. Each is a signer, so the same limit applies.
 const CONTROL_NODES_MAX: usize = state::limits::SIGNERS_MAX;
 
 /// Lists the control nodes that are not revoked.
 pub(super) fn control_nodes(state: &State) -> Result<Vec<ControlNode>, PublicError> {
-    let show = |(node, record): (NodeId, NodeRecord)| ControlNode {
+    let to_message = |(node, record): (NodeId, NodeRecord)| ControlNode {
         node: node.get(),
         name: record.name.to_string(),
         public_key: record.public_key.into(),
         address: record.address.unwrap_or_default(),
     };
-    Ok(state.control_nodes().map_err(corrupt)?.into_iter().take(CONTROL_NODES_MAX).map(show).collect())
+    Ok(state.control_nodes().map_err(corrupt)?.into_iter().take(CONTROL_NODES_MAX).map(to_message).collect())
 }
 
-/// Returns the number of the next node: one more than the highest that was ever used.
+/// Returns the next node id: one more than the highest ever used.
 pub(super) fn next_id(state: &State) -> Result<NodeId, PublicError> {
     let highest = state.highest_node().map_err(corrupt)?.get();
     let full = || PublicError::new(ErrorKind::Precondition, "node ids are exhausted");

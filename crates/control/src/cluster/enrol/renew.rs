@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{api::call::Call, core::Core, error::corrupt};
 
-/// Identifies a node in good standing on the newest state, and returns that state, too.
+/// Authenticates a registered, unrevoked node against the newest state, which is also returned.
 pub(super) async fn identify_member<'a>(
     core: &Arc<Core>,
     call: &Call,
@@ -78,6 +78,7 @@ pub(crate) async fn renew(
     message: RenewRequest,
 ) -> Result<RenewReply, PublicError> {
     let (node, record, _, state) = identify_member(core, call, peer).await?;
+
     let request = certificate_request(&message.certificate_request)?;
     let endorsements = Endorsements::new(message.endorsements.iter().map(AsRef::as_ref));
     if !endorsements.link(&record.public_key, &request.public_key) {
@@ -85,6 +86,7 @@ pub(crate) async fn renew(
             "the key in the request is neither the registered key nor signed by it: rejoin the node with a join token";
         return Err(PublicError::new(ErrorKind::Denied, message));
     }
+
     let level = FeatureLevel::new(message.feature_level);
     if level > FeatureLevel::new(0) && level != record.feature_level {
         let update = CommandBody::UpdateNode { node, address: record.address.clone(), feature_level: level };
@@ -99,16 +101,19 @@ pub(crate) async fn renew(
             );
         }
     }
-    let own = record
+
+    let own_host = record
         .address
         .as_ref()
         .and_then(|address| address.parse::<HostPort>().ok())
         .map(|address| address.host().to_owned());
     let names: Vec<String> =
-        own.into_iter().chain(names::select_allowed(core, &state, record.role, &request.names)?).collect();
-    // Record this before the certificate is made. If the node does not receive the certificate, it will ask again.
+        own_host.into_iter().chain(names::select_allowed(core, &state, record.role, &request.names)?).collect();
+
+    // Record the certificate before issuing it. A node that does not receive it will retry.
     replace::note_certificate(core, call, &state, node).await?;
-    let issued = authority::certify(core, &state, (node, record.role), (&request.public_key, endorsements), &names)?;
+    let issued = authority::certify(core, &state, node, record.role, &request.public_key, endorsements, &names)?;
+
     let trust = state.trust().map_err(corrupt)?;
     let authorities = trust.iter().flat_map(TrustRecord::certificates).map(bytes::Bytes::copy_from_slice).collect();
     let trust_version = trust.as_ref().map_or(0, |trust| trust.version);

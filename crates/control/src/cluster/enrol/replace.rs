@@ -1,9 +1,9 @@
-//! Replaces the certificate authority (CA): on command, and automatically after a control node was revoked, because
-//! that node had the CA's key.
+//! Rotates the certificate authority (CA): on request, and automatically after a control node is revoked, because that
+//! node held the CA key.
 //!
-//! One command lets the new CA issue certificates. Each node sees this in its state and gets a new certificate. A
-//! second command drops the former CAs, when their time is over ([`maintain_authorities`]) or when an operator wants
-//! it. All progress is in the state, so the next leader continues whatever was interrupted.
+//! One command makes the new CA the issuer. Each node sees this in its state and renews its certificate. A second
+//! command drops the former CAs, when their overlap expires ([`maintain_authorities`]) or at an operator's request. All
+//! progress is in the state, so the next leader resumes an interrupted rotation.
 
 use std::sync::atomic::Ordering;
 
@@ -19,10 +19,10 @@ use crate::{
     keys,
 };
 
-/// If the registry changes meanwhile, a new CA must be made again. Try this many times.
+/// A concurrent registry change invalidates the new CA, which must then be recreated.
 pub(crate) const ATTEMPTS_MAX: u32 = 4;
-/// The CA of a revoked node is trusted for at most this long. During this time, a thief of its key can pass for any
-/// node or consumer.
+/// How long a CA stays trusted at most after a node that held its key is revoked. During this time, an attacker with
+/// the key can impersonate any node or consumer.
 const EXPOSED_FOR_MS: u64 = 10 * 60 * 1000;
 
 /// Replaces the CA if a revoked node has had its key.
@@ -48,6 +48,7 @@ pub(crate) async fn try_rotate(
 ) -> Result<bool, PublicError> {
     let new = authority::make_successor(core, state, terms)?;
     let number = new.number;
+
     match core.propose(call, principal, CommandBody::RotateAuthority(Box::new(new))).await {
         Ok(_) => {
             tracing::warn!(authority = number, "rotated the CA; every node will request a new certificate");
@@ -58,13 +59,15 @@ pub(crate) async fn try_rotate(
     }
 }
 
-/// Runs only on the leader. Replaces the CA if its key was exposed, and drops former CAs whose time is over.
+/// Runs only on the leader. Rotates the CA if its key was exposed, and drops former CAs whose overlap has expired.
 pub(crate) async fn maintain_authorities(core: &Core) -> Result<(), PublicError> {
     let state = core.consensus.local_state();
     let Some(trust) = state.trust().map_err(corrupt)? else { return Ok(()) };
     if trust.exposed.is_some() {
         rotate_if_exposed(core).await?;
     }
+
+    // Scan the registry only if a former CA could be dropped once all nodes have renewed.
     let now = keys::now(core, &state);
     let is_over = |all_renewed| trust.former.iter().any(|former| former.is_over(now, all_renewed));
     if is_over(true) && is_over(nodes_behind(&state, trust.issuing)?.names.is_empty()) {
@@ -74,46 +77,47 @@ pub(crate) async fn maintain_authorities(core: &Core) -> Result<(), PublicError>
     Ok(())
 }
 
-/// Records in the state that this node's own certificate comes from the CA that issues now, unless the state says so
-/// already.
+/// Records that the current CA issued this node's certificate, unless that is already in the state.
 pub(crate) async fn note_own_certificate(core: &Core) -> Result<(), PublicError> {
     let authority = core.enrolment.certified_by.load(Ordering::Relaxed);
-    let noted = core.consensus.local_state().certified_by(core.node).unwrap_or(authority);
-    if authority > noted {
+    let recorded = core.consensus.local_state().certified_by(core.node).unwrap_or(authority);
+    if authority > recorded {
         core.propose_own(CommandBody::NoteCertificate { node: core.node, authority }).await?;
     }
     Ok(())
 }
 
-/// Records in the state that a node gets a certificate from the CA that issues now.
+/// Records that the current CA is issuing a certificate to `node`.
 pub(super) async fn note_certificate(core: &Core, call: &Call, state: &State, node: NodeId) -> Result<(), PublicError> {
     let authority = authority::issuing_number(state)?;
     if state.certified_by(node).map_err(corrupt)? >= authority {
         return Ok(());
     }
+
     core.propose(call, Principal::Node { node: core.node }, CommandBody::NoteCertificate { node, authority })
         .await
         .map(drop)
 }
 
-/// The nodes that are not revoked.
+/// Renewal progress among the unrevoked nodes.
 pub(crate) struct RenewalProgress {
     pub(crate) all: u32,
-    /// The names of those without a certificate from the CA that issues now.
+    /// The nodes that have no certificate from the current CA.
     pub(crate) names: Vec<String>,
 }
 
 pub(crate) fn nodes_behind(state: &State, issuing: u32) -> Result<RenewalProgress, PublicError> {
-    let mut found = RenewalProgress { all: 0, names: Vec::new() };
+    let mut progress = RenewalProgress { all: 0, names: Vec::new() };
     for node in state.each_node() {
         let (node, record) = node.map_err(corrupt)?;
         if record.revoked.is_some() {
             continue;
         }
-        found.all += 1;
+
+        progress.all += 1;
         if state.certified_by(node).map_err(corrupt)? < issuing {
-            found.names.push(record.name.to_string());
+            progress.names.push(record.name.to_string());
         }
     }
-    Ok(found)
+    Ok(progress)
 }

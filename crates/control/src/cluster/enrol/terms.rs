@@ -1,5 +1,5 @@
 //! A node may join because of a join token, or because a rule matches the token of its pod. Both lead to the same
-//! [`Terms`].
+//! [`JoinTerms`].
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -21,11 +21,11 @@ use crate::{
     operations::write::convert_judgement,
 };
 
-/// The node that a proof lets in.
+/// The attributes that a proof grants to a joining node.
 #[derive(Clone)]
-pub(super) struct Terms {
+pub(super) struct JoinTerms {
     pub(super) role: NodeRole,
-    /// This is none if the node chooses its name.
+    /// `None` if the node chooses its name.
     pub(super) name: Option<NodeName>,
     pub(super) labels: BTreeMap<String, String>,
     pub(super) domains: DomainSet,
@@ -34,13 +34,13 @@ pub(super) struct Terms {
 pub(crate) struct Proof {
     /// The hash of the join token, or of the id of the pod's token.
     pub(crate) hash: [u8; 32],
-    pod: Option<(Admission, Terms)>,
+    pod: Option<(Admission, JoinTerms)>,
 }
 
-pub(super) enum Standing {
-    /// The node has joined already, and has missed the response.
+pub(super) enum JoinStatus {
+    /// The node has already joined, but the response was lost.
     Member(NodeId),
-    New(Terms),
+    New(JoinTerms),
 }
 
 impl Proof {
@@ -55,13 +55,14 @@ impl Proof {
         let (RuleResult::Edge(domains), Ok(machine)) = (&rule.1.result, identified.token.machine()) else {
             return Err(unexpected());
         };
-        let name = Some(parse::name("the pod's node name", name_edge(machine.name))?);
+
+        let name = Some(parse::name("the pod's node name", derive_edge_name(machine.name))?);
         let admission = Admission {
             matched: identified.describe_match(rule),
             machine: hash_text(machine.uid),
             expires: identified.token.expires,
         };
-        let terms = Terms { role: NodeRole::Edge, name, labels: BTreeMap::new(), domains: domains.clone() };
+        let terms = JoinTerms { role: NodeRole::Edge, name, labels: BTreeMap::new(), domains: domains.clone() };
         Ok(Self { hash: hash_text(machine.token_id), pod: Some((admission, terms)) })
     }
 
@@ -69,24 +70,26 @@ impl Proof {
         self.pod.is_some()
     }
 
-    /// Says what this proof gives the node with this identity key.
-    pub(super) fn find_standing(&self, core: &Core, state: &State, public_key: &[u8]) -> Result<Standing, PublicError> {
+    /// Checks whether the node with this identity key has already joined, and otherwise on which terms it may.
+    pub(super) fn find_status(&self, core: &Core, state: &State, public_key: &[u8]) -> Result<JoinStatus, PublicError> {
         if let Some((admission, terms)) = &self.pod {
             if let Some(node) = state.find_admitted_node(admission.machine, public_key).map_err(corrupt)? {
-                return Ok(Standing::Member(node));
+                return Ok(JoinStatus::Member(node));
             }
             convert_judgement(state.judge_admission(admission, self.hash))?;
-            return Ok(Standing::New(terms.clone()));
+            return Ok(JoinStatus::New(terms.clone()));
         }
+
         let token = state.join_token(self.hash).map_err(corrupt)?.ok_or_else(no_token)?;
         if let Some(node) = state.find_enrolled_node(&token, public_key).map_err(corrupt)? {
-            return Ok(Standing::Member(node));
+            return Ok(JoinStatus::Member(node));
         }
         if !token.is_usable(keys::now(core, state)) {
             return Err(no_token());
         }
+
         let domains = state.domains_of_join_token(&token).map_err(corrupt)?;
-        Ok(Standing::New(Terms { role: token.role, name: token.name, labels: token.labels, domains }))
+        Ok(JoinStatus::New(JoinTerms { role: token.role, name: token.name, labels: token.labels, domains }))
     }
 
     pub(super) fn make_command(&self, enrol: EnrolNode) -> CommandBody {
@@ -99,7 +102,7 @@ impl Proof {
     }
 }
 
-/// Returns the same error for a token that never existed, is used up, has expired or was revoked. So a stranger learns
+/// Returns the same error for an unknown, used up, expired or revoked token, so that an unauthenticated client learns
 /// nothing from it.
 pub(crate) fn no_token() -> PublicError {
     PublicError::new(
@@ -113,13 +116,14 @@ fn hash_text(text: &str) -> [u8; 32] {
     Sha256::digest(text.as_bytes()).into()
 }
 
-/// Makes the name of an edge from that of its Kubernetes node, as `deploy/kubernetes/edge.yaml` does. The hash keeps
-/// long names apart.
-fn name_edge(machine: &str) -> String {
+/// Derives an edge's name from its Kubernetes node's name, as `deploy/kubernetes/edge.yaml` does. A hash keeps
+/// truncated names distinct.
+fn derive_edge_name(machine: &str) -> String {
     let name: String = machine
         .bytes()
         .map(|byte| if byte.is_ascii_lowercase() || byte.is_ascii_digit() { char::from(byte) } else { '-' })
         .collect();
+
     if name.len() <= NodeName::BYTES_MAX {
         name
     } else {

@@ -1,10 +1,11 @@
-//! A control node with `join.voter` asks to become a learner, and then a voter. Its join token has already given it all
-//! keys.
+//! A control node with `join.voter` requests to become a learner, and then a voter. It has already received all keys
+//! when it joined.
 //!
 //! **Invariants**
-//! 1. Only a running node asks, and only one that has caught up is promoted. So a failed join cannot cost the cluster
-//!    its quorum.
-//! 2. `cluster remove` is final. A node with a log does not ask to be added, and one that is not a signer is rejected.
+//! 1. Only a running node is added, and only one that has caught up is promoted. So a failed join cannot cost the
+//!    cluster its quorum.
+//! 2. `cluster remove` is final. A node with a log never requests to be added, and a node that is not a signer is
+//!    rejected.
 
 use std::{sync::Arc, time::Duration};
 
@@ -26,45 +27,47 @@ use crate::{api::call::Call, core::Core, error::corrupt, operations::cluster};
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 
-pub(crate) fn start_job(core: &Arc<Core>, told: Peers, check: Check) {
+pub(crate) fn start_job(core: &Arc<Core>, peers_at_join: Peers, check: Check) {
     // Each failed promotion leaves audit entries.
     let backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
     let job = Job { backoff, ..Job::new("become_voter", Duration::from_secs(1)) };
-    core.jobs.start(job, (core.clone(), told, check, false), |(core, told, check, was_voter)| {
-        step(request_next_role(core, told, check, was_voter))
+    core.jobs.start(job, (core.clone(), peers_at_join, check, false), |(core, peers_at_join, check, was_voter)| {
+        step(request_next_role(core, peers_at_join, check, was_voter))
     });
 }
 
-async fn request_next_role(core: &Core, told: &Peers, check: &Check, was_voter: &mut bool) -> JobResult {
+async fn request_next_role(core: &Core, peers_at_join: &Peers, check: &Check, was_voter: &mut bool) -> JobResult {
     let members = core.consensus.membership();
-    // An election can leave the promotion in its joint step, where losing one of two old voters still costs the quorum.
+    // An election can leave the promotion in joint consensus, where losing one of two old voters still loses quorum.
     if members.votes(core.node) && (*was_voter || !members.joint) {
         *was_voter = true;
         check.ready();
         return Ok(Outcome::Done);
     }
+
+    // A node with a log has already been added, so its next step is promotion.
     let voter = core.consensus.status().last_log.is_some();
     if voter && (!members.is_member(core.node) || !core.is_open() || core.is_removed()) {
         check.not_ready("this node is not following the leader");
         return Ok(Outcome::Skipped);
     }
-    let others =
-        if voter { members.voters } else { told.0.iter().map(|peer| (peer.node, peer.address.clone())).collect() };
+
+    let others = if voter {
+        members.voters
+    } else {
+        peers_at_join.0.iter().map(|peer| (peer.node, peer.address.clone())).collect()
+    };
     let mut errors = Vec::new();
     for (node, address) in others.into_iter().filter(|(node, _)| *node != core.node) {
         let mut client = EnrolClient::new(core.transport.channel(node, &address)?);
-        match seams::timeout(
-            &*core.clock,
-            RESPONSE_TIMEOUT,
-            client.become_member(BecomeMemberRequest { voter, address: core.advertised.clone() }),
-        )
-        .await
-        {
+        let request = BecomeMemberRequest { voter, address: core.advertised.clone() };
+        match seams::timeout(&*core.clock, RESPONSE_TIMEOUT, client.become_member(request)).await {
             Some(Ok(_)) => {
                 check.not_ready(format!(
                     "waiting for the leader to reach this node at {}: check listen.advertise and the firewall",
                     core.advertised
                 ));
+
                 // Requests are rate limited, and another one would not help if a firewall blocks the leader.
                 let deadline = core.clock.monotonic() + RESPONSE_TIMEOUT;
                 while !core.is_open() && core.clock.monotonic() < deadline {
@@ -76,6 +79,7 @@ async fn request_next_role(core: &Core, told: &Peers, check: &Check, was_voter: 
             None => errors.push(format!("{address}: timed out")),
         }
     }
+
     check.not_ready(errors.join("; "));
     Err(errors.join("; ").into())
 }
@@ -93,6 +97,7 @@ pub(crate) async fn admit(
         .parse::<runtime::config::HostPort>()
         .map_err(|error| wire::parse::FieldError::malformed("address", error))?
         .to_string();
+
     if state.signer_set().map_err(corrupt)?.is_none_or(|set| set.key_of(node).is_none()) {
         return reject("this node was removed from the cluster, or is not a control node");
     }
@@ -101,6 +106,7 @@ pub(crate) async fn admit(
             "`join.voter` requires feature level 9: use `cinnabar cluster add` and `cinnabar cluster promote`",
         );
     }
+
     let members = core.consensus.membership();
     if !request.voter && !members.votes(node) && members.address(node) != Some(&address) {
         cluster::add_on_own_request(core, call, node, address).await?;

@@ -1,4 +1,4 @@
-//! The calls to an issuer's server. They follow no redirect, and are limited in time and size.
+//! HTTP requests to an OIDC provider. They follow no redirects, and have time and size limits.
 
 use std::time::Duration;
 
@@ -35,7 +35,7 @@ impl From<PublicError> for FetchError {
     }
 }
 
-/// Fetches an issuer's description, and then the keys that this names. Also returns the scopes that it supports.
+/// Fetches an issuer's discovery document and then its key set. Also returns the supported scopes.
 pub(crate) async fn fetch_keys(
     core: &Core,
     issuer: &IssuerName,
@@ -44,13 +44,15 @@ pub(crate) async fn fetch_keys(
     if let Some(source) = core.key_sources.iter().find(|source| source.issuer == issuer.as_str()) {
         return Ok((fetch_from_source(core, source).await?, Vec::new()));
     }
+
     let provider = Provider::new(core, settings)?;
     let url = Discovery::locate(&settings.url);
     let discovery = provider.discover(settings).await?;
     let endpoints = settings.client_id.as_ref().map(|_| discovery.sign_in_endpoints()).transpose();
     let document = provider.get(&discovery.jwks_uri, None).await?;
+
     let reject = |url, error| FetchError {
-        error: report_failure(url, error),
+        error: request_error(url, error),
         still_published: oidc::list_published_keys(&document),
     };
     let endpoints = endpoints.map_err(|error| reject(&url, error))?;
@@ -58,29 +60,29 @@ pub(crate) async fn fetch_keys(
     Ok((IssuerKeys { keys, endpoints }, discovery.scopes_supported.unwrap_or_default()))
 }
 
-/// Only this node's configuration can say where its token goes. An issuer's record cannot.
+/// The URL that receives this node's token comes only from its configuration, never from an issuer record.
 async fn fetch_from_source(
     core: &Core,
     KeySource { url, token_file, ca_file, .. }: &KeySource,
 ) -> Result<IssuerKeys, FetchError> {
-    oidc::check_url("key_source.url", url).map_err(|error| report_failure(url, error))?;
-    let client = pooled_client(ca_file.as_deref()).map_err(|error| report_failure(url, with_causes(&error)))?;
+    oidc::check_url("key_source.url", url).map_err(|error| request_error(url, error))?;
+    let client = pooled_client(ca_file.as_deref()).map_err(|error| request_error(url, with_causes(&error)))?;
     let token = std::fs::read_to_string(token_file)
-        .map_err(|error| report_failure(url, format_args!("{}: {error}", token_file.display())))?;
+        .map_err(|error| request_error(url, format_args!("{}: {error}", token_file.display())))?;
+
     let document = Provider { core, client }.get(url, Some(token.trim())).await?;
     let reject =
-        |error| FetchError { error: report_failure(url, error), still_published: oidc::list_published_keys(&document) };
+        |error| FetchError { error: request_error(url, error), still_published: oidc::list_published_keys(&document) };
     Ok(IssuerKeys { keys: oidc::read_keys(&document).map_err(reject)?, endpoints: None })
 }
 
 pub(crate) struct Redeemed {
     pub(crate) id_token: String,
-    /// Its failure does not fail the sign-in, because the ID token may be enough.
+    /// An error here does not fail the sign-in, because the ID token may be enough.
     pub(crate) userinfo: Result<Option<Bytes>, PublicError>,
 }
 
-/// Exchanges the code of a sign-in for the person's ID token. The provider checks that the verifier belongs to the
-/// code.
+/// Exchanges an authorization code for an ID token. The provider checks the PKCE verifier.
 pub(crate) async fn redeem_code(
     core: &Core,
     (name, issuer): (&IssuerName, &IssuerRecord),
@@ -90,15 +92,18 @@ pub(crate) async fn redeem_code(
     let (Some(client_id), Some(endpoints)) = (&issuer.settings.client_id, &issuer.published.endpoints) else {
         return Err(FieldError::new("issuer", "does not support SSO sign-in, because it has no client id").into());
     };
+
     let form = form_urlencoded::Serializer::new(String::new())
         .append_pair("grant_type", "authorization_code")
         .append_pair("code", &sign_in.code)
         .append_pair("code_verifier", &sign_in.code_verifier)
         .append_pair("redirect_uri", &sign_in.redirect_uri)
         .finish();
+
     // The code is still unused, so the client can try an unlocked node.
     let secret = options.client_secret.clone().map(|secret| client_secrets::decrypt(core, name, secret)).transpose();
     let secret = secret.map_err(|error| PublicError::new(ErrorKind::Unavailable, error.message))?;
+
     let provider = Provider::new(core, &issuer.settings)?;
     let discovery = if secret.is_some() || options.userinfo {
         provider.discover(&issuer.settings).await.map(Some)
@@ -107,21 +112,25 @@ pub(crate) async fn redeem_code(
     };
     let tries_basic = discovery.iter().flatten().all(Discovery::supports_basic_auth);
     let (id_token, access_token) = provider
-        .request_tokens(&endpoints.token, &form, (client_id, secret.as_ref().map(seal::Plaintext::expose)), tries_basic)
+        .request_tokens(&endpoints.token, &form, client_id, secret.as_ref().map(seal::Plaintext::expose), tries_basic)
         .await?;
+
     let userinfo = async {
-        let Some(discovery) = discovery?.filter(|_| options.userinfo) else { return Ok(None) };
-        let Some(url) = discovery.userinfo_endpoint().map_err(|error| report_failure(&issuer.settings.url, error))?
+        let Some(discovery) = discovery? else { return Ok(None) };
+        if !options.userinfo {
+            return Ok(None);
+        }
+        let Some(url) = discovery.userinfo_endpoint().map_err(|error| request_error(&issuer.settings.url, error))?
         else {
             return Ok(None);
         };
-        provider.get_within(url, Some(&access_token), REDEEM_TIMEOUT).await.map(Some)
+        provider.get_with_timeout(url, Some(&access_token), REDEEM_TIMEOUT).await.map(Some)
     };
     Ok(Redeemed { id_token, userinfo: userinfo.await })
 }
 
 /// The error is not `Unavailable`, because clients would then try the other control nodes, which call the same server.
-fn report_failure(url: &str, reason: impl std::fmt::Display) -> PublicError {
+fn request_error(url: &str, reason: impl std::fmt::Display) -> PublicError {
     PublicError::new(ErrorKind::Precondition, format!("the control node's request to {url} failed: {reason}"))
 }
 
@@ -139,28 +148,30 @@ impl<'a> Provider<'a> {
 
     async fn discover(&self, settings: &IssuerSettings) -> Result<Discovery, PublicError> {
         let url = Discovery::locate(&settings.url);
-        Discovery::read(&settings.url, &self.get(&url, None).await?).map_err(|error| report_failure(&url, error))
+        Discovery::read(&settings.url, &self.get(&url, None).await?).map_err(|error| request_error(&url, error))
     }
 
-    /// A provider may list both ways to send a secret, but allow each client only one. So the form follows if Basic is
-    /// rejected.
+    /// A provider may advertise both ways to send the client secret, but allow each client only one. So if Basic
+    /// authentication is rejected, this retries with the secret in the form.
     async fn request_tokens(
         &self,
         url: &str,
         form: &str,
-        (client_id, secret): (&str, Option<&[u8]>),
+        client_id: &str,
+        secret: Option<&[u8]>,
         mut tries_basic: bool,
     ) -> Result<(String, String), PublicError> {
         let encode = |text: &[u8]| form_urlencoded::byte_serialize(text).collect::<String>();
         let client_id = encode(client_id.as_bytes());
         let basic = |secret: &[u8]| BASE64_STANDARD.encode(format!("{client_id}:{}", encode(secret)));
+
         let mut first_error = String::new();
         loop {
             let request = Request::post(url)
                 .header(header::ACCEPT, "application/json")
                 .header(header::CONTENT_TYPE, "application/x-www-form-urlencoded");
             let (request, form) = match secret {
-                // Okta takes a client id in the form for a second credential.
+                // Okta treats a client id in the form as a second credential.
                 Some(secret) if tries_basic => {
                     (request.header(header::AUTHORIZATION, format!("Basic {}", basic(secret))), form.to_owned())
                 }
@@ -168,15 +179,20 @@ impl<'a> Provider<'a> {
                 None => (request, format!("{form}&client_id={client_id}")),
             };
             let (status, response) = self.send(url, request, form.into(), REDEEM_TIMEOUT).await?;
-            // An error is shown to an unauthenticated client, and some providers quote the request.
-            let echoes = secret
-                .into_iter()
-                .flat_map(|secret| [basic(secret), encode(secret), String::from_utf8_lossy(secret).into_owned()])
-                .filter(|_| !status.is_success());
-            // This removes optional escapes such as `\/`.
-            let response =
+
+            // Re-encoding removes optional escapes such as `\/`.
+            let mut response =
                 serde_json::from_slice::<serde_json::Value>(&response).map(|json| json.to_string()).unwrap_or_default();
-            let response = echoes.fold(response, |text, echo| text.replace(&echo, "…"));
+
+            // Redact the secret: errors are shown to unauthenticated clients, and some providers quote the request.
+            if !status.is_success()
+                && let Some(secret) = secret
+            {
+                for echo in [basic(secret), encode(secret), String::from_utf8_lossy(secret).into_owned()] {
+                    response = response.replace(&echo, "…");
+                }
+            }
+
             match oidc::read_tokens(response.as_bytes()) {
                 Ok(tokens) => return Ok(tokens),
                 Err(error)
@@ -184,10 +200,11 @@ impl<'a> Provider<'a> {
                         && tries_basic
                         && (status == 401 || matches!(error, DocumentError::Client { .. })) =>
                 {
-                    (tries_basic, first_error) = (false, error.to_string());
+                    tries_basic = false;
+                    first_error = error.to_string();
                 }
                 Err(DocumentError::Malformed { .. }) => {
-                    return Err(report_failure(url, format_args!("it returned {status} without an ID token")));
+                    return Err(request_error(url, format_args!("it returned {status} without an ID token")));
                 }
                 Err(error) if !first_error.is_empty() && first_error != error.to_string() => {
                     return Err(PublicError::new(
@@ -201,18 +218,25 @@ impl<'a> Provider<'a> {
     }
 
     async fn get(&self, url: &str, token: Option<&str>) -> Result<Bytes, PublicError> {
-        self.get_within(url, token, RESPONSE_TIMEOUT).await
+        self.get_with_timeout(url, token, RESPONSE_TIMEOUT).await
     }
 
-    async fn get_within(&self, url: &str, token: Option<&str>, within: Duration) -> Result<Bytes, PublicError> {
-        let request = token
-            .iter()
-            .fold(Request::get(url), |request, token| request.header(header::AUTHORIZATION, format!("Bearer {token}")));
+    async fn get_with_timeout(
+        &self,
+        url: &str,
+        token: Option<&str>,
+        time_limit: Duration,
+    ) -> Result<Bytes, PublicError> {
+        let mut request = Request::get(url);
+        if let Some(token) = token {
+            request = request.header(header::AUTHORIZATION, format!("Bearer {token}"));
+        }
         // Kubernetes returns 406 unless the type of a key set is accepted.
         let request = request.header(header::ACCEPT, "application/json, application/jwk-set+json");
-        match self.send(url, request, Bytes::new(), within).await? {
+
+        match self.send(url, request, Bytes::new(), time_limit).await? {
             (StatusCode::OK, response) => Ok(response),
-            (status, _) => Err(report_failure(url, format_args!("it returned {status}"))),
+            (status, _) => Err(request_error(url, format_args!("it returned {status}"))),
         }
     }
 
@@ -221,23 +245,25 @@ impl<'a> Provider<'a> {
         url: &str,
         request: http::request::Builder,
         body: Bytes,
-        within: Duration,
+        time_limit: Duration,
     ) -> Result<(StatusCode, Bytes), PublicError> {
         let request = request.header(header::USER_AGENT, "cinnabar");
-        let request = request.body(Full::new(body)).map_err(|error| report_failure(url, error))?;
+        let request = request.body(Full::new(body)).map_err(|error| request_error(url, error))?;
+
         let exchange = async {
             let redeems_code = request.method() == Method::POST;
             let response = self.client.request(request).await.map_err(|error| {
                 // The code is still unused, and another control node may have a working route or proxy.
                 let kind =
                     if redeems_code && error.is_connect() { ErrorKind::Unavailable } else { ErrorKind::Precondition };
-                PublicError::new(kind, report_failure(url, runtime::http::describe_error(&error)).message)
+                PublicError::new(kind, request_error(url, runtime::http::describe_error(&error)).message)
             })?;
             let status = response.status();
             let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await;
-            Ok((status, body.map_err(|error| report_failure(url, error))?.to_bytes()))
+            Ok((status, body.map_err(|error| request_error(url, error))?.to_bytes()))
         };
-        let late = || Err(report_failure(url, format_args!("no response within {within:?}")));
-        timeout(&*self.core.clock, within, exchange).await.unwrap_or_else(late)
+
+        let timed_out = || Err(request_error(url, format_args!("no response within {time_limit:?}")));
+        timeout(&*self.core.clock, time_limit, exchange).await.unwrap_or_else(timed_out)
     }
 }

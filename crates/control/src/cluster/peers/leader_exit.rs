@@ -1,7 +1,7 @@
 //! Starts a failover as soon as the leader's process has exited, instead of waiting for its heartbeats to time out.
 //!
-//! The kernel closes a dead process's connections, and rejects new ones. Only that rejection counts: a busy leader or a
-//! lossy network causes timeouts, and those are left to Raft. So is a machine that has lost power.
+//! The kernel closes a dead process's connections and rejects new ones. Only `ECONNREFUSED` counts as evidence. A busy
+//! leader, a lossy network or a power loss causes timeouts, which are left to Raft.
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,7 +14,7 @@ use crate::core::Core;
 const PROBES_MAX: u32 = 3;
 const PROBE_PAUSE: Duration = Duration::from_millis(20);
 
-/// Held by a stream of appends. It wakes [`watch`] however that stream ends.
+/// Held by an append stream, to wake [`watch`] when the stream closes for any reason.
 pub(super) struct NotifyOnDrop(pub(super) Arc<Notify>);
 
 impl Drop for NotifyOnDrop {
@@ -26,17 +26,19 @@ impl Drop for NotifyOnDrop {
 pub(super) async fn watch(core: &Core, stream_closed: &Notify) {
     loop {
         stream_closed.notified().await;
+
         let status = core.consensus.status();
         let Some((leader, address)) =
             status.voters.iter().find(|(voter, _)| Some(*voter) == status.leader && *voter != core.node)
         else {
             continue;
         };
+
         for _ in 0..PROBES_MAX {
             match core.transport.probe(*leader, address).await {
                 Probe::Responded => break,
                 Probe::Unclear => core.clock.sleep(PROBE_PAUSE).await,
-                Probe::Refused => {
+                Probe::ConnectionRefused => {
                     tracing::warn!(
                         %leader,
                         term = status.term,

@@ -1,4 +1,4 @@
-//! The answering side: checks the caller before it reads a message, and then passes the message to consensus.
+//! The server side: authenticates the caller before reading a message, then passes the message to consensus.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -20,14 +20,14 @@ use wire::internal::{
     raft_server::{Raft, RaftServer},
 };
 
-use super::{MESSAGE_BYTES_MAX, Registry, Standing, leader_exit, leader_exit::NotifyOnDrop};
+use super::{MESSAGE_BYTES_MAX, PeerTrust, Registry, leader_exit, leader_exit::NotifyOnDrop};
 use crate::{cluster::enrol::node_keys, core::Core};
 
 #[derive(Clone)]
 pub(crate) struct RaftService {
     core: Arc<Core>,
     registry: Arc<Registry>,
-    /// The last rejection of each caller. Raft repeats its calls without end, and the log shows each reason only once.
+    /// The last rejection reason for each caller. Raft retries forever, so each reason is logged only once.
     rejected: Arc<Mutex<BTreeMap<PeerIdentity, String>>>,
     stream_closed: Arc<Notify>,
 }
@@ -42,9 +42,8 @@ impl RaftService {
         service
     }
 
-    /// Rejects callers that are no control nodes before the body of a call is read, because Raft's messages may be
-    /// long. The service checks again, because only the body says which kind of call it is, and because a node may be
-    /// revoked while it sends the body.
+    /// Rejects callers that are not control nodes before reading the body, because Raft messages can be large. The
+    /// service checks again, because only the body identifies the RPC, and a node may be revoked while sending it.
     pub(crate) fn into_server(self) -> InterceptedService<RaftServer<Self>, impl Interceptor + Clone> {
         let server = RaftServer::new(self.clone());
         let server = server.max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX);
@@ -59,6 +58,7 @@ impl RaftService {
         let certificate = certificate.ok_or_else(|| {
             Status::unauthenticated("only control nodes may send Raft requests: connect with a node certificate")
         })?;
+
         self.check(certificate, rpc).inspect_err(|_| {
             node_keys::report_old_key(&self.core, certificate, &peer.map(Peer::to_string).unwrap_or_default())
         })?;
@@ -66,15 +66,16 @@ impl RaftService {
     }
 
     fn check(&self, certificate: &PeerCertificate, rpc: Option<PeerRpc>) -> Result<(), Status> {
-        let checked = self.registry.may_call(certificate).and_then(|(node, standing)| match standing {
-            Standing::Vouched if rpc.is_some_and(|rpc| !helps_catching_up(rpc)) => Err(format!(
+        let checked = self.registry.may_call(certificate).and_then(|(node, trust)| match trust {
+            PeerTrust::CertificateOnly if rpc.is_some_and(|rpc| !is_catch_up_rpc(rpc)) => Err(format!(
                 "this node has no record of node {node} yet, so it accepts only entries, votes and snapshots from it"
             )),
-            Standing::Witness if rpc.is_some_and(|rpc| rpc != PeerRpc::Report) => Err(format!(
+            PeerTrust::Witness if rpc.is_some_and(|rpc| rpc != PeerRpc::Report) => Err(format!(
                 "this node has no record of node {node} yet, and is waiting for the current leader to replicate it"
             )),
-            Standing::Known | Standing::Vouched | Standing::Witness => Ok(()),
+            PeerTrust::Known | PeerTrust::CertificateOnly | PeerTrust::Witness => Ok(()),
         });
+
         checked.map_err(|reason| {
             metrics::counter!("cinnabar_peer_calls_refused_total").increment(1);
 
@@ -104,7 +105,7 @@ fn is_waiting_for_commits(core: &Core) -> bool {
 }
 
 /// Returns true if a call only brings this node up to date, or helps to find a leader that will.
-const fn helps_catching_up(rpc: PeerRpc) -> bool {
+const fn is_catch_up_rpc(rpc: PeerRpc) -> bool {
     match rpc {
         PeerRpc::Append
         | PeerRpc::Heartbeat
@@ -162,6 +163,7 @@ impl Raft for RaftService {
 
     async fn append(&self, request: Request<Streaming<RaftRequest>>) -> Result<Response<Self::AppendStream>, Status> {
         let certificate = self.admit(&request, Some(PeerRpc::Append))?;
+
         // The stream ends at the first message that must not be accepted: the caller was revoked meanwhile, or the
         // message is for another node.
         let service = self.clone();
@@ -175,6 +177,7 @@ impl Raft for RaftService {
         };
         let requests = tokio_stream::StreamExt::map_while(request.into_inner(), accept);
         let requests: BoxStream<'static, Bytes> = requests.boxed();
+
         let core = self.core.clone();
         let reply = move |body| RaftReply { body, commit_may_wait: !is_waiting_for_commits(&core) };
         let responses =
@@ -187,6 +190,7 @@ impl Raft for RaftService {
         self.admit(&request, Some(rpc))?;
         let request = request.into_inner();
         self.check_addressee(&request)?;
+
         let body = self.core.consensus.handle(rpc, request.body).await.map_err(to_status)?;
         Ok(Response::new(RaftReply { body, commit_may_wait: false }))
     }

@@ -1,5 +1,4 @@
-//! One stream of appends to one peer. It sends requests without waiting for answers. Answers come back in order, and
-//! each must come in time.
+//! A pipelined stream of appends to one peer. Responses arrive in order, and each has a deadline.
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
@@ -17,114 +16,116 @@ use types::NodeId;
 use wire::internal::RaftRequest;
 
 /// At most this many appends are in flight. That is enough for several round trips, and bounds the memory.
-const UNDER_WAY_MAX: usize = 16;
-/// A peer that runs 0.2.0 or older gets a large entry in one piece, so the deadline grows by a second for this many
-/// bytes.
+const IN_FLIGHT_MAX: usize = 16;
+/// A peer on 0.2.0 or older receives a large entry in one message, so the deadline is extended at this rate.
 const BYTES_PER_SECOND_MIN: usize = 64 << 10;
 
-type Answers = BoxStream<'static, Result<Bytes, PeerError>>;
+type Responses = BoxStream<'static, Result<Bytes, PeerError>>;
 
 /// Opens the stream to the peer.
-pub(super) type Opening =
-    Box<dyn FnOnce(ReceiverStream<RaftRequest>) -> BoxFuture<'static, Result<Answers, PeerError>> + Send>;
+pub(super) type OpenStream =
+    Box<dyn FnOnce(ReceiverStream<RaftRequest>) -> BoxFuture<'static, Result<Responses, PeerError>> + Send>;
 
 enum Event {
     Request(Option<RaftRequest>),
     Response(Option<Result<Bytes, PeerError>>),
-    Late,
+    TimedOut,
 }
 
 pub(super) struct Appends {
     to: NodeId,
     requests: BoxStream<'static, RaftRequest>,
-    /// This is none once the last request was sent.
+    /// `None` once the last request was sent.
     send: Option<mpsc::Sender<RaftRequest>>,
-    responses: Answers,
+    responses: Responses,
     /// The size of each request that has no response yet, oldest first.
-    under_way: VecDeque<usize>,
-    /// The time at which the wait for the next answer began, on the monotonic clock.
+    in_flight: VecDeque<usize>,
+    /// The monotonic time at which the wait for the next response began.
     waiting_since: Duration,
     clock: Arc<dyn Clock>,
     deadline: Duration,
-    ended: bool,
+    is_closed: bool,
 }
 
 impl Appends {
     pub(super) fn new(
         to: NodeId,
         requests: BoxStream<'static, RaftRequest>,
-        open: Opening,
+        open: OpenStream,
         clock: Arc<dyn Clock>,
         deadline: Duration,
     ) -> Self {
-        let (send, sent) = mpsc::channel(UNDER_WAY_MAX);
-        // The stream is opened when the first answer is polled. The time to connect counts towards its deadline.
+        let (send, sent) = mpsc::channel(IN_FLIGHT_MAX);
+        // The stream opens when the first response is polled, so connecting counts towards that response's deadline.
         let responses = stream::once(open(ReceiverStream::new(sent)))
             .flat_map(|opened| match opened {
                 Ok(responses) => responses,
                 Err(error) => stream::once(std::future::ready(Err(error))).boxed(),
             })
             .boxed();
+
         let waiting_since = clock.monotonic();
         Self {
             to,
             requests,
             send: Some(send),
             responses,
-            under_way: VecDeque::new(),
+            in_flight: VecDeque::new(),
             waiting_since,
             clock,
             deadline,
-            ended: false,
+            is_closed: false,
         }
     }
 
     pub(super) fn into_stream(self) -> BoxStream<'static, Result<Bytes, PeerError>> {
-        // After the end, further polls return the end again instead of a panic.
+        // Without `fuse`, polling a finished stream would panic.
         stream::unfold(self, Self::next).fuse().boxed()
     }
 
     async fn next(mut self) -> Option<(Result<Bytes, PeerError>, Self)> {
-        while !self.ended {
+        while !self.is_closed {
             let to = self.to;
             let failed = |reason: String| Some(Err(PeerError::Failed { to, reason }));
-            let response = match self.event().await {
+            let response = match self.next_event().await {
                 Event::Request(None) => {
                     self.send = None;
-                    self.ended = self.under_way.is_empty();
+                    self.is_closed = self.in_flight.is_empty();
                     None
                 }
                 Event::Request(Some(request)) => self.send(request),
-                Event::Response(None) if self.under_way.is_empty() => {
-                    self.ended = true;
+                Event::Response(None) if self.in_flight.is_empty() => {
+                    self.is_closed = true;
                     None
                 }
                 Event::Response(None) => failed("the peer closed the stream".to_owned()),
                 Event::Response(Some(response)) => Some(response),
-                Event::Late => failed(format!("no response to an append within {:?}", self.deadline)),
+                Event::TimedOut => failed(format!("no response to an append within {:?}", self.deadline)),
             };
             let Some(response) = response else { continue };
-            self.under_way.pop_front();
+
+            self.in_flight.pop_front();
             self.waiting_since = self.clock.monotonic();
-            // After an error, nothing that was sent counts any more, and openraft opens a new stream.
-            self.ended = response.is_err() || self.send.is_none() && self.under_way.is_empty();
+            // An error invalidates all requests in flight, and openraft opens a new stream.
+            self.is_closed = response.is_err() || self.send.is_none() && self.in_flight.is_empty();
             return Some((response, self));
         }
         None
     }
 
-    /// Waits for the next event. The other futures are dropped without losing anything.
-    async fn event(&mut self) -> Event {
-        let room = self.send.is_some() && self.under_way.len() < UNDER_WAY_MAX;
+    /// Each branch is cancel safe.
+    async fn next_event(&mut self) -> Event {
+        let has_capacity = self.send.is_some() && self.in_flight.len() < IN_FLIGHT_MAX;
         let transfer =
-            Duration::from_secs(self.under_way.front().map_or(0, |bytes| (bytes / BYTES_PER_SECOND_MIN) as u64));
+            Duration::from_secs(self.in_flight.front().map_or(0, |bytes| (bytes / BYTES_PER_SECOND_MIN) as u64));
         let left = (self.deadline + transfer).saturating_sub(self.clock.monotonic().saturating_sub(self.waiting_since));
-        let late = self.clock.sleep(left);
+        let timer = self.clock.sleep(left);
+
         tokio::select! {
             biased;
             response = self.responses.next() => Event::Response(response),
-            request = self.requests.next(), if room => Event::Request(request),
-            () = late, if !self.under_way.is_empty() => Event::Late,
+            request = self.requests.next(), if has_capacity => Event::Request(request),
+            () = timer, if !self.in_flight.is_empty() => Event::TimedOut,
         }
     }
 
@@ -135,10 +136,11 @@ impl Appends {
         if !sent {
             return Some(Err(PeerError::Failed { to: self.to, reason: "the stream is closed".to_owned() }));
         }
-        if self.under_way.is_empty() {
+
+        if self.in_flight.is_empty() {
             self.waiting_since = self.clock.monotonic();
         }
-        self.under_way.push_back(bytes);
+        self.in_flight.push_back(bytes);
         None
     }
 }
@@ -158,22 +160,22 @@ mod tests {
         RaftRequest { body: vec![number].into(), ..Default::default() }
     }
 
-    /// Opens a stream to a peer that answers requests as `peer` says.
+    /// Opens a stream to a mock peer, which maps requests to responses with `peer`.
     fn stream_to(
         requests: BoxStream<'static, RaftRequest>,
         deadline: Duration,
-        peer: impl FnOnce(ReceiverStream<RaftRequest>) -> Answers + Send + 'static,
+        peer: impl FnOnce(ReceiverStream<RaftRequest>) -> Responses + Send + 'static,
     ) -> BoxStream<'static, Result<Bytes, PeerError>> {
-        let open: Opening = Box::new(move |sent| std::future::ready(Ok(peer(sent))).boxed());
+        let open: OpenStream = Box::new(move |sent| std::future::ready(Ok(peer(sent))).boxed());
         Appends::new(TO, requests, open, Arc::new(RealClock::new()), deadline).into_stream()
     }
 
-    fn echo(sent: ReceiverStream<RaftRequest>) -> Answers {
+    fn echo(sent: ReceiverStream<RaftRequest>) -> Responses {
         sent.map(|request| Ok(request.body)).boxed()
     }
 
     #[tokio::test]
-    async fn answers_come_in_order_and_the_stream_ends_with_the_requests() {
+    async fn responses_arrive_in_order_until_requests_end() {
         let requests = stream::iter((0..100).map(request)).boxed();
         let responses: Vec<_> =
             stream_to(requests, Duration::from_secs(60), echo).map(|response| response.unwrap()[0]).collect().await;
@@ -181,12 +183,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn lost_answer_ends_the_stream_instead_of_holding_it_up() {
+    async fn lost_response_times_out_and_closes_stream() {
         let requests = stream::iter((0..3).map(request)).chain(stream::pending()).boxed();
         let first_only = |sent: ReceiverStream<RaftRequest>| {
             echo(sent).enumerate().filter_map(async |(nth, response)| (nth == 0).then_some(response)).boxed()
         };
         let mut responses = stream_to(requests, Duration::from_millis(20), first_only);
+
         assert_eq!(responses.next().await.unwrap().unwrap()[0], 0);
         let error = responses.next().await.unwrap().unwrap_err();
         assert!(matches!(&error, PeerError::Failed { reason, .. } if reason.contains("no response")), "{error}");
@@ -194,24 +197,27 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn idle_stream_is_not_late() {
-        let (more, requests) = mpsc::channel(1);
+    async fn idle_stream_does_not_time_out() {
+        let (sender, requests) = mpsc::channel(1);
         let mut responses = stream_to(ReceiverStream::new(requests).boxed(), Duration::from_millis(5), echo);
-        more.send(request(1)).await.unwrap();
+        sender.send(request(1)).await.unwrap();
         assert_eq!(responses.next().await.unwrap().unwrap()[0], 1);
+
         let silence = tokio::time::timeout(Duration::from_millis(50), responses.next()).await;
         assert!(silence.is_err(), "nothing is due: {silence:?}");
-        more.send(request(2)).await.unwrap();
+
+        sender.send(request(2)).await.unwrap();
         assert_eq!(responses.next().await.unwrap().unwrap()[0], 2);
     }
 
     #[tokio::test]
-    async fn peer_that_ends_the_stream_early_is_an_error() {
+    async fn peer_closing_with_requests_in_flight_is_an_error() {
         let requests = || stream::iter((0..3).map(request)).chain(stream::pending()).boxed();
         let taken = |sent: ReceiverStream<RaftRequest>| echo(sent).take(1).filter_map(async |_| None).boxed();
         let mut responses = stream_to(requests(), Duration::from_secs(60), taken);
         let error = responses.next().await.unwrap().unwrap_err();
         assert!(matches!(error, PeerError::Failed { .. }), "{error}");
+
         // If no request is in flight, this is no error, and openraft opens a new stream.
         let mut responses = stream_to(requests(), Duration::from_secs(60), |sent| echo(sent).take(1).boxed());
         assert!(responses.next().await.unwrap().is_ok());
@@ -219,16 +225,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn requests_under_way_are_bounded() {
+    async fn requests_in_flight_are_bounded() {
         let taken = Arc::new(AtomicUsize::new(0));
         let counted = taken.clone();
         let requests = stream::iter(0..100).map(request).inspect(move |_| {
             counted.fetch_add(1, Ordering::Relaxed);
         });
         let requests = requests.boxed();
+
         let mut responses =
             stream_to(requests, Duration::from_millis(20), |sent| stream::pending().chain(echo(sent)).boxed());
         assert!(responses.next().await.unwrap().is_err());
-        assert_eq!(taken.load(Ordering::Relaxed), UNDER_WAY_MAX);
+        assert_eq!(taken.load(Ordering::Relaxed), IN_FLIGHT_MAX);
     }
 }

@@ -1,4 +1,4 @@
-//! The calling side: connections to other control nodes.
+//! The client side: connections to other control nodes.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -26,21 +26,21 @@ use types::{ClusterId, NodeId};
 use wire::internal::{RaftCall, RaftReply, RaftRequest, raft_client::RaftClient};
 
 use super::{
-    MESSAGE_BYTES_MAX, Registry, Standing,
-    stream::{Appends, Opening},
+    MESSAGE_BYTES_MAX, PeerTrust, Registry,
+    stream::{Appends, OpenStream},
 };
 
-/// After it has forwarded a write, a node asks for every commit at once for this long. The writer waits until the entry
-/// is applied here.
-const FORWARDS_TIMEOUT: Duration = Duration::from_secs(10);
-/// After this long, Raft's own timeout is about to find a dead leader.
+/// For this long after forwarding a write, a node requests immediate commit notifications, because the writer waits
+/// until the entry is applied here.
+const RECENT_FORWARD_WINDOW: Duration = Duration::from_secs(10);
+/// After this long, Raft's own timeout is about to detect a dead leader.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Calls of the same lane share a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Lane {
     Entries,
-    Pulse,
+    Heartbeats,
     Forwarded,
     Files,
 }
@@ -55,7 +55,7 @@ const fn choose_lane(rpc: PeerRpc) -> Lane {
         | PeerRpc::Clock
         | PeerRpc::Reach
         | PeerRpc::Health
-        | PeerRpc::Report => Lane::Pulse,
+        | PeerRpc::Report => Lane::Heartbeats,
         PeerRpc::Propose | PeerRpc::ReadIndex | PeerRpc::Change | PeerRpc::Progress => Lane::Forwarded,
         PeerRpc::Snapshot | PeerRpc::Upload => Lane::Files,
     }
@@ -84,7 +84,7 @@ const fn to_raft_call(rpc: PeerRpc) -> RaftCall {
 pub(super) enum Probe {
     Responded,
     /// Nothing listens at the node's address.
-    Refused,
+    ConnectionRefused,
     Unclear,
 }
 
@@ -98,18 +98,23 @@ struct Inner {
     registry: Arc<Registry>,
     clock: Arc<dyn Clock>,
     peers: Mutex<HashMap<NodeId, Peer>>,
-    /// These peers said in their last answer that commits may wait.
-    patient: Mutex<BTreeSet<NodeId>>,
+    /// The peers whose last response allowed delayed commit notifications.
+    lazy_commit_peers: Mutex<BTreeSet<NodeId>>,
     /// The monotonic time at which this node last forwarded a write.
     forwarded_at: Mutex<Option<Duration>>,
 }
 
 struct Peer {
     tls: ClientTls,
-    links: HashMap<Lane, (String, Channel)>,
+    links: HashMap<Lane, Link>,
 }
 
-/// Accepts only the node that is meant.
+struct Link {
+    address: String,
+    channel: Channel,
+}
+
+/// Verifies that the server is the intended node.
 struct ExpectedNode {
     node: NodeId,
     registry: Arc<Registry>,
@@ -118,10 +123,10 @@ struct ExpectedNode {
 impl ServerCheck for ExpectedNode {
     fn check_server(&self, server: &PeerCertificate, expired: bool) -> Result<(), String> {
         match self.registry.may_call(server)? {
-            (node, Standing::Vouched) if expired => {
+            (node, PeerTrust::CertificateOnly) if expired => {
                 Err(format!("node {node} is not known yet, and its certificate is no longer valid"))
             }
-            (node, Standing::Witness) => Err(format!("this node has no record of node {node}")),
+            (node, PeerTrust::Witness) => Err(format!("this node has no record of node {node}")),
             (node, _) if node == self.node => Ok(()),
             (other, _) => Err(format!("connected to node {other}, but expected node {}", self.node)),
         }
@@ -141,21 +146,21 @@ impl Transport {
             registry,
             clock,
             peers: Mutex::default(),
-            patient: Mutex::default(),
+            lazy_commit_peers: Mutex::default(),
             forwarded_at: Mutex::default(),
         }))
     }
 
     pub(super) fn has_forwarded_lately(&self) -> bool {
-        self.0.forwarded_at.lock().is_some_and(|at| self.0.clock.monotonic() < at + FORWARDS_TIMEOUT)
+        self.0.forwarded_at.lock().is_some_and(|at| self.0.clock.monotonic() < at + RECENT_FORWARD_WINDOW)
     }
 
     fn read_reply(&self, from: NodeId, reply: RaftReply) -> Bytes {
-        let mut patient = self.0.patient.lock();
+        let mut lazy_commit_peers = self.0.lazy_commit_peers.lock();
         if reply.commit_may_wait {
-            patient.insert(from);
+            lazy_commit_peers.insert(from);
         } else {
-            patient.remove(&from);
+            lazy_commit_peers.remove(&from);
         }
         reply.body
     }
@@ -173,7 +178,7 @@ impl Transport {
         }
     }
 
-    /// Makes later calls use new connections. The open ones have proved a key that is about to be replaced.
+    /// Forces new connections for later calls. The open ones authenticated with a key that is about to be replaced.
     pub(crate) fn reconnect(&self) {
         self.peers().clear();
     }
@@ -183,7 +188,7 @@ impl Transport {
         self.0.peers.lock()
     }
 
-    /// Returns a channel to a control node. It connects to no other node, and only while that node is in good standing.
+    /// Returns a channel that connects only to the control node `to`, and only while that node is trusted.
     ///
     /// # Errors
     /// The address is invalid, or this node's certificate cannot be read.
@@ -191,19 +196,20 @@ impl Transport {
         self.link(to, address, Lane::Forwarded)
     }
 
-    /// Makes the cheapest call that a control node responds to.
+    /// Sends the cheapest RPC that a control node responds to.
     pub(super) async fn probe(&self, to: NodeId, address: &str) -> Probe {
         let Ok(mut client) = self.client(to, address, PeerRpc::Clock) else { return Probe::Unclear };
-        let is_rejection = |cause: &(dyn Error + 'static)| {
+        let is_port_closed = |cause: &(dyn Error + 'static)| {
             matches!(
                 cause.downcast_ref(),
                 Some(ConnectError::Tcp { source, .. }) if source.kind() == io::ErrorKind::ConnectionRefused
             )
         };
+
         match timeout(&*self.0.clock, PROBE_TIMEOUT, client.call(self.request(to, PeerRpc::Clock, Bytes::new()))).await
         {
             Some(Ok(_)) => Probe::Responded,
-            Some(Err(status)) if types::list_causes(&status).any(is_rejection) => Probe::Refused,
+            Some(Err(status)) if types::list_causes(&status).any(is_port_closed) => Probe::ConnectionRefused,
             _ => Probe::Unclear,
         }
     }
@@ -213,22 +219,26 @@ impl Transport {
         // A task that started before the peer moved still has the old address.
         let moved = self.0.registry.address(to).filter(|known| !known.is_empty());
         let address = moved.as_deref().unwrap_or(address);
+
         let mut peers = self.peers();
         let peer = match peers.entry(to) {
             std::collections::hash_map::Entry::Occupied(entry) => entry.into_mut(),
             std::collections::hash_map::Entry::Vacant(entry) => {
-                let judge = Arc::new(ExpectedNode { node: to, registry: self.0.registry.clone() });
-                let tls =
-                    ClientTls::load(&self.0.identity, Expect::AcceptedBy(judge)).map_err(|error| unusable(&error))?;
+                let verifier = Arc::new(ExpectedNode { node: to, registry: self.0.registry.clone() });
+                let tls = ClientTls::load(&self.0.identity, Expect::AcceptedBy(verifier))
+                    .map_err(|error| unusable(&error))?;
                 entry.insert(Peer { tls, links: HashMap::new() })
             }
         };
-        if let Some((_, channel)) = peer.links.get(&lane).filter(|(known, _)| known == address) {
-            return Ok(channel.clone());
+        if let Some(link) = peer.links.get(&lane)
+            && link.address == address
+        {
+            return Ok(link.channel.clone());
         }
+
         let at: HostPort = address.parse().map_err(|error| unusable(&error))?;
         let channel = peer.tls.channel(&at);
-        peer.links.insert(lane, (address.to_owned(), channel.clone()));
+        peer.links.insert(lane, Link { address: address.to_owned(), channel: channel.clone() });
         Ok(channel)
     }
 
@@ -259,13 +269,14 @@ impl PeerTransport for Transport {
         if rpc == PeerRpc::Propose {
             *self.0.forwarded_at.lock() = Some(self.0.clock.monotonic());
         }
+
         let client = self.client(to, address, rpc);
         let request = self.request(to, rpc, request);
         let clock = self.0.clock.clone();
         Box::pin(async move {
             let mut client = client?;
-            let late = || PeerError::Failed { to, reason: format!("no response within {deadline:?}") };
-            let response = timeout(&*clock, deadline, client.call(request)).await.ok_or_else(late)?;
+            let timed_out = || PeerError::Failed { to, reason: format!("no response within {deadline:?}") };
+            let response = timeout(&*clock, deadline, client.call(request)).await.ok_or_else(timed_out)?;
             response.map(|reply| reply.into_inner().body).map_err(|status| match status.code() {
                 Code::InvalidArgument => PeerError::Malformed { rpc, detail: status.message().to_owned() },
                 _ => classify_failure(to, &status),
@@ -278,7 +289,7 @@ impl PeerTransport for Transport {
     }
 
     fn commit_may_wait(&self, to: NodeId) -> bool {
-        self.0.patient.lock().contains(&to)
+        self.0.lazy_commit_peers.lock().contains(&to)
     }
 
     fn appends(
@@ -292,20 +303,19 @@ impl PeerTransport for Transport {
             Ok(client) => client,
             Err(error) => return stream::once(ready(Err(error))).boxed(),
         };
+
         let transport = self.clone();
         let requests = requests.map(move |body| transport.request(to, PeerRpc::Append, body)).boxed();
+
         let transport = self.clone();
-        let open: Opening = Box::new(move |sent| {
+        let open: OpenStream = Box::new(move |sent| {
             async move {
                 let responses = client.append(sent).await.map_err(|status| classify_failure(to, &status))?;
-                Ok(responses
-                    .into_inner()
-                    .map(move |response| {
-                        response
-                            .map(|reply| transport.read_reply(to, reply))
-                            .map_err(|status| classify_failure(to, &status))
-                    })
-                    .boxed())
+                let responses = responses.into_inner().map(move |response| match response {
+                    Ok(reply) => Ok(transport.read_reply(to, reply)),
+                    Err(status) => Err(classify_failure(to, &status)),
+                });
+                Ok(responses.boxed())
             }
             .boxed()
         });
@@ -313,12 +323,13 @@ impl PeerTransport for Transport {
     }
 }
 
-/// Decides whether a failed call may have arrived. Nothing was done for certain in two cases only: there was no
-/// connection, or the peer rejected the caller.
+/// Decides whether a failed call may have been executed. It certainly was not only if there was no connection, or if
+/// the peer rejected the caller.
 pub(crate) fn classify_failure(to: NodeId, status: &Status) -> PeerError {
     if let Some(error) = types::list_causes(status).find(|cause| cause.is::<ConnectError>()) {
         return PeerError::Unreachable { to, reason: types::with_causes(error) };
     }
+
     match status.code() {
         Code::Unauthenticated | Code::PermissionDenied | Code::FailedPrecondition => {
             PeerError::Unreachable { to, reason: status.message().to_owned() }

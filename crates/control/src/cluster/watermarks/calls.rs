@@ -41,7 +41,7 @@ impl PeerCalls for Core {
                 failed(node, status.message())
             })?;
 
-            // A node that returns with another history must not confirm a write with its first report.
+            // A node that reconnects with a divergent history must not confirm a write with its first report.
             self.consensus.compare_history(node).await;
             integrity::distrust_diverged_peers(self);
 
@@ -49,21 +49,23 @@ impl PeerCalls for Core {
         })
     }
 
-    fn ask_last_seen(&self, node: NodeId, edges: Vec<NodeId>) -> BoxFuture<'_, Result<Vec<LastSeen>, DialError>> {
+    fn query_last_seen(&self, node: NodeId, edges: Vec<NodeId>) -> BoxFuture<'_, Result<Vec<LastSeen>, DialError>> {
         Box::pin(async move {
             let cluster = self.cluster.as_bytes().to_vec().into();
-            let asked = edges.len();
+            let requested = edges.len();
             let nodes = edges.into_iter().map(NodeId::get).collect();
             let request = SeenRequest { cluster, from: self.node.get(), to: node.get(), nodes };
             let reply =
                 self.peers_client(node)?.seen(request).await.map_err(|status| failed(node, status.message()))?;
+
             let sights = reply.into_inner().sights;
-            if sights.len() != asked {
-                return Err(failed(node, format!("its response covered {} of {asked} nodes", sights.len())));
+            if sights.len() != requested {
+                return Err(failed(node, format!("its response covered {} of {requested} nodes", sights.len())));
             }
+
             Ok(sights
                 .iter()
-                .map(|sight| LastSeen { ago: sight.ms_ago.map(Duration::from_millis), unsure: sight.unsure })
+                .map(|sighting| LastSeen { ago: sighting.ms_ago.map(Duration::from_millis), unsure: sighting.unsure })
                 .collect())
         })
     }

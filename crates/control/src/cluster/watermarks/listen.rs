@@ -9,11 +9,10 @@ use types::{Backoff, NodeId, jitter_between};
 
 use super::{Exchange, PeerCalls, SILENCE_MAX};
 
-/// Look this often for control nodes that came or went.
+/// How often to check for membership changes.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Opening a stream must not take longer than this.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
-/// The first and the longest pause before a stream is opened again. Jitter shortens a pause by up to a half.
+/// The backoff range for reopening a stream. Jitter shortens a pause by up to a half.
 const RETRY_FIRST: Duration = Duration::from_millis(100);
 const RETRY_MAX: Duration = Duration::from_secs(2);
 
@@ -29,32 +28,36 @@ pub(crate) async fn listen(
     loop {
         // This node's own certificate is renewed while it runs, too.
         exchange.standings.record_certificate(exchange.node, (exchange.own)().certificate_ends);
+
+        // Start a listener for each new member, and stop those of former members.
         let others = calls.other_members();
         for node in others.iter().filter(|node| **node != exchange.node) {
             listening.entry(*node).or_insert_with(|| {
-                let end = stop.child_token();
+                let cancel = stop.child_token();
                 let listener = PeerListener {
                     exchange: exchange.clone(),
                     calls: calls.clone(),
                     entropy: entropy.clone(),
                     node: *node,
                 };
-                streams.push(Box::pin(listener.listen(end.clone())));
-                end
+                streams.push(Box::pin(listener.listen(cancel.clone())));
+                cancel
             });
         }
-        for (node, end) in &listening {
+        for (node, cancel) in &listening {
             if !others.contains(node) {
-                end.cancel();
+                cancel.cancel();
             }
         }
+
         let silent = listening.keys().filter(|node| !exchange.standings.is_heard(**node)).count();
         metrics::gauge!("cinnabar_control_peers_silent").set(silent as f64);
+
         tokio::select! {
             biased;
             () = stop.cancelled() => return,
-            Some(ended) = streams.next(), if !streams.is_empty() => {
-                listening.remove(&ended);
+            Some(finished) = streams.next(), if !streams.is_empty() => {
+                listening.remove(&finished);
             }
             () = exchange.clock.sleep(POLL_INTERVAL) => {}
         }
@@ -70,26 +73,28 @@ struct PeerListener {
 }
 
 impl PeerListener {
-    /// Listens until `stop` is cancelled, and starts again after each failure.
+    /// Listens until `stop` is cancelled, reconnecting after each failure.
     async fn listen(self, stop: CancellationToken) -> NodeId {
         let mut backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
         loop {
-            let heard = tokio::select! {
+            let outcome = tokio::select! {
                 biased;
                 () = stop.cancelled() => break,
-                heard = self.read_stream() => heard,
+                outcome = self.read_stream() => outcome,
             };
+
             self.exchange.mark_silent(self.node);
-            if heard.any {
+            if outcome.has_received {
                 tracing::warn!(
                     node = %self.node,
-                    reason = heard.end,
+                    reason = outcome.reason,
                     "a control node stopped responding; showing the last reported positions of its edges"
                 );
                 backoff.reset();
             } else {
-                tracing::debug!(node = %self.node, reason = heard.end, "cannot reach a control node; retrying");
+                tracing::debug!(node = %self.node, reason = outcome.reason, "cannot reach a control node; retrying");
             }
+
             let pause = backoff.next_pause();
             tokio::select! {
                 biased;
@@ -97,36 +102,38 @@ impl PeerListener {
                 () = self.exchange.clock.sleep(jitter_between(pause / 2, pause, self.entropy.number())) => {}
             }
         }
+
         self.exchange.mark_silent(self.node);
         self.node
     }
 
-    /// Reads one stream from its start to its end.
+    /// Opens a stream and reads it until it closes or times out.
     async fn read_stream(&self) -> StreamEnd {
         let clock = &self.exchange.clock;
-        let mut any = false;
+        let mut has_received = false;
         let mut stream = match timeout(&**clock, OPEN_TIMEOUT, self.calls.watermarks(self.node)).await {
             Some(Ok(stream)) => stream,
-            Some(Err(error)) => return StreamEnd { any, end: format!("{error}: {}", error.source) },
-            None => return StreamEnd { any, end: "no response".to_owned() },
+            Some(Err(error)) => return StreamEnd { has_received, reason: format!("{error}: {}", error.source) },
+            None => return StreamEnd { has_received, reason: "no response".to_owned() },
         };
+
         loop {
             match timeout(&**clock, SILENCE_MAX, stream.recv()).await {
                 Some(Ok(reply)) => self.exchange.merge_report(self.node, reply),
-                Some(Err(closed)) => return StreamEnd { any, end: closed.to_string() },
-                None => return StreamEnd { any, end: "it stopped responding".to_owned() },
+                Some(Err(closed)) => return StreamEnd { has_received, reason: closed.to_string() },
+                None => return StreamEnd { has_received, reason: "it stopped responding".to_owned() },
             }
-            if !any {
+            if !has_received {
                 tracing::info!(node = %self.node, "receiving subscriber reports from another control node");
             }
-            any = true;
+            has_received = true;
         }
     }
 }
 
 struct StreamEnd {
     /// True if at least one message arrived.
-    any: bool,
-    /// The reason for the end, for the log.
-    end: String,
+    has_received: bool,
+    /// Why the stream closed, for the log.
+    reason: String,
 }

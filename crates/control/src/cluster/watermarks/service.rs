@@ -1,5 +1,5 @@
-//! The gRPC service `Peers`, for other control nodes. The certificate says which node calls, and the registry says
-//! whether it may.
+//! The gRPC service `Peers`, for other control nodes. The certificate identifies the caller, and the registry
+//! authorises it.
 
 use std::sync::Arc;
 
@@ -39,15 +39,17 @@ impl Peers for PeersService {
         let (node, key) = self.identify_caller(&request)?;
         let message = request.get_ref();
         self.check_addressee(&message.cluster, message.from, message.to, node)?;
+
         let reporter = Reporter::new(self.exchange.clone());
-        let begin = (self.clone(), reporter, node, key);
-        Ok(Response::new(Box::pin(stream::unfold(Some(begin), |on| async move {
-            let (service, mut reporter, node, key) = on?;
+        let initial = (self.clone(), reporter, node, key);
+        Ok(Response::new(Box::pin(stream::unfold(Some(initial), |stream_state| async move {
+            let (service, mut reporter, node, key) = stream_state?;
             let reply = tokio::select! {
                 biased;
                 () = service.core.tasks.token().cancelled() => return None,
                 reply = reporter.next() => reply,
             };
+
             // Check this for every message, at least once a second, so that a revocation ends the stream.
             match service.admit(node, &key) {
                 Ok(()) => Some((Ok(reply), Some((service, reporter, node, key)))),
@@ -63,6 +65,7 @@ impl Peers for PeersService {
         if !self.core.is_open() {
             return Err(PublicError::new(ErrorKind::Denied, "this control node is not ready yet").into());
         }
+
         Ok(Response::new(handed_over::take_over(&self.core, message).await?))
     }
 
@@ -76,6 +79,7 @@ impl Peers for PeersService {
         let (node, _) = self.identify_caller(&request)?;
         let message = request.into_inner();
         self.check_addressee(&message.cluster, message.from, message.to, node)?;
+
         if message.nodes.len() > ROWS_MAX {
             return Err(PublicError::new(
                 ErrorKind::InvalidArgument,
@@ -88,16 +92,19 @@ impl Peers for PeersService {
             // seen.
             return Err(PublicError::new(ErrorKind::Unavailable, "this control node is not ready yet").into());
         }
+
         let sights = self.exchange.acks.list_last_seen(message.nodes.into_iter().map(NodeId::new));
-        let sights =
-            sights.into_iter().map(|sight| Sight { ms_ago: sight.ago.map(to_millis), unsure: sight.unsure }).collect();
+        let sights = sights
+            .into_iter()
+            .map(|sighting| Sight { ms_ago: sighting.ago.map(to_millis), unsure: sighting.unsure })
+            .collect();
         Ok(Response::new(SeenReply { sights }))
     }
 }
 
 impl PeersService {
-    /// Rejects callers that are no control nodes before the body of a call is read, because the body may be long. The
-    /// service checks again.
+    /// Rejects callers that are not control nodes before reading the body, which can be large. The service checks
+    /// again.
     pub(crate) fn into_server(self) -> InterceptedService<PeersServer<Self>, impl Interceptor + Clone> {
         let server = PeersServer::new(self.clone()).max_decoding_message_size(hand_over::MESSAGE_BYTES_MAX);
         InterceptedService::new(server, move |request: Request<()>| {
@@ -110,11 +117,12 @@ impl PeersService {
         if cluster == &self.core.cluster.as_bytes()[..] && to == self.core.node.get() && from == caller.get() {
             return Ok(());
         }
-        let this = format!(
+
+        let message = format!(
             "this is node {} of cluster {}: the address now belongs to another node",
             self.core.node, self.core.cluster
         );
-        Err(PublicError::new(ErrorKind::Denied, this))
+        Err(PublicError::new(ErrorKind::Denied, message))
     }
 
     /// Returns the control node that calls, and its public key.
@@ -125,6 +133,7 @@ impl PeersService {
                 "only control nodes may call this method: connect with a node certificate",
             ));
         };
+
         self.admit(node, &certificate.public_key)?;
         Ok((node, certificate.public_key.clone()))
     }

@@ -28,7 +28,7 @@ struct TestCluster {
     exchanges: BTreeMap<NodeId, Arc<Exchange>>,
     silent: Mutex<BTreeSet<NodeId>>,
     gone: Mutex<BTreeSet<NodeId>>,
-    /// Each pair is a listener and a node that it cannot hear.
+    /// Each pair is a listener and a node whose messages it does not receive.
     cut: Mutex<BTreeSet<(NodeId, NodeId)>>,
     opened: Mutex<usize>,
     streams: Mutex<BTreeMap<(NodeId, NodeId), StreamClaim>>,
@@ -58,7 +58,7 @@ impl PeerCalls for Calls {
         Box::pin(async move { Ok(Box::new(Stream { cluster, node, listener, reporter }) as Box<dyn RecvHalf<_>>) })
     }
 
-    fn ask_last_seen(&self, node: NodeId, edges: Vec<NodeId>) -> BoxFuture<'_, Result<Vec<LastSeen>, DialError>> {
+    fn query_last_seen(&self, node: NodeId, edges: Vec<NodeId>) -> BoxFuture<'_, Result<Vec<LastSeen>, DialError>> {
         Box::pin(async move { Ok(self.cluster.get().unwrap().acks(node).list_last_seen(edges)) })
     }
 }
@@ -83,9 +83,9 @@ impl RecvHalf<internal::WatermarksReply> for Stream {
     }
 }
 
-/// Starts a new process of `node`, which knows nothing yet.
-fn begun(node: NodeId, clock: &Arc<ManualClock>) -> Arc<Exchange> {
-    let standing = Standing { applied: at(node.get()), unlocked: true, ..Standing::default() };
+/// Creates the empty state of a newly started `node`.
+fn new_exchange(node: NodeId, clock: &Arc<ManualClock>) -> Arc<Exchange> {
+    let standing = ControlStatus { applied: at(node.get()), unlocked: true, ..ControlStatus::default() };
     Arc::new(Exchange {
         node,
         acks: Acks::new(AcksOptions::default(), clock.clone()),
@@ -99,9 +99,10 @@ impl TestCluster {
     /// Starts all three nodes. Their tasks run only while a test waits.
     fn start() -> (Arc<Self>, CancellationToken) {
         let clock = Arc::new(ManualClock::at(UnixMillis::new(1_000_000)));
-        let exchanges = [A, B, C].map(|node| (node, begun(node, &clock))).into();
+        let exchanges = [A, B, C].map(|node| (node, new_exchange(node, &clock))).into();
         let (silent, gone, cut, opened, streams) = Default::default();
         let cluster = Arc::new(Self { clock, exchanges, silent, gone, cut, opened, streams });
+
         let stop = CancellationToken::new();
         let known = Arc::new(OnceLock::new());
         known.get_or_init(|| cluster.clone());
@@ -134,6 +135,7 @@ impl TestCluster {
             if done() {
                 return passed;
             }
+
             assert!(passed < within, "not within {within:?}: {what}");
             self.clock.advance(step);
             passed += step;
@@ -142,17 +144,19 @@ impl TestCluster {
 }
 
 #[tokio::test]
-async fn watermarks_of_one_node_are_known_to_all_within_a_tenth_of_a_second() {
+async fn acknowledgement_reaches_all_nodes_within_one_interval() {
     let (cluster, stop) = TestCluster::start();
     cluster
         .until("all have heard each other", Duration::from_secs(5), || {
             cluster.exchanges.values().all(|e| [A, B, C].iter().filter(|n| e.standings.is_heard(**n)).count() == 2)
         })
         .await;
+
     cluster.acknowledge(A, EDGE, 5);
     let all =
         || [A, B, C].iter().all(|node| cluster.acks(*node).count_live(at(5), |_| true) == Liveness { live: 1, of: 1 });
     let took = cluster.until("the edge counts everywhere", Duration::from_secs(2), all).await;
+
     assert!(took <= INTERVAL, "{took:?}");
     assert_eq!(cluster.acks(B).row(EDGE).map(|row| row.via), Some(Via::Node(A)));
     assert_eq!(cluster.exchanges[&C].standings.last_report(B).map(|known| known.standing.applied), Some(at(2)));
@@ -160,15 +164,17 @@ async fn watermarks_of_one_node_are_known_to_all_within_a_tenth_of_a_second() {
 }
 
 #[tokio::test]
-async fn wait_at_one_node_ends_when_the_last_edge_acknowledged_at_another() {
+async fn receipt_completes_on_acknowledgement_at_another_node() {
     let (cluster, stop) = TestCluster::start();
     cluster.acknowledge(A, EDGE, 5);
     cluster.acknowledge(B, NodeId::new(102), 4);
     cluster.until("both count", Duration::from_secs(5), || cluster.acks(C).count_live(at(4), |_| true).live == 2).await;
+
     let acks = cluster.acks(C).clone();
     let wait = tokio::spawn(async move { acks.wait_live(at(5), |_| true).await });
     cluster.clock.advance(Duration::from_secs(3));
     assert!(!wait.is_finished());
+
     cluster.acknowledge(B, NodeId::new(102), 5);
     cluster.until("the wait is over", Duration::from_secs(2), || wait.is_finished()).await;
     assert_eq!(wait.await.unwrap(), Liveness { live: 2, of: 2 });
@@ -176,7 +182,7 @@ async fn wait_at_one_node_ends_when_the_last_edge_acknowledged_at_another() {
 }
 
 #[tokio::test]
-async fn demand_reaches_all_nodes_without_the_usual_pause_and_is_guessed_for_an_older_one() {
+async fn receipt_demand_reaches_all_nodes_without_delay() {
     let (cluster, stop) = TestCluster::start();
     let behind_relay = Some(internal::BehindRelay { relay: 100, stream: 1, signed_ms_ago: 0 });
     let row = internal::Watermark { node: EDGE.get(), connected: true, behind_relay, ..Default::default() };
@@ -187,12 +193,14 @@ async fn demand_reaches_all_nodes_without_the_usual_pause_and_is_guessed_for_an_
             [B, C].iter().all(|node| !cluster.acks(*node).rows().is_empty())
         })
         .await;
+
     cluster.acks(A).want(at(5));
     cluster
         .until("all ask their relays", INTERVAL / 5, || [B, C].iter().all(|node| cluster.acks(*node).wanted() == at(5)))
         .await;
     assert_eq!(cluster.acks(B).wanted_here(), Position::default(), "a demand is not passed on");
 
+    // An older release reports no demand, so its applied position is assumed.
     let older = internal::ControlStanding { applied: Some(at(9).into()), wanted: None, ..Default::default() };
     cluster.exchanges[&A]
         .merge_report(NodeId::new(4), internal::WatermarksReply { rows: Vec::new(), standing: Some(older) });
@@ -201,15 +209,17 @@ async fn demand_reaches_all_nodes_without_the_usual_pause_and_is_guessed_for_an_
 }
 
 #[tokio::test]
-async fn node_that_falls_silent_leaves_its_edges_as_reported_and_is_heard_again() {
+async fn silent_peer_keeps_edge_positions_until_it_reconnects() {
     let (cluster, stop) = TestCluster::start();
     cluster.acknowledge(A, EDGE, 5);
     cluster.until("it counts", Duration::from_secs(5), || cluster.acks(B).count_live(at(5), |_| true).live == 1).await;
+
     cluster.silent.lock().unwrap().insert(A);
     let gone =
         || cluster.acks(B).row(EDGE).is_some_and(|row| !row.connected) && !cluster.exchanges[&B].standings.is_heard(A);
     cluster.until("the silence is noticed", SILENCE_MAX + HEARTBEAT + HEARTBEAT, gone).await;
     assert_eq!(cluster.acks(B).count_live(at(5), |_| true), Liveness { live: 1, of: 1 }, "it was seen a moment ago");
+
     cluster.silent.lock().unwrap().clear();
     let back = || cluster.acks(B).row(EDGE).is_some_and(|row| row.via == Via::Node(A));
     cluster.until("it is heard again", Duration::from_secs(10), back).await;
@@ -217,15 +227,16 @@ async fn node_that_falls_silent_leaves_its_edges_as_reported_and_is_heard_again(
 }
 
 #[tokio::test]
-async fn node_that_only_one_link_is_cut_to_is_known_to_live_until_nobody_hears_it() {
+async fn partially_partitioned_peer_counts_as_running() {
     const PAST_AGE: Duration = Duration::from_secs(660);
     let (cluster, stop) = TestCluster::start();
     let elsewhere =
         |node: NodeId| cluster.exchanges[&node].standings.heard_elsewhere(node).into_iter().collect::<Vec<_>>();
-    let hear = |node: NodeId| cluster.exchanges[&node].standings.hears();
+    let peers = |node: NodeId| cluster.exchanges[&node].standings.hears();
+
     cluster.acknowledge(A, NodeId::new(102), 6);
     cluster.acknowledge(B, EDGE, 5);
-    let all = || hear(A) == [B, C] && hear(B) == [A, C] && hear(C) == [A, B] && cluster.acks(A).rows().len() == 2;
+    let all = || peers(A) == [B, C] && peers(B) == [A, C] && peers(C) == [A, B] && cluster.acks(A).rows().len() == 2;
     cluster.until("all hear each other", Duration::from_secs(5), all).await;
     cluster
         .until("and say so", Duration::from_secs(2), || [A, B, C].into_iter().all(|node| elsewhere(node).is_empty()))
@@ -235,6 +246,7 @@ async fn node_that_only_one_link_is_cut_to_is_known_to_live_until_nobody_hears_i
     let noticed = || elsewhere(A) == [B] && elsewhere(B) == [A];
     cluster.until("each knows that the other lives", SILENCE_MAX + HEARTBEAT + HEARTBEAT, noticed).await;
     assert!(elsewhere(C).is_empty());
+
     cluster.clock.advance(PAST_AGE);
     cluster.until("C is heard again after the leap", Duration::from_secs(5), noticed).await;
     // By its own rows alone, A would report that all edges hold what its own edge holds.
@@ -250,27 +262,33 @@ async fn node_that_only_one_link_is_cut_to_is_known_to_live_until_nobody_hears_i
         .await;
 
     cluster.silent.lock().unwrap().insert(B);
-    let dead = || elsewhere(A).is_empty() && hear(A) == [C];
+    let dead = || elsewhere(A).is_empty() && peers(A) == [C];
     cluster.until("nobody hears it, so nobody waits for it", SILENCE_MAX + HEARTBEAT * 3, dead).await;
+
     cluster.silent.lock().unwrap().clear();
     cluster.until("it is heard by one again", Duration::from_secs(10), || elsewhere(A) == [B]).await;
+
     cluster.cut.lock().unwrap().clear();
-    cluster.until("the link is mended", Duration::from_secs(10), || elsewhere(A).is_empty() && hear(A) == [B, C]).await;
+    cluster
+        .until("the link is restored", Duration::from_secs(10), || elsewhere(A).is_empty() && peers(A) == [B, C])
+        .await;
     assert_eq!(cluster.acks(A).count_live(at(6), |_| true), Liveness { live: 1, of: 2 });
     stop.cancel();
 }
 
 #[tokio::test]
-async fn node_that_leaves_the_registry_is_not_listened_to_any_more() {
+async fn removed_member_reports_are_ignored() {
     let (cluster, stop) = TestCluster::start();
     cluster.acknowledge(A, EDGE, 5);
     cluster.until("it counts", Duration::from_secs(5), || cluster.acks(B).count_live(at(5), |_| true).live == 1).await;
+
     cluster.gone.lock().unwrap().insert(A);
     cluster
         .until("it is left", Duration::from_secs(5), || {
             !cluster.exchanges[&B].standings.is_heard(A) && !cluster.exchanges[&C].standings.is_heard(A)
         })
         .await;
+
     let opened = *cluster.opened.lock().unwrap();
     cluster.acknowledge(A, EDGE, 9);
     cluster.clock.advance(Duration::from_secs(30));
@@ -281,16 +299,20 @@ async fn node_that_leaves_the_registry_is_not_listened_to_any_more() {
 }
 
 #[tokio::test]
-async fn telling_comes_in_portions_at_once_then_with_changes_and_heartbeats() {
+async fn reporter_sends_batches_then_changes_and_heartbeats() {
     let (cluster, stop) = TestCluster::start();
     stop.cancel();
-    (0..2500).for_each(|number| cluster.acknowledge(A, NodeId::new(1000 + number), 1));
-    let mut reporter = Reporter::new(cluster.exchanges[&A].clone());
-    let mut portions = Vec::new();
-    for _ in 0..3 {
-        portions.push(reporter.next().await.rows.len());
+    for number in 0..2500 {
+        cluster.acknowledge(A, NodeId::new(1000 + number), 1);
     }
-    assert_eq!(portions, [1000, 1000, 500], "no time has passed");
+
+    let mut reporter = Reporter::new(cluster.exchanges[&A].clone());
+    let mut batches = Vec::new();
+    for _ in 0..3 {
+        batches.push(reporter.next().await.rows.len());
+    }
+    assert_eq!(batches, [1000, 1000, 500], "no time has passed");
+
     let clock = cluster.clock.clone();
     let next = tokio::spawn(async move {
         let mut rows = Vec::new();
@@ -300,20 +322,24 @@ async fn telling_comes_in_portions_at_once_then_with_changes_and_heartbeats() {
         }
         rows
     });
-    (0..3).for_each(|number| cluster.acknowledge(A, NodeId::new(1000 + number), 2));
+
+    for number in 0..3 {
+        cluster.acknowledge(A, NodeId::new(1000 + number), 2);
+    }
     cluster.until("a change and a heartbeat", Duration::from_secs(5), || next.is_finished()).await;
-    let told = next.await.unwrap();
-    assert_eq!(told, [(INTERVAL, 3), (INTERVAL + HEARTBEAT, 0)]);
+    let messages = next.await.unwrap();
+    assert_eq!(messages, [(INTERVAL, 3), (INTERVAL + HEARTBEAT, 0)]);
 }
 
 #[tokio::test]
-async fn edge_that_is_off_is_waited_for_after_a_restart_as_long_as_it_would_have_been_without_one() {
+async fn restart_does_not_extend_wait_for_offline_edge() {
     const MINUTE: Duration = Duration::from_secs(60);
     let (cluster, stop) = TestCluster::start();
-    let [long_off, just_off, well] = [101, 102, 103].map(NodeId::new);
+    let [long_down, recently_down, healthy] = [101, 102, 103].map(NodeId::new);
     let known = |node: NodeId, edges: usize| cluster.acks(node).rows().len() == edges;
+
     // Only A sees the first two edges, and reports them to the others.
-    cluster.acknowledge(A, long_off, 5);
+    cluster.acknowledge(A, long_down, 5);
     cluster.until("the others know of it", Duration::from_secs(5), || known(B, 1) && known(C, 1)).await;
     cluster.streams.lock().unwrap().clear();
     cluster
@@ -321,52 +347,59 @@ async fn edge_that_is_off_is_waited_for_after_a_restart_as_long_as_it_would_have
             [B, C].iter().all(|node| !cluster.acks(*node).rows()[0].connected)
         })
         .await;
+
     cluster.clock.advance(MINUTE * 60 * 24);
-    cluster.acknowledge(A, just_off, 5);
-    cluster.acknowledge(B, well, 6);
+    cluster.acknowledge(A, recently_down, 5);
+    cluster.acknowledge(B, healthy, 6);
     cluster.until("the others know all", Duration::from_secs(10), || known(B, 3) && known(C, 3)).await;
-    cluster.streams.lock().unwrap().remove(&(A, just_off));
+    cluster.streams.lock().unwrap().remove(&(A, recently_down));
     cluster
         .until("and that it went, too", Duration::from_secs(5), || {
-            cluster.acks(B).row(just_off).is_some_and(|row| !row.connected)
+            cluster.acks(B).row(recently_down).is_some_and(|row| !row.connected)
         })
         .await;
 
     // A is killed, and its next process knows nothing.
     cluster.gone.lock().unwrap().insert(A);
-    let again = begun(A, &cluster.clock);
-    again.acks.expect_nodes([long_off, just_off, well]);
+    let restarted = new_exchange(A, &cluster.clock);
+    restarted.acks.expect_nodes([long_down, recently_down, healthy]);
     let shared = Arc::new(OnceLock::new());
     shared.get_or_init(|| cluster.clone());
     let calls = Arc::new(Calls { own: A, cluster: shared });
-    tokio::spawn(listen(again.clone(), calls.clone(), Arc::new(SimEntropy::new(4)), stop.clone()));
-    let recalling = tokio::spawn(recall(again.clone(), calls));
-    let live = || again.acks.count_live(at(6), |_| true);
-    cluster.until("it hears of the one that is well", Duration::from_secs(5), || live().live == 1).await;
+    tokio::spawn(listen(restarted.clone(), calls.clone(), Arc::new(SimEntropy::new(4)), stop.clone()));
+    let recalling = tokio::spawn(recall(restarted.clone(), calls));
+
+    let live = || restarted.acks.count_live(at(6), |_| true);
+    cluster.until("A learns of the healthy edge", Duration::from_secs(5), || live().live == 1).await;
     assert_eq!(live().of, 3, "either of the others may have been seen a moment ago");
+
     let took = cluster.until("the others have said when they saw them", MINUTE, || recalling.is_finished()).await;
-    assert!(took > MINUTE / 3, "who lives has the time to come back first: {took:?}");
+    assert!(took > MINUTE / 3, "running edges get time to reconnect first: {took:?}");
     assert_eq!(
         live(),
         Liveness { live: 1, of: 2 },
-        "nobody waits for the one that is long off, and all do for the other"
+        "receipts wait for the recently seen edge, but not for the long gone one"
     );
-    assert!(again.acks.row(long_off).unwrap().unseen_for.unwrap() >= MINUTE * 60 * 24);
+    assert!(restarted.acks.row(long_down).unwrap().unseen_for.unwrap() >= MINUTE * 60 * 24);
     assert_eq!(cluster.acks(B).count_live(at(6), |_| true), live());
+
     cluster.clock.advance(MINUTE * 9);
     cluster.until("ten minutes are over for that one, too", MINUTE, || live() == Liveness { live: 1, of: 1 }).await;
     stop.cancel();
 }
 
 #[tokio::test]
-async fn edges_are_waited_for_where_all_control_nodes_have_just_begun() {
+async fn receipts_wait_for_all_edges_after_full_restart() {
     let (cluster, stop) = TestCluster::start();
-    [A, B, C].iter().for_each(|node| cluster.acks(*node).expect_nodes([EDGE]));
+    for node in [A, B, C] {
+        cluster.acks(node).expect_nodes([EDGE]);
+    }
     let shared = Arc::new(OnceLock::new());
     shared.get_or_init(|| cluster.clone());
     let recalling = tokio::spawn(recall(cluster.exchanges[&A].clone(), Arc::new(Calls { own: A, cluster: shared })));
+
     const MINUTE: Duration = Duration::from_secs(60);
-    cluster.until("it has asked again and again", MINUTE * 2, || cluster.clock.monotonic() >= MINUTE).await;
+    cluster.until("A has queried repeatedly", MINUTE * 2, || cluster.clock.monotonic() >= MINUTE).await;
     cluster.clock.advance(MINUTE * 8);
     cluster
         .until("they hear each other after the leap", Duration::from_secs(10), || {
@@ -374,6 +407,7 @@ async fn edges_are_waited_for_where_all_control_nodes_have_just_begun() {
         })
         .await;
     assert_eq!(cluster.acks(A).expected(), [EDGE], "nobody knows better than to wait");
+
     cluster.until("nobody is expected any more", MINUTE * 2, || recalling.is_finished()).await;
     assert!(cluster.clock.monotonic() >= MINUTE * 10);
     stop.cancel();

@@ -1,8 +1,7 @@
-//! Reports of the other control nodes about themselves, the nodes that each of them hears, and the expiry of each
-//! node's certificate.
+//! The other control nodes' reported status and connectivity, and the expiry of each node's certificate.
 //!
-//! The nodes that others hear decide whether a receipt is complete ([`Standings::heard_elsewhere`]). A locked node uses
-//! the reports to choose where to hand over requests. Everything else is only shown to people.
+//! Connectivity decides whether a receipt is complete ([`Standings::heard_elsewhere`]). A locked node uses the reports
+//! to choose where to forward requests. Everything else is only displayed.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,7 +16,7 @@ use wire::internal::{ControlCondition, KeeperReport};
 
 /// A control node's report about itself.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Standing {
+pub(crate) struct ControlStatus {
     /// The position up to which it has applied the log.
     pub(crate) applied: Position,
     /// The highest feature level that it supports.
@@ -28,40 +27,39 @@ pub(crate) struct Standing {
     pub(crate) certificate_ends: Option<UnixMillis>,
 }
 
-/// Remember the certificates of at most this many nodes, as many as there are rows of acknowledgements. Others are
-/// shown as unknown.
+/// Matches the size of the acknowledgement table. The certificates of further nodes are shown as unknown.
 const CERTIFICATES_MAX: usize = 100_000;
 /// Remember at most this many control nodes, which is far more than a cluster has.
 const CONTROLS_MAX: usize = 1000;
 
 pub(crate) struct Standings {
     inner: Mutex<Inner>,
-    /// This changes whenever a node is heard again or falls silent, here or elsewhere.
+    /// Changes whenever a node reconnects or goes silent, here or at a peer.
     changed: Changing<u64>,
 }
 
 #[derive(Default)]
 struct Inner {
     controls: BTreeMap<NodeId, LastReport>,
-    /// For each control node that is heard here, the nodes that it hears.
-    hears: BTreeMap<NodeId, BTreeSet<NodeId>>,
+    /// For each connected control node, the peers from which it receives reports.
+    peers: BTreeMap<NodeId, BTreeSet<NodeId>>,
     certificates: BTreeMap<NodeId, UnixMillis>,
     /// The reports of control nodes about their keepers, including this node's own.
     keepers: BTreeMap<NodeId, Arc<KeeperReport>>,
-    /// The same for their conditions.
+    /// The conditions of control nodes, including this node's own.
     conditions: BTreeMap<NodeId, ControlCondition>,
-    /// True once another control node has answered that this one is revoked.
+    /// Whether another control node has responded that this one is revoked.
     is_revoked: bool,
 }
 
 /// The last report of another control node.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LastReport {
-    pub(crate) standing: Standing,
+    pub(crate) standing: ControlStatus,
     /// The time of the report on the monotonic clock. For a silent node, it is the time at which its silence was
     /// noticed.
     pub(crate) at: Duration,
-    /// True if the node is heard now.
+    /// Whether the node is currently connected.
     pub(crate) now: bool,
 }
 
@@ -72,26 +70,28 @@ impl Default for Standings {
 }
 
 impl Standings {
-    /// Records a control node's report about itself, and the nodes that it hears.
+    /// Records a control node's status and connected peers.
     pub(crate) fn record_report(
         &self,
         node: NodeId,
-        standing: Standing,
-        hears: impl Iterator<Item = NodeId>,
+        standing: ControlStatus,
+        peers: impl Iterator<Item = NodeId>,
         at: Duration,
     ) {
-        let hears: BTreeSet<NodeId> = hears.take(CONTROLS_MAX).collect();
+        let peers: BTreeSet<NodeId> = peers.take(CONTROLS_MAX).collect();
         let mut inner = self.lock();
         if inner.controls.len() >= CONTROLS_MAX && !inner.controls.contains_key(&node) {
             return;
         }
+
         let before = inner.controls.insert(node, LastReport { standing, at, now: true });
-        let others = inner.hears.get(&node) != Some(&hears);
-        if others {
-            inner.hears.insert(node, hears);
+        let have_peers_changed = inner.peers.get(&node) != Some(&peers);
+        if have_peers_changed {
+            inner.peers.insert(node, peers);
         }
         drop(inner);
-        if others || before.is_none_or(|before| !before.now) {
+
+        if have_peers_changed || before.is_none_or(|before| !before.now) {
             self.notify_change();
         }
     }
@@ -100,25 +100,25 @@ impl Standings {
         let mut inner = self.lock();
         let Some(known) = inner.controls.get_mut(&node).filter(|known| known.now) else { return };
         *known = LastReport { at, now: false, ..*known };
-        // Forget which nodes it hears, because it may be the one that is cut off.
-        inner.hears.remove(&node);
+        // Discard its list of peers, because it may be the partitioned node.
+        inner.peers.remove(&node);
         drop(inner);
         self.notify_change();
     }
 
-    /// Lists the control nodes that are heard now.
+    /// Lists the control nodes from which this node currently receives reports.
     pub(crate) fn hears(&self) -> Vec<NodeId> {
         self.lock().controls.iter().filter(|(_, known)| known.now).map(|(node, _)| *node).collect()
     }
 
-    /// Lists the nodes that are silent at the node `own`, but heard by a control node that `own` hears.
+    /// Lists the nodes that are silent at this node (`own`), but connected to one of its connected peers.
     pub(crate) fn heard_elsewhere(&self, own: NodeId) -> BTreeSet<NodeId> {
         let inner = self.lock();
-        let here = |node: &NodeId| inner.controls.get(node).is_some_and(|known| known.now);
-        inner.hears.values().flatten().copied().filter(|node| *node != own && !here(node)).collect()
+        let is_connected_here = |node: &NodeId| inner.controls.get(node).is_some_and(|known| known.now);
+        inner.peers.values().flatten().copied().filter(|node| *node != own && !is_connected_here(node)).collect()
     }
 
-    /// Lets a caller wait until a node is heard again or falls silent, here or elsewhere.
+    /// Subscribes to nodes reconnecting or going silent, here or at a peer.
     pub(crate) fn subscribe(&self) -> Changes<u64> {
         self.changed.changes()
     }
@@ -137,16 +137,16 @@ impl Standings {
     }
 
     /// Records when a node's certificate expires. The latest time counts, because a renewal only ever extends it.
-    pub(crate) fn record_certificate(&self, node: NodeId, ends: Option<UnixMillis>) {
-        let Some(ends) = ends else { return };
+    pub(crate) fn record_certificate(&self, node: NodeId, expires: Option<UnixMillis>) {
+        let Some(expires) = expires else { return };
         let mut inner = self.lock();
         if inner.certificates.len() < CERTIFICATES_MAX || inner.certificates.contains_key(&node) {
-            let known = inner.certificates.entry(node).or_insert(ends);
-            *known = ends.max(*known);
+            let known = inner.certificates.entry(node).or_insert(expires);
+            *known = expires.max(*known);
         }
     }
 
-    /// Makes room for other nodes, after this one has left.
+    /// Frees the entry of a node that has left.
     pub(crate) fn forget_certificate(&self, node: NodeId) {
         self.lock().certificates.remove(&node);
     }
@@ -154,16 +154,17 @@ impl Standings {
     /// Returns when the last known certificate of a node expires.
     pub(crate) fn certificate_ends(&self, node: NodeId) -> Option<UnixMillis> {
         let inner = self.lock();
-        let told = inner.controls.get(&node).and_then(|known| known.standing.certificate_ends);
-        told.or_else(|| inner.certificates.get(&node).copied())
+        let reported = inner.controls.get(&node).and_then(|known| known.standing.certificate_ends);
+        reported.or_else(|| inner.certificates.get(&node).copied())
     }
 
-    /// Records a control node's report about its keepers. A node that went back to an older program sends none, and its
-    /// last one is void.
+    /// Records a control node's keeper report. A downgraded node sends none, which clears its last one.
     pub(crate) fn record_keepers(&self, node: NodeId, report: Option<KeeperReport>) {
         let mut inner = self.lock();
         inner.keepers.remove(&node);
-        if let Some(report) = report.filter(|_| inner.keepers.len() < CONTROLS_MAX) {
+        if let Some(report) = report
+            && inner.keepers.len() < CONTROLS_MAX
+        {
             inner.keepers.insert(node, Arc::new(report));
         }
     }
@@ -172,11 +173,13 @@ impl Standings {
         self.lock().keepers.get(&node).cloned()
     }
 
-    /// Records a control node's condition. An older program sends none.
+    /// Records a control node's condition. Older releases send none.
     pub(crate) fn record_condition(&self, node: NodeId, condition: Option<ControlCondition>) {
         let mut inner = self.lock();
         inner.conditions.remove(&node);
-        if let Some(condition) = condition.filter(|_| inner.conditions.len() < CONTROLS_MAX) {
+        if let Some(condition) = condition
+            && inner.conditions.len() < CONTROLS_MAX
+        {
             inner.conditions.insert(node, condition);
         }
     }
@@ -185,17 +188,17 @@ impl Standings {
         self.lock().conditions.get(&node).cloned()
     }
 
-    /// Returns the nodes that another control node hears, or none if that node is silent here.
+    /// Returns another control node's connected peers, or `None` if that node is silent here.
     pub(crate) fn heard_by(&self, node: NodeId) -> Option<BTreeSet<NodeId>> {
-        self.lock().hears.get(&node).cloned()
+        self.lock().peers.get(&node).cloned()
     }
 
     pub(crate) fn record_own_revocation(&self) {
         self.lock().is_revoked = true;
     }
 
-    /// Returns true if others have said that the node `own` is no member. Only the word of a node that is past
-    /// `last_log`, the end of the log here, counts: any other may not have heard yet that `own` was added.
+    /// Whether the peers report that this node (`own`) is not a member. Only a peer that has applied entries past
+    /// `last_log`, the end of the local log, counts. Any other may not know yet that this node was added.
     pub(crate) fn is_dropped(&self, own: NodeId, last_log: u64) -> bool {
         let inner = self.lock();
         let newest = inner.conditions.values().max_by_key(|condition| condition.applied_index);

@@ -12,14 +12,14 @@ use super::{Exchange, HEARTBEAT, INTERVAL, INTERVAL_IN_DEMAND, ROWS_MAX};
 pub(crate) struct Reporter {
     exchange: Arc<Exchange>,
     changes: Changes<u64>,
-    /// The listener learns which nodes this node hears as quickly as it learns about its subscribers.
-    hears: Changes<u64>,
+    /// Connectivity changes are sent as promptly as subscriber changes.
+    peer_changes: Changes<u64>,
     /// The listener has the changes up to this version.
     sent_version: u64,
     /// The time of the last message.
-    last: Option<Duration>,
+    last_sent: Option<Duration>,
     /// True if the last message was full, so that more rows are waiting.
-    more: bool,
+    has_more_rows: bool,
 }
 
 impl Reporter {
@@ -27,47 +27,51 @@ impl Reporter {
     pub(crate) fn new(exchange: Arc<Exchange>) -> Self {
         Self {
             changes: exchange.acks.subscribe_own(),
-            hears: exchange.standings.subscribe(),
+            peer_changes: exchange.standings.subscribe(),
             exchange,
             sent_version: 0,
-            last: None,
-            more: false,
+            last_sent: None,
+            has_more_rows: false,
         }
     }
 
-    /// Returns the next message. The first one comes at once, and so does one that follows a full message. Any other
-    /// waits for a change. It comes at most [`HEARTBEAT`] after the previous one. It is safe to cancel this.
+    /// Returns the next message. The first message, and any that follows a full one, is returned immediately. Others
+    /// wait for a change, for at most [`HEARTBEAT`]. Cancel safe.
     pub(crate) async fn next(&mut self) -> WatermarksReply {
         let clock = self.exchange.clock.clone();
-        if let Some(last) = self.last.filter(|_| !self.more) {
+        if !self.has_more_rows
+            && let Some(last_sent) = self.last_sent
+        {
             tokio::select! {
                 biased;
                 () = self.changes.changed() => {}
-                () = self.hears.changed() => {}
+                () = self.peer_changes.changed() => {}
                 () = clock.sleep(HEARTBEAT) => {}
             }
-            self.pause_after(last).await;
+            self.pause_after(last_sent).await;
         }
+
         // Mark the changes as seen before reading the rows. A change in between then comes with the next message.
         self.changes.read_latest();
-        self.hears.read_latest();
+        self.peer_changes.read_latest();
         let (reply, sent_version) = self.exchange.build_report(self.sent_version);
-        self.more = reply.rows.len() >= ROWS_MAX;
+
+        self.has_more_rows = reply.rows.len() >= ROWS_MAX;
         self.sent_version = sent_version;
-        self.last = Some(clock.monotonic());
+        self.last_sent = Some(clock.monotonic());
         reply
     }
 
-    /// Waits until the next message may follow the one that was sent at `last`. A demand for receipts cuts the pause
-    /// short.
-    async fn pause_after(&self, last: Duration) {
+    /// Waits until the next message may follow the one that was sent at `last_sent`. A demand for receipts cuts the
+    /// pause short.
+    async fn pause_after(&self, last_sent: Duration) {
         let acks = &self.exchange.acks;
         let clock = &self.exchange.clock;
         let mut demand = acks.subscribe_demand();
         loop {
             let pause = if acks.is_in_demand() { INTERVAL_IN_DEMAND } else { INTERVAL };
-            let rest = (last + pause).saturating_sub(clock.monotonic());
-            if rest.is_zero() || timeout(&**clock, rest, demand.changed()).await.is_none() {
+            let remaining = (last_sent + pause).saturating_sub(clock.monotonic());
+            if remaining.is_zero() || timeout(&**clock, remaining, demand.changed()).await.is_none() {
                 return;
             }
         }
