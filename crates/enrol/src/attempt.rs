@@ -1,4 +1,4 @@
-//! One call to one control node. Its failure decides whether another node is asked.
+//! A single request to one control node. The kind of failure decides whether to try another node.
 
 use std::{fmt::Display, future::Future, io::ErrorKind, time::Duration};
 
@@ -7,16 +7,15 @@ use seams::{Clock, Entropy, timeout};
 use tonic::{Response, Status};
 use wire::PublicError;
 
-/// An endpoint must answer within this time, which is enough for a write during an election.
+/// Long enough for a write during an election.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The reason why an endpoint did not do what it was asked.
 pub(crate) enum AttemptError {
-    /// The same or another endpoint may do it later.
-    Later(String),
+    /// A retry at the same or another endpoint may succeed.
+    Retryable(String),
     /// The endpoint and this node do not trust each other.
-    NotBelieved(String),
-    /// The endpoint rejected, and every other one would reject, too.
+    Untrusted(String),
+    /// The endpoint rejected the request, and so would every other.
     Rejected(wire::ErrorKind, String),
 }
 
@@ -24,18 +23,20 @@ impl AttemptError {
     /// Describes the failure, with the name of the endpoint.
     pub(crate) fn describe(&self, endpoint: &dyn Display) -> String {
         match self {
-            Self::Later(what) | Self::NotBelieved(what) | Self::Rejected(_, what) => format!("{endpoint}: {what}"),
+            Self::Retryable(reason) | Self::Untrusted(reason) | Self::Rejected(_, reason) => {
+                format!("{endpoint}: {reason}")
+            }
         }
     }
 }
 
-/// Waits for an endpoint's answer, and sorts its failure.
+/// Waits for an endpoint's response, and classifies any failure.
 pub(crate) async fn await_response<T>(
     clock: &dyn Clock,
     call: impl Future<Output = Result<Response<T>, Status>>,
 ) -> Result<T, AttemptError> {
-    let late = || AttemptError::Later(format!("no response within {ATTEMPT_TIMEOUT:?}"));
-    let response = timeout(clock, ATTEMPT_TIMEOUT, call).await.ok_or_else(late)?;
+    let timed_out = || AttemptError::Retryable(format!("no response within {ATTEMPT_TIMEOUT:?}"));
+    let response = timeout(clock, ATTEMPT_TIMEOUT, call).await.ok_or_else(timed_out)?;
     response.map(Response::into_inner).map_err(|status| classify_failure(&status))
 }
 
@@ -44,26 +45,28 @@ fn classify_failure(status: &Status) -> AttemptError {
     if let Some(error) = types::list_causes(status).find_map(|cause| cause.downcast_ref::<ConnectError>()) {
         let source = types::and_causes(String::new(), error);
         return match error {
-            // A relay hangs up while none of its upstreams answers.
+            // A relay closes the connection if none of its upstreams responds.
             ConnectError::Handshake { source: cause, .. }
                 if matches!(cause.kind(), ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset) =>
             {
-                AttemptError::Later(format!(
+                AttemptError::Retryable(format!(
                     "the server closed the connection (it may be a relay that cannot reach a control node){source}"
                 ))
             }
             ConnectError::Handshake { .. } => {
                 let advice = if error.is_about_time() { "; compare the clocks of both machines" } else { "" };
-                AttemptError::NotBelieved(format!("the TLS handshake failed{source}{advice}"))
+                AttemptError::Untrusted(format!("the TLS handshake failed{source}{advice}"))
             }
             ConnectError::Tcp { .. } | ConnectError::Timeout { .. } => {
-                AttemptError::Later(format!("unreachable{source}"))
+                AttemptError::Retryable(format!("unreachable{source}"))
             }
         };
     }
+
     if public.kind.retryable() {
-        return AttemptError::Later(types::and_causes(public.message, status));
+        return AttemptError::Retryable(types::and_causes(public.message, status));
     }
+
     // The message of a rejection says what to do next.
     let request =
         if public.request_id.is_empty() { String::new() } else { format!(" (request {})", public.request_id) };

@@ -1,4 +1,4 @@
-//! The file that `cluster init` leaves for the first start of the first control node.
+//! The bootstrap file, which `cluster init` writes for the first start of the first control node.
 //!
 //! ```text
 //! founding   in the data directory, mode 0600; with a keeper, inside the locked file
@@ -21,8 +21,8 @@ use crate::EnrolError;
 const MAGIC: &[u8; 8] = b"CBN-FND\0";
 const FORMAT: u8 = 1;
 
-/// Everything on which a cluster is bootstrapped, except the root key and the node's own identity. The CA's key is
-/// wiped when this is dropped. There is no `Debug`, so it cannot get into a log.
+/// The inputs to a cluster bootstrap, except the root key and the node's own identity. The CA key is wiped on drop.
+/// There is no `Debug`, so it cannot be logged.
 #[derive(Serialize, Deserialize)]
 pub struct BootstrapData {
     pub cluster: ClusterId,
@@ -42,8 +42,8 @@ pub struct RecoveryKeys {
     pub signing: [u8; 32],
     /// Key epochs are sealed for this key. The crate `seal` defines its encoding.
     pub envelope: Vec<u8>,
-    /// The recovery key's signature over the first signer set, whose only member is the founding node. It is empty if
-    /// the key has signed none.
+    /// The recovery key's signature over the first signer set, which contains only the bootstrap node. Empty if the key
+    /// has not signed one.
     pub first_set: Vec<u8>,
 }
 
@@ -86,7 +86,9 @@ mod tests {
             authority_key: vec![4; 100],
             recovery: RecoveryKeys { signing: [5; 32], envelope: vec![6; 1218], first_set: vec![7; 64] },
         };
+
         let read = BootstrapData::decode(Path::new("founding"), &bootstrap.encode().unwrap()).unwrap();
+
         assert_eq!(
             (read.cluster, read.operator_token, &read.recovery),
             (bootstrap.cluster, [2; 32], &bootstrap.recovery)
@@ -98,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn bootstrap_corrupt_or_newer_is_rejected_by_the_file_name() {
+    fn corrupt_or_newer_bootstrap_file_is_rejected() {
         for bytes in [&b""[..], b"nonsense", b"CBN-FND\0", b"CBN-FND\0\x01\x10\x01", b"CBN-FND\0\x02whatever"] {
             let error = BootstrapData::decode(Path::new("founding"), bytes).err().unwrap().to_string();
             assert!(error.contains("founding is corrupt"), "{error}");

@@ -16,13 +16,13 @@ pub fn measure_condition(
     entrance: &Entrance,
     has_write_failed: bool,
 ) -> NodeCondition {
-    // Zeros say that the size is not known.
-    let room = runtime::measure_room(data_dir).unwrap_or_default();
+    // Zero means that the size is unknown.
+    let space = runtime::measure_room(data_dir).unwrap_or_default();
     NodeCondition {
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        disk_free_bytes: room.free_bytes,
-        disk_bytes: room.bytes,
-        cannot_store: has_write_failed || room.is_read_only,
+        disk_free_bytes: space.free_bytes,
+        disk_bytes: space.bytes,
+        cannot_store: has_write_failed || space.is_read_only,
         refuses_callers: entrance.describe_recent_rejections().is_some(),
         certificate_ends_ms: tls.own_certificate().not_after.get(),
         certificate_begins_ms: tls.own_certificate().not_before.get(),

@@ -21,13 +21,13 @@ pub enum EnrolError {
     #[error("{} is corrupt: {detail}. Restore the file, or revoke the node and rejoin it", path.display())]
     Corrupt {
         path: PathBuf,
-        /// The kind of damage, such as "it is empty".
+        /// The kind of corruption, such as "it is empty".
         detail: String,
     },
     #[error("{} has no usable join token: {detail}. Create one with `cinnabar node token create`", path.display())]
     Token {
         path: PathBuf,
-        /// The mistake, such as "it holds no text".
+        /// The problem, such as "it does not contain text".
         detail: String,
     },
     #[error("{} has no pin: write the `pin` value from `cinnabar issuer audiences` to this file", path.display())]
@@ -36,7 +36,6 @@ pub enum EnrolError {
     PodToken { path: PathBuf },
     #[error("cannot generate a key or a certificate request")]
     Key(#[source] rcgen::Error),
-    /// The bytes are no request, or the signature does not prove the key.
     #[error("the certificate request is malformed or not signed by its own key")]
     Request(#[source] rcgen::Error),
     #[error(transparent)]
@@ -52,7 +51,7 @@ pub enum EnrolError {
     #[error("invalid response from {endpoint}: {detail}")]
     Reply {
         endpoint: String,
-        /// The problem, such as "it holds no certificate".
+        /// The problem, such as "it contains no certificate".
         detail: String,
     },
     #[error("{what} failed at every endpoint: {attempts}")]

@@ -1,8 +1,8 @@
-//! Joining: a node trades a token for a place in the registry and its first certificate.
+//! Joining: a node exchanges a token for a registry entry and its first certificate.
 //!
-//! The caller has made the keys and stored them. The control plane remembers which key used which token. So if a
-//! response is lost, the node asks again with the same key and gets the same number. The response is checked against
-//! the token and the key before anything is written. The certificate is written last.
+//! The caller has already generated and stored the keys. The control plane records which key used which token, so after
+//! a lost response the node retries with the same key and gets the same id. The response is checked against the token
+//! and the key before anything is written. The certificate is written last.
 
 use std::{io, time::Duration};
 
@@ -38,15 +38,15 @@ pub struct JoinOptions<'a> {
     /// The files in which the identity will be stored.
     pub layout: &'a Layout,
     pub proof: Proof<'a>,
-    /// The control nodes, which are asked in turn.
+    /// The control nodes, which are tried in order.
     pub endpoints: &'a [HostPort],
     /// The node's role. The token must be for the same role.
     pub role: NodeRole,
-    /// The name that the node would like to have.
+    /// The requested node name.
     pub name: &'a NodeName,
-    /// Takes the name from an edge that has vanished.
+    /// Whether to take over the name of an edge that no longer exists.
     pub replace: bool,
-    /// The names that the node would like to have in its certificate.
+    /// The names requested for the certificate.
     pub names: &'a [String],
     /// The address at which others will reach the node. Only control nodes have one.
     pub address: Option<&'a HostPort>,
@@ -79,7 +79,7 @@ pub fn read_token(path: &std::path::Path) -> Result<JoinToken, EnrolError> {
     JoinToken::parse(text.trim()).map_err(|error| unusable(error.to_string()))
 }
 
-/// Reads the key pair that opens envelopes from a file in the clear. If there is no file, this makes a new pair.
+/// Reads the envelope key pair from an unencrypted file, or generates and writes one if the file does not exist.
 pub fn envelope_key(path: &std::path::Path, entropy: &dyn Entropy) -> Result<NodeKeyPair, EnrolError> {
     match read_secret_file(path) {
         Ok(bytes) => NodeKeyPair::from_file_bytes(&Zeroizing::new(bytes))
@@ -97,12 +97,12 @@ pub fn envelope_key(path: &std::path::Path, entropy: &dyn Entropy) -> Result<Nod
 /// leaves no file.
 ///
 /// # Errors
-/// [`EnrolError::Rejected`] if the control plane rejects the node, [`EnrolError::Nowhere`] if every endpoint shows
-/// another CA or cluster than the token, and [`EnrolError::Reply`] if a response does not fit. Reading or writing files
-/// can fail, too.
+/// [`EnrolError::Rejected`] if the control plane rejects the node, [`EnrolError::Nowhere`] if no endpoint presents the
+/// pinned CA and cluster, and [`EnrolError::Reply`] if the response is invalid. File I/O can also fail.
 pub async fn join(options: &JoinOptions<'_>) -> Result<Joined, EnrolError> {
     let layout = options.layout;
     layout.make_dirs(options.disk)?;
+
     let request = JoinRequest {
         certificate_request: options.key.request(options.names)?,
         name: options.name.to_string(),
@@ -115,34 +115,36 @@ pub async fn join(options: &JoinOptions<'_>) -> Result<Joined, EnrolError> {
         replace: options.replace,
         ..Default::default()
     };
+
     let pin = options.proof.pin();
     let tls = ClientTls::joining(pin.cluster, pin.ca)?.for_node_calls();
-    let (endpoint, reply) = ask_until_admitted(options, &tls, &request).await?;
-    let came = CheckedReply::check(options, endpoint, &reply)?;
-    came.write_files(layout)?;
+    let (endpoint, reply) = retry_until_admitted(options, &tls, &request).await?;
+
+    let checked = CheckedReply::check(options, endpoint, &reply)?;
+    checked.write_files(layout)?;
     tracing::info!(
-        cluster = %came.joined.cluster,
-        node = %came.joined.node,
+        cluster = %checked.joined.cluster,
+        node = %checked.joined.node,
         name = reply.name,
         at = %endpoint,
         "joined the cluster"
     );
-    Ok(came.joined)
+    Ok(checked.joined)
 }
 
-/// Checks a token without consuming it, and returns the first response with its endpoint. Retries until `within` is
-/// over.
+/// Checks a token without consuming it, and returns the first response with its endpoint. Retries until `timeout`.
 pub async fn describe_token(
     token: &JoinToken,
     endpoints: &[HostPort],
     clock: &dyn Clock,
-    within: Duration,
+    timeout: Duration,
 ) -> Result<(HostPort, DescribeJoinReply), EnrolError> {
     let tls = ClientTls::joining(token.cluster(), token.ca())?.for_node_calls();
-    let deadline = clock.monotonic().saturating_add(within);
+    let deadline = clock.monotonic().saturating_add(timeout);
+
     loop {
         let mut attempts = Vec::new();
-        let mut may_pass = false;
+        let mut is_retryable = false;
         for endpoint in endpoints {
             let request = DescribeJoinRequest { token: token.expose_secret().to_vec() };
             match await_response(clock, EnrolClient::new(tls.channel(endpoint)).describe(request)).await {
@@ -151,20 +153,21 @@ pub async fn describe_token(
                     return Err(EnrolError::Rejected { endpoint: endpoint.to_string(), message });
                 }
                 Err(failed) => {
-                    may_pass |= matches!(failed, AttemptError::Later(_));
+                    is_retryable |= matches!(failed, AttemptError::Retryable(_));
                     attempts.push(failed.describe(endpoint));
                 }
             }
         }
-        if !may_pass || clock.monotonic() >= deadline {
+
+        if !is_retryable || clock.monotonic() >= deadline {
             return Err(EnrolError::Nowhere { what: "checking the join token", attempts: attempts.join("; ") });
         }
         clock.sleep(RETRY_MIN).await;
     }
 }
 
-/// Asks each endpoint in turn until one admits the node.
-async fn ask_until_admitted<'a>(
+/// Tries the endpoints in order, with backoff between rounds, until one admits the node.
+async fn retry_until_admitted<'a>(
     options: &JoinOptions<'a>,
     tls: &ClientTls,
     request: &JoinRequest,
@@ -173,7 +176,7 @@ async fn ask_until_admitted<'a>(
     loop {
         let request = options.proof.add_to(request.clone())?;
         let mut attempts = Vec::new();
-        let mut believed = options.endpoints.is_empty();
+        let mut any_trusted = options.endpoints.is_empty();
         for endpoint in options.endpoints {
             let mut client = EnrolClient::new(tls.channel(endpoint));
             match await_response(options.clock, client.join(request.clone())).await {
@@ -182,13 +185,14 @@ async fn ask_until_admitted<'a>(
                     return Err(EnrolError::Rejected { endpoint: endpoint.to_string(), message });
                 }
                 Err(failed) => {
-                    believed |= !matches!(failed, AttemptError::NotBelieved(_));
+                    any_trusted |= !matches!(failed, AttemptError::Untrusted(_));
                     attempts.push(failed.describe(endpoint));
                 }
             }
         }
+
         let attempts = attempts.join("; ");
-        if !believed || options.endpoints.is_empty() {
+        if !any_trusted || options.endpoints.is_empty() {
             let what = match options.proof {
                 Proof::JoinToken(_) => "joining (is the token for this cluster, and are these its control nodes?)",
                 Proof::Pod { .. } => {
@@ -197,13 +201,13 @@ async fn ask_until_admitted<'a>(
             };
             return Err(EnrolError::Nowhere { what, attempts });
         }
+
         let wait = backoff.next_pause();
         tracing::warn!(attempts, again_in = ?wait, "no control node has admitted this node yet");
         options.clock.sleep(jittered(options.entropy, wait)).await;
     }
 }
 
-/// Converts the role for a message.
 const fn encode_role(role: NodeRole) -> EnrolledRole {
     match role {
         NodeRole::Control => EnrolledRole::Control,
@@ -223,33 +227,39 @@ struct CheckedReply {
 
 impl CheckedReply {
     fn check(options: &JoinOptions<'_>, endpoint: &HostPort, reply: &JoinReply) -> Result<Self, EnrolError> {
-        let wrong = |detail: &str| EnrolError::Reply { endpoint: endpoint.to_string(), detail: detail.to_owned() };
+        let invalid = |detail: &str| EnrolError::Reply { endpoint: endpoint.to_string(), detail: detail.to_owned() };
         let pin = options.proof.pin();
         let cluster = pin.cluster;
         let node = NodeId::new(reply.node);
+
         let certificates: Vec<Vec<u8>> = reply.certificates.iter().map(|der| der.to_vec()).collect();
-        let leaf = PeerCertificate::read(certificates.first().ok_or_else(|| wrong("it contains no certificate"))?)?;
+        let leaf = PeerCertificate::read(certificates.first().ok_or_else(|| invalid("it contains no certificate"))?)?;
         if leaf.identity != (PeerIdentity::Node { cluster, node }) || leaf.public_key != options.key.public_key() {
-            return Err(wrong("the certificate is for another node or key"));
+            return Err(invalid("the certificate is for another node or key"));
         }
         check_clock(options.clock.wall(), &leaf, endpoint)?;
-        // Take the last one with this fingerprint. Those before it lead to it from former CAs, and have the same key.
+
+        // Take the last match. Earlier ones have the same key, but are cross-signed by former CAs.
         let authority = certificates.iter().rfind(|der| authority_fingerprint(der) == Some(pin.ca));
-        let authority =
-            authority.ok_or_else(|| wrong("it does not contain the CA pinned by the token or join.pin_file"))?.clone();
-        let signers = SignerSetRecord::decode(&reply.signer_set_encoded).map_err(|error| wrong(&error.to_string()))?;
+        let authority = authority
+            .ok_or_else(|| invalid("it does not contain the CA pinned by the token or join.pin_file"))?
+            .clone();
+
+        let signers =
+            SignerSetRecord::decode(&reply.signer_set_encoded).map_err(|error| invalid(&error.to_string()))?;
         if signers.hash(cluster) != pin.signers {
-            return Err(wrong("its signer set does not match the one pinned by the token"));
+            return Err(invalid("its signer set does not match the one pinned by the token"));
         }
-        // A control node that knows this server's role has already rejected a token for another role. An older build
-        // does not check that.
+
+        // A current control node has already rejected a token for the wrong role, but older releases do not check.
         if reply.role() != encode_role(options.role) {
-            return Err(wrong(&format!(
+            return Err(invalid(&format!(
                 "the token registers node {node} as {}, but this server has a different role: create a token for \
                  its role",
                 describe_role(reply.role())
             )));
         }
+
         let peers = Peers(reply.control_nodes.iter().map(to_peer).collect());
         Ok(Self {
             joined: Joined { cluster, node, peers },
@@ -278,12 +288,11 @@ const fn describe_role(role: EnrolledRole) -> &'static str {
     }
 }
 
-/// Reads a control node from a response.
 pub(crate) fn to_peer(node: &ControlNode) -> Peer {
     Peer { node: NodeId::new(node.node), address: node.address.clone(), public_key: node.public_key.to_vec() }
 }
 
-/// Writes the node's certificate, and those that lead from it to the CA.
+/// Writes the serving certificate, if any, and then the node's certificate chain.
 pub(crate) fn write_certificates(layout: &Layout, certificates: &[Vec<u8>], serving: &[u8]) -> Result<(), EnrolError> {
     if !serving.is_empty() {
         write_checked_file(&serving_certificate_path(&layout.tls), certificates_pem([serving]).as_bytes())?;
@@ -301,6 +310,7 @@ pub(crate) fn check_clock(
     if leaf.not_before <= now && !leaf.is_expired(now) {
         return Ok(());
     }
+
     let detail = format!(
         "the new certificate is valid from {} to {} (ms since 1970), but this machine's clock is at {}: correct \
          the clocks of both machines",
@@ -328,7 +338,7 @@ mod tests {
     const DAY: Duration = Duration::from_secs(86_400);
     const CLUSTER: ClusterId = ClusterId::from_bytes([1; 16]);
 
-    /// Makes the response of a control plane that has this CA.
+    /// Builds the response of a control plane with this CA.
     fn reply(issuer: &Issuer, key: &NodeKey, cluster: ClusterId, certified: u64, at: UnixMillis) -> JoinReply {
         let identity = PeerIdentity::Node { cluster, node: NodeId::new(certified) };
         let leaf = Leaf {
@@ -338,6 +348,7 @@ mod tests {
             names: &[],
             validity: Validity::lease(at, DAY),
         };
+
         JoinReply {
             node: 7,
             cluster: cluster.as_bytes().to_vec().into(),
@@ -365,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn joining_keeps_only_what_fits_the_token_and_the_own_key() {
+    fn join_response_must_match_token_and_node_key() {
         let dir = tempfile::tempdir().unwrap();
         let at = |name: &str| dir.path().join("identity").join(name);
         let layout = Layout {
@@ -375,16 +386,18 @@ mod tests {
             signers: at("signers"),
             peers: at("peers"),
         };
+
         let clock = ManualClock::at(NOW);
         let entropy = SimEntropy::new(1);
         let (issuer, _) = Issuer::create("CA", Validity::lease(NOW, DAY)).unwrap();
-        let (stranger, _) = Issuer::create("another CA", Validity::lease(NOW, DAY)).unwrap();
+        let (other_ca, _) = Issuer::create("another CA", Validity::lease(NOW, DAY)).unwrap();
         let token = JoinToken::generate(&entropy, CLUSTER, issuer.fingerprint(), signers(1).hash(CLUSTER));
         let key = NodeKey::generate().unwrap();
         let other = NodeKey::generate().unwrap();
         let name = "edge-1".parse().unwrap();
         let endpoint = "control-1:7400".parse().unwrap();
         let pair = NodeKeyPair::generate(&entropy).unwrap();
+
         let options = JoinOptions {
             key: &key,
             envelope_key: pair.public(),
@@ -401,14 +414,15 @@ mod tests {
             entropy: &entropy,
             disk: &RealDisk,
         };
+
         let good = reply(&issuer, &key, CLUSTER, 7, NOW);
-        let elsewhere = ClusterId::from_bytes([2; 16]);
-        let wrong = [
+        let other_cluster = ClusterId::from_bytes([2; 16]);
+        let invalid = [
             ("no certificate", JoinReply { certificates: Vec::new(), ..good.clone() }, "contains no certificate"),
             ("another key", reply(&issuer, &other, CLUSTER, 7, NOW), "another node or key"),
             ("another node", reply(&issuer, &key, CLUSTER, 8, NOW), "another node or key"),
-            ("another cluster", reply(&issuer, &key, elsewhere, 7, NOW), "another node or key"),
-            ("another CA", reply(&stranger, &key, CLUSTER, 7, NOW), "does not contain the CA"),
+            ("another cluster", reply(&issuer, &key, other_cluster, 7, NOW), "another node or key"),
+            ("another CA", reply(&other_ca, &key, CLUSTER, 7, NOW), "does not contain the CA"),
             (
                 "other signers",
                 JoinReply { signer_set_encoded: signers(2).encode(), ..good.clone() },
@@ -423,15 +437,17 @@ mod tests {
             ("a clock that is behind", reply(&issuer, &key, CLUSTER, 7, NOW.plus(DAY)), "clocks"),
             ("a clock that is ahead", reply(&issuer, &key, CLUSTER, 7, UnixMillis::new(0)), "clocks"),
         ];
-        for (what, reply, expected) in wrong {
+        for (what, reply, expected) in invalid {
             let error =
-                CheckedReply::check(&options, &endpoint, &reply).err().unwrap_or_else(|| panic!("{what} was believed"));
+                CheckedReply::check(&options, &endpoint, &reply).err().unwrap_or_else(|| panic!("{what} was accepted"));
             assert!(error.to_string().contains(expected), "{what}: {error}");
         }
-        let came = CheckedReply::check(&options, &endpoint, &good).unwrap();
+
+        let checked = CheckedReply::check(&options, &endpoint, &good).unwrap();
         layout.make_dirs(&RealDisk).unwrap();
         assert!(!layout.is_enrolled());
-        came.write_files(&layout).unwrap();
+
+        checked.write_files(&layout).unwrap();
         assert!(layout.is_enrolled());
         assert_eq!(
             layout.certificate().unwrap().identity,

@@ -1,4 +1,4 @@
-//! A node's identity key, and requests for certificates.
+//! A node's identity key and its certificate signing requests.
 
 use std::{io, path::Path};
 
@@ -13,13 +13,12 @@ use crate::EnrolError;
 pub struct NodeKey(KeyPair);
 
 impl NodeKey {
-    /// Makes a new key.
     pub fn generate() -> Result<Self, EnrolError> {
         KeyPair::generate().map(Self).map_err(EnrolError::Key)
     }
 
-    /// Reads the key from the file, or makes one if there is no file. A corrupt or unreadable file is not replaced,
-    /// because the registry may know its key.
+    /// Reads the key, or generates one if the file does not exist. A corrupt or unreadable file is not replaced,
+    /// because its key may be registered.
     pub fn read_or_create(path: &Path) -> Result<Self, EnrolError> {
         match read_secret_file(path) {
             Ok(bytes) => Self::parse(path, &Zeroizing::new(bytes)),
@@ -32,17 +31,16 @@ impl NodeKey {
         }
     }
 
-    /// Writes the key into its file. It is on the disk when this returns.
+    /// Writes the key durably.
     pub fn write(&self, path: &Path) -> Result<(), EnrolError> {
         Ok(write_secret_file(path, self.expose_pem().as_bytes())?)
     }
 
-    /// Returns the key as its file has it.
+    /// Returns the private key in its file format.
     pub fn expose_pem(&self) -> Zeroizing<String> {
         Zeroizing::new(self.0.serialize_pem())
     }
 
-    /// Reads the key from the file.
     pub fn read(path: &Path) -> Result<Self, EnrolError> {
         Self::parse(path, &Zeroizing::new(read_secret_file(path)?))
     }
@@ -59,7 +57,7 @@ impl NodeKey {
         self.0.subject_public_key_info()
     }
 
-    /// Makes a request for a certificate with these names, signed by the key. The request is PKCS#10 in DER.
+    /// Creates a signed certificate request for these names, as PKCS#10 in DER.
     ///
     /// # Errors
     /// [`EnrolError::Key`] if a name is invalid.
@@ -80,7 +78,7 @@ impl NodeKey {
 pub struct CertificateRequest {
     /// The public key as DER `SubjectPublicKeyInfo`.
     pub public_key: Vec<u8>,
-    /// The DNS names and addresses that the node would like to have. The issuer decides which ones it gets.
+    /// The requested DNS names and IP addresses. The issuer decides which to grant.
     pub names: Vec<String>,
 }
 
@@ -88,6 +86,7 @@ impl CertificateRequest {
     /// Reads a request (PKCS#10 in DER) and verifies its signature.
     pub fn read(der: &[u8]) -> Result<Self, EnrolError> {
         let request = CertificateSigningRequestParams::from_der(&der.into()).map_err(EnrolError::Request)?;
+
         let name = |name: &SanType| match name {
             SanType::DnsName(name) => Some(name.to_string()),
             SanType::IpAddress(address) => Some(address.to_string()),
@@ -105,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn request_carries_key_and_names_and_a_changed_byte_is_rejected() {
+    fn certificate_request_round_trips_and_resists_tampering() {
         let key = NodeKey::generate().unwrap();
         let names = ["edge-1.example".to_owned(), "10.0.0.7".to_owned(), "fd00::7".to_owned()];
         let request = key.request(&names).unwrap();
@@ -113,6 +112,7 @@ mod tests {
             CertificateRequest::read(&request).unwrap(),
             CertificateRequest { public_key: key.public_key(), names: names.into() }
         );
+
         for at in 0..request.len() {
             let mut changed = request.clone();
             changed[at] ^= 1;
@@ -121,17 +121,20 @@ mod tests {
                 assert_eq!(read.public_key, key.public_key(), "byte {at}");
             }
         }
+
         assert!(CertificateRequest::read(b"").is_err());
     }
 
     #[test]
-    fn node_key_is_kept_and_a_corrupt_one_is_not_replaced() {
+    fn existing_node_key_is_never_replaced() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("node.key");
+
         let first = NodeKey::read_or_create(&path).unwrap().public_key();
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
         assert_eq!(NodeKey::read_or_create(&path).unwrap().public_key(), first);
         assert_eq!(NodeKey::read(&path).unwrap().public_key(), first);
+
         write_secret_file(&path, b"nonsense").unwrap();
         assert!(matches!(NodeKey::read_or_create(&path), Err(EnrolError::Corrupt { .. })));
         assert_eq!(fs::read(&path).unwrap(), b"nonsense");

@@ -1,15 +1,15 @@
 //! The files of a node's identity.
 //!
 //! ```text
-//! DATA/identity/          mode 0700, unless [tls] and [keys] name other places
+//! DATA/identity/          mode 0700, unless [tls] and [keys] set other paths
 //!   node.key              the identity key (PKCS#8, PEM)
 //!   node.pem              its certificate, then the CA's (PEM); written last
 //!   node.pem.serving      the longer-lived certificate of an edge's listeners (PEM)
-//!   ca.pem                the certificates of the CAs that the node believes (PEM)
+//!   ca.pem                the trusted CA certificates (PEM)
 //!   envelope.key          opens envelopes of key epochs
 //!   signing.key           signs the feed; control nodes only
 //!   signers               the first signer set, by record or hash
-//!   peers                 the control nodes that this node was last told of
+//!   peers                 the control nodes as of the last join or renewal
 //!   peers.discovered      the control nodes in an edge's replica, in the same format
 //!   keys.locked           with a keeper, this has the three private keys instead
 //! ```
@@ -27,12 +27,12 @@ use crate::EnrolError;
 pub struct Layout {
     /// Certificate, identity key and CA.
     pub tls: TlsFiles,
-    /// This key opens envelopes.
+    /// The key that opens envelopes.
     pub envelope_key: PathBuf,
-    /// This key signs the feed. Edges have none.
+    /// The key that signs the feed. Edges have none.
     pub signing_key: Option<PathBuf>,
     pub signers: PathBuf,
-    /// The control nodes that this node was last told of.
+    /// The control nodes as of the last join or renewal.
     pub peers: PathBuf,
 }
 
@@ -88,7 +88,7 @@ impl Layout {
         dirs
     }
 
-    /// Makes the missing directories. Only the owner may open them.
+    /// Creates the missing directories, accessible only to the owner.
     pub fn make_dirs(&self, disk: &dyn seams::Disk) -> Result<(), EnrolError> {
         for dir in self.dirs() {
             disk.create_dir_all(dir).map_err(|source| EnrolError::Io {

@@ -1,5 +1,5 @@
-//! Leaving: an edge or relay asks the control plane to remove it, with its own identity. The call has end-to-end TLS,
-//! so a relay can pass it on, but can neither make it up nor confirm it.
+//! Leaving: an edge or relay requests its own removal, using its node identity. TLS is end to end, so a relay can
+//! forward the request but cannot forge it or the response.
 
 use std::{sync::Arc, time::Duration};
 
@@ -19,11 +19,10 @@ use crate::{
 /// The first wait when no endpoint could be reached. It doubles each time.
 const RETRY_MIN: Duration = Duration::from_millis(250);
 const RETRY_MAX: Duration = Duration::from_secs(2);
-/// A machine that shuts down has little time, so one silent endpoint may not take all of it.
+/// A machine that is shutting down has little time, and one unresponsive endpoint must not use all of it.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Asks the endpoints in turn until one has removed this node, or until `within` is over. Returns the name that the
-/// node had.
+/// Tries the endpoints in order until one has removed this node or `time_limit` expires. Returns the node's name.
 ///
 /// # Errors
 /// [`EnrolError::Rejected`] if the control plane rejects, and [`EnrolError::Nowhere`] if it was not reached. Reading
@@ -33,18 +32,19 @@ pub async fn leave(
     identity: &TlsIdentity,
     endpoints: &[HostPort],
     clock: &dyn Clock,
-    within: Duration,
+    time_limit: Duration,
 ) -> Result<String, EnrolError> {
-    let judge =
+    let verifier =
         AnyControlNode { cluster: layout.certificate()?.identity.cluster(), peers: Peers::read(&layout.peers)? };
-    let tls = ClientTls::load(identity, Expect::AcceptedBy(Arc::new(judge)))?.for_node_calls();
-    let end = clock.monotonic().saturating_add(within);
+    let tls = ClientTls::load(identity, Expect::AcceptedBy(Arc::new(verifier)))?.for_node_calls();
+
+    let deadline = clock.monotonic().saturating_add(time_limit);
     let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
     loop {
         let mut attempts = Vec::new();
         for endpoint in endpoints {
             let mut client = EnrolClient::new(tls.channel(endpoint));
-            match timeout(clock, ATTEMPT_TIMEOUT.min(within), await_response(clock, client.leave(LeaveRequest {})))
+            match timeout(clock, ATTEMPT_TIMEOUT.min(time_limit), await_response(clock, client.leave(LeaveRequest {})))
                 .await
             {
                 Some(Ok(reply)) => return Ok(reply.name),
@@ -55,16 +55,17 @@ pub async fn leave(
                 None => attempts.push(format!("{endpoint}: timed out")),
             }
         }
+
         let pause = backoff.next_pause();
-        if clock.monotonic() + pause >= end {
+        if clock.monotonic() + pause >= deadline {
             return Err(EnrolError::Nowhere { what: "leaving the cluster", attempts: attempts.join("; ") });
         }
         clock.sleep(pause).await;
     }
 }
 
-/// Accepts the control nodes of a cluster. The edge may be running and hold its copy of the registry, so this goes by
-/// certificates.
+/// Accepts any control node of the cluster, based on its certificate. The registry is not available, because a running
+/// edge may have the replica open.
 struct AnyControlNode {
     cluster: ClusterId,
     peers: Peers,
@@ -72,8 +73,11 @@ struct AnyControlNode {
 
 impl ServerCheck for AnyControlNode {
     fn check_server(&self, server: &PeerCertificate, expired: bool) -> Result<(), String> {
-        let node = server.identity.node().filter(|_| server.identity.cluster() == self.cluster && server.may_control());
-        let node = node.ok_or("the server is not a control node of this cluster")?;
+        let node = match server.identity.node() {
+            Some(node) if server.identity.cluster() == self.cluster && server.may_control() => node,
+            _ => return Err("the server is not a control node of this cluster".to_owned()),
+        };
+
         if expired && self.peers.find(node).is_none_or(|peer| !server.continues(&peer.public_key)) {
             return Err(format!("the certificate of node {node} has expired, or its CA is not trusted here"));
         }

@@ -42,7 +42,7 @@ pub use layout::Layout;
 pub use leave::leave;
 pub use peers::{Peer, Peers};
 pub use proof::{JoinPin, Proof};
-pub use renewal::{Believed, Reload, Remote, Renewal, Renewed, Source};
+pub use renewal::{Reload, Remote, Renewal, Renewed, Source, TrustReader};
 pub use replacement::{KeyHolder, KeyReplacement};
 pub use runtime::tls::{
     AUTHORITY_LIFETIME, CertifiedRole, IssueError, Issuer, Leaf, Validity, authority_fingerprint, certificates_pem,

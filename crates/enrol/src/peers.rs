@@ -1,15 +1,15 @@
-//! The control nodes that a node was told of when it joined or last renewed its certificate.
+//! The list of control nodes that a node received when it joined or last renewed its certificate.
 //!
 //! ```text
 //! peers   in the identity directory
-//! a line with the check of what follows (`runtime::write_checked_file`)
+//! a line with the checksum of the rest (`runtime::write_checked_file`)
 //! offset  bytes  content
 //! 0       1      format: 1
 //! 1              postcard of a list: node, address, public key
 //! ```
 //!
-//! The node believes them until its own copy of the registry says more. For an edge, that is its first sync. For a
-//! control node, it is when it was added to the cluster.
+//! The node trusts this list until it has the replicated registry: an edge after its first sync, and a control node
+//! after it is added to the cluster.
 
 use std::{io, path::Path};
 
@@ -33,7 +33,6 @@ pub struct Peer {
 pub struct Peers(pub Vec<Peer>);
 
 impl Peers {
-    /// Finds the control node with this number.
     pub fn find(&self, node: NodeId) -> Option<&Peer> {
         self.0.iter().find(|peer| peer.node == node)
     }
@@ -42,7 +41,7 @@ impl Peers {
         self.0.iter().filter_map(|peer| peer.address.parse().ok())
     }
 
-    /// Writes the file. It is on the disk when this returns.
+    /// Writes the file durably.
     pub fn write(&self, path: &Path) -> Result<(), EnrolError> {
         let corrupt = |error: postcard::Error| EnrolError::Corrupt { path: path.to_owned(), detail: error.to_string() };
         let bytes = postcard::to_extend(&self.0, vec![FORMAT]).map_err(corrupt)?;
@@ -58,7 +57,7 @@ impl Peers {
         }
     }
 
-    /// Reads a list that the node rebuilds from its state, so that a corrupt file is no reason to fail.
+    /// Treats an unreadable file as empty, because the node rebuilds this list from its state.
     pub fn read_discovered(path: &Path) -> Self {
         Self::read(path).unwrap_or_else(|error| {
             tracing::warn!(
@@ -87,10 +86,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn peers_round_trip_and_corruption_is_told() {
+    fn peers_file_round_trips_and_detects_corruption() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("peers");
         assert_eq!(Peers::read(&path).unwrap(), Peers::default());
+
         let peers = Peers(vec![Peer {
             node: NodeId::new(2),
             address: "control-2.example:7400".into(),
@@ -99,6 +99,7 @@ mod tests {
         peers.write(&path).unwrap();
         assert_eq!(Peers::read(&path).unwrap(), peers);
         assert!(peers.find(NodeId::new(2)).is_some() && peers.find(NodeId::new(1)).is_none());
+
         for bytes in [&b""[..], b"\x02", b"\x01\x05"] {
             fs::write(&path, bytes).unwrap();
             assert!(matches!(Peers::read(&path), Err(EnrolError::Corrupt { .. })));

@@ -1,5 +1,5 @@
-//! A new node and its cluster must recognise each other. A join token serves both directions. A pod's token only proves
-//! the node, so it comes with a pin.
+//! A new node and its cluster must authenticate each other. A join token works in both directions. A pod token
+//! authenticates only the node, so it comes with a pin.
 
 use std::{fs, path::Path};
 
@@ -11,7 +11,7 @@ use zeroize::Zeroizing;
 
 use crate::EnrolError;
 
-/// A joining node recognises its cluster by these. None of them is secret.
+/// The public values by which a joining node authenticates its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct JoinPin {
     pub cluster: ClusterId,
@@ -39,7 +39,7 @@ impl JoinPin {
     }
 }
 
-/// A node shows this to be admitted.
+/// The credential that a node presents to join.
 #[derive(Clone, Copy)]
 pub enum Proof<'a> {
     JoinToken(&'a JoinToken),

@@ -1,10 +1,9 @@
-//! Renewal: a node replaces each certificate at two thirds of its life, and at once if it is dated in the future.
+//! Renewal: a node replaces its certificate at two thirds of its lifetime, or immediately if it is not yet valid.
 //!
-//! Each node runs one loop, which reads the certificate file at least twice a minute. When the certificate is due, the
-//! loop asks its [`Source`] for a new one. The first certificate is also due if it lacks a name that the configuration
-//! asks for now. When the file has changed, whoever changed it, everyone who uses the certificate loads the new one.
-//! After a failure, the loop tries again, with growing pauses. Once less than a sixth of the life is left, each failure
-//! is an error in the log.
+//! Each node runs one loop, which reads the certificate file at least twice a minute and requests a new certificate
+//! from its [`Source`] when one is due. The first certificate is also due if it lacks a configured name. Whenever the
+//! file changes, for any reason, all users of the certificate reload it. Failures are retried with backoff, and logged
+//! as errors once less than a sixth of the lifetime is left.
 //!
 //! **Concurrency**: the loop can be cancelled at any point. The file then holds the old certificate or the new one, but
 //! never a part.
@@ -39,15 +38,14 @@ use crate::{
 
 /// Read the certificate file this often, and before each renewal.
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
-/// Ask this often which certificate authorities (CAs) the state names.
+/// How often to read the trusted certificate authorities (CAs) from the state.
 const TRUST_INTERVAL: Duration = Duration::from_secs(1);
-/// A control node may send a list of CAs that the replicated state does not name yet. Such a list is believed for this
-/// long. With it, a node that was off can reach the others, and learns the newer state from them. It must not count for
-/// longer: an attacker with a control node could name a CA of their own, and would be believed even after that node's
-/// revocation.
-const TOLD_FOR: Duration = Duration::from_secs(600);
-/// When the CA was replaced, the nodes spread their renewals over this time.
-const REPLACED_SPREAD: Duration = Duration::from_secs(3);
+/// How long to trust a CA list that a control node sent but the replicated state has not confirmed. A node that was
+/// down needs the list to reconnect and receive the newer state. The limit matters: a compromised control node could
+/// send its own CA, which would otherwise stay trusted after that node's revocation.
+const UNCONFIRMED_TRUST_TIMEOUT: Duration = Duration::from_secs(600);
+/// After a CA rotation, nodes spread their renewals over this time.
+const CA_ROTATION_JITTER: Duration = Duration::from_secs(3);
 /// The first wait after a failure. It doubles each time.
 const RETRY_MIN: Duration = Duration::from_secs(1);
 /// The longest wait after a failure. For short-lived certificates, it is a twentieth of their life.
@@ -55,22 +53,22 @@ const RETRY_MAX: Duration = Duration::from_secs(600);
 /// A future-dated certificate can be replaced as soon as the last wrong clock is corrected.
 const EARLY_RETRY_MAX: Duration = Duration::from_secs(10);
 
-/// A new certificate, and the control nodes and CAs of that moment.
+/// A new certificate, with the current control nodes and CAs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Renewed {
     /// The certificate and the chain up to the CA, each as DER.
     pub certificates: Vec<Vec<u8>>,
     /// The certificate for the listeners of an edge or relay. Control nodes of older releases leave it empty.
     pub serving: Vec<u8>,
-    /// The control nodes. This is none if the source does not name them.
+    /// The control nodes, if the source provides them.
     pub peers: Option<Peers>,
-    /// The CAs that are believed. This is none if the first CA was never replaced, or if the source does not name them.
+    /// The trusted CAs. `None` if the CA was never rotated, or if the source does not provide them.
     pub trust: Option<Trust>,
 }
 
 /// Provides new certificates.
 pub trait Source: Send + Sync {
-    /// Trades a request for a certificate. The request is PKCS#10 in DER, signed with the node's key.
+    /// Exchanges a request for a certificate. The request is PKCS#10 in DER, signed with the node's key.
     fn renew(&self, request: Vec<u8>, endorsements: Endorsements) -> BoxFuture<'_, Result<Renewed, EnrolError>>;
 
     /// Registers the key of the node's current certificate and this envelope key, unless the registry has them.
@@ -82,8 +80,7 @@ pub trait Source: Send + Sync {
     }
 }
 
-/// Asks control nodes for certificates. The node identifies itself with its current certificate, even if that has
-/// expired.
+/// Requests certificates from control nodes. The node authenticates with its current certificate, even an expired one.
 pub struct Remote {
     channels: Box<dyn Fn() -> Vec<(String, Channel)> + Send + Sync>,
     clock: Arc<dyn Clock>,
@@ -91,7 +88,7 @@ pub struct Remote {
 }
 
 impl Remote {
-    /// Asks these endpoints in turn. `tls` shows the node's own certificate, and decides which servers are believed.
+    /// Tries these endpoints in order. `tls` presents the node's certificate and verifies the servers.
     pub fn new(
         endpoints: impl Fn() -> Vec<HostPort> + Send + Sync + 'static,
         tls: ClientTls,
@@ -102,18 +99,18 @@ impl Remote {
         Self::over(dial, clock)
     }
 
-    /// Asks over these channels in turn. Each comes with the name of its endpoint.
+    /// Tries these channels in order. Each is paired with the name of its endpoint.
     pub fn over(channels: impl Fn() -> Vec<(String, Channel)> + Send + Sync + 'static, clock: Arc<dyn Clock>) -> Self {
         Self { channels: Box::new(channels), clock, on_revoked: Box::new(|| {}) }
     }
 
-    /// Calls `on_revoked` whenever a control node answers that this node was revoked or removed.
+    /// Calls `on_revoked` whenever a control node responds that this node was revoked or removed.
     #[must_use]
     pub fn notifying(self, on_revoked: impl Fn() + Send + Sync + 'static) -> Self {
         Self { on_revoked: Box::new(on_revoked), ..self }
     }
 
-    async fn ask_each_endpoint<T, F>(
+    async fn try_each_endpoint<T, F>(
         &self,
         what: &'static str,
         call: impl Fn(EnrolClient<Channel>) -> F,
@@ -148,15 +145,16 @@ impl Source for Remote {
                 endorsements: endorsements.signatures().iter().map(|signature| signature.clone().into()).collect(),
             };
             let reply = self
-                .ask_each_endpoint("renewing the certificate", |mut client| async move {
+                .try_each_endpoint("renewing the certificate", |mut client| async move {
                     client.renew(request.clone()).await
                 })
                 .await?;
+
+            let peers = Peers(reply.control_nodes.iter().map(to_peer).collect());
             Ok(Renewed {
                 certificates: reply.certificates.iter().map(|der| der.to_vec()).collect(),
                 serving: reply.serving_certificate.to_vec(),
-                peers: (!reply.control_nodes.is_empty())
-                    .then(|| Peers(reply.control_nodes.iter().map(to_peer).collect())),
+                peers: if peers.0.is_empty() { None } else { Some(peers) },
                 trust: Trust::from_reply(reply.trust_version, reply.authorities.iter().map(|der| der.to_vec())),
             })
         })
@@ -166,7 +164,7 @@ impl Source for Remote {
         Box::pin(async move {
             let request = &RegisterKeysRequest { envelope_key: envelope_key.into() };
             let call = |mut client: EnrolClient<Channel>| async move { client.register_keys(request.clone()).await };
-            self.ask_each_endpoint("registering the new keys", call).await.map(drop)
+            self.try_each_endpoint("registering the new keys", call).await.map(drop)
         })
     }
 }
@@ -174,8 +172,8 @@ impl Source for Remote {
 /// Loads renewed files, such as [`runtime::tls::ServerTls::reload`].
 pub type Reload = Box<dyn Fn(&TlsIdentity) -> Result<(), TlsError> + Send + Sync>;
 
-/// Returns the CAs that the node's state names. This is none if the first CA was never replaced.
-pub type Believed = Box<dyn Fn() -> Option<Trust> + Send + Sync>;
+/// Returns the trusted CAs in the node's state, or `None` if the CA was never rotated.
+pub type TrustReader = Box<dyn Fn() -> Option<Trust> + Send + Sync>;
 
 /// Renews the certificate of one node.
 pub struct Renewal {
@@ -184,32 +182,31 @@ pub struct Renewal {
     pub identity: TlsIdentity,
     /// The node's name, for the log and metrics.
     pub name: NodeName,
-    /// The names that the node would like to have in its certificate.
+    /// The names requested for the certificate.
     pub names: Vec<String>,
-    /// Gets a line if the certificate lacks some of these names.
+    /// Reports any of these names that the certificate lacks.
     pub readiness: Readiness,
     pub clock: Arc<dyn Clock>,
     /// Randomness for jitter.
     pub entropy: Arc<dyn Entropy>,
     pub source: Arc<dyn Source>,
-    /// Everyone who uses the files and has to load new ones.
+    /// A reload callback for each user of the TLS files.
     pub users: Vec<Reload>,
-    /// Returns the CAs that the node's state names. This is none if nothing ever replaces the CA.
-    pub trust: Option<Believed>,
-    /// Set this if a control node says that this node's certificate no longer counts, although its own clock and state
-    /// say otherwise. That happens if the node was off while its CA was replaced and dropped. The certificate is then
-    /// renewed, at most once in half a minute.
+    /// `None` if this node does not follow CA rotations.
+    pub trust: Option<TrustReader>,
+    /// Set this when a control node rejects a certificate that looks valid locally. That happens if the node was down
+    /// while its CA was rotated and dropped. It triggers a renewal, at most every 30 seconds.
     pub doubted: Arc<AtomicBool>,
     pub replacement: Option<KeyReplacement>,
 }
 
-/// The loop keeps this between two rounds.
+/// The state that the renewal loop keeps between rounds.
 #[derive(Default)]
-struct Memory {
+struct LoopState {
     /// The certificate that its users have loaded.
     held: Option<PeerCertificate>,
     /// The time on the monotonic clock when the certificate file was last read.
-    looked_at: Option<Duration>,
+    read_at: Option<Duration>,
     /// The time of the next renewal. It is drawn once for each certificate.
     due: UnixMillis,
     /// The number of failures since the last success.
@@ -220,14 +217,14 @@ struct Memory {
     trusted: Option<String>,
     /// The version of the CA list that made the certificate due early. A flag would miss a rotation that directly
     /// follows a renewal.
-    hurried_for: Option<u32>,
-    /// Since this time on the monotonic clock, the file has named other CAs than the state, and claims to be newer.
-    stray_since: Option<Duration>,
+    expedited_for: Option<u32>,
+    /// The monotonic time since which the CA file has differed from the state while claiming to be newer.
+    unconfirmed_since: Option<Duration>,
     /// The time on the monotonic clock when the node last acted on [`Renewal::doubted`].
-    doubted_at: Option<Duration>,
-    /// Set once a certificate lacked a name. The node asks for the names only once by itself, because the control plane
-    /// may reject them.
-    lacking: Option<Check>,
+    rejection_handled_at: Option<Duration>,
+    /// Set once a certificate lacked a name. That triggers only one early renewal, because the control plane may reject
+    /// the name.
+    names_check: Option<Check>,
     /// Set once a certificate was expired or not yet valid.
     validity: Option<Check>,
     was_early: bool,
@@ -242,13 +239,13 @@ struct Memory {
 impl Renewal {
     /// Runs until it is cancelled.
     pub async fn run(self, cancel: CancellationToken) {
-        let mut memory = Memory::default();
+        let mut progress = LoopState::default();
         let rounds = async {
             loop {
-                let wait = self.renew_when_due(&mut memory).await;
-                let looks_earlier = self.trust.is_some() && wait >= 2 * TRUST_INTERVAL;
+                let wait = self.renew_when_due(&mut progress).await;
+                let polls_trust = self.trust.is_some() && wait >= 2 * TRUST_INTERVAL;
                 let pause =
-                    if looks_earlier { sleep_to_beat(&*self.clock, TRUST_INTERVAL) } else { self.clock.sleep(wait) };
+                    if polls_trust { sleep_to_beat(&*self.clock, TRUST_INTERVAL) } else { self.clock.sleep(wait) };
                 pause.await;
             }
         };
@@ -264,44 +261,55 @@ impl Renewal {
     }
 
     /// Runs one round, and returns how long to wait until the next one.
-    async fn renew_when_due(&self, memory: &mut Memory) -> Duration {
+    async fn renew_when_due(&self, progress: &mut LoopState) -> Duration {
         let now = self.clock.monotonic();
-        let tries_now = memory.held.is_some() && self.now() >= memory.due && now >= memory.retry_at;
-        if tries_now || memory.looked_at.is_none_or(|at| now >= at + POLL_INTERVAL) {
-            self.read_certificate(memory);
+        let is_attempt_due = progress.held.is_some() && self.now() >= progress.due && now >= progress.retry_at;
+        if is_attempt_due || progress.read_at.is_none_or(|at| now >= at + POLL_INTERVAL) {
+            self.read_certificate(progress);
         }
-        self.update_authorities(memory);
-        self.heed_doubt(memory);
-        self.require_serving_certificate(memory);
-        self.replace_keys_when_due(memory).await;
-        let Some(held) = memory.held.clone() else { return POLL_INTERVAL };
+
+        // Each of these can bring the renewal forward.
+        self.update_authorities(progress);
+        self.handle_rejection(progress);
+        self.require_serving_certificate(progress);
+
+        self.replace_keys_when_due(progress).await;
+
+        let Some(held) = progress.held.clone() else { return POLL_INTERVAL };
         let now = self.now();
-        let life = held.not_after.since(held.not_before);
-        self.report_validity(memory, &held, now);
+        let lifetime = held.not_after.since(held.not_before);
+        self.report_validity(progress, &held, now);
+
+        // Reset the backoff when the certificate starts or stops being future-dated.
         let is_early = now < held.not_before;
-        if std::mem::replace(&mut memory.was_early, is_early) != is_early {
-            (memory.failures, memory.retry_at) = (0, Duration::ZERO);
+        if std::mem::replace(&mut progress.was_early, is_early) != is_early {
+            progress.failures = 0;
+            progress.retry_at = Duration::ZERO;
         }
-        if now < memory.due && !is_early {
-            return memory.due.since(now).min(POLL_INTERVAL);
+
+        if now < progress.due && !is_early {
+            return progress.due.since(now).min(POLL_INTERVAL);
         }
-        if self.clock.monotonic() < memory.retry_at {
-            return (memory.retry_at - self.clock.monotonic()).min(POLL_INTERVAL);
+        if self.clock.monotonic() < progress.retry_at {
+            return (progress.retry_at - self.clock.monotonic()).min(POLL_INTERVAL);
         }
+
         match self.renew(&held).await {
             Ok(until) => {
                 tracing::info!(node = %self.name, until_ms = until.get(), "renewed this node's certificate");
-                memory.failures = 0;
-                self.read_certificate(memory);
+                progress.failures = 0;
+                self.read_certificate(progress);
 
-                memory.due.since(self.now()).clamp(RETRY_MIN, POLL_INTERVAL)
+                progress.due.since(self.now()).clamp(RETRY_MIN, POLL_INTERVAL)
             }
             Err(error) => {
-                memory.failures = memory.failures.saturating_add(1);
-                let most = (life / 20).clamp(RETRY_MIN, if is_early { EARLY_RETRY_MAX } else { RETRY_MAX });
-                let wait =
-                    jittered(&*self.entropy, Backoff::new(RETRY_MIN, most).pause_after(memory.failures.min(12) - 1));
-                memory.retry_at = self.clock.monotonic() + wait;
+                progress.failures = progress.failures.saturating_add(1);
+                let backoff_max = (lifetime / 20).clamp(RETRY_MIN, if is_early { EARLY_RETRY_MAX } else { RETRY_MAX });
+                let wait = jittered(
+                    &*self.entropy,
+                    Backoff::new(RETRY_MIN, backoff_max).pause_after(progress.failures.min(12) - 1),
+                );
+                progress.retry_at = self.clock.monotonic() + wait;
                 self.log_failure(&held, &error, wait);
                 wait.min(POLL_INTERVAL)
             }
@@ -309,34 +317,38 @@ impl Renewal {
     }
 
     /// An edge that was upgraded has no serving certificate, and gets none until the control nodes are upgraded, too.
-    fn require_serving_certificate(&self, memory: &mut Memory) {
-        let (Some(held), Some(replacement)) = (&memory.held, &self.replacement) else { return };
+    fn require_serving_certificate(&self, progress: &mut LoopState) {
+        let (Some(held), Some(replacement)) = (&progress.held, &self.replacement) else { return };
         let Some(settings) = replacement.holder.read_state().and_then(|state| state.settings().ok()?) else { return };
-        if memory.serving_requested_at.replace(settings.feature_level) != Some(settings.feature_level)
+
+        if progress.serving_requested_at.replace(settings.feature_level) != Some(settings.feature_level)
             && matches!(held.role, Some(CertifiedRole::Edge | CertifiedRole::Relay))
             && self.layout.tls.read_serving_certificate(held).is_none()
         {
-            memory.due = memory.due.min(self.now());
+            progress.due = progress.due.min(self.now());
         }
     }
 
-    async fn replace_keys_when_due(&self, memory: &mut Memory) {
-        let Some(replacement) = self.replacement.as_ref().filter(|_| self.clock.monotonic() >= memory.replace_at)
-        else {
+    async fn replace_keys_when_due(&self, progress: &mut LoopState) {
+        let Some(replacement) = &self.replacement else { return };
+        if self.clock.monotonic() < progress.replace_at {
             return;
-        };
+        }
+
         for step in [ReplacementStep::MakeKeys, ReplacementStep::Certify, ReplacementStep::Register] {
-            let Some(held) = memory.held.clone() else { return };
+            let Some(held) = progress.held.clone() else { return };
             if replacement.find_step(&held) != Some(step) {
                 continue;
             }
-            let result = self.take_step(replacement, step, &held).await;
+
+            let result = self.run_step(replacement, step, &held).await;
             // Pause after a success, too: the state needs a moment to show it.
-            let pause = Backoff::new(RETRY_MIN, POLL_INTERVAL).pause_after(memory.replacement_failures.min(12));
-            memory.replace_at = self.clock.monotonic() + jittered(&*self.entropy, pause);
+            let pause = Backoff::new(RETRY_MIN, POLL_INTERVAL).pause_after(progress.replacement_failures.min(12));
+            progress.replace_at = self.clock.monotonic() + jittered(&*self.entropy, pause);
+
             if let Err(error) = result {
-                memory.replacement_failures = memory.replacement_failures.saturating_add(1);
-                if memory.replacement_failures.is_power_of_two() {
+                progress.replacement_failures = progress.replacement_failures.saturating_add(1);
+                if progress.replacement_failures.is_power_of_two() {
                     tracing::warn!(
                         node = %self.name,
                         ?step,
@@ -346,13 +358,14 @@ impl Renewal {
                 }
                 return;
             }
+
             tracing::info!(node = %self.name, ?step, "completed a step of this node's key replacement");
-            memory.replacement_failures = 0;
-            self.read_certificate(memory);
+            progress.replacement_failures = 0;
+            self.read_certificate(progress);
         }
     }
 
-    async fn take_step(
+    async fn run_step(
         &self,
         replacement: &KeyReplacement,
         step: ReplacementStep,
@@ -369,7 +382,7 @@ impl Renewal {
     }
 
     /// The node stays ready, because lookups on its socket need no certificate.
-    fn report_validity(&self, memory: &mut Memory, held: &PeerCertificate, now: UnixMillis) {
+    fn report_validity(&self, progress: &mut LoopState, held: &PeerCertificate, now: UnixMillis) {
         let problem = if now < held.not_before {
             format!(
                 "not valid until {}, so clients reject it: check the clocks. Renewal is automatic",
@@ -381,23 +394,27 @@ impl Renewal {
                 runtime::date(held.not_after.get())
             )
         } else {
-            return memory.validity.iter().for_each(Check::ready);
+            if let Some(check) = &progress.validity {
+                check.ready();
+            }
+            return;
         };
-        memory.validity.get_or_insert_with(|| self.readiness.check("node certificate")).ready_with_limits(problem);
+
+        progress.validity.get_or_insert_with(|| self.readiness.check("node certificate")).ready_with_limits(problem);
     }
 
-    /// Reads the certificate file. If it has another certificate, its users load that one. The metric shows how long it
-    /// lasts.
-    fn read_certificate(&self, memory: &mut Memory) {
-        memory.looked_at = Some(self.clock.monotonic());
+    /// Reads the certificate file, reloads its users if the certificate has changed, and updates the expiry metric.
+    fn read_certificate(&self, progress: &mut LoopState) {
+        progress.read_at = Some(self.clock.monotonic());
         match self.layout.certificate() {
-            Ok(found) if memory.held.as_ref() != Some(&found) => {
+            Ok(found) if progress.held.as_ref() != Some(&found) => {
                 // In the first round, the users have only just loaded the file.
-                match if memory.held.is_some() { self.reload_users() } else { Ok(()) } {
+                let reloaded = if progress.held.is_some() { self.reload_users() } else { Ok(()) };
+                match reloaded {
                     Ok(()) => {
-                        memory.due = draw_renewal_time(&found, &*self.entropy);
-                        self.compare_names(memory, &found);
-                        memory.held = Some(found);
+                        progress.due = draw_renewal_time(&found, &*self.entropy);
+                        self.compare_names(progress, &found);
+                        progress.held = Some(found);
                     }
                     Err(error) => {
                         tracing::error!(
@@ -411,19 +428,19 @@ impl Renewal {
             Ok(_) => {}
             Err(error) => tracing::error!(node = %self.name, %error, "this node's certificate cannot be read"),
         }
-        if let Some(held) = &memory.held {
-            let end = held.not_after.get() as f64;
+
+        if let Some(held) = &progress.held {
+            let expires = held.not_after.get() as f64;
             let now = self.now().get() as f64;
             metrics::gauge!("cinnabar_certificate_expiry_seconds", "node" => self.name.to_string())
-                .set((end - now) / 1e3);
+                .set((expires - now) / 1e3);
         }
     }
 
-    /// Looks for names that the node should have, but that its certificate lacks. Clients that use such a name reject
-    /// the certificate.
-    fn compare_names(&self, memory: &mut Memory, found: &PeerCertificate) {
+    /// Checks for configured names that the certificate lacks. Clients that use such a name reject the certificate.
+    fn compare_names(&self, progress: &mut LoopState, found: &PeerCertificate) {
         let lacking: Vec<&str> = self.names.iter().map(String::as_str).filter(|name| !has_name(found, name)).collect();
-        match &memory.lacking {
+        match &progress.names_check {
             None if lacking.is_empty() => {}
             Some(check) if lacking.is_empty() => check.ready(),
             None => {
@@ -434,12 +451,16 @@ impl Renewal {
                 );
                 let check = self.readiness.check("names in the certificate");
                 check.ready_with_limits(format!("the certificate lacks {}; requesting a new one", lacking.join(", ")));
-                memory.lacking = Some(check);
-                memory.due = memory.due.min(self.now());
+                progress.names_check = Some(check);
+                progress.due = progress.due.min(self.now());
             }
             Some(check) => {
-                tracing::warn!(node = %self.name, ?lacking, "the new certificate also lacks these names: edge certificates cannot include control node \
-                     names or wildcards");
+                tracing::warn!(
+                    node = %self.name,
+                    ?lacking,
+                    "the new certificate also lacks these names: edge certificates cannot include control node \
+                     names or wildcards"
+                );
                 check.ready_with_limits(format!(
                     "the control plane rejected {}: they may be control node names",
                     lacking.join(", ")
@@ -448,15 +469,16 @@ impl Renewal {
         }
     }
 
-    /// Writes the CAs that the state names into the file, if the state is newer. If this node's certificate comes from
-    /// a former CA, it is renewed soon, because former CAs are believed only for a while.
-    fn update_authorities(&self, memory: &mut Memory) {
+    /// Updates the CA file if the state has a newer list. Schedules an early renewal if a former CA issued this node's
+    /// certificate, because former CAs are trusted only for a limited time.
+    fn update_authorities(&self, progress: &mut LoopState) {
         let Some(trust) = self.trust.as_ref().and_then(|trust| trust()) else { return };
         let path = &self.layout.tls.ca;
-        let held = memory.trusted.get_or_insert_with(|| std::fs::read_to_string(path).unwrap_or_default());
+        let held = progress.trusted.get_or_insert_with(|| std::fs::read_to_string(path).unwrap_or_default());
+
         if trust.supersedes(held) {
-            let kept = trust.write_if_newer(path).map_err(|error| error.to_string());
-            match kept.and_then(|_| self.reload_users().map_err(|error| error.to_string())) {
+            let written = trust.write_if_newer(path).map_err(|error| error.to_string());
+            match written.and_then(|_| self.reload_users().map_err(|error| error.to_string())) {
                 Ok(()) => {
                     tracing::info!(
                         node = %self.name,
@@ -464,7 +486,7 @@ impl Renewal {
                         authorities = trust.certificates.len(),
                         "updated the trusted CA certificates"
                     );
-                    memory.trusted = Some(trust.pem());
+                    progress.trusted = Some(trust.pem());
                 }
                 Err(error) => {
                     tracing::error!(node = %self.name, error, "cannot load the new trusted CA certificates; retrying");
@@ -472,40 +494,49 @@ impl Renewal {
                 }
             }
         }
-        self.end_stray(memory, &trust);
-        let by_another =
-            self.trust_version_is_ours(&trust) && trust.has_issued(&self.layout.tls.cert).is_ok_and(|issued| !issued);
-        if by_another && memory.hurried_for.replace(trust.version) != Some(trust.version) {
-            memory.due = memory.due.min(self.now().plus(jittered(&*self.entropy, REPLACED_SPREAD)));
+
+        self.revert_unconfirmed_authorities(progress, &trust);
+
+        let has_former_issuer =
+            self.is_trust_current(&trust) && trust.has_issued(&self.layout.tls.cert).is_ok_and(|issued| !issued);
+        if has_former_issuer && progress.expedited_for.replace(trust.version) != Some(trust.version) {
+            progress.due = progress.due.min(self.now().plus(jittered(&*self.entropy, CA_ROTATION_JITTER)));
             tracing::info!(node = %self.name, "the CA was rotated; requesting a new certificate");
-        } else if !by_another {
-            memory.hurried_for = None;
+        } else if !has_former_issuer {
+            progress.expedited_for = None;
         }
     }
 
     /// Replaces a list of CAs in the file that the state has not confirmed in time. If the list has the state's version
     /// but other content, it never came from the cluster, and is replaced at once.
-    fn end_stray(&self, memory: &mut Memory, trust: &Trust) {
+    fn revert_unconfirmed_authorities(&self, progress: &mut LoopState, trust: &Trust) {
         let path = &self.layout.tls.ca;
         let Ok(text) = std::fs::read_to_string(path) else { return };
-        let told = runtime::tls::trust_version(&text);
-        let forged = told == trust.version && !text.ends_with(&trust.pem());
-        if told <= trust.version && !forged {
-            memory.stray_since = None;
+        let file_version = runtime::tls::trust_version(&text);
+        let forged = file_version == trust.version && !text.ends_with(&trust.pem());
+        if file_version <= trust.version && !forged {
+            progress.unconfirmed_since = None;
             return;
         }
+
         let now = self.clock.monotonic();
-        let since = *memory.stray_since.get_or_insert(now);
-        if !forged && now.saturating_sub(since) < TOLD_FOR {
+        let since = *progress.unconfirmed_since.get_or_insert(now);
+        if !forged && now.saturating_sub(since) < UNCONFIRMED_TRUST_TIMEOUT {
             return;
         }
+
         let written = runtime::write_checked_file(path, trust.pem().as_bytes()).map_err(|error| error.to_string());
         match written.and_then(|()| self.reload_users().map_err(|error| error.to_string())) {
             Ok(()) => {
-                tracing::error!(node = %self.name, told, version = trust.version, "a control node sent CA certificates that are not registered in the cluster. They are no \
-                     longer trusted. Check whether a control node is compromised");
-                memory.trusted = Some(trust.pem());
-                memory.stray_since = None;
+                tracing::error!(
+                    node = %self.name,
+                    told = file_version,
+                    version = trust.version,
+                    "a control node sent CA certificates that are not registered in the cluster. They are no \
+                     longer trusted. Check whether a control node is compromised"
+                );
+                progress.trusted = Some(trust.pem());
+                progress.unconfirmed_since = None;
             }
             Err(error) => {
                 tracing::error!(node = %self.name, error, "cannot load the new trusted CA certificates; retrying");
@@ -513,16 +544,20 @@ impl Renewal {
         }
     }
 
-    fn heed_doubt(&self, memory: &mut Memory) {
+    fn handle_rejection(&self, progress: &mut LoopState) {
         let now = self.clock.monotonic();
-        if memory.doubted_at.is_some_and(|at| now < at + POLL_INTERVAL) || !self.doubted.swap(false, Ordering::Relaxed)
+        if progress.rejection_handled_at.is_some_and(|at| now < at + POLL_INTERVAL)
+            || !self.doubted.swap(false, Ordering::Relaxed)
         {
             return;
         }
-        memory.doubted_at = Some(now);
+
+        progress.rejection_handled_at = Some(now);
+
         // The rejection shows that an outage is over, so its backoff no longer applies.
-        (memory.failures, memory.retry_at) = (0, Duration::ZERO);
-        memory.due = memory.due.min(self.now());
+        progress.failures = 0;
+        progress.retry_at = Duration::ZERO;
+        progress.due = progress.due.min(self.now());
         tracing::info!(
             node = %self.name,
             "a control node no longer accepts this node's certificate; requesting a new one"
@@ -531,7 +566,7 @@ impl Renewal {
 
     /// Returns true if the state's list of CAs is at least as new as the file. An older list says nothing about the
     /// certificate.
-    fn trust_version_is_ours(&self, trust: &Trust) -> bool {
+    fn is_trust_current(&self, trust: &Trust) -> bool {
         trust.version >= Trust::version_in(&self.layout.tls.ca)
     }
 
@@ -542,16 +577,21 @@ impl Renewal {
             .source
             .renew(key.request(&self.names)?, Endorsements::sign(&self.identity, &key.public_key())?)
             .await?;
-        let wrong =
+
+        let invalid =
             |detail: &str| EnrolError::Reply { endpoint: "the control plane".to_owned(), detail: detail.to_owned() };
         let leaf =
-            PeerCertificate::read(renewed.certificates.first().ok_or_else(|| wrong("it contains no certificate"))?)?;
+            PeerCertificate::read(renewed.certificates.first().ok_or_else(|| invalid("it contains no certificate"))?)?;
         if leaf.identity != held.identity || leaf.public_key != key.public_key() {
-            return Err(wrong("the certificate is for another node or key"));
+            return Err(invalid("the certificate is for another node or key"));
         }
         check_clock(self.now(), &leaf, &"the control plane")?;
+
         // A node that never joined has no file of control nodes, and needs none.
-        if let Some(peers) = renewed.peers.filter(|peers| !peers.0.is_empty() && self.layout.peers.exists()) {
+        if let Some(peers) = renewed.peers
+            && !peers.0.is_empty()
+            && self.layout.peers.exists()
+        {
             peers.write(&self.layout.peers)?;
         }
         if let Some(trust) = renewed.trust {
@@ -563,13 +603,18 @@ impl Renewal {
 
     fn log_failure(&self, held: &PeerCertificate, error: &EnrolError, again_in: Duration) {
         let now = self.now();
-        let life = held.not_after.since(held.not_before);
+        let lifetime = held.not_after.since(held.not_before);
         let left = held.not_after.since(now);
         let error = types::with_causes(error);
+
         if held.is_expired(now) {
-            tracing::error!(node = %self.name, error, ?again_in, "this node's certificate has EXPIRED and cannot be renewed: other nodes reject it until it is \
-                 renewed");
-        } else if left < life / 6 {
+            tracing::error!(
+                node = %self.name,
+                error,
+                ?again_in,
+                "this node's certificate has EXPIRED and cannot be renewed: other nodes reject it until it is renewed"
+            );
+        } else if left < lifetime / 6 {
             tracing::error!(
                 node = %self.name,
                 error,
@@ -600,8 +645,8 @@ fn has_name(certificate: &PeerCertificate, name: &str) -> bool {
 /// Returns the time of the next renewal: two thirds of the certificate's life, plus or minus a twentieth. So nodes that
 /// joined together do not renew together.
 fn draw_renewal_time(certificate: &PeerCertificate, entropy: &dyn Entropy) -> UnixMillis {
-    let life = certificate.not_after.since(certificate.not_before);
-    let twentieth = life / 20;
+    let lifetime = certificate.not_after.since(certificate.not_before);
+    let twentieth = lifetime / 20;
     let share = u32::try_from(entropy.number() % 2001).unwrap_or_default();
-    certificate.not_before.plus(life * 2 / 3 - twentieth + twentieth * share / 1000)
+    certificate.not_before.plus(lifetime * 2 / 3 - twentieth + twentieth * share / 1000)
 }

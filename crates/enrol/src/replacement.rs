@@ -7,9 +7,9 @@
 //! | get a certificate for the new identity key, which the previous ones endorse | the certificate file has it |
 //! | connect with that certificate, and register the new keys | the node's state has them |
 //!
-//! The next step follows from those three places alone, and peers accept the node before and after each step. So a
+//! The next step is derived from those three sources alone, and peers accept the node before and after each step. So a
 //! crash needs no recovery, and after a restore of an older backup the node just repeats the last step.
-//! [`Renewal`](crate::Renewal) takes the steps.
+//! [`Renewal`](crate::Renewal) runs the steps.
 
 use keeper::{KeyName, NodeKeys, PrivateKeys};
 use runtime::tls::{PeerCertificate, TlsIdentity};
@@ -27,7 +27,7 @@ pub trait KeyHolder: Send + Sync {
     /// Opens envelopes with this key from now on. It includes the previous ones.
     fn use_envelope_key(&self, key: NodeKeyPair);
 
-    /// A control node makes a signing key, holds it ready, and returns the bytes of its file.
+    /// On a control node, generates and loads a signing key, and returns its file content.
     fn make_signing_key(&self) -> Option<Zeroizing<Vec<u8>>> {
         None
     }
@@ -50,17 +50,25 @@ impl KeyReplacement {
         if read_newest_key(&self.keys).ok()? != held.public_key {
             return Some(ReplacementStep::Certify);
         }
+
         let state = self.holder.read_state()?;
         let node = held.identity.node()?;
         let report = self.keys.report();
-        // Below this level, the node may go back to a release that cannot read several keys.
-        state.settings().ok()?.filter(|settings| settings.feature_level >= CommandKind::ReplaceNodeKeys.level())?;
+
+        // Below this level, the node may be downgraded to a release that cannot read multiple keys.
+        let settings = state.settings().ok().flatten()?;
+        if settings.feature_level < CommandKind::ReplaceNodeKeys.level() {
+            return None;
+        }
+
         let registered = state.node(node).ok()?.filter(|record| record.revoked.is_none())?.public_key;
         if registered != held.public_key {
             return held.continues(&registered).then_some(ReplacementStep::Register);
         }
-        (report.locked.is_some() && !report.is_protected || state.key_request(node).ok()?.is_some())
-            .then_some(ReplacementStep::MakeKeys)
+
+        let may_predate_keeper = report.locked.is_some() && !report.is_protected;
+        let is_due = may_predate_keeper || state.key_request(node).ok()?.is_some();
+        is_due.then_some(ReplacementStep::MakeKeys)
     }
 
     pub(crate) async fn make_keys(&self, identity: &TlsIdentity, entropy: &dyn Entropy) -> Result<(), EnrolError> {
@@ -70,6 +78,7 @@ impl KeyReplacement {
         if let Some(signing) = self.holder.make_signing_key() {
             new = new.with(KeyName::Signing, &signing);
         }
+
         self.keys.add_keys(&new).await?;
         self.holder.use_envelope_key(self.read_envelope_key()?);
         identity.set_key(self.keys.get(KeyName::Identity)?.expose());

@@ -1,17 +1,16 @@
-//! The certificate authorities (CAs) that a node believes. They are in a file of certificates, which follows the
-//! replicated state.
+//! The certificate authorities (CAs) that a node trusts, stored in a PEM file that follows the replicated state.
 //!
 //! ```text
 //! cinnabar-check: 64 hex digits    SHA-256 of what follows (`runtime::write_checked_file`)
-//! cinnabar-trust-version: 3        a line before the first certificate, where one was replaced before
-//! -----BEGIN CERTIFICATE-----      the authority that issues
-//! -----BEGIN CERTIFICATE-----      former ones that are still believed, newest first
+//! cinnabar-trust-version: 3        present once the CA has been rotated
+//! -----BEGIN CERTIFICATE-----      the current CA
+//! -----BEGIN CERTIFICATE-----      former CAs that are still trusted, newest first
 //! ```
 //!
 //! **Invariants**
 //! 1. [`Trust::write_if_newer`] never replaces a newer version by an older one. A control node may have sent a list
 //!    that is ahead of this node's own state.
-//! 2. The file is written as a whole, beside the old one, and then renamed. It is never empty.
+//! 2. The file is replaced atomically by a rename, and is never empty.
 
 use std::{fs, path::Path};
 
@@ -28,13 +27,13 @@ use crate::EnrolError;
 pub struct Trust {
     /// The version rises by one with each change. It is 0 before the first change.
     pub version: u32,
-    /// The certificates as DER. The CA that issues now comes first.
+    /// The certificates as DER, with the current CA first.
     pub certificates: Vec<Vec<u8>>,
 }
 
 impl Trust {
-    /// Returns the CAs from the state that are still believed at `now`, by this node's own clock. So even a node
-    /// without any contact stops believing a former CA in time.
+    /// Returns the CAs in the state that are still trusted at `now`, by this node's clock. So even a disconnected node
+    /// stops trusting a former CA on time.
     pub fn from_record(record: &TrustRecord, now: UnixMillis) -> Self {
         let former = record.former.iter().rev().filter(|former| former.drop_by.is_none_or(|by| now < by));
         let certificates = std::iter::once(&record.certificate).chain(former.map(|former| &former.certificate));
@@ -67,7 +66,7 @@ impl Trust {
             && (self.version > version || self.version == version && self.certificates.len() < count)
     }
 
-    /// Writes the file, unless its content is just as new. Returns true if it was written. It is on the disk then.
+    /// Writes the file durably, unless its content is at least as new. Returns true if it was written.
     pub fn write_if_newer(&self, path: &Path) -> Result<bool, EnrolError> {
         if !self.supersedes(&fs::read_to_string(path).unwrap_or_default()) {
             return Ok(false);
@@ -76,7 +75,7 @@ impl Trust {
         Ok(true)
     }
 
-    /// Returns true if the first certificate in a file comes from the CA that issues now.
+    /// Whether the current CA issued the first certificate in a file.
     pub fn has_issued(&self, certificate: &Path) -> Result<bool, EnrolError> {
         let failed =
             |source| EnrolError::Io { operation: "read the certificate", path: certificate.to_owned(), source };
@@ -99,23 +98,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn trust_in_a_file_goes_forward_only_and_a_file_without_a_version_is_the_oldest() {
+    fn trust_file_is_only_replaced_by_a_newer_list() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("ca.pem");
         let validity = Validity::lease(UnixMillis::new(1_800_000_000_000), Duration::from_secs(3600));
         let authority = |name: &str| Issuer::create(name, validity).unwrap().0.certificate().to_vec();
         let old = authority("1");
         let new = authority("2");
+
         write_secret_file(&path, certificates_pem([old.as_slice()]).as_bytes()).unwrap();
         assert_eq!(Trust::version_in(&path), 0);
+
         let second = Trust::from_reply(2, [new.clone(), b"no certificate".to_vec()]).unwrap();
         assert_eq!(second.certificates, [new]);
         assert!(second.write_if_newer(&path).unwrap());
+
         let first = Trust { version: 1, certificates: vec![old] };
         for stale in [&first, &second] {
             assert!(!stale.write_if_newer(&path).unwrap());
             assert_eq!(read_checked_file(&path).unwrap(), second.pem().as_bytes());
         }
+
         let former = |number: u32, drop_by| FormerAuthority {
             number,
             certificate: authority("former"),
@@ -128,13 +131,15 @@ mod tests {
             former: vec![former(1, None), former(2, Some(UnixMillis::new(100)))],
             ..TrustRecord::first(second.certificates[0].clone())
         };
-        let left = |now: u64| Trust::from_record(&record, UnixMillis::new(now));
-        assert_eq!([left(99), left(100)].map(|trust| trust.certificates.len()), [3, 2]);
+
+        let trust_at = |now: u64| Trust::from_record(&record, UnixMillis::new(now));
+        assert_eq!([trust_at(99), trust_at(100)].map(|trust| trust.certificates.len()), [3, 2]);
         assert!(
-            left(99).write_if_newer(&path).unwrap() && left(100).write_if_newer(&path).unwrap(),
-            "one ends by the clock alone"
+            trust_at(99).write_if_newer(&path).unwrap() && trust_at(100).write_if_newer(&path).unwrap(),
+            "a former CA expires without a version change"
         );
-        assert!(!left(99).write_if_newer(&path).unwrap() && !left(100).write_if_newer(&path).unwrap());
+        assert!(!trust_at(99).write_if_newer(&path).unwrap() && !trust_at(100).write_if_newer(&path).unwrap());
+
         write_secret_file(&path, second.pem().as_bytes()).unwrap();
         assert!(
             Trust::from_reply(3, Vec::new()).is_none()
@@ -143,7 +148,7 @@ mod tests {
         assert_eq!(
             first_certificate(&path).unwrap(),
             second.certificates[0],
-            "the line before it is no part of a certificate"
+            "the version line is not part of a certificate"
         );
     }
 }

@@ -1,15 +1,15 @@
-//! Looks after the keepers of a running node. The node needs them only at its next start, so without this, a dead
-//! keeper would be noticed at the worst moment.
+//! Tests and maintains the keepers of a running node. The node needs them only at startup, so a broken keeper would
+//! otherwise go unnoticed until the next restart.
 //!
 //! | when | what |
 //! |---|---|
 //! | each hour | every keeper opens its slot |
-//! | the state has a newer rotation of the root | the node reads its keepers again, and locks its keys anew |
+//! | the state has a newer root rotation | the node reloads its keepers and re-encrypts its key file |
 //! | the lock is 30 days old | the same, which picks up new versions of a key in a KMS |
 //!
-//! **Failure** stops nothing. It shows in `/readyz`, in the metrics and in the node's report, and the work is tried
-//! again soon. [`NodeKeys`] never sends a rejected PIN again. The locked file says which rotation it has followed, so a
-//! restart loses no work.
+//! **Failure** is not fatal. It shows in `/readyz`, the metrics and the node's report, and is retried soon.
+//! [`NodeKeys`] never resends a rejected PIN. The locked file records the last rotation applied, so a restart loses no
+//! work.
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
@@ -28,7 +28,7 @@ const RELOCK_INTERVAL: Duration = Duration::from_secs(30 * 86_400);
 const RETRY_FIRST: Duration = Duration::from_secs(2);
 const RETRY_MAX: Duration = Duration::from_secs(120);
 
-/// Connects the upkeep with its node.
+/// The dependencies of [`KeyUpkeep`].
 pub struct UpkeepParts {
     pub keys: NodeKeys,
     pub name: NodeName,
@@ -39,7 +39,7 @@ pub struct UpkeepParts {
     pub root_key: Option<PathBuf>,
     /// Reads the last rotation of the root from the node's state.
     pub read_rotation: Box<dyn Fn() -> Option<RootRotationRecord> + Send + Sync>,
-    /// Gets the first report, and each one that differs from the one before.
+    /// Called with the first report, and whenever the report changes.
     pub publish: Box<dyn Fn(KeeperReport) + Send + Sync>,
 }
 
@@ -52,13 +52,12 @@ pub struct KeyUpkeep {
     relock: Timer,
     /// The newest rotation that this process knows.
     rotation: u64,
-    /// The newest rotation for which the keepers were read again. For keys in the clear, only this process remembers
-    /// it.
+    /// The newest rotation for which the keepers were reloaded. For unencrypted keys, this is not persisted.
     followed: u64,
     relock_problem: Option<String>,
 }
 
-/// Says when some work is due, on the monotonic clock.
+/// The due time of a task, on the monotonic clock.
 struct Timer {
     due: Duration,
     retries: Backoff,
@@ -86,12 +85,13 @@ impl KeyUpkeep {
     /// Publishes the first report before it returns.
     pub fn new(parts: UpkeepParts) -> Self {
         let report = parts.keys.report();
-        // The start has asked the keepers only until one opened the file.
-        let are_proven = report.keepers.iter().all(|keeper| keeper.tested.is_some() && keeper.problem.is_none());
+        // Startup tries the keepers only until one unlocks the file, so some may be untested.
+        let all_tested = report.keepers.iter().all(|keeper| keeper.tested.is_some() && keeper.problem.is_none());
         let age = report.locked.map(|locked| parts.clock.wall().since(locked.at)).unwrap_or_default();
         let followed = report.locked.map_or(0, |locked| locked.round);
+
         let mut upkeep = Self {
-            test: Timer::new(&parts, if are_proven { TEST_INTERVAL } else { Duration::ZERO }),
+            test: Timer::new(&parts, if all_tested { TEST_INTERVAL } else { Duration::ZERO }),
             relock: Timer::new(&parts, RELOCK_INTERVAL.saturating_sub(age)),
             rotation: followed,
             followed,
@@ -104,7 +104,7 @@ impl KeyUpkeep {
         upkeep
     }
 
-    /// Runs until `stop` is cancelled. The work may be cut off at any point.
+    /// Runs until `stop` is cancelled. The work is cancel safe.
     pub fn run(mut self, stop: CancellationToken) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             while stop.run_until_cancelled(self.do_due_work()).await.is_some() {
@@ -119,11 +119,13 @@ impl KeyUpkeep {
             self.rotation = rotation;
             self.relock = Timer::new(&self.parts, Duration::ZERO);
         }
+
         let has_work = self.followed < self.rotation || self.parts.keys.report().locked.is_some();
         if has_work && self.relock.due <= self.parts.clock.monotonic() {
             self.relock_keys().await;
             self.publish();
         }
+
         if self.test.due <= self.parts.clock.monotonic() {
             self.test_slots().await;
         }
@@ -133,7 +135,8 @@ impl KeyUpkeep {
     async fn relock_keys(&mut self) {
         match self.parts.keys.relock(self.rotation).await {
             Ok(()) => {
-                (self.followed, self.relock_problem) = (self.rotation, None);
+                self.followed = self.rotation;
+                self.relock_problem = None;
                 self.relock = Timer::new(&self.parts, RELOCK_INTERVAL);
             }
             Err(error) => {
@@ -170,7 +173,8 @@ impl KeyUpkeep {
             names.push("recovery key".to_owned());
             problems.push("no keeper is configured, so only the recovery key can unlock this node".to_owned());
         }
-        let protected = is_protected.then(|| crate::replacement::read_newest_key(&self.parts.keys).ok()).flatten();
+
+        let protected = if is_protected { crate::replacement::read_newest_key(&self.parts.keys).ok() } else { None };
         let report = KeeperReport {
             protected_key: protected.map_or(0, |key| types::abbreviate_key(&key)),
             keepers: names,
@@ -182,6 +186,7 @@ impl KeyUpkeep {
         if self.published.as_ref() == Some(&report) {
             return;
         }
+
         let node = self.parts.name.to_string();
         metrics::gauge!("cinnabar_keepers", "node" => node.clone()).set(report.keepers.len() as f64);
         metrics::gauge!("cinnabar_keeper_problems", "node" => node).set(problems.len() as f64);
@@ -189,12 +194,13 @@ impl KeyUpkeep {
             let check = self.check.get_or_insert_with(|| self.parts.readiness.check("keepers"));
             if problems.is_empty() { check.ready() } else { check.ready_with_limits(&report.problem) }
         }
+
         (self.parts.publish)(report.clone());
         self.published = Some(report);
     }
 }
 
-/// The label of a key in an HSM tells an old root from a new one, even if the keeper has kept its name.
+/// Includes the HSM key label, which distinguishes an old root from a new one under the same keeper name.
 fn name_keeper(keeper: &keeper::KeeperReport) -> String {
     keeper.key.as_ref().map_or_else(|| keeper.name.clone(), |label| format!("{} ({label})", keeper.name))
 }

@@ -1,10 +1,5 @@
-//! Tests the renewal of certificates on a clock that the test moves by hand.
-#![allow(
-    clippy::expect_used,
-    clippy::unwrap_used,
-    clippy::panic,
-    reason = "this is a test: it fails where it stands, and says so"
-)]
+//! Tests certificate renewal on a manual clock.
+#![allow(clippy::expect_used, clippy::unwrap_used, clippy::panic, reason = "tests fail by panicking")]
 
 use std::{
     path::Path,
@@ -43,8 +38,8 @@ const REJECTED_NAME: &str = "control-1.example";
 struct Authority {
     issuer: Issuer,
     clock: Arc<ManualClock>,
-    away: AtomicBool,
-    asked: AtomicUsize,
+    is_down: AtomicBool,
+    requests: AtomicUsize,
 }
 
 impl Source for Authority {
@@ -53,12 +48,12 @@ impl Source for Authority {
     }
 
     fn renew(&self, request: Vec<u8>, _: Endorsements) -> BoxFuture<'_, Result<Renewed, EnrolError>> {
-        self.asked.fetch_add(1, Ordering::SeqCst);
+        self.requests.fetch_add(1, Ordering::SeqCst);
         Box::pin(async move {
-            if self.away.load(Ordering::SeqCst) {
+            if self.is_down.load(Ordering::SeqCst) {
                 return Err(EnrolError::Nowhere {
                     what: "renewing the certificate",
-                    attempts: "x:1: nobody answers there".into(),
+                    attempts: "x:1: unreachable".into(),
                 });
             }
             let request = CertificateRequest::read(&request).unwrap();
@@ -90,8 +85,8 @@ struct Fixture {
     clock: Arc<ManualClock>,
     layout: Layout,
     authority: Arc<Authority>,
-    /// The expiry times of the certificates that the users took over.
-    taken: Arc<Mutex<Vec<UnixMillis>>>,
+    /// The expiry of each certificate that was reloaded.
+    loaded: Arc<Mutex<Vec<UnixMillis>>>,
     names: Vec<String>,
     readiness: Readiness,
 }
@@ -107,28 +102,30 @@ impl Fixture {
             signers: at("signers"),
             peers: at("peers"),
         };
+
         let clock = Arc::new(ManualClock::at(START));
         let (issuer, _) = Issuer::create("CA", Validity::lease(START, LIFETIME)).unwrap();
         let authority = Arc::new(Authority {
             issuer,
             clock: clock.clone(),
-            away: AtomicBool::new(false),
-            asked: AtomicUsize::new(0),
+            is_down: AtomicBool::new(false),
+            requests: AtomicUsize::new(0),
         });
+
         let key = NodeKey::read_or_create(&layout.tls.key).unwrap();
-        keep(&layout.tls.cert, &authority.issue(&key.public_key()));
+        write_chain(&layout.tls.cert, &authority.issue(&key.public_key()));
         Self {
             _dir: dir,
             clock,
             layout,
             authority,
-            taken: Arc::default(),
+            loaded: Arc::default(),
             names: Vec::new(),
             readiness: Readiness::new(),
         }
     }
 
-    fn end(&self) -> UnixMillis {
+    fn expiry(&self) -> UnixMillis {
         PeerCertificate::read_pem(&self.layout.tls.cert).unwrap().not_after
     }
 
@@ -139,11 +136,12 @@ impl Fixture {
     }
 
     fn renewal(&self) -> Renewal {
-        let taken = self.taken.clone();
-        let take = move |identity: &runtime::tls::TlsIdentity| {
-            taken.lock().unwrap().push(PeerCertificate::read_pem(&identity.files.cert).unwrap().not_after);
+        let loaded = self.loaded.clone();
+        let reload = move |identity: &runtime::tls::TlsIdentity| {
+            loaded.lock().unwrap().push(PeerCertificate::read_pem(&identity.files.cert).unwrap().not_after);
             Ok(())
         };
+
         Renewal {
             layout: self.layout.clone(),
             identity: (&self.layout.tls).into(),
@@ -153,139 +151,151 @@ impl Fixture {
             clock: self.clock.clone(),
             entropy: Arc::new(SimEntropy::new(1)),
             source: self.authority.clone(),
-            users: vec![Box::new(take)],
+            users: vec![Box::new(reload)],
             trust: None,
             doubted: Arc::default(),
             replacement: None,
         }
     }
 
-    /// Moves the clock in steps of a quarter of a second until `done`. Fails after `most`, and returns the time it
-    /// took.
-    async fn until(&self, most: Duration, done: impl Fn() -> bool) -> Duration {
-        let begun = self.clock.wall();
+    /// Advances the clock in 250 ms steps until `done`, and returns the elapsed time. Fails after `timeout`.
+    async fn until(&self, timeout: Duration, done: impl Fn() -> bool) -> Duration {
+        let started = self.clock.wall();
         while !done() {
-            let passed = self.clock.wall().since(begun);
-            assert!(passed < most, "not within {most:?}");
+            let passed = self.clock.wall().since(started);
+            assert!(passed < timeout, "not within {timeout:?}");
             self.clock.advance(Duration::from_millis(250));
             // Give the loop time to wake, act and sleep again.
             for _ in 0..20 {
                 tokio::task::yield_now().await;
             }
         }
-        self.clock.wall().since(begun)
+        self.clock.wall().since(started)
     }
 }
 
-fn keep(path: &Path, certificates: &[Vec<u8>]) {
+fn write_chain(path: &Path, certificates: &[Vec<u8>]) {
     runtime::write_secret_file(path, certificates_pem(certificates.iter().map(Vec::as_slice)).as_bytes()).unwrap();
 }
 
 #[tokio::test]
-async fn certificate_is_renewed_at_two_thirds_of_its_life_again_and_again() {
+async fn certificate_is_renewed_at_two_thirds_of_each_lifetime() {
     let fixture = Fixture::new();
     fixture.start();
     let key = PeerCertificate::read_pem(&fixture.layout.tls.cert).unwrap().public_key;
+
     for round in 1..=5 {
-        let before = fixture.end();
-        let took =
-            fixture.until(LIFETIME, || fixture.end() != before && fixture.taken.lock().unwrap().len() == round).await;
+        let before = fixture.expiry();
+        let took = fixture
+            .until(LIFETIME, || fixture.expiry() != before && fixture.loaded.lock().unwrap().len() == round)
+            .await;
         assert!(took >= LIFETIME / 2 && took <= LIFETIME * 3 / 4, "round {round}: {took:?}");
     }
+
     assert_eq!(
         PeerCertificate::read_pem(&fixture.layout.tls.cert).unwrap().public_key,
         key,
-        "the registry holds a node to its key"
+        "renewal keeps the registered key"
     );
-    assert_eq!(fixture.authority.asked.load(Ordering::SeqCst), 5);
-    assert_eq!(fixture.taken.lock().unwrap().last(), Some(&fixture.end()));
+    assert_eq!(fixture.authority.requests.load(Ordering::SeqCst), 5);
+    assert_eq!(fixture.loaded.lock().unwrap().last(), Some(&fixture.expiry()));
 }
 
 #[tokio::test]
-async fn certificate_that_expired_while_nobody_answered_is_renewed_when_somebody_does() {
+async fn expired_certificate_is_renewed_after_outage() {
     let fixture = Fixture::new();
-    fixture.authority.away.store(true, Ordering::SeqCst);
+    fixture.authority.is_down.store(true, Ordering::SeqCst);
     fixture.start();
-    let first = fixture.end();
+    let first = fixture.expiry();
+
     fixture.until(LIFETIME * 3, || fixture.clock.wall() > first.plus(LIFETIME)).await;
-    assert_eq!(fixture.end(), first, "nothing came");
-    let asked = fixture.authority.asked.load(Ordering::SeqCst);
-    assert!((5..60).contains(&asked), "{asked} attempts");
-    fixture.authority.away.store(false, Ordering::SeqCst);
-    fixture.until(Duration::from_secs(5), || fixture.end() > first && fixture.taken.lock().unwrap().len() == 1).await;
+    assert_eq!(fixture.expiry(), first, "no renewal during the outage");
+    let requests = fixture.authority.requests.load(Ordering::SeqCst);
+    assert!((5..60).contains(&requests), "{requests} attempts");
+
+    fixture.authority.is_down.store(false, Ordering::SeqCst);
+    fixture
+        .until(Duration::from_secs(5), || fixture.expiry() > first && fixture.loaded.lock().unwrap().len() == 1)
+        .await;
 }
 
 #[tokio::test]
-async fn certificate_of_a_node_that_slept_is_renewed_at_its_start() {
+async fn expired_certificate_is_renewed_at_startup() {
     let fixture = Fixture::new();
-    let first = fixture.end();
+    let first = fixture.expiry();
     fixture.clock.advance(Duration::from_secs(7 * 86_400));
+
     fixture.start();
     fixture
         .until(Duration::from_secs(2), || {
-            fixture.end() > fixture.clock.wall() && !fixture.taken.lock().unwrap().is_empty()
+            fixture.expiry() > fixture.clock.wall() && !fixture.loaded.lock().unwrap().is_empty()
         })
         .await;
-    assert_ne!(fixture.end(), first);
+    assert_ne!(fixture.expiry(), first);
 }
 
 #[tokio::test]
-async fn certificate_that_lacks_a_configured_name_is_renewed_at_the_start_and_only_once() {
+async fn missing_configured_name_triggers_one_renewal() {
     let mut fixture = Fixture::new();
     fixture.names = ["localhost", "127.0.0.1", "Edge_1.example", "10.0.0.1"].map(str::to_owned).to_vec();
+
     let stop = fixture.start();
-    fixture.until(Duration::from_secs(2), || fixture.taken.lock().unwrap().len() == 1).await;
+    fixture.until(Duration::from_secs(2), || fixture.loaded.lock().unwrap().len() == 1).await;
     let names = PeerCertificate::read_pem(&fixture.layout.tls.cert).unwrap().names;
     assert!(names.contains(&"Edge_1.example".to_owned()) && names.contains(&"10.0.0.1".to_owned()), "{names:?}");
     assert_eq!(fixture.readiness.report(), "[+] names in the certificate ready\n");
     stop.cancel();
 
-    // The control plane rejects one name. The node must not ask for it again and again.
+    // The control plane rejects one name. The node must not keep requesting it.
     fixture.names.push(REJECTED_NAME.to_owned());
     // Two certificates from the same second could not be told apart.
     fixture.clock.advance(Duration::from_secs(1));
-    let asked = fixture.authority.asked.load(Ordering::SeqCst);
+    let requests = fixture.authority.requests.load(Ordering::SeqCst);
+
     fixture.start();
-    let begun = fixture.clock.wall();
-    fixture.until(LIFETIME, || fixture.clock.wall() > begun.plus(LIFETIME / 4)).await;
-    assert_eq!(fixture.authority.asked.load(Ordering::SeqCst), asked + 1);
+    let started = fixture.clock.wall();
+    fixture.until(LIFETIME, || fixture.clock.wall() > started.plus(LIFETIME / 4)).await;
+
+    assert_eq!(fixture.authority.requests.load(Ordering::SeqCst), requests + 1);
     let report = fixture.readiness.report();
     assert!(report.starts_with("[!]") && report.contains(REJECTED_NAME), "{report}");
 }
 
 #[tokio::test]
-async fn certificate_that_somebody_else_renewed_is_taken_over() {
+async fn externally_renewed_certificate_is_reloaded() {
     let fixture = Fixture::new();
-    fixture.authority.away.store(true, Ordering::SeqCst);
+    fixture.authority.is_down.store(true, Ordering::SeqCst);
     fixture.start();
-    fixture.until(Duration::from_secs(15), || fixture.authority.asked.load(Ordering::SeqCst) > 0).await;
+    fixture.until(Duration::from_secs(15), || fixture.authority.requests.load(Ordering::SeqCst) > 0).await;
+
     let key = NodeKey::read(&fixture.layout.tls.key).unwrap();
     let certificates = fixture.authority.issue(&key.public_key());
-    keep(&fixture.layout.tls.cert, &certificates);
-    fixture.until(Duration::from_secs(40), || *fixture.taken.lock().unwrap() == [fixture.end()]).await;
+    write_chain(&fixture.layout.tls.cert, &certificates);
+    fixture.until(Duration::from_secs(40), || *fixture.loaded.lock().unwrap() == [fixture.expiry()]).await;
 }
 
 #[tokio::test]
-async fn certificate_of_another_key_never_replaces_the_own_one() {
-    struct Confused(Authority);
-    impl Source for Confused {
+async fn certificate_for_another_key_is_rejected() {
+    struct WrongKeySource(Authority);
+    impl Source for WrongKeySource {
         fn register_keys(&self, _: Vec<u8>) -> BoxFuture<'_, Result<(), EnrolError>> {
             unreachable!("no keys are replaced")
         }
 
         fn renew(&self, _request: Vec<u8>, _: Endorsements) -> BoxFuture<'_, Result<Renewed, EnrolError>> {
-            self.0.asked.fetch_add(1, Ordering::SeqCst);
+            self.0.requests.fetch_add(1, Ordering::SeqCst);
             let certificates = self.0.issue(&NodeKey::generate().unwrap().public_key());
             Box::pin(async { Ok(Renewed { certificates, ..Renewed::default() }) })
         }
     }
+
     let fixture = Fixture::new();
     let (issuer, _) = Issuer::create("CA", Validity::lease(START, LIFETIME)).unwrap();
-    let confused = Arc::new(Confused(Authority {
+    let wrong_key = Arc::new(WrongKeySource(Authority {
         issuer,
         clock: fixture.clock.clone(),
-        away: AtomicBool::new(false),
-        asked: AtomicUsize::new(0),
+        is_down: AtomicBool::new(false),
+        requests: AtomicUsize::new(0),
     }));
     let renewal = Renewal {
         layout: fixture.layout.clone(),
@@ -295,22 +305,23 @@ async fn certificate_of_another_key_never_replaces_the_own_one() {
         readiness: Readiness::new(),
         clock: fixture.clock.clone(),
         entropy: Arc::new(SimEntropy::new(1)),
-        source: confused.clone(),
+        source: wrong_key.clone(),
         users: Vec::new(),
         trust: None,
         doubted: Arc::default(),
         replacement: None,
     };
-    let first = fixture.end();
+
+    let first = fixture.expiry();
     tokio::spawn(renewal.run(CancellationToken::new()));
-    fixture.until(LIFETIME * 2, || confused.0.asked.load(Ordering::SeqCst) >= 3).await;
-    assert_eq!(fixture.end(), first);
+    fixture.until(LIFETIME * 2, || wrong_key.0.requests.load(Ordering::SeqCst) >= 3).await;
+    assert_eq!(fixture.expiry(), first);
 }
 
 #[tokio::test]
-async fn authorities_that_the_state_does_not_come_to_name_are_believed_for_a_while_only() {
-    struct Thief(Arc<Authority>, Mutex<Option<Trust>>);
-    impl Source for Thief {
+async fn unconfirmed_ca_list_is_trusted_only_temporarily() {
+    struct CompromisedSource(Arc<Authority>, Mutex<Option<Trust>>);
+    impl Source for CompromisedSource {
         fn register_keys(&self, _: Vec<u8>) -> BoxFuture<'_, Result<(), EnrolError>> {
             unreachable!("no keys are replaced")
         }
@@ -322,16 +333,18 @@ async fn authorities_that_the_state_does_not_come_to_name_are_believed_for_a_whi
             })
         }
     }
+
     let fixture = Fixture::new();
     let ca = fixture.layout.tls.ca.clone();
     let real = Trust { version: 2, certificates: vec![fixture.authority.issuer.certificate().to_vec()] };
     let (own, _) = Issuer::create("the thief's", Validity::lease(START, LIFETIME)).unwrap();
     let forged = |version| Trust { version, certificates: vec![own.certificate().to_vec()] };
     assert!(real.write_if_newer(&ca).unwrap());
-    let thief = Arc::new(Thief(fixture.authority.clone(), Mutex::new(Some(forged(u32::MAX)))));
-    let named = real.clone();
-    let taken = Arc::new(AtomicUsize::new(0));
-    let taking = taken.clone();
+
+    let compromised = Arc::new(CompromisedSource(fixture.authority.clone(), Mutex::new(Some(forged(u32::MAX)))));
+    let in_state = real.clone();
+    let loaded = Arc::new(AtomicUsize::new(0));
+    let recorder = loaded.clone();
     let path = ca.clone();
     let renewal = Renewal {
         layout: fixture.layout.clone(),
@@ -341,20 +354,22 @@ async fn authorities_that_the_state_does_not_come_to_name_are_believed_for_a_whi
         readiness: Readiness::new(),
         clock: fixture.clock.clone(),
         entropy: Arc::new(SimEntropy::new(1)),
-        source: thief.clone(),
+        source: compromised.clone(),
         users: vec![Box::new(move |_| {
-            taking.store(Trust::version_in(&path) as usize, Ordering::SeqCst);
+            recorder.store(Trust::version_in(&path) as usize, Ordering::SeqCst);
             Ok(())
         })],
-        trust: Some(Box::new(move || Some(named.clone()))),
+        trust: Some(Box::new(move || Some(in_state.clone()))),
         doubted: Arc::default(),
         replacement: None,
     };
+
     tokio::spawn(renewal.run(CancellationToken::new()));
-    fixture.until(LIFETIME, || taken.load(Ordering::SeqCst) == u32::MAX as usize).await;
+    fixture.until(LIFETIME, || loaded.load(Ordering::SeqCst) == u32::MAX as usize).await;
+
     let took = fixture.until(Duration::from_secs(700), || Trust::version_in(&ca) == 2).await;
-    assert!(took >= Duration::from_secs(590), "a node that slept has to get so far: {took:?}");
-    fixture.until(Duration::from_secs(2), || taken.load(Ordering::SeqCst) == 2).await;
+    assert!(took >= Duration::from_secs(590), "a node that was down needs time to catch up: {took:?}");
+    fixture.until(Duration::from_secs(2), || loaded.load(Ordering::SeqCst) == 2).await;
     assert!(std::fs::read_to_string(&ca).unwrap().ends_with(&real.pem()));
 
     // The forged file may also claim the same version as the state.
@@ -366,12 +381,16 @@ async fn authorities_that_the_state_does_not_come_to_name_are_believed_for_a_whi
 #[tokio::test]
 async fn future_dated_certificate_is_reported_and_renewed_at_once() {
     let fixture = Fixture::new();
-    fixture.authority.away.store(true, Ordering::SeqCst);
+    fixture.authority.is_down.store(true, Ordering::SeqCst);
     fixture.clock.set_wall(UnixMillis::new(START.get() - 2 * 86_400_000));
+
     fixture.start();
     fixture.until(LIFETIME, || fixture.readiness.report().contains("not valid until")).await;
-    fixture.authority.away.store(false, Ordering::SeqCst);
-    fixture.until(LIFETIME, || fixture.end() < START && !fixture.readiness.report().contains("not valid until")).await;
+
+    fixture.authority.is_down.store(false, Ordering::SeqCst);
+    fixture
+        .until(LIFETIME, || fixture.expiry() < START && !fixture.readiness.report().contains("not valid until"))
+        .await;
 }
 
 #[tokio::test]
@@ -406,12 +425,14 @@ async fn ca_rotation_right_after_a_renewal_causes_another_renewal() {
             Box::pin(async { Ok(Renewed { certificates, ..Renewed::default() }) })
         }
     }
+
     let fixture = Fixture::new();
     let issuers = ["second", "third"].map(|name| Issuer::create(name, Validity::lease(START, LIFETIME)).unwrap().0);
     let ca = Arc::new(RotatingCa(issuers.into(), AtomicUsize::new(0)));
     let state = ca.clone();
     let renewal =
         Renewal { source: ca.clone(), trust: Some(Box::new(move || Some(state.trust()))), ..fixture.renewal() };
+
     tokio::spawn(renewal.run(CancellationToken::new()));
     fixture.until(LIFETIME, || ca.trust().has_issued(&fixture.layout.tls.cert).unwrap()).await;
     assert_eq!(ca.1.load(Ordering::SeqCst), 2);

@@ -17,7 +17,7 @@ use types::UnixMillis;
 
 use super::*;
 
-/// The keys of an edge whose keepers are files, and their upkeep on a clock that the test moves.
+/// An edge's keys with file keepers, and their upkeep on a manual clock.
 struct Node {
     dir: TempDir,
     upkeep: KeyUpkeep,
@@ -47,14 +47,17 @@ impl Node {
         write_key(&dir, "old");
         let file = configure(&dir, "old");
         fs::create_dir_all(dir.path().join("data/identity")).unwrap();
+
         let config: EdgeConfig = config::load(&file).unwrap();
         let new_keys = PrivateKeys::default().with(KeyName::Identity, b"one").with(KeyName::Envelope, b"two");
         let keys = KeyStore::edge(&config).with_config_file(&file).with_new_keys(new_keys).open().await.unwrap();
+
         let clock = Arc::new(ManualClock::at(UnixMillis::new(RealClock::wall_millis())));
         let rotation = Arc::new(AtomicU64::new(0));
         let reports = Arc::new(Mutex::new(Vec::new()));
         let began = rotation.clone();
         let published = reports.clone();
+
         let upkeep = KeyUpkeep::new(UpkeepParts {
             keys,
             name: config.node.name,
@@ -70,8 +73,8 @@ impl Node {
         Self { dir, upkeep, clock, rotation, reports }
     }
 
-    /// Lets the time pass, and returns the last report.
-    async fn pass(&mut self, time: Duration) -> KeeperReport {
+    /// Advances the clock, runs the due work, and returns the last report.
+    async fn advance(&mut self, time: Duration) -> KeeperReport {
         self.clock.advance(time);
         self.upkeep.do_due_work().await;
         self.reports.lock().unwrap().last().unwrap().clone()
@@ -83,27 +86,29 @@ impl Node {
 }
 
 #[tokio::test]
-async fn dead_keeper_is_noticed_within_an_hour_as_a_limit_and_is_tested_again_soon() {
+async fn broken_keeper_is_reported_within_an_hour_and_retested() {
     let mut node = Node::start().await;
     fs::remove_file(node.dir.path().join("old")).unwrap();
-    assert_eq!(node.pass(TEST_INTERVAL / 2).await.problem, "");
-    let problem = node.pass(TEST_INTERVAL / 2).await.problem;
+    assert_eq!(node.advance(TEST_INTERVAL / 2).await.problem, "");
+
+    let problem = node.advance(TEST_INTERVAL / 2).await.problem;
     assert!(problem.starts_with("keeper old: "), "{problem}");
     assert_eq!(node.upkeep.parts.readiness.report(), format!("[!] keepers ready, but {problem}\n"));
 
     write_key(&node.dir, "old");
-    assert_eq!(node.pass(RETRY_FIRST).await.problem, "");
+    assert_eq!(node.advance(RETRY_FIRST).await.problem, "");
     assert_eq!(node.upkeep.parts.readiness.report(), "[+] keepers ready\n");
     assert_eq!(node.reports.lock().unwrap().len(), 3, "only changes are published");
 }
 
 #[tokio::test]
-async fn rotation_is_tried_until_the_new_keeper_works_and_does_not_need_the_old_one() {
+async fn root_rotation_retries_until_new_keeper_works() {
     let mut node = Node::start().await;
     configure(&node.dir, "new");
-    assert_eq!(node.pass(POLL_INTERVAL).await.keepers, ["old"]);
+    assert_eq!(node.advance(POLL_INTERVAL).await.keepers, ["old"]);
+
     node.rotation.store(7, Ordering::Relaxed);
-    let report = node.pass(POLL_INTERVAL).await;
+    let report = node.advance(POLL_INTERVAL).await;
     assert!(
         report.rotation_ms == 0 && report.keepers == ["old"] && report.problem.contains("keeper new"),
         "{report:?}"
@@ -111,16 +116,18 @@ async fn rotation_is_tried_until_the_new_keeper_works_and_does_not_need_the_old_
 
     fs::remove_file(node.dir.path().join("old")).unwrap();
     write_key(&node.dir, "new");
-    let report = node.pass(RETRY_FIRST).await;
+    let report = node.advance(RETRY_FIRST).await;
     assert!(report.rotation_ms == 7 && report.keepers == ["new"] && report.problem.is_empty(), "{report:?}");
 }
 
 #[tokio::test]
-async fn keys_are_locked_anew_after_thirty_days() {
+async fn key_file_is_re_encrypted_after_thirty_days() {
     let mut node = Node::start().await;
     let first = node.read_locked_file();
-    node.pass(RELOCK_INTERVAL / 2).await;
+
+    node.advance(RELOCK_INTERVAL / 2).await;
     assert!(node.read_locked_file() == first);
-    node.pass(RELOCK_INTERVAL / 2).await;
+
+    node.advance(RELOCK_INTERVAL / 2).await;
     assert!(node.read_locked_file() != first);
 }
