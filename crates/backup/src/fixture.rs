@@ -1,10 +1,5 @@
-//! A state with real keys, made by commands, for tests.
-#![allow(
-    clippy::expect_used,
-    clippy::unwrap_used,
-    clippy::panic,
-    reason = "this is for tests: it fails where it stands, and says so"
-)]
+//! A test state with real keys, built by applying commands.
+#![allow(clippy::expect_used, clippy::unwrap_used, clippy::panic, reason = "test code panics on failure")]
 
 use feed::SigningKey;
 use seal::{NodeKeyPair, RecoveryKey};
@@ -37,41 +32,43 @@ pub struct Fixture {
 }
 
 impl Fixture {
-    /// Makes a cluster of one control node, with this many secrets of 2 KiB.
+    /// Creates a cluster with one control node and `secrets` secrets of 2 KiB each.
     pub fn new(secrets: u16) -> Self {
         let entropy = SimEntropy::new(11);
         let node_key = NodeKeyPair::generate(&entropy).unwrap();
         let recovery = RecoveryKey::generate(&entropy).unwrap();
         let mut fixture = Self { state: State::empty(), node_key, recovery, signing: SigningKey::generate(&entropy) };
+
         let first_set = fixture.first_set();
-        fixture.found(first_set);
+        fixture.bootstrap(first_set);
         fixture.fill(secrets);
         fixture
     }
 
-    /// Makes a forged state, as somebody could who knows this cluster's public keys and has a signing key of their own.
-    /// They cannot make the recovery key's signature, so `first_set` takes its place.
+    /// Creates a forged state from this cluster's public keys and a different signing key. A forger cannot sign with
+    /// the recovery key, so the caller supplies that signature as `first_set`.
     pub fn forged(&self, first_set: Vec<u8>) -> Self {
         let entropy = SimEntropy::new(12);
         let recovery = RecoveryKey::parse(self.recovery.text().expose()).unwrap();
         let node_key = NodeKeyPair::generate(&entropy).unwrap();
         let signing = SigningKey::generate(&entropy);
         let mut forged = Self { state: State::empty(), node_key, recovery, signing };
-        forged.found(first_set);
+
+        forged.bootstrap(first_set);
         forged.fill(1);
         forged
     }
 
     /// Signs the first signer set with the recovery key, as `cluster init` does.
     pub fn first_set(&self) -> Vec<u8> {
-        self.recovery.sign(&self.set().signing_bytes(CLUSTER)).to_vec()
+        self.recovery.sign(&self.signer_set().signing_bytes(CLUSTER)).to_vec()
     }
 
     pub fn anchor(&self) -> feed::Anchor {
-        feed::Anchor::from_signer_set(CLUSTER, &self.set())
+        feed::Anchor::from_signer_set(CLUSTER, &self.signer_set())
     }
 
-    fn set(&self) -> SignerSetRecord {
+    fn signer_set(&self) -> SignerSetRecord {
         SignerSetRecord {
             version: 1,
             threshold: 1,
@@ -81,21 +78,22 @@ impl Fixture {
     }
 
     fn fill(&mut self, secrets: u16) {
-        let fixture = self;
         let operator = Principal::Operator { token: TOKEN_HASH };
-        fixture.apply(operator, CommandBody::CreateAccount { account: ACCOUNT, name: "account".parse().unwrap() });
-        fixture.apply(
+        self.apply(operator, CommandBody::CreateAccount { account: ACCOUNT, name: "account".parse().unwrap() });
+        self.apply(
             operator,
             CommandBody::CreateStore { account: ACCOUNT, store: STORE, name: "store".parse().unwrap() },
         );
+
         let quota = state::limits::Quota { secrets: 1000, ..Default::default() };
-        fixture.apply(operator, CommandBody::SetQuota { account: ACCOUNT, quota: Some(quota) });
+        self.apply(operator, CommandBody::SetQuota { account: ACCOUNT, quota: Some(quota) });
+
         for number in 0..secrets {
-            fixture.secret(operator, number);
+            self.create_secret(operator, number);
         }
     }
 
-    fn found(&mut self, first_set: Vec<u8>) {
+    fn bootstrap(&mut self, first_set: Vec<u8>) {
         let node = NewNode {
             id: NODE,
             name: "control-1".parse().unwrap(),
@@ -106,6 +104,7 @@ impl Fixture {
             address: Some("control-1:7400".to_owned()),
             feature_level: types::FeatureLevel::new(1),
         };
+
         let public = self.recovery.public();
         let init = InitCluster {
             cluster: CLUSTER,
@@ -126,15 +125,17 @@ impl Fixture {
                 first_set,
             }),
         };
+
         self.apply(Principal::System, CommandBody::InitCluster(Box::new(init)));
     }
 
-    fn secret(&mut self, operator: Principal, number: u16) {
+    fn create_secret(&mut self, operator: Principal, number: u16) {
         let id = |kind: u8| {
             let mut bytes = [kind; 16];
             bytes[14..].copy_from_slice(&number.to_be_bytes());
             bytes
         };
+
         let dek = DekId::from_bytes([9; 16]);
         let mut sealed = vec![0xab; 2048 + 29];
         sealed[0] = SealedValue::FORMAT;
@@ -144,6 +145,7 @@ impl Fixture {
             domain: KeyDomain::global(),
             sealed: SealedValue::from_bytes(sealed).unwrap(),
         };
+
         let wrap = WrappedDek { domain: KeyDomain::global(), epoch: KekEpoch::new(1), bytes: vec![3; 64] };
         let item = NewSecret {
             id: SecretId::from_bytes(id(5)),
@@ -153,6 +155,7 @@ impl Fixture {
             value,
         };
         let new_dek = (number == 0).then(|| NewDek { id: dek, wraps: vec![wrap], replaces: None });
+
         self.apply(operator, CommandBody::CreateSecrets { account: ACCOUNT, store: STORE, items: vec![item], new_dek });
     }
 
@@ -167,26 +170,29 @@ impl Fixture {
             modifiers: Vec::new(),
             body,
         };
+
         let index = LogIndex::new(self.state.applied_index().get() + 1);
         self.state.apply(index, &command).unwrap().result.unwrap();
     }
 
-    /// Makes the backup that the node saves.
+    /// Returns a backup signed by the control node.
     pub fn backup(&self) -> Vec<u8> {
         self.backup_signed(&self.signing, 1)
     }
 
-    /// Makes the backup, signed by this key for this version of the signer set.
+    /// Returns a backup signed with `key` for signer set version `set`.
     pub fn backup_signed(&self, key: &SigningKey, set: u32) -> Vec<u8> {
         let draft = self.draft(key, set);
-        let about = draft.estimate_length();
+        let estimate = draft.estimate_length();
+
         let mut bytes = Vec::new();
         let length = draft.write(&mut |part| {
             bytes.extend_from_slice(&part);
             Ok(())
         });
+
         assert_eq!(length.unwrap(), bytes.len() as u64);
-        assert!(about.abs_diff(bytes.len() as u64) < 1000, "{about} is about {}", bytes.len());
+        assert!(estimate.abs_diff(bytes.len() as u64) < 1000, "{estimate} is about {}", bytes.len());
         bytes
     }
 

@@ -15,10 +15,9 @@ pub(super) const HEADER_BYTES_MAX: usize = 1 << 20;
 /// The kind and length of a chunk.
 pub(super) const CHUNK_HEADER_BYTES: usize = 5;
 pub(super) const CRC_BYTES: usize = 4;
-/// A chunk ends with the record that reaches this length. So the place of any damage is known to a quarter of a MiB.
+/// A chunk ends with the record that reaches this length, so corruption can be located to within 256 KiB.
 pub(super) const CHUNK_BYTES: usize = 256 << 10;
-/// This is far more than the largest record needs. It bounds the memory that a wrong length in a corrupt file can ask
-/// for.
+/// Bounds the allocation that a corrupt length field can cause. Far more than the largest record needs.
 pub(super) const SEALED_BYTES_MAX: usize = 2 << 20;
 /// Each record begins with the lengths of its key and value.
 pub(super) const RECORD_HEADER_BYTES: usize = 8;
@@ -30,7 +29,7 @@ pub(super) const FOOTER: u8 = 3;
 pub(super) const TOTALS_BYTES: usize = 21;
 pub(super) const FOOTER_BYTES: usize = TOTALS_BYTES + 32;
 
-/// The readable part of a backup. It contains no name of a secret, and it counts nothing except all records together.
+/// The unencrypted part of a backup. It reveals no secret names, and no counts except the totals over all records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Header {
     pub id: [u8; 16],
@@ -38,13 +37,12 @@ pub struct Header {
     /// The time of saving, by the clock of the node that saved the backup.
     pub created: UnixMillis,
     pub chain: ChainId,
-    /// The position of the state.
     pub position: Position,
-    /// The hash of the chain at this position.
+    /// The chain hash at `position`.
     pub chain_hash: Hash,
     /// The state root of the propagated records.
     pub state_root: Hash,
-    /// The last entry of the log that the state has applied.
+    /// The last applied log index.
     pub applied: LogIndex,
     /// The log time at that entry.
     pub time: UnixMillis,
@@ -65,9 +63,9 @@ pub struct Header {
 }
 
 impl Header {
-    /// Encodes the fields in the order above, with big-endian numbers. The software follows its length (1 byte). The
-    /// envelopes follow their count (2 bytes). Each has its kind (0 node, 1 recovery), node (8, or 0), length (2) and
-    /// bytes.
+    /// Encodes the fields in declaration order, with big-endian numbers. `software` has a 1-byte length prefix, and
+    /// `envelopes` a 2-byte count. Each envelope is: kind (0 node, 1 recovery), node id (8 bytes, 0 for recovery),
+    /// length (2 bytes), content.
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(512 + self.envelopes.len() * (seal::ENVELOPE_BYTES + 11));
         bytes.extend_from_slice(&self.id);
@@ -85,15 +83,18 @@ impl Header {
         bytes.extend_from_slice(&self.bytes.to_be_bytes());
         bytes.extend_from_slice(self.records_hash.as_bytes());
         bytes.extend_from_slice(&self.saved_by.get().to_be_bytes());
+
         let software = self.software.as_bytes().get(..255).unwrap_or(self.software.as_bytes());
         bytes.push(software.len() as u8);
         bytes.extend_from_slice(software);
+
         bytes.extend_from_slice(&(self.envelopes.len() as u16).to_be_bytes());
         for (recipient, envelope) in &self.envelopes {
             bytes.extend_from_slice(&recipient.bytes());
             bytes.extend_from_slice(&(envelope.len() as u16).to_be_bytes());
             bytes.extend_from_slice(envelope);
         }
+
         bytes
     }
 
@@ -116,7 +117,7 @@ impl Header {
             saved_by: NodeId::new(fields.u64()?),
             software: {
                 let [length] = fields.array()?;
-                // People will see this text, so reject control characters.
+                // This text is displayed, so reject control characters.
                 std::str::from_utf8(fields.take(length.into())?)
                     .ok()
                     .filter(|text| !text.chars().any(char::is_control))?
@@ -127,6 +128,7 @@ impl Header {
                 (0..count).map(|_| fields.envelope()).collect::<Option<_>>()?
             },
         };
+
         fields.0.is_empty().then_some(header)
     }
 
@@ -186,6 +188,7 @@ pub(super) fn encode_prefix(header_bytes: usize) -> Vec<u8> {
     bytes.extend_from_slice(MAGIC);
     bytes.extend_from_slice(&FORMAT.to_be_bytes());
     bytes.extend_from_slice(&(header_bytes as u32).to_be_bytes());
+
     let crc = crc32c::crc32c(&bytes);
     bytes.extend_from_slice(&crc.to_be_bytes());
     bytes
@@ -223,14 +226,14 @@ pub(super) fn record_header(key: &[u8], value: &[u8]) -> [u8; RECORD_HEADER_BYTE
     bytes
 }
 
-/// Returns the records of an opened chunk, or none if their lengths do not fit.
+/// Splits an opened chunk into keys and values. Returns `None` if a length exceeds the chunk.
 pub(super) fn split_records(mut chunk: &[u8]) -> Option<Vec<(&[u8], &[u8])>> {
     let mut records = Vec::new();
     while !chunk.is_empty() {
         let mut fields = Fields(chunk);
-        let key = fields.u32()? as usize;
-        let value = fields.u32()? as usize;
-        records.push((fields.take(key)?, fields.take(value)?));
+        let key_len = fields.u32()? as usize;
+        let value_len = fields.u32()? as usize;
+        records.push((fields.take(key_len)?, fields.take(value_len)?));
         chunk = fields.0;
     }
     Some(records)
@@ -253,7 +256,7 @@ impl RecordsHash {
         self.bytes += (key.len() + value.len()) as u64;
     }
 
-    pub(super) fn end(self) -> Hash {
+    pub(super) fn finish(self) -> Hash {
         Hash::from_bytes(self.hasher.finalize().into())
     }
 }

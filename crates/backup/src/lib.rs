@@ -1,5 +1,5 @@
-//! The backup file format. A backup (an "archive" in identifiers) is a single encrypted file containing a cluster's
-//! complete state, stored outside the cluster for disaster recovery.
+//! The backup file format. A backup is a single encrypted file containing a cluster's complete state, stored outside
+//! the cluster for disaster recovery.
 //!
 //! [`Draft`] writes a backup, and [`BackupReader`] reads one. [`check`] verifies a backup without a key, and [`open`]
 //! with one. Control nodes create backups on request and on a schedule. Verification and restore run offline.
@@ -83,7 +83,7 @@ use seal::SealError;
 pub use verify::{CheckedBackup, Contents, KeyEpochs, OpenedBackup, Origin, check, key_epochs, open};
 pub use write::{Draft, Identity, Sink};
 
-/// The reason why a backup was not written, or must not be used.
+/// An error from writing, reading or verifying a backup.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
     #[error("cannot {operation} the backup")]
@@ -113,7 +113,7 @@ pub enum BackupError {
     Record(#[from] state::RecordError),
     #[error("the backup's {what} does not match its header: use another copy")]
     Differs { what: &'static str },
-    /// The signature is wrong, or the chain of signer sets that leads to it.
+    /// The signature, or the chain of signer sets that leads to it, is invalid.
     #[error("the backup is not signed by the cluster's control nodes")]
     Unsigned(#[source] Box<feed::Fault>),
     /// The recovery key has signed neither the backup's first signer set nor its generation.
@@ -124,13 +124,13 @@ pub enum BackupError {
     Origin(#[source] Box<feed::Fault>),
     #[error("this node is not in the signer set yet: save the backup from another control node")]
     NoSigner,
-    /// The state is from before the first command.
+    /// No command has been applied to the state yet.
     #[error("the cluster is not initialised yet, so there is nothing to back up")]
     Empty,
 }
 
 impl BackupError {
-    /// Wraps an error of the file or the connection, for `map_err`.
+    /// Wraps a file or connection error, for `map_err`.
     pub fn io(operation: &'static str) -> impl FnOnce(io::Error) -> Self {
         move |source| Self::Io { operation, source }
     }

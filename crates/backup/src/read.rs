@@ -1,4 +1,4 @@
-//! Reads a backup from front to back. It checks every byte for damage, but decrypts nothing.
+//! Reads a backup sequentially, checking every byte for corruption without decrypting anything.
 
 use std::io::{self, Read};
 
@@ -13,7 +13,7 @@ use super::{
     },
 };
 
-/// A chunk as it is in the file. It is complete, but still sealed.
+/// A complete chunk that is still sealed.
 #[derive(Debug)]
 pub struct Chunk {
     /// The chunk's number, counted from 0.
@@ -23,17 +23,17 @@ pub struct Chunk {
     pub sealed: Vec<u8>,
 }
 
-/// Reads a backup. When [`BackupReader::next_chunk`] has returned none, nothing is missing or corrupt by accident. Only
-/// the seal and the signature show whether somebody changed the backup on purpose.
+/// Reads a backup. Once [`BackupReader::next_chunk`] has returned `None`, truncation and accidental corruption are
+/// ruled out. Detecting tampering also requires opening the chunks and verifying the signature.
 pub struct BackupReader<R> {
     source: R,
     header: Header,
     header_hash: [u8; 32],
     signed: Signed<BackupStatement>,
-    file: Sha256,
+    file_hash: Sha256,
     offset: u64,
     chunks: u32,
-    ended: bool,
+    last_chunk_read: bool,
     totals: Option<Totals>,
 }
 
@@ -56,18 +56,19 @@ fn ends_with_valid_crc(bytes: &[u8]) -> bool {
 impl<R: Read> BackupReader<R> {
     /// Reads and checks everything before the chunks.
     pub fn open(mut source: R) -> Result<Self, BackupError> {
-        const BEGINNING: &str = "preamble";
+        const PREAMBLE: &str = "preamble";
         let mut prefix = [0; PREFIX_BYTES];
-        read_part(&mut source, &mut prefix, BEGINNING, 0)?;
-        let whole = ends_with_valid_crc(&prefix);
+        read_part(&mut source, &mut prefix, PREAMBLE, 0)?;
+        let has_valid_crc = ends_with_valid_crc(&prefix);
         if !prefix.starts_with(MAGIC) {
             // If only one byte differs, this is a corrupt backup. Otherwise it is a file of another kind.
-            let near = prefix.iter().zip(MAGIC).filter(|(got, wanted)| got != wanted).count() <= 1;
-            return Err(if near { corrupt(BEGINNING, 0, "invalid magic bytes") } else { BackupError::Other });
+            let is_backup = prefix.iter().zip(MAGIC).filter(|(got, wanted)| got != wanted).count() <= 1;
+            return Err(if is_backup { corrupt(PREAMBLE, 0, "invalid magic bytes") } else { BackupError::Other });
         }
-        if !whole {
-            return Err(corrupt(BEGINNING, 8, "checksum mismatch"));
+        if !has_valid_crc {
+            return Err(corrupt(PREAMBLE, 8, "checksum mismatch"));
         }
+
         let [.., f0, f1, f2, f3, l0, l1, l2, l3, _, _, _, _] = prefix;
         let format = u32::from_be_bytes([f0, f1, f2, f3]);
         let length = u32::from_be_bytes([l0, l1, l2, l3]) as usize;
@@ -75,22 +76,26 @@ impl<R: Read> BackupReader<R> {
             return Err(BackupError::Newer { got: format, known: FORMAT });
         }
         if format == 0 || length > HEADER_BYTES_MAX {
-            return Err(corrupt(BEGINNING, 8, "invalid format or length"));
+            return Err(corrupt(PREAMBLE, 8, "invalid format or length"));
         }
+
         const HEADER: &str = "header";
         let mut rest = vec![0; length + SIGNED_BYTES];
         read_part(&mut source, &mut rest, HEADER, PREFIX_BYTES as u64)?;
         if !ends_with_valid_crc(&rest) {
             return Err(corrupt(HEADER, PREFIX_BYTES as u64, "checksum mismatch"));
         }
+
         let (encoded, signed) = rest.split_at(length);
         let header =
             Header::decode(encoded).ok_or_else(|| corrupt(HEADER, PREFIX_BYTES as u64, "cannot parse its fields"))?;
-        let file = Sha256::new().chain_update(prefix).chain_update(encoded);
-        let header_hash: [u8; 32] = file.clone().finalize().into();
+
+        let file_hash = Sha256::new().chain_update(prefix).chain_update(encoded);
+        let header_hash: [u8; 32] = file_hash.clone().finalize().into();
         let mut signature = [0; 64];
         signature.copy_from_slice(&signed[4..68]);
         let signed_set = [signed[0], signed[1], signed[2], signed[3]];
+
         Ok(Self {
             signed: Signed {
                 statement: header.statement(header_hash),
@@ -98,13 +103,13 @@ impl<R: Read> BackupReader<R> {
                 signer_set: u32::from_be_bytes(signed_set),
                 signature,
             },
-            file: file.chain_update(signed),
+            file_hash: file_hash.chain_update(signed),
             offset: (PREFIX_BYTES + rest.len()) as u64,
             source,
             header,
             header_hash,
             chunks: 0,
-            ended: false,
+            last_chunk_read: false,
             totals: None,
         })
     }
@@ -123,12 +128,12 @@ impl<R: Read> BackupReader<R> {
         &self.signed
     }
 
-    /// Returns the length of the file, once it was read to its end.
+    /// Returns the file length, or `None` until the footer has been read.
     pub fn length(&self) -> Option<u64> {
         self.totals.map(|totals| totals.length + FOOTER_BYTES as u64)
     }
 
-    /// Returns the next chunk. It returns none after the last one, when the footer is correct and nothing follows it.
+    /// Returns the next chunk. After the last chunk, returns `None` if the footer is valid and nothing follows it.
     ///
     /// # Errors
     /// [`BackupError::Corrupt`], which names the chunk, and [`BackupError::Io`].
@@ -136,13 +141,15 @@ impl<R: Read> BackupReader<R> {
         if self.totals.is_some() {
             return Ok(None);
         }
+
         let at = self.offset;
-        let part = if self.ended { "footer".to_owned() } else { format!("chunk {}", self.chunks) };
+        let part = if self.last_chunk_read { "footer".to_owned() } else { format!("chunk {}", self.chunks) };
         let mut kind = [0];
         read_part(&mut self.source, &mut kind, &part, at)?;
+
         match kind {
-            [CHUNK | LAST_CHUNK] if !self.ended => self.read_chunk(kind[0] == LAST_CHUNK, &part).map(Some),
-            [FOOTER] if self.ended => self.read_footer().map(|()| None),
+            [CHUNK | LAST_CHUNK] if !self.last_chunk_read => self.read_chunk(kind[0] == LAST_CHUNK, &part).map(Some),
+            [FOOTER] if self.last_chunk_read => self.read_footer().map(|()| None),
             _ => Err(corrupt(part, at, "unexpected data")),
         }
     }
@@ -155,16 +162,19 @@ impl<R: Read> BackupReader<R> {
         if length > SEALED_BYTES_MAX {
             return Err(corrupt(part, at, "invalid length"));
         }
+
         bytes.resize(CHUNK_HEADER_BYTES + length + CRC_BYTES, 0);
         read_part(&mut self.source, &mut bytes[CHUNK_HEADER_BYTES..], part, at)?;
         if !ends_with_valid_crc(&bytes) {
             return Err(corrupt(part, at, "checksum mismatch"));
         }
-        self.file.update(&bytes);
+
+        self.file_hash.update(&bytes);
         self.offset += bytes.len() as u64;
         let number = self.chunks;
         self.chunks = number.checked_add(1).ok_or_else(|| corrupt(part, at, "too many chunks"))?;
-        self.ended = last;
+        self.last_chunk_read = last;
+
         bytes.truncate(CHUNK_HEADER_BYTES + length);
         bytes.drain(..CHUNK_HEADER_BYTES);
         Ok(Chunk { number, last, sealed: bytes })
@@ -175,20 +185,24 @@ impl<R: Read> BackupReader<R> {
         let at = self.offset;
         let mut bytes = [FOOTER; FOOTER_BYTES];
         read_part(&mut self.source, &mut bytes[1..], PART, at)?;
+
         let (encoded, hash) = bytes.split_at(TOTALS_BYTES);
-        self.file.update(encoded);
-        if self.file.clone().finalize().as_slice() != hash {
+        self.file_hash.update(encoded);
+        if self.file_hash.clone().finalize().as_slice() != hash {
             return Err(corrupt(PART, at, "SHA-256 mismatch for the whole file"));
         }
+
         let totals = Totals::decode(encoded).ok_or_else(|| corrupt(PART, at, "cannot parse its fields"))?;
         if totals != (Totals { chunks: self.chunks, records: self.header.records, length: at }) {
             return Err(corrupt(PART, at, "totals do not match the file"));
         }
+
         match self.source.read(&mut [0]) {
             Ok(0) => {}
             Ok(_) => return Err(corrupt("after the footer", at + FOOTER_BYTES as u64, "trailing bytes")),
             Err(error) => return Err(BackupError::io("read")(error)),
         }
+
         self.totals = Some(totals);
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Backups of a small cluster's state: round trip, every changed byte, forgeries.
+//! Round-trip, corruption and forgery tests on backups of a small cluster.
 
 use std::{
     collections::BTreeMap,
@@ -20,12 +20,14 @@ use super::*;
 use fixture::Fixture;
 
 #[test]
-fn backup_round_trips_with_every_key_it_is_for() {
+fn backup_round_trips_for_every_recipient() {
     let fixture = Fixture::new(3);
     let bytes = fixture.backup();
+
     let checked = check(&bytes[..]).unwrap();
     assert_eq!(checked.length, bytes.len() as u64);
     assert_eq!(checked.header.recipients(), [Recipient::Node(NodeId::new(1)), Recipient::Recovery]);
+
     for (key, opened_as) in
         [(&fixture.node_key, Recipient::Node(NodeId::new(1))), (fixture.recovery.opening(), Recipient::Recovery)]
     {
@@ -38,6 +40,7 @@ fn backup_round_trips_with_every_key_it_is_for() {
         assert_eq!(opened.contents.secrets, 3);
         assert_eq!(opened.contents.values, 3);
         assert_eq!(opened.contents.operator_tokens, 1);
+
         assert!(open(&bytes[..], key, Origin::Signers(opened.anchor)).is_ok());
         let other = feed::Anchor { first_signer_set: types::Hash::ZERO, recovery: None };
         assert!(matches!(open(&bytes[..], key, Origin::Signers(other)), Err(BackupError::Unsigned(_))));
@@ -45,10 +48,11 @@ fn backup_round_trips_with_every_key_it_is_for() {
 }
 
 #[test]
-fn backup_made_up_whole_by_who_knows_the_public_keys_is_believed_by_no_recovery_key() {
+fn backup_forged_from_public_keys_fails_origin_check() {
     let fixture = Fixture::new(1);
     let public = fixture.recovery.public().signing;
     let bytes = fixture.backup();
+
     let opened = open(&bytes[..], fixture.recovery.opening(), Origin::RecoveryKey(public)).unwrap();
     assert_eq!(opened.origin, Origin::RecoveryKey(public));
     assert!(open(&bytes[..], &fixture.node_key, Origin::RecoveryKey(public)).is_ok(), "whatever key opens it");
@@ -73,18 +77,20 @@ fn backup_made_up_whole_by_who_knows_the_public_keys_is_believed_by_no_recovery_
 fn backup_hides_names_comments_and_hashes() {
     let fixture = Fixture::new(3);
     let bytes = fixture.backup();
-    let holds = |needle: &[u8]| bytes.windows(needle.len()).any(|window| window == needle);
-    assert!(holds(fixture::CLUSTER.as_bytes()), "the header says whose it is");
+    let contains = |needle: &[u8]| bytes.windows(needle.len()).any(|window| window == needle);
+
+    assert!(contains(fixture::CLUSTER.as_bytes()), "the header says whose it is");
     for hidden in [&b"SECRET-NAME"[..], b"first-operator", &fixture::TOKEN_HASH] {
-        assert!(!holds(hidden));
+        assert!(!contains(hidden));
     }
 }
 
 #[test]
-fn backup_opens_for_no_other_key() {
+fn backup_does_not_open_with_unknown_key() {
     let fixture = Fixture::new(0);
-    let stranger = NodeKeyPair::generate(&SimEntropy::new(99)).unwrap();
-    let rejected = open(&fixture.backup()[..], &stranger, Origin::Unproven).err().unwrap();
+    let unknown_key = NodeKeyPair::generate(&SimEntropy::new(99)).unwrap();
+
+    let rejected = open(&fixture.backup()[..], &unknown_key, Origin::Unproven).err().unwrap();
     assert!(matches!(rejected, BackupError::NotForThisKey { .. }));
     assert_eq!(
         rejected.to_string(),
@@ -94,9 +100,10 @@ fn backup_opens_for_no_other_key() {
 }
 
 #[test]
-fn backup_with_any_byte_changed_cut_or_added_is_rejected_without_a_key() {
+fn check_detects_any_flipped_missing_or_extra_byte() {
     let fixture = Fixture::new(0);
     let bytes = fixture.backup();
+
     let mut parts = BTreeMap::new();
     for at in 0..bytes.len() {
         let mut changed = bytes.clone();
@@ -108,37 +115,43 @@ fn backup_with_any_byte_changed_cut_or_added_is_rejected_without_a_key() {
     }
     let named: Vec<&str> = parts.keys().map(String::as_str).collect();
     assert_eq!(named, ["chunk 0", "footer", "header", "preamble"]);
+
     for length in 0..bytes.len() {
         assert!(matches!(check(&bytes[..length]), Err(BackupError::Corrupt { .. })), "cut to {length}");
     }
+
     let mut longer = bytes.clone();
     longer.push(0);
     assert!(matches!(check(&longer[..]), Err(BackupError::Corrupt { part, .. }) if part == "after the footer"));
+
     assert!(matches!(check(&b"#!/bin/sh\nexit 0\n# something else"[..]), Err(BackupError::Other)));
 }
 
-/// Corrects every checksum that needs no key, as a patient attacker would after changing a byte.
-fn with_checksums_set_right(mut bytes: Vec<u8>) -> Vec<u8> {
+/// Recomputes every unkeyed checksum, as an attacker would after changing a byte.
+fn recompute_checksums(mut bytes: Vec<u8>) -> Vec<u8> {
     let crc = |bytes: &mut Vec<u8>, from: usize, to: usize| {
         let crc = crc32c::crc32c(&bytes[from..to]).to_be_bytes();
         bytes[to..to + 4].copy_from_slice(&crc);
     };
+
     crc(&mut bytes, 0, 16);
     let header = u32::from_be_bytes(bytes[12..16].try_into().unwrap()) as usize;
     crc(&mut bytes, 20, 20 + header + 68);
+
     let mut at = 20 + header + 72;
     while bytes[at] != 3 {
         let length = u32::from_be_bytes(bytes[at + 1..at + 5].try_into().unwrap()) as usize;
         crc(&mut bytes, at, at + 5 + length);
         at += 9 + length;
     }
+
     let hash = Sha256::digest(&bytes[..at + 21]);
     bytes[at + 21..].copy_from_slice(&hash);
     bytes
 }
 
 #[test]
-fn backup_forged_with_right_checksums_is_rejected_with_a_key() {
+fn open_rejects_tampered_backup_with_valid_checksums() {
     let fixture = Fixture::new(1);
     let bytes = fixture.backup();
     let header = 20 + u32::from_be_bytes(bytes[12..16].try_into().unwrap()) as usize;
@@ -154,10 +167,11 @@ fn backup_forged_with_right_checksums_is_rejected_with_a_key() {
         chunk,
         bytes.len() - 60,
     ]);
+
     for at in fields {
         let mut changed = bytes.clone();
         changed[at] ^= 1;
-        let forged = catch_unwind(AssertUnwindSafe(|| with_checksums_set_right(changed))).unwrap();
+        let forged = catch_unwind(AssertUnwindSafe(|| recompute_checksums(changed))).unwrap();
         assert!(open(&forged[..], &fixture.node_key, Origin::Unproven).is_err(), "byte {at}");
     }
 }
@@ -167,8 +181,10 @@ fn backup_signed_by_another_key_is_rejected() {
     let fixture = Fixture::new(1);
     let other = SigningKey::generate(&SimEntropy::new(77));
     let bytes = fixture.backup_signed(&other, 1);
+
     assert!(check(&bytes[..]).is_ok());
     assert!(matches!(open(&bytes[..], &fixture.node_key, Origin::Unproven), Err(BackupError::Unsigned(_))));
+
     assert!(matches!(
         open(&fixture.backup_signed(&fixture.signing, 2)[..], &fixture.node_key, Origin::Unproven),
         Err(BackupError::Unsigned(_))
@@ -176,11 +192,12 @@ fn backup_signed_by_another_key_is_rejected() {
 }
 
 #[test]
-fn backup_of_a_newer_format_says_so() {
+fn newer_backup_format_is_reported() {
     let fixture = Fixture::new(0);
     let mut bytes = fixture.backup();
     bytes[11] = 2;
-    let bytes = with_checksums_set_right(bytes);
+    let bytes = recompute_checksums(bytes);
+
     let rejected = check(&bytes[..]).unwrap_err();
     assert_eq!(
         rejected.to_string(),
@@ -189,14 +206,15 @@ fn backup_of_a_newer_format_says_so() {
 }
 
 #[test]
-fn backup_of_many_records_has_many_chunks_in_order() {
+fn multi_chunk_backup_opens_only_with_all_chunks() {
     let fixture = Fixture::new(400);
     let bytes = fixture.backup();
     let checked = check(&bytes[..]).unwrap();
     assert!(checked.chunks > 3, "{}", checked.chunks);
     let opened = open(&bytes[..], &fixture.node_key, Origin::Unproven).unwrap();
     assert_eq!(opened.contents.values, 400);
-    // Remove one chunk, and correct everything that needs no key.
+
+    // Remove one chunk, then fix up the totals and checksums.
     let header = 20 + u32::from_be_bytes(bytes[12..16].try_into().unwrap()) as usize + 72;
     let length = u32::from_be_bytes(bytes[header + 1..header + 5].try_into().unwrap()) as usize;
     let mut without = bytes.clone();
@@ -204,13 +222,14 @@ fn backup_of_many_records_has_many_chunks_in_order() {
     let totals = without.len() - 53;
     without[totals + 1..totals + 5].copy_from_slice(&(checked.chunks - 1).to_be_bytes());
     without[totals + 13..totals + 21].copy_from_slice(&(totals as u64).to_be_bytes());
-    let without = with_checksums_set_right(without);
+    let without = recompute_checksums(without);
+
     assert!(check(&without[..]).is_ok());
     assert!(matches!(open(&without[..], &fixture.node_key, Origin::Unproven), Err(BackupError::Seal(_))));
 }
 
 #[test]
-fn draft_before_the_cluster_or_without_a_signer_is_rejected() {
+fn draft_requires_initialised_cluster_and_signer() {
     let entropy = SimEntropy::new(1);
     let identity = Identity { node: NodeId::new(1), now: UnixMillis::new(1) };
     assert!(matches!(Draft::prepare(State::empty(), identity, &entropy, &|_| None), Err(BackupError::Empty)));
@@ -218,7 +237,7 @@ fn draft_before_the_cluster_or_without_a_signer_is_rejected() {
 }
 
 #[test]
-fn backup_on_a_full_disk_leaves_the_one_before_and_no_half() {
+fn full_disk_keeps_previous_backup_and_no_partial_file() {
     let fixture = Fixture::new(50);
     let disk = Arc::new(SimDisk::new());
     let path = Path::new("backups/a.cbsnap");
@@ -227,17 +246,20 @@ fn backup_on_a_full_disk_leaves_the_one_before_and_no_half() {
         fixture.draft(&fixture.signing, 1).write(&mut |bytes| file.write(&bytes).map_err(BackupError::io("write")))?;
         file.finish().map_err(BackupError::io("finish"))
     };
+
     write().unwrap();
-    let whole = disk.read(path).unwrap();
-    check(&whole[..]).unwrap();
-    disk.set_faults(DiskFaults { capacity: Some(whole.len() as u64 * 3 / 2), ..DiskFaults::default() });
+    let complete = disk.read(path).unwrap();
+    check(&complete[..]).unwrap();
+
+    disk.set_faults(DiskFaults { capacity: Some(complete.len() as u64 * 3 / 2), ..DiskFaults::default() });
     assert!(matches!(write(), Err(BackupError::Io { operation: "write", .. })));
     assert_eq!(disk.files(), [path]);
+
     disk.crash(&SimEntropy::new(1));
-    assert_eq!(disk.read(path).unwrap(), whole);
+    assert_eq!(disk.read(path).unwrap(), complete);
 }
 
-/// These are the bytes of format 1 as they were first written. They must open in every later version.
+/// The fixture was written by the first implementation of format 1. Every later version must open it.
 #[test]
 fn backup_of_format_1_still_opens() {
     let fixture = Fixture::new(2);

@@ -19,20 +19,20 @@ pub struct Identity {
     pub now: UnixMillis,
 }
 
-/// Takes the bytes of a backup, part by part. A part is at most about as long as a chunk.
+/// Receives a backup in parts, each at most about one chunk long.
 pub type Sink<'a> = dyn FnMut(Vec<u8>) -> Result<(), BackupError> + 'a;
 
 /// A backup that is ready to be written, with its header and signature.
 pub struct Draft {
     state: State,
     header: Header,
-    beginning: Vec<u8>,
+    preamble: Vec<u8>,
     sealer: BackupSealer,
 }
 
 impl Draft {
-    /// Prepares a backup of `state`. `sign` signs as `identity.node`, and returns none if that node may not sign at
-    /// this state. This blocks for about half a second with 100,000 secrets.
+    /// Prepares a backup of `state`. `sign` signs as `identity.node`, and returns `None` if that node is not a signer
+    /// in this state. Blocks for about half a second with 100,000 secrets.
     ///
     /// # Errors
     /// [`BackupError::Empty`], [`BackupError::NoSigner`], or a record or key that cannot be read.
@@ -43,17 +43,20 @@ impl Draft {
         sign: &dyn Fn(BackupStatement) -> Option<Signed<BackupStatement>>,
     ) -> Result<Self, BackupError> {
         let settings = state.settings()?.ok_or(BackupError::Empty)?;
+
         let mut hash = RecordsHash::default();
         for (key, value) in state.records() {
             hash.add(key.as_bytes(), &value);
         }
         let records = hash.records;
         let bytes = hash.bytes;
+
         let id = entropy.id();
         let key = BackupKey::generate(entropy);
         let envelope = |(recipient, public): (Recipient, NodePublicKey)| {
             Ok((recipient, seal::seal_backup_key(entropy, settings.cluster, id, recipient, &public, &key)?))
         };
+
         let header = Header {
             id,
             cluster: settings.cluster,
@@ -67,23 +70,27 @@ impl Draft {
             level: settings.feature_level,
             records,
             bytes,
-            records_hash: hash.end(),
+            records_hash: hash.finish(),
             saved_by: identity.node,
             software: concat!("cinnabar ", env!("CARGO_PKG_VERSION")).to_owned(),
             envelopes: recipients(&state)?.into_iter().map(envelope).collect::<Result<_, BackupError>>()?,
         };
+
+        // Encode and sign the header.
         let encoded = header.encode();
-        let mut beginning = format::encode_prefix(encoded.len());
-        beginning.extend_from_slice(&encoded);
-        let header_hash: [u8; 32] = Sha256::digest(&beginning).into();
+        let mut preamble = format::encode_prefix(encoded.len());
+        preamble.extend_from_slice(&encoded);
+        let header_hash: [u8; 32] = Sha256::digest(&preamble).into();
         let signed = sign(header.statement(header_hash))
             .filter(|signed| signed.signer == header.saved_by)
             .ok_or(BackupError::NoSigner)?;
-        beginning.extend_from_slice(&signed.signer_set.to_be_bytes());
-        beginning.extend_from_slice(&signed.signature);
-        let crc = crc32c::crc32c(&beginning[format::PREFIX_BYTES..]);
-        beginning.extend_from_slice(&crc.to_be_bytes());
-        Ok(Self { sealer: BackupSealer::new(&key, header_hash), state, header, beginning })
+
+        preamble.extend_from_slice(&signed.signer_set.to_be_bytes());
+        preamble.extend_from_slice(&signed.signature);
+        let crc = crc32c::crc32c(&preamble[format::PREFIX_BYTES..]);
+        preamble.extend_from_slice(&crc.to_be_bytes());
+
+        Ok(Self { sealer: BackupSealer::new(&key, header_hash), state, header, preamble })
     }
 
     pub fn header(&self) -> &Header {
@@ -93,18 +100,21 @@ impl Draft {
     /// Estimates the length of the backup.
     pub fn estimate_length(&self) -> u64 {
         let content = self.header.bytes + self.header.records * format::RECORD_HEADER_BYTES as u64;
-        let around = format::CHUNK_HEADER_BYTES + seal::BACKUP_CHUNK_EXTRA_BYTES + format::CRC_BYTES;
-        content + content.div_ceil(CHUNK_BYTES as u64) * around as u64 + (self.beginning.len() + FOOTER_BYTES) as u64
+        let chunk_overhead = format::CHUNK_HEADER_BYTES + seal::BACKUP_CHUNK_EXTRA_BYTES + format::CRC_BYTES;
+        content
+            + content.div_ceil(CHUNK_BYTES as u64) * chunk_overhead as u64
+            + (self.preamble.len() + FOOTER_BYTES) as u64
     }
 
     /// Writes the backup, and returns its length. This blocks as long as `sink` does.
     ///
     /// # Errors
-    /// Errors of `sink`. A [`SealError`](seal::SealError) only comes from a defect.
+    /// Errors from `sink`. A [`SealError`](seal::SealError) indicates a bug.
     pub fn write(self, sink: &mut Sink<'_>) -> Result<u64, BackupError> {
         let mut out = HashingSink { sink, file: Sha256::new(), length: 0 };
-        out.put(self.beginning)?;
+        out.put(self.preamble)?;
         let chunks = seal_records(&self.state, self.sealer, &mut out)?;
+
         let mut footer = Totals { chunks, records: self.header.records, length: out.length }.encode().to_vec();
         let file_hash = out.file.clone().chain_update(&footer).finalize();
         footer.extend_from_slice(&file_hash);
@@ -115,20 +125,21 @@ impl Draft {
 
 /// Lists the control nodes that are not revoked, and the recovery key if the cluster has one.
 fn recipients(state: &State) -> Result<Vec<(Recipient, NodePublicKey)>, BackupError> {
-    let mut found = Vec::new();
+    let mut recipients = Vec::new();
     for node in state.each_node() {
         let (node, record) = node?;
         if record.is_active_control() && !record.envelope_key.is_empty() {
-            found.push((Recipient::Node(node), NodePublicKey::decode(&record.envelope_key)?));
+            recipients.push((Recipient::Node(node), NodePublicKey::decode(&record.envelope_key)?));
         }
     }
+
     if let Some(recovery) = state.recovery()? {
-        found.push((Recipient::Recovery, NodePublicKey::decode(&recovery.envelope_key)?));
+        recipients.push((Recipient::Recovery, NodePublicKey::decode(&recovery.envelope_key)?));
     }
-    Ok(found)
+    Ok(recipients)
 }
 
-/// Passes bytes on, and keeps their number and hash.
+/// Counts and hashes the bytes that it forwards to `sink`.
 struct HashingSink<'a, 'b> {
     sink: &'a mut Sink<'b>,
     file: Sha256,
@@ -147,27 +158,31 @@ fn seal_records(state: &State, mut sealer: BackupSealer, out: &mut HashingSink<'
     let mut plain = Vec::with_capacity(CHUNK_BYTES + (128 << 10));
     let mut sealed = Vec::new();
     let mut chunks = 0;
-    let mut put = |last: bool, plain: &mut Vec<u8>| -> Result<(), BackupError> {
+    let mut write_chunk = |last: bool, plain: &mut Vec<u8>| -> Result<(), BackupError> {
         sealer.seal(last, plain, &mut sealed)?;
+
         let mut chunk = Vec::with_capacity(format::CHUNK_HEADER_BYTES + sealed.len() + format::CRC_BYTES);
         chunk.push(if last { LAST_CHUNK } else { CHUNK });
         chunk.extend_from_slice(&(sealed.len() as u32).to_be_bytes());
         chunk.extend_from_slice(&sealed);
         let crc = crc32c::crc32c(&chunk);
         chunk.extend_from_slice(&crc.to_be_bytes());
+
         plain.clear();
         chunks += 1;
         out.put(chunk)
     };
+
     for (key, value) in state.records() {
         // Write a full chunk only when another record follows, so that the last chunk can be marked as the last.
         if plain.len() >= CHUNK_BYTES {
-            put(false, &mut plain)?;
+            write_chunk(false, &mut plain)?;
         }
         plain.extend_from_slice(&format::record_header(key.as_bytes(), &value));
         plain.extend_from_slice(key.as_bytes());
         plain.extend_from_slice(&value);
     }
-    put(true, &mut plain)?;
+
+    write_chunk(true, &mut plain)?;
     Ok(chunks)
 }
