@@ -1,9 +1,9 @@
 //! Envelopes with the private key of the certificate authority: one for each control node, and one for the offline
 //! recovery key.
 //!
-//! They have the layout of [`seal_envelope`](crate::seal_envelope), with the private key as PKCS#8 (RFC 5958) in the
-//! place of the KEK. HPKE's info has another label, so neither kind opens as the other. Anyone can make such an
-//! envelope. So before a node uses the key, it must check that the key belongs to the authority's certificate.
+//! The layout is that of [`seal_envelope`](crate::seal_envelope), with the private key as PKCS#8 (RFC 5958) instead of
+//! the KEK. The HPKE info has a different label, so neither kind opens as the other. Anyone can create an envelope, so
+//! a node must check that the key matches the CA certificate before using it.
 
 use seams::Entropy;
 use types::ClusterId;
@@ -14,8 +14,7 @@ use crate::{
 };
 
 const FORMAT: u8 = 1;
-/// The longest private key. One for P-256 takes 138 bytes. An envelope of this length still fits into a record of the
-/// state.
+/// The maximum private key length, chosen so that the envelope fits in a state record. A P-256 key takes 138 bytes.
 const PKCS8_BYTES_MAX: usize = 1024;
 
 /// HPKE's info: format, cluster, recipient.
@@ -56,6 +55,7 @@ pub fn open_authority(
     // If `sealed` is too short or too long, `open_bytes` returns the error.
     let length = sealed.len().saturating_sub(ENVELOPE_BYTES - KEY_BYTES).min(PKCS8_BYTES_MAX);
     let mut pkcs8 = Plaintext::zeroed(length);
+
     envelope::open_bytes(
         &|| Subject::AuthorityKey,
         &info(cluster, recipient.into()),

@@ -1,10 +1,9 @@
 //! Backups: a snapshot of the whole state, sealed in chunks for everyone who may restore it.
 //!
-//! Each backup has its own random key. An envelope with that key is made for every recipient: the control nodes, and
-//! the offline recovery key. The chunks follow the STREAM construction (Hoang, Reyhanitabar, Rogaway, Vizár 2015). The
-//! nonce contains the chunk's number and says if it is the last one. So nobody can swap, repeat or leave out chunks,
-//! not even at the end. The associated data of every chunk is the SHA-256 of the backup's header, so a chunk opens only
-//! under its own header.
+//! Each backup has its own random key, with an envelope for every recipient: the control nodes and the offline recovery
+//! key. The chunks follow the STREAM construction (Hoang, Reyhanitabar, Rogaway, Vizár 2015). The nonce contains the
+//! chunk number and a last-chunk flag, so reordered, repeated or missing chunks are detected, even at the end. The
+//! associated data of every chunk is the SHA-256 of the backup's header, so a chunk opens only under its own header.
 //!
 //! ```text
 //! nonce   bytes 0 to 6: zero; 7 to 10: the chunk's number from 0, big-endian; 11: 1 for the last chunk, else 0
@@ -26,7 +25,7 @@ use crate::{
 
 const FORMAT: u8 = 1;
 
-/// The number of bytes by which sealing makes a chunk longer.
+/// The overhead that sealing adds to each chunk.
 pub const BACKUP_CHUNK_EXTRA_BYTES: usize = cipher::TAG_BYTES;
 
 /// HPKE's info: format, cluster, backup id, recipient.
@@ -48,8 +47,8 @@ pub fn seal_backup_key(
     envelope::seal_bytes(entropy, &info(cluster, backup, recipient.into()), to, key.expose())
 }
 
-/// Opens an envelope from [`seal_backup_key`]. Anyone can make such an envelope. Only the backup's signature proves
-/// that it comes from the cluster.
+/// Opens an envelope from [`seal_backup_key`]. Anyone can create an envelope: only the backup's signature proves that
+/// it comes from the cluster.
 ///
 /// # Errors
 /// [`SealError::NotAuthentic`] if it was changed, or is for another backup, recipient or key pair. Also
@@ -85,11 +84,11 @@ impl Stream {
         Self { cipher: cipher::cipher(key.expose()), header, next: Some(0) }
     }
 
-    /// Returns the number and the nonce of the next chunk. It fails after the last chunk, and when the numbers have run
-    /// out.
+    /// Returns the number and nonce of the next chunk. Fails after the last chunk, or if the counter overflows.
     fn advance(&mut self, last: bool) -> Result<(u32, [u8; NONCE_BYTES]), SealError> {
         let number = self.next.ok_or(SealError::Defect { operation: "continue after a backup's last chunk" })?;
         self.next = if last { None } else { number.checked_add(1) };
+
         let mut nonce = [0; NONCE_BYTES];
         nonce[7..11].copy_from_slice(&number.to_be_bytes());
         nonce[11] = u8::from(last);
@@ -106,7 +105,7 @@ impl BackupSealer {
         Self(Stream::new(key, header))
     }
 
-    /// Seals the next chunk into `out`, and overwrites what `out` held.
+    /// Seals the next chunk, overwriting `out`.
     ///
     /// # Errors
     /// [`SealError::Defect`] after the last chunk.
@@ -126,8 +125,7 @@ impl BackupOpener {
         Self(Stream::new(key, header))
     }
 
-    /// Opens the next chunk into `out`, and overwrites what `out` held. The backup is complete when a chunk was opened
-    /// with `last` set.
+    /// Opens the next chunk, overwriting `out`. The backup is complete once a chunk has opened with `last` set.
     ///
     /// # Errors
     /// [`SealError::NotAuthentic`] with the chunk's number, if the chunk was changed or moved, or if `last` is wrong.
@@ -148,52 +146,55 @@ mod tests {
 
     const HEADER: [u8; 32] = [7; 32];
 
-    fn sealed(key: &BackupKey, chunks: &[&[u8]]) -> Vec<Vec<u8>> {
+    fn seal_chunks(key: &BackupKey, chunks: &[&[u8]]) -> Vec<Vec<u8>> {
         let mut sealer = BackupSealer::new(key, HEADER);
-        let seal = |(place, plain): (usize, &&[u8])| {
+        let seal = |(index, plain): (usize, &&[u8])| {
             let mut out = Vec::new();
-            sealer.seal(place + 1 == chunks.len(), plain, &mut out).unwrap();
+            sealer.seal(index + 1 == chunks.len(), plain, &mut out).unwrap();
             out
         };
         chunks.iter().enumerate().map(seal).collect()
     }
 
-    fn opened(key: &BackupKey, header: [u8; 32], chunks: &[Vec<u8>]) -> Result<Vec<Vec<u8>>, SealError> {
+    fn open_chunks(key: &BackupKey, header: [u8; 32], chunks: &[Vec<u8>]) -> Result<Vec<Vec<u8>>, SealError> {
         let mut opener = BackupOpener::new(key, header);
-        let open = |(place, sealed): (usize, &Vec<u8>)| {
+        let open = |(index, sealed): (usize, &Vec<u8>)| {
             let mut out = Vec::new();
-            opener.open(place + 1 == chunks.len(), sealed, &mut out).map(|()| out)
+            opener.open(index + 1 == chunks.len(), sealed, &mut out).map(|()| out)
         };
         chunks.iter().enumerate().map(open).collect()
     }
 
     #[test]
-    fn chunks_open_in_their_order_under_their_header_only() {
+    fn chunks_are_bound_to_order_and_header() {
         let key = BackupKey::generate(&SimEntropy::new(1));
         let plain: [&[u8]; 3] = [b"first", b"", b"third"];
-        let chunks = sealed(&key, &plain);
-        assert_eq!(opened(&key, HEADER, &chunks).unwrap(), plain);
-        let rejected = |what: &str, header: [u8; 32], chunks: Vec<Vec<u8>>| {
-            assert!(opened(&key, header, &chunks).is_err(), "{what}");
+        let chunks = seal_chunks(&key, &plain);
+        assert_eq!(open_chunks(&key, HEADER, &chunks).unwrap(), plain);
+
+        let assert_rejected = |what: &str, header: [u8; 32], chunks: Vec<Vec<u8>>| {
+            assert!(open_chunks(&key, header, &chunks).is_err(), "{what}");
         };
-        rejected("another header", [8; 32], chunks.clone());
-        rejected("the end cut off", HEADER, chunks[..2].to_vec());
-        rejected("the beginning cut off", HEADER, chunks[1..].to_vec());
-        rejected("exchanged", HEADER, vec![chunks[1].clone(), chunks[0].clone(), chunks[2].clone()]);
-        rejected("repeated", HEADER, [&chunks[..1], &chunks[..]].concat());
-        for place in 0..chunks[0].len() {
+        assert_rejected("another header", [8; 32], chunks.clone());
+        assert_rejected("the end cut off", HEADER, chunks[..2].to_vec());
+        assert_rejected("the beginning cut off", HEADER, chunks[1..].to_vec());
+        assert_rejected("exchanged", HEADER, vec![chunks[1].clone(), chunks[0].clone(), chunks[2].clone()]);
+        assert_rejected("repeated", HEADER, [&chunks[..1], &chunks[..]].concat());
+
+        for index in 0..chunks[0].len() {
             let mut changed = chunks.clone();
-            changed[0][place] ^= 1;
+            changed[0][index] ^= 1;
             assert!(matches!(
-                opened(&key, HEADER, &changed),
+                open_chunks(&key, HEADER, &changed),
                 Err(SealError::NotAuthentic { subject: Subject::BackupChunk(0) })
             ));
         }
-        assert!(opened(&BackupKey::generate(&SimEntropy::new(2)), HEADER, &chunks).is_err());
+
+        assert!(open_chunks(&BackupKey::generate(&SimEntropy::new(2)), HEADER, &chunks).is_err());
     }
 
     #[test]
-    fn chunk_behind_the_last_is_never_sealed() {
+    fn sealing_after_last_chunk_fails() {
         let mut sealer = BackupSealer::new(&BackupKey::generate(&SimEntropy::new(1)), HEADER);
         let mut out = Vec::new();
         sealer.seal(true, b"all", &mut out).unwrap();
@@ -201,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn backup_key_opens_for_its_recipient_and_backup_only() {
+    fn backup_key_is_bound_to_recipient_and_backup() {
         let entropy = SimEntropy::new(3);
         let pair = NodeKeyPair::generate(&entropy).unwrap();
         let other = NodeKeyPair::generate(&entropy).unwrap();
@@ -209,14 +210,17 @@ mod tests {
         let backup = [2; 16];
         let node = NodeId::new(4);
         let key = BackupKey::generate(&entropy);
+
         let sealed = seal_backup_key(&entropy, cluster, backup, node, pair.public(), &key).unwrap();
         assert_eq!(sealed.len(), crate::ENVELOPE_BYTES);
         assert!(open_backup_key(cluster, backup, node, &pair, &sealed).unwrap() == key);
+
         assert!(open_backup_key(cluster, backup, node, &other, &sealed).is_err());
         assert!(open_backup_key(cluster, backup, NodeId::new(5), &pair, &sealed).is_err());
         assert!(open_backup_key(cluster, backup, Recipient::Recovery, &pair, &sealed).is_err());
         assert!(open_backup_key(cluster, [3; 16], node, &pair, &sealed).is_err());
         assert!(open_backup_key(ClusterId::from_bytes([9; 16]), backup, node, &pair, &sealed).is_err());
+
         let mut newer = sealed;
         newer[0] = 2;
         assert!(matches!(open_backup_key(cluster, backup, node, &pair, &newer), Err(SealError::NewerFormat { .. })));

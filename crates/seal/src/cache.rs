@@ -1,5 +1,5 @@
-//! A cache for a limited number of unwrapped DEKs. It replaces entries by the clock algorithm (second chance), so that
-//! a hit only sets a flag and needs only a read lock.
+//! A bounded cache of unwrapped DEKs. Eviction uses the clock algorithm (second chance), so a hit only sets a flag and
+//! needs only a read lock.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -13,14 +13,13 @@ use types::{AccountId, DekId, KekEpoch, KeyDomain};
 
 use crate::{Dek, DekWrap, ValueContext, WrappedDek, cipher::Prk, value};
 
-/// A DEK that is ready for use, as the extracted HKDF key from which the key of each value is derived. It is wiped on
-/// drop.
+/// An unwrapped DEK, held as the extracted HKDF key from which each value's key is derived. Wiped on drop.
 pub(crate) struct CachedDek {
     domain: KeyDomain,
     account: AccountId,
     wrapped: WrappedDek,
     pub(crate) values: Prk,
-    /// A hit sets this flag. The hand of the clock clears it, and removes entries whose flag is already clear.
+    /// Set on a hit. The clock hand clears the flag, and evicts entries whose flag is already clear.
     used: AtomicBool,
 }
 
@@ -31,9 +30,9 @@ impl CachedDek {
         Self { domain, account, wrapped, values: value::extract_prk(dek), used: AtomicBool::new(true) }
     }
 
-    /// True if unwrapping the wrap in this call would give the same DEK. On any difference the caller unwraps it, and
-    /// gets the proper error.
-    fn serves(&self, context: &ValueContext<'_>, wrap: DekWrap<'_>) -> bool {
+    /// Returns true if unwrapping `wrap` in `context` would yield this DEK. On a mismatch, the caller unwraps it and
+    /// gets the specific error.
+    fn matches(&self, context: &ValueContext<'_>, wrap: DekWrap<'_>) -> bool {
         self.account == context.account && self.domain == *context.domain && self.wrapped.as_bytes() == wrap.bytes
     }
 }
@@ -54,7 +53,7 @@ impl DekCache {
     }
 
     pub(crate) fn find(&self, context: &ValueContext<'_>, wrap: DekWrap<'_>) -> Option<Arc<CachedDek>> {
-        let cached = self.deks.get(&(context.dek, wrap.epoch)).filter(|cached| cached.serves(context, wrap))?;
+        let cached = self.deks.get(&(context.dek, wrap.epoch)).filter(|cached| cached.matches(context, wrap))?;
         // Write the flag only if it changes. A store on every lookup would move the cache line between cores.
         if !cached.used.load(Ordering::Relaxed) {
             cached.used.store(true, Ordering::Relaxed);
@@ -62,15 +61,16 @@ impl DekCache {
         Some(cached.clone())
     }
 
-    /// Adds a DEK. It replaces the one with the same id and epoch. If the cache is full, it replaces the first one that
-    /// was not used since the hand last passed it.
+    /// Adds a DEK, replacing any entry with the same id and epoch. A full cache evicts the first entry that has not
+    /// been used since the clock hand last passed it.
     pub(crate) fn insert(&mut self, cache_key: CacheKey, cached: Arc<CachedDek>) {
         if self.deks.insert(cache_key, cached).is_some() {
             return;
         }
+
         self.clock.push_back(cache_key);
         while self.deks.len() > self.max {
-            // Each turn removes an entry or clears a flag, so this ends in the second round at the latest.
+            // Each iteration evicts an entry or clears a flag, so the loop takes at most two sweeps.
             let Some(oldest) = self.clock.pop_front() else { return };
             if self
                 .deks
@@ -97,7 +97,7 @@ impl DekCache {
 
     #[cfg(test)]
     pub(crate) fn len(&self) -> usize {
-        assert_eq!(self.deks.len(), self.clock.len(), "each key stands once in the clock");
+        assert_eq!(self.deks.len(), self.clock.len(), "each key appears once in the clock");
         self.deks.len()
     }
 }
@@ -150,15 +150,17 @@ mod tests {
     }
 
     #[test]
-    fn cache_full_drops_what_was_not_used() {
+    fn full_cache_evicts_unused_entry() {
         let fixture = Fixture::new();
         let mut cache = DekCache::new(3);
         for number in 0..3 {
             fixture.insert(&mut cache, number, 1);
         }
+
         fixture.insert(&mut cache, 3, 1);
         assert!(!fixture.finds(&cache, 0, 1), "all were used alike, so the oldest goes");
         assert!(fixture.finds(&cache, 1, 1));
+
         fixture.insert(&mut cache, 4, 1);
         assert!(fixture.finds(&cache, 1, 1), "it was used since the hand passed");
         assert!(!fixture.finds(&cache, 2, 1), "it was not");
@@ -187,6 +189,7 @@ mod tests {
         let context = fixture.context(1);
         let wrap = DekWrap { epoch: KekEpoch::new(1), bytes: fixture.wrapped.as_bytes() };
         let other_bytes = [2; WRAPPED_DEK_BYTES];
+
         assert!(cache.find(&context, wrap).is_some());
         assert!(cache.find(&ValueContext { account: AccountId::from_bytes([9; 16]), ..context }, wrap).is_none());
         assert!(cache.find(&ValueContext { domain: &other_domain, ..context }, wrap).is_none());
@@ -195,14 +198,16 @@ mod tests {
     }
 
     #[test]
-    fn cache_drops_the_deks_of_an_epoch_and_no_others() {
+    fn drop_epoch_evicts_only_that_epoch() {
         let fixture = Fixture::new();
         let mut cache = DekCache::new(9);
         for (number, epoch) in [(1, 1), (1, 2), (2, 1), (3, 2)] {
             fixture.insert(&mut cache, number, epoch);
         }
+
         cache.drop_epoch(&KeyDomain::new("zone").unwrap(), KekEpoch::new(1));
         assert_eq!(cache.len(), 4);
+
         cache.drop_epoch(&KeyDomain::global(), KekEpoch::new(1));
         assert_eq!(cache.len(), 2);
         assert!(fixture.finds(&cache, 1, 2) && fixture.finds(&cache, 3, 2));

@@ -74,13 +74,14 @@ pub(crate) fn seal_into(
     out: &mut [u8],
 ) -> Result<(), SealError> {
     let defect = || SealError::Defect { operation: "seal" };
-    let (text, tag_place) = out.split_at_mut_checked(plain.len()).ok_or_else(defect)?;
+    let (text, tag_out) = out.split_at_mut_checked(plain.len()).ok_or_else(defect)?;
     let buffer = InOutBuf::new(plain, text).map_err(|_| defect())?;
     let tag = cipher.encrypt_inout_detached(&Nonce::from(*nonce), associated_data, buffer).map_err(|_| defect())?;
-    if tag_place.len() != tag.len() {
+
+    if tag_out.len() != tag.len() {
         return Err(defect());
     }
-    tag_place.copy_from_slice(&tag);
+    tag_out.copy_from_slice(&tag);
     Ok(())
 }
 
@@ -100,11 +101,11 @@ pub(crate) fn open_into(
     cipher.decrypt_inout_detached(nonce, associated_data, buffer, tag).ok()
 }
 
-/// The first bytes of the SHA-256 of a file's content. It detects damage, but does not protect against an attacker.
+/// A truncated SHA-256 of a file's content. Detects corruption, but not tampering.
 pub(crate) fn checksum<const N: usize>(content: &[u8]) -> [u8; N] {
     let mut sum = [0; N];
-    for (byte, of) in sum.iter_mut().zip(Sha256::digest(content)) {
-        *byte = of;
+    for (byte, digest_byte) in sum.iter_mut().zip(Sha256::digest(content)) {
+        *byte = digest_byte;
     }
     sum
 }
@@ -115,7 +116,7 @@ mod tests {
     use crate::hex::bytes;
 
     #[test]
-    fn hkdf_gives_the_answers_of_rfc_5869() {
+    fn hkdf_matches_rfc_5869_test_vectors() {
         let range = |from: u8, to: u8| (from..=to).collect::<Vec<_>>();
         let cases = [
             // Appendix A.1 and A.2. Only the first 32 bytes of the output are compared, because they do not depend on
@@ -133,6 +134,7 @@ mod tests {
                 "b11e398dc80327a1c8e7f78c596a49344f012eda2d4efad8a050cc4c19afa97c",
             ),
         ];
+
         for (key, salt, info, okm) in cases {
             assert_eq!(Prk::extract(&salt, &key).expand(&info).unwrap().as_slice(), bytes(okm));
         }
@@ -141,7 +143,7 @@ mod tests {
     /// Test case 16 of McGrew and Viega, "The Galois/Counter Mode of Operation": a 256-bit key, associated data, and an
     /// incomplete last block.
     #[test]
-    fn gcm_gives_the_answer_of_its_specification() {
+    fn gcm_matches_specification_test_vector() {
         let key: [u8; 32] =
             bytes("feffe9928665731c6d6a8f9467308308feffe9928665731c6d6a8f9467308308").try_into().unwrap();
         let nonce: [u8; 12] = bytes("cafebabefacedbaddecaf888").try_into().unwrap();
@@ -154,32 +156,37 @@ mod tests {
             "522dc1f099567d07f47f37a32a84427d643a8cdcbfe5c0c97598a2bd2555d1aa",
             "8cb08e48590dbb3da7b08b1056828838c5f61e6393ba7a0abcc9f66276fc6ece0f4e1768cddf8853bb2d551b"
         ));
+
         let mut out = vec![0; plain.len() + TAG_BYTES];
         seal_into(&cipher(&key), &nonce, &associated, &plain, &mut out).unwrap();
         assert_eq!(out, sealed);
+
         let mut opened = vec![0; plain.len()];
         open_into(&cipher(&key), &nonce, &associated, &sealed, &mut opened).unwrap();
         assert_eq!(opened, plain);
     }
 
     #[test]
-    fn open_rejected_leaves_no_plaintext_behind() {
+    fn failed_open_leaves_no_plaintext() {
         let key = [7; 32];
         let nonce = [9; NONCE_BYTES];
         let mut sealed = [0; 5 + TAG_BYTES];
         seal_into(&cipher(&key), &nonce, b"here", b"CANRY", &mut sealed).unwrap();
+
         let mut out = [0; 5];
         assert!(open_into(&cipher(&key), &nonce, b"there", &sealed, &mut out).is_none());
         assert_eq!(out, [0; 5]);
     }
 
     #[test]
-    fn lengths_that_do_not_fit_are_rejected_without_panic() {
+    fn mismatched_lengths_are_rejected_without_panic() {
         let aes = cipher(&[7; 32]);
         let nonce = [9; NONCE_BYTES];
+
         for len in [0, 4, 20, 22] {
             assert!(seal_into(&aes, &nonce, b"", b"12345", &mut vec![0; len]).is_err(), "{len}");
         }
+
         for (sealed, out) in [(0, 0), (15, 0), (16, 1), (21, 4), (21, 6)] {
             assert!(open_into(&aes, &nonce, b"", &vec![0; sealed], &mut vec![0; out]).is_none(), "{sealed} {out}");
         }

@@ -1,5 +1,5 @@
-//! Builds the associated data that binds sealed and wrapped bytes to their place. The list below has all labels,
-//! including those that `archive`, `authority` and `lock` use.
+//! Builds the associated data that binds sealed and wrapped bytes to their context. The list below has all labels,
+//! including those of `backup`, `authority` and `lock`.
 //!
 //! All associated data, derivation info and HPKE info consists of a label and fields in a fixed order. Each is preceded
 //! by its length as two bytes, big-endian. So two different lists of fields never give the same bytes. Different
@@ -11,7 +11,7 @@
 //! cinnabar dek wrap         format, cluster, key domain, KEK epoch, account, DEK id
 //! cinnabar kek wrap         format, cluster, key domain, KEK epoch, root key id
 //! cinnabar kek envelope     format, cluster, key domain, KEK epoch, recipient
-//! cinnabar backup key      format, cluster, backup id, recipient
+//! cinnabar archive key      format, cluster, backup id, recipient
 //! cinnabar authority key    format, cluster, recipient
 //! cinnabar lock key         format, id of the locked file
 //! cinnabar kek commitment   cluster, key domain, KEK epoch
@@ -46,7 +46,7 @@ pub struct DekName {
     pub dek: DekId,
 }
 
-/// Everything that a sealed value is bound to. The value opens only in the place for which it was sealed.
+/// Everything that a sealed value is bound to. The value opens only in the context for which it was sealed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ValueContext<'a> {
     pub account: AccountId,
@@ -70,8 +70,7 @@ pub enum Recipient {
 }
 
 impl Recipient {
-    /// Encodes the kind (0 for a node, 1 for the recovery key) and the node id, or 0. Headers of backups store these
-    /// bytes.
+    /// Encodes the kind (0 for a node, 1 for the recovery key) and the node id, or 0. Backup headers store these bytes.
     pub fn bytes(self) -> [u8; 9] {
         let (kind, node) = match self {
             Self::Node(node) => (0, node.get()),
@@ -156,11 +155,10 @@ impl KekName<'_> {
 /// The length of the longest list above: label 16, format 3, domain 65, five ids of 18 each, name 257.
 const LABELLED_BYTES_MAX: usize = 16 + 3 + 2 + KeyDomain::BYTES_MAX + 5 * 18 + 2 + SecretName::BYTES_MAX;
 
-/// A label and its fields. They are on the stack, because every lookup builds such a list for its value.
+/// A label and its fields. Stack-allocated, because every lookup builds one.
 pub(crate) struct Labelled {
     bytes: [u8; LABELLED_BYTES_MAX],
-    /// The length of all fields together. Only a defect can make it larger than the buffer, and then
-    /// [`Labelled::bytes`] reports it.
+    /// The total encoded length. Exceeds the buffer only after a bug, which [`Labelled::bytes`] then reports.
     len: usize,
 }
 
@@ -173,9 +171,9 @@ impl Labelled {
 
     pub(crate) fn field(&mut self, field: &[u8]) -> &mut Self {
         let end = self.len + 2 + field.len();
-        if let (Some(place), Ok(len)) = (self.bytes.get_mut(self.len..end), u16::try_from(field.len())) {
-            place[..2].copy_from_slice(&len.to_be_bytes());
-            place[2..].copy_from_slice(field);
+        if let (Some(slot), Ok(len)) = (self.bytes.get_mut(self.len..end), u16::try_from(field.len())) {
+            slot[..2].copy_from_slice(&len.to_be_bytes());
+            slot[2..].copy_from_slice(field);
             self.len = end;
         } else {
             self.len = usize::MAX / 2;
@@ -193,21 +191,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn labelled_fields_never_run_into_each_other() {
-        let of = |fields: &[&str]| {
+    fn labelled_field_boundaries_are_unambiguous() {
+        let encode = |fields: &[&str]| {
             let mut labelled = Labelled::new("l");
             for field in fields {
                 labelled.field(field.as_bytes());
             }
             labelled.bytes().unwrap().to_vec()
         };
-        assert_eq!(of(&["ab", ""]), [0, 1, b'l', 0, 2, b'a', b'b', 0, 0]);
-        assert_ne!(of(&["ab", "c"]), of(&["a", "bc"]));
-        assert_ne!(of(&["ab", ""]), of(&["ab"]));
+
+        assert_eq!(encode(&["ab", ""]), [0, 1, b'l', 0, 2, b'a', b'b', 0, 0]);
+        assert_ne!(encode(&["ab", "c"]), encode(&["a", "bc"]));
+        assert_ne!(encode(&["ab", ""]), encode(&["ab"]));
     }
 
     #[test]
-    fn labelled_holds_the_longest_names_and_reports_what_it_cannot_hold() {
+    fn labelled_fits_longest_names_and_reports_overflow() {
         let domain = KeyDomain::new("d".repeat(KeyDomain::BYTES_MAX)).unwrap();
         let name = SecretName::new("n".repeat(SecretName::BYTES_MAX)).unwrap();
         let context = ValueContext {
@@ -219,6 +218,7 @@ mod tests {
             dek: DekId::from_bytes([5; 16]),
             domain: &domain,
         };
+
         assert_eq!(context.associated_data(1).bytes().unwrap().len(), LABELLED_BYTES_MAX);
         assert!(context.associated_data(1).field(b"").field(b"more").bytes().is_err());
         assert!(Labelled::new("l").field(&[0; 70_000]).field(b"x").bytes().is_err());

@@ -55,7 +55,7 @@ impl fmt::Debug for WrappedDek {
     }
 }
 
-/// One of the wraps of a DEK, as the caller found it in the DEK's record.
+/// One wrap of a DEK, borrowed from the DEK's record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DekWrap<'a> {
     /// The epoch that wraps the DEK, in the key domain of the value's context.
@@ -74,6 +74,7 @@ pub(crate) fn wrap(
     let associated = kek.dek_wrap(FORMAT, name);
     let associated = associated.bytes()?;
     let nonce = cipher::nonce(entropy);
+
     let mut wrapped = [0; WRAPPED_DEK_BYTES];
     wrapped[0] = FORMAT;
     wrapped[1..SEALED_AT].copy_from_slice(&nonce);
@@ -85,6 +86,7 @@ pub(crate) fn unwrap(wrapping: &Prk, kek: &KekName<'_>, name: DekName, wrapped: 
     let associated = kek.dek_wrap(FORMAT, name);
     let associated = associated.bytes()?;
     let (nonce, sealed) = wrapped.0[1..].split_at(NONCE_BYTES);
+
     let mut dek = Dek::zeroed();
     cipher::open_into(&wrapping.cipher(associated)?, nonce, associated, sealed, dek.expose_mut())
         .ok_or(SealError::NotAuthentic { subject: Subject::Dek(name.dek) })?;

@@ -1,9 +1,10 @@
 //! Envelopes: a KEK epoch, sealed to the public key of a node or to the offline recovery key with HPKE (RFC 9180, base
 //! mode).
 //!
-//! The KEM is X-Wing, which combines ML-KEM-768 with X25519. So an envelope that is recorded today stays closed even if
-//! X25519 is broken one day. Base mode does not authenticate the sender: anyone can make an envelope. So an opened KEK
-//! counts only if it matches the commitment in the signed chain, which [`crate::KeyRing::install_kek`] checks.
+//! The KEM is X-Wing, which combines ML-KEM-768 with X25519, so an envelope recorded today stays confidential even if
+//! X25519 is broken later. Base mode does not authenticate the sender: anyone can create an envelope. An opened KEK is
+//! therefore trusted only if it matches the commitment in the signed chain, which [`crate::KeyRing::install_kek`]
+//! checks.
 
 use hpke::{
     Deserializable, Kem, OpModeR, OpModeS, Serializable,
@@ -58,7 +59,7 @@ impl NodePublicKey {
         bytes
     }
 
-    /// Decodes what [`NodePublicKey::encode`] returned.
+    /// Decodes the output of [`NodePublicKey::encode`].
     ///
     /// # Errors
     /// [`SealError::UnknownAlgorithm`] for another KEM, and [`SealError::Corrupt`] if the bytes are not a key.
@@ -74,7 +75,7 @@ impl NodePublicKey {
 pub struct NodeKeyPair {
     seed: SecretBytes,
     public: NodePublicKey,
-    /// The seeds of the pairs that this one has replaced, newest first. They still open older envelopes.
+    /// The seeds of earlier key pairs, newest first, for opening older envelopes.
     previous: Vec<SecretBytes>,
 }
 
@@ -103,6 +104,7 @@ impl NodeKeyPair {
         bytes[8] = FORMAT;
         bytes[9..FILE_SEED_AT].copy_from_slice(&KEM_ID.to_be_bytes());
         bytes[FILE_SEED_AT..FILE_SUM_AT].copy_from_slice(self.seed.expose());
+
         let sum: [u8; FILE_SUM_BYTES] = cipher::checksum(&bytes[..FILE_SUM_AT]);
         bytes[FILE_SUM_AT..].copy_from_slice(&sum);
         bytes
@@ -129,14 +131,17 @@ impl NodeKeyPair {
             }
             _ => return Err(corrupt("its format number is unknown; restore it from a backup")),
         }
+
         if bytes.len() != NODE_KEY_FILE_BYTES {
             return Err(corrupt("it has the wrong length"));
         }
         check_algorithm(Subject::NodeKeyFile, [bytes[9], bytes[10]], KEM_ID)?;
+
         let sum: [u8; FILE_SUM_BYTES] = cipher::checksum(&bytes[..FILE_SUM_AT]);
         if !bool::from(sum.ct_eq(&bytes[FILE_SUM_AT..])) {
             return Err(corrupt("its checksum does not match"));
         }
+
         Ok(SecretBytes::copy_of(&bytes[FILE_SEED_AT..FILE_SUM_AT]))
     }
 
@@ -182,8 +187,9 @@ pub(crate) fn seal_bytes(
 ) -> Result<Vec<u8>, SealError> {
     let mut envelope = vec![0; SEALED_AT + plain.len() + cipher::TAG_BYTES];
     envelope[..HEADER_BYTES].copy_from_slice(&header());
-    let (encapsulated_at, sealed) = envelope.split_at_mut(SEALED_AT);
-    let (sealed, tag_at) = sealed.split_at_mut(plain.len());
+    let (prefix, sealed) = envelope.split_at_mut(SEALED_AT);
+    let (sealed, tag_out) = sealed.split_at_mut(plain.len());
+
     let defect = || SealError::Defect { operation: "wrap a key" };
     let (encapsulated, tag) = hpke::single_shot_seal_inout_detached_with_rng::<AesGcm256, HkdfSha256, XWing>(
         &OpModeS::Base,
@@ -194,12 +200,13 @@ pub(crate) fn seal_bytes(
         &mut Randomness(entropy),
     )
     .map_err(|_| defect())?;
-    encapsulated.write_exact(&mut encapsulated_at[HEADER_BYTES..]);
-    tag.write_exact(tag_at);
+
+    encapsulated.write_exact(&mut prefix[HEADER_BYTES..]);
+    tag.write_exact(tag_out);
     Ok(envelope)
 }
 
-/// Opens an envelope. Its maker could put any key into it. So install the result in a ring, which checks it, before
+/// Opens an envelope. The sender is not authenticated, so install the KEK in a key ring, which verifies it, before
 /// using it.
 ///
 /// # Errors
@@ -226,11 +233,13 @@ pub(crate) fn open_bytes(
     out: &mut [u8],
 ) -> Result<(), SealError> {
     check_header(subject, envelope, SEALED_AT + out.len() + cipher::TAG_BYTES)?;
+
     let not_authentic = |_| SealError::NotAuthentic { subject: subject() };
     let encapsulated =
         <XWing as Kem>::EncappedKey::from_bytes(&envelope[HEADER_BYTES..SEALED_AT]).map_err(not_authentic)?;
     let (sealed, tag) = envelope[SEALED_AT..].split_at(out.len());
     let tag = AeadTag::<AesGcm256>::from_bytes(tag).map_err(not_authentic)?;
+
     for seed in std::iter::once(&key.seed).chain(&key.previous) {
         let buffer = InOutBuf::new(sealed, out).map_err(|_| SealError::Defect { operation: "unwrap a key" })?;
         let opened = hpke::single_shot_open_inout_detached::<AesGcm256, HkdfSha256, XWing>(
@@ -246,6 +255,7 @@ pub(crate) fn open_bytes(
             return Ok(());
         }
     }
+
     Err(SealError::NotAuthentic { subject: subject() })
 }
 
@@ -261,6 +271,7 @@ fn check_header(subject: &dyn Fn() -> Subject, envelope: &[u8], bytes: usize) ->
     if envelope.len() < HEADER_BYTES {
         return Err(SealError::Corrupt { subject: subject(), detail: "it is too short" });
     }
+
     for (at, id) in [(1, KEM_ID), (3, KDF_ID), (5, AEAD_ID)] {
         check_algorithm(subject(), [envelope[at], envelope[at + 1]], id)?;
     }
@@ -313,11 +324,12 @@ mod tests {
 
     /// The first test vector of draft-connolly-cfrg-xwing-kem: the seed, and both ends of its public key.
     #[test]
-    fn node_public_key_follows_from_its_seed_as_the_draft_says() {
+    fn node_public_key_matches_xwing_test_vector() {
         let pair = NodeKeyPair::from_seed(SecretBytes::copy_of(&bytes(
             "7f9c2ba4e88f827d616045507605853ed73b8093f6efbc88eb1a6eacfa66ef26",
         )))
         .unwrap();
+
         let public = pair.public().encode();
         assert_eq!(public[..34], bytes("647ae2236b35a8c24b39b10aa1323a96a919a2ced88400633a7b07131713fc14b2b5"));
         assert_eq!(public[1211..], bytes("cd049040ef6534"));

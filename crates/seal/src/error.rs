@@ -1,4 +1,4 @@
-//! The errors of this crate. They name their subject only by ids that may appear in a log.
+//! Error types. An error identifies its subject only by ids that are safe to log.
 
 use std::{fmt, io, path::PathBuf};
 
@@ -9,14 +9,14 @@ pub enum Subject {
     Value(ValueId),
     Dek(DekId),
     Kek(KeyDomain, KekEpoch),
-    /// A KEK epoch in an envelope, to a node or to the recovery key.
+    /// The envelope with a KEK epoch, for a node or the recovery key.
     Envelope(KeyDomain, KekEpoch),
     /// The envelope with the key of the cluster's certificate authority.
     AuthorityKey,
     NodeKeyFile,
     NodePublicKey,
     RootFile,
-    /// The key of a snapshot backup in an envelope, to a node or to the recovery key.
+    /// The envelope with a backup's key, for a node or the recovery key.
     BackupKey,
     BackupChunk(u32),
     LockedKeys,
@@ -56,7 +56,7 @@ pub enum SealError {
         /// Epochs are counted separately in each key domain.
         epoch: KekEpoch,
     },
-    /// The bytes were changed, or were found in another place than the one for which they were sealed.
+    /// The bytes were modified, or were sealed for a different context.
     #[error("{subject} cannot be decrypted: it was modified, moved, or encrypted with another key")]
     NotAuthentic { subject: Subject },
     /// The key does not match the commitment that the chain has for its epoch.
@@ -103,7 +103,7 @@ pub enum SealError {
     #[error("{subject} is corrupt: {detail}")]
     Corrupt {
         subject: Subject,
-        /// A description of the damage, without any content.
+        /// Describes the corruption without quoting any content.
         detail: &'static str,
     },
     /// Another root key wrapped this KEK.
@@ -113,9 +113,9 @@ pub enum SealError {
     )]
     OtherRoot {
         subject: Subject,
-        /// The root key that the wrap names.
+        /// The root key id recorded in the wrapped KEK.
         wrapped_by: RootKeyId,
-        /// The root key of the provider that was asked.
+        /// The id of the provider's root key.
         held: RootKeyId,
     },
     #[error("cannot {operation} the root key file {}", path.display())]
@@ -126,10 +126,13 @@ pub enum SealError {
         #[source]
         source: io::Error,
     },
-    /// Others than the owner may read the root key file.
-    #[error("other users can read the root key file {}. Run chmod 600 on it, and rotate the root key if they had access", path.display())]
+    /// The root key file is readable by users other than its owner.
+    #[error(
+        "other users can read the root key file {}. Run chmod 600 on it, and rotate the root key if they had access",
+        path.display()
+    )]
     RootFileNotPrivate { path: PathBuf },
-    /// The text does not start like the expected kind of token.
+    /// The text lacks the prefix of the expected token kind.
     #[error("not {what}: it should start with {prefix}")]
     TokenPrefix {
         /// The kind of token, with its article.
@@ -137,7 +140,7 @@ pub enum SealError {
         /// The prefix of every such token.
         prefix: &'static str,
     },
-    /// The token has the wrong length. It may have been cut or doubled when it was copied.
+    /// The token has the wrong length. It may have been truncated or pasted twice.
     #[error("not {what}: it has {got} characters instead of {wanted}. Copy the whole token again")]
     TokenLength {
         what: &'static str,
@@ -145,12 +148,12 @@ pub enum SealError {
         /// The length of every such token, in bytes.
         wanted: usize,
     },
-    /// The text contains a character that no token has.
-    #[error("not {what}: character {place} is invalid; only a-z and 2-7 are allowed. Copy it again")]
+    /// The text contains a character outside the token alphabet.
+    #[error("not {what}: character {position} is invalid; only a-z and 2-7 are allowed. Copy it again")]
     TokenCharacter {
         what: &'static str,
-        /// The position of the character, in bytes from 1.
-        place: usize,
+        /// The 1-based byte position of the character.
+        position: usize,
     },
     /// The token was mistyped.
     #[error("not {what}: at least one character is wrong. Copy it again")]
@@ -158,7 +161,7 @@ pub enum SealError {
         /// The kind of token, with its article.
         what: &'static str,
     },
-    /// A cipher rejected lengths that this crate had already checked. This is a bug of Cinnabar, not bad input.
+    /// A cipher rejected lengths that this crate had already checked. This is a bug in Cinnabar, not bad input.
     #[error("the cipher failed to {operation}: this is a bug in Cinnabar, please report it")]
     Defect {
         /// The operation as a verb, such as `seal`.

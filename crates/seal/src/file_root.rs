@@ -49,15 +49,17 @@ impl FileRoot {
     pub fn create(disk: &dyn Disk, entropy: &dyn Entropy, path: &Path) -> Result<Self, SealError> {
         let root = Self { id: RootKeyId::from_bytes(entropy.id()), key: RootKey::generate(entropy) };
         let file = disk.open(path, OpenMode::CreateNew).map_err(|source| file_error("create", path, source))?;
+
         let written = file
             .write_all_at(&root.encode()[..], 0)
             .and_then(|()| file.sync_data())
-            .and_then(|()| disk.sync_dir(dir(path)));
+            .and_then(|()| disk.sync_dir(parent_dir(path)));
         if let Err(source) = written {
-            // If the file cannot be removed either, it is incomplete, and will be rejected.
+            // If removal fails too, `open` will reject the incomplete file.
             let _ = disk.remove_file(path);
             return Err(file_error("write", path, source));
         }
+
         Ok(root)
     }
 
@@ -66,12 +68,13 @@ impl FileRoot {
         if !file.is_private().map_err(|source| file_error("check the permissions of", path, source))? {
             return Err(SealError::RootFileNotPrivate { path: path.to_owned() });
         }
+
         let len = file.len().map_err(|source| file_error("read", path, source))?;
-        // First read the bytes that all formats have in common, so that the error can say if the format is newer.
+        // Decode even if the length is wrong, so that a newer format is reported as such.
         let mut bytes = Zeroizing::new([0; FILE_BYTES]);
-        let have = usize::try_from(len).unwrap_or(usize::MAX).min(FILE_BYTES);
-        file.read_exact_at(&mut bytes[..have], 0).map_err(|source| file_error("read", path, source))?;
-        Self::decode(&bytes[..have], len)
+        let read_len = usize::try_from(len).unwrap_or(usize::MAX).min(FILE_BYTES);
+        file.read_exact_at(&mut bytes[..read_len], 0).map_err(|source| file_error("read", path, source))?;
+        Self::decode(&bytes[..read_len], len)
     }
 
     fn encode(&self) -> Zeroizing<[u8; FILE_BYTES]> {
@@ -80,6 +83,7 @@ impl FileRoot {
         bytes[8] = FORMAT;
         bytes[ID_AT..KEY_AT].copy_from_slice(self.id.as_bytes());
         bytes[KEY_AT..SUM_AT].copy_from_slice(self.key.expose());
+
         let sum: [u8; SUM_BYTES] = cipher::checksum(&bytes[..SUM_AT]);
         bytes[SUM_AT..].copy_from_slice(&sum);
         bytes
@@ -96,6 +100,7 @@ impl FileRoot {
         if bytes.get(..8) != Some(MAGIC) {
             return Err(corrupt("it is not a root key file; check the path"));
         }
+
         match bytes.get(8) {
             Some(&FORMAT) => {}
             Some(&got) if got > FORMAT => {
@@ -103,6 +108,7 @@ impl FileRoot {
             }
             _ => return Err(corrupt("its format number is unknown; restore it from a backup")),
         }
+
         if file_len != FILE_BYTES as u64 {
             return Err(corrupt(
                 "it has the wrong length. If creating it was interrupted, no key depends on it yet: delete it and \
@@ -113,6 +119,7 @@ impl FileRoot {
         if !bool::from(sum.ct_eq(&bytes[SUM_AT..])) {
             return Err(corrupt("its checksum does not match; restore it from a backup"));
         }
+
         let mut id = [0; 16];
         id.copy_from_slice(&bytes[ID_AT..KEY_AT]);
         let mut key = RootKey::zeroed();
@@ -139,8 +146,7 @@ fn file_error(operation: &'static str, path: &Path, source: io::Error) -> SealEr
     SealError::RootFile { operation, path: PathBuf::from(path), source }
 }
 
-/// The directory that contains the file.
-fn dir(path: &Path) -> &Path {
+fn parent_dir(path: &Path) -> &Path {
     match path.parent() {
         Some(dir) if !dir.as_os_str().is_empty() => dir,
         _ => Path::new("."),

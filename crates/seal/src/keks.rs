@@ -1,7 +1,8 @@
 //! An installed KEK epoch, with the keys that are derived from its KEK. Each has its own label.
 //!
 //! ```text
-//! commitment       HKDF-SHA256(salt "cinnabar kek commitment", KEK, info = cluster, key domain, epoch), 32 bytes, public
+//! commitment       HKDF-SHA256(salt "cinnabar kek commitment", KEK, info = cluster, key domain, epoch),
+//!                  32 bytes, public
 //! wrapping key     HKDF-SHA256(salt "cinnabar dek wrap", KEK, info = the DEK's associated data): one per wrapped DEK
 //! fingerprint key  HKDF-SHA256(salt "cinnabar fingerprint", KEK, info = cluster, key domain, epoch), for HMAC-SHA256
 //! ```
@@ -20,7 +21,7 @@ pub fn commitment(name: &KekName<'_>, kek: &Kek) -> Result<Hash, SealError> {
     Ok(Hash::from_bytes(*bytes))
 }
 
-/// An installed epoch. It is wiped on drop, when the last operation that uses it has ended.
+/// An installed epoch. Wiped on drop, once the last operation using it has finished.
 pub(crate) struct Epoch {
     pub(crate) kek: Kek,
     pub(crate) wrapping: Prk,
@@ -33,6 +34,7 @@ impl Epoch {
         if !bool::from(commitment(name, &kek)?.as_bytes().ct_eq(announced.as_bytes())) {
             return Err(SealError::CommitmentMismatch { domain: name.domain.clone(), epoch: name.epoch });
         }
+
         let wrapping = Prk::extract(b"cinnabar dek wrap", kek.expose());
         let key = Prk::extract(b"cinnabar fingerprint", kek.expose()).expand(name.fingerprint_info().bytes()?)?;
         let fingerprints =

@@ -4,7 +4,7 @@
 //! no copy behind. The block is wiped on drop, and comparisons take constant time. The types do not implement Debug,
 //! Display, Clone or Serialize.
 //!
-//! **Invariant**: the only way to the bytes is a method called `expose`.
+//! **Invariant**: the bytes are accessible only through a method named `expose`.
 //!
 //! These types do not keep memory out of core dumps and swap. The process turns off core dumps, and its systemd unit
 //! turns off swap. The compiler may leave copies in registers and dead stack frames.
@@ -58,7 +58,7 @@ macro_rules! key {
                 Self(SecretBytes::generate(entropy))
             }
 
-            /// Takes a key over, and wipes the bytes at their old place.
+            /// Takes ownership of a key, and wipes the source bytes.
             pub fn take(bytes: &mut [u8; KEY_BYTES]) -> Self {
                 let key = Self(SecretBytes::copy_of(bytes));
                 bytes.zeroize();
@@ -74,7 +74,7 @@ macro_rules! key {
                 Self(SecretBytes::zeroed())
             }
 
-            /// Lets a key be filled in place, so that it is never in a second block.
+            /// Allows filling the key in place, without a temporary copy.
             pub(crate) fn expose_mut(&mut self) -> &mut [u8; KEY_BYTES] {
                 &mut self.0.0
             }
@@ -93,7 +93,7 @@ macro_rules! key {
 }
 
 key!(
-    /// A root key in software. Whoever opens it must drop it as soon as the epochs are unwrapped.
+    /// An in-memory root key. Drop it as soon as the epochs are unwrapped.
     RootKey);
 key!(
     /// A key-encryption key: one epoch of one key domain. It wraps DEKs.
@@ -103,17 +103,17 @@ key!(
     /// it.
     Dek);
 key!(
-    /// The key of one snapshot backup. It is used for nothing else.
+    /// The single-use key of one backup.
     BackupKey);
 key!(
-    /// The key of the file in which a node's private keys are locked. Each keeper wraps it.
+    /// Encrypts the file that holds a node's private keys. Each keeper wraps it.
     LockKey);
 
 pub struct Plaintext(Vec<u8>);
 
 impl Plaintext {
-    /// Takes bytes over without copying them. They are wiped on drop, including spare capacity. A vector that grew has
-    /// left copies behind, which this cannot wipe. So the caller must allocate the final size first.
+    /// Takes ownership of `bytes` without copying. They are wiped on drop, including spare capacity. Copies left by
+    /// earlier reallocations cannot be wiped, so the caller must allocate the final size up front.
     pub fn from_vec(bytes: Vec<u8>) -> Self {
         Self(bytes)
     }

@@ -1,8 +1,7 @@
-//! The ciphers of the file in which a node's private keys are locked. The crate `keeper` has the layout of that file.
+//! Encryption for the locked file, which holds a node's private keys. The `keeper` crate defines the file layout.
 //!
-//! A random [`LockKey`] encrypts the content. The lock key itself is wrapped once for each way to open the file. This
-//! module has two of them: a secret from a file, and the recovery key. Everything is bound to the random id of the
-//! locked file.
+//! A random [`LockKey`] encrypts the content, and is itself wrapped once per unlock method. This module implements two
+//! methods: a secret read from a file, and the recovery key. Everything is bound to the locked file's random id.
 //!
 //! ```text
 //! offset  bytes  content, for the file's content and for a lock key under a secret
@@ -42,8 +41,7 @@ impl LockKey {
         Ok(content)
     }
 
-    /// Wraps this key under a random secret of any length. A password is not good enough, because nothing slows
-    /// guessing down.
+    /// Wraps this key under a random secret of any length. Do not use a password: there is no key stretching.
     pub fn wrap(&self, entropy: &dyn Entropy, file: [u8; 16], secret: &[u8]) -> Result<Vec<u8>, SealError> {
         seal(entropy, &Prk::extract(UNDER_SECRET, secret), file, self.expose())
     }
@@ -55,7 +53,7 @@ impl LockKey {
         Ok(key)
     }
 
-    /// Seals this key for the recovery key, whose public half is `to`.
+    /// Seals this key to `to`, the public part of the recovery key.
     pub fn seal_for_recovery(
         &self,
         entropy: &dyn Entropy,

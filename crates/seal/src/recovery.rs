@@ -1,8 +1,8 @@
 //! The offline recovery key. With it, operators can restore a cluster that has lost all its control nodes.
 //!
-//! Every KEK epoch is also sealed to this key, and so is the key of the certificate authority. It also signs: an edge
-//! accepts the chain of a new generation only with a statement signed by it. The key is shown once, when the cluster is
-//! bootstrapped, and people keep it.
+//! Every KEK epoch and the CA key are also sealed to the recovery key. It is a signing key too: an edge accepts the
+//! chain of a new generation only with a statement signed by it. The key is shown once, at bootstrap, and operators
+//! store it offline.
 //!
 //! ```text
 //! text         "cbr_" and 56 characters, as laid out in `token`: base32 of a 32-byte seed and 3 bytes of checksum
@@ -18,14 +18,14 @@ use zeroize::ZeroizeOnDrop;
 
 use crate::{NodeKeyPair, NodePublicKey, SealError, TokenText, cipher::Prk, keys::SecretBytes, token::RECOVERY};
 
-/// The recovery key with its private halves.
+/// The recovery seed and the private keys derived from it.
 pub struct RecoveryKey {
     seed: SecretBytes,
     signing: ed25519_dalek::SigningKey,
     opening: NodeKeyPair,
 }
 
-/// The public halves of the recovery key, as the state stores them.
+/// The public keys of a [`RecoveryKey`], as stored in the state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecoveryPublicKey {
     /// The Ed25519 public key.
@@ -42,7 +42,7 @@ impl RecoveryKey {
         Self::from_seed(SecretBytes::generate(entropy))
     }
 
-    /// Parses a key's text. The caller must remove spaces around it.
+    /// Parses a key's text. The caller must trim whitespace.
     pub fn parse(text: &str) -> Result<Self, SealError> {
         Self::from_seed(SecretBytes::copy_of(&RECOVERY.decode(text)?))
     }
@@ -63,7 +63,7 @@ impl RecoveryKey {
         RecoveryPublicKey { signing: self.signing.verifying_key().to_bytes(), opening: self.opening.public().clone() }
     }
 
-    /// Signs a message with Ed25519. The caller must have labelled the message for its purpose.
+    /// Signs a message with Ed25519. The message must already include a domain separation label.
     pub fn sign(&self, message: &[u8]) -> [u8; 64] {
         self.signing.sign(message).to_bytes()
     }

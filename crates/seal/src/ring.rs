@@ -1,19 +1,19 @@
 //! The unlocked keys of a process.
 //!
-//! Epochs are installed by the caller, and dropped when the chain destroys them. A DEK is unwrapped when it is first
-//! needed, and kept in a limited cache, because unwrapping takes too long for a lookup. The cache holds the extracted
-//! HKDF key, from which the key of each value is derived.
+//! The caller installs epochs, and removes them when the chain destroys them. A DEK is unwrapped on first use and kept
+//! in a bounded cache, because unwrapping is too slow for every lookup. The cache holds the extracted HKDF key, from
+//! which each value's key is derived.
 //!
 //! **Invariants**
 //! 1. The ring contains an epoch only if its KEK matched the commitment.
 //! 2. A cached DEK is used only if domain, epoch, account and wrapped bytes are the same. So the result of a call never
 //!    depends on the cache.
-//! 3. No cached DEK stays after its epoch was removed. Both are removed under one lock, and a DEK is cached only if the
-//!    epoch that unwrapped it is still in the ring.
+//! 3. No cached DEK outlives its epoch. Both are removed under one lock, and a DEK is cached only if the epoch that
+//!    unwrapped it is still in the ring.
 //!
 //! **Concurrency**: any number of threads may use the ring. It has one read-write lock, which is held to copy a
 //! reference or to change the maps, but never during encryption. A removed key is wiped when the last operation that
-//! uses it has ended.
+//! uses it has finished.
 
 use std::{
     collections::BTreeMap,
@@ -62,8 +62,8 @@ struct Keys {
 }
 
 impl KeyRing {
-    /// The most epochs in a ring, over all domains. That allows a rotation every day for two months before an epoch
-    /// must be destroyed.
+    /// The maximum number of epochs, across all domains. Allows two months of daily rotation before an epoch must be
+    /// destroyed.
     pub const EPOCHS_MAX: usize = 64;
 
     pub fn new(cluster: ClusterId) -> Self {
@@ -92,15 +92,17 @@ impl KeyRing {
         kek: Kek,
     ) -> Result<(), SealError> {
         let installed = Arc::new(Epoch::from_committed_kek(&self.name(domain, epoch), commitment, kek)?);
+
         let mut keys = self.write();
-        let place = (domain.clone(), epoch);
-        if keys.epochs.contains_key(&place) {
+        let epoch_key = (domain.clone(), epoch);
+        if keys.epochs.contains_key(&epoch_key) {
             return Ok(());
         }
         if keys.epochs.len() >= Self::EPOCHS_MAX {
             return Err(SealError::TooManyEpochs { max: Self::EPOCHS_MAX });
         }
-        keys.epochs.insert(place, installed);
+
+        keys.epochs.insert(epoch_key, installed);
         Ok(())
     }
 
@@ -136,10 +138,10 @@ impl KeyRing {
     /// Removes an epoch, and every DEK that was unwrapped with it. Returns true if the epoch was in the ring.
     pub fn remove_kek(&self, domain: &KeyDomain, epoch: KekEpoch) -> bool {
         let mut keys = self.write();
-        let there = keys.epochs.remove(&(domain.clone(), epoch)).is_some();
+        let was_installed = keys.epochs.remove(&(domain.clone(), epoch)).is_some();
         keys.deks.drop_epoch(domain, epoch);
         self.removals.fetch_add(1, Ordering::Release);
-        there
+        was_installed
     }
 
     pub fn has_epoch(&self, domain: &KeyDomain, epoch: KekEpoch) -> bool {
@@ -191,11 +193,14 @@ impl KeyRing {
         from: (&KeyDomain, DekWrap<'_>),
         to: (&KeyDomain, KekEpoch),
     ) -> Result<WrappedDek, SealError> {
-        let old = self.epoch(from.0, from.1.epoch)?;
-        let new = self.epoch(to.0, to.1)?;
-        let wrapped = WrappedDek::decode(name.dek, from.1.bytes)?;
-        let dek = deks::unwrap(&old.wrapping, &self.name(from.0, from.1.epoch), name, &wrapped)?;
-        deks::wrap(entropy, &new.wrapping, &self.name(to.0, to.1), name, &dek)
+        let (from_domain, from_wrap) = from;
+        let (to_domain, to_epoch) = to;
+        let old = self.epoch(from_domain, from_wrap.epoch)?;
+        let new = self.epoch(to_domain, to_epoch)?;
+
+        let wrapped = WrappedDek::decode(name.dek, from_wrap.bytes)?;
+        let dek = deks::unwrap(&old.wrapping, &self.name(from_domain, from_wrap.epoch), name, &wrapped)?;
+        deks::wrap(entropy, &new.wrapping, &self.name(to_domain, to_epoch), name, &dek)
     }
 
     /// Seals a value. `dek` is the wrapped DEK that `context` names.
@@ -225,10 +230,11 @@ impl KeyRing {
         value::open_with(&self.dek(context, dek)?.values, context, sealed)
     }
 
-    /// Keeps a value ready to be opened any number of times. That is right only until [`KeyRing::removals`] changes.
+    /// Derives a value's key so that it can be opened repeatedly. Discard the result when [`KeyRing::removals`]
+    /// changes.
     ///
     /// # Errors
-    /// Those of [`KeyRing::open_value`], but for the value itself, which is not opened yet.
+    /// As for [`KeyRing::open_value`], except that the value itself is not authenticated yet.
     pub fn ready_value(
         &self,
         context: &ValueContext<'_>,
@@ -238,19 +244,19 @@ impl KeyRing {
         ReadyValue::new(&self.dek(context, dek)?.values, context, sealed)
     }
 
-    /// Counts the epochs that were removed so far.
+    /// A counter that increases whenever epochs are removed.
     pub fn removals(&self) -> u64 {
         self.removals.load(Ordering::Acquire)
     }
 
-    /// A keyed digest of a request's content. With it, `state` can tell a retry from another request with the same id,
-    /// without learning the content. Equal content gives equal bytes, so only control nodes may make it.
+    /// A keyed digest of a request's content. It lets `state` distinguish a retry from a different request with the
+    /// same id, without learning the content. The digest is deterministic, so only control nodes may compute it.
     ///
     /// Bytes 0 to 3 are the epoch, big-endian. A retry after a rotation is compared under the epoch of the first
     /// request, which [`fingerprint_epoch`] returns. The rest are the first 28 bytes of HMAC-SHA256 over the parts,
     /// each preceded by its length as eight bytes, big-endian.
     pub fn fingerprint(&self, domain: &KeyDomain, epoch: KekEpoch, content: &[&[u8]]) -> Result<[u8; 32], SealError> {
-        Ok(make_fingerprint(self.epoch(domain, epoch)?.fingerprints.clone(), epoch, content))
+        Ok(compute_fingerprint(self.epoch(domain, epoch)?.fingerprints.clone(), epoch, content))
     }
 
     /// Wraps an epoch of the ring under a root key.
@@ -290,14 +296,16 @@ impl KeyRing {
         if let Some(cached) = self.read().deks.find(context, wrap) {
             return Ok(cached);
         }
+
         let kek = self.epoch(context.domain, wrap.epoch)?;
         let name = DekName { account: context.account, dek: context.dek };
         let wrapped = WrappedDek::decode(context.dek, wrap.bytes)?;
         let dek = deks::unwrap(&kek.wrapping, &self.name(context.domain, wrap.epoch), name, &wrapped)?;
         let cached = Arc::new(CachedDek::new(context, wrapped, &dek));
+
         let mut keys = self.write();
         // While the DEK was being unwrapped, the epoch may have been removed, or removed and installed again.
-        if keys.epochs.get(&(context.domain.clone(), wrap.epoch)).is_some_and(|there| Arc::ptr_eq(there, &kek)) {
+        if keys.epochs.get(&(context.domain.clone(), wrap.epoch)).is_some_and(|current| Arc::ptr_eq(current, &kek)) {
             keys.deks.insert((context.dek, wrap.epoch), cached.clone());
         }
         Ok(cached)
@@ -312,7 +320,7 @@ impl KeyRing {
     }
 }
 
-/// The epoch of a fingerprint that was made without a key. Real epochs start at 1.
+/// The epoch of an unkeyed fingerprint. Real epochs start at 1.
 pub const UNKEYED: KekEpoch = KekEpoch::new(0);
 
 /// Like [`KeyRing::fingerprint`], but for content without secrets. It needs no key, so a locked node can recognise a
@@ -322,21 +330,22 @@ pub const UNKEYED: KekEpoch = KekEpoch::new(0);
 /// preceded by its length as eight bytes, big-endian.
 pub fn unkeyed_fingerprint(content: &[&[u8]]) -> [u8; 32] {
     let label: &[u8] = b"cinnabar request fingerprint v1";
-    make_fingerprint(Sha256::default(), UNKEYED, &[&[label], content].concat())
+    compute_fingerprint(Sha256::default(), UNKEYED, &[&[label], content].concat())
 }
 
-fn make_fingerprint(mut digest: impl FixedOutput, epoch: KekEpoch, parts: &[&[u8]]) -> [u8; 32] {
+fn compute_fingerprint(mut digest: impl FixedOutput, epoch: KekEpoch, parts: &[&[u8]]) -> [u8; 32] {
     for part in parts {
         digest.update(&(part.len() as u64).to_be_bytes());
         digest.update(part);
     }
+
     let mut fingerprint = [0; 32];
     fingerprint[..4].copy_from_slice(&epoch.get().to_be_bytes());
     fingerprint[4..].copy_from_slice(&digest.finalize_fixed()[..28]);
     fingerprint
 }
 
-/// The epoch under which a fingerprint was made, or [`UNKEYED`] if it was made without a key.
+/// The epoch that keyed a fingerprint, or [`UNKEYED`].
 pub fn fingerprint_epoch(fingerprint: &[u8; 32]) -> KekEpoch {
     let [a, b, c, d, ..] = *fingerprint;
     KekEpoch::new(u32::from_be_bytes([a, b, c, d]))

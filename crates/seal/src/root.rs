@@ -11,10 +11,10 @@ use crate::{
     error::check_format,
 };
 
-/// Holds a root key, and wraps KEK epochs with it. A hardware device keeps the key inside. A file brings it into memory
-/// while the node unlocks.
+/// Holds a root key and wraps KEK epochs with it. A hardware device never releases the key, whereas a file provider
+/// loads it into memory while the node unlocks.
 ///
-/// Calls block, with a device for milliseconds. Keep them off the async threads.
+/// Calls block, for milliseconds with a device. Keep them off the async threads.
 pub trait RootProvider: Send + Sync {
     /// The id of this root key. Every wrapped KEK contains it.
     fn root_key_id(&self) -> RootKeyId;
@@ -95,10 +95,12 @@ impl RootKey {
     ) -> Result<WrappedKek, SealError> {
         let associated = name.root_wrap(FORMAT, id);
         let nonce = cipher::nonce(entropy);
+
         let mut wrapped = [0; WRAPPED_KEK_BYTES];
         wrapped[0] = FORMAT;
         wrapped[1..NONCE_AT].copy_from_slice(id.as_bytes());
         wrapped[NONCE_AT..SEALED_AT].copy_from_slice(&nonce);
+
         cipher::seal_into(
             &cipher::cipher(self.expose()),
             &nonce,
@@ -114,6 +116,7 @@ impl RootKey {
         if wrapped.root_key_id() != id {
             return Err(SealError::OtherRoot { subject: subject(), wrapped_by: wrapped.root_key_id(), held: id });
         }
+
         let associated = name.root_wrap(FORMAT, id);
         let mut kek = Kek::zeroed();
         let (nonce, sealed) = wrapped.0[NONCE_AT..].split_at(NONCE_BYTES);

@@ -1,12 +1,13 @@
-//! Tokens are random secrets. Operators, consumers and joining nodes prove with them who they are.
+//! Tokens: random secrets that authenticate operators, consumers and joining nodes.
 //!
 //! ```text
 //! operator  "cbo_" and 56 characters: base32 of 32 random bytes and 3 bytes of checksum
 //! consumer  "cbc_" and 56 characters: the same
-//! join      "cbj_" and 184 characters: base32 of 32 random bytes, the 16-byte id of the cluster, the 32-byte fingerprint of its
-//!           CA (SHA-256 of the certificate's SubjectPublicKeyInfo), the 32-byte hash of the first signer set, and 3 bytes of
-//!           checksum
-//!           From feature level 9, "@ROLE" and one "@HOST:PORT" for each control node follow, as hints for `cinnabar join`
+//! join      "cbj_" and 184 characters: base32 of 32 random bytes, the 16-byte id of the cluster, the 32-byte
+//!           fingerprint of its CA (SHA-256 of the certificate's SubjectPublicKeyInfo), the 32-byte hash of the first
+//!           signer set, and 3 bytes of checksum
+//!           From feature level 9, "@ROLE" and one "@HOST:PORT" for each control node follow, as hints for
+//!           `cinnabar join`
 //! recovery  "cbr_" and 56 characters: as an operator's
 //! code      "cbl_" and 56 characters: the same
 //! session   "cbs_" and 56 characters: the same
@@ -14,7 +15,7 @@
 //!
 //! Base32 is that of RFC 4648 in lower case (`a` to `z`, `2` to `7`). The lengths leave no spare bits and need no
 //! padding, so each token has exactly one text. The checksum is the first bytes of SHA-256 over the labelled prefix and
-//! payload. It detects a mistyped token without asking a server, and lets secret scanners recognise tokens.
+//! payload. It detects a mistyped token offline, and lets secret scanners recognise tokens.
 //!
 //! **Invariants**
 //! 1. Only [`OperatorToken::hash`] is stored: SHA-256 over the label "cinnabar token hash", the prefix and the 32
@@ -33,7 +34,7 @@ const SECRET_BYTES: usize = 32;
 const CHECKSUM_BYTES: usize = 3;
 const ALPHABET: &[u8; 32] = b"abcdefghijklmnopqrstuvwxyz234567";
 
-/// The differences between the kinds of token.
+/// The parameters of one kind of token.
 pub(crate) struct Kind {
     /// The name of the kind in messages, with its article.
     what: &'static str,
@@ -88,7 +89,7 @@ macro_rules! token {
                 Self(SecretBytes::generate(entropy))
             }
 
-            /// Parses a token's text. The caller must remove spaces around it.
+            /// Parses a token's text. The caller must trim whitespace.
             pub fn parse(text: &str) -> Result<Self, SealError> {
                 Ok(Self(SecretBytes::copy_of(&$kind.decode(text)?[..SECRET_BYTES])))
             }
@@ -138,9 +139,10 @@ impl JoinToken {
         Self { secret: SecretBytes::generate(entropy), cluster, ca, signers }
     }
 
-    /// Parses a token's text. The caller must remove spaces around it.
+    /// Parses a token's text. The caller must trim whitespace.
     pub fn parse(text: &str) -> Result<Self, SealError> {
         let payload = JOIN.decode(text.split('@').next().unwrap_or_default())?;
+
         let hash = |at: usize| {
             let mut bytes = [0; 32];
             bytes.copy_from_slice(&payload[at..at + 32]);
@@ -168,7 +170,7 @@ impl JoinToken {
         JOIN.hash(&self.secret)
     }
 
-    /// The hash of a token when only its secret part is known, which is all that a joining node sends. `None` if the
+    /// Computes a token's hash from its secret part, which is all that a joining node sends. Returns `None` if the
     /// length is wrong.
     pub fn hash_of_secret(secret: &[u8]) -> Option<[u8; 32]> {
         (secret.len() == SECRET_BYTES).then(|| JOIN.hash(&SecretBytes::copy_of(secret)))
@@ -203,13 +205,14 @@ impl Kind {
     pub(crate) fn encode(&self, payload: &[u8]) -> TokenText {
         let mut bytes = Zeroizing::new(Vec::with_capacity(self.payload + CHECKSUM_BYTES));
         bytes.extend_from_slice(payload);
-        bytes.extend_from_slice(&self.sum(payload)[..CHECKSUM_BYTES]);
+        bytes.extend_from_slice(&self.checksum(payload)[..CHECKSUM_BYTES]);
+
         let mut text = String::with_capacity(self.text_bytes());
         text.push_str(self.prefix);
         for block in bytes.chunks_exact(5) {
             let bits = Zeroizing::new(block.iter().fold(0u64, |bits, byte| bits << 8 | u64::from(*byte)));
-            for place in (0..8).rev() {
-                text.push(char::from(ALPHABET[(*bits >> (5 * place)) as usize & 31]));
+            for index in (0..8).rev() {
+                text.push(char::from(ALPHABET[(*bits >> (5 * index)) as usize & 31]));
             }
         }
         TokenText(text)
@@ -222,25 +225,28 @@ impl Kind {
         if text.len() != self.text_bytes() {
             return Err(SealError::TokenLength { what, got: text.len(), wanted: self.text_bytes() });
         }
+
         let mut bytes = Zeroizing::new(Vec::with_capacity(self.payload + CHECKSUM_BYTES));
-        for (block_at, block) in digits.chunks_exact(8).enumerate() {
+        for (block_index, block) in digits.chunks_exact(8).enumerate() {
             let mut bits = Zeroizing::new(0u64);
-            for (at, digit) in block.iter().enumerate() {
-                let place = self.prefix.len() + 8 * block_at + at + 1;
-                *bits = *bits << 5 | digit_value(*digit).ok_or(SealError::TokenCharacter { what, place })?;
+            for (index, digit) in block.iter().enumerate() {
+                let position = self.prefix.len() + 8 * block_index + index + 1;
+                *bits = *bits << 5 | digit_value(*digit).ok_or(SealError::TokenCharacter { what, position })?;
             }
             let block = Zeroizing::new(bits.to_be_bytes());
             bytes.extend_from_slice(&block[3..]);
         }
-        let (payload, sum) = bytes.split_at(self.payload);
-        if !bool::from(self.sum(payload)[..CHECKSUM_BYTES].ct_eq(sum)) {
+
+        let (payload, checksum) = bytes.split_at(self.payload);
+        if !bool::from(self.checksum(payload)[..CHECKSUM_BYTES].ct_eq(checksum)) {
             return Err(SealError::TokenChecksum { what });
         }
+
         bytes.truncate(self.payload);
         Ok(bytes)
     }
 
-    fn sum(&self, payload: &[u8]) -> [u8; 32] {
+    fn checksum(&self, payload: &[u8]) -> [u8; 32] {
         hash_with_label("cinnabar token checksum", self.prefix, payload)
     }
 

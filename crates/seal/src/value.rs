@@ -6,11 +6,11 @@
 //! text  AES-256-GCM(key, random 96-bit nonce, associated data, plaintext)
 //! ```
 //!
-//! A key serves only one value id. So GCM's limit on random nonces does not limit how many values a DEK may seal.
-//! `state` counts them anyway.
+//! Each key is used for only one value id, so GCM's limit on random nonces does not bound how many values a DEK may
+//! seal. `state` counts them anyway.
 //!
-//! GCM alone does not commit to its key. Here that does no harm: the key is derived from the DEK and the whole context,
-//! and someone who can write a record still cannot choose a DEK.
+//! GCM is not key-committing. That is harmless here: the key is derived from the DEK and the whole context, and an
+//! attacker who can write a record still cannot choose a DEK.
 
 use aes_gcm::Aes256Gcm;
 use seams::Entropy;
@@ -25,7 +25,7 @@ pub(crate) fn extract_prk(dek: &Dek) -> Prk {
     Prk::extract(b"cinnabar value", dek.expose())
 }
 
-/// Seals a value with a DEK in memory. [`crate::KeyRing::seal_value`] does it with a wrapped DEK.
+/// Seals a value with an unwrapped DEK. For a wrapped DEK, use [`crate::KeyRing::seal_value`].
 ///
 /// # Errors
 /// [`SealError::TooLong`] above 65,536 bytes.
@@ -38,7 +38,7 @@ pub fn seal_value(
     seal_with(entropy, &extract_prk(dek), context, plaintext)
 }
 
-/// Opens a value with a DEK in memory. [`crate::KeyRing::open_value`] does it with a wrapped DEK.
+/// Opens a value with an unwrapped DEK. For a wrapped DEK, use [`crate::KeyRing::open_value`].
 ///
 /// # Errors
 /// [`SealError::NotAuthentic`] if the context, the bytes or the DEK differ from those at sealing.
@@ -55,19 +55,20 @@ pub(crate) fn seal_with(
     if plaintext.len() > VALUE_BYTES_MAX {
         return Err(SealError::TooLong { got: plaintext.len(), max: VALUE_BYTES_MAX });
     }
+
     let associated = context.associated_data(SealedValue::FORMAT);
     let associated = associated.bytes()?;
+
+    // Write the header: format and nonce.
     let nonce = cipher::nonce(entropy);
     let mut bytes = vec![0; SealedValue::HEADER_BYTES + plaintext.len() + TAG_BYTES];
     bytes[0] = SealedValue::FORMAT;
     bytes[1..1 + NONCE_BYTES].copy_from_slice(&nonce);
-    cipher::seal_into(
-        &prk.cipher(associated)?,
-        &nonce,
-        associated,
-        plaintext,
-        &mut bytes[SealedValue::HEADER_BYTES..],
-    )?;
+
+    // Derive the value's own key from its context, and encrypt.
+    let body = &mut bytes[SealedValue::HEADER_BYTES..];
+    cipher::seal_into(&prk.cipher(associated)?, &nonce, associated, plaintext, body)?;
+
     SealedValue::from_bytes(bytes).map_err(|_| SealError::Defect { operation: "encode an encrypted value" })
 }
 
@@ -94,7 +95,7 @@ fn open_into(
         .ok_or(SealError::NotAuthentic { subject: Subject::Value(id) })
 }
 
-/// A sealed value with its key, so that it opens without unwrapping and deriving. The key is wiped on drop.
+/// A sealed value with its derived key, so that opening needs no unwrapping or derivation. The key is wiped on drop.
 pub struct ReadyValue {
     cipher: Aes256Gcm,
     associated: Box<[u8]>,
@@ -115,7 +116,8 @@ impl ReadyValue {
         open(&self.cipher, &self.associated, self.id, &self.sealed)
     }
 
-    /// Opens it into `out`, which must have [`ReadyValue::plaintext_len`]. After an error, `out` contains no plaintext.
+    /// Opens the value into `out`, whose length must be [`ReadyValue::plaintext_len`]. After an error, `out` contains
+    /// no plaintext.
     ///
     /// # Errors
     /// [`SealError::NotAuthentic`] if the value was changed or moved.

@@ -16,7 +16,7 @@ fn kek() -> Kek {
     Kek::take(&mut [0x5e; 32])
 }
 
-/// A ring with epochs 1 and 2 of two domains. All four have the same KEK, so only their names tell them apart.
+/// A ring with epochs 1 and 2 of two domains. All four have the same KEK, so only their names differ.
 fn ring(cluster: ClusterId) -> KeyRing {
     let ring = KeyRing::new(cluster);
     for domain in ["global", "zone"] {
@@ -67,26 +67,47 @@ fn config(cases: u32) -> ProptestConfig {
 proptest! {
     #![proptest_config(config(256))]
     #[test]
-    fn value_opens_only_in_its_place(
-        location in location(), plain in proptest::collection::vec(any::<u8>(), 0..300), at in any::<usize>(), mask in 1..=255u8, seed in any::<u64>(),
+    fn value_opens_only_in_its_context(
+        location in location(),
+        plain in proptest::collection::vec(any::<u8>(), 0..300),
+        at in any::<usize>(),
+        mask in 1..=255u8,
+        seed in any::<u64>(),
     ) {
-        let (ring, entropy) = (ring(ClusterId::from_bytes([1; 16])), SimEntropy::new(seed));
-        let (domain, name) = (KeyDomain::new(location.domain).unwrap(), SecretName::new(&location.name).unwrap());
+        let ring = ring(ClusterId::from_bytes([1; 16]));
+        let entropy = SimEntropy::new(seed);
+        let domain = KeyDomain::new(location.domain).unwrap();
+        let name = SecretName::new(&location.name).unwrap();
         let account = AccountId::from_bytes(location.account);
         let minted = ring.mint_dek(&entropy, &domain, KekEpoch::new(1), account).unwrap();
         let wrap = DekWrap { epoch: minted.epoch, bytes: minted.wrapped.as_bytes() };
         let context = ValueContext {
-            account, store: StoreId::from_bytes(location.store), secret: SecretId::from_bytes(location.secret), name: &name,
-            value_id: ValueId::from_bytes(location.value), dek: minted.id, domain: &domain,
+            account,
+            store: StoreId::from_bytes(location.store),
+            secret: SecretId::from_bytes(location.secret),
+            name: &name,
+            value_id: ValueId::from_bytes(location.value),
+            dek: minted.id,
+            domain: &domain,
         };
+
         let sealed = ring.seal_value(&entropy, &context, wrap, &plain).unwrap();
         prop_assert!(ring.open_value(&context, wrap, &sealed).unwrap().expose() == plain);
 
         let other_domain = KeyDomain::new(if location.domain == "zone" { "global" } else { "zone" }).unwrap();
-        let other_names = [location.name[1..].to_owned(), format!("{}x", &location.name[..location.name.len() - 1]), format!("x{}", &location.name[1..])];
-        let other_names: Vec<_> = other_names.into_iter().filter(|other| *other != location.name).filter_map(|other| SecretName::new(other).ok()).collect();
+        let other_names = [
+            location.name[1..].to_owned(),
+            format!("{}x", &location.name[..location.name.len() - 1]),
+            format!("x{}", &location.name[1..]),
+        ];
+        let other_names: Vec<_> = other_names
+            .into_iter()
+            .filter(|other| *other != location.name)
+            .filter_map(|other| SecretName::new(other).ok())
+            .collect();
+        let other_account = AccountId::from_bytes(flipped(&location.account, at, mask));
         let mut others = vec![
-            ("account", ValueContext { account: AccountId::from_bytes(flipped(&location.account, at, mask)), ..context }),
+            ("account", ValueContext { account: other_account, ..context }),
             ("store", ValueContext { store: StoreId::from_bytes(flipped(&location.store, at, mask)), ..context }),
             ("secret", ValueContext { secret: SecretId::from_bytes(flipped(&location.secret, at, mask)), ..context }),
             ("value", ValueContext { value_id: ValueId::from_bytes(flipped(&location.value, at, mask)), ..context }),
@@ -94,6 +115,7 @@ proptest! {
             ("domain", ValueContext { domain: &other_domain, ..context }),
         ];
         others.extend(other_names.iter().map(|name| ("name", ValueContext { name, ..context })));
+
         for (field, other) in &others {
             // Try a ring that has cached the DEK under the right name, and a ring with an empty cache.
             for ring in [&ring, &self::ring(ClusterId::from_bytes([1; 16]))] {
@@ -121,18 +143,26 @@ proptest! {
     }
 
     #[test]
-    fn value_fields_are_bound_to_the_derived_key_and_not_only_to_the_dek(
+    fn value_is_bound_to_context_without_dek_wrap(
         location in location(), at in any::<usize>(), mask in 1..=255u8, seed in any::<u64>(),
     ) {
-        // Use one DEK directly, so that the value itself has to reject and not a wrap.
+        // Use an unwrapped DEK, so that only the value's own binding can cause the failure.
         let entropy = SimEntropy::new(seed);
         let dek = seal::Dek::generate(&entropy);
-        let (domain, zone, name) = (KeyDomain::global(), KeyDomain::new("zone").unwrap(), SecretName::new(&location.name).unwrap());
+        let domain = KeyDomain::global();
+        let zone = KeyDomain::new("zone").unwrap();
+        let name = SecretName::new(&location.name).unwrap();
         let context = ValueContext {
-            account: AccountId::from_bytes(location.account), store: StoreId::from_bytes(location.store), secret: SecretId::from_bytes(location.secret),
-            name: &name, value_id: ValueId::from_bytes(location.value), dek: DekId::from_bytes([3; 16]), domain: &domain,
+            account: AccountId::from_bytes(location.account),
+            store: StoreId::from_bytes(location.store),
+            secret: SecretId::from_bytes(location.secret),
+            name: &name,
+            value_id: ValueId::from_bytes(location.value),
+            dek: DekId::from_bytes([3; 16]),
+            domain: &domain,
         };
         let sealed = seal::seal_value(&entropy, &dek, &context, b"text").unwrap();
+
         let others = [
             ValueContext { account: AccountId::from_bytes(flipped(&location.account, at, mask)), ..context },
             ValueContext { dek: DekId::from_bytes(flipped(&[3; 16], at, mask)), ..context },
@@ -144,11 +174,17 @@ proptest! {
     }
 
     #[test]
-    fn dek_unwraps_only_under_its_name(account in any::<[u8; 16]>(), at in any::<usize>(), mask in 1..=255u8, seed in any::<u64>()) {
-        let (cluster, domain, zone) = (ClusterId::from_bytes([1; 16]), KeyDomain::global(), KeyDomain::new("zone").unwrap());
-        let (ring, entropy) = (ring(cluster), SimEntropy::new(seed));
+    fn dek_unwraps_only_under_its_name(
+        account in any::<[u8; 16]>(), at in any::<usize>(), mask in 1..=255u8, seed in any::<u64>(),
+    ) {
+        let cluster = ClusterId::from_bytes([1; 16]);
+        let domain = KeyDomain::global();
+        let zone = KeyDomain::new("zone").unwrap();
+        let ring = ring(cluster);
+        let entropy = SimEntropy::new(seed);
         let minted = ring.mint_dek(&entropy, &domain, KekEpoch::new(1), AccountId::from_bytes(account)).unwrap();
         let name = DekName { account: AccountId::from_bytes(account), dek: minted.id };
+
         let rewrap = |ring: &KeyRing, name: DekName, domain: &KeyDomain, epoch: u32, bytes: &[u8]| {
             let from = (domain, DekWrap { epoch: KekEpoch::new(epoch), bytes });
             ring.rewrap_dek(&entropy, name, from, (&zone, KekEpoch::new(2))).map(|_| ())
@@ -171,9 +207,13 @@ proptest! {
 
     #[test]
     fn kek_unwraps_only_under_its_name_and_root(at in any::<usize>(), mask in 1..=255u8, seed in any::<u64>()) {
-        let (entropy, domain, zone) = (SimEntropy::new(seed), KeyDomain::global(), KeyDomain::new("zone").unwrap());
-        let (root, id) = (RootKey::generate(&entropy), RootKeyId::from_bytes([4; 16]));
+        let entropy = SimEntropy::new(seed);
+        let domain = KeyDomain::global();
+        let zone = KeyDomain::new("zone").unwrap();
+        let root = RootKey::generate(&entropy);
+        let id = RootKeyId::from_bytes([4; 16]);
         let name = KekName { cluster: ClusterId::from_bytes([1; 16]), domain: &domain, epoch: KekEpoch::new(3) };
+
         let wrapped = root.wrap_kek(&entropy, id, &name, &kek()).unwrap();
         prop_assert!(root.unwrap_kek(id, &name, &wrapped).unwrap() == kek());
 
@@ -186,6 +226,7 @@ proptest! {
             let rejected = matches!(root.unwrap_kek(id, other, &wrapped).err(), Some(SealError::NotAuthentic { .. }));
             prop_assert!(rejected, "{:?}", other);
         }
+
         let other_id = RootKeyId::from_bytes(flipped(&[4; 16], at, mask));
         let rejected = matches!(root.unwrap_kek(other_id, &name, &wrapped).err(), Some(SealError::OtherRoot { .. }));
         prop_assert!(rejected);
@@ -214,10 +255,14 @@ proptest! {
     #![proptest_config(config(6))]
     #[test]
     fn envelope_opens_only_for_its_name_and_recipient(at in any::<usize>(), mask in 1..=255u8, seed in any::<u64>()) {
-        let (entropy, domain, zone) = (SimEntropy::new(seed), KeyDomain::global(), KeyDomain::new("zone").unwrap());
-        let (pair, other_pair) = (NodeKeyPair::generate(&entropy).unwrap(), NodeKeyPair::generate(&entropy).unwrap());
+        let entropy = SimEntropy::new(seed);
+        let domain = KeyDomain::global();
+        let zone = KeyDomain::new("zone").unwrap();
+        let pair = NodeKeyPair::generate(&entropy).unwrap();
+        let other_pair = NodeKeyPair::generate(&entropy).unwrap();
         let name = KekName { cluster: ClusterId::from_bytes([1; 16]), domain: &domain, epoch: KekEpoch::new(3) };
         let node = Recipient::Node(NodeId::new(0));
+
         let envelope = seal::seal_envelope(&entropy, &name, node, pair.public(), &kek()).unwrap();
         prop_assert!(seal::open_envelope(&name, node, &pair, &envelope).unwrap() == kek());
 
@@ -236,6 +281,7 @@ proptest! {
             );
             prop_assert!(rejected, "{:?} {:?}", name, recipient);
         }
+
         let mut changed = envelope.clone();
         changed[at % envelope.len()] ^= mask;
         prop_assert!(seal::open_envelope(&name, node, &pair, &changed).is_err(), "byte {}", at % envelope.len());

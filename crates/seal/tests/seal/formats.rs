@@ -58,6 +58,7 @@ fn fixture(name: &str, bytes: &[u8]) -> Vec<u8> {
     if !path.exists() && std::env::var_os("CINNABAR_WRITE_FIXTURES").is_some() {
         fs::write(&path, lines.join("\n") + "\n").unwrap();
     }
+
     let digits: String = fs::read_to_string(&path)
         .unwrap_or_else(|error| panic!("{}: {error}", path.display()))
         .split_whitespace()
@@ -69,26 +70,26 @@ fn fixture(name: &str, bytes: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn root_file_of_format_1_is_written_and_read() {
+fn root_file_and_wrapped_kek_match_fixtures() {
     let disk = SimDisk::new();
     let path = Path::new("keys/root");
-    let made = FileRoot::create(&disk, &entropy(1), path).unwrap();
+    let created = FileRoot::create(&disk, &entropy(1), path).unwrap();
     let stored = fixture("root_file_1", &disk.read(path).unwrap());
 
     let restored = SimDisk::new();
     restored.open(path, OpenMode::CreateNew).unwrap().write_all_at(&stored, 0).unwrap();
     let root = FileRoot::open(&restored, path).unwrap();
-    assert_eq!(root.root_key_id(), made.root_key_id());
+    assert_eq!(root.root_key_id(), created.root_key_id());
 
     let domain = KeyDomain::global();
     let name = KekName { cluster: CLUSTER, domain: &domain, epoch: EPOCH };
-    let wrapped = made.wrap_kek(&entropy(2), &name, &kek()).unwrap();
+    let wrapped = created.wrap_kek(&entropy(2), &name, &kek()).unwrap();
     let stored = fixture("wrapped_kek_1", wrapped.as_bytes());
     assert!(root.unwrap_kek(&name, &WrappedKek::decode(&name, &stored).unwrap()).unwrap() == kek());
 }
 
 #[test]
-fn node_key_and_envelope_of_format_1_are_written_and_read() {
+fn node_key_and_envelope_match_fixtures() {
     let pair = NodeKeyPair::generate(&entropy(3)).unwrap();
     let stored = fixture("node_key_file_1", &pair.to_file_bytes());
     let read = NodeKeyPair::from_file_bytes(&stored).unwrap();
@@ -107,7 +108,7 @@ fn node_key_and_envelope_of_format_1_are_written_and_read() {
 }
 
 #[test]
-fn commitment_and_fingerprint_are_as_they_were() {
+fn commitment_and_fingerprint_match_fixtures() {
     let domain = KeyDomain::global();
     let name = KekName { cluster: CLUSTER, domain: &domain, epoch: EPOCH };
     fixture("commitment_1", commitment(&name, &kek()).unwrap().as_bytes());
@@ -115,7 +116,7 @@ fn commitment_and_fingerprint_are_as_they_were() {
 }
 
 #[test]
-fn dek_and_value_of_format_1_are_written_and_read() {
+fn dek_and_value_match_fixtures() {
     let domain = KeyDomain::global();
     let name = SecretName::new("API_KEY").unwrap();
     let minted = ring(&domain).mint_dek(&entropy(5), &domain, EPOCH, ACCOUNT).unwrap();
@@ -133,7 +134,7 @@ fn dek_and_value_of_format_1_are_written_and_read() {
 }
 
 #[test]
-fn tokens_are_written_and_read_as_they_were() {
+fn tokens_match_fixtures() {
     let operator = OperatorToken::generate(&entropy(7));
     let stored = fixture("operator_token_1", operator.text().expose().as_bytes());
     fixture("operator_token_hash_1", &operator.hash());
@@ -154,23 +155,25 @@ fn tokens_are_written_and_read_as_they_were() {
 }
 
 #[test]
-fn recovery_key_is_written_and_derived_as_it_was() {
+fn recovery_key_and_derived_keys_match_fixtures() {
     let recovery = RecoveryKey::generate(&entropy(7)).unwrap();
     let stored = fixture("recovery_key_1", recovery.text().expose().as_bytes());
     let read = RecoveryKey::parse(str::from_utf8(&stored).unwrap()).unwrap();
     assert_eq!(read.public(), recovery.public());
+
     fixture("recovery_key_signing_1", &recovery.public().signing);
     fixture("recovery_key_opening_1", &recovery.public().opening.encode());
     fixture("recovery_key_signature_1", &recovery.sign(b"message"));
 }
 
 #[test]
-fn authority_key_opens_for_its_recipient_alone_and_never_as_an_epoch() {
+fn ca_key_envelope_is_bound_to_recipient_and_purpose() {
     let pair = NodeKeyPair::generate(&entropy(3)).unwrap();
     let key = [0x5a; 138];
     let sealed =
         fixture("authority_key_1", &seal_authority(&entropy(4), CLUSTER, NodeId::new(3), pair.public(), &key).unwrap());
     assert!(open_authority(CLUSTER, NodeId::new(3), &pair, &sealed).unwrap().expose() == key);
+
     let mut changed = sealed.clone();
     *changed.last_mut().unwrap() ^= 1;
     let other = NodeKeyPair::generate(&entropy(9)).unwrap();
@@ -188,7 +191,8 @@ fn authority_key_opens_for_its_recipient_alone_and_never_as_an_epoch() {
     ] {
         assert!(rejected.is_err());
     }
-    // This key is as long as a KEK. Only the labels of the envelopes tell the two apart.
+
+    // This key is as long as a KEK, so only the label distinguishes the two kinds of envelope.
     let domain = KeyDomain::global();
     let name = KekName { cluster: CLUSTER, domain: &domain, epoch: EPOCH };
     let short = seal_authority(&entropy(4), CLUSTER, NodeId::new(3), pair.public(), &[1; 32]).unwrap();
@@ -201,7 +205,7 @@ fn authority_key_opens_for_its_recipient_alone_and_never_as_an_epoch() {
 }
 
 #[test]
-fn newer_formats_are_rejected_by_their_number() {
+fn newer_format_versions_are_rejected() {
     let domain = KeyDomain::global();
     let name = KekName { cluster: CLUSTER, domain: &domain, epoch: EPOCH };
     let pair = NodeKeyPair::generate(&entropy(3)).unwrap();
@@ -233,7 +237,7 @@ fn newer_formats_are_rejected_by_their_number() {
         NodeKeyPair::from_file_bytes(&key_file).err(),
     ];
     for error in errors {
-        let error = error.expect("refused");
+        let error = error.expect("rejected");
         assert!(matches!(error, SealError::NewerFormat { got: 2, newest: 1, .. }), "{error}");
         assert!(
             error.to_string().ends_with(
@@ -246,17 +250,19 @@ fn newer_formats_are_rejected_by_their_number() {
 }
 
 #[test]
-fn other_algorithms_are_rejected_by_their_number() {
+fn unknown_algorithm_ids_are_rejected() {
     let domain = KeyDomain::global();
     let name = KekName { cluster: CLUSTER, domain: &domain, epoch: EPOCH };
     let pair = NodeKeyPair::generate(&entropy(3)).unwrap();
     let envelope = seal_envelope(&entropy(4), &name, NodeId::new(3), pair.public(), &kek()).unwrap();
+
     for at in 1..7 {
         let mut other = envelope.clone();
         other[at] ^= 1;
         let error = open_envelope(&name, NodeId::new(3), &pair, &other).err().unwrap();
         assert!(matches!(error, SealError::UnknownAlgorithm { .. }), "{at}: {error}");
     }
+
     let mut public = pair.public().encode();
     public[1] ^= 1;
     assert!(matches!(
@@ -266,29 +272,41 @@ fn other_algorithms_are_rejected_by_their_number() {
 }
 
 #[test]
-fn dek_held_by_the_caller_seals_as_the_ring_does() {
+fn value_round_trips_with_unwrapped_dek() {
     let domain = KeyDomain::global();
     let name = SecretName::new("API_KEY").unwrap();
     let dek = seal::Dek::take(&mut [9; 32]);
     let context = context(&domain, &name, DekId::from_bytes([8; 16]));
+
     let sealed = seal_value(&entropy(6), &dek, &context, b"text").unwrap();
     assert!(open_value(&dek, &context, &sealed).unwrap().expose() == b"text");
+
     let other = seal::Dek::take(&mut [10; 32]);
     assert!(matches!(open_value(&other, &context, &sealed).err(), Some(SealError::NotAuthentic { .. })));
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(0xc1), failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig {
+        rng_seed: RngSeed::Fixed(0xc1),
+        failure_persistence: None,
+        ..ProptestConfig::default()
+    })]
     #[test]
-    fn bytes_that_nobody_wrote_are_rejected_without_panic(start in 0..5usize, rest in proptest::collection::vec(any::<u8>(), 0..1300)) {
+    fn arbitrary_bytes_are_rejected_without_panic(
+        start in 0..5usize,
+        rest in proptest::collection::vec(any::<u8>(), 0..1300),
+    ) {
         let starts: [&[u8]; 5] = [b"", b"\x01", b"\x01\x64\x7a\x00\x01\x00\x02", b"\x64\x7a", b"CBN-NODE\x01\x64\x7a"];
         let bytes = [starts[start], &rest].concat();
-        // The pair is made once, because X-Wing takes milliseconds without optimization.
+        // Generate the pair once, because X-Wing takes milliseconds without optimization.
         static PAIR: LazyLock<NodeKeyPair> = LazyLock::new(|| NodeKeyPair::generate(&entropy(3)).unwrap());
         let domain = KeyDomain::global();
         let name = KekName { cluster: CLUSTER, domain: &domain, epoch: EPOCH };
+
         prop_assert!(open_envelope(&name, NodeId::new(3), &PAIR, &bytes).is_err());
         prop_assert!(NodeKeyPair::from_file_bytes(&bytes).is_err());
-        let _ = (NodePublicKey::decode(&bytes), WrappedKek::decode(&name, &bytes), WrappedDek::decode(DekId::from_bytes([1; 16]), &bytes));
+        let _ = NodePublicKey::decode(&bytes);
+        let _ = WrappedKek::decode(&name, &bytes);
+        let _ = WrappedDek::decode(DekId::from_bytes([1; 16]), &bytes);
     }
 }

@@ -1,6 +1,6 @@
 //! Tests the public interface of `seal`: keys, values, tokens, rejections, and the bytes of every format.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "helpers of tests fail as tests do")]
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "test helpers panic on failure")]
 
 mod binding;
 mod formats;

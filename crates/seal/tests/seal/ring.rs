@@ -73,13 +73,14 @@ fn wrap(minted: &MintedDek) -> DekWrap<'_> {
 }
 
 #[test]
-fn ring_without_the_epoch_names_what_is_missing() {
+fn missing_epoch_error_names_domain_and_epoch() {
     let fixture = Fixture::new();
     let unlocked = KeyRing::new(CLUSTER);
     let locked = KeyRing::new(CLUSTER);
     fixture.install(&unlocked, 3);
     let minted = fixture.mint(&unlocked, 3);
     let sealed = fixture.seal(&unlocked, &minted, b"text");
+
     let error = fixture.open(&locked, &minted, &sealed).unwrap_err();
     assert!(
         matches!(&error, SealError::KeyUnavailable { domain, epoch } if domain.as_str() == "global" && epoch.get() == 3)
@@ -89,16 +90,18 @@ fn ring_without_the_epoch_names_what_is_missing() {
         "this node lacks key epoch 3 of key domain global. Connect it to an unlocked control node to receive the \
          key; `cinnabar status` shows which are unlocked"
     );
+
     assert!(locked.fingerprint(&fixture.domain, KekEpoch::new(3), &[]).is_err());
     assert!(locked.mint_dek(&fixture.entropy, &fixture.domain, KekEpoch::new(3), ACCOUNT).is_err());
 }
 
 #[test]
-fn kek_that_is_not_the_announced_one_is_rejected() {
+fn kek_with_wrong_commitment_is_rejected() {
     let fixture = Fixture::new();
     let ring = KeyRing::new(CLUSTER);
     let epoch = KekEpoch::new(1);
     let zone = KeyDomain::new("zone").unwrap();
+
     let wrong = [
         ring.install_kek(&fixture.domain, epoch, &fixture.announced(1), kek(2)),
         ring.install_kek(&fixture.domain, KekEpoch::new(2), &fixture.announced(1), kek(1)),
@@ -109,13 +112,14 @@ fn kek_that_is_not_the_announced_one_is_rejected() {
         assert!(matches!(rejected, Err(SealError::CommitmentMismatch { .. })));
     }
     assert!(ring.is_locked());
+
     fixture.install(&ring, 1);
     fixture.install(&ring, 1);
     assert_eq!(ring.epochs(), [(fixture.domain.clone(), epoch)]);
 }
 
 #[test]
-fn kek_removed_closes_its_values_though_the_dek_was_cached() {
+fn removing_kek_invalidates_its_cached_deks() {
     let fixture = Fixture::new();
     let ring = KeyRing::new(CLUSTER);
     fixture.install(&ring, 1);
@@ -124,44 +128,50 @@ fn kek_removed_closes_its_values_though_the_dek_was_cached() {
     let new = fixture.mint(&ring, 2);
     let under_old = fixture.seal(&ring, &old, b"old");
     let under_new = fixture.seal(&ring, &new, b"new");
+
     assert!(ring.remove_kek(&fixture.domain, KekEpoch::new(1)));
     assert!(!ring.remove_kek(&fixture.domain, KekEpoch::new(1)));
     assert!(matches!(fixture.open(&ring, &old, &under_old), Err(SealError::KeyUnavailable { .. })));
     assert_eq!(fixture.open(&ring, &new, &under_new).unwrap(), b"new");
+
     fixture.install(&ring, 1);
     assert_eq!(fixture.open(&ring, &old, &under_old).unwrap(), b"old");
 }
 
 #[test]
-fn ring_locked_holds_nothing() {
+fn lock_removes_all_keys() {
     let fixture = Fixture::new();
     let ring = KeyRing::new(CLUSTER);
     assert!(ring.is_locked());
+
     fixture.install(&ring, 1);
     let minted = fixture.mint(&ring, 1);
     let sealed = fixture.seal(&ring, &minted, b"text");
     assert!(!ring.is_locked() && ring.has_epoch(&fixture.domain, KekEpoch::new(1)));
+
     ring.lock();
     assert!(ring.is_locked() && !ring.has_epoch(&fixture.domain, KekEpoch::new(1)));
     assert!(matches!(fixture.open(&ring, &minted, &sealed), Err(SealError::KeyUnavailable { .. })));
 }
 
 #[test]
-fn ring_full_rejects_another_epoch() {
+fn full_ring_rejects_new_epoch() {
     let fixture = Fixture::new();
     let ring = KeyRing::new(CLUSTER);
     for epoch in 1..=64 {
         fixture.install(&ring, epoch);
     }
+
     let rejected = ring.install_kek(&fixture.domain, KekEpoch::new(65), &fixture.announced(65), kek(65));
     assert!(matches!(rejected, Err(SealError::TooManyEpochs { max: 64 })));
+
     fixture.install(&ring, 64);
     ring.remove_kek(&fixture.domain, KekEpoch::new(1));
     fixture.install(&ring, 65);
 }
 
 #[test]
-fn dek_rewrapped_opens_the_same_values_in_another_epoch_and_domain() {
+fn dek_can_be_rewrapped_across_epochs_and_domains() {
     let fixture = Fixture::new();
     let ring = KeyRing::new(CLUSTER);
     let zone = KeyDomain::new("zone").unwrap();
@@ -181,6 +191,7 @@ fn dek_rewrapped_opens_the_same_values_in_another_epoch_and_domain() {
     let context = fixture.context(&minted);
     let wrap = DekWrap { epoch: KekEpoch::new(2), bytes: rewrapped.as_bytes() };
     assert!(ring.open_value(&context, wrap, &sealed).unwrap().expose() == b"text", "a KEK rotation touches no value");
+
     // The zone can unwrap the DEK, and opens values that were sealed for the zone. Values for `global` still do not
     // open there.
     let wrap = DekWrap { epoch: KekEpoch::new(1), bytes: in_zone.as_bytes() };
@@ -198,6 +209,7 @@ fn forged_wrap_is_rejected_though_the_dek_is_cached() {
     let minted = fixture.mint(&ring, 1);
     let sealed = fixture.seal(&ring, &minted, b"text");
     assert!(fixture.open(&ring, &minted, &sealed).is_ok());
+
     let mut forged = minted.wrapped.as_bytes().to_vec();
     forged[20] ^= 1;
     let rejected =
@@ -207,26 +219,29 @@ fn forged_wrap_is_rejected_though_the_dek_is_cached() {
 }
 
 #[test]
-fn value_bounds_are_checked_when_it_is_sealed() {
+fn seal_enforces_value_size_limit() {
     let fixture = Fixture::new();
     let ring = KeyRing::new(CLUSTER);
     fixture.install(&ring, 1);
     let minted = fixture.mint(&ring, 1);
+
     for len in [0, 1, 15, 16, 17, VALUE_BYTES_MAX] {
         let plain = vec![0xa5; len];
         assert_eq!(fixture.open(&ring, &minted, &fixture.seal(&ring, &minted, &plain)).unwrap(), plain);
     }
+
     let rejected =
         ring.seal_value(&fixture.entropy, &fixture.context(&minted), wrap(&minted), &vec![0; VALUE_BYTES_MAX + 1]);
     assert_eq!(rejected.unwrap_err().to_string(), "the value has 65537 bytes, but at most 65536 are allowed");
 }
 
 #[test]
-fn value_sealed_twice_has_two_nonces() {
+fn each_seal_uses_a_fresh_nonce() {
     let fixture = Fixture::new();
     let ring = KeyRing::new(CLUSTER);
     fixture.install(&ring, 1);
     let minted = fixture.mint(&ring, 1);
+
     let one = fixture.seal(&ring, &minted, b"text");
     let two = fixture.seal(&ring, &minted, b"text");
     assert_ne!(one.nonce(), two.nonce());
@@ -234,21 +249,23 @@ fn value_sealed_twice_has_two_nonces() {
 }
 
 #[test]
-fn fingerprint_tells_content_apart_and_names_its_epoch() {
+fn fingerprint_depends_on_content_and_encodes_epoch() {
     let fixture = Fixture::new();
     let ring = KeyRing::new(CLUSTER);
     fixture.install(&ring, 1);
     fixture.install(&ring, 258);
-    let of = |epoch: u32, content: &[&[u8]]| ring.fingerprint(&fixture.domain, KekEpoch::new(epoch), content).unwrap();
-    assert_eq!(of(1, &[b"ab", b"c"]), of(1, &[b"ab", b"c"]));
-    assert_ne!(of(1, &[b"ab", b"c"]), of(1, &[b"a", b"bc"]));
-    assert_ne!(of(1, &[b"ab", b"c"]), of(1, &[b"ab", b"c", b""]));
-    assert_ne!(of(1, &[b"ab"])[4..], of(258, &[b"ab"])[4..], "another epoch, another key");
-    assert_eq!(fingerprint_epoch(&of(258, &[b"ab"])), KekEpoch::new(258));
+    let fingerprint =
+        |epoch: u32, content: &[&[u8]]| ring.fingerprint(&fixture.domain, KekEpoch::new(epoch), content).unwrap();
+
+    assert_eq!(fingerprint(1, &[b"ab", b"c"]), fingerprint(1, &[b"ab", b"c"]));
+    assert_ne!(fingerprint(1, &[b"ab", b"c"]), fingerprint(1, &[b"a", b"bc"]));
+    assert_ne!(fingerprint(1, &[b"ab", b"c"]), fingerprint(1, &[b"ab", b"c", b""]));
+    assert_ne!(fingerprint(1, &[b"ab"])[4..], fingerprint(258, &[b"ab"])[4..], "another epoch, another key");
+    assert_eq!(fingerprint_epoch(&fingerprint(258, &[b"ab"])), KekEpoch::new(258));
 }
 
 #[test]
-fn kek_leaves_the_ring_only_wrapped_and_comes_back_the_same() {
+fn kek_round_trips_through_envelope_and_root_wrap() {
     let fixture = Fixture::new();
     let control = KeyRing::new(CLUSTER);
     let edge = KeyRing::new(CLUSTER);
@@ -270,7 +287,7 @@ fn kek_leaves_the_ring_only_wrapped_and_comes_back_the_same() {
     restarted.unlock_kek(&root, &fixture.domain, epoch, &fixture.announced(1), wrapped.as_bytes()).unwrap();
     assert_eq!(fixture.open(&restarted, &minted, &sealed).unwrap(), b"text");
 
-    // HPKE's base mode does not authenticate the sender. The commitment stops a KEK that a stranger has sealed.
+    // HPKE's base mode does not authenticate the sender, so the commitment must catch a forged KEK.
     let forged = seal::seal_envelope(&fixture.entropy, &name, NodeId::new(4), pair.public(), &kek(66)).unwrap();
     let rejected = KeyRing::new(CLUSTER).open_envelope(
         NodeId::new(4),
@@ -284,7 +301,7 @@ fn kek_leaves_the_ring_only_wrapped_and_comes_back_the_same() {
 }
 
 #[test]
-fn ring_shared_by_threads_opens_right_or_says_unavailable() {
+fn open_racing_kek_removal_succeeds_or_reports_unavailable() {
     let fixture = Fixture::new();
     let ring = KeyRing::with_cache(CLUSTER, 2);
     fixture.install(&ring, 1);
@@ -296,6 +313,7 @@ fn ring_shared_by_threads_opens_right_or_says_unavailable() {
             (number, minted, sealed)
         })
         .collect();
+
     let done = AtomicBool::new(false);
     thread::scope(|threads| {
         let readers: Vec<_> = (0..3)
@@ -312,16 +330,21 @@ fn ring_shared_by_threads_opens_right_or_says_unavailable() {
                 })
             })
             .collect();
+
         threads.spawn(|| {
             while !done.load(Ordering::Relaxed) {
                 ring.remove_kek(&fixture.domain, KekEpoch::new(1));
                 fixture.install(&ring, 1);
             }
         });
+
         let results: Vec<_> = readers.into_iter().map(|reader| reader.join()).collect();
         done.store(true, Ordering::Relaxed);
-        results.into_iter().for_each(|result| result.unwrap());
+        for result in results {
+            result.unwrap();
+        }
     });
+
     ring.remove_kek(&fixture.domain, KekEpoch::new(1));
     for (_, minted, sealed) in values.iter().filter(|(number, ..)| number % 2 == 0) {
         assert!(fixture.open(&ring, minted, sealed).is_err(), "nothing of a removed epoch stays cached");

@@ -1,4 +1,4 @@
-//! Tests which token texts are accepted, and what the errors say about the others.
+//! Tests of token parsing and its error messages.
 
 use proptest::{prelude::*, test_runner::RngSeed};
 use seal::{ConsumerToken, JoinToken, OperatorToken, RecoveryKey, SealError};
@@ -12,7 +12,7 @@ fn operator(seed: u64) -> OperatorToken {
 }
 
 #[test]
-fn token_rejected_says_what_is_wrong_and_never_the_token() {
+fn parse_errors_explain_problem_without_quoting_token() {
     let text = operator(1).text().expose().to_owned();
     let consumer = ConsumerToken::generate(&SimEntropy::new(1)).text().expose().to_owned();
     let mistyped = format!("{}{}", &text[..59], if text.ends_with('a') { 'b' } else { 'a' });
@@ -34,13 +34,14 @@ fn token_rejected_says_what_is_wrong_and_never_the_token() {
         ),
         (mistyped, "not an operator token: at least one character is wrong. Copy it again"),
     ];
+
     for (text, error) in cases {
         assert_eq!(OperatorToken::parse(&text).err().unwrap().to_string(), error);
     }
 }
 
 #[test]
-fn token_hash_tells_kinds_and_tokens_apart() {
+fn token_hash_depends_on_kind_and_secret() {
     let consumer = ConsumerToken::generate(&SimEntropy::new(1));
     let join = JoinToken::generate(&SimEntropy::new(1), CLUSTER, Hash::ZERO, Hash::ZERO);
     assert_ne!(operator(1).hash(), consumer.hash(), "the same random bytes, another kind");
@@ -49,11 +50,12 @@ fn token_hash_tells_kinds_and_tokens_apart() {
 }
 
 #[test]
-fn token_shape_is_what_scanners_look_for() {
+fn token_format_matches_secret_scanner_patterns() {
     let operator = operator(1).text();
     let consumer = ConsumerToken::generate(&SimEntropy::new(1)).text();
     let join = JoinToken::generate(&SimEntropy::new(1), CLUSTER, Hash::ZERO, Hash::ZERO).text();
     let recovery = RecoveryKey::generate(&SimEntropy::new(1)).unwrap().text();
+
     for (text, prefix, len) in
         [(operator, "cbo_", 60), (consumer, "cbc_", 60), (join, "cbj_", 188), (recovery, "cbr_", 60)]
     {
@@ -79,13 +81,20 @@ fn config(cases: u32) -> ProptestConfig {
 proptest! {
     #![proptest_config(config(256))]
     #[test]
-    fn token_text_round_trips(seed in any::<u64>(), cluster in any::<[u8; 16]>(), ca in any::<[u8; 32]>(), signers in any::<[u8; 32]>()) {
+    fn token_text_round_trips(
+        seed in any::<u64>(), cluster in any::<[u8; 16]>(), ca in any::<[u8; 32]>(), signers in any::<[u8; 32]>(),
+    ) {
         let token = operator(seed);
         prop_assert_eq!(OperatorToken::parse(token.text().expose()).unwrap().hash(), token.hash());
+
         let cluster = ClusterId::from_bytes(cluster);
-        let join = JoinToken::generate(&SimEntropy::new(seed), cluster, Hash::from_bytes(ca), Hash::from_bytes(signers));
+        let entropy = SimEntropy::new(seed);
+        let join = JoinToken::generate(&entropy, cluster, Hash::from_bytes(ca), Hash::from_bytes(signers));
         let read = JoinToken::parse(join.text().expose()).unwrap();
-        prop_assert_eq!((read.hash(), read.cluster(), read.ca(), read.signers()), (join.hash(), cluster, join.ca(), join.signers()));
+        prop_assert_eq!(
+            (read.hash(), read.cluster(), read.ca(), read.signers()),
+            (join.hash(), cluster, join.ca(), join.signers())
+        );
         prop_assert_eq!(JoinToken::hash_of_secret(join.expose_secret()), Some(join.hash()));
     }
 
@@ -99,7 +108,7 @@ proptest! {
     }
 
     #[test]
-    fn token_of_any_text_is_rejected_without_panic(text in "(cb[ocjr]_)?.{0,190}") {
+    fn arbitrary_token_text_is_rejected_without_panic(text in "(cb[ocjr]_)?.{0,190}") {
         prop_assert!(OperatorToken::parse(&text).is_err());
         prop_assert!(ConsumerToken::parse(&text).is_err());
         prop_assert!(JoinToken::parse(&text).is_err());

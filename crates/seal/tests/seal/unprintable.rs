@@ -25,18 +25,27 @@ macro_rules! lacks {
     };
 }
 
-lacks!(Kek, Dek, RootKey, Plaintext, FileRoot, NodeKeyPair, RecoveryKey, KeyRing, OperatorToken, ConsumerToken, JoinToken, TokenText: Debug);
-lacks!(Kek, Dek, RootKey, Plaintext, FileRoot, NodeKeyPair, RecoveryKey, KeyRing, OperatorToken, ConsumerToken, JoinToken, TokenText: Display);
-lacks!(Kek, Dek, RootKey, Plaintext, FileRoot, NodeKeyPair, RecoveryKey, KeyRing, OperatorToken, ConsumerToken, JoinToken, TokenText: Clone);
-lacks!(Kek, Dek, RootKey, Plaintext, FileRoot, NodeKeyPair, RecoveryKey, KeyRing, OperatorToken, ConsumerToken, JoinToken, TokenText: AsRef<[u8]>);
-lacks!(Kek, Dek, RootKey, Plaintext, FileRoot, NodeKeyPair, RecoveryKey, KeyRing, OperatorToken, ConsumerToken, JoinToken, TokenText: AsRef<str>);
-lacks!(Kek, Dek, RootKey, Plaintext, FileRoot, NodeKeyPair, RecoveryKey, KeyRing, OperatorToken, ConsumerToken, JoinToken, TokenText: Serialize);
+macro_rules! secret_types_lack {
+    ($trait:path) => {
+        lacks!(
+            Kek, Dek, RootKey, Plaintext, FileRoot, NodeKeyPair, RecoveryKey, KeyRing, OperatorToken, ConsumerToken,
+            JoinToken, TokenText: $trait
+        );
+    };
+}
+
+secret_types_lack!(Debug);
+secret_types_lack!(Display);
+secret_types_lack!(Clone);
+secret_types_lack!(AsRef<[u8]>);
+secret_types_lack!(AsRef<str>);
+secret_types_lack!(Serialize);
 
 const fn wiped<T: ZeroizeOnDrop>() {}
 const fn shared<T: Send + Sync>() {}
 
 #[test]
-fn secrets_are_wiped_and_may_be_shared_between_threads() {
+fn secret_types_are_zeroized_and_thread_safe() {
     wiped::<Kek>();
     wiped::<Dek>();
     wiped::<RootKey>();
@@ -44,6 +53,7 @@ fn secrets_are_wiped_and_may_be_shared_between_threads() {
     wiped::<NodeKeyPair>();
     wiped::<RecoveryKey>();
     wiped::<TokenText>();
+
     shared::<KeyRing>();
     shared::<Plaintext>();
     shared::<FileRoot>();
@@ -58,7 +68,7 @@ fn secrets_compare_by_content() {
 }
 
 #[test]
-fn key_taken_wipes_where_it_came_from() {
+fn take_wipes_source_bytes() {
     let mut bytes = [7; 32];
     let kek = Kek::take(&mut bytes);
     assert_eq!((bytes, *kek.expose()), ([0; 32], [7; 32]));
