@@ -39,7 +39,7 @@
 //! 5  carry:    next index 8, first index 8, length 2, note; the first record of each segment, then the slots
 //! ```
 //!
-//! `marks`: two pages of 4,096 bytes, at 0 and 4,096. The valid one with the higher sequence counts.
+//! `marks`: two pages of 4,096 bytes, at 0 and 4,096. The valid page with the higher sequence is current.
 //! ```text
 //! 0      4    "CNBM"
 //! 4      4    format, 1
@@ -55,20 +55,20 @@
 //!
 //! # Torn or corrupt
 //! The log writes a block only after the fdatasync of the previous one has returned, so a crash can tear only the last
-//! block. The mark shows up to where the log is durable. It is written after each fdatasync, and synced only at each
+//! block. The mark records how far the log is durable. It is written after each fdatasync, and synced only at each
 //! vote, purge and close.
 //!
-//! When a block fails a check, opening the log cuts it as torn only if all of these hold. Otherwise the block is
-//! damage, and the log refuses to open:
-//! - The block is in the last segment, and behind the mark.
+//! When a block fails a check, recovery discards it as torn only if all of the following hold. Otherwise the block is
+//! corrupt, and the log fails to open:
+//! - The block is in the last segment, after the mark.
 //! - If its header is readable, it continues the chain, and only zeros follow the block.
 //! - If its header is unreadable, no valid block header follows anywhere.
 //!
-//! The cut bytes are overwritten with zeros, so that they cannot come back. [`read_tail`] reads what follows the
-//! corruption.
+//! The discarded bytes are overwritten with zeros, so that they cannot reappear. [`read_tail`] reads the entries that
+//! follow a corrupt block.
 //!
-//! One case cannot be told apart: an acknowledged last block looks torn if a power loss took its mark and the block was
-//! corrupt afterwards.
+//! One case is ambiguous: an acknowledged last block looks torn if its mark was lost in a power failure and the block
+//! was corrupted afterwards.
 //!
 //! **Invariants**
 //! 1. An operation whose `done` was called with success survives a crash, unless a later operation undoes it.
@@ -79,8 +79,8 @@
 //! **Concurrency**: handles are cheap clones that share one mutex. The mutex is never held during I/O. Senders wait
 //! while the queue is full. `done` runs on the thread that writes, and must not block.
 //!
-//! **Failure**: the first failed write or sync stops the log, and so does a full disk. Nobody can know then what
-//! reached the disk, so every later operation and read fails with [`LogError::Stopped`]. The node must be restarted.
+//! **Failure**: the first failed write or sync stops the log, as does a full disk. The on-disk state is then unknown,
+//! so every later operation and read fails with [`LogError::Stopped`]. The node must be restarted.
 //!
 //! The log does not lock its directory against a second process, because the data directory has a lock.
 
@@ -108,25 +108,25 @@ pub use recover::TornEnd;
 pub use tail::{LogTail, read_tail};
 pub use writer::{LogWriter, completion};
 
-/// The longest value of a slot, and the longest purge note.
+/// The maximum size of a slot value or purge note.
 pub const SMALL_BYTES_MAX: usize = 1024;
 
-/// The longest entry. It is twice as long as the largest command.
+/// The maximum entry size: twice the largest command.
 pub const ENTRY_BYTES_MAX: usize = 16 << 20;
 
 /// Called once, on the thread that writes, when an operation is durable or has failed. It must not block.
 pub type Done = Box<dyn FnOnce(Result<(), Arc<LogError>>) + Send>;
 
-/// A small value that the log keeps beside its entries. Only the newest value of each slot counts. The numbers are
-/// stored.
+/// A small value stored alongside the entries. Each write replaces the previous value. The discriminants are part of
+/// the on-disk format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Slot {
     /// The Raft vote. It is durable when its `done` is called.
     Vote = 0,
-    /// A hint: the index up to which the log was known to be committed. It may lie past the last entry.
+    /// A hint: the last known commit index. It may be past the last entry.
     ///
-    /// To save a sync, `done` is called as soon as the hint would survive the end of the process. It survives a power
-    /// loss from the next group on. With [`Drive::Thread`], it first waits up to 2 ms for such a group.
+    /// To save a sync, `done` is called as soon as the hint would survive a process crash. It survives a power loss
+    /// once the next group is written. With [`Drive::Thread`], the hint first waits up to 2 ms for such a group.
     Committed = 1,
 }
 
@@ -137,11 +137,11 @@ impl Slot {
 /// Decides which thread writes the queued operations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Drive {
-    /// A thread of the log, with group commit.
+    /// A dedicated writer thread, with group commit.
     Thread,
     /// The caller, within each call: an operation is durable when the call returns. For simulation.
     Inline,
-    /// Nobody, until `run_pending` is called. This lets a simulation crash between visible and durable.
+    /// The caller of `run_pending`. This lets a simulation crash while operations are visible but not durable.
     Manual,
 }
 
@@ -153,11 +153,11 @@ pub struct LogOptions {
     pub name: &'static str,
     /// The size of a segment file, from 4 KiB to 2 GiB. A block that is larger gets a larger segment.
     pub segment_bytes: u64,
-    /// The most bytes of recent durable entries that stay in memory.
+    /// The size of the in-memory cache of recent durable entries.
     pub cache_bytes_max: usize,
-    /// The most bytes that may wait for the disk. When they reach it, senders wait.
+    /// The size of the write queue. Senders wait while it is full.
     pub queue_bytes_max: usize,
-    /// The most bytes in one group. A larger operation is written as a group of one.
+    /// The maximum size of a group. A larger operation is written as a group of one.
     pub group_bytes_max: usize,
 }
 

@@ -1,7 +1,7 @@
-//! Files of scripts, each under the SHA-256 of its bytes.
+//! Content-addressed storage for Worker scripts. Each file is named after its SHA-256.
 //!
-//! The same bytes are kept once, however many versions of workers name them, and whoever reads a file can check it.
-//! Control nodes keep the files of all versions, and an edge keeps those that it runs.
+//! A script is stored once, however many Worker versions refer to it, and is verified on every read. Control nodes keep
+//! the scripts of all versions, and an edge keeps those that it runs.
 
 use std::{
     collections::BTreeSet,
@@ -13,14 +13,14 @@ use std::{
 use seams::{Disk, OpenMode};
 use types::Hash;
 
-/// A directory of scripts. Clones share it. All methods block; [`ScriptFiles::run`] is for callers that may not.
+/// A directory of scripts. Clones share it. All methods block, so async callers use [`ScriptFiles::run`].
 #[derive(Clone)]
 pub struct ScriptFiles {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
 }
 
-/// Returns the name of a script's file.
+/// Returns the hash that names a script's file.
 pub fn hash_of_script(bytes: &[u8]) -> Hash {
     let mut hash = crate::sha256::Sha256::new();
     hash.update(bytes);
@@ -28,24 +28,24 @@ pub fn hash_of_script(bytes: &[u8]) -> Hash {
 }
 
 impl ScriptFiles {
-    /// Uses a directory, and creates it with the first file.
+    /// The directory is created on the first write.
     pub fn new(disk: Arc<dyn Disk>, dir: PathBuf) -> Self {
         Self { disk, dir }
     }
 
-    /// Runs disk work on a thread that may block. An error is logged here.
+    /// Runs `work` on the blocking pool, and logs any error.
     pub async fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Self) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         let files = self.clone();
-        let done = tokio::task::spawn_blocking(move || work(&files))
+        let result = tokio::task::spawn_blocking(move || work(&files))
             .await
             .unwrap_or_else(|error| Err(io::Error::other(error)));
-        done.inspect_err(|error| tracing::error!(%error, "cannot read or write a script file"))
+        result.inspect_err(|error| tracing::error!(%error, "cannot read or write a script file"))
     }
 
-    /// Keeps these bytes durably.
+    /// Stores a script durably.
     pub fn put(&self, bytes: &[u8]) -> io::Result<Hash> {
         let hash = hash_of_script(bytes);
         if self.get(hash)?.is_none() {
@@ -55,18 +55,20 @@ impl ScriptFiles {
         Ok(hash)
     }
 
-    /// Reads a file. One whose bytes have changed is removed, as if it had never been there.
+    /// Reads a script. A corrupt file is removed and reported as absent.
     pub fn get(&self, hash: Hash) -> io::Result<Option<Vec<u8>>> {
         let path = self.path(hash);
         let file = match self.disk.open(&path, OpenMode::Read) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             opened => opened?,
         };
+
         let mut bytes = vec![0; usize::try_from(file.len()?).map_err(io::Error::other)?];
         file.read_exact_at(&mut bytes, 0)?;
         if hash_of_script(&bytes) == hash {
             return Ok(Some(bytes));
         }
+
         tracing::warn!(file = %path.display(), "removed a corrupt script; it will be fetched again");
         self.disk.remove_file(&path)?;
         Ok(None)
@@ -79,7 +81,7 @@ impl ScriptFiles {
         }
     }
 
-    /// Removes a file, if it is there.
+    /// Removes a script, if it exists.
     pub fn remove(&self, hash: Hash) -> io::Result<()> {
         match self.disk.remove_file(&self.path(hash)) {
             Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
@@ -87,9 +89,9 @@ impl ScriptFiles {
         }
     }
 
-    /// Removes all files but these.
-    pub fn keep_only(&self, named: &BTreeSet<Hash>) -> io::Result<()> {
-        self.list()?.into_iter().filter(|hash| !named.contains(hash)).try_for_each(|hash| self.remove(hash))
+    /// Removes every script that is not in `referenced`.
+    pub fn keep_only(&self, referenced: &BTreeSet<Hash>) -> io::Result<()> {
+        self.list()?.into_iter().filter(|hash| !referenced.contains(hash)).try_for_each(|hash| self.remove(hash))
     }
 
     fn path(&self, hash: Hash) -> PathBuf {
@@ -104,18 +106,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn script_is_kept_once_and_a_corrupt_one_is_as_good_as_none() {
+    fn scripts_are_deduplicated_and_removed_when_corrupt() {
         let disk = Arc::new(SimDisk::new());
         let files = ScriptFiles::new(disk.clone(), "scripts".into());
         assert_eq!(files.list().unwrap(), []);
+
         let hash = files.put(b"export default {}").unwrap();
         assert_eq!(files.put(b"export default {}").unwrap(), hash);
         assert_eq!(
             (files.list().unwrap(), files.get(hash).unwrap().as_deref()),
             (vec![hash], Some(&b"export default {}"[..]))
         );
+
         disk.open(&files.path(hash), OpenMode::Write).unwrap().write_all_at(b"E", 0).unwrap();
         assert_eq!((files.get(hash).unwrap(), files.list().unwrap()), (None, Vec::new()));
+
         let empty = files.put(b"").unwrap();
         files.put(b"unused").unwrap();
         files.keep_only(&BTreeSet::from([hash, empty])).unwrap();

@@ -1,8 +1,8 @@
-//! SHA-256 over files. It comes from AWS-LC, which has vector code for processors without SHA instructions.
+//! SHA-256 for files, from AWS-LC, which has SIMD code for CPUs without SHA instructions.
 
 use aws_lc_rs::digest::{Context, SHA256};
 
-/// A hash that is being computed.
+/// An incremental hasher.
 pub(crate) struct Sha256(Context);
 
 impl Sha256 {

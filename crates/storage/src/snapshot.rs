@@ -1,8 +1,8 @@
 //! Snapshot files: all records of a state at one moment, in a plain file that can be checked without a cluster.
 //!
-//! [`SnapshotWriter`] writes records to a temporary file. At the end it makes the file durable and gives it its final
-//! name. So a file with a final name is complete, unless the disk corrupt it. [`SnapshotReader`] reads the records
-//! back. [`SnapshotDir`] holds several snapshots, and finds the newest one that is complete.
+//! [`SnapshotWriter`] writes records to a temporary file, then syncs and renames it. A file with a final name is
+//! therefore complete, barring disk corruption. [`SnapshotReader`] reads the records back. [`SnapshotDir`] holds
+//! several snapshots, and finds the newest intact one.
 //!
 //! # The file
 //! `%032x.snap`, where the number is the snapshot's order. While it is being written, it is `%032x.new`. Numbers are
@@ -38,10 +38,10 @@
 //! 2. A snapshot is known to be complete only when [`SnapshotReader::next_chunk`] has returned `None`. Do not use its
 //!    records before that.
 //!
-//! **Failure**: a corrupt file is reported and skipped. A file of a newer format stops the search with an error that
-//! says so.
+//! **Failure**: a corrupt file is reported and skipped. A file with a newer format stops the search with
+//! [`SnapshotError::Newer`].
 //!
-//! A snapshot file knows nothing of what its records mean or who signed them. Callers keep that in `meta`.
+//! Records are opaque here. Callers store what they mean, and who signed them, in `meta`.
 
 mod dir;
 mod format;

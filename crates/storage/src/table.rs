@@ -14,17 +14,16 @@
 //! All records are in sled's default tree, under the caller's keys.
 //!
 //! **Invariants**
-//! 1. A batch becomes visible as a whole or not at all, also after a crash. A crash loses only the newest batches,
-//!    never one in between.
+//! 1. Batches are atomic, even across a crash. A crash loses only the newest batches, never one in between.
 //! 2. Batches that [`seams::Table::flush`] covered survive a power loss: after sled's flush we call fdatasync on its
 //!    file ourselves.
 //! 3. A read returns the value that was written under that key, or an error.
 //!
 //! **Failure**: sled's errors and panics are caught and returned. After one, the table must not be used again: it is
-//! rebuilt in a new directory. In a binary built with `panic = "abort"`, a panic in sled ends the process. So a
+//! rebuilt in a new directory. In a binary built with `panic = "abort"`, a panic in sled aborts the process, so a
 //! directory is also moved aside when the process died twice in a row while opening it.
 //!
-//! Tables have no transactions across each other, and keep no old versions of records.
+//! There are no cross-table transactions, and no old versions of records.
 
 mod behind;
 #[cfg(any(test, feature = "sim"))]
@@ -46,7 +45,7 @@ pub use self::sled::{SledOptions, SledTable, decode_record, encode_record};
 
 pub const KEY_BYTES_MAX: usize = 1024;
 
-/// The longest value. sled stores anything larger than 128 KiB in separate files, which it never syncs.
+/// The maximum value size. sled stores anything larger than 128 KiB in separate files, which it never syncs.
 pub const VALUE_BYTES_MAX: usize = 100 << 10;
 
 pub(crate) fn failed(

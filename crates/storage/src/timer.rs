@@ -1,6 +1,6 @@
 //! Measures how long disk operations take, including those that have not returned.
 //!
-//! A histogram learns of an operation when it ends, so it shows nothing while a disk hangs. Reading an [`IoTimer`]
+//! A histogram records an operation only on completion, so it shows nothing while a disk hangs. Reading an [`IoTimer`]
 //! never waits for the disk.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -68,13 +68,13 @@ impl IoTimer {
         oldest.map_or(Duration::ZERO, |start| self.clock.monotonic().saturating_sub(start))
     }
 
-    /// Returns how slow the disk is now. One fast operation resets this.
+    /// Returns the current disk latency. One fast operation resets it.
     pub fn latency(&self) -> Duration {
         let last = self.measurements.lock().last;
         last.read_if_recent(self.clock.monotonic()).max(self.blocked_for())
     }
 
-    /// Returns how slow the disk has been in the last few seconds, at worst.
+    /// Returns the worst disk latency of the last few seconds.
     pub fn peak_latency(&self) -> Duration {
         let peak = self.measurements.lock().peak;
         peak.read_if_recent(self.clock.monotonic()).max(self.latency())
@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slow_operation_counts_while_it_runs_and_is_forgotten_later() {
+    fn latency_includes_running_operations_and_expires() {
         let clock = Arc::new(ManualClock::at(Default::default()));
         let timer = IoTimer::new(clock.clone());
         let read = || [timer.blocked_for(), timer.latency(), timer.peak_latency()].map(|time| time.as_secs());

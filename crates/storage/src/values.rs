@@ -1,13 +1,12 @@
-//! Stores the large values of a table in separate files. That way only the page cache of the system holds them in
-//! memory, not the cache of sled.
+//! Stores a table's large values in separate files, so that they are cached only by the OS page cache and not by sled.
 //!
 //! [`ValueFiles`] is a directory with one file for each value, named by the value's key. [`SplitTable`] combines it
 //! with a table for the small records. The caller decides which values are large, by giving their keys a first byte
 //! that no other key has. Keys are hashes of their content, so the value under a key never changes.
 //!
 //! ```text
-//! Directory/ab/abcd...        the key without its first byte, in hex; ab are its first two digits
-//! Directory/ab/abcd....new    a file that is being written, or was left by a crash
+//! DIR/ab/abcd...        the key without its first byte, in hex; ab are its first two digits
+//! DIR/ab/abcd....new    a file that is being written, or was left by a crash
 //!
 //! 0   1   format, 1
 //! 1   4   length of the value, little-endian
@@ -17,13 +16,12 @@
 //!
 //! **Invariants**
 //! 1. A read returns the value that was written under that key, or an error.
-//! 2. Files are removed only by a flush, after the records that named them are gone durably. So no record that survives
-//!    a crash names a value that was removed on purpose.
+//! 2. Files are removed only by a flush, after the records that referred to them are durably deleted. So no record that
+//!    survives a crash refers to a deliberately removed value.
 //!
-//! **Failure**: files are not synced. A value always exists elsewhere too, and thousands of syncs would slow down the
-//! filling of a table. So a power loss may remove or tear a value that a durable record names. A scan notices this: it
-//! shows only complete values, so the caller sees which ones its records miss. The scan also removes incomplete files
-//! and unfinished ones.
+//! **Failure**: files are not synced, because a value always exists elsewhere too, and thousands of syncs would slow
+//! down filling a table. A power loss may therefore lose or tear a value that a durable record refers to. A scan visits
+//! only complete values, so the caller can detect the missing ones. It also removes torn and temporary files.
 
 mod split;
 
@@ -96,21 +94,21 @@ impl ValueFiles {
     /// was a power loss.
     fn put(&self, key: &[u8], value: &[u8]) -> Result<(), TableError> {
         let path = self.path("write", key)?;
-        let fresh = path.with_extension("new");
-        let written = self.create(&fresh).and_then(|file| file.write_all_at(&encode(key, value), 0));
-        written.and_then(|()| self.disk.rename(&fresh, &path)).map_err(io_failed("write"))
+        let temp_path = path.with_extension("new");
+        let written = self.create(&temp_path).and_then(|file| file.write_all_at(&encode(key, value), 0));
+        written.and_then(|()| self.disk.rename(&temp_path, &path)).map_err(io_failed("write"))
     }
 
-    fn create(&self, fresh: &Path) -> io::Result<Box<dyn DiskFile>> {
-        match self.disk.open(fresh, OpenMode::CreateNew) {
+    fn create(&self, temp_path: &Path) -> io::Result<Box<dyn DiskFile>> {
+        match self.disk.open(temp_path, OpenMode::CreateNew) {
             Err(error) if error.kind() == ErrorKind::NotFound => {
-                self.disk.create_dir_all(fresh.parent().unwrap_or(&self.dir))?
+                self.disk.create_dir_all(temp_path.parent().unwrap_or(&self.dir))?
             }
             // An earlier write failed and left this file.
-            Err(error) if error.kind() == ErrorKind::AlreadyExists => self.disk.remove_file(fresh)?,
+            Err(error) if error.kind() == ErrorKind::AlreadyExists => self.disk.remove_file(temp_path)?,
             opened => return opened,
         }
-        self.disk.open(fresh, OpenMode::CreateNew)
+        self.disk.open(temp_path, OpenMode::CreateNew)
     }
 
     fn remove(&self, key: &[u8]) -> Result<(), TableError> {
@@ -126,16 +124,19 @@ impl ValueFiles {
 
     /// Visits every value in the order of keys, with one value in memory at a time. Removes incomplete files.
     pub(crate) fn scan(&self, visit: &mut Visit<'_>) -> Result<(), TableError> {
-        for part in self.list(&self.dir)?.into_iter().filter(|part| part.len() == 2 && unhex(part).is_some()) {
-            let dir = self.dir.join(&part);
+        for shard in self.list(&self.dir)?.into_iter().filter(|shard| shard.len() == 2 && unhex(shard).is_some()) {
+            let dir = self.dir.join(&shard);
             for name in self.list(&dir)? {
                 let path = dir.join(&name);
-                let Some(rest) = unhex(&name).filter(|_| name.starts_with(&part)) else {
-                    if name.ends_with(".new") {
+                let rest = match unhex(&name) {
+                    Some(rest) if name.starts_with(&shard) => rest,
+                    _ if name.ends_with(".new") => {
                         self.remove_file(&path)?;
+                        continue;
                     }
-                    continue;
+                    _ => continue,
                 };
+
                 let key = [&[self.first], &rest[..]].concat();
                 match self.read("scan", &path, &key) {
                     Ok(Some(value)) => visit(&key, &value)?,
@@ -163,7 +164,7 @@ impl ValueFiles {
     }
 
     /// Moves all values into the directory of a table that was moved aside. If a crash prevents this, the values stay
-    /// behind. No record names them then, and the next scan finds them.
+    /// behind unreferenced, and the next scan finds them.
     pub(crate) fn set_aside(&self, aside: &Path) -> Result<(), TableError> {
         if self.list(&self.dir)?.is_empty() {
             return Ok(());
@@ -183,6 +184,7 @@ fn decode(operation: &'static str, file: &dyn DiskFile, key: &[u8]) -> Result<Ve
         ErrorKind::UnexpectedEof => corrupt("a value is truncated"),
         _ => failed(operation, error),
     };
+
     let mut prefix = [0; PREFIX_BYTES];
     file.read_exact_at(&mut prefix, 0).map_err(unreadable)?;
     let [format, len @ .., c0, c1, c2, c3] = prefix;
@@ -193,6 +195,7 @@ fn decode(operation: &'static str, file: &dyn DiskFile, key: &[u8]) -> Result<Ve
     if len > VALUE_BYTES_MAX || file.len().map_err(unreadable)? != (PREFIX_BYTES + len) as u64 {
         return Err(corrupt("a value's length does not match its header"));
     }
+
     let mut value = vec![0; len];
     file.read_exact_at(&mut value, PREFIX_BYTES as u64).map_err(unreadable)?;
     if crc(key, &value) != u32::from_le_bytes([c0, c1, c2, c3]) {
@@ -201,7 +204,7 @@ fn decode(operation: &'static str, file: &dyn DiskFile, key: &[u8]) -> Result<Ve
     Ok(value)
 }
 
-/// Returns the bytes for which [`to_hex`] gives exactly this text, or `None` if there are none.
+/// Decodes hex, accepting only the canonical form that [`to_hex`] produces.
 fn unhex(text: &str) -> Option<Vec<u8>> {
     from_hex::<Vec<u8>>(text).filter(|bytes| to_hex(bytes) == text)
 }

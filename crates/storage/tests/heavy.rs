@@ -1,5 +1,4 @@
-//! Measures the memory that sled uses after many writes. Each test runs in a process of its own, so nothing else
-//! counts.
+//! Measures sled's memory use after many writes. Each test runs in its own process, to isolate the measurement.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
 use seams::{Table, TableBatch};
@@ -17,22 +16,24 @@ fn read_mebibytes(field: &str) -> u64 {
 }
 
 #[test]
-fn heavy_table_written_in_large_batches_frees_what_it_replaced() {
+fn heavy_large_batches_free_replaced_memory() {
     const BATCHES: u64 = 30;
     const RECORDS: u64 = 5000;
     let dir = tempfile::tempdir().unwrap();
     let mut table = SledTable::open(&dir.path().join("table"), SledOptions::default()).unwrap();
     let before = resident();
+
     for number in 0..BATCHES {
         let mut batch = TableBatch::default();
         for record in number * RECORDS..(number + 1) * RECORDS {
             // The keys are spread over the whole tree, so each write replaces another node.
-            let place = record.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_be_bytes();
-            batch.put([&[7; 16][..], &place, &place].concat(), vec![record as u8; 200]);
+            let key_part = record.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_be_bytes();
+            batch.put([&[7; 16][..], &key_part, &key_part].concat(), vec![record as u8; 200]);
         }
         table.write(&batch).unwrap();
         table.flush().unwrap();
     }
+
     // The records are 35 MB. Without freeing, the process grew by 374 MiB.
     let grown = resident() - before;
     assert!(grown < 200, "the process has grown by {grown} MiB");
@@ -50,14 +51,17 @@ fn heavy_table_is_scanned_and_compacted_in_little_memory() {
         table.write(&TableBatch { writes }).unwrap();
     }
     drop(table);
+
     let before = read_mebibytes("VmHWM");
     let mut table = open();
     let scanned = read_mebibytes("VmHWM");
+
     // sled counts the files in this directory towards its size.
     let ballast = path.join("blobs/ballast");
     std::fs::File::create(&ballast).unwrap().set_len(1 << 30).unwrap();
     table.flush().unwrap();
     assert!(!ballast.exists(), "a copy has replaced the table");
+
     let scan = scanned - before;
     let compaction = read_mebibytes("VmHWM") - scanned;
     assert!(scan < 16 && compaction < 35, "the scan took {scan} MiB, and the compaction {compaction} MiB more");

@@ -1,4 +1,4 @@
-//! The errors of a log. Their messages say what an operator can do.
+//! Log errors. Their messages include the remedy for the operator.
 
 use std::{io, path::PathBuf, sync::Arc};
 
@@ -13,7 +13,7 @@ pub enum LogError {
     },
     #[error("log: {operation} {file}: the disk is full; free space, then restart the node")]
     Full { operation: &'static str, file: PathBuf },
-    /// The stored bytes are not the bytes that were written. Nothing was cut.
+    /// The stored bytes differ from those written. Nothing was discarded.
     #[error(
         "log {file} is corrupt at offset {offset}: {detail}. Nothing was deleted. On a control node, replace this \
          voter with a new node; on an edge, move the log directory aside and restart to resync"
@@ -24,7 +24,7 @@ pub enum LogError {
          that wrote it"
     )]
     Newer { file: PathBuf, found: u32, known: u32 },
-    /// A write or a sync failed, now or earlier. Nobody knows which operations since then are durable.
+    /// A write or sync failed, now or earlier. Operations since then may or may not be durable.
     #[error("log: stopped after a failure; fix the cause, then restart the node")]
     Stopped(#[source] Arc<LogError>),
     #[error("log: closed")]

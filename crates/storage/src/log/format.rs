@@ -12,7 +12,7 @@ pub(super) const FORMAT: u32 = 1;
 pub(super) const ALIGN: u64 = 512;
 pub(super) const SEGMENT_HEADER_BYTES: u64 = 512;
 pub(super) const BLOCK_HEADER_BYTES: usize = 24;
-/// The bytes of an entry's record that precede the entry.
+/// The size of an entry record's header.
 pub(super) const ENTRY_HEADER_BYTES: usize = 17;
 const SEGMENT_MAGIC: &[u8; 8] = b"CNBRSEG\0";
 const BLOCK_MAGIC: &[u8; 4] = b"CNBB";
@@ -31,7 +31,7 @@ pub(super) struct SegmentHeader {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum HeaderFault {
+pub(super) enum HeaderError {
     Newer(u32),
     Corrupt(&'static str),
 }
@@ -46,31 +46,34 @@ impl SegmentHeader {
         bytes.extend_from_slice(&self.number.to_le_bytes());
         bytes.extend_from_slice(&self.len.to_le_bytes());
         bytes.resize(SEGMENT_HEADER_BYTES as usize - 4, 0);
+
         let crc = crc32c::crc32c(&bytes);
         bytes.extend_from_slice(&crc.to_le_bytes());
         (bytes, crc)
     }
 
     /// Checks everything except the chain, which the caller must check.
-    pub(super) fn decode(bytes: &[u8]) -> Result<(Self, u32), HeaderFault> {
+    pub(super) fn decode(bytes: &[u8]) -> Result<(Self, u32), HeaderError> {
         let end = SEGMENT_HEADER_BYTES as usize - 4;
         if bytes.len() < end + 4 {
-            return Err(HeaderFault::Corrupt("the segment header is truncated"));
+            return Err(HeaderError::Corrupt("the segment header is truncated"));
         }
+
         let stored = (&bytes[end..]).get_u32_le();
         if !bytes.starts_with(SEGMENT_MAGIC) {
-            return Err(HeaderFault::Corrupt("not a segment file"));
+            return Err(HeaderError::Corrupt("not a segment file"));
         }
         if crc32c::crc32c(&bytes[..end]) != stored {
-            return Err(HeaderFault::Corrupt("the segment header fails its checksum"));
+            return Err(HeaderError::Corrupt("the segment header fails its checksum"));
         }
+
         let mut fields = &bytes[8..end];
         match fields.get_u32_le() {
             FORMAT => {
                 Ok((Self { chain: fields.get_u32_le(), number: fields.get_u64_le(), len: fields.get_u64_le() }, stored))
             }
-            format if format > FORMAT => Err(HeaderFault::Newer(format)),
-            _ => Err(HeaderFault::Corrupt("the segment header has an unknown format")),
+            format if format > FORMAT => Err(HeaderError::Newer(format)),
+            _ => Err(HeaderError::Corrupt("the segment header has an unknown format")),
         }
     }
 }
@@ -107,7 +110,8 @@ impl BlockHeader {
         (crc32c::crc32c(padded) == self.payload_crc).then(|| &padded[..self.payload_len as usize])
     }
 
-    /// Decodes a header, and checks that it was written at this place. The caller must check the payload and the chain.
+    /// Decodes a header, and checks that it was written at this location. The caller must check the payload and the
+    /// chain.
     pub(super) fn decode(bytes: &[u8], segment: u64, offset: u64) -> Option<Self> {
         let mut fields = bytes.get(..BLOCK_HEADER_BYTES)?.strip_prefix(BLOCK_MAGIC)?;
         let header = Self {
@@ -121,7 +125,7 @@ impl BlockHeader {
     }
 }
 
-/// Builds a block: push the records, then call `finish` with the block's place.
+/// Builds a block: add the records, then call `finish` with the block's location.
 #[derive(Default)]
 pub(super) struct BlockBuilder {
     bytes: Vec<u8>,
@@ -134,6 +138,7 @@ impl BlockBuilder {
         if self.bytes.capacity() > 8 << 20 {
             self.bytes = Vec::new();
         }
+
         self.bytes.clear();
         self.bytes.resize(BLOCK_HEADER_BYTES, 0);
         self.records = 0;
@@ -154,6 +159,7 @@ impl BlockBuilder {
         self.bytes.put_u64_le(index);
         self.bytes.extend_from_slice(&(entry.len() as u32).to_le_bytes());
         self.bytes.extend_from_slice(&entry_crc(index, entry).to_le_bytes());
+
         let at = self.bytes.len() as u64;
         self.bytes.extend_from_slice(entry);
         at
@@ -189,11 +195,13 @@ impl BlockBuilder {
         let payload = self.bytes.len() - BLOCK_HEADER_BYTES;
         self.bytes.resize(block_len(payload as u64) as usize, 0);
         let payload_crc = crc32c::crc32c(&self.bytes[BLOCK_HEADER_BYTES..]);
+
         self.bytes[..4].copy_from_slice(BLOCK_MAGIC);
         self.bytes[4..8].copy_from_slice(&(payload as u32).to_le_bytes());
         self.bytes[8..12].copy_from_slice(&self.records.to_le_bytes());
         self.bytes[12..16].copy_from_slice(&chain.to_le_bytes());
         self.bytes[16..20].copy_from_slice(&payload_crc.to_le_bytes());
+
         let crc = BlockHeader::header_crc(segment, offset, &self.bytes[..20]);
         self.bytes[20..24].copy_from_slice(&crc.to_le_bytes());
         (&self.bytes, crc)
@@ -215,7 +223,7 @@ pub(super) enum Record {
     Carry { next: u64, first: u64, note: Bytes },
 }
 
-/// Writes a note or the value of a slot behind its length.
+/// Writes a length-prefixed purge note or slot value.
 pub(super) fn put_small(bytes: &mut Vec<u8>, small: &[u8]) {
     bytes.put_u16_le(small.len() as u16);
     bytes.put_slice(small);
@@ -234,6 +242,7 @@ impl Record {
                 let index = fields.try_get_u64_le().ok()?;
                 let len = fields.try_get_u32_le().ok()?;
                 let crc = fields.try_get_u32_le().ok()?;
+
                 let at = fields.position() as usize;
                 let entry = fields.get_ref().get(at..)?.get(..len as usize)?;
                 fields.advance(entry.len());

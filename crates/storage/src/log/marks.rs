@@ -1,5 +1,5 @@
-//! The marks file says up to where the log is known to be durable, and holds the slots. It has two pages. Only one of
-//! them is written between two syncs, so that the other one is always complete.
+//! The marks file records how far the log is known to be durable, and holds the slots. Only one of its two pages is
+//! written between syncs, so the other is always intact.
 
 use std::{
     io,
@@ -19,7 +19,7 @@ const FORMAT: u32 = 1;
 const PAGE_BYTES: usize = 4096;
 pub(super) const NAME: &str = "marks";
 
-/// A slot's value, and how many times the slot was written. 0 means that it has no value.
+/// A slot's value. `sequence` counts the writes to the slot, so 0 means that it has no value.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct SlotValue {
     pub(super) sequence: u64,
@@ -48,18 +48,20 @@ impl HighWaterMark {
             put_small(&mut bytes, &slot.bytes);
         }
         bytes.resize(PAGE_BYTES - 4, 0);
+
         let crc = page_crc(page, &bytes);
         bytes.extend_from_slice(&crc.to_le_bytes());
         bytes
     }
 
-    /// Returns the sequence and the mark of a valid page, `Ok(None)` for invalid bytes, and the format as the error if
-    /// it is newer.
+    /// Returns the page's sequence and mark, `Ok(None)` if the page is invalid, or `Err(format)` if its format is
+    /// newer.
     pub(super) fn decode(bytes: &[u8], page: u64) -> Result<Option<(u64, Self)>, u32> {
         let Some((body, crc)) = bytes.split_at_checked(PAGE_BYTES - 4) else { return Ok(None) };
         if !crc.starts_with(&page_crc(page, body).to_le_bytes()) || !body.starts_with(MAGIC) {
             return Ok(None);
         }
+
         let mut fields = &body[4..];
         match fields.get_u32_le() {
             FORMAT => Ok(Self::decode_fields(fields)),
@@ -135,15 +137,15 @@ impl StoredMarks {
     }
 }
 
-/// The open marks file. One page is synced, and is not written again before the other page is synced. So at least one
-/// is always whole.
+/// The open marks file. A synced page is not overwritten until the other page is synced, so at least one is always
+/// intact.
 pub(super) struct MarkFile {
     path: PathBuf,
     file: Box<dyn DiskFile>,
     sequence: u64,
     /// The page for the next write. The other page is durable.
     page: u64,
-    /// True if that page was written and not synced yet.
+    /// Whether `page` has an unsynced write.
     pending: bool,
 }
 
@@ -154,26 +156,29 @@ impl MarkFile {
         if !exists {
             Self::create(disk, dir, &HighWaterMark::default())?;
         }
+
         let file = disk.open(&path, OpenMode::Write).map_err(LogError::io("open", &path))?;
         let StoredMarks { newest: mark, sequence, page, are_both_intact } = StoredMarks::read(&*file, &path)?;
-        // The newest mark may have come from the page cache only. Make it durable before the other page is overwritten.
-        // If an earlier sync has failed, the next one skips the mark, unless it is written again. If the other mark is
-        // not whole, this one was durable before that was written, and must not be touched.
+
+        // The newest mark may exist only in the page cache, so make it durable before the other page is overwritten.
+        // Rewrite it first, because after a failed sync the kernel skips it otherwise. Exception: if the other page is
+        // not intact, the newest mark was durable before that page was written, and must not be touched.
         if are_both_intact {
             file.write_all_at(&mark.encode(sequence, page), page * PAGE_BYTES as u64)
                 .map_err(LogError::io("write", &path))?;
         }
         file.sync_data().map_err(LogError::io("sync", &path))?;
+
         Ok((Self { path, file, sequence, page: 1 - page, pending: false }, mark))
     }
 
-    /// Writes a whole file durably, and replaces any other.
+    /// Writes both pages durably, replacing any existing file.
     pub(super) fn create(disk: &dyn Disk, dir: &Path, mark: &HighWaterMark) -> Result<(), LogError> {
         let path = dir.join(NAME);
         disk.replace(&path, &[mark.encode(1, 0), mark.encode(2, 1)].concat()).map_err(LogError::io("create", &path))
     }
 
-    /// Writes a mark without a sync. The mark survives the end of the process, but possibly not a power loss.
+    /// Writes a mark without a sync. The mark survives a process crash, but possibly not a power loss.
     pub(super) fn write(&mut self, mark: &HighWaterMark) -> Result<(), LogError> {
         self.sequence += 1;
         let bytes = mark.encode(self.sequence, self.page);

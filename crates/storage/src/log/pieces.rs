@@ -1,5 +1,5 @@
-//! Reads a segment file from front to back in small pieces. A segment has many megabytes, and the newest one is mostly
-//! zeros.
+//! Buffered sequential reads of a segment file. Segments are many megabytes long and the newest is mostly zeros, so
+//! they are not loaded whole.
 
 use std::path::Path;
 
@@ -7,7 +7,7 @@ use seams::DiskFile;
 
 use super::LogError;
 
-/// One read of the disk fetches at least this much.
+/// The minimum size of a disk read.
 const PIECE_BYTES: u64 = 256 << 10;
 
 pub(super) struct Pieces<'a> {
@@ -30,17 +30,20 @@ impl<'a> Pieces<'a> {
         if offset >= end {
             return Ok(&[]);
         }
+
         if offset < self.start || end > self.start + self.buffer.len() as u64 {
             self.start = offset;
             self.buffer.resize((end.max(offset + PIECE_BYTES).min(self.len) - offset) as usize, 0);
             self.file.read_exact_at(&mut self.buffer, offset).map_err(LogError::io("read", self.path))?;
         }
+
         Ok(&self.buffer[(offset - self.start) as usize..(end - self.start) as usize])
     }
 
-    /// Counts the bytes from `offset` up to the last one in the file that is not zero.
+    /// Counts the bytes from `offset` through the file's last non-zero byte.
     pub(super) fn count_used(&mut self, offset: u64) -> Result<u64, LogError> {
         static ZEROS: [u8; 4096] = [0; 4096];
+
         let mut used = 0;
         for at in (offset..self.len).step_by(ZEROS.len()) {
             let page = self.read(at, ZEROS.len() as u64)?;

@@ -1,4 +1,4 @@
-//! The reading side of the log. It returns entries from memory if they are there, and otherwise from the segment files.
+//! The reading side of the log. Entries come from memory if cached, and otherwise from the segment files.
 
 use std::{ops::Range, sync::Arc};
 
@@ -12,10 +12,10 @@ use super::{
     writer::Shared,
 };
 
-/// The most bytes that one read of the disk fetches. A single larger entry is still read at once.
+/// The maximum size of a disk read, unless a single entry is larger.
 const READ_BYTES_MAX: u64 = 1 << 20;
 
-/// A handle for reading. Clones share the log. It shows every appended entry, durable or not.
+/// A handle for reading. Clones share the log. Every appended entry is visible, durable or not.
 #[derive(Clone)]
 pub struct LogReader {
     pub(super) shared: Arc<Shared>,
@@ -42,7 +42,7 @@ impl LogReader {
         self.shared.lock().view.note.clone()
     }
 
-    /// First index, next index and purge note, all from the same moment.
+    /// Atomically reads the first index, next index and purge note.
     pub fn bounds(&self) -> (Range<u64>, Bytes) {
         let inner = self.shared.lock();
         (inner.view.first..inner.view.next(), inner.view.note.clone())
@@ -52,9 +52,8 @@ impl LogReader {
         self.shared.lock().view.slots[slot as usize].clone()
     }
 
-    /// Reads the entries of `range` in order and without gaps, up to `bytes_max` bytes but at least one entry if there
-    /// is one. Entries that were purged are missing at the front, and entries that do not exist yet are missing at the
-    /// end.
+    /// Reads consecutive entries in `range`, up to `bytes_max` bytes, but at least one entry if there is one. The range
+    /// is clamped to the entries that the log holds.
     ///
     /// This reads the disk for entries that are not cached. Do not call it on an async thread, or try
     /// [`LogReader::read_cached`] first.
@@ -83,23 +82,25 @@ impl LogReader {
     }
 }
 
-/// Collects the entries. Entries that are close to each other in a file are fetched with one read.
+/// Fetches the entries, coalescing each run of nearby entries in a file into one read.
 fn fetch(start: u64, locations: Vec<Location>) -> Result<Vec<(u64, Bytes)>, LogError> {
     let mut entries = Vec::with_capacity(locations.len());
     let mut run: Vec<(u64, EntryLocation)> = Vec::new();
     let mut run_file: Option<Segment> = None;
+
     for (index, location) in (start..).zip(locations) {
-        let joins = match (&location, run.first()) {
+        let extends_run = match (&location, run.first()) {
             (Location::Disk(_, located), Some((_, first))) => {
                 located.segment == first.segment
                     && u64::from(located.offset) + u64::from(located.len) <= u64::from(first.offset) + READ_BYTES_MAX
             }
             _ => false,
         };
-        if !joins && let Some(file) = run_file.take() {
+        if !extends_run && let Some(file) = run_file.take() {
             read_run(&file, &run, &mut entries)?;
             run.clear();
         }
+
         match location {
             Location::Memory(entry) => entries.push((index, entry)),
             Location::Disk(file, located) => {
@@ -108,6 +109,7 @@ fn fetch(start: u64, locations: Vec<Location>) -> Result<Vec<(u64, Bytes)>, LogE
             }
         }
     }
+
     if let Some(file) = run_file {
         read_run(&file, &run, &mut entries)?;
     }
@@ -119,10 +121,12 @@ const CRC_BYTES: u32 = 4;
 
 fn read_run(file: &Segment, run: &[(u64, EntryLocation)], entries: &mut Vec<(u64, Bytes)>) -> Result<(), LogError> {
     let (Some((_, first)), Some((_, last))) = (run.first(), run.last()) else { return Ok(()) };
+
     let base = first.offset - CRC_BYTES;
     let mut bytes = vec![0; (last.offset - base) as usize + last.len as usize];
     file.file.read_exact_at(&mut bytes, u64::from(base)).map_err(LogError::io("read", &file.path))?;
     let bytes = Bytes::from(bytes);
+
     for (index, located) in run {
         let at = (located.offset - base) as usize;
         let entry = bytes.slice(at..at + located.len as usize);

@@ -1,4 +1,4 @@
-//! Opens a log. It replays the blocks, cuts a torn end, and refuses to open a log that is corrupt.
+//! Log recovery: replays the blocks, discards a torn last block, and fails on corruption.
 
 use std::{
     collections::VecDeque,
@@ -15,7 +15,7 @@ use seams::{
 use super::{
     LogError, LogOptions, Slot,
     format::{
-        ALIGN, BLOCK_HEADER_BYTES, BlockHeader, FORMAT, HeaderFault, Record, SEGMENT_HEADER_BYTES, SegmentHeader,
+        ALIGN, BLOCK_HEADER_BYTES, BlockHeader, FORMAT, HeaderError, Record, SEGMENT_HEADER_BYTES, SegmentHeader,
         block_len,
     },
     marks::{HighWaterMark, MarkFile},
@@ -23,8 +23,7 @@ use super::{
     segments::{EntryLocation, Segment, SegmentLog, Summary, parse_segment_name, segment_name},
 };
 
-/// The bytes that were cut off the end of a log when it was opened. They came from a write that a crash interrupted
-/// before it was acknowledged.
+/// The bytes that recovery discarded from the end of a log: an unacknowledged write that a crash interrupted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TornEnd {
     pub file: PathBuf,
@@ -37,7 +36,7 @@ pub struct TornEnd {
 /// A log that was just opened.
 pub(super) struct Recovered {
     pub(super) log: SegmentLog,
-    /// The places of all its entries, in order.
+    /// The locations of all entries, in order.
     pub(super) entries: VecDeque<EntryLocation>,
     pub(super) cut: Option<TornEnd>,
 }
@@ -50,6 +49,7 @@ pub(super) fn open(disk: Arc<dyn Disk>, options: &LogOptions) -> Result<Recovere
             got: options.segment_bytes,
         });
     }
+
     let dir = options.dir.as_path();
     let (segments, has_marks) = list_files(&*disk, dir)?;
     if !has_marks && !segments.is_empty() {
@@ -58,11 +58,13 @@ pub(super) fn open(disk: Arc<dyn Disk>, options: &LogOptions) -> Result<Recovere
     if !has_marks && let Some(parent) = dir.parent() {
         disk.sync_dir(parent).map_err(LogError::io("sync", parent))?;
     }
+
     let (marks, mark) = MarkFile::open(&*disk, dir, has_marks)?;
     // The last process may have died before it synced the name of a segment. Sync the directory now, before anything is
     // written to that segment.
     disk.sync_dir(dir).map_err(LogError::io("sync", dir))?;
-    // Segments before the last gap in the numbers were purged, but a crash undid the removal of their names.
+
+    // Segments before the last gap in the numbering were purged, but a crash undid the unlink.
     let gap = segments.windows(2).rposition(|pair| pair[0] + 1 != pair[1]).map_or(0, |at| at + 1);
     let (leftover, numbers) = segments.split_at(gap);
     if mark.segment > numbers.last().copied().unwrap_or(0) {
@@ -72,12 +74,16 @@ pub(super) fn open(disk: Arc<dyn Disk>, options: &LogOptions) -> Result<Recovere
             "the file is missing, but the marks refer to it",
         ));
     }
-    let confirmed = (mark.segment, mark.offset);
+
+    // Replay the segments, oldest first.
+    let confirmed_segment = mark.segment;
+    let confirmed_offset = mark.offset;
     let mut replay = Replay { dir: dir.to_owned(), mark, ..Replay::default() };
     for (at, number) in numbers.iter().enumerate() {
         replay.read_segment(&*disk, *number, at + 1 == numbers.len())?;
     }
-    replay.check_front()?;
+    replay.check_leading_segments()?;
+
     let mut log = SegmentLog {
         disk: disk.clone(),
         dir: dir.to_owned(),
@@ -94,40 +100,44 @@ pub(super) fn open(disk: Arc<dyn Disk>, options: &LogOptions) -> Result<Recovere
         spare_failed: 0,
         block: Default::default(),
     };
-    log.adopt_hint(replay.mark)?;
+    log.adopt_newer_hint(replay.mark)?;
+
     for &number in leftover {
         let path = dir.join(segment_name(number));
         disk.remove_file(&path).map_err(LogError::io("remove", &path))?;
     }
-    // The blocks may have been read from the page cache only. Write and sync them, because from here on they all count
-    // as durable.
+
+    // The replayed blocks may exist only in the page cache. Rewrite and sync them, because they now count as durable.
     if let Some(active) = log.segments.back() {
-        let from = if confirmed.0 == active.number { confirmed.1.min(log.offset) } else { 0 };
-        write_again(active, from, log.offset)?;
+        let from = if confirmed_segment == active.number { confirmed_offset.min(log.offset) } else { 0 };
+        rewrite_unconfirmed(active, from, log.offset)?;
         active.file.sync_data().map_err(LogError::io("sync", &active.path))?;
     }
+
     if !log.segments.is_empty() && log.offset == SEGMENT_HEADER_BYTES {
         // The last process died between creating this segment and writing its first block. That block repeats the state
         // of the log. Write it before any older segment is removed and before a newer one starts.
         log.append_block(&[]).map_err(LogError::stopped)?;
     }
+
     log.finish().map_err(LogError::stopped)?;
     log.unlink_purged()?;
     Ok(Recovered { log, entries: replay.entries, cut: replay.cut })
 }
 
-/// Writes the bytes again that no mark confirms. After a failed sync, the kernel may treat pages as clean that never
-/// reached the disk. It still returns them to readers, but the next sync skips them.
-fn write_again(segment: &Segment, from: u64, end: u64) -> Result<(), LogError> {
+/// Rewrites the bytes that no mark confirms. After a failed sync, the kernel may mark pages clean although they never
+/// reached the disk. Reads still return them, but the next sync skips them.
+fn rewrite_unconfirmed(segment: &Segment, from: u64, end: u64) -> Result<(), LogError> {
     if mutation::is_on(Mutation::FailedSyncBelieved) {
         return Ok(());
     }
+
     let mut bytes = vec![0; (end - from) as usize];
     segment.file.read_exact_at(&mut bytes, from).map_err(LogError::io("read", &segment.path))?;
     segment.file.write_all_at(&bytes, from).map_err(LogError::io("write", &segment.path))
 }
 
-fn is_whole(block: &[u8], header: &BlockHeader) -> bool {
+fn is_intact(block: &[u8], header: &BlockHeader) -> bool {
     let ends = || block.get(BLOCK_HEADER_BYTES + header.payload_len as usize - 1).is_some_and(|byte| *byte != 0);
     header.verify_payload(block).is_some() || mutation::is_on(Mutation::EndBelieved) && ends()
 }
@@ -135,7 +145,7 @@ fn is_whole(block: &[u8], header: &BlockHeader) -> bool {
 impl SegmentLog {
     /// Takes the committed hint from the marks if it is newer than the one in the blocks. A vote must not be newer in
     /// the marks, because it is written to a block first.
-    fn adopt_hint(&mut self, mark: HighWaterMark) -> Result<(), LogError> {
+    fn adopt_newer_hint(&mut self, mark: HighWaterMark) -> Result<(), LogError> {
         let [vote, hint] = mark.slots;
         if vote.sequence > self.summary.slots[Slot::Vote as usize].sequence {
             return Err(LogError::corrupt(
@@ -153,10 +163,11 @@ impl SegmentLog {
     }
 }
 
-/// Returns the numbers of the segments in order, and tells if the marks file exists. Creates the directory if it is
-/// missing, and removes unfinished files.
+/// Returns the sorted segment numbers, and whether the marks file exists. Creates the directory if it is missing, and
+/// removes unfinished files.
 fn list_files(disk: &dyn Disk, dir: &Path) -> Result<(Vec<u64>, bool), LogError> {
     disk.create_dir_all(dir).map_err(LogError::io("create", dir))?;
+
     let mut segments = Vec::new();
     let mut has_marks = false;
     for name in disk.list(dir).map_err(LogError::io("list", dir))? {
@@ -171,6 +182,7 @@ fn list_files(disk: &dyn Disk, dir: &Path) -> Result<(Vec<u64>, bool), LogError>
             );
         }
     }
+
     segments.sort_unstable();
     Ok((segments, has_marks))
 }
@@ -181,7 +193,7 @@ struct Replay {
     mark: HighWaterMark,
     mark_seen: bool,
     /// True after the first carry record, which holds the state before the first segment.
-    begun: bool,
+    has_carry: bool,
     segments: VecDeque<Segment>,
     offset: u64,
     chain: u32,
@@ -197,17 +209,18 @@ impl Replay {
         LogError::corrupt(self.segments.back().map_or(&self.dir, |segment| &segment.path), offset, detail)
     }
 
-    fn read_segment(&mut self, disk: &dyn Disk, number: u64, last: bool) -> Result<(), LogError> {
+    fn read_segment(&mut self, disk: &dyn Disk, number: u64, is_last: bool) -> Result<(), LogError> {
         let path = self.dir.join(segment_name(number));
         let file: Arc<dyn DiskFile> = disk.open(&path, OpenMode::Write).map_err(LogError::io("open", &path))?.into();
         let len = file.len().map_err(LogError::io("measure", &path))?;
         let previous = self.segments.back().map(|_| self.chain);
         self.segments.push_back(Segment { number, path: path.clone(), file: file.clone(), len, end: 0, last: None });
+
         let mut pieces = Pieces::new(&*file, &path, len);
         let (header, chain) = match SegmentHeader::decode(pieces.read(0, SEGMENT_HEADER_BYTES)?) {
             Ok(decoded) => decoded,
-            Err(HeaderFault::Newer(found)) => return Err(LogError::Newer { file: path.clone(), found, known: FORMAT }),
-            Err(HeaderFault::Corrupt(detail)) => return Err(self.corrupt(0, detail)),
+            Err(HeaderError::Newer(found)) => return Err(LogError::Newer { file: path.clone(), found, known: FORMAT }),
+            Err(HeaderError::Corrupt(detail)) => return Err(self.corrupt(0, detail)),
         };
         if header.number != number || header.len != len {
             let detail = format!(
@@ -219,26 +232,28 @@ impl Replay {
         if previous.is_some_and(|chain| chain != header.chain) {
             return Err(self.corrupt(0, "the end of the previous segment is missing"));
         }
+
         self.offset = SEGMENT_HEADER_BYTES;
         self.chain = chain;
-        self.replay_blocks(&mut pieces, number, last)?;
+        self.replay_blocks(&mut pieces, number, is_last)?;
         if let Some(segment) = self.segments.back_mut() {
             segment.end = self.offset;
         }
+
         if self.mark.segment == number && !self.mark_seen {
             return Err(self.corrupt(
                 self.offset,
                 format!("the log was durable up to offset {}, but ends here", self.mark.offset),
             ));
         }
-        if !last && !self.begun {
+        if !is_last && !self.has_carry {
             return Err(self.corrupt(self.offset, "the segment contains no blocks"));
         }
         Ok(())
     }
 
-    /// Replays the blocks of one segment, and handles the bytes behind the last good block.
-    fn replay_blocks(&mut self, pieces: &mut Pieces<'_>, number: u64, last: bool) -> Result<(), LogError> {
+    /// Replays the blocks of one segment, and handles any bytes after the last valid block.
+    fn replay_blocks(&mut self, pieces: &mut Pieces<'_>, number: u64, is_last: bool) -> Result<(), LogError> {
         loop {
             if number == self.mark.segment && self.offset == self.mark.offset {
                 if self.chain != self.mark.chain {
@@ -248,35 +263,41 @@ impl Replay {
                 }
                 self.mark_seen = true;
             }
+
             let header = BlockHeader::decode(pieces.read(self.offset, BLOCK_HEADER_BYTES as u64)?, number, self.offset);
             if let Some(header) = header.filter(|header| header.chain == self.chain) {
                 let len = block_len(u64::from(header.payload_len));
                 let block = pieces.read(self.offset, len)?;
-                if block.len() as u64 == len && is_whole(block, &header) {
+                if block.len() as u64 == len && is_intact(block, &header) {
                     self.replay_records(&block[BLOCK_HEADER_BYTES..][..header.payload_len as usize], &header)?;
                     self.offset += len;
                     self.chain = header.crc;
                     continue;
                 }
             }
+
+            // There is no valid block here. Unless only zeros remain, the block is torn or corrupt.
             return match pieces.count_used(self.offset)? {
                 0 => Ok(()),
-                used => {
-                    self.cut_torn_block(pieces.read(self.offset, used.next_multiple_of(ALIGN))?, number, header, last)
-                }
+                used => self.cut_torn_block(
+                    pieces.read(self.offset, used.next_multiple_of(ALIGN))?,
+                    number,
+                    header,
+                    is_last,
+                ),
             };
         }
     }
 
-    /// Cuts a torn end, or explains why the block is damage. The header of [`crate::log`] has the rules.
+    /// Discards a torn block, or reports why it must be corrupt instead. See [`crate::log`] for the rules.
     fn cut_torn_block(
         &mut self,
         rest: &[u8],
         number: u64,
         header: Option<BlockHeader>,
-        last: bool,
+        is_last: bool,
     ) -> Result<(), LogError> {
-        if !last {
+        if !is_last {
             return Err(
                 self.corrupt(self.offset, "a block fails its checksum, and a later segment shows that it was durable")
             );
@@ -284,6 +305,7 @@ impl Replay {
         if number == self.mark.segment && self.offset < self.mark.offset {
             return Err(self.corrupt(self.offset, "a block fails its checksum, and the marks show that it was durable"));
         }
+
         let used = rest.iter().rposition(|byte| *byte != 0).map_or(0, |at| at as u64 + 1);
         match header {
             Some(header) if header.chain != self.chain => {
@@ -310,12 +332,15 @@ impl Replay {
                 }
             }
         }
+
+        // The block is torn. Zero it, so that its bytes cannot reappear.
         let Some(segment) = self.segments.back() else { return Ok(()) };
         segment
             .file
             .write_all_at(&vec![0; used as usize], self.offset)
             .map_err(LogError::io("clear the torn end of", &segment.path))?;
         segment.file.sync_data().map_err(LogError::io("sync", &segment.path))?;
+
         let cut = TornEnd { file: segment.path.clone(), offset: self.offset, bytes: used };
         tracing::warn!(
             file = %cut.file.display(),
@@ -338,6 +363,7 @@ impl Replay {
             }
             self.replay_record(record).map_err(|detail| self.corrupt(self.offset, detail))?;
         }
+
         if fields.position() != payload.len() as u64 {
             return Err(self.corrupt(self.offset, "the block is longer than its records"));
         }
@@ -347,19 +373,22 @@ impl Replay {
     fn replay_record(&mut self, record: Record) -> Result<(), String> {
         let next = self.summary.next;
         match record {
-            Record::Carry { next, first, note } if !self.begun => {
-                self.begun = true;
+            Record::Carry { next, first, note } if !self.has_carry => {
+                self.has_carry = true;
                 self.start = next;
                 self.summary = Summary { first, next, note, slots: Default::default() };
             }
-            Record::Carry { next: said, first, .. } if (said, first) != (next, self.summary.first) => {
-                return Err(format!("the segment continues at index {said}, but the previous one ended at {next}"));
+            Record::Carry { next: carried_next, first, .. } if (carried_next, first) != (next, self.summary.first) => {
+                return Err(format!(
+                    "the segment continues at index {carried_next}, but the previous one ended at {next}"
+                ));
             }
             Record::Carry { .. } => {}
             Record::Entry { index, at, len } => {
                 if index != next {
                     return Err(format!("found entry {index}, expected {next}"));
                 }
+
                 let offset = (self.offset + BLOCK_HEADER_BYTES as u64 + at as u64) as u32;
                 if let Some(segment) = self.segments.back_mut() {
                     self.entries.push_back(EntryLocation { segment: segment.number, offset, len });
@@ -371,14 +400,17 @@ impl Replay {
                 if from > next {
                     return Err(format!("truncated from {from}, past the end {next}"));
                 }
+
                 self.entries.truncate(from.saturating_sub(self.start) as usize);
                 self.start = self.start.min(from);
                 self.summary.next = from;
-                self.segments.iter_mut().for_each(|segment| segment.truncate(from));
+                for segment in &mut self.segments {
+                    segment.truncate(from);
+                }
             }
             Record::Purge { before, note } => {
-                let gone = (before.saturating_sub(self.start) as usize).min(self.entries.len());
-                self.entries.drain(..gone);
+                let purged = (before.saturating_sub(self.start) as usize).min(self.entries.len());
+                self.entries.drain(..purged);
                 self.start = self.start.max(before);
                 self.summary.first = before;
                 self.summary.next = next.max(before);
@@ -397,8 +429,8 @@ impl Replay {
     }
 
     /// Checks that no segment is missing at the front.
-    fn check_front(&self) -> Result<(), LogError> {
-        if !self.begun && self.segments.back().is_some_and(|segment| segment.number > 1) {
+    fn check_leading_segments(&self) -> Result<(), LogError> {
+        if !self.has_carry && self.segments.back().is_some_and(|segment| segment.number > 1) {
             return Err(self.corrupt(self.offset, "the segments before it are missing"));
         }
         if self.start > self.summary.first {

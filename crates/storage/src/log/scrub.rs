@@ -19,8 +19,8 @@ impl LogReader {
         self.shared.lock().view.files.keys().copied().collect()
     }
 
-    /// Tells whether the marks or a segment seem to have been deleted. A purge in progress can cause a false positive.
-    /// Blocks.
+    /// Returns true if the marks or a segment appear to have been deleted. A purge in progress can cause a false
+    /// positive. Blocks.
     pub fn has_missing_files(&self, disk: &dyn Disk) -> bool {
         let segments = self.segments();
         let names = match disk.list(&self.shared.options.dir) {

@@ -46,11 +46,10 @@ impl Operation {
     }
 }
 
-/// The place of an entry on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct EntryLocation {
     pub(super) segment: u64,
-    /// The position in the file of the entry's first byte.
+    /// The file offset of the entry's first byte.
     pub(super) offset: u32,
     pub(super) len: u32,
 }
@@ -76,7 +75,7 @@ pub(super) struct Segment {
     pub(super) last: Option<u64>,
 }
 
-/// The files of a log, open for writing. After an error nobody knows what is durable, so the caller must drop it.
+/// The files of a log, open for writing. After an error the on-disk state is unknown, so the caller must drop it.
 pub(super) struct SegmentLog {
     pub(super) disk: Arc<dyn Disk>,
     pub(super) dir: PathBuf,
@@ -92,9 +91,9 @@ pub(super) struct SegmentLog {
     pub(super) hint_pending: bool,
     /// True if the next block must go into a new segment.
     pub(super) must_rotate: bool,
-    /// The next segment, preallocated in advance, in part or as a whole.
+    /// The next segment, partly or fully preallocated.
     pub(super) spare: Option<Preallocated>,
-    /// The number of the active segment for which preallocating the next one failed. The log does not try again for it.
+    /// The segment that was active when preallocation last failed. There is no retry while it stays active.
     pub(super) spare_failed: u64,
     pub(super) block: BlockBuilder,
 }
@@ -116,7 +115,7 @@ pub(super) fn parse_segment_name(name: &str) -> Option<u64> {
 }
 
 impl SegmentLog {
-    /// Marks the end of the log as durable. After that, damage to the last block cannot be taken for a torn write.
+    /// Marks the end of the log as durable, so that corruption of the last block cannot be mistaken for a torn write.
     pub(super) fn finish(&mut self) -> Result<(), LogError> {
         if self.hint_pending {
             self.append_block(&[])?;
@@ -125,8 +124,8 @@ impl SegmentLog {
         self.marks.sync()
     }
 
-    /// Makes a group of operations durable with one block, one write and one sync. Returns the place of each entry, in
-    /// order.
+    /// Makes a group of operations durable with one block, one write and one sync. Returns the location of each entry,
+    /// in order.
     pub(super) fn commit(&mut self, operations: &[Operation]) -> Result<Vec<EntryLocation>, LogError> {
         for operation in operations {
             if let Operation::Slot { slot: Slot::Committed, bytes } = operation {
@@ -134,51 +133,60 @@ impl SegmentLog {
                 self.hint_pending = true;
             }
         }
-        let located =
+
+        // A group that contains only hints needs no block: the marks store the hint.
+        let locations =
             if operations.iter().all(Operation::is_hint) { Vec::new() } else { self.append_block(operations)? };
+
         self.marks.write(&self.mark())?;
-        let marked = |operation: &Operation| {
+        let needs_marks_sync = |operation: &Operation| {
             matches!(operation, Operation::Slot { slot: Slot::Vote, .. } | Operation::Purge { .. })
         };
-        if operations.iter().any(marked) {
+        if operations.iter().any(needs_marks_sync) {
             self.marks.sync()?;
         }
+
         self.unlink_purged()?;
-        Ok(located)
+        Ok(locations)
     }
 
     pub(super) fn append_block(&mut self, operations: &[Operation]) -> Result<Vec<EntryLocation>, LogError> {
-        let hint = 12 + self.summary.slots[Slot::Committed as usize].bytes.len();
-        let payload = hint as u64 + operations.iter().map(|operation| operation.encoded_len() as u64).sum::<u64>();
+        let hint_len = 12 + self.summary.slots[Slot::Committed as usize].bytes.len();
+        let payload_len =
+            hint_len as u64 + operations.iter().map(|operation| operation.encoded_len() as u64).sum::<u64>();
         self.block.clear();
+
         // The first block of a segment repeats the state of the log so far, so that older segments can be removed.
-        let carry =
+        let carry_len =
             19 + self.summary.note.len() + self.summary.slots.iter().map(|slot| 12 + slot.bytes.len()).sum::<usize>();
         let room = |log: &Self| log.active().map_or(0, |segment| segment.len - log.offset);
-        let is_full = block_len(payload + carry as u64) > room(self)
-            && (block_len(payload) > room(self) || self.offset == SEGMENT_HEADER_BYTES);
+        let is_full = block_len(payload_len + carry_len as u64) > room(self)
+            && (block_len(payload_len) > room(self) || self.offset == SEGMENT_HEADER_BYTES);
+
         if self.must_rotate {
             self.replace_open_files()?;
         }
         if std::mem::take(&mut self.must_rotate) || is_full {
-            self.start_segment(block_len(payload + carry as u64))?;
+            self.start_segment(block_len(payload_len + carry_len as u64))?;
         }
+
         if self.offset == SEGMENT_HEADER_BYTES {
             self.push_carry();
         }
-        let mut located = Vec::new();
+        let mut locations = Vec::new();
         for operation in operations {
-            self.push(operation, &mut located);
+            self.push(operation, &mut locations);
         }
         if self.hint_pending {
             let hint = &self.summary.slots[Slot::Committed as usize];
             self.block.put_slot(Slot::Committed, hint.sequence, &hint.bytes);
             self.hint_pending = false;
         }
+
         if !self.block.is_empty() {
             self.write_block()?;
         }
-        Ok(located)
+        Ok(locations)
     }
 
     /// The marks and the spare segment may have been deleted or corrupted along with the active segment.
@@ -201,13 +209,17 @@ impl SegmentLog {
         }
     }
 
-    fn push(&mut self, operation: &Operation, located: &mut Vec<EntryLocation>) {
+    fn push(&mut self, operation: &Operation, locations: &mut Vec<EntryLocation>) {
         match operation {
             Operation::Append { first, entries } => {
                 for (index, entry) in (*first..).zip(entries) {
                     let at = self.block.put_entry(index, entry);
                     let segment = self.active().map_or(0, |segment| segment.number);
-                    located.push(EntryLocation { segment, offset: (self.offset + at) as u32, len: entry.len() as u32 });
+                    locations.push(EntryLocation {
+                        segment,
+                        offset: (self.offset + at) as u32,
+                        len: entry.len() as u32,
+                    });
                 }
                 self.summary.next = first + entries.len() as u64;
                 if let Some(segment) = self.segments.back_mut()
@@ -219,7 +231,9 @@ impl SegmentLog {
             Operation::Truncate { from } => {
                 self.block.put_truncate(*from);
                 self.summary.next = self.summary.next.min(*from);
-                self.segments.iter_mut().for_each(|segment| segment.truncate(*from));
+                for segment in &mut self.segments {
+                    segment.truncate(*from);
+                }
             }
             Operation::Purge { before, note } => {
                 self.block.put_purge(*before, note);
@@ -248,6 +262,7 @@ impl SegmentLog {
         let (bytes, chain) = self.block.finish(segment.number, self.offset, self.chain);
         segment.file.write_all_at(bytes, self.offset).map_err(LogError::io("write", &segment.path))?;
         segment.file.sync_data().map_err(LogError::io("sync", &segment.path))?;
+
         self.groups.increment(1);
         self.offset += bytes.len() as u64;
         segment.end = self.offset;
@@ -268,24 +283,28 @@ impl SegmentLog {
     fn start_segment(&mut self, block: u64) -> Result<(), LogError> {
         let number = self.active().map_or(0, |segment| segment.number) + 1;
         let len = self.segment_bytes.max(SEGMENT_HEADER_BYTES + block).next_multiple_of(ALIGN);
-        let new = self.dir.join(format!("{number:016x}.new"));
-        let mut room = match self.spare.take() {
+        let temp_path = self.dir.join(format!("{number:016x}.new"));
+
+        let mut preallocated = match self.spare.take() {
             Some(spare) if spare.len == len => spare,
             other => {
                 if other.is_some() {
-                    self.disk.remove_file(&new).map_err(LogError::io("remove", &new))?;
+                    self.disk.remove_file(&temp_path).map_err(LogError::io("remove", &temp_path))?;
                 }
-                Preallocated::create(&*self.disk, &new, len)?
+                Preallocated::create(&*self.disk, &temp_path, len)?
             }
         };
-        room.fill(&new, len)?;
-        let file = room.file;
+        preallocated.fill(&temp_path, len)?;
+        let file = preallocated.file;
+
         let (header, chain) = SegmentHeader { chain: self.chain, number, len }.encode();
-        file.write_all_at(&header, 0).map_err(LogError::io("write", &new))?;
-        file.sync_data().map_err(LogError::io("sync", &new))?;
+        file.write_all_at(&header, 0).map_err(LogError::io("write", &temp_path))?;
+        file.sync_data().map_err(LogError::io("sync", &temp_path))?;
+
         let path = self.dir.join(segment_name(number));
-        self.disk.rename(&new, &path).map_err(LogError::io("rename", &new))?;
+        self.disk.rename(&temp_path, &path).map_err(LogError::io("rename", &temp_path))?;
         self.disk.sync_dir(&self.dir).map_err(LogError::io("sync", &self.dir))?;
+
         self.segments.push_back(Segment { number, path, file, len, end: SEGMENT_HEADER_BYTES, last: None });
         self.offset = SEGMENT_HEADER_BYTES;
         self.chain = chain;
@@ -304,6 +323,7 @@ impl SegmentLog {
         let Some(active) = self.active().map(|segment| segment.number) else { return };
         let path = self.dir.join(format!("{:016x}.new", active + 1));
         let len = self.segment_bytes.next_multiple_of(ALIGN);
+
         let begun = self.spare.take().map_or_else(|| Preallocated::create(&*self.disk, &path, len), Ok);
         let filled = begun.and_then(|mut spare| spare.fill(&path, spare.filled + PART_BYTES).map(|()| spare));
         match filled {
@@ -327,6 +347,7 @@ impl SegmentLog {
             self.segments.pop_front();
             removed = true;
         }
+
         if removed {
             self.disk.sync_dir(&self.dir).map_err(LogError::io("sync", &self.dir))?;
         }

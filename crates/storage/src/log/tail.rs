@@ -1,8 +1,8 @@
 //! Reads the intact end of a corrupt log, without changing a file.
 //!
-//! The owner of a snapshot needs only the entries above it. A corrupt block may have held anything, including a
-//! truncation, so nothing before it can be trusted. But an entry's record proves that the log ended just before that
-//! entry. So an unbroken run of blocks that reaches the end of the log determines every entry from its first one on:
+//! A caller with a snapshot needs only the entries after it. A corrupt block may have held anything, including a
+//! truncation, so nothing before it can be trusted. But an entry record proves that the log ended just before that
+//! entry. So an unbroken run of blocks that reaches the end of the log determines every entry from the run's first one:
 //!
 //! ```text
 //! blocks   [1 2] [3 4] [corrupt] [7 8] [9]
@@ -19,7 +19,7 @@ use seams::{Disk, OpenMode};
 use super::{
     LogError, Slot,
     format::{
-        ALIGN, BLOCK_HEADER_BYTES, BlockHeader, FORMAT, HeaderFault, Record, SEGMENT_HEADER_BYTES, SegmentHeader,
+        ALIGN, BLOCK_HEADER_BYTES, BlockHeader, FORMAT, HeaderError, Record, SEGMENT_HEADER_BYTES, SegmentHeader,
     },
     marks::{HighWaterMark, SlotValue, StoredMarks},
     pieces::Pieces,
@@ -57,7 +57,7 @@ pub fn read_tail(disk: &dyn Disk, dir: &Path, first: u64) -> Result<Option<LogTa
     Ok(Some(LogTail { entries: run.entries, vote, committed }))
 }
 
-/// What the latest unbroken chain of blocks says.
+/// The state replayed from the latest unbroken chain of blocks.
 #[derive(Default)]
 struct Run {
     /// The checksum that the next header must repeat.
@@ -69,7 +69,7 @@ struct Run {
 }
 
 impl Run {
-    /// Adds a header to the chain. One that does not continue it begins a new run.
+    /// Adds a header to the chain, or starts a new run if the header does not continue it.
     fn link(&mut self, previous: u32, own: u32) {
         if self.chain != Some(previous) {
             *self = Self::default();
@@ -90,7 +90,10 @@ impl Run {
                 Some(Record::Truncate { from: next } | Record::Carry { next, .. }) => self.end_at(next, first),
                 Some(Record::Purge { before, .. }) => self.covers_first &= before <= first,
                 Some(Record::Slot { slot, sequence, bytes }) => self.keep_newer(slot, SlotValue { sequence, bytes }),
-                None => return *self = Self::default(),
+                None => {
+                    *self = Self::default();
+                    return;
+                }
             }
         }
     }
@@ -113,7 +116,7 @@ struct Scan<'a> {
     first: u64,
     mark: &'a HighWaterMark,
     run: Run,
-    /// True once an intact block has ended at or after the point up to which the log is known to be durable.
+    /// True once an intact block has ended at or after the mark.
     has_reached_mark: bool,
     /// True if at most one torn block follows the run.
     is_at_end: bool,
@@ -130,10 +133,10 @@ impl Scan<'_> {
                 self.run.link(header.chain, crc);
                 Some(header)
             }
-            Err(HeaderFault::Newer(found)) => {
+            Err(HeaderError::Newer(found)) => {
                 return Err(LogError::Newer { file: path.to_owned(), found, known: FORMAT });
             }
-            Err(HeaderFault::Corrupt(_)) => None,
+            Err(HeaderError::Corrupt(_)) => None,
         };
         self.is_at_end = header.is_some();
 

@@ -1,5 +1,4 @@
-//! Tests of the log on the simulated disk: reads and writes, crashes, damage, failures, and a fixture of the stored
-//! format.
+//! Tests of the log on the simulated disk: reads and writes, crashes, corruption, I/O failures, and the on-disk format.
 
 mod basics;
 mod corruption;
@@ -23,11 +22,11 @@ use super::{Done, Drive, LogError, LogOptions, LogReader, LogWriter, Slot, compl
 
 const DIR: &str = "data/log";
 
-/// The result of a future that completes at once.
+/// Returns the output of a future that must be ready immediately.
 fn now<F: Future>(future: F) -> F::Output {
     match pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(output) => output,
-        Poll::Pending => panic!("it waits"),
+        Poll::Pending => panic!("the future is pending"),
     }
 }
 

@@ -17,7 +17,7 @@ pub(super) enum Location {
     Disk(Segment, EntryLocation),
 }
 
-/// The visible log: first the durable entries, then those that wait for the disk.
+/// The visible log: the durable entries, followed by the pending ones.
 #[derive(Default)]
 pub(super) struct View {
     pub(super) first: u64,
@@ -62,7 +62,7 @@ impl View {
         }
     }
 
-    /// Tells whether a segment holds no visible entry.
+    /// Whether a segment holds no visible entry.
     pub(super) fn is_purged(&self, segment: u64) -> bool {
         self.located.front().is_none_or(|first| first.segment > segment)
     }
@@ -85,30 +85,35 @@ impl View {
         }
     }
 
-    /// Makes an operation visible that [`View::check`] has accepted.
+    /// Makes an operation visible. It must have passed [`View::check`].
     pub(super) fn make_visible(&mut self, id: u64, operation: &Operation) {
         match operation {
             Operation::Append { entries, .. } => self.pending.extend(entries.iter().map(|entry| (id, entry.clone()))),
             Operation::Truncate { from } => {
                 let keep = (from - self.first) as usize;
                 self.pending.truncate(keep.saturating_sub(self.located.len()));
+
                 let cached_from = self.located.len() - self.cache.len();
                 self.located.truncate(keep);
-                for gone in self.cache.drain(self.located.len().saturating_sub(cached_from).min(self.cache.len())..) {
-                    self.cache_bytes -= gone.len();
+                for entry in self.cache.drain(self.located.len().saturating_sub(cached_from).min(self.cache.len())..) {
+                    self.cache_bytes -= entry.len();
                 }
             }
             Operation::Purge { before, note } => {
-                let gone = before - self.first;
-                let gone_located = usize::try_from(gone).unwrap_or(usize::MAX).min(self.located.len());
+                let purged = before - self.first;
+                let purged_durable = usize::try_from(purged).unwrap_or(usize::MAX).min(self.located.len());
                 let cached_from = self.located.len() - self.cache.len();
-                self.located.drain(..gone_located);
-                for gone in self.cache.drain(..gone_located.saturating_sub(cached_from)) {
-                    self.cache_bytes -= gone.len();
+                self.located.drain(..purged_durable);
+                for entry in self.cache.drain(..purged_durable.saturating_sub(cached_from)) {
+                    self.cache_bytes -= entry.len();
                 }
-                let gone_pending =
-                    usize::try_from(gone).unwrap_or(usize::MAX).saturating_sub(gone_located).min(self.pending.len());
-                self.pending.drain(..gone_pending);
+
+                let purged_pending = usize::try_from(purged)
+                    .unwrap_or(usize::MAX)
+                    .saturating_sub(purged_durable)
+                    .min(self.pending.len());
+                self.pending.drain(..purged_pending);
+
                 self.first = *before;
                 self.note = note.clone();
             }
@@ -116,7 +121,7 @@ impl View {
         }
     }
 
-    /// Records the locations of the entries of a durable append, as far as these entries are still visible.
+    /// Records the locations of a durable append's entries, skipping any that are no longer visible.
     pub(super) fn mark_durable(&mut self, id: u64, first: u64, located: &[EntryLocation]) {
         for (index, location) in (first..).zip(located) {
             if index == self.durable()
@@ -127,6 +132,7 @@ impl View {
                 self.cache.push_back(entry);
             }
         }
+
         while self.cache_bytes > self.cache_bytes_max
             && let Some(oldest) = self.cache.pop_front()
         {
@@ -140,6 +146,7 @@ impl View {
         let start = range.start.max(self.first);
         let mut locations = Vec::new();
         let mut bytes = 0usize;
+
         for index in start..range.end.min(self.next()) {
             let Some((location, len)) = self.location((index - self.first) as usize) else { break };
             bytes = bytes.saturating_add(len);
@@ -161,6 +168,7 @@ impl View {
             let entry = self.cache.get(at - cached_from)?;
             return Some((Location::Memory(entry.clone()), entry.len()));
         }
+
         let located = *self.located.get(at)?;
         let file = self.files.get(&located.segment)?;
         Some((Location::Disk(file.clone(), located), located.len as usize))

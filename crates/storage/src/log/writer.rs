@@ -16,28 +16,28 @@ use super::{
     Done, Drive, ENTRY_BYTES_MAX, LogError, LogOptions, LogReader, SMALL_BYTES_MAX, Slot, TornEnd,
     format::ENTRY_HEADER_BYTES,
     recover::{self, Recovered},
-    segments::{Operation, SegmentLog},
+    segments::{EntryLocation, Operation, SegmentLog},
     view::View,
 };
 
-/// The most bytes in one append, because an append goes into one block.
+/// The maximum size of an append, which must fit in one block.
 const APPEND_BYTES_MAX: usize = 64 << 20;
 
-/// The least that an operation counts for in the queue, in bytes.
-const SMALL_WEIGHT: usize = 256;
+/// The minimum number of bytes that an operation is charged in the queue.
+const WEIGHT_MIN: usize = 256;
 
-/// A committed hint waits this long for a group to go with, before it gets a write of its own.
+/// How long a committed hint waits to join a group before it is written on its own.
 const HINT_WAIT: Duration = Duration::from_millis(2);
 
-/// Makes a [`Done`] and the future that it completes. Dropping the future does not cancel the operation.
+/// Creates a [`Done`] and the future that it completes. Dropping the future does not cancel the operation.
 pub fn completion() -> (Done, impl Future<Output = Result<(), Arc<LogError>>>) {
     let (sender, receiver) = oneshot::channel();
     let done: Done = Box::new(move |result| drop(sender.send(result)));
     (done, async { receiver.await.unwrap_or_else(|_| Err(Arc::new(LogError::Closed))) })
 }
 
-/// A handle for writing. Clones share the log. When the last one is dropped, the thread writes the queued operations
-/// and ends.
+/// A handle for writing. Clones share the log. When the last one is dropped, the writer thread drains the queue and
+/// exits.
 #[derive(Clone)]
 pub struct LogWriter {
     shared: Arc<Shared>,
@@ -69,22 +69,27 @@ pub(super) struct Inner {
     pub(super) view: View,
     queue: VecDeque<Queued>,
     next_id: u64,
-    /// `None` until the files are opened, while a thread writes with it, and for ever after a failed write or after the
-    /// log was closed.
+    /// `None` until the files are opened, while a thread is writing, and permanently after a failure or close.
     log: Option<Box<SegmentLog>>,
     failed: Option<Arc<LogError>>,
     closing: bool,
-    /// The thread wakes by itself within [`HINT_WAIT`].
-    lingers: bool,
+    /// Whether the writer thread will wake on its own within [`HINT_WAIT`].
+    is_lingering: bool,
     must_rotate: bool,
 }
 
 struct Queued {
-    id: u64,
     operation: Operation,
-    done: Done,
+    waiter: Waiter,
     weight: usize,
-    _permit: OwnedSemaphorePermit,
+}
+
+/// The part of a queued operation that is needed to acknowledge it.
+struct Waiter {
+    id: u64,
+    done: Done,
+    /// The operation's share of the queue capacity.
+    permit: OwnedSemaphorePermit,
 }
 
 impl Inner {
@@ -95,6 +100,18 @@ impl Inner {
 
     fn has_urgent_work(&self) -> bool {
         self.queue.iter().any(|queued| self.closing || !queued.operation.is_hint())
+    }
+
+    /// Marks a group's appended entries as durable. `locations` has one item per entry, in order.
+    fn mark_group_durable(&mut self, operations: &[Operation], waiters: &[Waiter], locations: &[EntryLocation]) {
+        let mut remaining = locations;
+        for (operation, waiter) in operations.iter().zip(waiters) {
+            if let Operation::Append { first, entries } = operation {
+                let (own, rest) = remaining.split_at(entries.len().min(remaining.len()));
+                self.view.mark_durable(waiter.id, *first, own);
+                remaining = rest;
+            }
+        }
     }
 }
 
@@ -114,33 +131,30 @@ impl Shared {
         if !is_due(&inner) {
             return self.prepare_spare(inner);
         }
+
+        // Take the log and the next group. While this thread holds the log, no other can write.
         let Some(mut log) = inner.log.take() else { return false };
         let group = self.take_group(&mut inner.queue);
         log.must_rotate |= std::mem::take(&mut inner.must_rotate);
         drop(inner);
 
-        let (operations, waiting): (Vec<_>, Vec<_>) =
-            group.into_iter().map(|queued| (queued.operation, (queued.id, queued.done, queued._permit))).unzip();
+        // Write and sync without holding the lock.
+        let (operations, waiters): (Vec<_>, Vec<_>) =
+            group.into_iter().map(|queued| (queued.operation, queued.waiter)).unzip();
         let result = log.commit(&operations).map_err(LogError::stopped).map_err(Arc::new);
 
+        // Publish the result. After a failure the log is not put back, so it stays stopped.
         let mut inner = self.lock();
-        let mut dropped = VecDeque::new();
+        let mut abandoned = VecDeque::new();
         match &result {
-            Ok(located) => {
-                let mut rest = located.as_slice();
-                for (operation, (id, ..)) in operations.iter().zip(&waiting) {
-                    if let Operation::Append { first, entries } = operation {
-                        let (own, others) = rest.split_at(entries.len().min(rest.len()));
-                        inner.view.mark_durable(*id, *first, own);
-                        rest = others;
-                    }
-                }
+            Ok(locations) => {
+                inner.mark_group_durable(&operations, &waiters, locations);
                 inner.view.set_files(&log.segments);
                 inner.log = Some(log);
             }
             Err(error) => {
                 inner.failed = Some(error.clone());
-                dropped = std::mem::take(&mut inner.queue);
+                abandoned = std::mem::take(&mut inner.queue);
                 tracing::error!(
                     error = &**error as &dyn std::error::Error,
                     "the log has stopped accepting writes; fix the cause, then restart the node"
@@ -149,13 +163,14 @@ impl Shared {
         }
         drop(inner);
 
+        // Run the callbacks, again without the lock.
         self.operations.increment(operations.len() as u64);
-        for (_, done, permit) in waiting {
+        for Waiter { done, permit, .. } in waiters {
             drop(permit);
             done(result.as_ref().map(|_| ()).map_err(Arc::clone));
         }
         if let Err(error) = &result {
-            dropped.into_iter().for_each(|queued| (queued.done)(Err(error.clone())));
+            fail_all(abandoned, error);
         }
         true
     }
@@ -187,66 +202,83 @@ impl Shared {
         }
     }
 
+    /// The writer thread's main loop.
     fn run(&self) {
-        let _guard = DiedGuard(self);
+        let _guard = PanicGuard(self);
         let mut has_waited = false;
+
         loop {
+            // Write any hint whose wait has expired, then everything urgent.
             if has_waited {
                 self.write_group();
             }
             while self.write_group_if(Inner::has_urgent_work) {}
+
             let mut inner = self.lock();
-            // Another thread may be writing a group with `append_here`. It gives the log back, and wakes this thread if
-            // work is left.
-            let lent = inner.log.is_none() && inner.failed.is_none();
-            if inner.queue.is_empty() && inner.closing && !lent {
+            // Another thread may be writing a group with `append_here`. It puts the log back afterwards, and wakes this
+            // thread if work remains.
+            let is_log_in_use = inner.log.is_none() && inner.failed.is_none();
+            if inner.queue.is_empty() && inner.closing && !is_log_in_use {
                 break;
             }
-            // A hint follows most groups closely, if this log has hints at all. It need not wake a thread that lingers.
+
+            // Wait for more work. In a log that uses hints, one follows most groups closely, so linger with a timeout
+            // to save its sender a wakeup.
             let expects_hint = !has_waited && inner.view.slots[Slot::Committed as usize].is_some();
             has_waited = false;
-            if lent || inner.queue.is_empty() && !expects_hint {
+            if is_log_in_use || (inner.queue.is_empty() && !expects_hint) {
                 self.wake.wait(&mut inner);
             } else if !inner.has_urgent_work() {
-                inner.lingers = true;
+                inner.is_lingering = true;
                 has_waited = self.wake.wait_for(&mut inner, HINT_WAIT).timed_out();
-                inner.lingers = false;
+                inner.is_lingering = false;
             }
         }
+
         self.finish();
     }
 
     /// Writes a group on the caller's thread if no other thread is writing. Otherwise that thread will write it.
     fn write_here(&self) {
-        let _guard = DiedGuard(self);
+        let _guard = PanicGuard(self);
+
         let inner = self.lock();
-        let free = inner.log.is_some() && !inner.queue.is_empty();
+        let can_write = inner.log.is_some() && !inner.queue.is_empty();
         drop(inner);
-        if free {
+        if can_write {
             self.write_group();
         }
+
         let inner = self.lock();
-        let left = !inner.queue.is_empty() || inner.closing || inner.log.as_ref().is_some_and(|log| log.wants_spare());
+        let has_work_left =
+            !inner.queue.is_empty() || inner.closing || inner.log.as_ref().is_some_and(|log| log.wants_spare());
         drop(inner);
-        if left {
+        if has_work_left {
             self.wake.notify_all();
         }
     }
 }
 
-/// Stops the log if the thread that writes panics. Without this, callers would wait for ever.
-struct DiedGuard<'a>(&'a Shared);
+fn fail_all(queue: VecDeque<Queued>, error: &Arc<LogError>) {
+    for queued in queue {
+        (queued.waiter.done)(Err(error.clone()));
+    }
+}
 
-impl Drop for DiedGuard<'_> {
+/// Stops the log if the writing thread panics. Otherwise callers would wait forever.
+struct PanicGuard<'a>(&'a Shared);
+
+impl Drop for PanicGuard<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            let died = Arc::new(LogError::WriterDied);
+            let error = Arc::new(LogError::WriterDied);
             let mut inner = self.0.lock();
-            inner.failed.get_or_insert(died.clone());
-            let dropped = std::mem::take(&mut inner.queue);
+            inner.failed.get_or_insert(error.clone());
+            let abandoned = std::mem::take(&mut inner.queue);
             drop(inner);
+
             self.0.wake.notify_all();
-            dropped.into_iter().for_each(|queued| (queued.done)(Err(died.clone())));
+            fail_all(abandoned, &error);
         }
     }
 }
@@ -259,19 +291,20 @@ impl LogWriter {
         Ok((writer, reader))
     }
 
-    /// Creates handles that show an empty log and touch no file. Nothing may be written before [`LogWriter::attach`]
+    /// Creates handles to an empty log, without touching any file. Nothing may be written until [`LogWriter::attach`]
     /// has succeeded.
     pub fn detached(options: LogOptions, drive: Drive) -> (Self, LogReader) {
         let shared = Arc::new(Shared {
             inner: Mutex::default(),
             wake: Condvar::new(),
-            permits: Arc::new(Semaphore::new(options.queue_bytes_max.clamp(SMALL_WEIGHT, u32::MAX as usize >> 1))),
+            permits: Arc::new(Semaphore::new(options.queue_bytes_max.clamp(WEIGHT_MIN, u32::MAX as usize >> 1))),
             operations: metrics::counter!("cinnabar_log_operations_total", "log" => options.name),
             options,
             drive,
             cut: OnceLock::new(),
             thread: Mutex::new(None),
         });
+
         let reader = LogReader { shared: shared.clone() };
         (Self { _open: Arc::new(CloseOnDrop(shared.clone())), shared }, reader)
     }
@@ -323,6 +356,7 @@ impl LogWriter {
     pub async fn append_here(&self, first: u64, entries: Vec<Bytes>, done: Done) -> Result<(), Arc<LogError>> {
         check_entries(&entries)?;
         self.push_operation(Operation::Append { first, entries }, done).await?;
+
         match self.shared.drive {
             Drive::Thread => self.shared.write_here(),
             Drive::Inline | Drive::Manual => self.drive(),
@@ -350,7 +384,7 @@ impl LogWriter {
         self.enqueue(Operation::Purge { before: index, note }, done).await
     }
 
-    /// Replaces a slot's value. It is visible on return. [`Slot`] says how durable it is when `done` is called.
+    /// Replaces a slot's value, which is visible on return. See [`Slot`] for its durability when `done` is called.
     ///
     /// # Errors
     /// [`LogError::TooLarge`] for a value over 1 KiB, [`LogError::Closed`], or the failure that stopped the log.
@@ -362,7 +396,7 @@ impl LogWriter {
     async fn enqueue(&self, operation: Operation, done: Done) -> Result<(), Arc<LogError>> {
         let is_hint = operation.is_hint();
         self.push_operation(operation, done).await?;
-        if !(is_hint && self.shared.lock().lingers) {
+        if !(is_hint && self.shared.lock().is_lingering) {
             self.drive();
         }
         Ok(())
@@ -370,30 +404,31 @@ impl LogWriter {
 
     /// Makes an operation visible and puts it in the queue.
     async fn push_operation(&self, operation: Operation, done: Done) -> Result<(), Arc<LogError>> {
-        let weight = operation.encoded_len().max(SMALL_WEIGHT);
+        let weight = operation.encoded_len().max(WEIGHT_MIN);
         // An operation that is larger than the queue waits until the queue is empty.
-        let permits =
-            weight.min(self.shared.options.queue_bytes_max.clamp(SMALL_WEIGHT, u32::MAX as usize >> 1)) as u32;
+        let permits = weight.min(self.shared.options.queue_bytes_max.clamp(WEIGHT_MIN, u32::MAX as usize >> 1)) as u32;
         let permit =
             self.shared.permits.clone().acquire_many_owned(permits).await.map_err(|_| Arc::new(LogError::Closed))?;
+
         let mut inner = self.shared.lock();
         inner.check_running()?;
         if inner.closing {
             return Err(Arc::new(LogError::Closed));
         }
-        // Queue the operation even if it changes nothing: its `done` tells the caller that everything before it is
-        // durable.
-        let changes = inner.view.check(&operation)?;
+
+        // Queue even a no-op, as an empty append: its `done` signals that all earlier operations are durable.
+        let has_effect = inner.view.check(&operation)?;
         let operation =
-            if changes { operation } else { Operation::Append { first: inner.view.next(), entries: Vec::new() } };
+            if has_effect { operation } else { Operation::Append { first: inner.view.next(), entries: Vec::new() } };
+
         let id = inner.next_id;
         inner.next_id += 1;
         inner.view.make_visible(id, &operation);
-        inner.queue.push_back(Queued { id, operation, done, weight, _permit: permit });
+        inner.queue.push_back(Queued { operation, waiter: Waiter { id, done, permit }, weight });
         Ok(())
     }
 
-    /// Gets the queued operations written, in the way that [`Drive`] says.
+    /// Triggers a write of the queued operations, according to the [`Drive`] mode.
     fn drive(&self) {
         match self.shared.drive {
             Drive::Thread => {
@@ -409,23 +444,23 @@ impl LogWriter {
         self.shared.write_group()
     }
 
-    /// The torn end that was cut when the log was opened.
+    /// The torn write that recovery discarded, if any.
     pub fn torn_end(&self) -> Option<&TornEnd> {
         self.shared.cut.get()
     }
 
-    /// Writes the queued operations, marks the end as durable and ends the thread. This blocks. Later operations fail
-    /// with [`LogError::Closed`].
+    /// Writes the queued operations, marks the end as durable and stops the writer thread. Blocks. Later operations
+    /// fail with [`LogError::Closed`].
     ///
     /// # Errors
     /// The failure that stopped the log.
     pub fn close(&self) -> Result<(), Arc<LogError>> {
         self.shared.lock().closing = true;
         self.shared.wake.notify_all();
+
         let thread = self.shared.thread.lock().take();
         match thread {
-            // `close` was called from within a `done`, on the log's own thread. The thread cannot join itself, and ends
-            // on its own.
+            // Called from a `done` callback on the writer thread, which cannot join itself and exits on its own.
             Some(thread) if thread.thread().id() == std::thread::current().id() => {}
             Some(thread) => {
                 let _ = thread.join();
@@ -436,6 +471,7 @@ impl LogWriter {
                 self.shared.finish();
             }
         }
+
         self.shared.lock().check_running()
     }
 }

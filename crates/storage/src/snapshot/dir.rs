@@ -36,17 +36,19 @@ impl SnapshotDir {
     pub fn prepare(&self) -> Result<(), SnapshotError> {
         let Self { disk, dir } = self;
         disk.create_dir_all(dir).map_err(SnapshotError::io("create", dir))?;
+
         for name in disk.list(dir).map_err(SnapshotError::io("list", dir))? {
             if name.ends_with(".new") {
                 let path = dir.join(name);
                 disk.remove_file(&path).map_err(SnapshotError::io("remove", &path))?;
             }
         }
+
         if let Some(parent) = dir.parent() {
             disk.sync_dir(parent).map_err(SnapshotError::io("sync", parent))?;
         }
-        // The last process may have died before it synced the name of a file. Sync the directory now, because callers
-        // cut their log once they see the file.
+        // The last process may have died before it synced a file's name. Sync the directory now, because callers purge
+        // their log once they see the file.
         disk.sync_dir(dir).map_err(SnapshotError::io("sync", dir))
     }
 
@@ -57,10 +59,10 @@ impl SnapshotDir {
 
     /// Moves a complete, durable file here from another directory on the same disk. This needs no extra space.
     pub fn adopt(&self, order: u128, path: &Path) -> Result<PathBuf, SnapshotError> {
-        let own = self.path(order);
-        self.disk.rename(path, &own).map_err(SnapshotError::io("rename", path))?;
+        let target = self.path(order);
+        self.disk.rename(path, &target).map_err(SnapshotError::io("rename", path))?;
         self.disk.sync_dir(&self.dir).map_err(SnapshotError::io("sync", &self.dir))?;
-        Ok(own)
+        Ok(target)
     }
 
     /// The orders of all files, newest first. The files are not checked.
@@ -70,6 +72,7 @@ impl SnapshotDir {
             |found: &String| found.strip_suffix(".snap").and_then(|digits| u128::from_str_radix(digits, 16).ok());
         let mut orders: Vec<u128> =
             names.iter().filter_map(order).filter(|order| names.contains(&name(*order))).collect();
+
         orders.sort_unstable_by(|a, b| b.cmp(a));
         orders.dedup();
         Ok(orders)
@@ -88,27 +91,29 @@ impl SnapshotDir {
     /// file known to be complete.
     ///
     /// # Errors
-    /// [`SnapshotError::Newer`], so that an older version of Cinnabar does not silently go back to an older state.
+    /// [`SnapshotError::Newer`], so that an older version of Cinnabar does not silently roll back to an older state.
     /// [`SnapshotError::Io`] if the directory cannot be read.
     pub fn read_newest<T>(
         &self,
         mut read: impl FnMut(SnapshotReader) -> Result<T, SnapshotError>,
     ) -> Result<(Option<T>, Vec<SnapshotError>), SnapshotError> {
-        let mut passed_over = Vec::new();
+        let mut skipped = Vec::new();
         for order in self.orders()? {
             let misnamed = || SnapshotError::Corrupt {
                 file: self.path(order),
                 offset: 16,
                 detail: "its name does not match its header",
             };
-            let own = |reader: SnapshotReader| if reader.order() == order { Ok(reader) } else { Err(misnamed()) };
-            match self.read(order).and_then(own).and_then(&mut read) {
-                Ok(found) => return Ok((Some(found), passed_over)),
+            let check_name =
+                |reader: SnapshotReader| if reader.order() == order { Ok(reader) } else { Err(misnamed()) };
+
+            match self.read(order).and_then(check_name).and_then(&mut read) {
+                Ok(found) => return Ok((Some(found), skipped)),
                 Err(error @ SnapshotError::Newer { .. }) => return Err(error),
-                Err(error) => passed_over.push(error),
+                Err(error) => skipped.push(error),
             }
         }
-        Ok((None, passed_over))
+        Ok((None, skipped))
     }
 
     /// Removes all files except the newest `keep`, without checking them. Call it right after writing a snapshot, and
@@ -119,6 +124,7 @@ impl SnapshotDir {
             let path = self.path(*order);
             self.disk.remove_file(&path).map_err(SnapshotError::io("remove", &path))?;
         }
+
         if old.is_empty() {
             return Ok(());
         }

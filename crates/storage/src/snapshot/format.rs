@@ -35,6 +35,7 @@ impl Header {
         bytes.extend_from_slice(&FORMAT.to_le_bytes());
         bytes.extend_from_slice(&(meta.len() as u32).to_le_bytes());
         bytes.extend_from_slice(&order.to_le_bytes());
+
         let crc = crc32c::crc32c_append(crc32c::crc32c(&bytes), meta);
         bytes.extend_from_slice(&crc.to_le_bytes());
         bytes.extend_from_slice(meta);
@@ -45,12 +46,11 @@ impl Header {
         let mut fields = bytes.get(..HEADER_BYTES)?.strip_prefix(MAGIC)?;
         let format = fields.get_u32_le();
         let meta_len = fields.get_u32_le() as usize;
-        (meta_len <= META_BYTES_MAX).then(|| Self {
-            format,
-            meta_len,
-            order: fields.get_u128_le(),
-            crc: fields.get_u32_le(),
-        })
+        if meta_len > META_BYTES_MAX {
+            return None;
+        }
+
+        Some(Self { format, meta_len, order: fields.get_u128_le(), crc: fields.get_u32_le() })
     }
 
     pub(super) fn matches_checksum(&self, bytes: &[u8], meta: &[u8]) -> bool {
@@ -91,6 +91,7 @@ impl ChunkBuilder {
         self.bytes[4..8].copy_from_slice(&number.to_le_bytes());
         self.bytes[8..12].copy_from_slice(&payload.to_le_bytes());
         self.bytes[12..16].copy_from_slice(&self.records.to_le_bytes());
+
         let crc = crc32c::crc32c_append(crc32c::crc32c(&self.bytes[..16]), &self.bytes[CHUNK_HEADER_BYTES..]);
         self.bytes[16..20].copy_from_slice(&crc.to_le_bytes());
         &self.bytes
@@ -114,12 +115,11 @@ impl ChunkHeader {
         let mut fields = bytes.get(..CHUNK_HEADER_BYTES)?.strip_prefix(CHUNK_MAGIC)?;
         let number = fields.get_u32_le();
         let payload_len = fields.get_u32_le() as usize;
-        (payload_len <= PAYLOAD_BYTES_MAX).then(|| Self {
-            number,
-            payload_len,
-            records: fields.get_u32_le(),
-            crc: fields.get_u32_le(),
-        })
+        if payload_len > PAYLOAD_BYTES_MAX {
+            return None;
+        }
+
+        Some(Self { number, payload_len, records: fields.get_u32_le(), crc: fields.get_u32_le() })
     }
 
     /// Decodes the records of a payload. Returns `None` if the payload is corrupt.
@@ -127,6 +127,7 @@ impl ChunkHeader {
         if crc32c::crc32c_append(crc32c::crc32c(bytes.get(..16)?), payload) != self.crc {
             return None;
         }
+
         let mut records = Vec::with_capacity((self.records as usize).min(payload.len() / 8));
         let mut rest = payload.clone();
         while !rest.is_empty() {
@@ -137,6 +138,7 @@ impl ChunkHeader {
             }
             records.push((rest.split_to(key_len), rest.split_to(value_len)));
         }
+
         (records.len() == self.records as usize).then_some(records)
     }
 }
@@ -157,6 +159,7 @@ impl Footer {
         bytes.extend_from_slice(&self.records.to_le_bytes());
         bytes.extend_from_slice(&self.len.to_le_bytes());
         bytes.extend_from_slice(&self.hash);
+
         let crc = crc32c::crc32c(&bytes);
         bytes.extend_from_slice(&crc.to_le_bytes());
         bytes
@@ -164,7 +167,11 @@ impl Footer {
 
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         let (body, mut crc) = bytes.get(..FOOTER_BYTES)?.split_at(FOOTER_BYTES - 4);
-        let mut fields = body.strip_prefix(FOOTER_MAGIC).filter(|_| crc.get_u32_le() == crc32c::crc32c(body))?;
+        let mut fields = body.strip_prefix(FOOTER_MAGIC)?;
+        if crc.get_u32_le() != crc32c::crc32c(body) {
+            return None;
+        }
+
         Some(Self {
             chunks: fields.get_u32_le(),
             records: fields.get_u64_le(),

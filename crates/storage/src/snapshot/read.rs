@@ -20,7 +20,7 @@ pub struct SnapshotReader {
     at: u64,
     chunks: u32,
     records: u64,
-    /// None if the checksums are enough.
+    /// `None` after [`SnapshotReader::without_hash`].
     hash: Option<Sha256>,
     verified_hash: Option<[u8; 32]>,
 }
@@ -31,6 +31,7 @@ impl SnapshotReader {
         let len = file.len().map_err(SnapshotError::io("measure", path))?;
         let corrupt = |detail| SnapshotError::Corrupt { file: path.to_owned(), offset: 0, detail };
         let Some(end) = len.checked_sub(FOOTER_BYTES as u64) else { return Err(corrupt("shorter than a footer")) };
+
         let mut reader = Self {
             path: path.to_owned(),
             file,
@@ -43,13 +44,15 @@ impl SnapshotReader {
             hash: Some(Sha256::new()),
             verified_hash: None,
         };
-        let fixed = reader.take(HEADER_BYTES)?;
+
+        let fixed = reader.read_bytes(HEADER_BYTES)?;
         let header = Header::decode(&fixed).ok_or_else(|| corrupt("not a snapshot file"))?;
-        reader.meta = reader.take(header.meta_len)?;
+        reader.meta = reader.read_bytes(header.meta_len)?;
         reader.order = header.order;
         if !header.matches_checksum(&fixed, &reader.meta) {
             return Err(corrupt("the header fails its checksum"));
         }
+
         match header.format {
             FORMAT => Ok(reader),
             found if found > FORMAT => Err(SnapshotError::Newer { file: path.to_owned(), found, known: FORMAT }),
@@ -57,14 +60,14 @@ impl SnapshotReader {
         }
     }
 
-    /// Does not compute the hash of the whole file. Every byte is still checked by a CRC, as in a log.
-    /// This is for a caller that hashes the records itself.
+    /// Skips the whole-file hash, for callers that hash the records themselves. Every byte is still checked by a CRC,
+    /// as in a log.
     #[must_use]
     pub fn without_hash(self) -> Self {
         Self { hash: None, ..self }
     }
 
-    /// Makes the following reads come from the device, where corruption happens.
+    /// Evicts the file from the page cache, so that later reads detect corruption on the device.
     pub fn evict_from_cache(&self) {
         self.file.evict_from_cache(self.end + FOOTER_BYTES as u64);
     }
@@ -90,14 +93,17 @@ impl SnapshotReader {
         if self.at == self.end {
             return self.check_footer().map(|()| None);
         }
-        let fixed = self.take(CHUNK_HEADER_BYTES)?;
+
+        let fixed = self.read_bytes(CHUNK_HEADER_BYTES)?;
         let header = ChunkHeader::decode(&fixed).ok_or_else(|| self.corrupt("not a chunk"))?;
         if header.number != self.chunks {
             return Err(self.corrupt("a chunk out of order"));
         }
-        let payload = self.take(header.payload_len)?;
+
+        let payload = self.read_bytes(header.payload_len)?;
         let records =
             header.records(&fixed, &payload).ok_or_else(|| self.corrupt("the previous chunk fails its checksum"))?;
+
         self.chunks += 1;
         self.records += records.len() as u64;
         Ok(Some(records))
@@ -126,18 +132,21 @@ impl SnapshotReader {
         self.file.read_exact_at(&mut bytes, self.end).map_err(SnapshotError::io("read", &self.path))?;
         let footer =
             Footer::decode(&bytes).ok_or_else(|| self.corrupt("the footer is missing or fails its checksum"))?;
+
         let hash = self.hash.as_ref().map_or(footer.hash, Sha256::hash);
         if footer != (Footer { chunks: self.chunks, records: self.records, len: self.end, hash }) {
             return Err(self.corrupt("the footer does not match what was read"));
         }
+
         self.verified_hash = Some(hash);
         Ok(())
     }
 
-    fn take(&mut self, count: usize) -> Result<Bytes, SnapshotError> {
+    fn read_bytes(&mut self, count: usize) -> Result<Bytes, SnapshotError> {
         if self.end - self.at < count as u64 {
             return Err(self.corrupt("a header or chunk is truncated"));
         }
+
         let mut bytes = vec![0; count];
         self.file.read_exact_at(&mut bytes, self.at).map_err(SnapshotError::io("read", &self.path))?;
         if let Some(hash) = &mut self.hash {

@@ -31,9 +31,10 @@ fn records(mut reader: SnapshotReader) -> Result<Vec<(Bytes, Bytes)>, SnapshotEr
 }
 
 #[test]
-fn snapshot_read_back_is_what_was_written() {
+fn snapshot_reads_back_records_and_metadata() {
     let disk = SimDisk::new();
     let dir = dir(&disk);
+
     for count in [0, 1, 5000] {
         let info = write(&dir, 7, count).unwrap();
         let read = records(dir.read(7).unwrap()).unwrap();
@@ -49,12 +50,13 @@ fn snapshot_read_back_is_what_was_written() {
 }
 
 #[test]
-fn snapshot_with_any_flipped_byte_is_passed_over_for_an_older_one() {
+fn corrupt_snapshot_falls_back_to_older_one() {
     let disk = SimDisk::new();
     let dir = dir(&disk);
     let old = write(&dir, 1, 3).unwrap();
     let new = write(&dir, 2, 5).unwrap();
     assert_eq!(dir.read_newest(SnapshotReader::verify).unwrap().0.unwrap(), new);
+
     for offset in 0..new.bytes {
         let mask = 1 << (offset % 8);
         disk.corrupt(&new.path, offset, mask).unwrap();
@@ -65,23 +67,25 @@ fn snapshot_with_any_flipped_byte_is_passed_over_for_an_older_one() {
 }
 
 #[test]
-fn snapshot_cut_at_any_length_is_rejected() {
+fn snapshot_with_wrong_length_is_rejected() {
     let disk = SimDisk::new();
     let dir = dir(&disk);
     let info = write(&dir, 2, 5).unwrap();
     let bytes = disk.read(&info.path).unwrap();
+
     for len in 0..info.bytes {
         let file = disk.open(&info.path, OpenMode::Write).unwrap();
         file.set_len(len).unwrap();
         assert!(dir.read(2).and_then(SnapshotReader::verify).is_err(), "{len}");
         file.write_all_at(&bytes, 0).unwrap();
     }
+
     disk.open(&info.path, OpenMode::Write).unwrap().set_len(info.bytes + 1).unwrap();
     assert!(dir.read(2).and_then(SnapshotReader::verify).is_err(), "a byte more");
 }
 
 #[test]
-fn snapshot_under_a_false_name_is_passed_over() {
+fn misnamed_snapshot_is_skipped() {
     let disk = SimDisk::new();
     let dir = dir(&disk);
     let info = write(&dir, 2, 5).unwrap();
@@ -89,23 +93,24 @@ fn snapshot_under_a_false_name_is_passed_over() {
     assert_eq!(dir.read_newest(SnapshotReader::verify).unwrap().0, None);
 }
 
-/// A process dies before it has synced a file's name. The next process finds the file, and may cut its log because of
-/// it.
+/// A process dies before it has synced a file's name. The next process finds the file, and may purge its log as a
+/// result.
 #[test]
-fn snapshot_that_is_found_is_durable_under_its_name() {
+fn opening_directory_makes_snapshot_names_durable() {
     let disk = SimDisk::new();
     let info = write(&dir(&disk), 2, 5).unwrap();
     let aside = Path::new(DIR).join("aside");
     disk.rename(&info.path, &aside).unwrap();
     disk.sync_dir(Path::new(DIR)).unwrap();
     disk.rename(&aside, &info.path).unwrap();
+
     let found = dir(&disk).read_newest(SnapshotReader::verify).unwrap().0.unwrap();
     disk.crash_losing(&SimEntropy::new(1), Loss::Suffix);
     assert_eq!(dir(&disk).read_newest(SnapshotReader::verify).unwrap().0, Some(found));
 }
 
 #[test]
-fn snapshot_crashed_at_any_moment_leaves_a_whole_one() {
+fn crash_always_leaves_newest_complete_snapshot() {
     for seed in 0..15 {
         let disk = SimDisk::new();
         let random = SimEntropy::new(seed);
@@ -115,11 +120,14 @@ fn snapshot_crashed_at_any_moment_leaves_a_whole_one() {
             let (found, errors) = dir.read_newest(SnapshotReader::verify).unwrap();
             assert!(errors.is_empty(), "{errors:?}");
             assert_eq!(found.map_or(0, |info| info.order), newest);
+
             let count = random.number() as u32 % 2000;
             match random.number() % 3 {
                 0 => {
                     let mut writer = dir.create(order, b"").unwrap();
-                    (0..count).for_each(|number| writer.put(&number.to_be_bytes(), &[1; 300]).unwrap());
+                    for number in 0..count {
+                        writer.put(&number.to_be_bytes(), &[1; 300]).unwrap();
+                    }
                     // The process dies here, so nothing is dropped.
                     std::mem::forget(writer);
                 }
@@ -136,21 +144,23 @@ fn snapshot_crashed_at_any_moment_leaves_a_whole_one() {
 }
 
 #[test]
-fn snapshot_on_a_full_disk_says_so_and_leaves_nothing() {
+fn failed_snapshot_write_leaves_no_file() {
     let disk = SimDisk::new();
     let dir = dir(&disk);
     write(&dir, 1, 3).unwrap();
+
     disk.set_faults(DiskFaults { capacity: Some(10_000), ..DiskFaults::default() });
     let error = write(&dir, 2, 2000).unwrap_err();
     assert!(matches!(error, SnapshotError::Full { .. }), "{error}");
     assert_eq!(disk.files(), [dir.path(1)]);
+
     disk.set_faults(DiskFaults { sync_fails: true, ..DiskFaults::default() });
     assert!(write(&dir, 2, 3).is_err());
     assert_eq!(dir.orders().unwrap(), [1]);
 }
 
 #[test]
-fn snapshot_directory_keeps_the_newest_and_drops_leftovers() {
+fn snapshot_dir_removes_old_and_unfinished_files() {
     let disk = SimDisk::new();
     let dir = dir(&disk);
     for order in [3, u128::MAX, 1, 2] {
@@ -158,38 +168,48 @@ fn snapshot_directory_keeps_the_newest_and_drops_leftovers() {
     }
     std::mem::forget(dir.create(9, b"").unwrap());
     assert_eq!(dir.orders().unwrap(), [u128::MAX, 3, 2, 1]);
+
     dir.keep_newest(2).unwrap();
     assert_eq!(dir.orders().unwrap(), [u128::MAX, 3]);
+
     self::dir(&disk);
-    assert_eq!(disk.files().len(), 2, "the file in the making is gone");
+    assert_eq!(disk.files().len(), 2, "the unfinished file is removed");
 }
 
 #[test]
-fn snapshot_of_a_newer_format_stops_the_search() {
+fn newer_snapshot_format_prevents_fallback() {
     let disk = SimDisk::new();
     let dir = dir(&disk);
     write(&dir, 1, 1).unwrap();
     let info = write(&dir, 2, 1).unwrap();
+
     let mut bytes = disk.read(&info.path).unwrap();
     bytes[8] = 2;
     let crc = crc32c::crc32c_append(crc32c::crc32c(&bytes[..32]), &info.meta);
     bytes[32..36].copy_from_slice(&crc.to_le_bytes());
     disk.open(&info.path, OpenMode::Write).unwrap().write_all_at(&bytes, 0).unwrap();
+
     let error = dir.read_newest(SnapshotReader::verify).unwrap_err();
     assert!(error.to_string().contains("format 2, but this version reads only up to 1"), "{error}");
 }
 
 /// Format 1, byte by byte: order 258, meta "meta", and one record "key" = "value".
-const FORMAT_1: &str = "434e42534e41500001000000040000000201000000000000000000000000000014099baf6d657461434e42430000000010000000010000000ded7d5903000000050000006b657976616c7565434e42460100000001000000000000004c00000000000000bde7cb5cc67dbeeda3b58abd5303634bab4869e77e9c8ddfd2c0026236b809237dcb6050";
+const FORMAT_1: &str = concat!(
+    "434e42534e41500001000000040000000201000000000000000000000000000014099baf6d657461",
+    "434e42430000000010000000010000000ded7d5903000000050000006b657976616c7565",
+    "434e42460100000001000000000000004c00000000000000",
+    "bde7cb5cc67dbeeda3b58abd5303634bab4869e77e9c8ddfd2c0026236b809237dcb6050",
+);
 
 #[test]
-fn snapshot_writes_format_1_byte_by_byte_and_reads_it() {
+fn snapshot_matches_format_1_fixture() {
     let disk = SimDisk::new();
     let dir = dir(&disk);
     let mut writer = dir.create(258, b"meta").unwrap();
     writer.put(b"key", b"value").unwrap();
     let info = writer.finish().unwrap();
     assert_eq!(records(dir.read(258).unwrap()).unwrap(), [("key".into(), "value".into())]);
+
     let bytes = disk.read(&info.path).unwrap();
     let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
     assert_eq!(
@@ -203,7 +223,13 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(32))]
 
     #[test]
-    fn snapshot_round_trips(written in prop::collection::vec((prop::collection::vec(any::<u8>(), 0..50), prop::collection::vec(any::<u8>(), 0..2000)), 0..300), meta in prop::collection::vec(any::<u8>(), 0..100)) {
+    fn snapshot_round_trips(
+        written in prop::collection::vec(
+            (prop::collection::vec(any::<u8>(), 0..50), prop::collection::vec(any::<u8>(), 0..2000)),
+            0..300,
+        ),
+        meta in prop::collection::vec(any::<u8>(), 0..100),
+    ) {
         let disk = SimDisk::new();
         let dir = dir(&disk);
         let mut writer = dir.create(1, &meta).unwrap();
@@ -211,9 +237,11 @@ proptest! {
             writer.put(key, value).unwrap();
         }
         writer.finish().unwrap();
+
         let reader = dir.read(1).unwrap();
         prop_assert_eq!(&reader.meta()[..], &meta[..]);
-        let read: Vec<_> = records(reader).unwrap().into_iter().map(|(key, value)| (key.to_vec(), value.to_vec())).collect();
+        let read: Vec<_> =
+            records(reader).unwrap().into_iter().map(|(key, value)| (key.to_vec(), value.to_vec())).collect();
         prop_assert_eq!(read, written);
     }
 }

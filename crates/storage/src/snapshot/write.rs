@@ -28,6 +28,7 @@ pub struct SnapshotWriter {
 impl SnapshotWriter {
     pub(super) fn create(disk: Arc<dyn Disk>, dir: &Path, order: u128, meta: &[u8]) -> Result<Self, SnapshotError> {
         check_size("meta", meta.len(), META_BYTES_MAX)?;
+
         let path = dir.join(super::dir::name(order));
         let file = PendingFile::create_new(disk, &path, dir.join(format!("{order:032x}.new")))
             .map_err(SnapshotError::io("create", &path))?;
@@ -42,6 +43,7 @@ impl SnapshotWriter {
             records: 0,
             hash: Sha256::new(),
         };
+
         writer.write(&Header::encode(order, meta))?;
         Ok(writer)
     }
@@ -54,31 +56,34 @@ impl SnapshotWriter {
     pub fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), SnapshotError> {
         check_size("key", key.len(), KEY_BYTES_MAX)?;
         check_size("value", value.len(), VALUE_BYTES_MAX)?;
+
         self.chunk.put(key, value);
         self.records += 1;
-        if self.chunk.is_full() { self.end_chunk() } else { Ok(()) }
+        if self.chunk.is_full() { self.flush_chunk() } else { Ok(()) }
     }
 
     /// Writes the footer, makes the file durable and gives it its final name. It replaces an older file of the same
     /// order.
     ///
     /// # Errors
-    /// [`SnapshotError::Full`], [`SnapshotError::Io`]. The unfinished file is removed. Only if the last sync of the
-    /// directory fails does the finished file stay.
+    /// [`SnapshotError::Full`], [`SnapshotError::Io`]. The file is removed, unless only the final directory sync
+    /// failed.
     pub fn finish(mut self) -> Result<SnapshotInfo, SnapshotError> {
         if !self.chunk.is_empty() {
-            self.end_chunk()?;
+            self.flush_chunk()?;
         }
+
         let hash = self.hash.hash();
         let footer = Footer { chunks: self.chunks, records: self.records, len: self.file.written(), hash };
         self.write(&footer.encode())?;
+
         let Self { path, file, order, meta, records, .. } = self;
         let bytes = file.written();
         file.finish().map_err(SnapshotError::io("finish", &path))?;
         Ok(SnapshotInfo { path, order, meta, records, bytes, hash })
     }
 
-    fn end_chunk(&mut self) -> Result<(), SnapshotError> {
+    fn flush_chunk(&mut self) -> Result<(), SnapshotError> {
         let mut chunk = std::mem::replace(&mut self.chunk, ChunkBuilder::new());
         self.write(chunk.finish(self.chunks))?;
         chunk.clear();

@@ -24,17 +24,16 @@ use crate::log::Drive;
 const BATCH_WEIGHT: usize = 128;
 /// The weight of a record, in addition to its bytes.
 const RECORD_WEIGHT: usize = 64;
-/// A deferred record counts for this much. So about a thousand records share a flush.
+/// The weight of a deferred record, chosen so that about a thousand records share a flush.
 const DEFERRED_WEIGHT: usize = 2 << 10;
-/// Batches are merged into one write up to this weight. Until a write ends, sled keeps what it replaces in memory,
-/// about 10 KiB a record.
+/// Batches are merged into one write up to this weight. Until a write completes, sled keeps the replaced data in
+/// memory, about 10 KiB per record.
 const WRITE_WEIGHT_MAX: usize = 128 * DEFERRED_WEIGHT;
 
-/// Records that the sender has in memory anyway. The writer encodes them when their turn comes, so they wait without a
-/// second copy.
+/// Records that the sender already has in memory. They are encoded just before the write, so the queue needs no copy.
 pub struct Deferred {
     pub records: usize,
-    /// The room that they take in the queue.
+    /// The queue capacity that they use.
     pub bytes: usize,
     /// Adds the records to their batch.
     pub encode: Box<dyn FnOnce(&mut TableBatch) + Send>,
@@ -42,28 +41,27 @@ pub struct Deferred {
 
 #[derive(Clone, Debug)]
 pub struct WriteBehindOptions {
-    /// The most bytes that may wait. When the queue is full, senders wait, which slows them down to the speed of the
-    /// disk.
+    /// The queue capacity. Senders wait while it is full, which throttles them to the speed of the disk.
     pub queue_bytes_max: usize,
-    /// The most bytes of waiting batches that share a flush. A single larger batch is written alone.
+    /// The maximum size of the batches that share a flush. A single larger batch is written alone.
     pub merge_bytes_max: usize,
-    /// How long the thread waits for more batches. It stops waiting when enough bytes have come, when a sender needs
-    /// room, or when the table is closed. For [`Drive::Thread`].
+    /// How long the thread waits for more batches. The wait ends early when enough bytes are queued, a sender needs
+    /// room, or the table is closed. For [`Drive::Thread`].
     pub linger: Duration,
 }
 
 impl Default for WriteBehindOptions {
-    /// 64 MiB, 2 MiB and two seconds. After a crash, a start must replay up to two more seconds of the log, which is
-    /// about 0.2 s of work if there were many writes.
+    /// 64 MiB, 2 MiB and two seconds. After a crash, startup must replay up to two more seconds of the log, which takes
+    /// about 0.2 s under heavy write load.
     fn default() -> Self {
         Self { queue_bytes_max: 64 << 20, merge_bytes_max: 2 << 20, linger: Duration::from_secs(2) }
     }
 }
 
 impl WriteBehindOptions {
-    /// The thread writes without waiting for more when this many bytes have come. It is at most half the queue, so that
-    /// senders do not have to wait for room meanwhile.
-    fn enough_bytes(&self) -> usize {
+    /// The queued size at which the thread stops lingering. At most half the queue, so that senders still have room
+    /// during the write.
+    fn flush_threshold(&self) -> usize {
         self.merge_bytes_max.min(self.queue_bytes_max / 2)
     }
 }
@@ -85,8 +83,8 @@ pub enum WriteBehindError {
     Closed,
 }
 
-/// Applies batches to a table in their order, on another thread. Waiting batches are merged, and share a flush. When
-/// this is dropped, the waiting batches are still written, and the thread ends.
+/// Applies batches to a table in order, on another thread. Queued batches are merged and share a flush. On drop, the
+/// thread drains the queue and exits.
 pub struct WriteBehind {
     shared: Arc<Shared>,
     thread: Mutex<Option<JoinHandle<()>>>,
@@ -116,11 +114,11 @@ struct Inner {
     queue: VecDeque<Queued>,
     /// The weight of all queued batches.
     bytes: usize,
-    /// `None` while a thread writes to it, after a failure, and after the end.
+    /// `None` while a thread is writing, and after a failure or close.
     table: Option<Box<dyn Table>>,
     closing: bool,
-    /// True from when a sender needs room until the queue is empty.
-    hurried: bool,
+    /// Set when a caller is waiting, and cleared once the queue is empty.
+    flush_requested: bool,
 }
 
 struct Queued {
@@ -146,6 +144,7 @@ impl Shared {
         let Some(mut table) = inner.table.take() else { return false };
         let mut taken = self.take_batches(&mut inner);
         drop(inner);
+
         let mark = taken.last().map_or(0, |last| last.mark);
         match write_and_flush(&mut *table, &mut taken) {
             Ok(()) => {
@@ -163,7 +162,8 @@ impl Shared {
                 self.fail(error);
             }
         }
-        // This frees their room in the queue.
+
+        // Release their queue permits.
         drop(taken);
         true
     }
@@ -178,14 +178,15 @@ impl Shared {
             bytes += queued.weight;
             taken.push(queued);
         }
+
         inner.bytes -= bytes;
-        inner.hurried &= !inner.queue.is_empty();
+        inner.flush_requested &= !inner.queue.is_empty();
         taken
     }
 
-    /// Makes the thread write now, because a sender waits for room.
-    fn hurry(&self) {
-        self.lock().hurried = true;
+    /// Makes the thread stop lingering, because a caller is waiting.
+    fn request_flush(&self) {
+        self.lock().flush_requested = true;
         self.wake.notify_all();
     }
 
@@ -194,6 +195,7 @@ impl Shared {
         self.durable.send_modify(|durable| {
             durable.error.get_or_insert(error);
         });
+
         // Clearing the queue frees its permits. Senders that wait for room wake up and see the failure.
         let mut inner = self.lock();
         inner.queue.clear();
@@ -201,7 +203,7 @@ impl Shared {
     }
 
     fn run(&self) {
-        let _guard = DiedGuard(self);
+        let _guard = PanicGuard(self);
         loop {
             let mut inner = self.lock();
             while inner.table.is_some() && inner.queue.is_empty() && !inner.closing {
@@ -210,14 +212,18 @@ impl Shared {
             if inner.table.is_none() || inner.queue.is_empty() {
                 break;
             }
-            let lingers =
-                |inner: &mut Inner| !inner.closing && !inner.hurried && inner.bytes < self.options.enough_bytes();
-            self.wake.wait_while_for(&mut inner, lingers, self.options.linger);
+
+            let should_linger = |inner: &mut Inner| {
+                !inner.closing && !inner.flush_requested && inner.bytes < self.options.flush_threshold()
+            };
+            self.wake.wait_while_for(&mut inner, should_linger, self.options.linger);
             drop(inner);
-            // Batches that come meanwhile linger too. Otherwise a steady stream would keep the thread flushing a few
-            // records at a time.
+
+            // Write only once, so that batches arriving meanwhile linger too. Otherwise a steady stream would keep the
+            // thread flushing a few records at a time.
             self.write_merged();
         }
+
         self.drop_table();
     }
 
@@ -234,9 +240,10 @@ impl Shared {
     }
 }
 
-/// Writes the batches, none of them in part. Within a write, the last value of a key counts.
+/// Merges the batches into writes, never splitting a batch, then flushes. Within a write, a key's last value wins.
 fn write_and_flush(table: &mut dyn Table, taken: &mut [Queued]) -> Result<(), TableError> {
     metrics::counter!("cinnabar_table_merged_batches_total").increment(taken.len() as u64);
+
     let mut records = BTreeMap::new();
     let mut weight = 0;
     let mut has_written = false;
@@ -248,11 +255,14 @@ fn write_and_flush(table: &mut dyn Table, taken: &mut [Queued]) -> Result<(), Ta
         }
         records.extend(batch.writes);
         weight += queued.weight;
+
         if !records.is_empty() && taken.peek().is_none_or(|next| weight + next.weight > WRITE_WEIGHT_MAX) {
             table.write(&TableBatch { writes: mem::take(&mut records).into_iter().collect() })?;
-            (weight, has_written) = (0, true);
+            weight = 0;
+            has_written = true;
         }
     }
+
     if has_written {
         table.flush()?;
         metrics::counter!("cinnabar_table_flushes_total").increment(1);
@@ -261,9 +271,9 @@ fn write_and_flush(table: &mut dyn Table, taken: &mut [Queued]) -> Result<(), Ta
 }
 
 /// Reports the failure if the thread panics. Without this, callers would wait for ever.
-struct DiedGuard<'a>(&'a Shared);
+struct PanicGuard<'a>(&'a Shared);
 
-impl Drop for DiedGuard<'_> {
+impl Drop for PanicGuard<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
             self.0.fail(super::failed("write", "the writer thread exited unexpectedly"));
@@ -272,7 +282,7 @@ impl Drop for DiedGuard<'_> {
 }
 
 impl WriteBehind {
-    /// Takes the table over, and starts the thread if `drive` asks for one.
+    /// Takes ownership of the table, and starts the writer thread for [`Drive::Thread`].
     pub fn start(table: Box<dyn Table>, options: WriteBehindOptions, drive: Drive) -> Result<Self, TableError> {
         let shared = Arc::new(Shared {
             inner: Mutex::new(Inner {
@@ -280,7 +290,7 @@ impl WriteBehind {
                 bytes: 0,
                 table: Some(table),
                 closing: false,
-                hurried: false,
+                flush_requested: false,
             }),
             wake: Condvar::new(),
             permits: Arc::new(Semaphore::new(permits_max(&options))),
@@ -289,10 +299,15 @@ impl WriteBehind {
             drive,
             written: OnceLock::new(),
         });
-        let runner = shared.clone();
-        let thread = (drive == Drive::Thread)
-            .then(|| std::thread::Builder::new().name("table".into()).spawn(move || runner.run()));
-        Ok(Self { shared, thread: Mutex::new(thread.transpose().map_err(super::io_failed("start"))?) })
+
+        let thread = if drive == Drive::Thread {
+            let runner = shared.clone();
+            let spawned = std::thread::Builder::new().name("table".into()).spawn(move || runner.run());
+            Some(spawned.map_err(super::io_failed("start"))?)
+        } else {
+            None
+        };
+        Ok(Self { shared, thread: Mutex::new(thread) })
     }
 
     /// Sets a callback for the mark of each batch that is readable and durable in the table. It runs on the thread that
@@ -301,11 +316,11 @@ impl WriteBehind {
         let _ = self.shared.written.set(Box::new(written));
     }
 
-    /// Queues a batch, and waits while the queue is full. No mark may be lower than the one before. If the call is
-    /// cancelled while it waits, the batch was not taken.
+    /// Queues a batch, waiting while the queue is full. Marks must not decrease. If the call is cancelled while it
+    /// waits, the batch is not queued.
     ///
     /// # Errors
-    /// [`WriteBehindError`]. The batch was not taken.
+    /// [`WriteBehindError`]. The batch is not queued.
     pub async fn push(&self, mark: u64, batch: TableBatch) -> Result<(), WriteBehindError> {
         self.push_with(mark, batch, None).await
     }
@@ -319,33 +334,37 @@ impl WriteBehind {
     ) -> Result<(), WriteBehindError> {
         let weigh =
             |(key, value): &(Vec<u8>, Option<Vec<u8>>)| RECORD_WEIGHT + key.len() + value.as_ref().map_or(0, Vec::len);
-        let own = BATCH_WEIGHT + batch.writes.iter().map(weigh).sum::<usize>();
+        let batch_weight = BATCH_WEIGHT + batch.writes.iter().map(weigh).sum::<usize>();
         let (records, bytes) = deferred.as_ref().map_or((0, 0), |deferred| (deferred.records, deferred.bytes));
-        let weight = own + records * DEFERRED_WEIGHT;
-        let permits = (own + bytes).min(permits_max(&self.shared.options)) as u32;
+        let weight = batch_weight + records * DEFERRED_WEIGHT;
+
+        let permits = (batch_weight + bytes).min(permits_max(&self.shared.options)) as u32;
         let permit = match self.shared.permits.clone().try_acquire_many_owned(permits) {
             Err(TryAcquireError::NoPermits) => {
-                self.shared.hurry();
+                self.shared.request_flush();
                 self.shared.permits.clone().acquire_many_owned(permits).await.map_err(|_| WriteBehindError::Closed)?
             }
             permit => permit.map_err(|_| WriteBehindError::Closed)?,
         };
-        let wakes = {
+
+        let should_wake = {
             let mut inner = self.shared.lock();
             self.shared.check_running()?;
             if inner.closing {
                 return Err(WriteBehindError::Closed);
             }
-            let first = inner.queue.is_empty();
-            let enough = self.shared.options.enough_bytes();
+
+            let was_empty = inner.queue.is_empty();
+            let threshold = self.shared.options.flush_threshold();
             let before = inner.bytes;
             inner.bytes += weight;
             inner.queue.push_back(Queued { mark, batch, deferred, weight, _permit: permit });
-            first || (before < enough && inner.bytes >= enough)
+            was_empty || (before < threshold && inner.bytes >= threshold)
         };
+
         match self.shared.drive {
-            // Wake the thread for the first batch, and again when enough bytes have come. In between, let it wait.
-            Drive::Thread if wakes => {
+            // Wake the thread only for the first batch and on crossing the flush threshold.
+            Drive::Thread if should_wake => {
                 self.shared.wake.notify_all();
             }
             Drive::Inline => while self.shared.write_merged() {},
@@ -362,7 +381,7 @@ impl WriteBehind {
     pub async fn wait_for(&self, mark: u64) {
         let mut durable = self.watch();
         if durable.borrow().mark < mark {
-            self.shared.hurry();
+            self.shared.request_flush();
             let _ = durable.wait_for(|durable| durable.mark >= mark || durable.error.is_some()).await;
         }
     }
@@ -377,10 +396,11 @@ impl WriteBehind {
         self.shared.write_merged()
     }
 
-    /// Writes the waiting batches, ends the thread and drops the table. This blocks. Later batches are rejected.
+    /// Drains the queue, stops the thread and drops the table. Blocks. Later batches are rejected.
     pub fn close(&self) -> Result<(), WriteBehindError> {
         self.shared.lock().closing = true;
         self.shared.wake.notify_all();
+
         let thread = self.thread.lock().take();
         match thread {
             Some(thread) => {
@@ -392,6 +412,7 @@ impl WriteBehind {
                 self.shared.drop_table();
             }
         }
+
         self.shared.check_running()
     }
 }

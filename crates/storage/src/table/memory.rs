@@ -1,4 +1,4 @@
-//! A table in memory. A simulated crash takes away the batches that were not flushed.
+//! An in-memory table. A simulated crash can lose unflushed batches.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -11,7 +11,7 @@ type Records = BTreeMap<Vec<u8>, Vec<u8>>;
 
 #[derive(Default)]
 struct Content {
-    now: Records,
+    visible: Records,
     durable: Records,
     unflushed: Vec<TableBatch>,
 }
@@ -26,7 +26,7 @@ impl MemTable {
         Self::default()
     }
 
-    /// Simulates a power loss. Of the batches that were not flushed, a random number of the oldest survives.
+    /// Simulates a power loss. A random prefix of the unflushed batches survives.
     pub fn crash(&self, entropy: &dyn Entropy) {
         let mut content = self.lock();
         let unflushed = std::mem::take(&mut content.unflushed);
@@ -34,7 +34,7 @@ impl MemTable {
         for batch in &unflushed[..kept] {
             apply(&mut content.durable, batch);
         }
-        content.now = content.durable.clone();
+        content.visible = content.durable.clone();
     }
 
     fn lock(&self) -> MutexGuard<'_, Content> {
@@ -61,12 +61,12 @@ impl TableRead for MemReader {
 
 impl Table for MemTable {
     fn scan(&self, visit: &mut dyn FnMut(&[u8], &[u8]) -> Result<(), TableError>) -> Result<(), TableError> {
-        let records = self.lock().now.clone();
+        let records = self.lock().visible.clone();
         records.iter().try_for_each(|(key, value)| visit(key, value))
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, TableError> {
-        Ok(self.lock().now.get(key).cloned())
+        Ok(self.lock().visible.get(key).cloned())
     }
 
     fn reader(&self) -> Arc<dyn TableRead> {
@@ -76,7 +76,7 @@ impl Table for MemTable {
     fn write(&mut self, batch: &TableBatch) -> Result<(), TableError> {
         check_sizes(batch)?;
         let mut content = self.lock();
-        apply(&mut content.now, batch);
+        apply(&mut content.visible, batch);
         content.unflushed.push(batch.clone());
         Ok(())
     }

@@ -15,7 +15,7 @@ use super::{
 use crate::values::ValueFiles;
 
 /// If the process died this many times in a row while opening the directory, the directory is moved aside.
-const UNENDED_OPENINGS_MAX: usize = 2;
+const CRASHED_OPENS_MAX: usize = 2;
 
 /// The number of corrupt directories that are kept for examination.
 const CORRUPT_KEPT: usize = 2;
@@ -38,13 +38,13 @@ pub struct OpenedTable {
     pub set_aside: Option<SetAside>,
 }
 
-/// Opens a table and reads all of it. If anything fails, including `visit`, the directory is moved aside and an empty
-/// table takes its place. The newest two such directories are kept. Large `values` are read after the records, and
-/// moved aside together with them.
+/// Opens a table and reads all of it. If anything fails, including `visit`, the directory is moved aside and replaced
+/// by an empty table. The newest two such directories are kept. Large `values` are read after the records, and moved
+/// aside with them.
 ///
-/// sled may take damage for a torn end, and go back to an earlier state without an error. So the opened table may be
-/// older than the last write. Therefore callers store their log position with each batch. They replay the log from
-/// there, or rebuild the table if the log no longer reaches back that far.
+/// sled may mistake corruption for a torn write and silently roll back, so the opened table may be older than the last
+/// write. Callers therefore store their log position with each batch. They replay the log from there, or rebuild the
+/// table if the log no longer reaches back that far.
 ///
 /// # Errors
 /// [`TableError`] if not even an empty table can be opened, or if another process has the directory open. In the second
@@ -56,19 +56,21 @@ pub fn open_or_set_aside(
     visit: &mut Visit<'_>,
 ) -> Result<OpenedTable, TableError> {
     let marker = sibling_path(dir, "opening");
-    let unended = std::fs::read(&marker).map_or(0, |content| content.len());
-    let cause = if unended >= UNENDED_OPENINGS_MAX {
-        failed("open", format!("the process died {unended} times while opening the table"))
+    let crashed_opens = std::fs::read(&marker).map_or(0, |content| content.len());
+    let cause = if crashed_opens >= CRASHED_OPENS_MAX {
+        failed("open", format!("the process died {crashed_opens} times while opening the table"))
     } else {
-        mark_opening(&marker, unended + 1)?;
+        mark_opening(&marker, crashed_opens + 1)?;
+
         // This process may have dropped the table a moment ago, and sled may still be closing it.
         let _ = wait_until_free(dir);
         let held = is_held(dir);
         if matches!(held, Ok(true)) {
-            // The directory is not corrupt, so this opening must not count against it.
+            // The directory is not corrupt, so this attempt must not count as a crash.
             unmark_opening(&marker)?;
             return Err(failed("open", format!("another process holds {}", dir.display())));
         }
+
         match held.and_then(|_| open_and_scan(dir, options.clone(), values, visit)) {
             Ok(table) => {
                 unmark_opening(&marker)?;
@@ -77,6 +79,7 @@ pub fn open_or_set_aside(
             Err(cause) => cause,
         }
     };
+
     let aside = set_aside(dir, values)?;
     tracing::error!(
         folder = %aside.display(),
@@ -84,13 +87,14 @@ pub fn open_or_set_aside(
         "moved a damaged table aside; it will be rebuilt automatically"
     );
     unmark_opening(&marker)?;
+
     let mut table = SledTable::open(dir, options)?;
     table.set_live_bytes(0);
     Ok(OpenedTable { table, set_aside: Some(SetAside { dir: aside, cause }) })
 }
 
-/// Moves the directory aside, whatever it holds, and opens an empty table in its place. The caller must have dropped
-/// the old table.
+/// Unconditionally moves the directory aside and replaces it with an empty table. The caller must have dropped the old
+/// table.
 pub fn open_anew(dir: &Path, options: SledOptions, values: Option<&ValueFiles>) -> Result<SledTable, TableError> {
     let aside = set_aside(dir, values)?;
     tracing::error!(folder = %aside.display(), "moved the table aside; it will be rebuilt automatically");
@@ -106,6 +110,7 @@ fn open_and_scan(
     visit: &mut Visit<'_>,
 ) -> Result<SledTable, TableError> {
     let mut table = SledTable::open(dir, options)?;
+
     let mut live = 0;
     table.scan(&mut |key, value| {
         live += live_bytes_of(key, value);
@@ -115,12 +120,12 @@ fn open_and_scan(
         visit(key, value)
     })?;
     values.map_or(Ok(()), |values| values.scan(visit))?;
+
     table.set_live_bytes(live);
     Ok(table)
 }
 
-/// Records that an opening has begun, in case the process dies before it ends. The marker file has one byte for each
-/// such opening.
+/// Records an attempt to open the table, in case the process dies during it. The marker file has one byte per attempt.
 fn mark_opening(marker: &Path, count: usize) -> Result<(), TableError> {
     let write = || {
         if let Some(parent) = marker.parent() {
@@ -146,6 +151,7 @@ fn set_aside(dir: &Path, values: Option<&ValueFiles>) -> Result<PathBuf, TableEr
     let failed_io = io_failed("move aside");
     let prefix = sibling_path(dir, "damaged-").file_name().unwrap_or_default().to_string_lossy().into_owned();
     let parent = dir.parent().unwrap_or(Path::new("."));
+
     let mut numbers = Vec::new();
     for entry in std::fs::read_dir(parent).map_err(failed_io)? {
         let name = entry.map_err(failed_io)?.file_name().to_string_lossy().into_owned();
@@ -155,6 +161,7 @@ fn set_aside(dir: &Path, values: Option<&ValueFiles>) -> Result<PathBuf, TableEr
     for old in numbers.iter().rev().skip(CORRUPT_KEPT - 1) {
         remove_dir(&sibling_path(dir, &format!("damaged-{old}")))?;
     }
+
     let aside = sibling_path(dir, &format!("damaged-{}", numbers.last().copied().unwrap_or(0).saturating_add(1)));
     if dir.exists() {
         std::fs::rename(dir, &aside).map_err(failed_io)?;

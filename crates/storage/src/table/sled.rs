@@ -18,12 +18,12 @@ use super::{check_sizes, failed, io_failed};
 const FORMAT: u8 = 1;
 const PREFIX_BYTES: usize = 5;
 
-/// When the directory is more than this many times larger than its live data, the table is copied into a new one. A
-/// factor of 3 to 4 is normal for sled.
+/// The table is compacted when its directory exceeds its live data by this factor. A factor of 3 to 4 is normal for
+/// sled.
 const COMPACT_FACTOR: u64 = 4;
 
-/// After writing a batch, the collector is asked once for this many records to free the memory that they replaced.
-const RECORDS_A_COLLECTION: usize = 64;
+/// After a batch, the garbage collector runs once per this many records written.
+const RECORDS_PER_COLLECTION: usize = 64;
 
 /// Frees the memory that sled replaced while it wrote `records` records. Each write replaces a whole node of sled's
 /// tree. The old nodes go to an epoch-based collector, which frees about 500 objects at a time, and only once in 128
@@ -31,7 +31,7 @@ const RECORDS_A_COLLECTION: usize = 64;
 /// come: a table of 300,000 records, written 6,000 at a time, held a gigabyte.
 fn free_replaced(records: usize) {
     // The first few calls only advance the epoch, so that the newest garbage can be freed too.
-    for _ in 0..records / RECORDS_A_COLLECTION + 3 {
+    for _ in 0..records / RECORDS_PER_COLLECTION + 3 {
         crossbeam_epoch::pin().flush();
     }
 }
@@ -40,9 +40,9 @@ fn free_replaced(records: usize) {
 pub struct SledOptions {
     /// The size of sled's page cache. The state in memory is separate from it, and serves the reads on the hot path.
     pub cache_bytes: u64,
-    /// A directory that is smaller than this on disk is never copied to save space.
+    /// A directory smaller than this is never compacted.
     pub compact_bytes_min: u64,
-    /// While such a copy is being made, each flush copies at least this many bytes of records.
+    /// During compaction, each flush copies at least this many bytes of records.
     pub copy_bytes: u64,
 }
 
@@ -93,8 +93,8 @@ pub fn decode_record<'a>(operation: &'static str, key: &[u8], stored: &'a [u8]) 
     Ok(value)
 }
 
-/// The open database, shared with readers. It is `None` while a compact copy replaces it, and after that has failed.
-/// Readers wait while it is replaced.
+/// The open database, shared with readers. `None` while a compacted copy is swapped in, and after a failed swap.
+/// Readers block during the swap.
 struct Database(RwLock<Option<sled::Db>>);
 
 impl Database {
@@ -153,15 +153,15 @@ pub struct SledTable {
     /// A record above this key is certainly new, so it adds to `live_bytes`. A table that is filled in key order thus
     /// needs no scan.
     highest_key: Vec<u8>,
-    /// The table is not copied again below this size on disk, because the last copy could not make it smaller.
+    /// No compaction runs below this size on disk, because the last one could not shrink the table further.
     compact_above: u64,
-    copying: Option<Compaction>,
+    compaction: Option<Compaction>,
 }
 
 /// A copy of the table into a new directory, to save space.
 ///
-/// The copy is made in slices, one with each flush. If it were made at once, the table would fall behind, and the node
-/// would have to wait for it: copying half a gigabyte held up all voters for longer than a write may take.
+/// The copy proceeds in slices, one per flush. Copying all at once would make the table fall behind and stall the node:
+/// half a gigabyte blocked all voters for longer than the write timeout.
 ///
 /// **Invariant**: up to the key `after`, the copy and the table hold the same records, because each batch is written to
 /// both. Later keys are copied with the value that they have by then.
@@ -192,6 +192,7 @@ impl Compaction {
                 break;
             }
         }
+
         // The table is durable already. Make the copy durable too, before it replaces the table.
         self.copy.sync()?;
         Ok(copied < self.slice)
@@ -208,11 +209,21 @@ impl SledTable {
         if is_held(dir)? {
             return Err(failed("open", format!("another process holds {}", dir.display())));
         }
+
         let (db, file) = open_db(dir, &options)?;
         let compact_above = options.compact_bytes_min;
         let db = Arc::new(Database(RwLock::new(Some(db))));
         let highest_key = db.call("open", |db| db.last())?.map(|(key, _)| key.to_vec()).unwrap_or_default();
-        Ok(Self { dir: dir.to_owned(), options, db, file, live_bytes: None, highest_key, compact_above, copying: None })
+        Ok(Self {
+            dir: dir.to_owned(),
+            options,
+            db,
+            file,
+            live_bytes: None,
+            highest_key,
+            compact_above,
+            compaction: None,
+        })
     }
 
     /// Sets how many bytes of records the table holds. From then on, the table limits its size on disk.
@@ -220,56 +231,58 @@ impl SledTable {
         self.live_bytes = Some(bytes);
     }
 
-    /// Begins to copy the records into a new directory if the directory is more than four times larger than the live
-    /// data.
+    /// Begins a compaction if the directory is more than four times larger than the live data.
     ///
     /// The live bytes are counted by a scan, but only when the last count suggests that a copy is due. An exact running
     /// count would need a read for every write. As the data grows, scans become rarer.
-    fn copy_if_due(&mut self) -> Result<(), TableError> {
+    fn compact_if_due(&mut self) -> Result<(), TableError> {
         let Some(counted) = self.live_bytes else { return Ok(()) };
         let disk = self.disk_bytes();
         let due = |live: u64| disk > self.compact_above.max(live.saturating_mul(COMPACT_FACTOR));
         if !due(counted) {
             return Ok(());
         }
+
         let mut live = 0;
         self.scan(&mut |key, value| {
             live += live_bytes_of(key, value);
             Ok(())
         })?;
+
         let due = due(live);
         self.live_bytes = Some(live);
-        if due { self.begin_copy() } else { Ok(()) }
+        if due { self.begin_compaction() } else { Ok(()) }
     }
 
-    fn begin_copy(&mut self) -> Result<(), TableError> {
+    fn begin_compaction(&mut self) -> Result<(), TableError> {
         let before = self.disk_bytes();
-        let fresh = sibling_path(&self.dir, "compact");
+        let copy_dir = sibling_path(&self.dir, "compact");
         let slice = self.options.copy_bytes.max(self.live_bytes.unwrap_or(0) / COPY_SLICES);
         let options = SledOptions { compact_bytes_min: u64::MAX, ..self.options.clone() };
-        // The end of an earlier copy may have left these directories. The swap needs both names.
-        let cleared = remove_dir(&fresh).and_then(|()| remove_dir(&sibling_path(&self.dir, "old")));
-        match cleared.and_then(|()| Self::open(&fresh, options)) {
-            Ok(copy) => self.continue_copy(Compaction { copy: Box::new(copy), after: None, slice, before })?,
-            Err(error) => self.give_copy_up(before, None, &error),
+
+        // An earlier compaction may have left these directories behind. The swap needs both names.
+        let cleared = remove_dir(&copy_dir).and_then(|()| remove_dir(&sibling_path(&self.dir, "old")));
+        match cleared.and_then(|()| Self::open(&copy_dir, options)) {
+            Ok(copy) => self.continue_compaction(Compaction { copy: Box::new(copy), after: None, slice, before })?,
+            Err(error) => self.abort_compaction(before, None, &error),
         }
         Ok(())
     }
 
     /// Copies a slice. After the last slice, the copy replaces the table.
-    fn continue_copy(&mut self, mut copying: Compaction) -> Result<(), TableError> {
-        match copying.copy_slice(&self.db) {
-            Ok(true) => self.swap(copying)?,
-            Ok(false) => self.copying = Some(copying),
-            Err(error) => self.give_copy_up(copying.before, Some(copying), &error),
+    fn continue_compaction(&mut self, mut compaction: Compaction) -> Result<(), TableError> {
+        match compaction.copy_slice(&self.db) {
+            Ok(true) => self.swap(compaction)?,
+            Ok(false) => self.compaction = Some(compaction),
+            Err(error) => self.abort_compaction(compaction.before, Some(compaction), &error),
         }
         Ok(())
     }
 
-    /// Gives up a copy that failed, for example on a full disk. The table stays as it was.
-    fn give_copy_up(&mut self, before: u64, copying: Option<Compaction>, error: &TableError) {
+    /// Aborts a compaction that failed, for example on a full disk. The table is unchanged.
+    fn abort_compaction(&mut self, before: u64, compaction: Option<Compaction>, error: &TableError) {
         // Close the copy before its directory is removed.
-        drop(copying);
+        drop(compaction);
         tracing::warn!(error = error as &dyn std::error::Error, "cannot compact the table");
         self.compact_above = before.saturating_mul(2);
         remove_leftover(&sibling_path(&self.dir, "compact"));
@@ -278,11 +291,11 @@ impl SledTable {
     /// Copies all records into a new directory at once, which then replaces the old one.
     #[cfg(test)]
     pub(super) fn compact(&mut self) -> Result<(), TableError> {
-        if self.copying.is_none() {
-            self.begin_copy()?;
+        if self.compaction.is_none() {
+            self.begin_compaction()?;
         }
-        while let Some(copying) = self.copying.take() {
-            self.continue_copy(copying)?;
+        while let Some(compaction) = self.compaction.take() {
+            self.continue_compaction(compaction)?;
         }
         Ok(())
     }
@@ -291,23 +304,26 @@ impl SledTable {
     ///
     /// # Errors
     /// [`TableError`]. The table must not be used after that.
-    fn swap(&mut self, copying: Compaction) -> Result<(), TableError> {
-        let fresh = copying.copy.dir.clone();
-        let before = copying.before;
-        drop(copying);
-        File::open(&fresh).and_then(|dir| dir.sync_all()).map_err(io_failed("sync"))?;
+    fn swap(&mut self, compaction: Compaction) -> Result<(), TableError> {
+        let copy_dir = compaction.copy.dir.clone();
+        let before = compaction.before;
+        drop(compaction);
+        File::open(&copy_dir).and_then(|dir| dir.sync_all()).map_err(io_failed("sync"))?;
+
+        // Close the database, swap the directories and reopen. Readers block meanwhile.
         let mut slot = self.db.0.write();
         close_db(slot.take())?;
         wait_until_free(&self.dir)?;
-        wait_until_free(&fresh)?;
+        wait_until_free(&copy_dir)?;
         let old = sibling_path(&self.dir, "old");
         std::fs::rename(&self.dir, &old).map_err(io_failed("swap"))?;
-        std::fs::rename(&fresh, &self.dir).map_err(io_failed("swap"))?;
+        std::fs::rename(&copy_dir, &self.dir).map_err(io_failed("swap"))?;
         sync_parent(&self.dir)?;
         let (db, file) = open_db(&self.dir, &self.options)?;
         *slot = Some(db);
         drop(slot);
         self.file = file;
+
         remove_leftover(&old);
         let after = self.disk_bytes();
         self.compact_above = self.options.compact_bytes_min.max(after.saturating_mul(2));
@@ -353,10 +369,13 @@ impl Table for SledTable {
 
     fn write(&mut self, batch: &TableBatch) -> Result<(), TableError> {
         check_sizes(batch)?;
-        // If a batch writes a key more than once, the last write counts.
+
+        // If a batch writes a key more than once, the last write wins.
         let mut sled_batch = sled::Batch::default();
         for (key, value) in &batch.writes {
-            if let Some(value) = value.as_ref().filter(|_| *key > self.highest_key) {
+            if let Some(value) = value
+                && *key > self.highest_key
+            {
                 self.live_bytes = self.live_bytes.map(|live| live + live_bytes_of(key, value));
                 self.highest_key.clone_from(key);
             }
@@ -365,21 +384,24 @@ impl Table for SledTable {
                 None => sled_batch.remove(key.as_slice()),
             }
         }
+
         let count = batch.writes.len();
-        let Some(copying) = self.copying.take() else { return self.apply(sled_batch, count) };
+        let Some(compaction) = self.compaction.take() else { return self.apply(sled_batch, count) };
+
+        // During compaction, write to both the table and its copy.
         self.apply(sled_batch.clone(), count)?;
-        match copying.copy.apply(sled_batch, count) {
-            Ok(()) => self.copying = Some(copying),
-            Err(error) => self.give_copy_up(copying.before, Some(copying), &error),
+        match compaction.copy.apply(sled_batch, count) {
+            Ok(()) => self.compaction = Some(compaction),
+            Err(error) => self.abort_compaction(compaction.before, Some(compaction), &error),
         }
         Ok(())
     }
 
     fn flush(&mut self) -> Result<(), TableError> {
         self.sync()?;
-        match self.copying.take() {
-            None => self.copy_if_due(),
-            Some(copying) => self.continue_copy(copying),
+        match self.compaction.take() {
+            None => self.compact_if_due(),
+            Some(compaction) => self.continue_compaction(compaction),
         }
     }
 
@@ -400,6 +422,7 @@ fn open_db(dir: &Path, options: &SledOptions) -> Result<(sled::Db, File), TableE
     let config =
         sled::Config::new().path(dir).cache_capacity(options.cache_bytes).use_compression(false).flush_every_ms(None);
     let db = open_on_new_thread(&config)?;
+
     let file = File::open(dir.join("db")).map_err(io_failed("open"))?;
     File::open(dir).and_then(|dir| dir.sync_all()).map_err(io_failed("sync"))?;
     sync_parent(dir)?;
@@ -438,8 +461,8 @@ pub(super) fn remove_dir(dir: &Path) -> Result<(), TableError> {
     }
 }
 
-/// Removes a copy that is not needed any more. A failure does not concern the table, so it is only logged. The next
-/// copy or the next start removes the directory.
+/// Removes an obsolete copy. A failure does not affect the table, so it is only logged: the next compaction or startup
+/// retries.
 fn remove_leftover(dir: &Path) {
     if let Err(error) = wait_until_free(dir).and_then(|()| remove_dir(dir)) {
         tracing::warn!(
@@ -450,7 +473,7 @@ fn remove_leftover(dir: &Path) {
     }
 }
 
-/// Cleans up after a crash. If it came between the two renames of a swap, the old directory gets its name back. All
+/// Cleans up after a crash. If the crash fell between the two renames of a swap, the old directory is restored. All
 /// other copies are removed.
 fn recover_swap(dir: &Path) -> Result<(), TableError> {
     let old = sibling_path(dir, "old");

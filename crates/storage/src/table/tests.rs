@@ -45,12 +45,12 @@ fn sled(dir: &Path) -> SledTable {
         .unwrap_or_else(|| SledTable::open(dir, options()).unwrap())
 }
 
-/// The contract of every table. `reopen` ends the process and starts another.
-fn contract(mut table: Box<dyn Table>, reopen: &dyn Fn(Box<dyn Table>) -> Box<dyn Table>) {
+/// Checks the contract that every table must meet. `reopen` simulates a process restart.
+fn check_table_contract(mut table: Box<dyn Table>, reopen: &dyn Fn(Box<dyn Table>) -> Box<dyn Table>) {
     assert_eq!(records(&*table), []);
     assert_eq!(table.get(b"a").unwrap(), None);
 
-    // Records are sorted by bytes. Keys and values may be empty. The last write of a key counts.
+    // Records are sorted by bytes. Keys and values may be empty. The last write of a key wins.
     table
         .write(&batch(&[
             ("b", Some("2")),
@@ -65,6 +65,7 @@ fn contract(mut table: Box<dyn Table>, reopen: &dyn Fn(Box<dyn Table>) -> Box<dy
         [("", ""), ("a", "1"), ("b", "3"), ("\u{ff}", "4")].map(|(key, value)| (key.into(), value.into())).to_vec();
     assert_eq!(records(&*table), expected);
     assert_eq!(table.get(b"b").unwrap().unwrap(), b"3");
+
     // A reader sees records that are written after it was created.
     let reader = table.reader();
     assert_eq!((reader.get(b"b").unwrap().as_deref(), reader.get(b"c").unwrap()), (Some(&b"3"[..]), None));
@@ -77,7 +78,7 @@ fn contract(mut table: Box<dyn Table>, reopen: &dyn Fn(Box<dyn Table>) -> Box<dy
     table.flush().unwrap();
     assert_eq!(records(&*table), expected[1..]);
 
-    // A record that is too large is rejected together with its batch. A record of the maximum size is taken.
+    // An oversized record is rejected together with its batch. A record of the maximum size is accepted.
     for (key, value) in [(vec![1; KEY_BYTES_MAX + 1], vec![]), (vec![1], vec![1; VALUE_BYTES_MAX + 1])] {
         let mut bad = batch(&[("a", Some("lost"))]);
         bad.put(key, value);
@@ -106,32 +107,33 @@ fn contract(mut table: Box<dyn Table>, reopen: &dyn Fn(Box<dyn Table>) -> Box<dy
 }
 
 #[test]
-fn table_in_memory_keeps_the_contract() {
-    let medium = MemTable::new();
-    contract(Box::new(medium.clone()), &|table| {
+fn mem_table_meets_contract() {
+    let backing = MemTable::new();
+    check_table_contract(Box::new(backing.clone()), &|table| {
         drop(table);
-        medium.crash(&SimEntropy::new(1));
-        Box::new(medium.clone())
+        backing.crash(&SimEntropy::new(1));
+        Box::new(backing.clone())
     });
 }
 
 #[test]
-fn table_over_sled_keeps_the_contract() {
+fn sled_table_meets_contract() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("table");
-    contract(Box::new(sled(&path)), &|table| {
+    check_table_contract(Box::new(sled(&path)), &|table| {
         drop(table);
         Box::new(sled(&path))
     });
 }
 
 #[test]
-fn tables_fed_the_same_batches_hold_the_same_records() {
+fn sled_and_mem_tables_agree_on_random_batches() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("table");
     let random = SimEntropy::new(5);
     let mut one = sled(&path);
     let mut other = MemTable::new();
+
     for _ in 0..300 {
         let mut batch = TableBatch::default();
         for _ in 0..random.number() % 20 {
@@ -145,6 +147,7 @@ fn tables_fed_the_same_batches_hold_the_same_records() {
         one.write(&batch).unwrap();
         other.write(&batch).unwrap();
     }
+
     one.flush().unwrap();
     assert_eq!(records(&one), records(&other));
     drop(one);
@@ -152,29 +155,32 @@ fn tables_fed_the_same_batches_hold_the_same_records() {
 }
 
 #[test]
-fn table_in_memory_crashed_keeps_whole_batches_in_order() {
+fn mem_table_crash_keeps_prefix_of_batches() {
     let mut kept = [0; 4];
     for seed in 0..60 {
-        let medium = MemTable::new();
-        let mut table = medium.clone();
+        let backing = MemTable::new();
+        let mut table = backing.clone();
         table.write(&batch(&[("durable", Some("1"))])).unwrap();
         table.flush().unwrap();
         for number in ["1", "2", "3"] {
             table.write(&batch(&[("a", Some(number)), ("b", Some(number))])).unwrap();
         }
-        medium.crash(&SimEntropy::new(seed));
-        let a = medium.get(b"a").unwrap();
-        assert_eq!((&a, medium.get(b"durable").unwrap().is_some()), (&medium.get(b"b").unwrap(), true));
+
+        backing.crash(&SimEntropy::new(seed));
+        let a = backing.get(b"a").unwrap();
+        assert_eq!((&a, backing.get(b"durable").unwrap().is_some()), (&backing.get(b"b").unwrap(), true));
         kept[a.map_or(0, |value| usize::from(value[0] - b'0'))] += 1;
     }
+
     assert!(kept.iter().all(|count| *count > 0), "{kept:?}");
 }
 
 #[test]
-fn table_opened_twice_rejects_and_moves_nothing() {
+fn table_in_use_is_rejected_and_not_set_aside() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("table");
     let table = sled(&path);
+
     let error = open_or_set_aside(&path, options(), None, &mut |_, _| Ok(())).err().unwrap();
     assert!(std::error::Error::source(&error).unwrap().to_string().contains("another process holds"));
     assert!(path.exists());
@@ -206,10 +212,11 @@ fn reopen(path: &Path) -> (OpenedTable, usize) {
 }
 
 #[test]
-fn table_opened_at_start_is_scanned_whole() {
+fn open_scans_every_record() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("table");
     let count = fill(&path);
+
     let (opened, seen) = reopen(&path);
     assert!(opened.set_aside.is_none());
     assert_eq!(seen, count);
@@ -217,7 +224,7 @@ fn table_opened_at_start_is_scanned_whole() {
 }
 
 #[test]
-fn table_corrupt_anywhere_is_a_state_that_was_or_set_aside() {
+fn corrupt_table_rolls_back_or_is_set_aside() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("table");
     fill(&path);
@@ -225,6 +232,7 @@ fn table_corrupt_anywhere_is_a_state_that_was_or_set_aside() {
     let is_file = |entry: &std::fs::DirEntry| entry.file_type().unwrap().is_file();
     let files = std::fs::read_dir(&path).unwrap().map(Result::unwrap).filter(is_file);
     let good: Vec<_> = files.map(|entry| (entry.file_name(), std::fs::read(entry.path()).unwrap())).collect();
+
     let random = SimEntropy::new(3);
     let mut set_aside = 0;
     let mut older = 0;
@@ -239,6 +247,7 @@ fn table_corrupt_anywhere_is_a_state_that_was_or_set_aside() {
             }
             std::fs::write(path.join(name), bytes).unwrap();
         }
+
         let (opened, seen) = reopen(&path);
         match opened.set_aside {
             Some(aside) => {
@@ -246,8 +255,8 @@ fn table_corrupt_anywhere_is_a_state_that_was_or_set_aside() {
                 assert!(aside.dir.exists() && aside.dir.to_string_lossy().contains("table.damaged-"));
                 assert_eq!(records(&opened.table).len(), 0, "empty, to be rebuilt");
             }
-            // sled takes some damage for a torn end, and goes back to an earlier state without an error. Callers notice
-            // that by the position in each batch. But it must be a state that the table once had.
+            // sled mistakes some corruption for a torn write and silently rolls back, which callers detect from the
+            // position in each batch. The result must still be an earlier state of the table.
             None => {
                 older += 1;
                 let numbers: Vec<u32> = records(&opened.table)
@@ -257,30 +266,34 @@ fn table_corrupt_anywhere_is_a_state_that_was_or_set_aside() {
                 assert_eq!(numbers, (0..seen as u32).collect::<Vec<_>>());
             }
         }
+
         drop(opened.table);
         super::sled::wait_until_free(&path).unwrap();
     }
+
     assert_eq!(set_aside + older, 60);
     let left = std::fs::read_dir(dir.path()).unwrap().count();
-    assert!(left <= 3, "the table and two damaged ones, not {left}");
+    assert!(left <= 3, "the table and two corrupt ones, not {left}");
 }
 
 #[test]
-fn table_whose_record_is_swapped_for_another_is_set_aside() {
+fn table_with_swapped_record_is_set_aside() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("table");
     fill(&path);
     super::sled::wait_until_free(&path).unwrap();
+
     let db = ::sled::open(&path).unwrap();
     let other = db.get(1u32.to_be_bytes()).unwrap().unwrap();
     db.insert(2u32.to_be_bytes(), other).unwrap();
     drop(db);
+
     let (opened, _) = reopen(&path);
     assert!(opened.set_aside.unwrap().cause.to_string().contains("fails its checksum"));
 }
 
 #[test]
-fn table_that_its_reader_rejects_is_set_aside() {
+fn visitor_error_sets_table_aside() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("table");
     fill(&path);
@@ -290,25 +303,28 @@ fn table_that_its_reader_rejects_is_set_aside() {
 }
 
 #[test]
-fn table_whose_opening_kills_the_process_is_set_aside_at_the_third_start() {
+fn table_is_set_aside_after_two_crashed_opens() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("table");
     fill(&path);
     let marker = dir.path().join("table.opening");
+
     std::fs::write(&marker, b"x").unwrap();
     assert!(reopen(&path).0.set_aside.is_none(), "one may have been a power loss");
+
     std::fs::write(&marker, b"xx").unwrap();
     assert!(reopen(&path).0.set_aside.is_some());
     assert!(!marker.exists());
 }
 
 #[test]
-fn table_overwritten_often_is_copied_and_stays_small() {
+fn compaction_bounds_size_under_overwrites() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("table");
     let options = SledOptions { compact_bytes_min: 2 << 20, ..options() };
     let mut table = open_or_set_aside(&path, options, None, &mut |_, _| Ok(())).unwrap().table;
     let reader = table.reader();
+
     let mut highest = 0;
     for round in 0..60u8 {
         let mut batch = TableBatch::default();
@@ -324,6 +340,7 @@ fn table_overwritten_often_is_copied_and_stays_small() {
             "readers follow the swap"
         );
     }
+
     table.compact().unwrap();
     assert!(highest < 8 << 20, "{highest}");
     assert_eq!(records(&table).len(), 50);
@@ -331,7 +348,7 @@ fn table_overwritten_often_is_copied_and_stays_small() {
 }
 
 /// Writes one batch with `count` changes to random keys, and makes the same changes to `model`.
-fn change(
+fn write_random_changes(
     table: &mut dyn Table,
     model: &mut std::collections::BTreeMap<Vec<u8>, Vec<u8>>,
     entropy: &dyn Entropy,
@@ -350,12 +367,13 @@ fn change(
             model.insert(key, value);
         }
     }
+
     table.write(&batch).unwrap();
     table.flush().unwrap();
 }
 
 #[test]
-fn copy_is_made_a_slice_a_flush_and_misses_nothing_that_is_written_meanwhile() {
+fn incremental_compaction_keeps_concurrent_writes() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("table");
     let entropy = SimEntropy::new(7);
@@ -365,13 +383,14 @@ fn copy_is_made_a_slice_a_flush_and_misses_nothing_that_is_written_meanwhile() {
     let mut table = opened(&options);
     let mut model = std::collections::BTreeMap::new();
     let copying = || dir.path().join("table.compact").exists();
+
     let mut begun = 0;
     let mut swapped = 0;
     let mut longest = 0;
     let mut flushes = 0;
     while swapped < 1 || !copying() {
         let before = copying();
-        change(&mut table, &mut model, &entropy, 300);
+        write_random_changes(&mut table, &mut model, &entropy, 300);
         begun += usize::from(!before && copying());
         swapped += usize::from(before && !copying());
         flushes = if copying() { flushes + 1 } else { 0 };
@@ -382,6 +401,7 @@ fn copy_is_made_a_slice_a_flush_and_misses_nothing_that_is_written_meanwhile() {
         }
     }
     assert!(longest >= 8, "a slice a flush: {longest}");
+
     // If the process dies while a copy is being made, the table is unchanged, and the copy is removed.
     drop(table);
     super::sled::wait_until_free(&path).unwrap();
@@ -391,10 +411,11 @@ fn copy_is_made_a_slice_a_flush_and_misses_nothing_that_is_written_meanwhile() {
 }
 
 #[test]
-fn table_stays_in_use_if_a_copy_can_be_neither_made_nor_removed() {
+fn failed_compaction_leaves_table_usable() {
     let dir = tempfile::tempdir().unwrap();
     let options = SledOptions { compact_bytes_min: 1, ..options() };
     let mut table = open_or_set_aside(&dir.path().join("table"), options, None, &mut |_, _| Ok(())).unwrap().table;
+
     // A file has the name that the copy needs.
     std::fs::write(dir.path().join("table.compact"), b"").unwrap();
     table.write(&batch(&[("key", Some("value"))])).unwrap();
@@ -404,26 +425,29 @@ fn table_stays_in_use_if_a_copy_can_be_neither_made_nor_removed() {
 }
 
 #[test]
-fn table_whose_swap_was_interrupted_is_found_again() {
+fn table_recovers_from_interrupted_swap() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("table");
     let count = fill(&path);
     super::sled::wait_until_free(&path).unwrap();
+
     std::fs::create_dir(dir.path().join("table.compact")).unwrap();
     std::fs::rename(&path, dir.path().join("table.old")).unwrap();
+
     let (opened, seen) = reopen(&path);
     assert!(opened.set_aside.is_none());
     assert_eq!((seen, std::fs::read_dir(dir.path()).unwrap().count()), (count, 1));
 }
 
 #[test]
-fn sled_record_is_stored_as_format_1_says() {
+fn sled_record_matches_format_1() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("table");
     let mut table = sled(&path);
     table.write(&batch(&[("key", Some("value"))])).unwrap();
     drop(table);
     super::sled::wait_until_free(&path).unwrap();
+
     let stored = ::sled::open(&path).unwrap().get("key").unwrap().unwrap();
     let hex: String = stored.iter().map(|byte| format!("{byte:02x}")).collect();
     assert_eq!(hex, "01c3f2da1c76616c7565");
@@ -432,169 +456,202 @@ fn sled_record_is_stored_as_format_1_says() {
 fn now<F: Future>(future: F) -> F::Output {
     match pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(output) => output,
-        Poll::Pending => panic!("it waits"),
+        Poll::Pending => panic!("the future is pending"),
     }
 }
 
 /// Counts the writes and flushes that reach a table, and fails on demand.
 #[derive(Clone, Default)]
-struct Probe {
+struct SpyTable {
     inner: MemTable,
-    calls: Arc<Mutex<(Vec<usize>, usize)>>,
+    calls: Arc<Mutex<Calls>>,
     fails: Arc<Mutex<bool>>,
 }
 
-impl Table for Probe {
+#[derive(Debug, Default, PartialEq)]
+struct Calls {
+    /// The number of records in each write.
+    writes: Vec<usize>,
+    flushes: usize,
+}
+
+impl Table for SpyTable {
     fn scan(&self, visit: &mut dyn FnMut(&[u8], &[u8]) -> Result<(), TableError>) -> Result<(), TableError> {
         self.inner.scan(visit)
     }
+
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, TableError> {
         self.inner.get(key)
     }
+
     fn reader(&self) -> Arc<dyn TableRead> {
         self.inner.reader()
     }
+
     fn write(&mut self, batch: &TableBatch) -> Result<(), TableError> {
-        self.calls.lock().unwrap().0.push(batch.writes.len());
+        self.calls.lock().unwrap().writes.push(batch.writes.len());
         self.inner.write(batch)
     }
+
     fn flush(&mut self) -> Result<(), TableError> {
         if *self.fails.lock().unwrap() {
             return Err(failed("flush", "told to"));
         }
-        self.calls.lock().unwrap().1 += 1;
+        self.calls.lock().unwrap().flushes += 1;
         self.inner.flush()
     }
+
     fn disk_bytes(&self) -> u64 {
         0
     }
 }
 
 #[test]
-fn write_behind_merges_what_waits_into_one_flush() {
-    let probe = Probe::default();
-    let behind = WriteBehind::start(Box::new(probe.clone()), WriteBehindOptions::default(), Drive::Manual).unwrap();
+fn write_behind_merges_batches_into_one_flush() {
+    let spy = SpyTable::default();
+    let behind = WriteBehind::start(Box::new(spy.clone()), WriteBehindOptions::default(), Drive::Manual).unwrap();
     for mark in 1..=10u64 {
         let value = mark.to_string();
         now(behind.push(mark, batch(&[("a", Some(&value)), (&value, Some("x"))]))).unwrap();
     }
     assert_eq!(behind.durable().mark, 0);
+
     assert!(behind.run_pending());
     assert!(!behind.run_pending());
     assert_eq!(behind.durable().mark, 10);
-    assert_eq!(*probe.calls.lock().unwrap(), (vec![11], 1));
-    assert_eq!(probe.get(b"a").unwrap().unwrap(), b"10", "the last one wins");
+    assert_eq!(*spy.calls.lock().unwrap(), Calls { writes: vec![11], flushes: 1 });
+    assert_eq!(spy.get(b"a").unwrap().unwrap(), b"10", "the last one wins");
 }
 
 #[test]
-fn write_behind_full_makes_the_sender_wait() {
+fn write_behind_applies_backpressure_when_full() {
     let options = WriteBehindOptions { queue_bytes_max: 1000, merge_bytes_max: 500, ..WriteBehindOptions::default() };
     let behind = WriteBehind::start(Box::new(MemTable::new()), options, Drive::Manual).unwrap();
     let large = || batch(&[("a", Some(&"x".repeat(800)))]);
     now(behind.push(1, large())).unwrap();
+
     let mut second = pin!(behind.push(2, large()));
     let mut context = Context::from_waker(Waker::noop());
     assert!(second.as_mut().poll(&mut context).is_pending());
+
     assert!(behind.run_pending());
     assert!(matches!(second.as_mut().poll(&mut context), Poll::Ready(Ok(()))));
+
     behind.close().unwrap();
     assert_eq!(behind.durable().mark, 2);
     assert!(matches!(now(behind.push(3, large())), Err(WriteBehindError::Closed)));
 }
 
 #[test]
-fn write_behind_reports_the_first_failure_and_writes_no_more() {
-    let probe = Probe::default();
-    let behind = WriteBehind::start(Box::new(probe.clone()), WriteBehindOptions::default(), Drive::Inline).unwrap();
+fn write_behind_stops_after_first_failure() {
+    let spy = SpyTable::default();
+    let behind = WriteBehind::start(Box::new(spy.clone()), WriteBehindOptions::default(), Drive::Inline).unwrap();
     let watch = behind.watch();
     now(behind.push(1, batch(&[("a", Some("1"))]))).unwrap();
-    *probe.fails.lock().unwrap() = true;
+
+    *spy.fails.lock().unwrap() = true;
     now(behind.push(2, batch(&[("a", Some("2"))]))).unwrap();
-    *probe.fails.lock().unwrap() = false;
+    *spy.fails.lock().unwrap() = false;
+
     let durable = watch.borrow().clone();
     assert_eq!((durable.mark, durable.error.unwrap().to_string().as_str()), (1, "table flush failed"));
     assert!(matches!(now(behind.push(3, TableBatch::default())), Err(WriteBehindError::Failed(_))));
     assert!(matches!(behind.close(), Err(WriteBehindError::Failed(_))));
-    assert_eq!(probe.calls.lock().unwrap().0.len(), 2);
+    assert_eq!(spy.calls.lock().unwrap().writes.len(), 2);
 }
 
 #[test]
-fn write_behind_thread_writes_all_before_it_closes() {
-    let medium = MemTable::new();
+fn write_behind_thread_persists_all_batches() {
+    let backing = MemTable::new();
     let options = WriteBehindOptions { linger: Duration::from_millis(1), ..WriteBehindOptions::default() };
-    let behind = WriteBehind::start(Box::new(medium.clone()), options, Drive::Thread).unwrap();
+    let behind = WriteBehind::start(Box::new(backing.clone()), options, Drive::Thread).unwrap();
     for mark in 1..=200u64 {
         now(behind.push(mark, batch(&[(&mark.to_string(), Some("x")), ("mark", Some(&mark.to_string()))]))).unwrap();
     }
+
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     let mut watch = behind.watch();
     runtime.block_on(watch.wait_for(|durable| durable.mark == 200)).unwrap();
     behind.close().unwrap();
-    medium.crash(&SimEntropy::new(1));
-    assert_eq!(records(&medium).len(), 201);
+
+    backing.crash(&SimEntropy::new(1));
+    assert_eq!(records(&backing).len(), 201);
 }
 
 #[test]
-fn write_behind_keeps_writes_small_and_batches_whole() {
-    let probe = Probe::default();
-    let behind = WriteBehind::start(Box::new(probe.clone()), WriteBehindOptions::default(), Drive::Manual).unwrap();
+fn write_behind_bounds_writes_without_splitting_batches() {
+    let spy = SpyTable::default();
+    let behind = WriteBehind::start(Box::new(spy.clone()), WriteBehindOptions::default(), Drive::Manual).unwrap();
     for (mark, records) in (1..).zip([60, 60, 60, 300, 1]) {
         let encode = Box::new(move |batch: &mut TableBatch| {
-            (0..records).for_each(|number| batch.put(format!("{mark}/{number}"), *b"x"))
+            for number in 0..records {
+                batch.put(format!("{mark}/{number}"), *b"x");
+            }
         });
         now(behind.push_with(mark, TableBatch::default(), Some(super::Deferred { records, bytes: 0, encode })))
             .unwrap();
     }
+
     assert!(behind.run_pending());
-    assert_eq!(*probe.calls.lock().unwrap(), (vec![120, 60, 300, 1], 1));
+    assert_eq!(*spy.calls.lock().unwrap(), Calls { writes: vec![120, 60, 300, 1], flushes: 1 });
     assert_eq!(behind.durable().mark, 5);
 }
 
 #[test]
-fn write_behind_thread_lingers_until_there_is_enough_or_it_closes() {
-    // This is longer than any test run. So if something is written, the thread did not wait until the end.
+fn write_behind_lingers_until_threshold_or_close() {
+    // The linger time outlasts any test run, so a write proves that the thread stopped waiting early.
     let options = WriteBehindOptions {
         merge_bytes_max: 20_000,
         linger: Duration::from_secs(86_400),
         ..WriteBehindOptions::default()
     };
-    let probe = Probe::default();
-    let behind = WriteBehind::start(Box::new(probe.clone()), options, Drive::Thread).unwrap();
+    let spy = SpyTable::default();
+    let behind = WriteBehind::start(Box::new(spy.clone()), options, Drive::Thread).unwrap();
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+
     for mark in 1..=100u64 {
-        now(behind.push(mark, batch(&[(&mark.to_string(), Some(&"x".repeat(100))), ("mark", Some(&mark.to_string()))]))).unwrap();
+        let text = mark.to_string();
+        now(behind.push(mark, batch(&[(&text, Some(&"x".repeat(100))), ("mark", Some(&text))]))).unwrap();
     }
     let mut watch = behind.watch();
     let written = runtime.block_on(watch.wait_for(|durable| durable.mark > 0)).unwrap().mark;
     assert!(written > 30, "they were merged: {written}");
+
     now(behind.push(101, batch(&[("a", Some("1"))]))).unwrap();
     behind.close().unwrap();
     assert_eq!(behind.durable().mark, 101);
-    assert!(probe.calls.lock().unwrap().0.len() < 10);
+    assert!(spy.calls.lock().unwrap().writes.len() < 10);
 }
 
 #[test]
-fn write_behind_takes_deferred_records_without_room_and_writes_them_in_their_turn() {
-    let medium = MemTable::new();
+fn deferred_records_bypass_queue_limit_but_keep_order() {
+    let backing = MemTable::new();
     let options = WriteBehindOptions { queue_bytes_max: 1000, ..WriteBehindOptions::default() };
-    let behind = WriteBehind::start(Box::new(medium.clone()), options, Drive::Manual).unwrap();
-    let encode = |batch: &mut TableBatch| (0..2000).for_each(|key: u32| batch.put(key.to_string(), *b"old"));
+    let behind = WriteBehind::start(Box::new(backing.clone()), options, Drive::Manual).unwrap();
+    let encode = |batch: &mut TableBatch| {
+        for key in 0..2000_u32 {
+            batch.put(key.to_string(), *b"old");
+        }
+    };
     let deferred = super::Deferred { records: 2000, bytes: 0, encode: Box::new(encode) };
     now(behind.push_with(1, TableBatch::default(), Some(deferred))).unwrap();
     now(behind.push(2, batch(&[("7", Some("new"))]))).unwrap();
+
     assert!(behind.run_pending());
-    assert_eq!((behind.durable().mark, records(&medium).len()), (1, 2000));
+    assert_eq!((behind.durable().mark, records(&backing).len()), (1, 2000));
+
     behind.close().unwrap();
-    assert_eq!(medium.get(b"7").unwrap().as_deref(), Some(&b"new"[..]));
+    assert_eq!(backing.get(b"7").unwrap().as_deref(), Some(&b"new"[..]));
 }
 
 #[test]
-fn write_behind_crashed_at_any_moment_leaves_records_of_their_mark() {
+fn write_behind_crash_leaves_records_consistent_with_mark() {
     for seed in 0..100 {
         let random = SimEntropy::new(seed);
-        let medium = MemTable::new();
+        let backing = MemTable::new();
         let options = WriteBehindOptions { merge_bytes_max: 600, ..WriteBehindOptions::default() };
-        let behind = WriteBehind::start(Box::new(medium.clone()), options, Drive::Manual).unwrap();
+        let behind = WriteBehind::start(Box::new(backing.clone()), options, Drive::Manual).unwrap();
+
         for mark in 1..=50u64 {
             let text = mark.to_string();
             now(behind.push(mark, batch(&[("mark", Some(&text)), ("a", Some(&text))]))).unwrap();
@@ -602,10 +659,11 @@ fn write_behind_crashed_at_any_moment_leaves_records_of_their_mark() {
                 behind.run_pending();
             }
         }
+
         let durable = behind.durable().mark;
-        medium.crash(&random);
-        assert_eq!(medium.get(b"mark").unwrap(), medium.get(b"a").unwrap());
-        let found = medium.get(b"mark").unwrap().map_or(0, |mark| String::from_utf8(mark).unwrap().parse().unwrap());
+        backing.crash(&random);
+        assert_eq!(backing.get(b"mark").unwrap(), backing.get(b"a").unwrap());
+        let found = backing.get(b"mark").unwrap().map_or(0, |mark| String::from_utf8(mark).unwrap().parse().unwrap());
         assert!(durable <= found && found <= 50);
     }
 }

@@ -10,19 +10,19 @@ use crate::table::{check_sizes, failed};
 /// A table that keeps its large values in files. Their keys have a first byte of their own, which is greater than the
 /// first byte of all other keys.
 ///
-/// It keeps the contract of [`Table`], with three exceptions. A deleted value stays readable until the next flush. A
-/// flush makes only the records durable, not the values; see [`crate::values`]. A batch that fails may leave values
-/// behind that no record names.
+/// It meets the contract of [`Table`], with three exceptions. A deleted value stays readable until the next flush. A
+/// flush makes only the records durable, not the values; see [`crate::values`]. A failed batch may leave unreferenced
+/// values behind.
 pub struct SplitTable {
     records: Box<dyn Table>,
     values: ValueFiles,
-    /// Values to remove with the next flush. Only then are the records durably gone that named them.
-    gone: BTreeSet<Vec<u8>>,
+    /// Values to remove at the next flush, once the records that referred to them are durably deleted.
+    pending_removals: BTreeSet<Vec<u8>>,
 }
 
 impl SplitTable {
     pub fn new(records: Box<dyn Table>, values: ValueFiles) -> Self {
-        Self { records, values, gone: BTreeSet::new() }
+        Self { records, values, pending_removals: BTreeSet::new() }
     }
 }
 
@@ -56,23 +56,27 @@ impl Table for SplitTable {
         if batch.writes.iter().any(|(key, _)| key.first() > Some(&self.values.first)) {
             return Err(failed("write", "a key would sort after the values"));
         }
+
         let mut records = TableBatch::default();
         for (key, value) in &batch.writes {
             match value {
                 _ if !self.values.owns(key) => records.writes.push((key.clone(), value.clone())),
                 Some(value) => {
                     self.values.put(key, value)?;
-                    self.gone.remove(key);
+                    self.pending_removals.remove(key);
                 }
-                None => drop(self.gone.insert(key.clone())),
+                None => {
+                    self.pending_removals.insert(key.clone());
+                }
             }
         }
+
         self.records.write(&records)
     }
 
     fn flush(&mut self) -> Result<(), TableError> {
         self.records.flush()?;
-        std::mem::take(&mut self.gone).iter().try_for_each(|key| self.values.remove(key))
+        std::mem::take(&mut self.pending_removals).iter().try_for_each(|key| self.values.remove(key))
     }
 
     /// The size of the records only. The files never take more space than the values in them.

@@ -42,6 +42,7 @@ fn scanned(table: &dyn Table) -> BTreeMap<Vec<u8>, Vec<u8>> {
 fn fixture() -> (SimDisk, SplitTable) {
     let disk = SimDisk::new();
     let mut table = SplitTable::new(Box::new(MemTable::new()), files(&disk));
+
     let mut batch = TableBatch::default();
     for number in [200, 7] {
         batch.put(key(number), value(number));
@@ -53,11 +54,12 @@ fn fixture() -> (SimDisk, SplitTable) {
 }
 
 #[test]
-fn split_table_shows_records_and_values_as_one_and_keeps_values_out_of_the_records() {
+fn split_table_merges_records_and_value_files() {
     let (disk, table) = fixture();
     let all = scanned(&table);
     assert_eq!(all.keys().cloned().collect::<Vec<_>>(), [vec![0], vec![1], key(7), key(200)]);
     assert_eq!(all[&key(200)], value(200));
+
     let reader = table.reader();
     assert_eq!(reader.get(&key(7)).unwrap(), Some(value(7)));
     assert_eq!((reader.get(&[1]).unwrap().as_deref(), reader.get(&key(8)).unwrap()), (Some(&b"one"[..]), None));
@@ -65,7 +67,7 @@ fn split_table_shows_records_and_values_as_one_and_keeps_values_out_of_the_recor
 }
 
 #[test]
-fn split_table_removes_a_value_with_the_flush_after_its_deletion_unless_it_is_put_again() {
+fn flush_removes_deleted_value_unless_rewritten() {
     let (disk, mut table) = fixture();
     let mut batch = TableBatch::default();
     batch.delete(key(7));
@@ -73,6 +75,7 @@ fn split_table_removes_a_value_with_the_flush_after_its_deletion_unless_it_is_pu
     batch.delete(key(99));
     table.write(&batch).unwrap();
     assert_eq!(disk.files().len(), 2, "a crash may bring back the records that name them");
+
     let mut batch = TableBatch::default();
     batch.put(key(200), value(200));
     table.write(&batch).unwrap();
@@ -82,7 +85,7 @@ fn split_table_removes_a_value_with_the_flush_after_its_deletion_unless_it_is_pu
 }
 
 #[test]
-fn split_table_rejects_what_it_could_not_find_again() {
+fn split_table_rejects_invalid_value_keys() {
     let (_, mut table) = fixture();
     for key in [vec![FIRST], vec![FIRST; NAME_BYTES_MAX + 2], vec![FIRST + 1]] {
         let mut batch = TableBatch::default();
@@ -93,7 +96,7 @@ fn split_table_rejects_what_it_could_not_find_again() {
 }
 
 #[test]
-fn value_file_is_stored_as_format_1_says() {
+fn value_file_matches_format_1() {
     let (disk, _) = fixture();
     let stored = disk.read(Path::new("data/values/07/075d")).unwrap();
     assert_eq!(stored[..5], [1, 0xb8, 0x0b, 0, 0]);
@@ -102,7 +105,7 @@ fn value_file_is_stored_as_format_1_says() {
 }
 
 #[test]
-fn value_corrupt_anywhere_is_an_error_and_removed_by_a_scan() {
+fn corrupt_value_fails_read_and_is_removed_by_scan() {
     let path = Path::new("data/values/07/075d");
     for offset in [0, 1, 4, 5, 8, 9, 3008] {
         let (disk, table) = fixture();
@@ -111,47 +114,52 @@ fn value_corrupt_anywhere_is_an_error_and_removed_by_a_scan() {
         assert_eq!(scanned(&table).len(), 3);
         assert_eq!((disk.read(path), table.get(&key(7)).unwrap()), (None, None));
     }
+
     for len in [0, 8, 9, 3008] {
         let (disk, table) = fixture();
         disk.open(path, OpenMode::Write).unwrap().set_len(len).unwrap();
         assert!(matches!(table.get(&key(7)), Err(TableError::Corrupt { .. })), "{len} bytes");
         assert_eq!(scanned(&table).len(), 3);
     }
-    // A complete file under the name of another one is damage too.
+
+    // A complete file under another key's name is corrupt too.
     let (disk, table) = fixture();
     disk.rename(path, Path::new("data/values/07/0700")).unwrap();
     assert!(matches!(table.get(&[FIRST, 7, 0]), Err(TableError::Corrupt { .. })));
 }
 
 #[test]
-fn value_that_a_full_disk_cut_short_is_not_there_and_can_be_written_later() {
+fn value_write_can_be_retried_after_full_disk() {
     let (disk, mut table) = fixture();
     disk.set_faults(DiskFaults { capacity: Some(6100), ..DiskFaults::default() });
     let mut batch = TableBatch::default();
     batch.put(key(9), value(9));
     assert!(table.write(&batch).is_err());
     assert_eq!(table.get(&key(9)).unwrap(), None);
+
     disk.set_faults(DiskFaults::default());
     // The unfinished file does no harm, and the next scan removes it.
     assert!(disk.files().contains(&PathBuf::from("data/values/09/0953.new")));
     assert_eq!(scanned(&table).len(), 4);
     assert_eq!(disk.files().len(), 2);
+
     table.write(&batch).unwrap();
     assert_eq!(table.get(&key(9)).unwrap(), Some(value(9)));
 }
 
 #[test]
-fn values_set_aside_go_with_their_table() {
+fn values_are_set_aside_with_their_table() {
     let (disk, table) = fixture();
     files(&disk).set_aside(Path::new("data/table.damaged-1")).unwrap();
     assert!(disk.files().iter().all(|path| path.starts_with("data/table.damaged-1/values")));
     assert_eq!(scanned(&table).len(), 2);
+
     // A table may have no values.
     files(&disk).set_aside(Path::new("data/table.damaged-2")).unwrap();
 }
 
 #[test]
-fn values_after_a_crash_are_whole_or_missing() {
+fn values_are_intact_or_missing_after_crash() {
     let mut whole = 0;
     let mut missing = 0;
     for seed in 0..50 {
@@ -164,15 +172,16 @@ fn values_after_a_crash_are_whole_or_missing() {
             batch.put(key(number), value(number));
             table.write(&batch).unwrap();
             table.flush().unwrap();
-            if entropy.number() % 8 == 0 {
-                // The system writes to the disk in its own time. Here the names are durable, and the bytes only in
-                // part.
+            if entropy.number().is_multiple_of(8) {
+                // Simulate background writeback: the names become durable, but the contents only in part.
                 disk.sync_dir(Path::new("data")).unwrap();
             }
         }
+
         drop(table);
         records.crash(&entropy);
         disk.crash(&entropy);
+
         let table = SplitTable::new(Box::new(records), files(&disk));
         for (key, found) in scanned(&table) {
             assert_eq!(found, value(key[1]));
@@ -180,5 +189,6 @@ fn values_after_a_crash_are_whole_or_missing() {
         }
         missing += (0..20).filter(|number| table.get(&key(*number)).unwrap().is_none()).count();
     }
+
     assert!(whole > 0 && missing > 0, "{whole} whole, {missing} missing");
 }

@@ -1,4 +1,4 @@
-//! Tests that log and table are found again after an orderly shutdown and after `kill -9`.
+//! Tests that the log and table survive a clean shutdown and `kill -9`.
 
 use std::{
     io::{self, BufRead, BufReader, Write},
@@ -29,7 +29,7 @@ fn entry(index: u64) -> Bytes {
 }
 
 #[tokio::test]
-async fn log_on_real_files_takes_concurrent_reads_and_purges() {
+async fn log_on_disk_supports_concurrent_reads_and_purges() {
     let dir = tempfile::tempdir().unwrap();
     let (log, reader) = open(dir.path());
     let follower = {
@@ -46,6 +46,7 @@ async fn log_on_real_files_takes_concurrent_reads_and_purges() {
             }
         })
     };
+
     let mut last = None;
     for index in 0..5000 {
         let (done, durable) = completion();
@@ -56,10 +57,12 @@ async fn log_on_real_files_takes_concurrent_reads_and_purges() {
             log.write_slot(Slot::Vote, index.to_string().into(), Box::new(|result| result.unwrap())).await.unwrap();
         }
     }
+
     last.unwrap().await.unwrap();
     follower.await.unwrap();
     log.close().unwrap();
     drop((log, reader));
+
     let (log, reader) = open(dir.path());
     assert_eq!(reader.bounds(), (4499..5000, "4999".into()));
     assert_eq!(reader.slot(Slot::Vote).unwrap(), "4999");
@@ -71,13 +74,16 @@ async fn log_on_real_files_takes_concurrent_reads_and_purges() {
 }
 
 #[test]
-fn snapshot_on_real_files_is_found_again() {
+fn snapshot_on_disk_survives_reopen() {
     let dir = tempfile::tempdir().unwrap();
     let snapshots = SnapshotDir::open(Arc::new(RealDisk), dir.path().join("snapshots")).unwrap();
     let mut writer = snapshots.create(3, b"meta").unwrap();
-    (0..3000).for_each(|index| writer.put(&index.to_string().into_bytes(), &entry(index)).unwrap());
+    for index in 0..3000_u64 {
+        writer.put(&index.to_string().into_bytes(), &entry(index)).unwrap();
+    }
     let info = writer.finish().unwrap();
     assert_eq!(std::fs::metadata(&info.path).unwrap().len(), info.bytes);
+
     let snapshots = SnapshotDir::open(Arc::new(RealDisk), dir.path().join("snapshots")).unwrap();
     assert_eq!(snapshots.read_newest(SnapshotReader::verify).unwrap().0.unwrap(), info);
 }
@@ -100,6 +106,7 @@ fn child_that_writes_until_it_is_killed() {
             Drive::Thread,
         )
         .unwrap();
+
         loop {
             let index = reader.next_index();
             let (done, durable) = completion();
@@ -111,12 +118,15 @@ fn child_that_writes_until_it_is_killed() {
             if index % 50 == 0 && index > 300 {
                 log.purge_before(index - 300, Bytes::new(), Box::new(drop)).await.unwrap();
             }
+
             let mut batch = TableBatch::default();
             batch.put("position", end.to_le_bytes());
-            (0..20u64)
-                .for_each(|key| batch.put((end * 3 + key).to_le_bytes()[..1].to_vec(), end.to_le_bytes().repeat(40)));
+            for key in 0..20u64 {
+                batch.put((end * 3 + key).to_le_bytes()[..1].to_vec(), end.to_le_bytes().repeat(40));
+            }
             batch.put("copy", end.to_le_bytes());
             behind.push(end, batch).await.unwrap();
+
             if index % 3 == 0 {
                 durable.await.unwrap();
                 writeln!(io::stdout(), "acknowledged {end} {}", behind.durable().mark).unwrap();
@@ -126,7 +136,7 @@ fn child_that_writes_until_it_is_killed() {
 }
 
 #[test]
-fn log_and_table_of_a_killed_process_keep_what_was_acknowledged() {
+fn acknowledged_log_and_table_writes_survive_sigkill() {
     let dir = tempfile::tempdir().unwrap();
     for round in 0..3 {
         let mut child = Command::new(std::env::current_exe().unwrap())
@@ -135,6 +145,7 @@ fn log_and_table_of_a_killed_process_keep_what_was_acknowledged() {
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
+
         let mut acknowledged = 0;
         let mut written = 0;
         let mut seen = 0;
@@ -151,9 +162,11 @@ fn log_and_table_of_a_killed_process_keep_what_was_acknowledged() {
                 break;
             }
         }
-        assert!(seen > 100, "the child ended early");
+
+        assert!(seen > 100, "the child exited early");
         child.kill().unwrap();
         child.wait().unwrap();
+
         let (log, reader) = open(dir.path());
         assert!(reader.next_index() >= acknowledged);
         let held = reader.read(0..u64::MAX, usize::MAX).unwrap();

@@ -1,5 +1,5 @@
 //! Tests the log, tables and snapshot files on a real file system.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "the helpers of tests fail as tests do")]
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "test helpers panic on failure")]
 
 mod files;

@@ -12,12 +12,13 @@ fn build(disk: &SimDisk) -> Vec<(u64, Bytes)> {
     purge(&log, 1, b"note").unwrap();
     append(&log, 4, entries(14, 16, 100)).unwrap();
     vote(&log, b"vote 2").unwrap();
+
     assert_eq!(segments(disk).len(), 2);
     log.close().unwrap();
     all(&reader)
 }
 
-/// Flips one bit of every byte that was written, and of every sixteenth byte in the unused space behind.
+/// Lists bit flips: one for every written byte, and one for every sixteenth unused byte.
 fn flips(disk: &SimDisk) -> impl Iterator<Item = (std::path::PathBuf, u64, u8)> {
     let files: Vec<_> = disk.files().into_iter().map(|path| (disk.read(&path).unwrap(), path)).collect();
     files.into_iter().flat_map(|(bytes, path)| {
@@ -28,12 +29,13 @@ fn flips(disk: &SimDisk) -> impl Iterator<Item = (std::path::PathBuf, u64, u8)> 
 }
 
 #[test]
-fn log_with_any_flipped_byte_rejects_to_open_or_is_whole() {
-    let whole = SimDisk::new();
-    let expected = build(&whole);
+fn any_bit_flip_in_log_is_detected_or_harmless() {
+    let intact = SimDisk::new();
+    let expected = build(&intact);
+
     let mut rejected = 0;
-    for (path, offset, mask) in flips(&whole) {
-        let disk = copy(&whole);
+    for (path, offset, mask) in flips(&intact) {
+        let disk = copy(&intact);
         disk.corrupt(&path, offset, mask).unwrap();
         match open(&disk, Drive::Inline) {
             Err(LogError::Corrupt { file, detail, .. }) => {
@@ -48,22 +50,24 @@ fn log_with_any_flipped_byte_rejects_to_open_or_is_whole() {
             }
         }
     }
+
     assert!(rejected > 2000, "{rejected}");
 }
 
 #[test]
-fn log_corrupt_before_its_last_block_is_never_cut_even_without_a_mark() {
-    let whole = SimDisk::new();
-    let (log, _) = open(&whole, Drive::Inline).unwrap();
+fn corrupt_inner_block_is_never_treated_as_torn() {
+    let intact = SimDisk::new();
+    let (log, _) = open(&intact, Drive::Inline).unwrap();
     append(&log, 0, entries(0, 2, 60)).unwrap();
-    let old_marks = whole.read(&Path::new(DIR).join("marks")).unwrap();
+    let old_marks = intact.read(&Path::new(DIR).join("marks")).unwrap();
     append(&log, 2, entries(2, 4, 60)).unwrap();
     append(&log, 4, entries(4, 6, 60)).unwrap();
     let segment = Path::new(DIR).join("0000000000000001.seg");
     drop(log);
+
     // The blocks are at 512, 1024 and 1536. The mark covers only the first.
     for offset in 0..2048 {
-        let disk = copy(&whole);
+        let disk = copy(&intact);
         disk.open(&Path::new(DIR).join("marks"), OpenMode::Write).unwrap().write_all_at(&old_marks, 0).unwrap();
         disk.corrupt(&segment, offset, 0x10).unwrap();
         match open(&disk, Drive::Inline) {
@@ -78,16 +82,18 @@ fn log_corrupt_before_its_last_block_is_never_cut_even_without_a_mark() {
 }
 
 #[test]
-fn log_with_a_missing_file_rejects_to_open() {
-    let whole = SimDisk::new();
-    build(&whole);
-    for path in whole.files() {
-        let disk = copy(&whole);
+fn log_with_missing_file_fails_to_open() {
+    let intact = SimDisk::new();
+    build(&intact);
+
+    for path in intact.files() {
+        let disk = copy(&intact);
         disk.remove_file(&path).unwrap();
         if path.extension().is_some_and(|extension| extension == "new") {
-            assert!(open(&disk, Drive::Inline).is_ok(), "a file in the making is not missed");
+            assert!(open(&disk, Drive::Inline).is_ok(), "an unfinished file is not needed");
             continue;
         }
+
         let Err(error) = open(&disk, Drive::Inline) else { panic!("opened without {}", path.display()) };
         assert!(matches!(error, LogError::Corrupt { .. }), "{error:?}");
         assert!(error.to_string().contains("replace this voter"), "says what to do");
@@ -95,30 +101,33 @@ fn log_with_a_missing_file_rejects_to_open() {
 }
 
 #[test]
-fn log_with_a_segment_missing_between_rejects_to_open() {
+fn log_with_missing_middle_segment_fails_to_open() {
     let disk = SimDisk::new();
     let (log, _) = open(&disk, Drive::Inline).unwrap();
     for index in 0..60 {
         append(&log, index, vec![entry(index, 200)]).unwrap();
     }
     drop(log);
+
     disk.remove_file(&Path::new(DIR).join("0000000000000003.seg")).unwrap();
     let Err(error) = open(&disk, Drive::Inline) else { panic!("opened") };
     assert!(error.to_string().contains("are missing"), "{error}");
 }
 
 #[test]
-fn log_with_purged_segments_brought_back_removes_them() {
+fn recovery_removes_reappeared_purged_segments() {
     let disk = SimDisk::new();
     let (log, _) = open(&disk, Drive::Inline).unwrap();
     for index in 0..60 {
         append(&log, index, vec![entry(index, 200)]).unwrap();
     }
+
     let oldest = Path::new(DIR).join("0000000000000001.seg");
     let bytes = disk.read(&oldest).unwrap();
     purge(&log, 50, b"").unwrap();
     drop(log);
     let left = segments(&disk);
+
     disk.open(&oldest, OpenMode::CreateNew).unwrap().write_all_at(&bytes, 0).unwrap();
     let (_, reader) = open(&disk, Drive::Inline).unwrap();
     assert_eq!(reader.bounds().0, 50..60);
@@ -126,10 +135,11 @@ fn log_with_purged_segments_brought_back_removes_them() {
 }
 
 #[test]
-fn log_entry_that_rots_after_opening_fails_its_read() {
+fn entry_corrupted_after_open_fails_to_read() {
     let disk = SimDisk::new();
     let (log, reader) = open(&disk, Drive::Inline).unwrap();
     append(&log, 0, entries(0, 8, 200)).unwrap();
+
     disk.corrupt(&Path::new(DIR).join("0000000000000001.seg"), 700, 1).unwrap();
     assert!(matches!(*reader.read(0..8, usize::MAX).unwrap_err(), LogError::Corrupt { .. }));
     assert_eq!(reader.read(7..8, usize::MAX).unwrap(), [(7, entry(7, 200))], "others are unharmed");

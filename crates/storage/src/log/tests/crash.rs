@@ -23,7 +23,7 @@ impl Model {
         self.first + self.entries.len() as u64
     }
 
-    fn of(reader: &LogReader) -> Self {
+    fn from_reader(reader: &LogReader) -> Self {
         let (range, note) = reader.bounds();
         let entries: Vec<_> = all(reader).into_iter().map(|(_, bytes)| bytes).collect();
         assert_eq!(range.end - range.start, entries.len() as u64);
@@ -39,16 +39,16 @@ struct Run {
     acknowledged: Arc<Mutex<usize>>,
     unique: u64,
     cuts: usize,
-    /// The kind of loss in each crash. `None` leaves it to chance.
+    /// The kind of loss in each crash. `None` chooses at random.
     loss: Option<Loss>,
 }
 
 impl Run {
-    fn below(&self, limit: u64) -> u64 {
+    fn random_below(&self, limit: u64) -> u64 {
         self.random.number() % limit
     }
 
-    fn operation(&mut self, log: &LogWriter) {
+    fn random_operation(&mut self, log: &LogWriter) {
         let mut model = self.states.last().unwrap().clone();
         let acknowledged = self.acknowledged.clone();
         let number = self.states.len();
@@ -58,10 +58,11 @@ impl Run {
             assert_eq!(*last + 1, number, "acknowledged in order");
             *last = number;
         });
-        match self.below(20) {
+
+        match self.random_below(20) {
             0..12 => {
-                let count = self.below(4) + 1;
-                let size = if self.below(30) == 0 { 6000 } else { self.below(400) };
+                let count = self.random_below(4) + 1;
+                let size = if self.random_below(30) == 0 { 6000 } else { self.random_below(400) };
                 let new: Vec<Bytes> = (0..count)
                     .map(|_| {
                         self.unique += 1;
@@ -72,12 +73,12 @@ impl Run {
                 model.entries.extend(new);
             }
             12..14 => {
-                let from = model.first + self.below(model.entries.len() as u64 + 1);
+                let from = model.first + self.random_below(model.entries.len() as u64 + 1);
                 now(log.truncate_from(from, done)).unwrap();
                 model.entries.truncate((from - model.first) as usize);
             }
             14..16 => {
-                let before = model.first + 1 + self.below(model.entries.len() as u64 + 2);
+                let before = model.first + 1 + self.random_below(model.entries.len() as u64 + 2);
                 model.note = before.to_string().into();
                 now(log.purge_before(before, model.note.clone(), done)).unwrap();
                 model.entries.drain(..((before - model.first) as usize).min(model.entries.len()));
@@ -93,50 +94,56 @@ impl Run {
                 now(log.write_slot(Slot::Committed, model.next().to_string().into(), done)).unwrap();
             }
         }
+
         self.states.push(model);
     }
 
-    /// One life of the process: open the log, check it, use it, crash.
-    fn life(&mut self) {
+    /// Simulates one process lifetime: open the log, check it, use it, crash.
+    fn run_until_crash(&mut self) {
         let (log, reader) = open(&self.disk, Drive::Manual).unwrap();
-        let found = Model::of(&reader);
+        let found = Model::from_reader(&reader);
         let acknowledged = *self.acknowledged.lock().unwrap();
         assert!(self.states[acknowledged..].contains(&found), "lost or invented: {found:?}");
+
         self.cuts += usize::from(log.torn_end().is_some());
         self.states = vec![found];
         *self.acknowledged.lock().unwrap() = 0;
-        for _ in 0..self.below(40) {
-            self.operation(&log);
-            assert_eq!(&Model::of(&reader), self.states.last().unwrap(), "readable at once");
-            if self.below(3) == 0 {
+
+        for _ in 0..self.random_below(40) {
+            self.random_operation(&log);
+            assert_eq!(&Model::from_reader(&reader), self.states.last().unwrap(), "readable at once");
+            if self.random_below(3) == 0 {
                 log.run_pending();
             }
         }
-        if self.below(10) == 0 {
+
+        if self.random_below(10) == 0 {
             log.close().unwrap();
             assert_eq!(*self.acknowledged.lock().unwrap() + 1, self.states.len());
         }
-        self.tear();
+        self.maybe_tear_write();
         match self.loss {
             None => self.disk.crash(&self.random),
             Some(loss) => self.disk.crash_losing(&self.random, loss),
         };
     }
 
-    /// In half of the lives, the power fails while a group is being written. Its sync fails, and chance decides which
-    /// bytes reach the disk.
-    fn tear(&mut self) {
-        if self.below(2) == 0 {
+    /// Half of the time, simulates a power failure during a group write: the sync fails, and a random part of the bytes
+    /// reaches the disk.
+    fn maybe_tear_write(&mut self) {
+        if self.random_below(2) == 0 {
             let (log, reader) = open(&self.disk, Drive::Manual).unwrap();
-            assert!(self.states.contains(&Model::of(&reader)));
-            let base = Model::of(&reader);
+            assert!(self.states.contains(&Model::from_reader(&reader)));
+            let base = Model::from_reader(&reader);
             *self.acknowledged.lock().unwrap() = 0;
             self.states = vec![base.clone()];
+
             self.disk.set_faults(seams::sim::DiskFaults { sync_fails: true, ..Default::default() });
             let new = entries(900, 903, 700);
             now(log.append(base.next(), new.clone(), ignore())).unwrap();
             assert!(log.run_pending());
             self.disk.set_faults(Default::default());
+
             let mut after = base;
             after.entries.extend(new);
             self.states.push(after);
@@ -144,8 +151,8 @@ impl Run {
     }
 }
 
-/// Runs a log through twelve lives, and returns how often a torn end was cut.
-fn history(seed: u64, loss: Option<Loss>) -> usize {
+/// Runs a log through twelve crashes, and returns how many torn blocks were discarded.
+fn run_crash_cycles(seed: u64, loss: Option<Loss>) -> usize {
     let mut run = Run {
         random: SimEntropy::new(seed),
         disk: SimDisk::new(),
@@ -156,34 +163,34 @@ fn history(seed: u64, loss: Option<Loss>) -> usize {
         loss,
     };
     for _ in 0..12 {
-        run.life();
+        run.run_until_crash();
     }
     run.cuts
 }
 
-/// These seeds are enough to catch a log that trusts a block because its last byte is there. The simulation tries
-/// others for as long as it runs.
+/// Enough seeds to catch a log that trusts a block merely because its last byte is present. The simulation tries more.
 const SEEDS: u64 = 20;
 
 #[test]
-fn log_crashed_again_and_again_keeps_the_acknowledged_and_invents_nothing() {
+fn repeated_crashes_neither_lose_acknowledged_nor_invent_entries() {
     for loss in [None, Some(Loss::Suffix), Some(Loss::Writes), Some(Loss::Pages(512)), Some(Loss::Pages(4096))] {
-        let cuts: usize = (0..SEEDS).map(|seed| history(seed, loss)).sum();
+        let cuts: usize = (0..SEEDS).map(|seed| run_crash_cycles(seed, loss)).sum();
         let tears = matches!(loss, None | Some(Loss::Suffix | Loss::Pages(512)));
         assert!(cuts > 2 || !tears, "{loss:?}: torn ends must occur, there were {cuts}");
     }
 }
 
 #[test]
-fn block_that_is_believed_for_its_end_is_caught_where_a_disk_writes_in_any_order() {
-    let caught =
-        |loss| (0..SEEDS).find(|seed| catch_unwind(|| with(Mutation::EndBelieved, || history(*seed, loss))).is_err());
+fn trusting_block_end_is_caught_with_reordered_writes() {
+    let caught = |loss| {
+        (0..SEEDS).find(|seed| catch_unwind(|| with(Mutation::EndBelieved, || run_crash_cycles(*seed, loss))).is_err())
+    };
     assert!(caught(None).is_some());
-    assert_eq!(caught(Some(Loss::Suffix)), None, "on a disk that writes in order the end stands for all of it");
+    assert_eq!(caught(Some(Loss::Suffix)), None, "with ordered writes, the last byte implies the whole block");
 }
 
 /// The bytes of the block that a log writes after its first entry.
-fn block_of(disk: &SimDisk, new: &Bytes) -> Vec<u8> {
+fn next_block(disk: &SimDisk, new: &Bytes) -> Vec<u8> {
     let disk = copy(disk);
     append(&open(&disk, Drive::Inline).unwrap().0, 1, vec![new.clone()]).unwrap();
     let file = disk.read(&first_segment()).unwrap();
@@ -205,26 +212,29 @@ fn with_pages(disk: &SimDisk, block: &[u8], kept: usize) -> SimDisk {
     disk
 }
 
-/// A torn block loses some pages. Then a new block of the same length is written in its place, and loses some pages
-/// too. No byte of the old block may show through the gaps.
+/// A torn block loses some pages. Then a new block of the same length overwrites it, and loses some pages too. No byte
+/// of the old block may show through the gaps.
 #[test]
-fn log_block_of_the_same_length_over_a_torn_one_revives_nothing_of_it() {
+fn overwritten_torn_block_never_reappears() {
     let disk = SimDisk::new();
     let (log, _) = open(&disk, Drive::Inline).unwrap();
     append(&log, 0, entries(0, 1, 100)).unwrap();
+
     let old = entry(5, 1800);
     let new = entry(9, 1800);
-    let block = block_of(&disk, &old);
+    let block = next_block(&disk, &old);
     let all_pages = (1 << block.len().div_ceil(512)) - 1;
     assert_eq!(all_pages, 0b1111);
+
     for kept_of_old in 0..all_pages {
         let torn = with_pages(&disk, &block, kept_of_old);
         let (log, reader) = open(&torn, Drive::Inline).unwrap();
         assert_eq!((reader.next_index(), log.torn_end().is_some()), (1, kept_of_old > 0), "{kept_of_old:b}");
-        let over = block_of(&torn, &new);
-        assert_eq!(over.len(), block.len());
+
+        let new_block = next_block(&torn, &new);
+        assert_eq!(new_block.len(), block.len());
         for kept_of_new in 0..=all_pages {
-            let again = with_pages(&torn, &over, kept_of_new);
+            let again = with_pages(&torn, &new_block, kept_of_new);
             let (_, reader) = open(&again, Drive::Inline).unwrap();
             let found = all(&reader);
             let expected = if kept_of_new == all_pages {
@@ -240,12 +250,13 @@ fn log_block_of_the_same_length_over_a_torn_one_revives_nothing_of_it() {
 /// A process dies before it has synced the name of a new segment. The next process appends to that segment, and then
 /// the power fails.
 #[test]
-fn log_goes_on_in_a_segment_only_when_its_name_is_durable() {
+fn recovery_syncs_segment_name_before_appending() {
     let disk = SimDisk::new();
     let (log, _) = open(&disk, Drive::Inline).unwrap();
     append(&log, 0, vec![entry(0, 3000)]).unwrap();
     append(&log, 1, vec![entry(1, 3000)]).unwrap();
     drop(log);
+
     let names = segments(&disk);
     let [_, second] = &names[..] else { panic!("two segments: {names:?}") };
     let path = Path::new(DIR).join(second);
@@ -253,9 +264,11 @@ fn log_goes_on_in_a_segment_only_when_its_name_is_durable() {
     disk.rename(&path, &aside).unwrap();
     disk.sync_dir(Path::new(DIR)).unwrap();
     disk.rename(&aside, &path).unwrap();
+
     let (log, reader) = open(&disk, Drive::Inline).unwrap();
     append(&log, 2, entries(2, 3, 10)).unwrap();
     assert_eq!(reader.next_index(), 3);
+
     disk.crash_losing(&SimEntropy::new(1), Loss::Suffix);
     let (_, reader) = open(&disk, Drive::Inline).unwrap();
     assert_eq!(reader.next_index(), 3, "it was acknowledged");
@@ -263,7 +276,7 @@ fn log_goes_on_in_a_segment_only_when_its_name_is_durable() {
 
 /// Leaves the files of a process that died between creating a segment and writing its first block: old marks, and a
 /// segment without blocks.
-fn without_its_first_block(disk: &SimDisk, segment: &str, marks: &[u8]) {
+fn erase_first_block(disk: &SimDisk, segment: &str, marks: &[u8]) {
     let marks_file = disk.open(&Path::new(DIR).join("marks"), OpenMode::Write).unwrap();
     marks_file.write_all_at(marks, 0).unwrap();
     let file = disk.open(&Path::new(DIR).join(segment), OpenMode::Write).unwrap();
@@ -272,21 +285,24 @@ fn without_its_first_block(disk: &SimDisk, segment: &str, marks: &[u8]) {
 }
 
 #[test]
-fn segment_without_a_block_keeps_what_came_before_it_when_that_was_purged() {
+fn empty_segment_inherits_state_of_purged_predecessor() {
     let disk = SimDisk::new();
     let (log, _) = open(&disk, Drive::Inline).unwrap();
     vote(&log, b"mine").unwrap();
     append(&log, 0, vec![entry(0, 3000)]).unwrap();
     purge(&log, 1, b"note").unwrap();
+
     let marks = disk.read(&Path::new(DIR).join("marks")).unwrap();
     let first = segments(&disk).remove(0);
     let path = Path::new(DIR).join("first");
     let kept = disk.read(&Path::new(DIR).join(&first)).unwrap();
     append(&log, 1, vec![entry(1, 3000)]).unwrap();
     drop(log);
-    without_its_first_block(&disk, &segments(&disk)[0], &marks);
+
+    erase_first_block(&disk, &segments(&disk)[0], &marks);
     disk.open(&path, OpenMode::CreateNew).unwrap().write_all_at(&kept, 0).unwrap();
     disk.rename(&path, &Path::new(DIR).join(first)).unwrap();
+
     for _ in 0..3 {
         let (_, reader) = open(&disk, Drive::Inline).unwrap();
         assert_eq!((reader.next_index(), reader.slot(Slot::Vote)), (1, Some("mine".into())));
@@ -295,22 +311,24 @@ fn segment_without_a_block_keeps_what_came_before_it_when_that_was_purged() {
 }
 
 #[test]
-fn segment_without_a_block_is_not_left_behind_by_a_group_that_it_has_no_room_for() {
+fn log_reopens_after_oversized_group_follows_empty_segment() {
     let disk = SimDisk::new();
     let (log, _) = open(&disk, Drive::Inline).unwrap();
     let marks = disk.read(&Path::new(DIR).join("marks")).unwrap();
     append(&log, 0, entries(0, 1, 10)).unwrap();
     drop(log);
-    without_its_first_block(&disk, &segments(&disk)[0], &marks);
+    erase_first_block(&disk, &segments(&disk)[0], &marks);
+
     let (log, _) = open(&disk, Drive::Inline).unwrap();
     append(&log, 0, vec![entry(0, 10_000)]).unwrap();
     drop(log);
+
     let (_, reader) = open(&disk, Drive::Inline).unwrap();
     assert_eq!(all(&reader), [(0, entry(0, 10_000))]);
 }
 
 #[test]
-fn log_crashed_while_it_is_created_opens_empty() {
+fn log_is_usable_after_crash_during_creation() {
     for seed in 0..50 {
         let disk = SimDisk::new();
         let random = SimEntropy::new(seed);
@@ -322,6 +340,7 @@ fn log_crashed_while_it_is_created_opens_empty() {
             }
             disk.crash(&random);
         }
+
         disk.set_faults(Default::default());
         let (log, reader) = open(&disk, Drive::Inline).unwrap();
         append(&log, reader.next_index(), entries(0, 1, 10)).unwrap();
@@ -329,12 +348,13 @@ fn log_crashed_while_it_is_created_opens_empty() {
 }
 
 #[test]
-fn log_end_whose_first_sector_was_lost_is_cut_and_does_not_come_back() {
+fn torn_block_without_header_is_discarded_permanently() {
     let disk = SimDisk::new();
     let (log, _) = open(&disk, Drive::Inline).unwrap();
     append(&log, 0, entries(0, 1, 100)).unwrap();
     let marks = disk.read(&Path::new(DIR).join("marks")).unwrap();
     append(&log, 1, vec![entry(1, 1800)]).unwrap();
+
     // A disk may write the later sectors of a block first. Here the header is missing, and the mark is still the old
     // one.
     let write = |name: &str, offset: u64, bytes: &[u8]| {
@@ -342,9 +362,11 @@ fn log_end_whose_first_sector_was_lost_is_cut_and_does_not_come_back() {
     };
     write("marks", 0, &marks);
     write("0000000000000001.seg", 1024, &[0; 512]);
+
     let (log, reader) = open(&disk, Drive::Inline).unwrap();
     assert_eq!(reader.next_index(), 1);
     assert_eq!(log.torn_end().unwrap().offset, 1024);
+
     append(&log, 1, entries(1, 2, 10)).unwrap();
     let (log, reader) = open(&disk, Drive::Inline).unwrap();
     assert_eq!((reader.next_index(), log.torn_end()), (2, None));

@@ -16,10 +16,11 @@ fn cause(error: &LogError) -> &LogError {
 }
 
 #[test]
-fn log_on_a_full_disk_says_so_and_stops() {
+fn full_disk_stops_log_with_clear_error() {
     let disk = SimDisk::new();
     let (log, reader) = open(&disk, Drive::Inline).unwrap();
     disk.set_faults(DiskFaults { capacity: Some(20_000), ..DiskFaults::default() });
+
     let mut durable = 0;
     let error = loop {
         match append(&log, durable, vec![entry(durable, 300)]) {
@@ -29,22 +30,25 @@ fn log_on_a_full_disk_says_so_and_stops() {
     };
     assert!(matches!(cause(&error), LogError::Full { .. }), "{error:?}");
     assert!(cause(&error).to_string().contains("disk is full"));
+
     disk.set_faults(DiskFaults::default());
     assert!(append(&log, durable, entries(0, 1, 1)).is_err(), "it stays stopped");
     assert!(vote(&log, b"v").is_err());
     assert!(reader.read(0..1, 1).is_err());
     assert!(log.close().is_err());
+
     let (log, reader) = open(&disk, Drive::Inline).unwrap();
     assert_eq!(reader.next_index(), durable);
     append(&log, durable, entries(0, 1, 300)).unwrap();
 }
 
 #[test]
-fn log_whose_sync_failed_stops_and_tells_all_who_wait() {
+fn failed_sync_stops_log_and_fails_queued_operations() {
     let disk = SimDisk::new();
     let (log, _reader) = open(&disk, Drive::Manual).unwrap();
     now(log.append(0, entries(0, 1, 10), ignore())).unwrap();
     while log.run_pending() {}
+
     disk.set_faults(DiskFaults { sync_fails: true, ..DiskFaults::default() });
     let waits: Vec<_> = (1..30)
         .map(|index| {
@@ -53,8 +57,9 @@ fn log_whose_sync_failed_stops_and_tells_all_who_wait() {
             durable
         })
         .collect();
-    assert!(log.run_pending(), "the group is smaller than what waits");
+    assert!(log.run_pending(), "the group holds only part of the queue");
     disk.set_faults(DiskFaults::default());
+
     for durable in waits {
         let error = now(durable).unwrap_err();
         assert!(matches!(cause(&error), LogError::Io { operation: "sync", .. }), "{error:?}");
@@ -63,35 +68,38 @@ fn log_whose_sync_failed_stops_and_tells_all_who_wait() {
     assert!(now(log.append(30, Vec::new(), ignore())).is_err());
 }
 
-/// A sync fails, a restarted log shows the written entries, and then the power fails. Entries that the restart counted
+/// A sync fails, the log restarts and recovers the written entries, and then the power fails. The recovered entries
 /// must survive.
-fn start_after_a_failed_sync_keeps_what_it_counts() {
+fn check_recovery_after_failed_sync() {
     let disk = SimDisk::new();
     let (log, _reader) = open(&disk, Drive::Inline).unwrap();
     append(&log, 0, entries(0, 3, 100)).unwrap();
+
     disk.set_faults(DiskFaults { sync_fails: true, ..DiskFaults::default() });
     assert!(append(&log, 3, entries(3, 6, 100)).is_err());
     disk.set_faults(DiskFaults::default());
     drop(log);
+
     let (log, reader) = open(&disk, Drive::Inline).unwrap();
-    let counted = reader.next_index();
-    assert_eq!(counted, 6, "all of it was written");
+    let recovered = reader.next_index();
+    assert_eq!(recovered, 6, "all of it was written");
     append(&log, 6, entries(6, 7, 100)).unwrap();
     drop(log);
+
     disk.crash(&SimEntropy::new(1));
     let (_log, reader) = open(&disk, Drive::Inline).unwrap();
     assert_eq!(reader.next_index(), 7);
 }
 
 #[test]
-fn log_writes_again_what_a_failed_sync_left_in_the_page_cache() {
-    start_after_a_failed_sync_keeps_what_it_counts();
+fn recovery_rewrites_cached_pages_after_failed_sync() {
+    check_recovery_after_failed_sync();
 }
 
 #[test]
-fn log_that_believes_a_sync_after_a_failed_one_is_caught() {
-    let believing = || with(Mutation::FailedSyncBelieved, start_after_a_failed_sync_keeps_what_it_counts);
-    assert!(std::panic::catch_unwind(believing).is_err());
+fn skipping_rewrite_after_failed_sync_is_caught() {
+    let mutated = || with(Mutation::FailedSyncBelieved, check_recovery_after_failed_sync);
+    assert!(std::panic::catch_unwind(mutated).is_err());
 }
 
 #[test]
@@ -109,11 +117,12 @@ fn log_options_out_of_range_are_rejected() {
 }
 
 #[test]
-fn log_spare_that_does_not_fit_is_no_failure_yet() {
+fn failed_preallocation_is_tolerated_until_segment_is_needed() {
     let disk = SimDisk::new();
     let (log, reader) = open(&disk, Drive::Inline).unwrap();
     append(&log, 0, entries(0, 1, 1)).unwrap();
     disk.set_faults(DiskFaults { capacity: Some(13_000), ..DiskFaults::default() });
+
     for index in 1..7 {
         append(&log, index, entries(index, index + 1, 1)).unwrap();
     }
@@ -122,18 +131,21 @@ fn log_spare_that_does_not_fit_is_no_failure_yet() {
 }
 
 #[test]
-fn mark_whose_sync_failed_is_made_durable_by_the_next_start() {
+fn mark_with_failed_sync_becomes_durable_on_reopen() {
     let disk = SimDisk::new();
     let dir = Path::new(DIR);
     let (mut marks, _) = MarkFile::open(&disk, dir, false).unwrap();
     let newest = HighWaterMark { segment: 1, offset: 512, ..HighWaterMark::default() };
     marks.write(&newest).unwrap();
+
     disk.set_faults(DiskFaults { sync_fails: true, ..DiskFaults::default() });
     assert!(marks.sync().is_err());
     disk.set_faults(DiskFaults::default());
+
     // The mark is still in the page cache, where the next process finds it. From then on it counts as durable.
     let found = || MarkFile::open(&disk, dir, true).unwrap().1;
     assert_eq!(found(), newest);
+
     disk.crash_losing(&SimEntropy::new(1), seams::sim::Loss::Suffix);
     assert_eq!(found(), newest);
 }

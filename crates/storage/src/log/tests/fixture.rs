@@ -18,7 +18,7 @@ fn build(disk: &SimDisk) {
     log.close().unwrap();
 }
 
-/// Lines of 32 bytes. Lines with only zeros are left out.
+/// Hex-dumps the log in lines of 32 bytes, omitting all-zero lines.
 fn dump(disk: &SimDisk) -> String {
     let mut text = String::new();
     for path in disk.files().into_iter().filter(|path| path.extension().is_none_or(|extension| extension != "new")) {
@@ -52,7 +52,7 @@ fn load(text: &str) -> SimDisk {
 }
 
 #[test]
-fn log_writes_format_1_byte_by_byte() {
+fn log_output_matches_format_1_fixture() {
     let disk = SimDisk::new();
     build(&disk);
     assert_eq!(
@@ -72,7 +72,7 @@ fn log_reads_format_1() {
 }
 
 #[test]
-fn log_of_a_newer_format_rejects_to_open_and_says_so() {
+fn newer_log_format_is_reported() {
     // For each file: the offset of the format number, the start value of the checksum, and the offset of the checksum.
     for (name, at, seed, end) in
         [("0000000000000001.seg", 8, None, 508), ("marks", 4, Some(0u64), 4092), ("marks", 4100, Some(1), 8188)]
@@ -81,13 +81,13 @@ fn log_of_a_newer_format_rejects_to_open_and_says_so() {
         let path = Path::new(DIR).join(name);
         let mut bytes = disk.read(&path).unwrap();
         bytes[at] = 9;
+
         let start = if at > 4096 { 4096 } else { 0 };
-        let crc = crc32c::crc32c_append(
-            seed.map_or(0, |place: u64| crc32c::crc32c(&place.to_le_bytes())),
-            &bytes[start..end],
-        );
+        let crc =
+            crc32c::crc32c_append(seed.map_or(0, |page: u64| crc32c::crc32c(&page.to_le_bytes())), &bytes[start..end]);
         bytes[end..end + 4].copy_from_slice(&crc.to_le_bytes());
         disk.open(&path, OpenMode::Write).unwrap().write_all_at(&bytes, 0).unwrap();
+
         let Err(error) = open(&disk, Drive::Inline) else { panic!("opened") };
         assert!(matches!(error, LogError::Newer { found: 9, known: 1, .. }), "{error:?}");
         assert!(error.to_string().contains("run the newer Cinnabar"));

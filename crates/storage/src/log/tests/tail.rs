@@ -25,7 +25,7 @@ fn tail_from(disk: &SimDisk, first: u64) -> Option<LogTail> {
 }
 
 #[test]
-fn tail_is_readable_exactly_if_the_corruption_lies_below_it() {
+fn tail_is_readable_only_if_corruption_precedes_it() {
     let intact = SimDisk::new();
     build(&intact);
     let expected = LogTail { entries: entries(8, 12, 100), vote: Some("vote".into()), committed: None };
@@ -42,7 +42,7 @@ fn tail_is_readable_exactly_if_the_corruption_lies_below_it() {
 }
 
 #[test]
-fn corrupt_truncation_never_brings_entries_back() {
+fn corrupt_truncation_never_restores_entries() {
     let disk = SimDisk::new();
     let (log, _) = build(&disk);
     now(log.truncate_from(10, ignore())).unwrap();
@@ -54,7 +54,7 @@ fn corrupt_truncation_never_brings_entries_back() {
 }
 
 #[test]
-fn tail_of_a_shortened_or_missing_last_segment_is_lost() {
+fn tail_is_lost_if_last_segment_is_incomplete() {
     let disk = SimDisk::new();
     build(&disk);
     let last = segment_path(&disk, 1);
