@@ -1,5 +1,5 @@
-//! A candidate is a new value that a rollout tries at this edge. `exec` and `render` tell the edge when one makes their
-//! command fail.
+//! A candidate is a new value that a rollout is testing on this edge. `exec` and `render` report to the edge when a
+//! candidate makes their command fail.
 
 use cli_core::Failure;
 use wire::{ErrorKind, v1};
@@ -17,44 +17,49 @@ pub(crate) struct Candidate {
 }
 
 #[derive(PartialEq, Eq)]
-pub(crate) enum Standing {
+pub(crate) enum CandidateStatus {
     RollingOut,
     Promoted,
-    /// The edge serves this consumer another value now, or none.
+    /// The edge now serves this consumer a different value, or no value.
     Withdrawn,
 }
 
 impl Candidate {
-    /// Returns none for an ordinary value.
+    /// Returns `None` if `found` is not part of a rollout.
     pub(crate) fn recognise(wanted: &v1::Wanted, found: &v1::Found) -> Option<Self> {
         let v1::Found { version, fallback_version, rollout, tag, .. } = *found;
-        (fallback_version != 0).then(|| Self { wanted: wanted.clone(), version, fallback_version, rollout, tag })
+        if fallback_version == 0 {
+            return None;
+        }
+        Some(Self { wanted: wanted.clone(), version, fallback_version, rollout, tag })
     }
 
-    /// If `wanted` would give this candidate, returns a request for the version that the candidate is to replace.
+    /// If `wanted` would return this candidate, returns a request for the fallback version instead.
     pub(crate) fn avoid(&self, wanted: &v1::Wanted) -> Option<v1::Wanted> {
         (self.wanted == *wanted).then(|| self.select_version(self.fallback_version))
     }
 
-    /// This reads the value again, so an edge that has restarted learns that the consumer has it.
-    pub(crate) async fn ask_standing(&self, edge: &EdgeReader) -> Result<Standing, Failure> {
+    /// Reads the value again, which also lets a restarted edge relearn that the consumer holds it.
+    pub(crate) async fn fetch_status(&self, edge: &EdgeReader) -> Result<CandidateStatus, Failure> {
         let outcome = edge.get_many(vec![self.wanted.clone()]).await?.pop().transpose();
         if outcome.as_ref().is_err_and(|error| matches!(error.kind, ErrorKind::Absent | ErrorKind::NotBound)) {
-            return Ok(Standing::Withdrawn);
+            return Ok(CandidateStatus::Withdrawn);
         }
+
         let mut found = outcome.map_err(|error| Failure::for_value(&self.wanted.binding, &error))?.unwrap_or_default();
         found.value.zeroize();
+
         Ok(match found.fallback_version {
-            _ if found.tag != self.tag => Standing::Withdrawn,
-            0 => Standing::Promoted,
-            // A retry must try the value afresh.
-            _ if self.rollout.is_some() && found.rollout != self.rollout => Standing::Withdrawn,
-            _ => Standing::RollingOut,
+            _ if found.tag != self.tag => CandidateStatus::Withdrawn,
+            0 => CandidateStatus::Promoted,
+            // The rollout was retried, so the value must be tested again.
+            _ if self.rollout.is_some() && found.rollout != self.rollout => CandidateStatus::Withdrawn,
+            _ => CandidateStatus::RollingOut,
         })
     }
 
     /// Reports the failure if the candidate is still being rolled out. A repeated report counts once.
-    pub(crate) async fn report_failure(&self, edge: &EdgeReader, reason: &str) -> Result<Standing, Failure> {
+    pub(crate) async fn report_failure(&self, edge: &EdgeReader, reason: &str) -> Result<CandidateStatus, Failure> {
         self.report(edge, v1::UseResult::Unspecified, Some(reason)).await
     }
 
@@ -64,13 +69,9 @@ impl Candidate {
         edge: &EdgeReader,
         reason: &str,
         does_old_value_work: bool,
-    ) -> Result<Standing, Failure> {
-        self.report(
-            edge,
-            if does_old_value_work { v1::UseResult::Unspecified } else { v1::UseResult::Suspect },
-            Some(reason),
-        )
-        .await
+    ) -> Result<CandidateStatus, Failure> {
+        let result = if does_old_value_work { v1::UseResult::Unspecified } else { v1::UseResult::Suspect };
+        self.report(edge, result, Some(reason)).await
     }
 
     pub(crate) async fn report(
@@ -78,12 +79,12 @@ impl Candidate {
         edge: &EdgeReader,
         result: v1::UseResult,
         reason: Option<&str>,
-    ) -> Result<Standing, Failure> {
-        let standing = self.ask_standing(edge).await?;
-        if standing == Standing::RollingOut {
+    ) -> Result<CandidateStatus, Failure> {
+        let status = self.fetch_status(edge).await?;
+        if status == CandidateStatus::RollingOut {
             edge.report_result(self.select_version(self.version), result, reason).await?;
         }
-        Ok(standing)
+        Ok(status)
     }
 
     fn select_version(&self, version: u64) -> v1::Wanted {

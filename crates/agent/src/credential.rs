@@ -22,7 +22,7 @@ pub(crate) enum Credential {
 }
 
 impl Credential {
-    /// Only a login fills in more than the token.
+    /// Fetches the token. Only [`Self::Login`] sets the reply's other fields.
     pub(crate) async fn fetch(
         &self,
         consumer: &v1::ConsumerRef,
@@ -49,6 +49,7 @@ impl Credential {
                 return Ok(reply);
             }
         };
+
         if token.trim().starts_with(types::prefixes::OPERATOR_TOKEN) {
             let message = "an operator token is never sent to an edge: create a consumer token with `cinnabar consumer \
                  token create`";
@@ -57,9 +58,8 @@ impl Credential {
         Ok(v1::ReadTokenReply { token, ..Default::default() })
     }
 
-    /// Returns the least time between two renewals, or none if the token cannot change. Stdin and pipes can be read
-    /// only once.
-    pub(crate) fn find_renewal_pause(&self) -> Option<Duration> {
+    /// Returns `None` if the token cannot change. Stdin and pipes can be read only once.
+    pub(crate) fn min_renewal_interval(&self) -> Option<Duration> {
         match self {
             Self::File(path) => (path != Path::new("-") && path.is_file()).then_some(Duration::ZERO),
             Self::Variable => None,

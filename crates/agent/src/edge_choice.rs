@@ -11,57 +11,61 @@ use runtime::{text_variable, variable};
 
 use crate::credential::{Credential, TOKEN_FILE_VARIABLE, TOKEN_VARIABLE};
 
-/// An edge listens here unless its configuration says otherwise.
-const USUAL_SOCKET: &str = "/run/cinnabar/edge.sock";
+const DEFAULT_SOCKET: &str = "/run/cinnabar/edge.sock";
 
 pub(crate) enum EdgeChoice {
     Socket(PathBuf),
-    /// Without addresses, the control plane supplies them with the login's token.
+    /// If the list is empty, the control plane supplies the addresses when it exchanges the login for a token.
     Remote(Vec<String>),
 }
 
 pub(crate) type ReadCa = Box<dyn Fn() -> io::Result<String> + Send + Sync>;
 
-/// The default is this machine's socket, unless the person has named the context: that may be another cluster.
+/// Defaults to the local socket, unless the user selected a context explicitly: it may be for another cluster.
 pub(crate) fn choose_edge(session: &Session, arguments: &EdgeArgs) -> Result<EdgeChoice, Failure> {
     let parse_urls = |urls: &str| client::parse_edge_urls(urls).map(EdgeChoice::Remote).map_err(Failure::usage);
     let wanted = arguments.edge.clone().or_else(|| text_variable("CINNABAR_EDGE"));
-    if let Some(text) = wanted.as_ref().filter(|text| text.contains('/')) {
+    if let Some(text) = &wanted
+        && text.contains('/')
+    {
         return if text.contains("://") { parse_urls(text) } else { Ok(EdgeChoice::Socket(text.into())) };
     }
+
     let context = find_context(session)?.unwrap_or_default();
     let is_local = session.global.context.is_none();
     let signs_in = context.oidc || context.token.is_empty() && !context.control.is_empty();
-    match (context.edges.iter().find(|edge| wanted.as_ref().is_none_or(|name| edge.name == *name)), wanted) {
+    let context_edge = context.edges.iter().find(|edge| wanted.as_ref().is_none_or(|name| edge.name == *name));
+
+    match (context_edge, wanted) {
         (_, None) if !context.edge_urls.is_empty() => parse_urls(&context.edge_urls.join(",")),
         (Some(edge), _) => Ok(EdgeChoice::Socket(edge.socket.clone())),
         (None, Some(path)) if Path::new(&path).exists() => Ok(EdgeChoice::Socket(path.into())),
         (None, None)
             if signs_in
                 && arguments.token_file.is_none()
-                && !(is_local && Path::new(USUAL_SOCKET).with_file_name("").exists()) =>
+                && !(is_local && Path::new(DEFAULT_SOCKET).with_file_name("").exists()) =>
         {
             Ok(EdgeChoice::Remote(Vec::new()))
         }
-        (None, None) if is_local => Ok(EdgeChoice::Socket(USUAL_SOCKET.into())),
+        (None, None) if is_local => Ok(EdgeChoice::Socket(DEFAULT_SOCKET.into())),
         (None, _) => {
             let known = context.edges.iter().map(|edge| edge.name.as_str()).collect::<Vec<_>>().join(", ");
             let known = if known.is_empty() { "no edges" } else { &known };
             Err(Failure::usage(format!(
-                "no such edge: the context has {known}. You can also pass `--edge {USUAL_SOCKET}` or `--edge \
+                "no such edge: the context has {known}. You can also pass `--edge {DEFAULT_SOCKET}` or `--edge \
                  https://HOST:PORT`"
             )))
         }
     }
 }
 
-/// A systemd service has no HOME, and so no place for a context file.
+/// Returns the selected context, if any. A systemd service has no HOME, and therefore no context file.
 fn find_context(session: &Session) -> Result<Option<Context>, Failure> {
     let has_contexts = Contexts::path().is_ok() && !session.contexts()?.contexts.is_empty();
-    (has_contexts || session.global.context.is_some()).then(|| session.context()).transpose()
+    if has_contexts || session.global.context.is_some() { session.context().map(Some) } else { Ok(None) }
 }
 
-/// Makes a session that stays with the current context when somebody runs `context use`.
+/// Creates a session that keeps the current context even if `context use` later selects another.
 fn pin_context(session: &Session) -> Result<Session, Failure> {
     Ok(Session::new(&cli_core::Global { context: Some(session.context_name()?), ..session.global.clone() }))
 }
@@ -74,6 +78,7 @@ pub(crate) fn choose_ca(session: &Session, arguments: &EdgeArgs) -> Result<ReadC
         let session = pin_context(session)?;
         return Ok(Box::new(move || Ok(session.context().map_err(io::Error::other)?.ca)));
     };
+
     let timeout = session.global.timeout;
     let read = move |path: &Path| value::read_text("CA certificate", path, timeout).map(|text| text.to_string());
     let first = read(&path)?;
@@ -81,7 +86,7 @@ pub(crate) fn choose_ca(session: &Session, arguments: &EdgeArgs) -> Result<ReadC
     Ok(Box::new(move || if path.is_file() { read(&path).map_err(io::Error::other) } else { Ok(first.clone()) }))
 }
 
-/// A context's credentials go only to edges of its own cluster.
+/// A context's credentials are sent only to edges of its own cluster.
 pub(crate) fn choose_credential(session: &Session, arguments: &EdgeArgs, ca: &str) -> Result<Credential, Failure> {
     if let Some(path) = arguments.token_file.clone().or_else(|| variable(TOKEN_FILE_VARIABLE).map(Into::into)) {
         return Ok(Credential::File(path));
@@ -89,11 +94,13 @@ pub(crate) fn choose_credential(session: &Session, arguments: &EdgeArgs, ca: &st
     if variable(TOKEN_VARIABLE).is_some() {
         return Ok(Credential::Variable);
     }
+
     let cluster = client::find_cluster(ca)
         .ok_or_else(|| Failure::usage("the CA certificate is empty, or not that of a Cinnabar cluster"))?;
     let audience = format!("{}{cluster}:lookup", types::prefixes::AUDIENCE);
     let context =
         find_context(session)?.filter(|context| client::find_cluster(&context.ca) == Some(cluster)).unwrap_or_default();
+
     let advice = match (context.consumer_token_file, GitHub::find()) {
         (Some(path), _) => return Ok(Credential::File(path)),
         (None, Some(github)) => return Ok(Credential::GitHub(github, audience)),

@@ -1,8 +1,8 @@
 //! Reads the secrets of one consumer from an edge, for `get`, `watch`, `exec` and `render`.
 //!
-//! A token may be replaced while a command runs. So when the edge rejects the token, it is fetched again, and the call
-//! is repeated with the new one. A command that runs for long makes its later reads through [`Following`], which says
-//! when they fail and when they work again.
+//! A token may be replaced while a command runs, so when the edge rejects it, the reader fetches the token again and
+//! retries. Long-running commands poll through [`Following`], which warns when reads start failing and when they
+//! recover.
 
 use std::{sync::Arc, time::Duration};
 
@@ -23,47 +23,61 @@ use crate::{
     github_log::GitHubLog,
 };
 
-/// The timeout of a call to a local edge once the reader follows it.
+/// The timeout for calls to a local edge after [`EdgeReader::follow`].
 const FOLLOWING_TIMEOUT: Duration = Duration::from_secs(10);
-/// Secrets that need several calls are read at most this often, if they change in between.
+/// The maximum number of passes to get a consistent view of secrets that do not fit in one call.
 const READS_MAX: usize = 5;
 
 type Outcome = Result<v1::Found, PublicError>;
 
 pub(crate) struct EdgeReader {
     consumer: v1::ConsumerRef,
-    /// Set if the token can change, with the least time between two renewals.
-    renewable: Option<(Credential, Duration)>,
+    /// `None` if the token cannot change.
+    renewable: Option<RenewableCredential>,
     pub(crate) is_remote: bool,
     timeout: Duration,
     github_log: Option<GitHubLog>,
     connection: Mutex<Connection>,
 }
 
+struct RenewableCredential {
+    credential: Credential,
+    min_interval: Duration,
+}
+
+#[derive(Clone)]
+struct Renewal {
+    at: Instant,
+    /// Whether the token changed.
+    outcome: Result<bool, Failure>,
+}
+
 struct Connection {
     client: Client,
     /// Without a token, the edge identifies the caller by its user.
     token: Zeroizing<String>,
-    last_renewal: Option<(Instant, Result<bool, Failure>)>,
+    last_renewal: Option<Renewal>,
 }
 
 impl EdgeReader {
-    /// Makes a reader whose calls wait for the edge, for up to `--timeout`. At boot a service may start before its
+    /// Creates a reader whose calls wait up to `--timeout` for the edge, because at boot a service may start before its
     /// edge.
     pub(crate) async fn new(
         session: &Session,
         consumer: v1::ConsumerRef,
         source: &EdgeArgs,
-        (kind, instance): (ReaderKind, String),
+        kind: ReaderKind,
+        instance: String,
     ) -> Result<Self, Failure> {
         let edge = choose_edge(session, source)?;
         let timeout = session.global.timeout;
-        let mut issued = None;
         let is_remote = matches!(edge, EdgeChoice::Remote(_));
+
+        // `fetch` keeps the token in `issued`, and returns any edge addresses that came with it.
+        let mut issued = None;
         let mut fetch = async |credential: &Credential| {
-            Ok::<_, Failure>(
-                issued.insert(Box::pin(credential.fetch(&consumer, timeout)).await?).lookup_addresses.clone(),
-            )
+            let reply = Box::pin(credential.fetch(&consumer, timeout)).await?;
+            Ok::<_, Failure>(issued.insert(reply).lookup_addresses.clone())
         };
         let (config, credential) = match edge {
             EdgeChoice::Socket(path) => {
@@ -83,45 +97,53 @@ impl EdgeReader {
                 (Config::edges(addresses, read_ca).map_err(misused)?, Some(credential))
             }
         };
+
         let client =
-            Client::new(session.add_patience(config.reader(kind, instance), "the edge".to_owned())).map_err(misused)?;
+            Client::new(session.with_retries_until_timeout(config.reader(kind, instance), "the edge".to_owned()))
+                .map_err(misused)?;
+        let renewable = credential.and_then(|credential| {
+            let min_interval = credential.min_renewal_interval()?;
+            Some(RenewableCredential { credential, min_interval })
+        });
         let reader = Self {
             consumer,
-            renewable: credential
-                .and_then(|credential| credential.find_renewal_pause().map(|pause| (credential, pause))),
+            renewable,
             is_remote,
             timeout,
-            github_log: is_remote.then(|| GitHubLog::open(session.out)).flatten(),
+            github_log: if is_remote { GitHubLog::open(session.out) } else { None },
             connection: Mutex::new(Connection { client, token: Zeroizing::default(), last_renewal: None }),
         };
-        issued.map(|issued| reader.use_token(issued)).transpose()?;
+
+        if let Some(issued) = issued {
+            reader.use_token(issued)?;
+        }
         Ok(reader)
     }
 
-    /// Call this before a value leaves the process.
+    /// Masks the values in a GitHub Actions log. Call this before a value leaves the process.
     pub(crate) fn mask<'a>(&self, values: impl IntoIterator<Item = &'a v1::Found>) -> Result<(), Failure> {
-        let masked = self.github_log.as_ref().map_or(Ok(()), |log| log.mask(values));
-        masked.map_err(|error| Failure::failed(format!("cannot mask values in the job's log: {error}")))
+        let Some(log) = &self.github_log else { return Ok(()) };
+        log.mask(values).map_err(|error| Failure::failed(format!("cannot mask values in the job's log: {error}")))
     }
 
-    /// Begins to follow the edge, with a read `every` so often. From now on calls no longer wait for an edge that is
-    /// away, because [`Following`] must learn of that.
-    pub(crate) fn follow(&self, session: &Session, every: Duration) -> Following {
+    /// Switches to polling at `interval`. Calls no longer wait for an unavailable edge, because [`Following`] must see
+    /// the failure to report it.
+    pub(crate) fn follow(&self, session: &Session, interval: Duration) -> Following {
         let client = &mut self.connection.lock().client;
         *client = client.impatient().timeout(if self.is_remote { self.timeout } else { FOLLOWING_TIMEOUT });
-        Following { follower: Follower::new(Arc::new(RealClock::new()), every), out: session.out }
+        Following { follower: Follower::new(Arc::new(RealClock::new()), interval), out: session.out }
     }
 
-    /// Lists the secrets that the consumer may read, all from one state. A new value has a new tag.
+    /// Lists the secrets that the consumer may read, from one consistent state. A tag changes with its value.
     pub(crate) async fn list_bound(&self) -> Result<v1::ListBoundReply, Failure> {
         let request = v1::ListBoundRequest { consumer: Some(self.consumer.clone()), freshness: None };
         self.call(async |client| client.list_bound(request.clone()).await).await
     }
 
-    /// Reads any number of secrets, all from one state. If they need several calls, they are read until two passes
-    /// agree.
+    /// Reads any number of secrets from one consistent state. If that takes several calls, repeats them until two
+    /// passes agree.
     pub(crate) async fn get_many(&self, wanted: Vec<v1::Wanted>) -> Result<Vec<Outcome>, Failure> {
-        let mut earlier = Vec::new();
+        let mut previous_tags = Vec::new();
         for _ in 0..READS_MAX {
             let mut outcomes = Vec::with_capacity(wanted.len());
             for part in wanted.chunks(wire::GET_MANY_MAX) {
@@ -132,13 +154,17 @@ impl EdgeReader {
                 };
                 outcomes.extend(self.call(async |client| client.get_many(request.clone()).await).await?);
             }
+
             let tags: Vec<_> = outcomes.iter().map(|outcome| outcome.as_ref().ok().map(|found| found.tag)).collect();
-            if wanted.len() <= wire::GET_MANY_MAX || tags == earlier {
+            if wanted.len() <= wire::GET_MANY_MAX || tags == previous_tags {
                 self.mask(outcomes.iter().flatten())?;
                 return Ok(outcomes);
             }
-            earlier = tags;
-            outcomes.into_iter().flatten().for_each(|found| drop(Zeroizing::new(found.value)));
+
+            previous_tags = tags;
+            for found in outcomes.into_iter().flatten() {
+                drop(Zeroizing::new(found.value));
+            }
         }
         Err(Failure::with_kind(ErrorKind::Busy, "the secrets kept changing while being read: try again"))
     }
@@ -158,10 +184,11 @@ impl EdgeReader {
         self.call(async |client| client.report_result(request.clone(), result, reason).await).await
     }
 
-    /// Makes a call. If the edge rejects the token and there is another one by now, it repeats the call with that.
+    /// Calls the edge. If it rejects the token and a new token is available, retries once.
     pub(crate) async fn call<T>(&self, send: impl AsyncFn(Client) -> Result<T, ClientError>) -> Result<T, Failure> {
         let client = || self.connection.lock().client.clone();
         let sent = self.connection.lock().token.clone();
+
         match send(client()).await {
             Err(error) if rejects_caller(error.kind()) || error.error.reason == wire::reason::SIGNING_KEY_UNKNOWN => {
                 let was_renewed = self.connection.lock().token != sent;
@@ -175,13 +202,15 @@ impl EdgeReader {
         }
     }
 
-    /// Returns whether there is another token.
+    /// Returns whether the token changed.
     async fn renew_token(&self) -> Result<bool, Failure> {
-        let Some((credential, pause)) = &self.renewable else { return Ok(false) };
-        if let Some((_, outcome)) = self.connection.lock().last_renewal.clone().filter(|(at, _)| at.elapsed() < *pause)
+        let Some(RenewableCredential { credential, min_interval }) = &self.renewable else { return Ok(false) };
+        if let Some(last) = self.connection.lock().last_renewal.clone()
+            && last.at.elapsed() < *min_interval
         {
-            return outcome.map(|_| false);
+            return last.outcome.map(|_| false);
         }
+
         let explain = |failure: Failure| match failure.kind() {
             Some(_) => failure,
             None => {
@@ -193,17 +222,19 @@ impl EdgeReader {
             .await
             .and_then(|issued| self.use_token(issued))
             .map_err(explain);
-        self.connection.lock().last_renewal = Some((Instant::now(), outcome.clone()));
+
+        self.connection.lock().last_renewal = Some(Renewal { at: Instant::now(), outcome: outcome.clone() });
         outcome
     }
 
-    /// Keeps the connection, and so the edge. Returns whether the token is new.
+    /// Switches tokens without reconnecting, so the reader stays on the same edge. Returns whether the token changed.
     fn use_token(&self, v1::ReadTokenReply { token: text, receipt, .. }: v1::ReadTokenReply) -> Result<bool, Failure> {
         let token = if self.is_remote {
             Token::for_edge(&text).map_err(Failure::usage)?
         } else {
             Token::new(text.clone()).map_err(misused)?
         };
+
         let mut connection = self.connection.lock();
         connection.client = connection.client.token(token);
         connection.client.require_position(receipt.and_then(|receipt| receipt.position));
@@ -211,15 +242,15 @@ impl EdgeReader {
     }
 }
 
-/// Makes the reads of a command that runs for long.
+/// Paces and retries the reads of a long-running command.
 pub(crate) struct Following {
     follower: Follower<Failure>,
     out: Output,
 }
 
 impl Following {
-    /// Pauses, and calls `read` until it succeeds. It says once why that fails, and once that it works again, also with
-    /// `--quiet`.
+    /// Waits for the poll interval, then calls `read` until it succeeds. Warns once on failure and once on recovery,
+    /// even with `--quiet`.
     pub(crate) async fn next<T>(&mut self, read: impl AsyncFnMut() -> Result<T, Failure>) -> T {
         let out = self.out;
         let report = |notice: Notice<'_, Failure>| match notice {

@@ -15,20 +15,19 @@ pub(crate) async fn run(session: &Session, arguments: ExecArgs) -> Result<(), Fa
     if arguments.on_change == OnChange::Restart {
         return supervise::run(session, &arguments).await;
     }
-    let (edge, launch) = Launch::connect_and_read(
-        session,
-        &arguments,
-        (wire::ReaderKind::Exec, in_use::name_unit().unwrap_or_default()),
-    )
-    .await?;
+
+    let instance = in_use::systemd_unit_name().unwrap_or_default();
+    let (edge, launch) = Launch::connect_and_read(session, &arguments, wire::ReaderKind::Exec, instance).await?;
     in_use::report_once(&edge, launch.describe_use()).await;
-    launch.report_left_out(session.out);
+
+    launch.warn_about_skipped(session.out);
     if !launch.list_candidates().is_empty() {
         session.out.warn(
             "a rollout is testing a new value on this edge. Without `--on-change restart`, a failure of the \
              command does not roll it back",
         );
     }
+
     runtime::process::restore_inherited()
         .map_err(|error| Failure::failed(format!("cannot restore the umask and limits: {error}")))?;
     Err(launch::become_command(&arguments.command, launch.environment()))

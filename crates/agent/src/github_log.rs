@@ -19,9 +19,9 @@ use cli_core::Output;
 use parking_lot::Mutex;
 use wire::v1;
 
-const PAUSE: Duration = Duration::from_millis(20);
-/// The limit of each wait for the runner.
-const PAUSES_MAX: u32 = 200;
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Bounds each wait for the runner.
+const POLLS_MAX: u32 = 200;
 
 pub(crate) struct GitHubLog {
     out: Output,
@@ -29,7 +29,7 @@ pub(crate) struct GitHubLog {
 }
 
 impl GitHubLog {
-    /// Returns none outside a job.
+    /// Returns `None` outside a GitHub Actions job.
     pub(crate) fn open(out: Output) -> Option<Self> {
         runtime::text_variable("GITHUB_ACTIONS").filter(|value| value == "true")?;
         Some(Self { out, masked_tags: Mutex::default() })
@@ -46,60 +46,90 @@ impl GitHubLog {
         if commands.is_empty() {
             return Ok(());
         }
-        let Some(mut pipe) =
-            (0..PAUSES_MAX).map(|_| open_runner_pipe().ok_or_else(|| sleep(PAUSE))).find_map(Result::ok)
-        else {
+
+        let Some(mut pipe) = wait_for_runner_pipe() else {
             self.out.warn("values are not masked in the job's log: no step's output leads to the runner");
             return Ok(());
         };
-        // After an unfinished line, the runner would print the command instead of following it.
+
+        // Start a new line: in the middle of one, the runner would print the command instead of executing it.
         pipe.write_all(format!("\n{}", commands.concat()).as_bytes())
             .inspect_err(|_| self.masked_tags.lock().clear())?;
-        // It reads stdout and stderr independently, so a value could overtake its mask.
-        let is_unread = |_: &u32| rustix::io::ioctl_fionread(&pipe).is_ok_and(|bytes| bytes > 0);
-        (0..PAUSES_MAX).take_while(is_unread).chain([0]).for_each(|_| sleep(PAUSE));
+
+        // The runner reads stdout and stderr independently, so a value could overtake its mask.
+        wait_until_drained(&pipe);
         Ok(())
     }
+}
+
+fn wait_for_runner_pipe() -> Option<File> {
+    for _ in 0..POLLS_MAX {
+        if let Some(pipe) = open_runner_pipe() {
+            return Some(pipe);
+        }
+        sleep(POLL_INTERVAL);
+    }
+    None
+}
+
+fn wait_until_drained(pipe: &File) {
+    for _ in 0..POLLS_MAX {
+        let has_unread_bytes = rustix::io::ioctl_fionread(pipe).is_ok_and(|bytes| bytes > 0);
+        if !has_unread_bytes {
+            break;
+        }
+        sleep(POLL_INTERVAL);
+    }
+
+    // Give the runner time to process what it has read.
+    sleep(POLL_INTERVAL);
 }
 
 fn open_runner_pipe() -> Option<File> {
     let own = std::process::id();
     let ancestors: Vec<u32> = std::iter::successors(Some(own), |pid| find_parent(*pid)).collect();
     let own_step = ancestors.into_iter().rfind(|pid| has_variable(*pid, "GITHUB_ACTIONS=true"));
-    open_step_output(own_step.unwrap_or(own)).or_else(|| {
-        // A runner has its own temporary directory, and one job at a time.
-        let job = format!("RUNNER_TEMP={}", runtime::text_variable("RUNNER_TEMP")?);
-        let is_in_job = |pid| has_variable(pid, &job) && has_variable(pid, "GITHUB_ACTIONS=true");
 
-        let is_step = |pid: &u32| {
-            is_in_job(*pid) && !std::iter::successors(find_parent(*pid), |pid| find_parent(*pid)).any(is_in_job)
-        };
-        list_processes().filter(is_step).find_map(open_step_output)
-    })
+    open_step_output(own_step.unwrap_or(own)).or_else(open_any_step_output)
+}
+
+fn open_any_step_output() -> Option<File> {
+    // Each runner has its own temporary directory and runs one job at a time, so the directory identifies the job.
+    let job = format!("RUNNER_TEMP={}", runtime::text_variable("RUNNER_TEMP")?);
+    let is_in_job = |pid| has_variable(pid, &job) && has_variable(pid, "GITHUB_ACTIONS=true");
+
+    let is_step = |pid: &u32| {
+        is_in_job(*pid) && !std::iter::successors(find_parent(*pid), |pid| find_parent(*pid)).any(is_in_job)
+    };
+    list_processes().filter(is_step).find_map(open_step_output)
 }
 
 fn open_step_output(step: u32) -> Option<File> {
     let runner = find_parent(step)?;
     let runner_files = fs::read_dir(format!("/proc/{runner}/fd")).into_iter().flatten().flatten();
     let runner_files: BTreeSet<_> = runner_files.flat_map(|entry| entry.path().read_link()).collect();
-    [2, 1].into_iter().find_map(|fd| {
-        let link = format!("/proc/{step}/fd/{fd}");
-        // In a container job the runner is not visible, but a filter such as `tee` is.
-        let is_filtered = |file: &PathBuf| {
-            list_processes().any(|pid| fs::read_link(format!("/proc/{pid}/fd/0")).is_ok_and(|stdin| stdin == *file))
-        };
-        let file = fs::read_link(&link)
-            .ok()
-            .filter(|file| runner == 0 && !is_filtered(file) || runner_files.contains(file))?;
-        if fs::metadata(&link).ok()?.is_file() || file.ends_with("null") {
-            return None;
-        }
-        // A socket or another user's pipe cannot be opened, but this process may have inherited it.
-        if fs::read_link("/proc/self/fd/2").ok()? == file {
-            return io::stderr().as_fd().try_clone_to_owned().ok().map(File::from);
-        }
-        File::options().append(true).open(link).ok()
-    })
+
+    [2, 1].into_iter().find_map(|fd| open_if_read_by_runner(step, fd, runner, &runner_files))
+}
+
+/// Opens the step's descriptor `fd` if it leads directly to the runner.
+fn open_if_read_by_runner(step: u32, fd: u32, runner: u32, runner_files: &BTreeSet<PathBuf>) -> Option<File> {
+    let link = format!("/proc/{step}/fd/{fd}");
+    // In a container job the runner is not visible, but a filter such as `tee` is.
+    let is_filtered = |file: &PathBuf| {
+        list_processes().any(|pid| fs::read_link(format!("/proc/{pid}/fd/0")).is_ok_and(|stdin| stdin == *file))
+    };
+    let file = fs::read_link(&link).ok()?;
+    let leads_to_runner = (runner == 0 && !is_filtered(&file)) || runner_files.contains(&file);
+    if !leads_to_runner || fs::metadata(&link).ok()?.is_file() || file.ends_with("null") {
+        return None;
+    }
+
+    // A socket or another user's pipe cannot be opened, but this process may have inherited it.
+    if fs::read_link("/proc/self/fd/2").ok()? == file {
+        return io::stderr().as_fd().try_clone_to_owned().ok().map(File::from);
+    }
+    File::options().append(true).open(link).ok()
 }
 
 fn list_processes() -> impl Iterator<Item = u32> {

@@ -9,7 +9,7 @@ use types::{Position, to_millis};
 use wire::{PublicError, ReaderKind, v1};
 use zeroize::Zeroizing;
 
-use crate::{edge_reader::EdgeReader, in_use::name_supervisor, variables};
+use crate::{edge_reader::EdgeReader, in_use::new_instance_name, variables};
 
 #[derive(Serialize)]
 struct ValueRow<'a> {
@@ -22,7 +22,7 @@ struct ValueRow<'a> {
 }
 
 pub(crate) async fn get(session: &Session, arguments: LookupArgs) -> Result<(), Failure> {
-    let edge = make_reader(session, &arguments, String::new()).await?;
+    let edge = connect(session, &arguments, String::new()).await?;
     let request = build_request(session, &arguments)?;
     let found = edge.call(async |client| client.get(request.clone()).await).await?;
     edge.mask([&found])?;
@@ -38,10 +38,11 @@ pub(crate) async fn watch(session: &Session, arguments: LookupArgs) -> Result<()
 }
 
 async fn print_new_values(session: &Session, arguments: &LookupArgs) -> Result<(), Failure> {
-    let edge = make_reader(session, arguments, name_supervisor()).await?;
+    let edge = connect(session, arguments, new_instance_name()).await?;
     let mut request = build_request(session, arguments)?;
-    // A caller that is rejected from the start has made a mistake, so that ends the command.
+    // Exit if the first request is rejected, because that indicates a user error.
     let mut first = open_watch(&edge, &request).await?.1.ok();
+
     let mut following = edge.follow(session, Duration::ZERO);
     let mut open = None;
     let mut shown = None;
@@ -50,7 +51,8 @@ async fn print_new_values(session: &Session, arguments: &LookupArgs) -> Result<(
             Some(found) => found,
             None => following.next(async || receive_value(&edge, &request, &mut open).await).await,
         };
-        // A new watch sends the present value again. It must not send an older one.
+
+        // A reopened watch sends the current value again. Make sure that it cannot send an older one.
         request.freshness.get_or_insert_default().min_position = found.position;
         if shown.replace((found.version, found.tag)) != Some((found.version, found.tag)) {
             edge.mask([&found])?;
@@ -59,7 +61,7 @@ async fn print_new_values(session: &Session, arguments: &LookupArgs) -> Result<(
     }
 }
 
-/// Waits for the next answer of the watch in `open`. If there is none, or it has ended, this opens a new one.
+/// Waits for the next response of the watch in `open`. Opens a new watch if there is none, or if it has closed.
 async fn receive_value(
     edge: &EdgeReader,
     request: &v1::GetRequest,
@@ -79,12 +81,13 @@ async fn receive_value(
             _ => *open = None,
         }
     }
+
     let (watch, first) = open_watch(edge, request).await?;
     *open = Some(watch);
     first.map_err(explain)
 }
 
-/// Returns a new watch and its first answer.
+/// Returns a new watch and its first response.
 async fn open_watch(
     edge: &EdgeReader,
     request: &v1::GetRequest,
@@ -97,11 +100,11 @@ async fn open_watch(
     .await
 }
 
-async fn make_reader(session: &Session, arguments: &LookupArgs, instance: String) -> Result<EdgeReader, Failure> {
-    // Output that goes to a pipe or a file may be a script's.
+async fn connect(session: &Session, arguments: &LookupArgs, instance: String) -> Result<EdgeReader, Failure> {
+    // Output to a pipe or file may feed a script, so it does not count as an inspection.
     let kind = if std::io::stdout().is_terminal() { ReaderKind::Inspection } else { ReaderKind::Unmarked };
     let consumer = session.consumer_at_edge(&arguments.consumer)?;
-    EdgeReader::new(session, consumer, &arguments.source, (kind, instance)).await
+    EdgeReader::new(session, consumer, &arguments.source, kind, instance).await
 }
 
 fn build_request(session: &Session, arguments: &LookupArgs) -> Result<v1::GetRequest, Failure> {
@@ -113,6 +116,7 @@ fn build_request(session: &Session, arguments: &LookupArgs) -> Result<v1::GetReq
         .map_err(|error| Failure::usage(error.to_string()))?;
     let freshness =
         v1::Freshness { min_position: min_position.map(Into::into), max_age_ms: arguments.max_age.map(to_millis) };
+
     let which = match (arguments.previous, arguments.exact) {
         (true, _) => Some(v1::wanted::Which::Pointer(v1::Pointer::Previous.into())),
         (false, Some(version)) => Some(v1::wanted::Which::Version(version)),
@@ -122,6 +126,7 @@ fn build_request(session: &Session, arguments: &LookupArgs) -> Result<v1::GetReq
         Some(secret) => v1::Wanted { binding: arguments.binding.clone(), secret: secret.clone(), which },
         None => v1::Wanted { which, ..variables::parse_path(&arguments.binding) },
     };
+
     Ok(v1::GetRequest {
         consumer: Some(session.consumer_at_edge(&arguments.consumer)?),
         wanted: Some(wanted),
@@ -132,6 +137,7 @@ fn build_request(session: &Session, arguments: &LookupArgs) -> Result<v1::GetReq
 fn print_value(session: &Session, found: v1::Found, raw: bool) -> Result<(), Failure> {
     let position = found.position.map(Position::from).unwrap_or_default().to_string();
     let value = Zeroizing::new(found.value);
+
     if session.out.is_json() {
         let text = std::str::from_utf8(&value).map_err(|_| {
             Failure::failed("the value is not text and cannot be printed as JSON: use --raw without --format json")
@@ -146,6 +152,7 @@ fn print_value(session: &Session, found: v1::Found, raw: bool) -> Result<(), Fai
             edge: &found.edge,
         });
     }
+
     session.out.bytes(&value, !raw)?;
     let age = found.age_ms.map_or_else(|| "unknown".to_owned(), |age| format!("{age} ms"));
     session.out.say(&format!("version {} at position {position}, age {age}, from {}", found.version, found.edge));

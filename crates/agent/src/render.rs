@@ -1,15 +1,14 @@
-//! Runs `render`, which writes secrets into files, as they are or within a template.
+//! Runs `render`, which writes secrets to files, either verbatim or through a template.
 //!
-//! Files that belong together, such as a certificate and its key, form a set. A pass makes the content of all files
-//! from one state of the edge (`contents`), prepares them beside their places, and only then renames them (`files`).
-//! The commands of a set run afterwards (`sets`). With `--watch`, a new pass follows each change of a value, a template
-//! or a file.
+//! Files that belong together, such as a certificate and its key, form a set. A pass renders all files from one
+//! consistent state of the edge (`contents`), writes them to temporary files, and only then renames them (`files`). A
+//! set's commands run afterwards (`sets`). With `--watch`, any change to a value, template or file triggers a new pass.
 //!
 //! **Invariants**
-//! 1. The files of a set change together or not at all. A problem holds back its own set and no other.
-//! 2. A command runs only while its set is complete, and the set does not change until the command has ended.
-//! 3. A command stays due until it has succeeded, also over a restart.
-//! 4. If a command fails, or a file cannot be made, the candidates of rollouts in its files are reported to the edge.
+//! 1. The files of a set change together or not at all. An error blocks only its own set.
+//! 2. A command runs only while its set is complete, and the set does not change until the command has exited.
+//! 3. A command stays due until it succeeds, even across restarts.
+//! 4. If a command fails or a file cannot be written, the rollout candidates in its files are reported to the edge.
 
 mod contents;
 mod files;
@@ -33,20 +32,18 @@ use crate::{
     in_use::{self, InUse},
 };
 
-/// Look for changes this often.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// The pauses before a failed write or command is tried again. They grow, because a command may restart a service even
-/// if it fails.
+/// Retries of a failed write or command back off, because even a failing command may restart a service.
 const RETRY: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(60));
 
 const FIRST_COMMANDS_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) async fn run(session: &Session, arguments: RenderArgs) -> Result<(), Failure> {
-    // A signal takes effect only at an await, so it never comes between two renames.
+    // Signals take effect only at an await, so they never interrupt a series of renames.
     let stopped = cancelled_by_signals(Hangup::Ignored)
         .map_err(|error| Failure::failed(format!("cannot install signal handlers: {error}")))?;
     match stopped.run_until_cancelled(Box::pin(render_files(session, &arguments))).await {
-        Some(ended) => ended,
+        Some(result) => result,
         None if arguments.watch => Ok(()),
         None => Err(Failure::failed("stopped by a signal: run it again to finish")),
     }
@@ -60,11 +57,14 @@ async fn render_files(session: &Session, arguments: &RenderArgs) -> Result<(), F
     if let Some(account) = &plan.account {
         consumer.account.clone_from(account);
     }
-    let mark = (wire::ReaderKind::Render, in_use::name_rendered_files(&arguments.file));
+
+    let instance = in_use::render_instance_name(&arguments.file);
     let suspects = Suspects::default();
     let in_use = InUse::default();
     let source = EdgeArgs { edge: plan.edge.clone(), ca: plan.ca_file.clone(), token_file: plan.token_file.clone() };
-    let edge = EdgeReader::new(session, consumer, &source, mark).await?;
+    let edge = EdgeReader::new(session, consumer, &source, wire::ReaderKind::Render, instance).await?;
+
+    // As a systemd service, keep waiting for an edge that is not up yet.
     let listed = loop {
         match edge.list_bound().await {
             Err(failure) if arguments.watch && is_systemd_service() && failure.may_pass() => {
@@ -74,28 +74,33 @@ async fn render_files(session: &Session, arguments: &RenderArgs) -> Result<(), F
             listed => break listed?,
         }
     };
+
     let templates = read_templates(&plan);
-    let (contents, basis) = contents::make_all(&edge, &plan, listed, &suspects).await?;
+    let (contents, basis) = contents::render_all(&edge, &plan, listed, &suspects).await?;
 
-    // At the start a mistake ends the command before it writes. It would otherwise only reach the log of a service that
-    // seems to run.
-    contents::reject_mistakes(&contents)?;
-    plan.file.iter().try_for_each(|target| files::find_owners(target).map(drop))?;
+    // At startup, exit on a configuration error before writing anything. Otherwise the error would only appear in the
+    // log of a service that seems healthy.
+    contents::check_templates(&contents)?;
+    for target in &plan.file {
+        files::find_owners(target)?;
+    }
 
-    let mut sets = Sets::new(&plan, &edge, (&suspects, &in_use), session.out, arguments.watch);
+    let mut sets = Sets::new(&plan, &edge, &suspects, &in_use, session.out, arguments.watch);
     sets.write(contents, &basis.files);
-    if !arguments.watch || sets.are_all_held_back() {
+    if !arguments.watch || sets.are_all_blocked() {
         return sets.finish().await;
     }
-    // Services that are ordered after this unit have not started yet, so `try-restart` leaves them alone. But a command
-    // that starts one waits for this unit, so the wait is limited.
+
+    // Run the commands before notifying systemd: services ordered after this unit have not started yet, so
+    // `try-restart` skips them. A command that starts such a service blocks on this unit, hence the timeout.
     if is_systemd_service() {
         sets.run_commands_until(Instant::now() + FIRST_COMMANDS_TIMEOUT).await;
     }
     notify_ready("files written");
+
     tokio::select! {
         biased;
-        ended = follow_changes(session, &plan, &edge, sets, basis, templates) => ended,
+        result = follow_changes(session, &plan, &edge, sets, basis, templates) => result,
         never = in_use.keep_reporting(&edge, session.out) => match never {},
     }
 }
@@ -110,25 +115,28 @@ async fn follow_changes(
 ) -> Result<(), Failure> {
     let mut following = edge.follow(session, POLL_INTERVAL);
     let suspects = sets.suspects;
+
     loop {
-        // Look at the disk before the pause, so that an editor has time to finish a template.
+        // Check the disk before the poll interval, so that an editor has time to finish saving a template.
         let before = std::mem::replace(&mut templates, read_templates(plan));
         let mut is_needed = before != templates || sets.need_writing();
-        let look = following.next(async || {
+
+        let poll = following.next(async || {
             let listed = edge.list_bound().await?;
             suspects.report(edge).await?;
             is_needed |= suspects.have_changed.take();
-            let is_due = is_needed || basis.is_outdated_by(&listed) || basis.has_rollout_ended(edge).await?;
-            if is_due { contents::make_all(edge, plan, listed, suspects).await.map(Some) } else { Ok(None) }
+            let is_due = is_needed || basis.is_outdated_by(&listed) || basis.has_rollout_finished(edge).await?;
+            if is_due { contents::render_all(edge, plan, listed, suspects).await.map(Some) } else { Ok(None) }
         });
-        if let Some((contents, newer)) = sets.run_commands_during(Box::pin(look)).await {
+
+        if let Some((contents, newer)) = sets.run_commands_during(Box::pin(poll)).await {
             sets.write(contents, &newer.files);
             basis = newer;
         }
     }
 }
 
-/// Reads the templates, only to notice a change.
+/// Reads the templates for change detection only.
 fn read_templates(plan: &Plan) -> Vec<Option<Vec<u8>>> {
     plan.file.iter().filter_map(|target| target.template.as_ref()).map(|path| fs::read(path).ok()).collect()
 }

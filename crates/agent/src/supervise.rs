@@ -1,26 +1,26 @@
 //! Runs a command, and restarts it when one of its secrets has a new value.
 //!
 //! ```text
-//! cinnabar exec …      the front: the process that the user started. It relays its signals, and ends as the supervisor does.
-//! └─ exec-supervisor   follows the edge, starts and ends the command, and adopts its orphans
+//! cinnabar exec …      the front, started by the user: relays signals, and exits as the supervisor does
+//! └─ exec-supervisor   polls the edge, starts and stops the command, and adopts its orphans
 //!    └─ the command    in the same process group, so a terminal treats it as it would without a supervisor
 //! ```
 //!
-//! There are two processes above the command for two reasons. If one is killed, the other ends all that is left. And by
-//! comparing their [signals], they learn whether a signal went to the whole group, so that the command has it already.
+//! There are two processes above the command for two reasons. If one is killed, the other stops the remaining
+//! processes. And comparing their [signals] shows whether a signal was sent to the whole group, in which case the
+//! command has already received it.
 //!
 //! **Invariants**
-//! 1. The command starts again only after every process that it started has ended. The supervisor ends only then, too.
-//! 2. The command is ended for a restart only when the next start is prepared, with a value for each variable that it
-//!    has.
-//! 3. The command is not started again after it ended by itself, or after somebody told it to end. The one exception is
-//!    a command that fails while it has the candidate of a rollout: it comes back with the old value
-//!    ([`rollout_health`]).
-//! 4. The front never has a value or a token. The supervisor has values only from reading them until the next start,
-//!    and for a moment whenever it asks how a candidate stands.
+//! 1. The command restarts, and the supervisor exits, only after every process that the command started has exited.
+//! 2. The command is stopped for a restart only once the next start is prepared, with a value for each of its
+//!    variables.
+//! 3. The command is not restarted after it exits on its own, or after a request to stop. The exception is a command
+//!    that fails while it holds a rollout candidate: it restarts with the old value ([`rollout_health`]).
+//! 4. The front never holds a value or a token. The supervisor holds values only from reading them until the next
+//!    start, and briefly whenever it checks a candidate's status.
 //!
-//! **Failure**: While no edge answers, or a secret is no longer bound, the command keeps running with the values that
-//! it has.
+//! **Failure**: While no edge responds, or a secret is no longer bound, the command keeps running with its current
+//! values.
 
 mod front;
 mod handover;
@@ -41,8 +41,8 @@ pub use self::handover::read_command_line;
 use self::{
     handover::{Handover, Role},
     rollout_health::RolloutHealth,
-    signals::{Arrival, SignalSorter},
-    tree::{END_TIMEOUT, ProcessTree},
+    signals::{SignalClassifier, SignalEvent},
+    tree::{ProcessTree, STOP_TIMEOUT},
 };
 use crate::{
     edge_reader::EdgeReader,
@@ -50,22 +50,25 @@ use crate::{
     launch::Launch,
 };
 
-/// Ask the edge for new values this often.
+/// How often to poll the edge for new values.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 pub(crate) async fn run(session: &Session, arguments: &ExecArgs) -> Result<(), Failure> {
-    // The command must start as the user would have started it. This process stays closed to debuggers, and still
-    // leaves no core dump.
+    // The command must start with the user's umask and limits. This process still cannot be traced or dump core.
     runtime::process::restore_inherited().map_err(explain)?;
     let status = match Handover::find() {
         None => front::run(session.out).await.map_err(explain)?,
         Some(handover) => supervise(session, arguments, handover).await?,
     };
-    // systemd tells death by SIGTERM from exit code 143. A container's first process cannot signal itself, and
-    // real-time signals cannot be raised this way: both fall back to the shell's convention.
-    if let Some(signal) = status.terminating_signal().filter(|_| std::process::id() != 1) {
+
+    // Re-raise the signal, because systemd distinguishes death by SIGTERM from exit code 143. A container's PID 1
+    // cannot signal itself, and real-time signals cannot be raised this way: both fall back to the shell's convention.
+    if let Some(signal) = status.terminating_signal()
+        && std::process::id() != 1
+    {
         let _ = signal_hook::low_level::emulate_default_handler(signal);
     }
+
     let code = status.exit_status().or_else(|| status.terminating_signal().map(|number| 128 + number)).unwrap_or(1);
     if code == 0 { Ok(()) } else { Err(Failure::from_child_exit(u8::try_from(code).unwrap_or(1))) }
 }
@@ -74,201 +77,227 @@ fn explain(error: io::Error) -> Failure {
     Failure::failed(format!("cannot supervise the command: {error}"))
 }
 
-/// Runs the command until it is not to be started again. Returns how it ended.
+/// Runs the command until it should no longer be restarted. Returns its last exit status.
 async fn supervise(session: &Session, arguments: &ExecArgs, handover: Handover) -> Result<WaitStatus, Failure> {
     let mut supervisor = Supervisor::new(handover, session.out).map_err(explain)?;
+    let instance = in_use::new_instance_name();
     let (edge, launch) = tokio::select! {
         biased;
         failure = supervisor.wait_for_fatal_signal() => return Err(failure),
-        first = Launch::connect_and_read(session, arguments, (ReaderKind::Supervisor, in_use::name_supervisor())) => first?,
+        first = Launch::connect_and_read(session, arguments, ReaderKind::Supervisor, instance) => first?,
     };
+
     let in_use = InUse::default();
-    let ended = tokio::select! {
+    let outcome = tokio::select! {
         biased;
-        ended = Box::pin(run_and_restart(session, arguments, supervisor, (&edge, &in_use), launch)) => ended,
+        outcome = Box::pin(run_and_restart(session, arguments, supervisor, &edge, &in_use, launch)) => outcome,
         never = Box::pin(in_use.keep_reporting(&edge, session.out)) => match never {},
     };
+
+    // An empty report releases all values.
     in_use::report_once(&edge, v1::ReportUseRequest::default()).await;
-    ended
+    outcome
 }
 
 async fn run_and_restart(
     session: &Session,
     arguments: &ExecArgs,
     mut supervisor: Supervisor,
-    (edge, in_use): (&EdgeReader, &InUse),
+    edge: &EdgeReader,
+    in_use: &InUse,
     mut launch: Launch,
 ) -> Result<WaitStatus, Failure> {
     let mut following = edge.follow(session, POLL_INTERVAL);
     let mut health = RolloutHealth::default();
+
     loop {
         let held = launch.variables();
-        health.note_start(launch.list_candidates());
+        health.record_start(launch.list_candidates());
         in_use.set(launch.describe_use());
         supervisor.start_command(arguments, launch).map_err(explain)?;
-        let (tell_of_end, child_ended) = oneshot::channel();
-        let early_report = Box::pin(report_early(edge, in_use, health.clone(), child_ended));
+
+        // Run until the command exits, or has been stopped because new values are ready.
+        let (exit_sender, child_exit) = oneshot::channel();
+        let early_report = Box::pin(report_early(edge, in_use, health.clone(), child_exit));
         let next_start =
             Box::pin(restart::prepare_next(session.out, edge, &mut following, arguments, &held, &mut health));
-        let ended = tokio::select! {
+        let outcome = tokio::select! {
             biased;
-            ended = supervisor.attend_command(next_start, tell_of_end) => ended,
+            outcome = supervisor.monitor_command(next_start, exit_sender) => outcome,
             never = early_report => match never {},
         };
-        launch = match ended {
+        let status = match outcome {
+            Ok(next) => {
+                launch = next;
+                continue;
+            }
+            Err(status) if supervisor.is_stop_requested() => return Ok(status),
+            Err(status) => status,
+        };
+
+        // The command exited on its own. Restart it only if a rollout candidate may be the cause.
+        in_use.mark_all_pending();
+        let Some(reason) = health.blame(status) else {
+            health.conclude(edge, status, session.out).await;
+            return Ok(status);
+        };
+        session.out.warn(&format!("{reason} during a rollout; restarting it with the old value"));
+
+        let preparation =
+            Box::pin(restart::prepare_fallback(session.out, edge, &mut following, arguments, &held, &mut health));
+        let fallback = tokio::select! {
+            biased;
+            failure = supervisor.wait_for_fatal_signal() => return Err(failure),
+            next = preparation => next,
+        };
+        launch = match fallback {
             Ok(next) => next,
-            Err(status) if supervisor.is_told_to_end() => return Ok(status),
-            Err(status) => {
-                in_use.doubt();
-                let Some(reason) = health.blame(status) else {
-                    health.conclude(edge, status, session.out).await;
-                    return Ok(status);
-                };
-                session.out.warn(&format!("{reason} during a rollout; restarting it with the old value"));
-                let fallback = tokio::select! {
-                    biased;
-                    failure = supervisor.wait_for_fatal_signal() => return Err(failure),
-                    next = Box::pin(restart::prepare_fallback(session.out, edge, &mut following, arguments, &held, &mut health)) => next,
-                };
-                let Ok(next) =
-                    fallback.inspect_err(|failure| session.out.warn(&format!("cannot restart the command: {failure}")))
-                else {
-                    return Ok(status);
-                };
-                next
+            Err(failure) => {
+                session.out.warn(&format!("cannot restart the command: {failure}"));
+                return Ok(status);
             }
         };
     }
 }
 
-/// Reports a failed command while its other processes are still ending. That may take longer than a rollout's soak.
+/// Reports a failed command without waiting for its other processes to exit, which may outlast a rollout's soak time.
 async fn report_early(
     edge: &EdgeReader,
     in_use: &InUse,
     mut health: RolloutHealth,
-    child_ended: oneshot::Receiver<WaitStatus>,
+    child_exit: oneshot::Receiver<WaitStatus>,
 ) -> Infallible {
-    if child_ended.await.is_ok_and(|status| health.blame(status).is_some()) {
-        in_use.doubt();
-        // The report is repeated before the next start, which also tells of an error.
-        let _ = health.exchange_news(edge).await;
+    if child_exit.await.is_ok_and(|status| health.blame(status).is_some()) {
+        in_use.mark_all_pending();
+        // Ignore an error: the report is repeated before the next start, with a warning if it fails.
+        let _ = health.sync_with_edge(edge).await;
     }
     std::future::pending().await
 }
 
 struct Supervisor {
     tree: ProcessTree,
-    signals: SignalSorter,
-    wish: Wish,
+    signals: SignalClassifier,
+    desired: DesiredState,
     out: Output,
 }
 
-/// Records whether somebody has told the command to end.
+/// Whether the command has been signalled to stop.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Wish {
+enum DesiredState {
     Run,
-    /// SIGINT or SIGQUIT came. Some programs only cancel a query or print their threads, so this lapses if the command
-    /// lives on.
+    /// SIGINT or SIGQUIT arrived. Some programs only cancel a query or dump their threads, so this state expires if the
+    /// command keeps running.
     Interrupted {
         until: Instant,
     },
-    End,
+    Stop,
 }
 
 impl Supervisor {
     fn new(handover: Handover, out: Output) -> io::Result<Self> {
         Ok(Self {
             tree: ProcessTree::new(out)?,
-            signals: SignalSorter::new(handover.into_relay()?)?,
-            wish: Wish::Run,
+            signals: SignalClassifier::new(handover.into_relay()?)?,
+            desired: DesiredState::Run,
             out,
         })
     }
 
-    /// A signal to the whole group may end the command before it is sorted here.
-    fn is_told_to_end(&self) -> bool {
-        self.wish != Wish::Run
+    /// Includes pending signals: one sent to the whole group may kill the command before it is classified here.
+    fn is_stop_requested(&self) -> bool {
+        self.desired != DesiredState::Run
             || [Signal::TERM, Signal::INT, Signal::QUIT, Signal::HUP]
                 .into_iter()
-                .any(|one| self.signals.is_sorting(one))
+                .any(|signal| self.signals.is_pending(signal))
     }
 
-    /// Waits for a signal that would end a program without handlers, while there is no command to pass it to.
+    /// Waits for a signal whose default action is to terminate. Used while there is no command to forward it to.
     async fn wait_for_fatal_signal(&mut self) -> Failure {
         loop {
             match self.signals.next().await {
-                Arrival::FrontDied => return Failure::from_child_exit(1),
-                Arrival::Signal { signal, .. } if self.signals.is_fatal(signal) => {
+                SignalEvent::FrontDied => return Failure::from_child_exit(1),
+                SignalEvent::Signal { signal, .. } if self.signals.is_fatal(signal) => {
                     return Failure::from_child_exit(u8::try_from(128 + signal.as_raw()).unwrap_or(1));
                 }
-                Arrival::Signal { .. } => {}
+                SignalEvent::Signal { .. } => {}
             }
         }
     }
 
     fn start_command(&mut self, arguments: &ExecArgs, launch: Launch) -> io::Result<()> {
-        launch.report_left_out(self.out);
+        launch.warn_about_skipped(self.out);
+
         let command: Vec<&OsStr> = arguments.command.iter().map(AsRef::as_ref).collect();
         let environment: Vec<&OsStr> = launch.environment().flat_map(<[_; 2]>::from).collect();
         let (child, _) = handover::start(Role::Command, &[&command, &environment], systemd::claim_pid_variables())?;
+
         self.tree.watch_child(child);
-        self.signals.note_new_command();
+        self.signals.record_command_start();
         Ok(())
     }
 
-    /// Passes signals on, and ends the command's processes once `next_start` is prepared. When none is left, it returns
-    /// the next start, or how the command ended if there is to be none. If the command ends by itself and leaves
-    /// processes, `tell_of_end` learns of that at once.
-    async fn attend_command(
+    /// Forwards signals, and stops the command's processes once `next_start` is ready. After all have exited, returns
+    /// the next launch, or the exit status if no restart is planned. If the command exits on its own and leaves
+    /// processes behind, its status is sent to `exit_sender` immediately.
+    async fn monitor_command(
         &mut self,
         mut next_start: impl Future<Output = Launch> + Unpin,
-        tell_of_end: oneshot::Sender<WaitStatus>,
+        exit_sender: oneshot::Sender<WaitStatus>,
     ) -> Result<Launch, WaitStatus> {
         let mut prepared = None;
-        let mut tell_of_end = Some(tell_of_end);
+        let mut exit_sender = Some(exit_sender);
+
         loop {
-            if let Some(status) = self.tree.child_status().filter(|_| prepared.is_none() && !self.is_told_to_end())
-                && let Some(tell) = tell_of_end.take()
+            if let Some(status) = self.tree.child_status()
+                && prepared.is_none()
+                && !self.is_stop_requested()
+                && let Some(sender) = exit_sender.take()
             {
-                let _ = tell.send(status);
+                let _ = sender.send(status);
             }
-            let may_restart = self.wish == Wish::Run && !self.tree.is_ending();
-            let lapse = match self.wish {
-                Wish::Interrupted { until } if !self.tree.is_ending() => Some(until),
+
+            let may_restart = self.desired == DesiredState::Run && !self.tree.is_stopping();
+            let interrupt_expiry = match self.desired {
+                DesiredState::Interrupted { until } if !self.tree.is_stopping() => Some(until),
                 _ => None,
             };
-            // A SIGTERM that is not sorted yet may have reached the group. Until that is known, nobody may get another
-            // one.
-            let may_sweep = !self.signals.is_sorting(Signal::TERM);
+            // A pending SIGTERM may have reached the whole group. Send no second one until it is classified.
+            let may_sweep = !self.signals.is_pending(Signal::TERM);
+
             tokio::select! {
                 biased;
-                arrival = self.signals.next() => self.handle_arrival(arrival),
-                ended = self.tree.advance(may_sweep) => if let Some(status) = ended {
-                    return prepared.filter(|_| self.wish == Wish::Run).ok_or(status);
+                event = self.signals.next() => self.handle_signal_event(event),
+                outcome = self.tree.advance(may_sweep) => if let Some(status) = outcome {
+                    return match prepared {
+                        Some(launch) if self.desired == DesiredState::Run => Ok(launch),
+                        _ => Err(status),
+                    };
                 },
-                () = signals::sleep_until(lapse) => self.wish = Wish::Run,
+                () = signals::sleep_until(interrupt_expiry) => self.desired = DesiredState::Run,
                 launch = &mut next_start, if may_restart => {
                     prepared = Some(launch);
-                    self.tree.end_all();
+                    self.tree.stop_all();
                 }
             }
         }
     }
 
-    fn handle_arrival(&mut self, arrival: Arrival) {
-        let Arrival::Signal { signal, reached_group } = arrival else {
-            self.wish = Wish::End;
-            return self.tree.end_all();
+    fn handle_signal_event(&mut self, event: SignalEvent) {
+        let SignalEvent::Signal { signal, reached_group } = event else {
+            self.desired = DesiredState::Stop;
+            return self.tree.stop_all();
         };
+
         self.tree.pass_signal(signal, reached_group);
         match signal {
             _ if !self.signals.is_fatal(signal) => {}
             Signal::TERM => {
-                self.wish = Wish::End;
+                self.desired = DesiredState::Stop;
                 self.tree.spread_termination(reached_group);
             }
-            Signal::INT | Signal::QUIT if self.wish != Wish::End => {
-                self.wish = Wish::Interrupted { until: Instant::now() + END_TIMEOUT }
+            Signal::INT | Signal::QUIT if self.desired != DesiredState::Stop => {
+                self.desired = DesiredState::Interrupted { until: Instant::now() + STOP_TIMEOUT }
             }
             _ => {}
         }

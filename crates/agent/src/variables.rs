@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use cli_core::Failure;
 use wire::v1;
 
-/// These variables can make a program run other code, read other files or talk to other hosts. Only `--map` passes
-/// them. No list can be complete, so this only takes the well-known ways from whoever may write to a bound store. A `*`
-/// stands for any ending.
+/// Variables that can make a program run other code, read other files or connect to other hosts. Only `--map` passes
+/// them. No list can be complete: this one only denies the well-known attacks to someone who can write to a bound
+/// store. `*` matches any suffix.
 const HARMFUL: [&str; 39] = [
     "PATH",
     "HOME",
@@ -49,8 +49,8 @@ const HARMFUL: [&str; 39] = [
     "ALL_PROXY",
     "CINNABAR*",
 ];
-/// These variables can steer a program, too, but people also keep ordinary settings under such names. So `--only`
-/// passes them as well.
+/// Variables that can also change a program's behaviour, but whose names are common for ordinary settings. Both `--map`
+/// and `--only` pass them.
 const RISKY: &[&str] = &[
     "ENV",
     "ZDOTDIR",
@@ -99,39 +99,37 @@ const RISKY: &[&str] = &[
     "AWS_CONFIG_FILE",
     "AWS_ENDPOINT_URL*",
 ];
-/// These begin like harmful variables, but no program is steered by them.
+/// Names that match a harmful prefix but are safe.
 const HARMLESS: [&str; 2] = ["NODE_ENV", "DOTNET_ENVIRONMENT"];
-/// Credentials end like this, such as `NPM_TOKEN` and `LD_SDK_KEY`. No harmful variable does.
-const CREDENTIALS: [&str; 7] = ["_TOKEN", "_KEY", "_SECRET", "_PASSWORD", "_PASS", "_USER", "_USERNAME"];
+/// Suffixes of credentials such as `NPM_TOKEN` and `LD_SDK_KEY`. No harmful variable has one.
+const CREDENTIAL_SUFFIXES: [&str; 7] = ["_TOKEN", "_KEY", "_SECRET", "_PASSWORD", "_PASS", "_USER", "_USERNAME"];
 
-/// A variable, and the secret that it gets.
+/// An environment variable, and the secret that supplies its value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Variable {
     pub(crate) name: String,
     pub(crate) binding: String,
     pub(crate) secret: String,
-    /// A new value has a new tag.
+    /// Changes whenever the value does.
     pub(crate) tag: u64,
-    /// The user named this variable, or the running command has it. So the command must not start without it.
-    pub(crate) is_wanted: bool,
+    /// Whether the command must not start without it, because the user named it or the running command has it.
+    pub(crate) is_required: bool,
 }
 
-/// The variables of a command, and the reasons why it does not get the other secrets that it may read.
+/// The variables of a command, and the reasons why other readable secrets were skipped.
 #[derive(Debug)]
 pub(crate) struct VariableChoice {
     pub(crate) variables: Vec<Variable>,
-    pub(crate) left_out: Vec<String>,
-    /// These variables are chosen only because the running command has them. Without that, their names would occur
-    /// twice.
+    pub(crate) skipped: Vec<String>,
+    /// Warnings about ambiguous names that are passed only because the running command already has them.
     pub(crate) contested: Vec<String>,
 }
 
-/// Chooses the variables: all secrets that the consumer may read, or only those in `only`. Those in `map` are added
-/// under the names that it gives them. `held` has the variables of the running command, and each of them must be found
-/// again. The result is sorted by name.
+/// Chooses the variables: all secrets that the consumer may read, or those in `only`, plus the mappings in `map`. Every
+/// variable of the running command (`held`) must still be available. The result is sorted by name.
 ///
-/// Whoever may add a secret to a bound store must not be able to stop the command. So a secret that cannot be passed is
-/// left out, unless the user has named it.
+/// Permission to add a secret to a bound store must not be enough to keep the command from starting. A secret that
+/// cannot be passed is therefore skipped, unless the user named it.
 pub(crate) fn choose(
     bound: &[v1::Bound],
     only: &[String],
@@ -140,44 +138,51 @@ pub(crate) fn choose(
 ) -> Result<VariableChoice, Failure> {
     let mut chosen = VariableChoice {
         variables: map.iter().map(|text| parse_mapping(bound, text)).collect::<Result<_, _>>()?,
-        left_out: Vec::new(),
+        skipped: Vec::new(),
         contested: Vec::new(),
     };
     let held: BTreeMap<&str, &Variable> = held.iter().map(|variable| (variable.name.as_str(), variable)).collect();
+
     let mut by_name: BTreeMap<String, Vec<&v1::Bound>> = BTreeMap::new();
-    for one in bound {
-        by_name.entry(derive_name(one)).or_default().push(one);
+    for entry in bound {
+        by_name.entry(derive_name(entry)).or_default().push(entry);
     }
+
     if only.is_empty() {
         by_name.retain(|name, _| !chosen.variables.iter().any(|mapped| mapped.name == *name));
         for (name, candidates) in &by_name {
             let before = held.get(name.as_str()).copied();
-            // Somebody has chosen the name of a binding on purpose, as with `--only`.
-            let is_binding = candidates.iter().any(|one| one.secret.is_empty());
-            match reject_steering(name, candidates[0], &[&HARMFUL, if is_binding { &[] } else { RISKY }])
-                .and_then(|()| choose_source(name, candidates, before, &mut chosen.contested))
-            {
-                Ok(one) => chosen.variables.push(make_variable(name.clone(), one, before.is_some())),
-                Err(reason) => chosen.left_out.push(reason),
+            // A binding's name was chosen deliberately, so it is trusted like a name in `--only`.
+            let is_binding = candidates.iter().any(|entry| entry.secret.is_empty());
+            let blocklists: [&[&str]; 2] = [&HARMFUL, if is_binding { &[] } else { RISKY }];
+            let source = reject_unsafe_name(name, candidates[0], &blocklists)
+                .and_then(|()| choose_source(name, candidates, before, &mut chosen.contested));
+            match source {
+                Ok(entry) => chosen.variables.push(make_variable(name.clone(), entry, before.is_some())),
+                Err(reason) => chosen.skipped.push(reason),
             }
         }
     }
+
     for wanted in only.iter().map(|wanted| wanted.trim()) {
         if chosen.variables.iter().any(|variable| variable.name == wanted) {
             continue;
         }
-        let by_path = find_by_path(bound, wanted).filter(|one| !one.secret.is_empty());
+
+        let by_path = find_by_path(bound, wanted).filter(|entry| !entry.secret.is_empty());
         let name = by_path.map_or_else(|| sanitize_name(wanted), derive_name);
-        let candidates = by_path
-            .map(|one| vec![one])
-            .or_else(|| by_name.get(&name).cloned())
-            .ok_or_else(|| reject_unbound(wanted, bound))?;
-        reject_steering(&name, candidates[0], &[&HARMFUL]).map_err(Failure::usage)?;
-        let one = choose_source(&name, &candidates, held.get(name.as_str()).copied(), &mut chosen.contested)
+        let candidates = match by_path {
+            Some(entry) => vec![entry],
+            None => by_name.get(&name).cloned().ok_or_else(|| reject_unbound(wanted, bound))?,
+        };
+
+        reject_unsafe_name(&name, candidates[0], &[&HARMFUL]).map_err(Failure::usage)?;
+        let entry = choose_source(&name, &candidates, held.get(name.as_str()).copied(), &mut chosen.contested)
             .map_err(Failure::usage)?;
-        chosen.variables.push(make_variable(name, one, true));
+        chosen.variables.push(make_variable(name, entry, true));
     }
-    // If two variables have one name, the command gets the later one.
+
+    // If two variables have the same name, the later one wins.
     let unique: BTreeMap<String, Variable> =
         chosen.variables.into_iter().map(|variable| (variable.name.clone(), variable)).collect();
     let gone: Vec<&str> = held.into_keys().filter(|name| !unique.contains_key(*name)).collect();
@@ -201,30 +206,33 @@ pub(crate) fn parse_path(path: &str) -> v1::Wanted {
     }
 }
 
-fn make_variable(name: String, one: &v1::Bound, is_wanted: bool) -> Variable {
-    Variable { name, binding: one.binding.clone(), secret: one.secret.clone(), tag: one.tag, is_wanted }
+fn make_variable(name: String, entry: &v1::Bound, is_required: bool) -> Variable {
+    Variable { name, binding: entry.binding.clone(), secret: entry.secret.clone(), tag: entry.tag, is_required }
 }
 
-/// Chooses among the secrets that have one name, or says why it cannot.
+/// Chooses among secrets that map to the same name, or returns the reason why it cannot.
 ///
-/// A binding goes before the secrets of bound stores: hiding a secret that exists there takes rights in its store. No
-/// store goes before another, because the writer of one could then replace a value of the other. But a running command
-/// keeps the secret that it has, and the same value under two paths is no conflict.
+/// A binding takes precedence over the secrets of bound stores: shadowing an existing secret requires permissions in
+/// its store. No store takes precedence over another, because a writer of one could then override a value of the other.
+/// However, a running command keeps the secret that it has, and the same value under two paths is not a conflict.
 fn choose_source<'a>(
     name: &str,
     candidates: &[&'a v1::Bound],
     held: Option<&Variable>,
     contested: &mut Vec<String>,
 ) -> Result<&'a v1::Bound, String> {
-    if let [binding] = candidates.iter().filter(|one| one.secret.is_empty()).collect::<Vec<_>>()[..] {
+    if let [binding] = candidates.iter().filter(|entry| entry.secret.is_empty()).collect::<Vec<_>>()[..] {
         return Ok(binding);
     }
-    let kept =
-        candidates.iter().find(|one| held.is_some_and(|held| held.binding == one.binding && held.secret == one.secret));
-    if candidates.iter().all(|one| one.tag == candidates[0].tag) {
+
+    let kept = candidates
+        .iter()
+        .find(|entry| held.is_some_and(|held| held.binding == entry.binding && held.secret == entry.secret));
+    if candidates.iter().all(|entry| entry.tag == candidates[0].tag) {
         return Ok(kept.unwrap_or(&candidates[0]));
     }
-    let paths: Vec<String> = candidates.iter().map(|one| format_path(one)).collect();
+
+    let paths: Vec<String> = candidates.iter().map(|entry| format_path(entry)).collect();
     let choices: Vec<String> = paths.iter().map(|path| format!("`--map {name}={path}`")).collect();
     let conflict = format!("it matches {}; choose with {}", paths.join(" and "), choices.join(" or "));
     let kept = kept.ok_or_else(|| format!("{name} was skipped because {conflict}"))?;
@@ -232,7 +240,7 @@ fn choose_source<'a>(
     Ok(kept)
 }
 
-fn reject_steering(name: &str, source: &v1::Bound, lists: &[&[&str]]) -> Result<(), String> {
+fn reject_unsafe_name(name: &str, source: &v1::Bound, lists: &[&[&str]]) -> Result<(), String> {
     if !lists.iter().any(|list| is_listed(name, list)) {
         return Ok(());
     }
@@ -244,10 +252,10 @@ fn reject_steering(name: &str, source: &v1::Bound, lists: &[&[&str]]) -> Result<
 
 fn find_by_path<'a>(bound: &'a [v1::Bound], path: &str) -> Option<&'a v1::Bound> {
     let v1::Wanted { binding, secret, .. } = parse_path(path);
-    bound.iter().find(|one| one.binding == binding && one.secret == secret)
+    bound.iter().find(|entry| entry.binding == binding && entry.secret == secret)
 }
 
-/// Reads `NAME=BINDING` or `NAME=STORE/SECRET`.
+/// Parses `NAME=BINDING` or `NAME=STORE/SECRET`.
 fn parse_mapping(bound: &[v1::Bound], text: &str) -> Result<Variable, Failure> {
     let (name, path) =
         text.split_once('=').ok_or_else(|| Failure::usage("--map takes NAME=BINDING, or NAME=STORE/SECRET"))?;
@@ -257,29 +265,30 @@ fn parse_mapping(bound: &[v1::Bound], text: &str) -> Result<Variable, Failure> {
             "--map: a variable's name may contain only letters, digits and `_`, and must not begin with a digit",
         ));
     }
+
     let found = find_by_path(bound, path).ok_or_else(|| reject_unbound(path, bound))?;
     Ok(make_variable(name.to_owned(), found, true))
 }
 
-fn derive_name(one: &v1::Bound) -> String {
-    sanitize_name(if one.secret.is_empty() { &one.binding } else { &one.secret })
+fn derive_name(entry: &v1::Bound) -> String {
+    sanitize_name(if entry.secret.is_empty() { &entry.binding } else { &entry.secret })
 }
 
-fn format_path(one: &v1::Bound) -> String {
-    if one.secret.is_empty() { one.binding.clone() } else { format!("{}/{}", one.binding, one.secret) }
+fn format_path(entry: &v1::Bound) -> String {
+    if entry.secret.is_empty() { entry.binding.clone() } else { format!("{}/{}", entry.binding, entry.secret) }
 }
 
-/// Replaces all characters by `_` that a shell does not allow in a variable's name.
+/// Replaces each character that a shell does not allow in a variable name with `_`.
 fn sanitize_name(name: &str) -> String {
     name.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '_' }).collect()
 }
 
 fn is_listed(name: &str, list: &[&str]) -> bool {
     let name = name.to_ascii_uppercase();
-    if HARMLESS.contains(&name.as_str()) || CREDENTIALS.iter().any(|ending| name.ends_with(ending)) {
+    if HARMLESS.contains(&name.as_str()) || CREDENTIAL_SUFFIXES.iter().any(|suffix| name.ends_with(suffix)) {
         return false;
     }
-    list.iter().any(|known| known.strip_suffix('*').map_or(*known == name, |start| name.starts_with(start)))
+    list.iter().any(|known| known.strip_suffix('*').map_or(*known == name, |prefix| name.starts_with(prefix)))
 }
 
 fn reject_unbound(missing: &str, bound: &[v1::Bound]) -> Failure {
@@ -287,6 +296,7 @@ fn reject_unbound(missing: &str, bound: &[v1::Bound]) -> Failure {
     let known: Vec<String> = bound.iter().take(SHOWN_MAX).map(format_path).collect();
     let known = if known.is_empty() { "nothing".to_owned() } else { known.join(", ") };
     let more = if bound.len() > SHOWN_MAX { " and more" } else { "" };
+
     Failure::with_kind(
         wire::ErrorKind::NotBound,
         format!(
@@ -314,22 +324,22 @@ mod tests {
     }
 
     fn names(bound: &[v1::Bound], only: &[&str], map: &[&str]) -> Vec<String> {
-        let text = |list: &[&str]| list.iter().map(|one| (*one).to_owned()).collect::<Vec<_>>();
-        let path = |one: &Variable| {
-            if one.secret.is_empty() { one.binding.clone() } else { format!("{}/{}", one.binding, one.secret) }
+        let text = |list: &[&str]| list.iter().map(|entry| (*entry).to_owned()).collect::<Vec<_>>();
+        let path = |entry: &Variable| {
+            if entry.secret.is_empty() { entry.binding.clone() } else { format!("{}/{}", entry.binding, entry.secret) }
         };
         let chosen = choose(bound, &text(only), &text(map), &[]).unwrap();
-        chosen.variables.iter().map(|one| format!("{}={}", one.name, path(one))).collect()
+        chosen.variables.iter().map(|entry| format!("{}={}", entry.name, path(entry))).collect()
     }
 
     fn rejection(bound: &[v1::Bound], only: &str, map: &[&str]) -> String {
-        let map: Vec<String> = map.iter().map(|one| (*one).to_owned()).collect();
-        let only: Vec<String> = only.split(',').filter(|one| !one.is_empty()).map(ToOwned::to_owned).collect();
+        let map: Vec<String> = map.iter().map(|entry| (*entry).to_owned()).collect();
+        let only: Vec<String> = only.split(',').filter(|entry| !entry.is_empty()).map(ToOwned::to_owned).collect();
         choose(bound, &only, &map, &[]).unwrap_err().to_string()
     }
 
     #[test]
-    fn command_gets_all_secrets_or_those_that_were_named() {
+    fn only_and_map_select_variables() {
         let all = bound(&[("DB", ""), ("my_store", "api-key"), ("my_store", "TOKEN")]);
         assert_eq!(names(&all, &[], &[]), ["DB=DB", "TOKEN=my_store/TOKEN", "api_key=my_store/api-key"]);
         assert_eq!(names(&all, &["DB"], &["KEY=my-store/api-key"]), ["DB=DB", "KEY=my_store/api-key"]);
@@ -338,6 +348,7 @@ mod tests {
             names(&all, &["my_store/TOKEN", " api-key"], &[]),
             ["TOKEN=my_store/TOKEN", "api_key=my_store/api-key"]
         );
+
         for (only, map) in [("NOTHING", "A=DB"), ("DB", "A=NOTHING")] {
             let rejection = rejection(&all, only, &[map]);
             assert!(rejection.contains("cannot read NOTHING") && rejection.contains("my_store/TOKEN"), "{rejection}");
@@ -348,14 +359,16 @@ mod tests {
     }
 
     #[test]
-    fn running_command_keeps_the_source_of_each_variable_and_loses_none() {
+    fn running_command_keeps_its_variables_and_their_sources() {
         let held = choose(&bound(&[("one", "DB")]), &[], &[], &[]).unwrap().variables;
+
         for only in [&[][..], &["DB".to_owned()]] {
             let next = choose(&bound(&[("other", "DB"), ("one", "DB")]), only, &[], &held).unwrap();
             assert!(next.contested[0].starts_with("DB keeps using one/DB"), "{next:?}");
             let next = next.variables;
-            assert!(next.len() == 1 && next[0].binding == "one" && next[0].is_wanted, "{next:?}");
+            assert!(next.len() == 1 && next[0].binding == "one" && next[0].is_required, "{next:?}");
         }
+
         assert!(
             choose(&bound(&[("one", "KEY")]), &[], &[], &held)
                 .unwrap_err()
@@ -365,36 +378,42 @@ mod tests {
     }
 
     #[test]
-    fn name_that_occurs_twice_is_left_out_unless_it_is_a_binding_or_the_value_is_the_same() {
+    fn ambiguous_name_is_skipped_unless_binding_or_same_value() {
         let mut all = bound(&[("DB", ""), ("one", "DB"), ("one", "KEY"), ("two", "KEY")]);
         assert_eq!(names(&all, &[], &[]), ["DB=DB"]);
-        assert!(choose(&all, &[], &[], &[]).unwrap().left_out[0].contains("matches one/KEY and two/KEY"));
+        assert!(choose(&all, &[], &[], &[]).unwrap().skipped[0].contains("matches one/KEY and two/KEY"));
+
         assert_eq!(names(&all, &[], &["KEY=two/KEY"]), ["DB=DB", "KEY=two/KEY"]);
         assert_eq!(names(&all, &["one/KEY"], &[]), ["KEY=one/KEY"]);
         assert!(rejection(&all, "KEY", &[]).contains("--map KEY=one/KEY"));
+
         all[3].tag = all[2].tag;
         assert_eq!(names(&all, &[], &[]), ["DB=DB", "KEY=one/KEY"]);
     }
 
     #[test]
-    fn secret_that_would_change_how_programs_run_is_left_out_unless_it_was_asked_for() {
+    fn unsafe_variable_is_skipped_unless_requested() {
         let all =
             bound(&[("shared", "LD_PRELOAD"), ("shared", "path"), ("shared", "NODE_OPTIONS"), ("shared", "PATHOLOGY")]);
         assert_eq!(names(&all, &[], &[]), ["PATHOLOGY=shared/PATHOLOGY"]);
-        assert!(choose(&all, &[], &[], &[]).unwrap().left_out[0].contains("--map LD_PRELOAD=shared/LD_PRELOAD"));
+        assert!(choose(&all, &[], &[], &[]).unwrap().skipped[0].contains("--map LD_PRELOAD=shared/LD_PRELOAD"));
+
         for ordinary in ["NODE_ENV", "NPM_TOKEN", "LD_SDK_KEY", "JAVA_KEYSTORE_PASSWORD"] {
             assert_eq!(names(&bound(&[("shared", ordinary)]), &[], &[]), [format!("{ordinary}=shared/{ordinary}")]);
         }
-        assert_eq!(choose(&all, &[], &[], &[]).unwrap().left_out.len(), 3);
+
+        assert_eq!(choose(&all, &[], &[], &[]).unwrap().skipped.len(), 3);
         assert_eq!(
             names(&all, &[], &["NODE_OPTIONS=shared/NODE_OPTIONS"]),
             ["NODE_OPTIONS=shared/NODE_OPTIONS", "PATHOLOGY=shared/PATHOLOGY"]
         );
+
         for risky in ["ENV", "TAR_OPTIONS", "LUA_INIT_5_4", "XDG_CONFIG_HOME", "AWS_ENDPOINT_URL_S3"] {
             assert_eq!(names(&bound(&[(risky, "")]), &[], &[]).len(), 1, "{risky}");
             let all = bound(&[("shared", risky)]);
             assert_eq!((names(&all, &[], &[]).len(), names(&all, &[risky], &[]).len()), (0, 1), "{risky}");
         }
+
         for only in ["LD_PRELOAD", "shared/LD_PRELOAD"] {
             assert!(rejection(&all, only, &[]).contains("changes how programs run"), "{only}");
         }

@@ -1,7 +1,7 @@
-//! Replaces the files of `render` in two steps. [`prepare`] does all that is likely to fail, and [`put_in_place`] only
+//! Replaces the files of `render` in two steps. [`prepare`] does all that is likely to fail, and [`commit_files`] only
 //! renames.
 //!
-//! A new file gets the owner, group, mode and access list of the old one, unless the plan names others.
+//! A new file inherits the old file's owner, group, mode and ACL, unless the plan overrides them.
 
 use std::{
     ffi::OsString,
@@ -19,25 +19,25 @@ use zeroize::Zeroizing;
 
 use super::plan::Target;
 
-/// The mode of a new file, unless the plan names one.
-const USUAL_MODE: u32 = 0o400;
-// These extended attributes decide who may read a file, beside its mode and owners.
-const ACCESS_LIST: &str = "system.posix_acl_access";
+/// Applies only if there is no old file to inherit from.
+const DEFAULT_MODE: u32 = 0o400;
+// These extended attributes control access to a file, in addition to its mode and owners.
+const POSIX_ACL: &str = "system.posix_acl_access";
 const SELINUX_LABEL: &str = "security.selinux";
-/// Linux allows no longer attribute.
+/// The Linux limit on the size of an extended attribute.
 const ATTRIBUTE_BYTES_MAX: usize = 1 << 16;
 
-/// A complete file that waits beside its place. It is removed if it is dropped.
+/// A complete temporary file next to its target. Dropping it removes the file.
 pub(super) struct Prepared<'a> {
     target: &'a Target,
     file: PendingFile,
-    /// This is false if only the owners or the mode change.
+    /// False if only the owners or the mode change.
     is_new_content: bool,
     old: Option<OldFile>,
 }
 
 struct OldFile {
-    /// It is none if this user may not read the file.
+    /// `None` if the current user cannot read the file.
     content: Option<Zeroizing<Vec<u8>>>,
     access: Access,
 }
@@ -76,49 +76,54 @@ impl From<&Metadata> for Access {
     }
 }
 
-/// A file that has been replaced.
 pub(super) struct Replaced<'a> {
     pub(super) target: &'a Target,
     pub(super) is_new_content: bool,
     old: Option<OldFile>,
 }
 
-/// Prepares the file, unless it is as it should be. Missing directories are made only below `dir`.
+/// Writes a temporary file, or returns `None` if the target is up to date. Creates missing directories only below
+/// `dir`.
 pub(super) fn prepare<'a>(target: &'a Target, content: &[u8], dir: &Path) -> Result<Option<Prepared<'a>>, Failure> {
     let path = &target.path;
     let old = read_old_file(path)?;
     let (owner, group) = find_owners(target)?;
     let inherited = old.as_ref().map(|old| old.access).filter(|old| !may_be_planted(path, *old, owner));
-    let access = choose_access(target, (owner, group), inherited);
+    let access = choose_access(target, owner, group, inherited);
+
     let is_new_content =
         old.as_ref().and_then(|old| old.content.as_ref()).is_none_or(|held| held.as_slice() != content);
     if !is_new_content && inherited.is_some_and(|old| old.to_file_access() == access) {
         return Ok(None);
     }
+
     if let Some(parent) = path.parent().filter(|parent| parent.starts_with(dir)) {
-        make_dir(parent)
+        create_dirs(parent)
             .map_err(|error| Failure::failed(format!("cannot create directory {}: {error}", parent.display())))?;
     }
-    let file = write_beside(path, content, access, inherited.is_some())?;
+    let file = write_temporary(path, content, access, inherited.is_some())?;
     Ok(Some(Prepared { target, file, is_new_content, old }))
 }
 
-/// Renames the files of one set. If one rename fails, the files before it get their old content back.
-pub(super) fn put_in_place(files: Vec<Prepared<'_>>) -> Result<Vec<Replaced<'_>>, Failure> {
+/// Renames the files of one set. If a rename fails, the earlier ones are rolled back.
+pub(super) fn commit_files(files: Vec<Prepared<'_>>) -> Result<Vec<Replaced<'_>>, Failure> {
     // Write the marker first. After a crash between two renames, the next start completes the set and then runs its
     // commands.
     for Prepared { target, .. } in files.iter().filter(|file| file.is_new_content && !file.target.on_change.is_empty())
     {
-        disk::replace_file(&name_marker(target), &[], None).map_err(|error| explain_write(&target.path, &error))?;
+        disk::replace_file(&marker_path(target), &[], None).map_err(|error| explain_write(&target.path, &error))?;
     }
-    let mut replaced = Vec::new();
+
+    let mut replaced: Vec<Replaced<'_>> = Vec::new();
     for Prepared { target, file, is_new_content, old } in files {
         if let Err(error) = file.finish_in_any_dir() {
-            let failure = explain_write(&target.path, &error);
-            let stuck = replaced.iter().filter_map(|earlier: &Replaced<'_>| earlier.undo().err());
-            return Err(stuck.fold(failure, |failure, stuck| {
-                Failure::failed(format!("{failure}. Could not roll back a file: {stuck}"))
-            }));
+            let mut failure = explain_write(&target.path, &error);
+            for earlier in &replaced {
+                if let Err(undo_failure) = earlier.undo() {
+                    failure = Failure::failed(format!("{failure}. Could not roll back a file: {undo_failure}"));
+                }
+            }
+            return Err(failure);
         }
         replaced.push(Replaced { target, is_new_content, old });
     }
@@ -126,12 +131,14 @@ pub(super) fn put_in_place(files: Vec<Prepared<'_>>) -> Result<Vec<Replaced<'_>>
 }
 
 impl Replaced<'_> {
-    /// Says how the owners or the mode have changed, if they have.
+    /// Describes the change of owners or mode, if any.
     pub(super) fn describe_new_access(&self) -> Option<String> {
         let old = self.old.as_ref()?.access;
         let new = Access::read(&self.target.path)?;
-        (old != new)
-            .then(|| format!("changed {} from {} to {}", self.target.path.display(), old.describe(), new.describe()))
+        if old == new {
+            return None;
+        }
+        Some(format!("changed {} from {} to {}", self.target.path.display(), old.describe(), new.describe()))
     }
 
     fn undo(&self) -> Result<(), Failure> {
@@ -140,63 +147,66 @@ impl Replaced<'_> {
             None => fs::remove_file(path),
             Some(OldFile { content: None, .. }) => Err(io::Error::other("its old content could not be read")),
             Some(OldFile { content: Some(content), access }) => {
-                write_beside(path, content, access.to_file_access(), true)?.finish_in_any_dir()
+                write_temporary(path, content, access.to_file_access(), true)?.finish_in_any_dir()
             }
         };
         undone.map_err(|error| explain_write(path, &error))
     }
 }
 
-/// Names the empty file that exists while the command of `target` is due.
-pub(super) fn name_marker(target: &Target) -> PathBuf {
-    name_hidden(&target.path, "due")
+/// Returns the path of the empty file that exists while the command of `target` is due.
+pub(super) fn marker_path(target: &Target) -> PathBuf {
+    hidden_sibling_path(&target.path, "due")
 }
 
-/// Locks the marker while its command runs. The command may start `render` again, as a unit's `ExecStartPre=` does, and
-/// that one must not run the command once more.
+/// Locks the marker while its command runs. The command may start a second `render`, for example through a unit's
+/// `ExecStartPre=`, which must not run the command again.
 pub(super) fn lock_marker(target: &Target) -> Option<File> {
     open_marker(target).filter(|marker| marker.try_lock_shared().is_ok())
 }
 
-/// Tells if the command of `target` is due, and no process is running it.
+/// Whether the command of `target` is due and no process is running it.
 pub(super) fn is_marker_left_over(target: &Target) -> bool {
-    name_marker(target).exists()
+    marker_path(target).exists()
         && !open_marker(target).is_some_and(|marker| matches!(marker.try_lock(), Err(TryLockError::WouldBlock)))
 }
 
 fn open_marker(target: &Target) -> Option<File> {
     let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NOFOLLOW | OFlags::NONBLOCK;
-    rustix::fs::open(name_marker(target), flags, Mode::empty()).ok().map(File::from)
+    rustix::fs::open(marker_path(target), flags, Mode::empty()).ok().map(File::from)
 }
 
-/// Names a file beside `path`. It is hidden, because services include whole directories with `*`.
-fn name_hidden(path: &Path, ending: &str) -> PathBuf {
+/// The file is hidden because services often include whole directories with `*`.
+fn hidden_sibling_path(path: &Path, suffix: &str) -> PathBuf {
     path.with_file_name(OsString::from_iter([
         ".".as_ref(),
         path.file_name().unwrap_or_default(),
         ".".as_ref(),
-        ending.as_ref(),
+        suffix.as_ref(),
     ]))
 }
 
 fn read_old_file(path: &Path) -> Result<Option<OldFile>, Failure> {
     let Ok(found) = fs::symlink_metadata(path) else { return Ok(None) };
     let shown = path.display();
-    if let Ok(behind) = fs::read_link(path) {
-        // Whoever made the link would choose which file root overwrites.
+
+    if let Ok(destination) = fs::read_link(path) {
+        // Following the link would let its creator choose which file root overwrites.
         return Err(Failure::usage(format!(
             "{shown} is a symlink to {}: set `path` to that file, or remove the link",
-            behind.display()
+            destination.display()
         )));
     }
     if !found.is_file() {
         return Err(Failure::usage(format!("{shown} is not a regular file: remove it, or choose another `path`")));
     }
+
     Ok(Some(OldFile { content: fs::read(path).ok().map(Zeroizing::new), access: Access::from(&found) }))
 }
 
-/// In a directory such as `/tmp`, any user could make the file first, and would then own the secret. And a user from
-/// whom the plan takes the file must not get back in through the group or the access list that they gave it.
+/// Whether the old file's permissions are untrusted. In a directory such as `/tmp`, any user could create the file
+/// first and would then own the secret. Likewise, if the plan changes the owner, the old owner must not regain access
+/// through a group or ACL that they set.
 fn may_be_planted(path: &Path, old: Access, named_owner: Option<u32>) -> bool {
     // The directory is sticky, or all users may write to it.
     let is_shared = fs::metadata(path.with_file_name(".")).is_ok_and(|dir| dir.mode() & 0o1002 != 0);
@@ -205,9 +215,9 @@ fn may_be_planted(path: &Path, old: Access, named_owner: Option<u32>) -> bool {
         && old.owner != rustix::process::geteuid().as_raw()
 }
 
-fn choose_access(target: &Target, (owner, group): (Option<u32>, Option<u32>), old: Option<Access>) -> FileAccess {
-    // A file that a package has installed is often readable by all. Only the plan may allow that for a secret.
-    let mode = target.mode.map(|mode| mode.bits()).or(old.map(|old| old.mode & 0o770)).unwrap_or(USUAL_MODE);
+fn choose_access(target: &Target, owner: Option<u32>, group: Option<u32>, old: Option<Access>) -> FileAccess {
+    // Files installed by packages are often world-readable. Only an explicit `mode` may allow that for a secret.
+    let mode = target.mode.map(|mode| mode.bits()).or(old.map(|old| old.mode & 0o770)).unwrap_or(DEFAULT_MODE);
     FileAccess { mode, owner: owner.or(old.map(|old| old.owner)), group: group.or(old.map(|old| old.group)) }
 }
 
@@ -221,24 +231,30 @@ pub(super) fn find_owners(target: &Target) -> Result<(Option<u32>, Option<u32>),
             .map(Some)
             .ok_or_else(|| Failure::usage(format!("this machine has no {what} {name}")))
     };
+
     let owner = find("user", &target.owner, |name| Some(User::from_name(name).ok()??.uid.as_raw()))?;
-    Ok((owner, find("group", &target.group, |name| Some(Group::from_name(name).ok()??.gid.as_raw()))?))
+    let group = find("group", &target.group, |name| Some(Group::from_name(name).ok()??.gid.as_raw()))?;
+    Ok((owner, group))
 }
 
 /// Creates directories that every user may enter. The mode of each file in them decides who may read that file.
-fn make_dir(dir: &Path) -> io::Result<()> {
+fn create_dirs(dir: &Path) -> io::Result<()> {
     let missing: Vec<_> = dir.ancestors().take_while(|part| !part.as_os_str().is_empty() && !part.exists()).collect();
     fs::create_dir_all(dir)?;
-    missing.into_iter().try_for_each(|made| fs::set_permissions(made, fs::Permissions::from_mode(0o755)))
+    for created in missing {
+        fs::set_permissions(created, fs::Permissions::from_mode(0o755))?;
+    }
+    Ok(())
 }
 
-fn write_beside(path: &Path, content: &[u8], access: FileAccess, inherits: bool) -> Result<PendingFile, Failure> {
+fn write_temporary(path: &Path, content: &[u8], access: FileAccess, inherits: bool) -> Result<PendingFile, Failure> {
     let explain = |error: io::Error| explain_write(path, &error);
-    let beside = name_hidden(path, &std::process::id().to_string());
-    let mut file = PendingFile::create_as(&RealDisk, path, beside.clone()).map_err(explain)?;
+    let temporary = hidden_sibling_path(path, &std::process::id().to_string());
+    let mut file = PendingFile::create_as(&RealDisk, path, temporary.clone()).map_err(explain)?;
     file.write(content).map_err(explain)?;
+
     if inherits {
-        copy_access_attributes(path, &beside).map_err(explain)?;
+        copy_access_attributes(path, &temporary).map_err(explain)?;
     }
     file.set_access(access).map_err(|error| match error.kind() {
         io::ErrorKind::PermissionDenied => Failure::failed(format!(
@@ -251,17 +267,18 @@ fn write_beside(path: &Path, content: &[u8], access: FileAccess, inherits: bool)
     Ok(file)
 }
 
-/// Gives `to` the label and the access list of `from`. The list lets nobody in until the mode is set.
+/// Copies the SELinux label and the ACL. The ACL grants no access until the mode is set.
 fn copy_access_attributes(from: &Path, to: &Path) -> io::Result<()> {
-    if let Some(label) =
-        read_attribute(from, SELINUX_LABEL).filter(|label| read_attribute(to, SELINUX_LABEL).as_ref() != Some(label))
+    if let Some(label) = read_attribute(from, SELINUX_LABEL)
+        && read_attribute(to, SELINUX_LABEL).as_ref() != Some(&label)
     {
         lsetxattr(to, SELINUX_LABEL, &label, XattrFlags::empty())?;
     }
-    match read_attribute(from, ACCESS_LIST) {
-        Some(list) => lsetxattr(to, ACCESS_LIST, &close_access_list(list), XattrFlags::empty())?,
-        // A new file gets the default list of its directory, which may name users who could not read the old file.
-        None if read_attribute(to, ACCESS_LIST).is_some() => lremovexattr(to, ACCESS_LIST)?,
+
+    match read_attribute(from, POSIX_ACL) {
+        Some(list) => lsetxattr(to, POSIX_ACL, &mask_acl(list), XattrFlags::empty())?,
+        // A new file inherits its directory's default ACL, which may include users who could not read the old file.
+        None if read_attribute(to, POSIX_ACL).is_some() => lremovexattr(to, POSIX_ACL)?,
         None => {}
     }
     Ok(())
@@ -274,16 +291,17 @@ fn read_attribute(path: &Path, name: &str) -> Option<Vec<u8>> {
     Some(value)
 }
 
-/// Clears the mask and the rights of other users. They are part of the mode, so the list would bring back the old mode
-/// for a moment.
+/// Clears the ACL's mask and "other" permissions. Both are part of the mode, so setting the ACL unchanged would briefly
+/// restore the old mode.
 ///
-/// The list has a header of 4 bytes. Each entry has a tag (2 bytes), rights (2) and an id (4), in little-endian order.
-fn close_access_list(mut list: Vec<u8>) -> Vec<u8> {
+/// An ACL has a 4-byte header. Each entry has a tag (2 bytes), permissions (2) and an id (4), in little-endian order.
+fn mask_acl(mut list: Vec<u8>) -> Vec<u8> {
     const MASK: u8 = 0x10;
     const OTHERS: u8 = 0x20;
+
     for entry in list.get_mut(4..).unwrap_or_default().chunks_mut(8) {
-        if let [MASK | OTHERS, 0, rights, ..] = entry {
-            *rights = 0;
+        if let [MASK | OTHERS, 0, permissions, ..] = entry {
+            *permissions = 0;
         }
     }
     list
@@ -293,7 +311,7 @@ fn explain_write(path: &Path, error: &io::Error) -> Failure {
     let text = error.to_string();
     let reason = match error.kind() {
         io::ErrorKind::ResourceBusy => "it is a mount point, so it cannot be replaced. Mount its directory instead",
-        // The system's reason comes last. The part before it names the unfinished file, which the user does not know.
+        // Keep only the OS error. The text before it names the temporary file, which means nothing to the user.
         _ => text.rsplit(": ").next().unwrap_or_default(),
     };
     Failure::failed(format!("cannot write {}: {reason}", path.display()))
@@ -309,15 +327,17 @@ mod tests {
 
     fn write(target: &Target, content: &str, dir: &Path) -> Result<Option<String>, Failure> {
         let prepared = prepare(target, content.as_bytes(), dir)?;
-        Ok(put_in_place(Vec::from_iter(prepared))?.first().and_then(Replaced::describe_new_access))
+        Ok(commit_files(Vec::from_iter(prepared))?.first().and_then(Replaced::describe_new_access))
     }
 
     #[test]
-    fn new_value_changes_only_the_content_unless_all_users_could_read_it() {
+    fn update_keeps_mode_but_removes_world_access() {
         let dir = tempfile::tempdir().unwrap();
-        let (dir, target) = (dir.path(), make_target(dir.path(), "tls/shop/key", ""));
+        let dir = dir.path();
+        let target = make_target(dir, "tls/shop/key", "");
         let path = &target.path;
         let access = || Access::read(&target.path).unwrap();
+
         assert_eq!(write(&target, "one", dir).unwrap(), None);
         assert_eq!((access().mode, Access::read(&dir.join("tls")).unwrap().mode), (0o400, 0o755));
 
@@ -328,16 +348,19 @@ mod tests {
 
         fs::set_permissions(path, fs::Permissions::from_mode(0o644)).unwrap();
         assert!(write(&target, "two", dir).unwrap().unwrap().ends_with(" 0640"));
+
         fs::set_permissions(path.parent().unwrap(), fs::Permissions::from_mode(0o1777)).unwrap();
         assert_eq!(write(&target, "two", dir).unwrap(), None);
     }
 
     #[test]
     #[ignore = "needs root: it gives a file to another user"]
-    fn new_value_keeps_another_owner_unless_the_directory_is_open_to_all() {
+    fn update_keeps_owner_except_in_shared_directory() {
         let dir = tempfile::tempdir().unwrap();
-        let (dir, target) = (dir.path(), make_target(dir.path(), "key", ""));
+        let dir = dir.path();
+        let target = make_target(dir, "key", "");
         let access = || Access::read(&target.path).unwrap();
+
         write(&target, "one", dir).unwrap();
         std::os::unix::fs::chown(&target.path, Some(33), Some(34)).unwrap();
         assert_eq!(write(&target, "two", dir).unwrap(), None);
@@ -346,58 +369,68 @@ mod tests {
         fs::set_permissions(dir, fs::Permissions::from_mode(0o1777)).unwrap();
         assert!(
             write(&target, "two", dir).unwrap().is_some(),
-            "a stranger's file in an open folder is taken from them"
+            "another user's file in a shared directory changes owner"
         );
         assert_eq!(access().owner, 0);
     }
 
-    /// Makes an access list that lets the user 35 read.
-    fn make_access_list(others: u16) -> Vec<u8> {
+    /// Builds an ACL that lets user 35 read.
+    fn build_acl(others: u16) -> Vec<u8> {
         let entries =
             [(1_u16, 6_u16, u32::MAX), (2, 4, 35), (4, 4, u32::MAX), (0x10, 4, u32::MAX), (0x20, others, u32::MAX)];
-        let encode = |(tag, rights, id): (u16, u16, u32)| {
-            [&tag.to_le_bytes()[..], &rights.to_le_bytes(), &id.to_le_bytes()].concat()
+        let encode = |(tag, permissions, id): (u16, u16, u32)| {
+            [&tag.to_le_bytes()[..], &permissions.to_le_bytes(), &id.to_le_bytes()].concat()
         };
         [vec![2, 0, 0, 0], entries.map(encode).concat()].concat()
     }
 
     #[test]
-    fn new_value_keeps_the_access_list_and_never_opens_the_file_further() {
+    fn update_keeps_acl_and_never_widens_access() {
         let dir = tempfile::tempdir().unwrap();
-        let (dir, target) = (dir.path(), make_target(dir.path(), "key", "mode = '0640'"));
+        let dir = dir.path();
+        let target = make_target(dir, "key", "mode = '0640'");
         let path = &target.path;
-        let beside = dir.join("beside");
-        write(&target, "one", dir).unwrap();
-        lsetxattr(dir, "system.posix_acl_default", &make_access_list(0), XattrFlags::empty()).unwrap();
-        write(&target, "two", dir).unwrap();
-        assert_eq!(read_attribute(path, ACCESS_LIST), None);
+        let temporary = dir.join("beside");
 
-        lsetxattr(path, ACCESS_LIST, &make_access_list(4), XattrFlags::empty()).unwrap();
-        fs::write(&beside, "").unwrap();
-        copy_access_attributes(path, &beside).unwrap();
-        assert_eq!(Access::read(&beside).unwrap().mode, 0o600);
+        write(&target, "one", dir).unwrap();
+        lsetxattr(dir, "system.posix_acl_default", &build_acl(0), XattrFlags::empty()).unwrap();
+        write(&target, "two", dir).unwrap();
+        assert_eq!(read_attribute(path, POSIX_ACL), None);
+
+        lsetxattr(path, POSIX_ACL, &build_acl(4), XattrFlags::empty()).unwrap();
+        fs::write(&temporary, "").unwrap();
+        copy_access_attributes(path, &temporary).unwrap();
+        assert_eq!(Access::read(&temporary).unwrap().mode, 0o600);
+
         write(&target, "three", dir).unwrap();
-        assert_eq!(read_attribute(path, ACCESS_LIST), Some(make_access_list(0)));
+        assert_eq!(read_attribute(path, POSIX_ACL), Some(build_acl(0)));
     }
 
     #[test]
-    fn strangers_file_passes_nothing_on_if_the_plan_names_another_owner_or_the_directory_is_sticky() {
+    fn foreign_file_is_untrusted_in_sticky_directory_or_on_owner_change() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("key");
-        let stranger = rustix::process::geteuid().as_raw() + 1;
+        let other_user = rustix::process::geteuid().as_raw() + 1;
         let is_planted = |owner, named| may_be_planted(&path, Access { owner, group: 34, mode: 0o640 }, named);
-        assert!(is_planted(stranger, Some(0)));
-        assert!(!is_planted(stranger, None) && !is_planted(stranger, Some(stranger)) && !is_planted(0, Some(stranger)));
+
+        assert!(is_planted(other_user, Some(0)));
+        assert!(
+            !is_planted(other_user, None)
+                && !is_planted(other_user, Some(other_user))
+                && !is_planted(0, Some(other_user))
+        );
+
         fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o1770)).unwrap();
-        assert!(is_planted(stranger, None));
+        assert!(is_planted(other_user, None));
     }
 
     #[test]
-    fn link_is_rejected_and_errors_name_the_users_path() {
+    fn symlink_is_rejected_and_errors_name_target_path() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path();
         std::os::unix::fs::symlink("real", dir.join("link")).unwrap();
         let reject = |name| write(&make_target(dir, name, ""), "one", &dir.join("out")).unwrap_err().to_string();
+
         assert!(reject("link").contains("is a symlink to real") && dir.join("link").is_symlink());
         assert_eq!(
             reject("none/key"),
@@ -406,14 +439,16 @@ mod tests {
     }
 
     #[test]
-    fn rename_that_fails_undoes_those_before_it() {
+    fn failed_rename_rolls_back_earlier_renames() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path();
         let targets = ["crt", "chain", "key"].map(|name| make_target(dir, name, ""));
         write(&targets[0], "old", dir).unwrap();
+
         let prepared = targets.iter().map(|target| prepare(target, b"new", dir).unwrap().unwrap()).collect();
         fs::create_dir(dir.join("key")).unwrap();
-        assert!(put_in_place(prepared).is_err());
+        assert!(commit_files(prepared).is_err());
+
         assert_eq!(fs::read(dir.join("crt")).unwrap(), b"old");
         assert_eq!(fs::read_dir(dir).unwrap().count(), 2, "there is no chain, and no unfinished file");
     }

@@ -1,5 +1,5 @@
-//! The filters that put a value into a format. After each, the format's reader gets exactly the value, or the filter
-//! rejects it.
+//! Template filters that encode a value for a file format. Each filter rejects a value that the format's parser would
+//! not read back exactly.
 
 use std::fmt::Write;
 
@@ -11,7 +11,7 @@ use base64::{
 use minijinja::{Environment, Error, ErrorKind, Value, filters, value::Kwargs};
 use zeroize::Zeroizing;
 
-/// Errors of this kind are our own. They hold no value, so they are shown in full.
+/// The kind of our own errors. They never contain a value, so they are shown in full.
 pub(super) const REJECTED: ErrorKind = ErrorKind::BadSerialization;
 
 pub(super) fn add_all(environment: &mut Environment<'_>) {
@@ -24,15 +24,16 @@ pub(super) fn add_all(environment: &mut Environment<'_>) {
     environment.add_filter("b64decode", decode_to_text);
 }
 
-/// Jinja's filter is made for paths, and keeps `/`. In a password, that ends the host of the address.
+/// Jinja's filter is meant for paths and keeps `/`. In a password, that would terminate the URL's authority.
 fn encode_for_url(value: &Value) -> Result<String, Error> {
     reject_undefined(value)?;
     Ok(filters::urlencode(value)?.replace('/', "%2F"))
 }
 
-/// Also escapes the characters that JSON allows in a string, but that TOML or YAML reject or take for a line break.
+/// Also escapes characters that JSON allows in a string, but that TOML or YAML reject or treat as a line break.
 fn quote_for_json(value: &Value, indent: Option<Value>, options: Kwargs) -> Result<String, Error> {
     reject_undefined(value)?;
+
     let mut quoted = String::new();
     for character in filters::tojson(value, indent, options)?.to_string().chars() {
         match character {
@@ -45,7 +46,7 @@ fn quote_for_json(value: &Value, indent: Option<Value>, options: Kwargs) -> Resu
     Ok(quoted)
 }
 
-/// Jinja's filters turn a missing field into `null` or nothing, and a service would take that for its password.
+/// Jinja's filters turn a missing field into `null` or an empty string, which a service would then use as its password.
 fn reject_undefined(value: &Value) -> Result<(), Error> {
     if value.is_undefined() { Err(ErrorKind::UndefinedError.into()) } else { Ok(()) }
 }
@@ -64,12 +65,13 @@ fn quote_for_shell(text: String) -> Result<String, Error> {
     Ok(format!("'{}'", text.replace('\'', r"'\''")))
 }
 
-/// Readers of `.env` files agree on no escape. So this takes quotes in which none of them changes the value, and in
-/// which a shell that reads the file runs nothing. Even in single quotes, python-dotenv expands `${` and reads `\\` and
-/// `\'` as escapes.
+/// `.env` parsers disagree on escapes. This picks quotes in which no parser alters the value, and in which a shell that
+/// sources the file executes nothing. Even in single quotes, python-dotenv expands `${` and treats `\\` and `\'` as
+/// escapes.
 fn quote_for_dotenv(text: String) -> Result<String, Error> {
     let is_never_safe =
         text.contains(['\0', '\r']) || text.contains("${") || text.contains(r"\\") || text.ends_with('\\');
+
     if !is_never_safe && !text.contains('\'') {
         Ok(format!("'{text}'"))
     } else if !is_never_safe && !text.contains(['"', '\\', '$', '`']) {

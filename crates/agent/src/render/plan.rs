@@ -1,4 +1,4 @@
-//! The configuration of `render`: it says which secrets to write, and where.
+//! The configuration of `render`: which secrets to write, and where.
 
 use std::{
     path::{Path, PathBuf},
@@ -8,11 +8,9 @@ use std::{
 use runtime::config::{Checks, DurationOrNever, Fault, FileMode};
 use serde::{Deserialize, Serialize};
 
-/// `render` writes into this folder if neither the file nor systemd's `RuntimeDirectory=` names one. `/run` is in
-/// memory.
-const USUAL_DIR: &str = "/run/cinnabar-render";
-/// The time limit of a command, unless one of its files names another.
-const USUAL_TIME_LIMIT: Duration = Duration::from_secs(60);
+/// The output directory if neither the configuration nor systemd's `RuntimeDirectory=` sets one. `/run` is in memory.
+const DEFAULT_DIR: &str = "/run/cinnabar-render";
+const DEFAULT_COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The configuration of `cinnabar render`, which writes secrets into files.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -74,10 +72,10 @@ pub(super) enum Encoding {
 }
 
 impl Target {
-    /// Returns the time limit of the command that these files share. The longest one that they name counts.
-    pub(super) fn choose_time_limit(files: &[&Self]) -> Duration {
+    /// Returns the timeout of the command that these files share: the longest that any of them sets.
+    pub(super) fn command_timeout(files: &[&Self]) -> Duration {
         let named = files.iter().filter_map(|target| target.on_change_timeout);
-        named.map(|limit| limit.duration().unwrap_or(Duration::MAX)).max().unwrap_or(USUAL_TIME_LIMIT)
+        named.map(|limit| limit.duration().unwrap_or(Duration::MAX)).max().unwrap_or(DEFAULT_COMMAND_TIMEOUT)
     }
 
     fn belongs_with(&self, other: &Self) -> bool {
@@ -87,35 +85,35 @@ impl Target {
 }
 
 impl Plan {
-    /// Makes relative paths absolute. Templates are beside the configuration, and written files go into the folder.
+    /// Resolves template paths against the configuration's directory, and file paths against the output directory.
     pub(super) fn resolve_paths(mut self, configuration: &Path) -> Self {
-        let beside = configuration.parent().unwrap_or(Path::new("")).to_owned();
+        let config_dir = configuration.parent().unwrap_or(Path::new("")).to_owned();
         let dir = self.folder.clone().or_else(|| {
-            // systemd separates several folders with `:`.
+            // systemd separates multiple directories with `:`.
             let given = runtime::variable("RUNTIME_DIRECTORY")?;
             std::env::split_paths(&given).next()
         });
-        let dir = dir.unwrap_or_else(|| USUAL_DIR.into());
+        let dir = dir.unwrap_or_else(|| DEFAULT_DIR.into());
+
         for target in &mut self.file {
             target.path = dir.join(&target.path);
-            target.template = target.template.take().map(|template| beside.join(template));
+            target.template = target.template.take().map(|template| config_dir.join(template));
         }
         self.folder = Some(dir);
         self
     }
 
     pub(super) fn dir(&self) -> &Path {
-        self.folder.as_deref().unwrap_or(Path::new(USUAL_DIR))
+        self.folder.as_deref().unwrap_or(Path::new(DEFAULT_DIR))
     }
 
-    /// Returns the sets of files that belong together, directly or through other files. Each file comes with its place
-    /// in the plan.
+    /// Groups the files that belong together, directly or transitively. Each file comes with its index in the plan.
     pub(super) fn group_files(&self) -> Vec<Vec<(usize, &Target)>> {
         let mut sets: Vec<Vec<(usize, &Target)>> = Vec::new();
-        for (place, target) in self.file.iter().enumerate() {
+        for (index, target) in self.file.iter().enumerate() {
             let related = sets.extract_if(.., |set| set.iter().any(|(_, other)| target.belongs_with(other)));
-            let mut joined: Vec<_> = related.flatten().chain([(place, target)]).collect();
-            joined.sort_by_key(|(place, _)| *place);
+            let mut joined: Vec<_> = related.flatten().chain([(index, target)]).collect();
+            joined.sort_by_key(|(index, _)| *index);
             sets.push(joined);
         }
         sets
@@ -130,6 +128,7 @@ impl Checks for Plan {
         if self.file.is_empty() {
             return Err(("file", "is missing; add a [[file]] section for each output file".into()));
         }
+
         for target in &self.file {
             if target.secret.is_some() == target.template.is_some() {
                 return Err(("file", format!("{} needs either `secret` or `template`", target.path.display())));
@@ -154,11 +153,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_belong_together_by_command_or_by_name_and_through_each_other() {
+    fn files_are_grouped_transitively_by_command_or_set() {
         let files = ["on_change = ['x']", "", "set = 'tls'", "on_change = ['y']", "set = 'tls'\non_change = ['x']", ""];
         let plan: Plan = toml::from_str(&files.map(|more| format!("[[file]]\npath = 'a'\n{more}\n")).concat()).unwrap();
-        let places: Vec<Vec<_>> =
-            plan.group_files().iter().map(|set| set.iter().map(|(place, _)| *place).collect()).collect();
-        assert_eq!(places, [&[1][..], &[3], &[0, 2, 4], &[5]]);
+
+        let indexes: Vec<Vec<_>> =
+            plan.group_files().iter().map(|set| set.iter().map(|(index, _)| *index).collect()).collect();
+        assert_eq!(indexes, [&[1][..], &[3], &[0, 2, 4], &[5]]);
     }
 }

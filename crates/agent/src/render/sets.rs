@@ -23,7 +23,7 @@ use super::{
     plan::{Plan, Target},
     reload::run_command,
     suspects::Suspects,
-    template::Unfilled,
+    template::ContentError,
 };
 use crate::{
     candidate::Candidate,
@@ -41,31 +41,36 @@ pub(super) struct Sets<'a> {
     in_use: &'a InUse,
     sets: Vec<FileSet<'a>>,
     reloads: Vec<Reload<'a>>,
-    /// Each command ends with its place in `reloads`.
+    /// Each future yields the command's index in `reloads`, and its result.
     running: FuturesUnordered<LocalBoxFuture<'a, (usize, Result<(), String>)>>,
     reports: FuturesUnordered<LocalBoxFuture<'a, ()>>,
-    /// The contents and candidates of the last pass, while a set that it skipped still needs them.
-    deferred: Option<(Vec<Content>, Vec<FileValues>)>,
+    /// The output of the last pass, kept while a skipped set still needs it.
+    deferred: Option<DeferredPass>,
     passes: u64,
     out: Output,
     is_watching: bool,
 }
 
+struct DeferredPass {
+    contents: Vec<Content>,
+    values: Vec<FileValues>,
+}
+
 struct FileSet<'a> {
-    /// Each file has its place in the plan beside it.
+    /// Each file with its index in the plan.
     files: Vec<(usize, &'a Target)>,
-    /// The files as the last pass or command left them.
-    left: Vec<Option<Access>>,
-    /// A pass has left this set out, because one of its commands was running.
+    /// The owners and mode of each file after the last pass or command.
+    last_access: Vec<Option<Access>>,
+    /// Whether the last pass skipped this set because one of its commands was running.
     was_skipped: bool,
-    /// The set is held back while it has a problem.
-    problem: Problem,
+    /// The set is blocked while this holds a failure.
+    retry: RetryState,
     written: FileValues,
     /// The tags that the files had when all their commands last succeeded.
     working: Option<Vec<u64>>,
 }
 
-/// An `on_change` command, and the files that have it.
+/// An `on_change` command, and the files that trigger it.
 struct Reload<'a> {
     words: &'a [String],
     files: Vec<&'a Target>,
@@ -73,13 +78,13 @@ struct Reload<'a> {
     /// The pass that made the command due.
     due_since: Option<u64>,
     is_running: bool,
-    problem: Problem,
+    retry: RetryState,
 }
 
-/// The last failure of something that is tried again.
-struct Problem {
+/// The last failure of a write or command, and when to retry it.
+struct RetryState {
     failure: Option<Failure>,
-    is_told: bool,
+    is_reported: bool,
     backoff: Backoff,
     retry_at: Option<Instant>,
 }
@@ -88,22 +93,28 @@ impl<'a> Sets<'a> {
     pub(super) fn new(
         plan: &'a Plan,
         edge: &'a EdgeReader,
-        (suspects, in_use): (&'a Suspects, &'a InUse),
+        suspects: &'a Suspects,
+        in_use: &'a InUse,
         out: Output,
         is_watching: bool,
     ) -> Self {
         let make_set = |files| FileSet {
             files,
-            left: Vec::new(),
+            last_access: Vec::new(),
             was_skipped: false,
-            problem: Problem::NONE,
+            retry: RetryState::NONE,
             written: FileValues::default(),
             working: None,
         };
         let sets: Vec<_> = plan.group_files().into_iter().map(make_set).collect();
-        let mut files: Vec<_> =
-            sets.iter().enumerate().flat_map(|(set, one)| one.files.iter().map(move |file| (*file, set))).collect();
-        files.sort_by_key(|((place, _), _)| *place);
+
+        // Create one `Reload` per distinct command, in plan order.
+        let mut files: Vec<_> = sets
+            .iter()
+            .enumerate()
+            .flat_map(|(set, file_set)| file_set.files.iter().map(move |file| (*file, set)))
+            .collect();
+        files.sort_by_key(|((index, _), _)| *index);
         let mut reloads: Vec<Reload<'a>> = Vec::new();
         for ((_, target), set) in files.into_iter().filter(|((_, target), _)| !target.on_change.is_empty()) {
             let words = &target.on_change[..];
@@ -117,11 +128,12 @@ impl<'a> Sets<'a> {
                         set,
                         due_since: None,
                         is_running: false,
-                        problem: Problem::NONE,
+                        retry: RetryState::NONE,
                     });
                 }
             }
         }
+
         let running = FuturesUnordered::new();
         let reports = FuturesUnordered::new();
         Self {
@@ -140,41 +152,56 @@ impl<'a> Sets<'a> {
         }
     }
 
-    /// Makes a pass. It prepares the changed files of all sets, and then renames those of each set that is complete.
+    /// Runs a pass: prepares the changed files of all sets, then renames those of each complete set.
     pub(super) fn write(&mut self, contents: Vec<Content>, values: &[FileValues]) {
         self.passes += 1;
         let prepared: Vec<_> =
             (0..self.sets.len()).map(|set| (!self.is_busy(set)).then(|| self.prepare_set(set, &contents))).collect();
+
         for (set, prepared) in prepared.into_iter().enumerate() {
             self.sets[set].was_skipped = prepared.is_none();
             if let Some(prepared) = prepared {
                 self.replace_set(set, prepared);
-                self.note_values(set, values);
+                self.record_values(set, values);
             }
         }
-        self.deferred = self.sets.iter().any(|set| set.was_skipped).then(|| (contents, values.to_vec()));
+
+        self.deferred =
+            if self.has_skipped_set() { Some(DeferredPass { contents, values: values.to_vec() }) } else { None };
     }
 
-    /// Writes a skipped set as soon as each of its commands has run once. At the next pass, a retry might keep it busy
-    /// again.
+    /// Writes a skipped set as soon as each of its commands has run once. By the next pass, a retry might have made the
+    /// set busy again.
     fn write_deferred(&mut self, set: usize) {
         let is_waiting =
-            |reload: &Reload<'_>| reload.set == set && reload.due_since.is_some() && reload.problem.retry_at.is_none();
+            |reload: &Reload<'_>| reload.set == set && reload.due_since.is_some() && reload.retry.retry_at.is_none();
         let is_ready = self.sets[set].was_skipped && !self.reloads.iter().any(is_waiting);
-        let Some((contents, values)) = self.deferred.take_if(|_| is_ready) else { return };
+        if !is_ready {
+            return;
+        }
+        let Some(pass) = self.deferred.take() else { return };
+
         self.passes += 1;
         self.sets[set].was_skipped = false;
-        self.replace_set(set, self.prepare_set(set, &contents));
-        self.note_values(set, &values);
-        self.deferred = self.sets.iter().any(|set| set.was_skipped).then_some((contents, values));
+        self.replace_set(set, self.prepare_set(set, &pass.contents));
+        self.record_values(set, &pass.values);
+
+        if self.has_skipped_set() {
+            self.deferred = Some(pass);
+        }
     }
 
-    fn note_values(&mut self, set: usize, values: &[FileValues]) {
+    fn has_skipped_set(&self) -> bool {
+        self.sets.iter().any(|set| set.was_skipped)
+    }
+
+    fn record_values(&mut self, set: usize, values: &[FileValues]) {
         let set = &mut self.sets[set];
-        let files = || set.files.iter().map(|(place, _)| &values[*place]);
+        let files = || set.files.iter().map(|(index, _)| &values[*index]);
         let mut candidates: Vec<_> = files().flat_map(|file| file.candidates.clone()).collect();
-        if set.problem.failure.is_some() {
-            // The edge has served them, although no program gets them.
+
+        if set.retry.failure.is_some() {
+            // The edge has served these candidates, but they never reached the service.
             candidates.retain(|candidate| !set.written.tags.contains(&candidate.tag));
             return self.report_failure(candidates, "render cannot write the files that use the value".to_owned());
         }
@@ -186,11 +213,12 @@ impl<'a> Sets<'a> {
         let mut report = v1::ReportUseRequest::default();
         for (number, set) in self.sets.iter_mut().enumerate() {
             let is_pending = |reload: &Reload<'_>| {
-                reload.set == number && (reload.due_since.is_some() || reload.problem.failure.is_some())
+                reload.set == number && (reload.due_since.is_some() || reload.retry.failure.is_some())
             };
-            if set.problem.failure.is_none() && !self.reloads.iter().any(is_pending) {
+            if set.retry.failure.is_none() && !self.reloads.iter().any(is_pending) {
                 set.working = Some(set.written.tags.clone());
             }
+
             let working = set.working.as_deref().unwrap_or_default();
             report.tags.extend(working);
             report.pending_tags.extend(set.written.tags.iter().filter(|tag| !working.contains(tag)));
@@ -212,28 +240,29 @@ impl<'a> Sets<'a> {
         }));
     }
 
-    /// Tells if a pass is needed although no value and no template has changed.
+    /// Whether a pass is needed even if no value or template has changed.
     pub(super) fn need_writing(&self) -> bool {
         let is_needed = |set: &FileSet<'_>| {
             set.was_skipped
-                || set.problem.retry_at.is_some_and(|at| at <= Instant::now())
-                || set.left != set.read_access()
+                || set.retry.retry_at.is_some_and(|at| at <= Instant::now())
+                || set.last_access != set.read_access()
         };
         self.sets.iter().enumerate().any(|(number, set)| !self.is_busy(number) && is_needed(set))
     }
 
-    pub(super) fn are_all_held_back(&self) -> bool {
-        self.sets.iter().all(|set| set.problem.failure.is_some())
+    pub(super) fn are_all_blocked(&self) -> bool {
+        self.sets.iter().all(|set| set.retry.failure.is_some())
     }
 
-    /// Runs each due command once. Returns one failure, with the messages of all.
+    /// Runs each due command once. Combines all failures into one.
     pub(super) async fn finish(mut self) -> Result<(), Failure> {
         self.start_due_commands();
-        while let Some((number, ended)) = self.running.next().await {
-            self.note_end(number, ended);
+        while let Some((number, result)) = self.running.next().await {
+            self.handle_command_exit(number, result);
             self.reloads[number].due_since = None;
             self.start_due_commands();
         }
+
         while self.reports.next().await.is_some() {}
         in_use::report_once(self.edge, self.describe_use()).await;
         for candidate in self.sets.iter().filter(|set| set.working.is_some()).flat_map(|set| &set.written.candidates) {
@@ -241,7 +270,8 @@ impl<'a> Sets<'a> {
                 self.out.warn(&format!("cannot report to a rollout: {failure}"));
             }
         }
-        let failures: Vec<_> = self.problems().filter_map(|problem| problem.failure.take()).collect();
+
+        let failures: Vec<_> = self.retry_states().filter_map(|retry| retry.failure.take()).collect();
         let message = failures.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n");
         failures.first().map_or(Ok(()), |first| Err(Failure::with_code(first.code(), message)))
     }
@@ -249,27 +279,32 @@ impl<'a> Sets<'a> {
     /// Returns when no command is running, or at `deadline`. Unfinished commands continue.
     pub(super) async fn run_commands_until(&mut self, deadline: Instant) {
         self.start_due_commands();
-        while let Ok(Some((number, ended))) = timeout_at(deadline, self.running.next()).await {
-            self.note_end(number, ended);
+        while let Ok(Some((number, result))) = timeout_at(deadline, self.running.next()).await {
+            self.handle_command_exit(number, result);
             self.start_due_commands();
         }
     }
 
-    /// Does `work`. Meanwhile it runs the due commands, repeats those that fail, and says each new problem once.
+    /// Awaits `work` while running due commands, retrying failed ones, and warning once about each new failure.
     pub(super) async fn run_commands_during<T>(&mut self, work: impl Future<Output = T>) -> T {
         let mut work = pin!(work);
         let out = self.out;
+
         loop {
-            self.problems().for_each(|problem| problem.tell(out));
+            for retry in self.retry_states() {
+                retry.warn_once(out);
+            }
             self.in_use.set(self.describe_use());
+
             let now = Instant::now();
             self.start_due_commands();
             let next_retry =
-                self.reloads.iter().filter_map(|reload| reload.problem.retry_at).filter(|at| *at > now).min();
+                self.reloads.iter().filter_map(|reload| reload.retry.retry_at).filter(|at| *at > now).min();
+
             tokio::select! {
                 biased;
-                Some((number, ended)) = self.running.next() => {
-                    self.note_end(number, ended);
+                Some((number, result)) = self.running.next() => {
+                    self.handle_command_exit(number, result);
                     self.write_deferred(self.reloads[number].set);
                 }
                 Some(()) = self.reports.next() => {}
@@ -279,11 +314,8 @@ impl<'a> Sets<'a> {
         }
     }
 
-    fn problems(&mut self) -> impl Iterator<Item = &mut Problem> + use<'_, 'a> {
-        self.sets
-            .iter_mut()
-            .map(|set| &mut set.problem)
-            .chain(self.reloads.iter_mut().map(|reload| &mut reload.problem))
+    fn retry_states(&mut self) -> impl Iterator<Item = &mut RetryState> + use<'_, 'a> {
+        self.sets.iter_mut().map(|set| &mut set.retry).chain(self.reloads.iter_mut().map(|reload| &mut reload.retry))
     }
 
     fn is_busy(&self, set: usize) -> bool {
@@ -291,22 +323,23 @@ impl<'a> Sets<'a> {
     }
 
     fn prepare_set(&self, set: usize, contents: &[Content]) -> Result<Vec<Prepared<'a>>, Failure> {
-        let prepare = |&(place, target): &(usize, &'a Target)| match &contents[place] {
+        let prepare = |&(index, target): &(usize, &'a Target)| match &contents[index] {
             Ok(content) => files::prepare(target, content, self.plan.dir()),
-            Err(Unfilled::Mistake(failure) | Unfilled::Value(failure)) => Err(failure.clone()),
+            Err(ContentError::Template(failure) | ContentError::Value(failure)) => Err(failure.clone()),
         };
         self.sets[set].files.iter().map(prepare).filter_map(Result::transpose).collect()
     }
 
     fn replace_set(&mut self, number: usize, prepared: Result<Vec<Prepared<'a>>, Failure>) {
-        let replaced = prepared.and_then(files::put_in_place);
+        let replaced = prepared.and_then(files::commit_files);
         let set = &mut self.sets[number];
-        set.left = set.read_access();
+        set.last_access = set.read_access();
         let names = name_files(set.files.iter().map(|(_, target)| *target));
         let replaced = match replaced {
             Ok(replaced) => replaced,
-            Err(failure) => return set.problem.note(failure.prefixed(&format!("cannot update {names}: "))),
+            Err(failure) => return set.retry.record(failure.prefixed(&format!("cannot update {names}: "))),
         };
+
         for file in &replaced {
             if file.is_new_content {
                 self.out.say(&format!("wrote {}", file.target.path.display()));
@@ -315,15 +348,18 @@ impl<'a> Sets<'a> {
                 self.out.warn(&change);
             }
         }
-        if set.problem.clear() {
+        if set.retry.clear() {
             self.out.warn(&format!("resumed updating {names}"));
         }
+
+        // A command becomes due if one of its files changed, or if an earlier run left its marker behind.
         for reload in self.reloads.iter_mut().filter(|reload| reload.set == number) {
             let is_changed = replaced.iter().any(|file| file.is_new_content && file.target.on_change == reload.words);
             let is_left_over =
                 reload.due_since.is_none() && reload.files.iter().any(|target| files::is_marker_left_over(target));
             if is_changed || is_left_over {
-                (reload.due_since, reload.problem.retry_at) = (Some(self.passes), None);
+                reload.due_since = Some(self.passes);
+                reload.retry.retry_at = None;
             }
         }
     }
@@ -331,51 +367,58 @@ impl<'a> Sets<'a> {
     fn start_due_commands(&mut self) {
         for number in 0..self.reloads.len() {
             let reload = &self.reloads[number];
-            let is_due = reload.due_since.is_some() && reload.problem.retry_at.is_none_or(|at| at <= Instant::now());
+            let is_due = reload.due_since.is_some() && reload.retry.retry_at.is_none_or(|at| at <= Instant::now());
             let must_wait = self
                 .reloads
                 .iter()
                 .any(|other| other.is_running && (other.set == reload.set || other.due_since == reload.due_since));
-            if is_due && !must_wait && self.sets[reload.set].problem.failure.is_none() {
+
+            if is_due && !must_wait && self.sets[reload.set].retry.failure.is_none() {
                 let words = reload.words;
-                let limit = Target::choose_time_limit(&reload.files);
+                let limit = Target::command_timeout(&reload.files);
                 let keeps_terminal = !self.is_watching && io::stdin().is_terminal();
                 let locks: Vec<_> = reload.files.iter().filter_map(|target| files::lock_marker(target)).collect();
                 self.running.push(Box::pin(async move {
-                    let ended = run_command(words, limit, keeps_terminal).await;
+                    let result = run_command(words, limit, keeps_terminal).await;
                     drop(locks);
-                    (number, ended)
+                    (number, result)
                 }));
                 self.reloads[number].is_running = true;
             }
         }
     }
 
-    fn note_end(&mut self, number: usize, ended: Result<(), String>) {
+    fn handle_command_exit(&mut self, number: usize, result: Result<(), String>) {
         let reload = &mut self.reloads[number];
         reload.is_running = false;
-        // A command may move its file, or change the mode. That must not cause another pass, and so another run.
+
+        // A command may move its file or change the mode. That must not trigger a pass, which would rerun the command.
         let set = &mut self.sets[reload.set];
-        set.left = set.read_access();
+        set.last_access = set.read_access();
         let names = name_files(reload.files.iter().copied());
+
         if self.is_watching {
             let suspects = self.suspects;
             let edge = self.edge;
-            suspects.note_result(number, &set.written.candidates, &ended);
-            // The next look repeats the report, and shows an error.
+            suspects.record_result(number, &set.written.candidates, &result);
+            // Ignore an error: the next poll repeats the report, and warns if it fails.
             self.reports.push(Box::pin(async move { drop(suspects.report(edge).await) }));
         }
-        if let Err(reason) = ended {
+
+        if let Err(reason) = result {
             reload
-                .problem
-                .note(Failure::failed(format!("the on_change command for {names} is still pending: {reason}")));
+                .retry
+                .record(Failure::failed(format!("the on_change command for {names} is still pending: {reason}")));
             let candidates = if self.is_watching { Vec::new() } else { set.written.candidates.clone() };
             return self.report_failure(candidates, reason);
         }
+
         reload.due_since = None;
         // A marker that cannot be removed only costs another run.
-        reload.files.iter().for_each(|target| drop(fs::remove_file(files::name_marker(target))));
-        if reload.problem.clear() {
+        for target in &reload.files {
+            let _ = fs::remove_file(files::marker_path(target));
+        }
+        if reload.retry.clear() {
             self.out.warn(&format!("the on_change command for {names} succeeded"));
         }
     }
@@ -387,19 +430,21 @@ impl FileSet<'_> {
     }
 }
 
-impl Problem {
-    const NONE: Self = Self { failure: None, is_told: false, backoff: RETRY, retry_at: None };
+impl RetryState {
+    const NONE: Self = Self { failure: None, is_reported: false, backoff: RETRY, retry_at: None };
 
-    fn note(&mut self, failure: Failure) {
-        self.is_told &= self.failure.as_ref().is_some_and(|earlier| failure.is_same_cause(earlier));
+    fn record(&mut self, failure: Failure) {
+        self.is_reported &= self.failure.as_ref().is_some_and(|earlier| failure.is_same_cause(earlier));
         self.failure = Some(failure);
         self.retry_at = Some(Instant::now() + self.backoff.next_pause());
     }
 
-    fn tell(&mut self, out: Output) {
-        if let Some(failure) = self.failure.as_ref().filter(|_| !self.is_told) {
+    fn warn_once(&mut self, out: Output) {
+        if let Some(failure) = &self.failure
+            && !self.is_reported
+        {
             out.warn(&failure.to_string());
-            self.is_told = true;
+            self.is_reported = true;
         }
     }
 

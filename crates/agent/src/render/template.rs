@@ -1,10 +1,10 @@
-//! Fills templates, which are texts with secrets in them.
+//! Renders Jinja templates that refer to secrets.
 //!
 //! ```text
 //! password = {{ secret("DB") | tojson }}
 //! ```
 //!
-//! **Invariant**: No error shows a value. An error that could hold one is described only by its kind and its line.
+//! **Invariant**: No error reveals a value. An error that could contain one is reduced to its kind and line.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,7 +23,7 @@ use super::filters::{self, REJECTED};
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct TemplateSecret {
     pub(super) name: String,
-    /// This asks for the value before the current one.
+    /// Selects the previous value instead of the current one.
     pub(super) previous: bool,
 }
 
@@ -32,53 +32,64 @@ pub(super) type Values = BTreeMap<TemplateSecret, Result<Zeroizing<Vec<u8>>, Fai
 
 /// The reason why a file has no content.
 #[derive(Debug)]
-pub(super) enum Unfilled {
+pub(super) enum ContentError {
     /// The template is wrong.
-    Mistake(Failure),
-    /// A secret cannot be read, or its value does not fit. A change in the cluster can mend this.
+    Template(Failure),
+    /// A secret cannot be read, or its value is unsuitable. A change in the cluster can fix this.
     Value(Failure),
 }
 
-/// Fills the template, and adds the secrets that it asks for to `wanted`. One that is not in `values` counts as empty,
-/// so the result then means nothing. One that cannot be read fails only a run that asks for it.
+/// Renders the template, and adds the secrets that it uses to `wanted`. A secret missing from `values` renders as
+/// empty, which makes the result meaningless. An unreadable secret is an error only if this run uses it.
 pub(super) fn fill(
     path: &Path,
     source: &str,
     values: &Arc<Values>,
     wanted: &mut BTreeSet<TemplateSecret>,
-) -> Result<Zeroizing<Vec<u8>>, Unfilled> {
-    let asked = Arc::new(Mutex::new(Vec::new()));
+) -> Result<Zeroizing<Vec<u8>>, ContentError> {
+    let requested = Arc::new(Mutex::new(Vec::new()));
     let mut environment = Environment::new();
     environment.set_undefined_behavior(UndefinedBehavior::Strict);
     environment.set_auto_escape_callback(|_| AutoEscape::None);
     environment.set_keep_trailing_newline(true);
     filters::add_all(&mut environment);
+
     for (function, previous) in [("secret", false), ("previous", true)] {
         let values = Arc::clone(values);
-        let asked = Arc::clone(&asked);
+        let requested = Arc::clone(&requested);
         environment.add_function(function, move |name: String| {
             let secret = TemplateSecret { name, previous };
             let text = look_up(&values, &secret);
-            asked.lock().push(secret);
+            requested.lock().push(secret);
             text
         });
     }
+
     let filled = environment.template_from_named_str("template", source).and_then(|template| template.render(()));
-    let asked = std::mem::take(&mut *asked.lock());
-    let unreadable = asked.iter().find_map(|secret| {
+    let requested = std::mem::take(&mut *requested.lock());
+    let unreadable = requested.iter().find_map(|secret| {
         let failure = values.get(secret)?.as_ref().err()?;
-        // The failure repeats the name. A name that the template has computed may be a value, as in
-        // `secret(secret("DB"))`.
-        let is_literal = ['"', '\''].iter().any(|quote| source.contains(&format!("{quote}{}{quote}", secret.name)));
-        let advice = "cannot read a secret whose name is computed. Pass `secret` and `previous` the name of a binding, not \
-             a value";
-        Some(if is_literal { failure.clone() } else { Failure::with_code(failure.code(), format!("{}: {advice}", path.display())) })
+        Some(explain_unreadable(path, source, secret, failure))
     });
-    wanted.extend(asked);
+    wanted.extend(requested);
+
     match unreadable {
-        Some(failure) => Err(Unfilled::Value(failure)),
+        Some(failure) => Err(ContentError::Value(failure)),
         None => filled.map(|text| Zeroizing::new(text.into_bytes())).map_err(|error| explain_error(path, &error)),
     }
+}
+
+/// `failure` contains the secret's name, so it is shown only if the name is a literal in the template. A computed name
+/// may be a value, as in `secret(secret("DB"))`.
+fn explain_unreadable(path: &Path, source: &str, secret: &TemplateSecret, failure: &Failure) -> Failure {
+    let is_literal = ['"', '\''].iter().any(|quote| source.contains(&format!("{quote}{}{quote}", secret.name)));
+    if is_literal {
+        return failure.clone();
+    }
+
+    let advice = "cannot read a secret whose name is computed. Pass `secret` and `previous` the name of a binding, not \
+         a value";
+    Failure::with_code(failure.code(), format!("{}: {advice}", path.display()))
 }
 
 fn look_up(values: &Values, secret: &TemplateSecret) -> Result<String, minijinja::Error> {
@@ -87,21 +98,22 @@ fn look_up(values: &Values, secret: &TemplateSecret) -> Result<String, minijinja
     std::str::from_utf8(value).map(str::to_owned).map_err(|_| minijinja::Error::new(REJECTED, advice))
 }
 
-fn explain_error(path: &Path, error: &minijinja::Error) -> Unfilled {
+fn explain_error(path: &Path, error: &minijinja::Error) -> ContentError {
     let explain =
         |reason: String| Failure::usage(format!("{}:{}: {reason}", path.display(), error.line().unwrap_or(0)));
     let kind = error.kind();
     let detail = error.detail().unwrap_or_default();
+
     match kind {
         // The details of these errors come from the template's own text. Other details may hold a value.
         ErrorKind::SyntaxError
         | ErrorKind::UnknownFilter
         | ErrorKind::UnknownFunction
         | ErrorKind::UnknownTest
-        | ErrorKind::UnknownMethod => Unfilled::Mistake(explain(format!("{kind}: {detail}"))),
-        ErrorKind::MissingArgument | ErrorKind::TooManyArguments => Unfilled::Mistake(explain(kind.to_string())),
-        REJECTED => Unfilled::Value(explain(detail.to_owned())),
-        _ => Unfilled::Value(explain(kind.to_string())),
+        | ErrorKind::UnknownMethod => ContentError::Template(explain(format!("{kind}: {detail}"))),
+        ErrorKind::MissingArgument | ErrorKind::TooManyArguments => ContentError::Template(explain(kind.to_string())),
+        REJECTED => ContentError::Value(explain(detail.to_owned())),
+        _ => ContentError::Value(explain(kind.to_string())),
     }
 }
 
@@ -113,42 +125,47 @@ mod tests {
         TemplateSecret { name: name.into(), previous }
     }
 
-    /// Returns the text or the error, and the names that the template asked for.
+    /// Returns the text or the error, and the names that the template requested.
     fn fill_with(source: &str, values: &Values) -> (String, Vec<String>) {
         let mut wanted = BTreeSet::new();
         let text = match fill(Path::new("app.conf"), source, &Arc::new(values.clone()), &mut wanted) {
             Ok(text) => String::from_utf8(text.to_vec()).unwrap(),
-            Err(Unfilled::Mistake(failure)) => format!("mistake: {failure}"),
-            Err(Unfilled::Value(failure)) => format!("value: {failure}"),
+            Err(ContentError::Template(failure)) => format!("mistake: {failure}"),
+            Err(ContentError::Value(failure)) => format!("value: {failure}"),
         };
         (text, wanted.into_iter().map(|secret| secret.name).collect())
     }
 
     #[test]
-    fn template_says_what_it_needs_and_fails_only_for_a_secret_of_the_branch_that_it_takes() {
+    fn template_needs_only_secrets_of_taken_branch() {
         let source = "{% if secret('MODE') == 'tls' %}key={{ secret('shared/key') }}{% else %}{{ secret('PLAIN') }}{% \
              endif %} old={{ previous('DB') }}\n";
         assert_eq!(fill_with(source, &Values::new()).1, ["DB", "MODE", "PLAIN"]);
+
         let mut values = Values::from([
             (secret("MODE", false), Ok(b"tls".to_vec().into())),
             (secret("PLAIN", false), Err(Failure::failed("PLAIN is gone"))),
             (secret("DB", true), Ok(Zeroizing::default())),
         ]);
         assert_eq!(fill_with(source, &values).1, ["DB", "MODE", "shared/key"]);
+
         values.insert(secret("shared/key", false), Ok(b"<\"&'>".to_vec().into()));
         assert_eq!(fill_with(source, &values).0, "key=<\"&'> old=\n");
+
         values.insert(secret("MODE", false), Ok(b"plain".to_vec().into()));
         assert_eq!(fill_with(source, &values).0, "value: PLAIN is gone");
     }
 
     #[test]
-    fn template_takes_fields_of_a_json_secret_and_rejects_one_that_is_missing() {
+    fn fromjson_reads_fields_and_rejects_missing_ones() {
         let source = "{% set db = secret('DB') | fromjson %}{{ db.user }}:{{ db.password | urlencode }}@{{ db.hosts[0] \
              }}:{{ db['the-port'] }}";
         assert_eq!(fill_with(source, &Values::new()).1, ["DB"]);
+
         let json = br#"{"user": "shop", "password": "a/\u00e4", "hosts": ["db"], "the-port": 5432}"#;
         let values = Values::from([(secret("DB", false), Ok(json.to_vec().into()))]);
         assert_eq!(fill_with(source, &values).0, "shop:a%2F%C3%A4@db:5432");
+
         for filter in ["", "| tojson", "| urlencode", "| quote", "| dotenv", "| b64encode"] {
             let source = format!("{{{{ (secret('DB') | fromjson).pasword {filter} }}}}");
             assert_eq!(fill_with(&source, &values).0, "value: app.conf:1: undefined value", "{filter}");
@@ -156,11 +173,12 @@ mod tests {
     }
 
     #[test]
-    fn value_that_is_used_as_a_name_is_in_no_error() {
+    fn errors_do_not_reveal_computed_secret_names() {
         let mut values = Values::from([(secret("DB", false), Ok(b"hunter2".to_vec().into()))]);
         for (name, previous) in [("hunter2", false), ("hunter2", true), ("web/HUNTER2", false)] {
             values.insert(secret(name, previous), Err(Failure::failed(format!("{name} is not bound"))));
         }
+
         for call in ["secret(db)", "previous(db)", "secret('web/' ~ db | upper)"] {
             let (error, _) = fill_with(&format!("{{% set db = secret('DB') %}}{{{{ {call} }}}}"), &values);
             assert!(

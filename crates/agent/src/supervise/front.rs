@@ -1,4 +1,4 @@
-//! The process that the user started. It stands for the command towards a shell, systemd or a container runtime.
+//! The process that the user started. It represents the command to a shell, systemd or a container runtime.
 
 use std::{ffi::OsStr, io, io::Write};
 
@@ -12,10 +12,11 @@ use super::{
     tree::{ProcessTree, list_children},
 };
 
-/// Starts the supervisor, and relays all signals to it. Returns how it ended.
+/// Starts the supervisor, and relays all signals to it. Returns its exit status.
 pub(super) async fn run(out: Output) -> io::Result<WaitStatus> {
     let mut tree = ProcessTree::new(out)?;
     let inbox = SignalInbox::new()?;
+
     let arguments: Vec<_> = std::env::args_os().collect();
     let arguments: Vec<&OsStr> = arguments.iter().map(AsRef::as_ref).collect();
     let inherited = list_children();
@@ -23,24 +24,26 @@ pub(super) async fn run(out: Output) -> io::Result<WaitStatus> {
     let (supervisor, mut relay) =
         handover::start(Role::Supervisor, &[&arguments], proxy.iter().map(NotifyProxy::variable).collect())?;
     tree.watch_child(supervisor);
+
     loop {
-        // Only a supervisor that was killed leaves processes behind. Inherited children, such as a logger of the
-        // calling script, stay.
-        if let Some(status) =
-            tree.child_status().filter(|status| status.exited() || list_children().is_subset(&inherited))
+        // Only a killed supervisor leaves processes to clean up. Inherited children, such as the calling script's
+        // logger, keep running.
+        if let Some(status) = tree.child_status()
+            && (status.exited() || list_children().is_subset(&inherited))
         {
             return Ok(status);
         }
+
         tokio::select! {
             biased;
             signal = inbox.next() => {
-                // This fails only if the supervisor has ended.
+                // This fails only if the supervisor has exited.
                 let _ = relay.write_all(&[u8::try_from(signal.as_raw()).unwrap_or(0)]);
                 if signal == Signal::TSTP {
                     signals::suspend_process()?;
                 }
             }
-            ended = tree.advance(true) => if let Some(status) = ended {
+            exited = tree.advance(true) => if let Some(status) = exited {
                 return Ok(status);
             },
             Some(never) = async { Some(proxy.as_ref()?.forward(out).await) } => match never {},

@@ -1,12 +1,12 @@
-//! Starts this program again in another role, and hands it its work through a pipe.
+//! Re-executes this program in another role, and passes it its input through a pipe.
 //!
-//! The supervisor gets the front's arguments this way, and has a name of its own. So `pkill` finds only the front. If
-//! it found both, they would take its signal for one that went to the whole group.
+//! The supervisor receives the front's arguments this way and has its own process name, so `pkill` matches only the
+//! front. If it matched both, they would mistake its signal for one sent to the whole group.
 //!
-//! The process that becomes the command gets the command and the values. It is needed because signals must be unblocked
-//! between `fork` and `exec`, where safe Rust cannot run.
+//! The process that becomes the command receives the command line and the values. It exists because signals must be
+//! unblocked between `fork` and `exec`, where safe Rust cannot run.
 //!
-//! The pipe carries lists of texts. Each list and each text begins with its length.
+//! The pipe carries lists of strings. Each list and each string is prefixed with its length.
 
 use std::{
     ffi::{OsStr, OsString},
@@ -52,8 +52,8 @@ pub(super) struct Handover {
     pipe: RawFd,
 }
 
-/// Returns the parsed arguments of this process. A process that `exec` started on the way to its command gets them from
-/// its parent, or becomes the command here.
+/// Returns the parsed arguments of this process. An intermediate process of `exec` receives them from its parent, or
+/// becomes the command here.
 ///
 /// Call this before any thread starts, because a supervisor must block signals in all threads.
 pub fn read_command_line() -> Result<Cli, Failure> {
@@ -81,13 +81,15 @@ pub(super) fn start(
 ) -> io::Result<(Pid, PipeWriter)> {
     let (reader, mut writer) = io::pipe()?;
     rustix::io::fcntl_setfd(&reader, FdFlags::empty())?;
+
     // This path leads to the running program even after an upgrade has replaced its file.
     let mut command = Command::new("/proc/self/exe");
     // Newer versions of systemd also identify the recipient of sockets by its pidfd. That check is optional.
     command.arg0(role.name()).envs(variables).env_remove("LISTEN_PIDFDID");
     let child = command.env(HANDOVER, format!("{} {}", role.name(), reader.as_raw_fd())).spawn()?;
     drop(reader);
-    // This fails only if the child has ended, and the caller learns that by waiting for it.
+
+    // This fails only if the child has exited, which the caller detects when it waits for the child.
     let _ = lists.iter().try_for_each(|list| write_list(&mut writer, list));
     Ok((Pid::from_child(&child), writer))
 }
@@ -102,7 +104,7 @@ impl Handover {
         })
     }
 
-    /// Returns the pipe, and closes the inherited descriptor, so that the command does not get it.
+    /// Returns the pipe, and closes the inherited descriptor so that it does not leak to the command.
     pub(super) fn into_relay(self) -> io::Result<File> {
         let pipe = self.open_pipe()?;
         nix::unistd::close(self.pipe)?;
@@ -121,12 +123,14 @@ impl Handover {
 
     /// Returns only if the command cannot be started.
     fn become_command(self) -> io::Result<Failure> {
-        // If both processes above are killed at once, nobody is left to end the command.
+        // If the front and the supervisor are both killed, nothing else would stop the command.
         rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
+
         let mut pipe = self.into_relay()?;
         let command = read_list(&mut pipe)?;
         let mut environment = read_list(&mut pipe)?;
         environment.extend(systemd::claim_pid_variables().into_iter().flat_map(|(name, pid)| [name.into(), pid]));
+
         signals::unblock_all()?;
         Ok(launch::become_command(
             &command,
@@ -144,7 +148,7 @@ fn write_list(pipe: &mut impl Write, list: &[&OsStr]) -> io::Result<()> {
     Ok(())
 }
 
-/// Reads no byte beyond the list, because the front's signals follow in the same pipe.
+/// Does not read past the list, because relayed signals follow in the same pipe.
 fn read_list(pipe: &mut impl Read) -> io::Result<Vec<OsString>> {
     let mut list = Vec::new();
     for _ in 0..read_length(pipe)? {

@@ -1,13 +1,13 @@
-//! Finds out which signals the command has not got yet.
+//! Determines which signals must be forwarded to the command.
 //!
 //! A terminal, `kill %1` and systemd signal the front, the supervisor and the command alike. `kill PID` and
-//! `docker stop` signal only the front. The kernel does not tell a process which of these happened. So the front relays
-//! each signal to the supervisor, which compares:
+//! `docker stop` signal only the front. A single process cannot distinguish the two cases, so the front relays each
+//! signal to the supervisor, which pairs it with its own:
 //!
-//! | who got it | meaning |
+//! | received by | meaning |
 //! |---|---|
-//! | both, at the same time | it went to the whole group, so the command has it |
-//! | only one of them | it must be passed on |
+//! | both, at the same time | it was sent to the whole group, so the command already has it |
+//! | only one of them | it must be forwarded |
 //!
 //! Signals are blocked and read from a descriptor. No handler is set, so the command inherits which signals are
 //! ignored, as under `nohup`.
@@ -24,19 +24,19 @@ use tokio::{io::AsyncReadExt, net::unix::pipe, time::Instant};
 
 use super::tree;
 
-/// A signal to the front waits this long for its twin. The kernel signals a group at once, but systemd signals one
-/// process after the other.
+/// How long a relayed signal waits for the supervisor's matching signal. The kernel signals a group at once, but
+/// systemd signals processes one by one.
 const WAIT_FOR_OWN: Duration = Duration::from_millis(100);
-/// A signal to the supervisor waits longer, because a busy machine may not run the front at once.
+/// The supervisor's own signal waits longer, because a busy machine may be slow to schedule the front.
 const WAIT_FOR_RELAYED: Duration = Duration::from_millis(500);
 
-/// These signals end no program.
+/// Signals whose default action does not terminate a process.
 const HARMLESS: [Signal; 4] = [Signal::WINCH, Signal::URG, Signal::CONT, Signal::TSTP];
 
 fn list_handled() -> SigSet {
     let mut handled = SigSet::all();
-    // SIGCHLD is about our own children. The other two stop a background job that uses its terminal, and must stop all
-    // of it.
+    // SIGCHLD concerns our own children. The other two suspend a background job that uses its terminal, and must
+    // suspend all its processes.
     for kept in [named::SIGCHLD, named::SIGTTIN, named::SIGTTOU] {
         handled.remove(kept);
     }
@@ -52,7 +52,7 @@ pub(super) fn unblock_all() -> io::Result<()> {
     Ok(list_handled().thread_unblock()?)
 }
 
-/// Lets SIGTSTP take its usual course, so that a shell sees its job stop. Returns when the process continues.
+/// Performs the default action of SIGTSTP, so that a shell sees its job stop. Returns when the process continues.
 pub(super) fn suspend_process() -> io::Result<()> {
     let stop = SigSet::from(named::SIGTSTP);
     named::raise(named::SIGTSTP)?;
@@ -60,10 +60,10 @@ pub(super) fn suspend_process() -> io::Result<()> {
     Ok(stop.thread_block()?)
 }
 
-/// Sleeps until `moment`, or for ever.
-pub(super) async fn sleep_until(moment: Option<Instant>) {
-    match moment {
-        Some(moment) => tokio::time::sleep_until(moment).await,
+/// Sleeps until `deadline`, or forever if it is `None`.
+pub(super) async fn sleep_until(deadline: Option<Instant>) {
+    match deadline {
+        Some(deadline) => tokio::time::sleep_until(deadline).await,
         None => std::future::pending().await,
     }
 }
@@ -92,7 +92,7 @@ impl SignalInbox {
     }
 
     fn take_waiting(&self) -> Option<Signal> {
-        // A failed write to stderr raises SIGPIPE or SIGXFSZ in the name of this process. That is nothing to the
+        // Skip signals from this process: a failed write to stderr raises SIGPIPE or SIGXFSZ, which do not concern the
         // command.
         let mut waiting =
             std::iter::from_fn(|| self.signals.read_signal().ok()?).filter(|info| info.ssi_pid != std::process::id());
@@ -101,13 +101,13 @@ impl SignalInbox {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Arrival {
+pub(super) enum SignalEvent {
     Signal { signal: Signal, reached_group: bool },
     FrontDied,
 }
 
-/// Sorts the signals of the front and the supervisor into those that reached the group and those that did not.
-pub(super) struct SignalSorter {
+/// Classifies the signals of the front and the supervisor by whether they reached the whole group.
+pub(super) struct SignalClassifier {
     own: SignalInbox,
     /// The front writes the number of each signal into this pipe. It is `None` once the front has died.
     relay: Option<pipe::Receiver>,
@@ -116,33 +116,34 @@ pub(super) struct SignalSorter {
     ignored: u64,
 }
 
-impl SignalSorter {
+impl SignalClassifier {
     pub(super) fn new(relay: File) -> io::Result<Self> {
         let own = SignalInbox::new()?;
         let relay = Some(pipe::Receiver::from_file(relay)?);
         Ok(Self { own, relay, unpaired: Unpaired::default(), ignored: tree::read_ignored_signals()? })
     }
 
-    /// Tells if this signal ends a command that does not handle it.
+    /// Whether `signal` terminates a command that does not handle it.
     pub(super) fn is_fatal(&self, signal: Signal) -> bool {
         !HARMLESS.contains(&signal) && self.ignored >> (signal.as_raw() - 1) & 1 == 0
     }
 
-    pub(super) fn is_sorting(&self, signal: Signal) -> bool {
-        self.unpaired.singles.iter().any(|one| one.signal == signal)
+    pub(super) fn is_pending(&self, signal: Signal) -> bool {
+        self.unpaired.signals.iter().any(|pending| pending.signal == signal)
     }
 
-    /// Notes that the signals that have come so far cannot have reached the command, because it has only just been
-    /// started.
-    pub(super) fn note_new_command(&mut self) {
+    /// Records that the command has just started, so the signals received so far cannot have reached it.
+    pub(super) fn record_command_start(&mut self) {
         while let Some(signal) = self.own.take_waiting() {
             self.unpaired.add(signal, false);
         }
-        self.unpaired.singles.iter_mut().for_each(|one| one.is_before_command = true);
+        for pending in &mut self.unpaired.signals {
+            pending.is_before_command = true;
+        }
     }
 
     /// Waits for the next signal. This is safe to cancel.
-    pub(super) async fn next(&mut self) -> Arrival {
+    pub(super) async fn next(&mut self) -> SignalEvent {
         loop {
             let (signal, is_relayed) = tokio::select! {
                 biased;
@@ -150,75 +151,88 @@ impl SignalSorter {
                 Some(read) = async { Some(self.relay.as_mut()?.read_u8().await) } => {
                     let Some(signal) = read.ok().and_then(|number| Signal::from_raw(number.into())) else {
                         self.relay = None;
-                        return Arrival::FrontDied;
+                        return SignalEvent::FrontDied;
                     };
                     (signal, true)
                 }
-                () = sleep_until(self.unpaired.find_first_due()) => match self.unpaired.take_due(tree::is_parent_stopped()) {
-                    Some(signal) => return Arrival::Signal { signal, reached_group: false },
-                    None => continue,
-                },
+                () = sleep_until(self.unpaired.find_first_due()) => {
+                    match self.unpaired.take_due(tree::is_parent_stopped()) {
+                        Some(signal) => return SignalEvent::Signal { signal, reached_group: false },
+                        None => continue,
+                    }
+                }
             };
-            if let Some(arrival) = self.unpaired.pair(signal, is_relayed) {
-                return arrival;
+
+            if let Some(event) = self.unpaired.pair(signal, is_relayed) {
+                return event;
             }
         }
     }
 }
 
-/// The signals that only one of the two processes has got so far.
+/// The signals that only one of the two processes has received so far.
 #[derive(Default)]
 struct Unpaired {
-    singles: Vec<Single>,
-    /// The moment at which each signal was last paired, by its number.
+    signals: Vec<PendingSignal>,
+    /// When each signal number was last paired.
     paired: BTreeMap<i32, Instant>,
 }
 
-struct Single {
+struct PendingSignal {
     signal: Signal,
     is_relayed: bool,
     is_before_command: bool,
-    /// The group got the same signal at about the same time, and the kernel would have merged the two. `timeout`
-    /// signals like this.
-    is_echo: bool,
+    /// The group received the same signal at about the same time, and the kernel would have merged the two. The
+    /// `timeout` command sends signals this way.
+    is_duplicate: bool,
     due: Instant,
 }
 
 impl Unpaired {
-    /// Returns the signal if its twin has come before. Otherwise it lets the signal wait for its twin.
-    fn pair(&mut self, signal: Signal, is_relayed: bool) -> Option<Arrival> {
+    /// Returns an event if the other process has already received the same signal. Otherwise queues the signal.
+    fn pair(&mut self, signal: Signal, is_relayed: bool) -> Option<SignalEvent> {
         if signal == Signal::CONT {
-            // The kernel drops a waiting stop, too. Otherwise the command would stop after the others have continued.
-            self.singles.retain(|one| one.signal != Signal::TSTP);
+            // Discard a pending SIGTSTP, as the kernel does. Otherwise the command would stop after the others have
+            // continued.
+            self.signals.retain(|pending| pending.signal != Signal::TSTP);
         }
-        if let Some(twin) = self.singles.iter().position(|one| one.signal == signal && one.is_relayed != is_relayed) {
+
+        if let Some(index) =
+            self.signals.iter().position(|pending| pending.signal == signal && pending.is_relayed != is_relayed)
+        {
             self.paired.insert(signal.as_raw(), Instant::now());
-            self.singles.iter_mut().for_each(|one| one.is_echo |= one.signal == signal);
-            return Some(Arrival::Signal { signal, reached_group: !self.singles.remove(twin).is_before_command });
+            for pending in &mut self.signals {
+                pending.is_duplicate |= pending.signal == signal;
+            }
+            let matched = self.signals.remove(index);
+            return Some(SignalEvent::Signal { signal, reached_group: !matched.is_before_command });
         }
+
         self.add(signal, is_relayed);
         None
     }
 
     fn add(&mut self, signal: Signal, is_relayed: bool) {
         let due = Instant::now() + if is_relayed { WAIT_FOR_OWN } else { WAIT_FOR_RELAYED };
-        let is_echo = self.paired.get(&signal.as_raw()).is_some_and(|moment| moment.elapsed() < WAIT_FOR_OWN);
-        self.singles.push(Single { signal, is_relayed, is_before_command: false, is_echo, due });
+        let is_duplicate = self.paired.get(&signal.as_raw()).is_some_and(|moment| moment.elapsed() < WAIT_FOR_OWN);
+        self.signals.push(PendingSignal { signal, is_relayed, is_before_command: false, is_duplicate, due });
     }
 
     fn find_first_due(&self) -> Option<Instant> {
-        self.singles.iter().map(|one| one.due).min()
+        self.signals.iter().map(|pending| pending.due).min()
     }
 
     /// Removes the signal that is due first, and returns it if it must be passed on. A stopped front relays nothing, so
     /// the supervisor's own signals wait until it continues.
     fn take_due(&mut self, is_front_stopped: bool) -> Option<Signal> {
-        let (index, first) = self.singles.iter_mut().enumerate().min_by_key(|(_, one)| one.due)?;
+        let (index, first) = self.signals.iter_mut().enumerate().min_by_key(|(_, pending)| pending.due)?;
         if is_front_stopped && !first.is_relayed {
             first.due = Instant::now() + WAIT_FOR_RELAYED;
             return None;
         }
-        Some(self.singles.remove(index)).filter(|one| !one.is_echo).map(|one| one.signal)
+
+        let pending = self.signals.remove(index);
+        if pending.is_duplicate { None } else { Some(pending.signal) }
     }
 }
 
@@ -231,9 +245,10 @@ mod tests {
         let mut unpaired = Unpaired::default();
         assert_eq!((unpaired.pair(Signal::TERM, true), unpaired.pair(Signal::TERM, true)), (None, None));
         assert_eq!(unpaired.pair(Signal::HUP, true), None);
+
         assert_eq!(
             unpaired.pair(Signal::TERM, false),
-            Some(Arrival::Signal { signal: Signal::TERM, reached_group: true })
+            Some(SignalEvent::Signal { signal: Signal::TERM, reached_group: true })
         );
         assert_eq!([unpaired.take_due(false), unpaired.take_due(false)], [None, Some(Signal::HUP)]);
     }

@@ -31,7 +31,7 @@ const MESSAGE_BYTES_MAX: usize = 4096;
 /// Linux passes at most 253 descriptors in one message.
 const ANCILLARY_BYTES: usize = rustix::cmsg_space!(ScmRights(253), ScmCredentials(1));
 
-/// Returns the variables that name this process's parent, with this process's id as their value.
+/// Returns the systemd variables that hold the parent's PID, rewritten to this process's PID.
 pub(super) fn claim_pid_variables() -> Vec<(&'static str, OsString)> {
     let parent = Some(std::os::unix::process::parent_id().to_string());
     let names = ["LISTEN_PID", "WATCHDOG_PID"].into_iter().filter(|name| runtime::text_variable(name) == parent);
@@ -45,12 +45,13 @@ pub(super) struct NotifyProxy {
 }
 
 impl NotifyProxy {
-    /// Returns none unless systemd expects notifications.
+    /// Returns `None` unless systemd expects notifications.
     pub(super) fn bind() -> io::Result<Option<Self>> {
         let Some(systemd) = runtime::variable(NOTIFY_SOCKET) else { return Ok(None) };
         let name = format!("cinnabar-exec-{:016x}", RandomState::new().hash_one(0_u8));
         let inbox = UnixDatagram::unbound()?;
         net::sockopt::set_socket_passcred(&inbox, true)?;
+
         // Some clients, such as Puma, cannot use an abstract address. It is the last resort in a sandbox without a
         // writable directory.
         let directories = runtime::variable("RUNTIME_DIRECTORY")
@@ -64,6 +65,7 @@ impl NotifyProxy {
         let address = addresses
             .find(|path| parse_address(path.as_ref()).is_ok_and(|address| net::bind(&inbox, &address).is_ok()));
         let address = address.ok_or_else(|| io::Error::other("cannot create a socket for its notifications"))?;
+
         if address.is_absolute() {
             fs::set_permissions(&address, fs::Permissions::from_mode(0o666))?;
         }
@@ -74,19 +76,22 @@ impl NotifyProxy {
         (NOTIFY_SOCKET, self.address.clone().into())
     }
 
-    /// This is safe to cancel.
+    /// Forwards the command's notifications to systemd. This is safe to cancel.
     pub(super) async fn forward(&self, out: Output) -> Infallible {
         loop {
             let received = self.inbox.async_io(Interest::READABLE, || self.receive()).await;
-            if let Err(error) =
-                received.and_then(|message| message.map_or(Ok(()), |(text, files)| self.send(&text, &files)))
-            {
+            let forwarded = match received {
+                Ok(Some((text, files))) => self.send(&text, &files),
+                Ok(None) => Ok(()),
+                Err(error) => Err(error),
+            };
+            if let Err(error) = forwarded {
                 out.warn(&format!("cannot forward a notification to systemd: {error}"));
             }
         }
     }
 
-    /// Returns none for a message from outside the unit.
+    /// Returns `None` for a message from outside the unit, or with nothing to forward.
     fn receive(&self) -> io::Result<Option<(Vec<u8>, Vec<OwnedFd>)>> {
         let mut text = [0; MESSAGE_BYTES_MAX];
         let mut space = [MaybeUninit::uninit(); ANCILLARY_BYTES];
@@ -94,6 +99,7 @@ impl NotifyProxy {
         let length =
             net::recvmsg(&self.inbox, &mut [IoSliceMut::new(&mut text)], &mut ancillary, RecvFlags::CMSG_CLOEXEC)?
                 .bytes;
+
         let mut files = Vec::new();
         let mut is_trusted = false;
         for message in ancillary.drain() {
@@ -103,6 +109,7 @@ impl NotifyProxy {
                 _ => {}
             }
         }
+
         // With either of these, systemd would stop the unit when the command is only being restarted.
         let is_safe = |line: &&[u8]| !line.starts_with(b"MAINPID") && !line.starts_with(b"STOPPING=");
         let text = text[..length].split(|byte| *byte == b'\n').filter(is_safe).collect::<Vec<_>>().join(&b'\n');
@@ -114,6 +121,7 @@ impl NotifyProxy {
         let mut space = [MaybeUninit::uninit(); ANCILLARY_BYTES];
         let mut ancillary = SendAncillaryBuffer::new(&mut space);
         ancillary.push(SendAncillaryMessage::ScmRights(&files));
+
         // This socket blocks, so a busy systemd loses no message.
         let socket = std::os::unix::net::UnixDatagram::unbound()?;
         net::sendmsg_addr(socket, &self.systemd, &[IoSlice::new(text)], &mut ancillary, SendFlags::NOSIGNAL)?;
@@ -136,8 +144,9 @@ fn is_from_unit(sender: UCred) -> bool {
 }
 
 fn parse_address(text: &OsStr) -> io::Result<SocketAddrUnix> {
-    Ok(text
-        .as_bytes()
-        .strip_prefix(b"@")
-        .map_or_else(|| SocketAddrUnix::new(text), SocketAddrUnix::new_abstract_name)?)
+    let address = match text.as_bytes().strip_prefix(b"@") {
+        Some(name) => SocketAddrUnix::new_abstract_name(name)?,
+        None => SocketAddrUnix::new(text)?,
+    };
+    Ok(address)
 }

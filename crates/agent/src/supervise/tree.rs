@@ -1,11 +1,11 @@
 //! A child and all processes that it starts.
 //!
-//! This process is a subreaper: an orphan below it becomes its child, whatever session or group the orphan has made. So
-//! the tree is exactly the descendants that `/proc` shows, and it is empty when there is no child left to wait for.
+//! This process is a subreaper: it adopts every orphaned descendant, whatever its session or group. The tree is
+//! therefore exactly the descendants listed in `/proc`, and it is empty when no child is left to reap.
 //!
-//! The tree ends from the top, because a server must be able to let its workers finish their jobs. The child gets
-//! SIGTERM first. Any other process gets it when its parent has ended, or after [`PARENTS_GRACE`]. None gets it twice.
-//! SIGKILL follows after [`END_TIMEOUT`].
+//! The tree is stopped from the top, so that a server can let its workers finish their jobs. The child receives SIGTERM
+//! first. Any other process receives it when its parent has exited, or after [`PARENTS_GRACE`]. No process receives it
+//! twice. SIGKILL follows after [`STOP_TIMEOUT`].
 
 use std::{
     collections::{BTreeMap, HashSet},
@@ -24,12 +24,12 @@ use tokio::{
     time::Instant,
 };
 
-/// The tree gets this long to end after the first SIGTERM.
-pub(super) const END_TIMEOUT: Duration = Duration::from_secs(30);
-/// Parents get this long to end their own children. A script with a trap never does: it waits for its program before it
-/// runs the trap.
+/// How long the tree may take to exit after the first SIGTERM.
+pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long parents have to stop their own children. A script with a trap never does: the shell waits for the running
+/// program before it runs the trap.
 const PARENTS_GRACE: Duration = Duration::from_secs(20);
-/// While the tree ends, look for new orphans this often. The kernel does not announce them.
+/// How often to scan for new orphans while stopping. The kernel sends no notification for them.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(super) struct ProcessTree {
@@ -41,13 +41,13 @@ pub(super) struct ProcessTree {
 /// The state of one child and its descendants.
 #[derive(Default)]
 struct Run {
-    /// This is `None` once the child has been waited for, because another process may then get its id.
+    /// `None` once the child has been reaped, because its PID may then be reused.
     child: Option<Pid>,
     status: Option<WaitStatus>,
-    /// These processes have had their SIGTERM.
+    /// The processes that have already received SIGTERM.
     terminated: HashSet<Pid>,
     next_sweep: Option<Instant>,
-    /// At this moment, processes get SIGTERM even if their parents still run.
+    /// When to send SIGTERM even to processes whose parents are still running.
     grace_end: Option<Instant>,
     deadline: Option<Instant>,
     is_killing: bool,
@@ -67,27 +67,31 @@ impl ProcessTree {
         self.run.status
     }
 
-    pub(super) fn is_ending(&self) -> bool {
+    pub(super) fn is_stopping(&self) -> bool {
         self.run.deadline.is_some()
     }
 
     /// Sends a signal to the child, unless the child got it as a member of this process's group.
     pub(super) fn pass_signal(&mut self, signal: Signal, reached_group: bool) {
-        let Some(child) = self.run.child.filter(|child| !(reached_group && is_in_own_group(*child))) else { return };
+        let Some(child) = self.run.child else { return };
+        if reached_group && is_in_own_group(child) {
+            return;
+        }
+
         if signal == Signal::TERM {
             self.run.terminated.insert(child);
         }
-        // A child that has changed its user may be out of reach.
+        // This may fail if the child has switched to another user.
         let _ = process::kill_process(child, signal);
     }
 
-    /// Extends somebody's SIGTERM to the whole tree. The sender decides how long the child may take, so this sets no
-    /// deadline.
+    /// Propagates an external SIGTERM to the whole tree. Sets no deadline, because the sender decides how long the
+    /// child may take.
     pub(super) fn spread_termination(&mut self, reached_group: bool) {
         if reached_group {
-            // systemd has signalled the other groups, too. So their processes get a signal from here only if they
-            // become orphans.
-            let members = list_descendants().into_iter().map(|one| one.id).filter(|id| is_in_own_group(*id));
+            // systemd has signalled the other groups too, so their processes are signalled from here only once
+            // orphaned.
+            let members = list_descendants().into_iter().map(|entry| entry.id).filter(|id| is_in_own_group(*id));
             self.run.terminated.extend(members);
         } else {
             self.run.grace_end.get_or_insert(Instant::now() + PARENTS_GRACE);
@@ -96,36 +100,37 @@ impl ProcessTree {
         self.run.next_sweep = Some(Instant::now() + SWEEP_INTERVAL);
     }
 
-    /// Begins to end all processes.
-    pub(super) fn end_all(&mut self) {
+    /// Starts stopping all processes.
+    pub(super) fn stop_all(&mut self) {
         self.terminate();
         self.set_deadline();
     }
 
-    /// Waits until a process ends, or it is time to look after those that should end. When the child ends, the others
-    /// have to end too. Returns the child's status once no process is left. This is safe to cancel.
+    /// Waits until a process exits or a sweep is due. Once the child exits, the other processes are stopped too.
+    /// Returns the child's status when no process is left. This is safe to cancel.
     pub(super) async fn advance(&mut self, may_sweep: bool) -> Option<WaitStatus> {
-        let sweep = self.run.next_sweep.filter(|_| may_sweep);
+        let sweep = if may_sweep { self.run.next_sweep } else { None };
         let is_empty = tokio::select! {
             biased;
             _ = self.exits.recv() => self.reap_children(),
             () = tokio::time::sleep_until(sweep.unwrap_or_else(Instant::now)), if sweep.is_some() => self.sweep(),
         };
-        self.run.status.filter(|_| is_empty)
+        if is_empty { self.run.status } else { None }
     }
 
     fn set_deadline(&mut self) {
         self.run.grace_end.get_or_insert(Instant::now() + PARENTS_GRACE);
-        self.run.deadline.get_or_insert(Instant::now() + END_TIMEOUT);
+        self.run.deadline.get_or_insert(Instant::now() + STOP_TIMEOUT);
         self.run.next_sweep = Some(Instant::now() + SWEEP_INTERVAL);
     }
 
-    /// Waits for all children that have ended. Returns whether none is left.
+    /// Reaps all exited children. Returns true if no child is left.
     fn reap_children(&mut self) -> bool {
         loop {
             match process::wait(WaitOptions::NOHANG) {
                 Ok(Some((id, status))) if Some(id) == self.run.child => {
-                    (self.run.child, self.run.status) = (None, Some(status));
+                    self.run.child = None;
+                    self.run.status = Some(status);
                     self.set_deadline();
                 }
                 Ok(Some(_)) | Err(Errno::INTR) => {}
@@ -135,44 +140,53 @@ impl ProcessTree {
         }
     }
 
-    /// Tells new orphans to end, or kills all processes after the deadline. Returns whether all that are left are out
-    /// of reach.
+    /// Sends SIGTERM to new orphans, or SIGKILL to all processes after the deadline. Returns true if no process that
+    /// can be killed is left.
     fn sweep(&mut self) -> bool {
         self.run.next_sweep = Some(Instant::now() + SWEEP_INTERVAL);
         if self.run.deadline.is_none_or(|deadline| Instant::now() < deadline) {
             self.terminate();
             return false;
         }
-        if !std::mem::replace(&mut self.run.is_killing, true) {
+
+        if !self.run.is_killing {
+            self.run.is_killing = true;
             self.out.warn(&format!(
                 "the command's processes did not exit within {} s; killing them",
-                END_TIMEOUT.as_secs()
+                STOP_TIMEOUT.as_secs()
             ));
         }
-        let living = list_descendants().into_iter().filter(|one| one.state != 'Z' || one.has_threads).map(|one| one.id);
+
+        let living = list_descendants()
+            .into_iter()
+            .filter(|entry| entry.state != 'Z' || entry.has_threads)
+            .map(|entry| entry.id);
         let killed = living.chain(self.run.child).filter(|id| process::kill_process(*id, Signal::KILL).is_ok()).count();
         if killed > 0 || self.run.child.is_some() {
             return false;
         }
+
         if !self.reap_children() {
             self.out.warn("cannot stop the command's remaining processes: they belong to another user");
         }
         true
     }
 
-    /// Sends SIGTERM to the processes whose turn has come, and continues those that are stopped.
+    /// Sends SIGTERM to the processes that are due for it, and SIGCONT to suspended ones.
     fn terminate(&mut self) {
-        // This holds only once, because a process that starts later may be cleaning up for its parent.
+        // True only once, because a process that starts later may be cleaning up for its parent.
         let is_grace_over = self.run.grace_end.take_if(|end| *end <= Instant::now()).is_some();
         let processes = list_descendants();
-        let due = processes.iter().filter(|one| one.is_child || is_grace_over);
+        let due = processes.iter().filter(|entry| entry.is_child || is_grace_over);
+
         // `/proc` may hide processes, but the child is known without it.
-        for id in self.run.child.into_iter().chain(due.map(|one| one.id)) {
+        for id in self.run.child.into_iter().chain(due.map(|entry| entry.id)) {
             if self.run.terminated.insert(id) {
                 let _ = process::kill_process(id, Signal::TERM);
             }
         }
-        for stopped in processes.iter().filter(|one| one.state == 'T') {
+
+        for stopped in processes.iter().filter(|entry| entry.state == 'T') {
             let _ = process::kill_process(stopped.id, Signal::CONT);
         }
     }
@@ -188,10 +202,10 @@ struct Process {
     id: Pid,
     /// The name of its directory in `/proc`. It differs from the id if `/proc` was mounted in an outer namespace.
     dir: String,
-    /// This process started it, or has adopted it.
+    /// Whether it is a direct child of this process, started or adopted.
     is_child: bool,
     state: char,
-    /// A process looks like a zombie once its first thread has ended, although the others run on.
+    /// A process appears as a zombie once its main thread has exited, even if other threads are still running.
     has_threads: bool,
 }
 
@@ -199,17 +213,20 @@ struct Process {
 fn list_descendants() -> Vec<Process> {
     let Ok(own) = Status::read("self") else { return Vec::new() };
     let depth = own.list_ids().count().saturating_sub(1);
+
     let mut by_parent: BTreeMap<String, Vec<Process>> = BTreeMap::new();
     let dirs =
         fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(|entry| entry.file_name().into_string().ok());
     for dir in dirs.filter(|name| name.starts_with(|first: char| first.is_ascii_digit())) {
-        // A process may end at any moment.
+        // A process may exit at any time.
         let Ok(status) = Status::read(&dir) else { continue };
         let Some(id) = status.list_ids().nth(depth).and_then(|id| Pid::from_raw(id.parse().ok()?)) else { continue };
         let is_child = status.field("PPid") == own.field("Tgid");
         let process = Process { id, dir, is_child, state: status.state(), has_threads: status.field("Threads") != "1" };
         by_parent.entry(status.field("PPid").to_owned()).or_default().push(process);
     }
+
+    // Walk the tree breadth first.
     let mut found = by_parent.remove(own.field("Tgid")).unwrap_or_default();
     let mut next = 0;
     while let Some(parent) = found.get(next) {
@@ -247,10 +264,12 @@ impl Status {
 
     /// Lists the ids of the process, from the namespace of `/proc` inwards. Some sandboxes show only one.
     fn list_ids(&self) -> impl Iterator<Item = &str> {
-        Some(self.field("NSpid")).filter(|ids| !ids.is_empty()).unwrap_or_else(|| self.field("Tgid")).split_whitespace()
+        let ids = self.field("NSpid");
+        let ids = if ids.is_empty() { self.field("Tgid") } else { ids };
+        ids.split_whitespace()
     }
 }
 
 pub(super) fn list_children() -> HashSet<Pid> {
-    list_descendants().into_iter().filter(|one| one.is_child).map(|one| one.id).collect()
+    list_descendants().into_iter().filter(|entry| entry.is_child).map(|entry| entry.id).collect()
 }
