@@ -1,4 +1,4 @@
-//! Turns a failed call into a message that says what went wrong, why, and what to do next, and names the request's id.
+//! Turns a failed call into a message with the error, its cause, what to do next, and the request id.
 
 mod table;
 
@@ -17,30 +17,33 @@ impl From<ClientError> for Failure {
                 "Check that the CA certificate is current, and that the edge has this host in `certificates.names`.",
             );
         }
+
         let advice = table::find_advice(&error.error).unwrap_or_else(|| choose_advice(&error).to_owned());
         Self::with_advice(&error, &advice)
     }
 }
 
 impl Failure {
-    /// Describes a failed call, for a command that knows best what to do next.
+    /// Describes a failed call with command-specific advice.
     pub fn with_advice(error: &ClientError, advice: &str) -> Self {
         let public = &error.error;
         let mut text = describe_error(public);
         if !advice.is_empty() {
             text = format!("{text}\n  {advice}");
         }
-        // A control node without a quorum answers like this. An edge needs no quorum.
+
+        // A control node without a quorum returns this error. An edge needs no quorum.
         if public.kind == ErrorKind::DeadlineExceeded && !error.call.starts_with("lookup.") {
             text += "\n  Writes require a quorum: `cinnabar fleet` shows when each voter was last seen.";
         }
         if !public.request_id.is_empty() {
             text = format!("{text}\n  request {}", public.request_id);
         }
+
         Self::from_public(public, format!("{text} [{}, {}]", public.kind.name(), error.server))
     }
 
-    /// Describes an error about one of several values that a lookup has asked for.
+    /// Describes an error for one value of a batch lookup.
     pub fn for_value(name: &impl std::fmt::Display, error: &PublicError) -> Self {
         Self::from_public(error, format!("{name}: {}", describe_with_advice(error)))
     }
@@ -52,13 +55,18 @@ impl Failure {
 }
 
 fn describe_with_advice(error: &PublicError) -> String {
-    describe_error(error) + &table::find_advice(error).map(|advice| format!("\n  {advice}")).unwrap_or_default()
+    let description = describe_error(error);
+    match table::find_advice(error) {
+        Some(advice) => format!("{description}\n  {advice}"),
+        None => description,
+    }
 }
 
-/// Returns advice for an error whose reason has none, or that has no reason. It is empty if the message says enough.
+/// Returns advice for errors that the table does not cover, or an empty string if the message is enough.
 fn choose_advice(error: &ClientError) -> &'static str {
     let public = &error.error;
     let is_lookup = error.call.starts_with("lookup.");
+
     match public.kind {
         ErrorKind::DeadlineExceeded if public.reason == reason::NO_MAJORITY && !error.is_change => {
             "Run `cinnabar doctor` to check for quorum loss, or increase `--timeout`."
@@ -72,8 +80,7 @@ fn choose_advice(error: &ClientError) -> &'static str {
         ErrorKind::DeadlineExceeded if !error.is_change => {
             "Try again, or increase `--timeout`. This command changes nothing."
         }
-        // The client has already repeated the call under its request id. A new run of the command would be a new
-        // request.
+        // The client has already retried with the same request id. Running the command again would be a new request.
         ErrorKind::DeadlineExceeded => {
             "The change may have been applied: check `cinnabar audit list` before retrying. Use `--timeout` to \
              wait longer."
@@ -82,7 +89,7 @@ fn choose_advice(error: &ClientError) -> &'static str {
             "The account comes from `-a`, CINNABAR_ACCOUNT or the context. If this edge belongs to another \
              cluster, select its account with `-a ID`."
         }
-        // The message says what a consumer can do. It has no roles.
+        // The message already has advice for consumers. The default advice is about roles, which they do not have.
         ErrorKind::Denied | ErrorKind::Absent | ErrorKind::Revoked | ErrorKind::Unauthenticated if is_lookup => "",
         ErrorKind::Unsupported if is_lookup => {
             "Lookups use a separate port: usually 7500 on an edge, or 7402 on a control node."
@@ -130,8 +137,8 @@ fn choose_advice(error: &ClientError) -> &'static str {
     }
 }
 
-/// Returns the server's message. But servers name a wrong field by its path in the protocol, such as `secrets[0].name`,
-/// and this names what the person typed instead.
+/// Returns the server's message, replacing a protocol field path such as `secrets[0].name` with the argument that the
+/// user typed.
 fn describe_error(error: &PublicError) -> String {
     match (error.reason.as_str(), error.argument("field").and_then(name_argument), error.argument("problem")) {
         (reason::FIELD_EMPTY | reason::FIELD_INVALID, Some(argument), Some(problem)) => format!("{argument} {problem}"),
@@ -142,7 +149,7 @@ fn describe_error(error: &PublicError) -> String {
 
 /// Returns the option that fills a field, or a description where commands fill it in several ways.
 fn name_argument(path: &str) -> Option<&'static str> {
-    // Leave out places in lists, which are written `[0]` or `.0`.
+    // Skip list indexes, which are written `[0]` or `.0`.
     let names: Vec<&str> = path.split(['.', '[']).filter(|part| part.starts_with(char::is_alphabetic)).collect();
     Some(match names[..] {
         ["filter", "actions"] => "--action",
@@ -189,7 +196,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn wrong_field_is_named_as_the_person_typed_it() {
+    fn invalid_field_is_named_by_its_cli_argument() {
         for (error, expected) in [
             (FieldError::new("grants.1.role", "must be admin"), "the role in --grant must be admin"),
             (FieldError::malformed("secrets[12].scopes[0]", "unknown scope"), "cannot use the scope: unknown scope"),
@@ -212,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn advice_comes_from_the_reason_whatever_the_message_says() {
+    fn advice_depends_on_reason_not_message() {
         let error = PublicError::new(ErrorKind::NotFound, "new words").with_reason("no_consumer");
         assert!(
             fail(error.clone().with_argument("consumer", "worker/a")).contains("`cinnabar consumer create worker/a`")
@@ -221,14 +228,14 @@ mod tests {
     }
 
     #[test]
-    fn message_of_an_older_server_stands_as_it_is() {
+    fn message_without_reason_is_shown_unchanged() {
         let error =
             PublicError::new(ErrorKind::Precondition, "field `name`: A is bound by B; unbind it first, or use force");
         assert_eq!(fail(error.clone()), format!("{error}\n  {} [precondition, node:1]", error.kind.advice()));
     }
 
     #[test]
-    fn rejected_name_keeps_its_exit_code_and_shows_no_field() {
+    fn invalid_name_is_usage_error_without_field_path() {
         let rejection = parse::new_secret(v1::NewSecret { name: "no.dots".into(), ..Default::default() }).unwrap_err();
         let error = rejection.under("secrets[0]").into();
         let failure = Failure::from(ClientError {
@@ -238,6 +245,7 @@ mod tests {
             attempts: 1,
             is_change: true,
         });
+
         let text = failure.to_string();
         assert!(text.starts_with("cannot use the secret's name: ") && !text.contains("field"), "{text}");
         assert_eq!(failure.code(), 2);

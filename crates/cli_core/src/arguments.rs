@@ -1,7 +1,7 @@
-//! Parses the arguments of this process, and reports errors without repeating a value.
+//! Parses the command line, and reports errors without echoing secret values.
 //!
-//! People sometimes type a secret's value where an option or a name belongs. An error that repeated it would put it
-//! into the log of a CI job.
+//! Users sometimes type a secret's value where an option or a name belongs. Echoing it in an error could leak it into a
+//! CI log.
 
 use std::{error::Error as _, ffi::OsString, io, num::ParseIntError, path::Path, time::Duration};
 
@@ -13,11 +13,11 @@ use clap::{
 
 use crate::{Cli, Failure, overview::group_commands};
 
-/// This advice follows when somebody typed a value as an argument.
-const TYPED: &str = "secret values are read from stdin: `printf %s \"$VALUE\" | cinnabar …`. If you passed one as an argument, it \
-     is in your shell history";
-/// People try these options to pass a secret's value.
-const FOR_VALUES: [&str; 6] = ["--value", "--secret", "--password", "--token", "--data", "--text"];
+/// Shown when the user may have passed a value as an argument.
+const VALUE_ARGUMENT_ADVICE: &str = "secret values are read from stdin: `printf %s \"$VALUE\" | cinnabar …`. \
+     If you passed one as an argument, it is in your shell history";
+/// Options that users try for passing a secret's value.
+const VALUE_OPTIONS: [&str; 6] = ["--value", "--secret", "--password", "--token", "--data", "--text"];
 /// Commands that people know from other tools: the parent command, the guesses, and the hint that replaces clap's
 /// suggestion.
 const GUESSES: &[(&str, &[&str], &str)] = &[
@@ -53,7 +53,7 @@ const GUESSES: &[(&str, &[&str], &str)] = &[
         "secrets cannot be renamed. `cinnabar secret copy` copies one without showing its value",
     ),
 ];
-/// People try these verbs on anything, and may mean one of the verbs beside them.
+/// Commonly guessed verbs, and the real verbs that each may stand for.
 const SYNONYMS: [(&str, &[&str]); 8] = [
     ("rm", &["delete", "remove", "revoke"]),
     ("remove", &["delete", "revoke"]),
@@ -66,11 +66,11 @@ const SYNONYMS: [(&str, &[&str]); 8] = [
 ];
 /// These commands read a secret's value or a token, so people may have typed it as an argument.
 const TAKES_VALUE: [&str; 5] = ["secret", "secret create", "secret set", "login", "context add"];
-/// Errors show this in place of a text that may be a value.
+/// Replaces text that may be a value in error messages.
 const HIDDEN: &str = "…";
 
 impl Cli {
-    /// Parses the arguments of this process. Exits if they ask for help or are wrong.
+    /// Parses the command line. Exits after printing help or a usage error.
     pub fn from_arguments() -> Self {
         let arguments: Vec<OsString> = std::env::args_os().collect();
         Self::parse_from_arguments(&arguments).unwrap_or_else(|error| error.exit())
@@ -80,7 +80,7 @@ impl Cli {
         let matches = ignore_empty_variables(group_commands(Self::command())).try_get_matches_from(arguments);
         let parsed = matches.and_then(|mut matches| Self::from_arg_matches_mut(&mut matches));
         parsed.map_err(|error| {
-            if asks_for_one_version(&error, arguments) {
+            if is_secret_version_request(&error, arguments) {
                 explain_version_option()
             } else {
                 hide_values(error, arguments)
@@ -89,9 +89,8 @@ impl Cli {
     }
 }
 
-/// Returns whether somebody wrote `--version 3` and meant a version of a secret. clap would print the program's
-/// version.
-fn asks_for_one_version(error: &Error, arguments: &[OsString]) -> bool {
+/// Whether the user wrote `--version 3` to select a version of a secret. clap would print the program's version.
+fn is_secret_version_request(error: &Error, arguments: &[OsString]) -> bool {
     let is_number = |text: &OsString| text.to_str().is_some_and(|text| text.parse::<u64>().is_ok());
     error.kind() == ErrorKind::DisplayVersion
         && arguments.windows(2).any(|pair| pair[0] == "--version" && is_number(&pair[1]))
@@ -104,8 +103,7 @@ fn explain_version_option() -> Error {
     Cli::command().error(ErrorKind::ArgumentConflict, message)
 }
 
-/// Lets no option take its value from an environment variable that is empty. clap would take the empty text as a
-/// choice.
+/// Treats empty environment variables as unset. clap would use the empty string as the option's value.
 fn ignore_empty_variables(command: Command) -> Command {
     let is_empty = |option: &Arg| {
         option.get_env().is_some_and(|name| name.to_str().is_some_and(|name| runtime::variable(name).is_none()))
@@ -117,42 +115,47 @@ fn ignore_empty_variables(command: Command) -> Command {
 
 /// Removes any text that may be a secret's value from an error. `arguments` begin with the program's name.
 fn hide_values(mut error: Error, arguments: &[OsString]) -> Error {
-    let place = match error.kind() {
+    let context = match error.kind() {
         ErrorKind::UnknownArgument => ContextKind::InvalidArg,
         ErrorKind::InvalidSubcommand => ContextKind::InvalidSubcommand,
         ErrorKind::InvalidValue | ErrorKind::ValueValidation => ContextKind::InvalidValue,
         _ => return error,
     };
-    let Some(ContextValue::String(text)) = error.get(place).cloned() else { return error };
+    let Some(ContextValue::String(text)) = error.get(context).cloned() else { return error };
+
+    // Show the text only if it is recognisably a typo, a guessed command or an option name.
     let suggested = [ContextKind::SuggestedArg, ContextKind::SuggestedSubcommand, ContextKind::SuggestedValue];
     let has_similar = suggested.into_iter().any(|kind| error.get(kind).is_some());
     let is_word = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'-');
-    let meant =
-        if place == ContextKind::InvalidSubcommand { find_synonym(&find_command_words(&error), &text) } else { None };
+    let synonym =
+        if context == ContextKind::InvalidSubcommand { find_synonym(&find_command_words(&error), &text) } else { None };
     let command = find_command_words(&error);
     let guess = GUESSES.iter().find(|(parent, words, _)| {
-        place == ContextKind::InvalidSubcommand && *parent == command && words.contains(&&*text)
+        context == ContextKind::InvalidSubcommand && *parent == command && words.contains(&&*text)
     });
+
     // clap gives an empty text when a value is missing.
     let is_harmless = text.is_empty()
-        || meant.is_some()
+        || synonym.is_some()
         || guess.is_some()
-        || (has_similar && is_word && place != ContextKind::InvalidArg);
-    let option = if place == ContextKind::InvalidArg { parse_option_name(&text) } else { None };
+        || (has_similar && is_word && context != ContextKind::InvalidArg);
+    let option = if context == ContextKind::InvalidArg { parse_option_name(&text) } else { None };
     // `--value x` and `--password=x` came with a value. Other unknown options are only misspelt.
-    let brings_value = option.is_none() || text.contains('=') || option.is_some_and(|name| FOR_VALUES.contains(&name));
+    let may_contain_value =
+        option.is_none() || text.contains('=') || option.is_some_and(|name| VALUE_OPTIONS.contains(&name));
     let shown = if is_harmless { text.clone() } else { option.unwrap_or(HIDDEN).to_owned() };
+
     // clap suggests passing the text as a value, and repeats it.
     error.remove(ContextKind::Suggested);
     let mut advice = None;
-    if !is_harmless && place != ContextKind::InvalidValue {
-        // The place tells which argument is meant, where its text must not.
+    if !is_harmless && context != ContextKind::InvalidValue {
+        // The text must stay hidden, so identify the argument by its position.
         let at = arguments.iter().position(|argument| argument.to_str() == Some(text.as_str()));
         advice = match at {
-            _ if command.is_empty() && place == ContextKind::InvalidSubcommand => {
+            _ if command.is_empty() && context == ContextKind::InvalidSubcommand => {
                 Some("`cinnabar --help` lists the commands".to_owned())
             }
-            _ if brings_value && TAKES_VALUE.contains(&command.as_str()) => Some(TYPED.to_owned()),
+            _ if may_contain_value && TAKES_VALUE.contains(&command.as_str()) => Some(VALUE_ARGUMENT_ADVICE.to_owned()),
             Some(at) if shown == HIDDEN => Some(format!(
                 "see argument {at} after `cinnabar` ({} characters, hidden in case it is a secret)",
                 text.chars().count()
@@ -160,7 +163,8 @@ fn hide_values(mut error: Error, arguments: &[OsString]) -> Error {
             _ => None,
         };
     }
-    if let Some(verb) = meant {
+
+    if let Some(verb) = synonym {
         error.insert(ContextKind::SuggestedSubcommand, ContextValue::Strings(vec![verb.to_owned()]));
     }
     if let Some((.., instead)) = guess {
@@ -170,7 +174,8 @@ fn hide_values(mut error: Error, arguments: &[OsString]) -> Error {
     if let Some(advice) = advice {
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![StyledStr::from(advice)]));
     }
-    error.insert(place, ContextValue::String(shown));
+
+    error.insert(context, ContextValue::String(shown));
     match (describe_number_range(&error), error.get(ContextKind::InvalidArg)) {
         (Some(wanted), Some(option)) => {
             let message = format!("invalid value '{HIDDEN}' for '{option}': {wanted}\n");
@@ -180,21 +185,21 @@ fn hide_values(mut error: Error, arguments: &[OsString]) -> Error {
     }
 }
 
-/// Says which numbers an option takes, if the error is about a number. clap passes on the words of the standard
-/// library.
+/// Describes the numbers that an option accepts, if the error is about a number. clap would show the standard library's
+/// wording.
 fn describe_number_range(error: &Error) -> Option<String> {
     let reason = error.source()?;
     if reason.is::<ParseIntError>() {
         return Some("expected an integer".to_owned());
     }
+
     let reason = reason.to_string();
-    let (least, most) = reason.split_once(" is not in ")?.1.split_once("..")?;
-    let upper_end = most.strip_prefix('=').map(|most| format!(" to {most}")).unwrap_or_default();
-    Some(format!("expected an integer from {least}{upper_end}"))
+    let (min, max) = reason.split_once(" is not in ")?.1.split_once("..")?;
+    let upper_bound = max.strip_prefix('=').map(|max| format!(" to {max}")).unwrap_or_default();
+    Some(format!("expected an integer from {min}{upper_bound}"))
 }
 
-/// Returns the words of the command that an error is about, such as `secret create`. For a wrong command of `secret`
-/// this is `secret`.
+/// Returns the command that an error is about, such as `secret create`, or `secret` for an unknown subcommand of it.
 fn find_command_words(error: &Error) -> String {
     let usage = error.get(ContextKind::Usage).map(ToString::to_string).unwrap_or_default();
     let words = usage.split_whitespace().skip_while(|word| *word != "cinnabar").skip(1);
@@ -204,12 +209,13 @@ fn find_command_words(error: &Error) -> String {
         .join(" ")
 }
 
-/// Returns the verb of this command that somebody may mean by another word for it.
+/// Returns the subcommand of `command` for which `verb` is a synonym.
 fn find_synonym(command: &str, verb: &str) -> Option<&'static str> {
     let mut found = Cli::command();
     for word in command.split_whitespace() {
         found = found.find_subcommand(word)?.clone();
     }
+
     let (_, verbs) = SYNONYMS.iter().find(|(known, _)| *known == verb)?;
     verbs.iter().copied().find(|verb| found.find_subcommand(verb).is_some())
 }
@@ -229,24 +235,26 @@ pub fn parse_duration(text: &str) -> Result<Duration, &'static str> {
         .map_err(|_| "invalid duration: expected a number and a unit, such as 500ms, 30s, 2m or 90d")
 }
 
-/// Rejects `NAME=VALUE` where a name belongs. The error repeats neither part,
-/// because a value in Base64 may end with `=`, and then looks like a name itself.
+/// Rejects `NAME=VALUE` where a name is expected. The error shows neither part, because a Base64 value may end with `=`
+/// and would then look like the name.
 pub(crate) fn reject_value(name: &str) -> Result<(), Failure> {
-    match name.split_once('=') {
-        Some(_) => Err(Failure::usage(format!("a name cannot contain `=`: {TYPED}"))),
-        None => Ok(()),
+    if name.contains('=') {
+        return Err(Failure::usage(format!("a name cannot contain `=`: {VALUE_ARGUMENT_ADVICE}")));
     }
+    Ok(())
 }
 
-/// Names that end like this are those of files.
-const FILE_ENDINGS: [&str; 11] = ["cbsnap", "cer", "crt", "env", "json", "key", "pem", "toml", "token", "txt", "vars"];
+/// An argument with one of these extensions is assumed to be a file name, and is safe to show.
+const FILE_EXTENSIONS: [&str; 11] =
+    ["cbsnap", "cer", "crt", "env", "json", "key", "pem", "toml", "token", "txt", "vars"];
 
-/// Reports that a file cannot be read. If neither the file nor a directory for it exists, the text may be a value in
-/// the wrong place, so the error leaves it out.
+/// Reports that a file cannot be read. If neither the file nor its directory exists, the path may be a misplaced value,
+/// so the error omits it.
 pub fn explain_unreadable(what: &str, path: &Path, error: &io::Error) -> Failure {
     let has_dir = path.parent().is_some_and(|dir| !dir.as_os_str().is_empty() && dir.is_dir());
     let is_file_name =
-        has_dir || path.extension().is_some_and(|ending| FILE_ENDINGS.iter().any(|known| ending == *known));
+        has_dir || path.extension().is_some_and(|extension| FILE_EXTENSIONS.iter().any(|known| extension == *known));
+
     match error.kind() {
         io::ErrorKind::NotFound | io::ErrorKind::InvalidFilename | io::ErrorKind::NotADirectory if !is_file_name => {
             Failure::usage(format!("cannot read {what}: no such file (the name is hidden in case it is a secret)"))
@@ -268,11 +276,11 @@ mod tests {
 
     fn rejection(arguments: &[&str]) -> String {
         let arguments: Vec<OsString> = [&["cinnabar"], arguments].concat().into_iter().map(Into::into).collect();
-        Cli::parse_from_arguments(&arguments).expect_err("it is refused").render().to_string()
+        Cli::parse_from_arguments(&arguments).expect_err("the arguments are rejected").render().to_string()
     }
 
     #[test]
-    fn rejection_repeats_no_argument_that_may_be_a_value() {
+    fn errors_never_echo_possible_values() {
         for arguments in [
             &["secret", "create", "default/K", "s3cret"][..],
             &["secret", "create", "default/K", "--value", "s3cret"],
@@ -282,9 +290,10 @@ mod tests {
             &["login", "s3cret"],
             &["login", "--s3cret"],
         ] {
-            let said = rejection(arguments);
-            assert!(!said.contains("s3cret") && said.contains("read from stdin"), "{arguments:?}: {said}");
+            let message = rejection(arguments);
+            assert!(!message.contains("s3cret") && message.contains("read from stdin"), "{arguments:?}: {message}");
         }
+
         for arguments in [
             &["secret", "set", "default/K", "--cas", "s3cret"][..],
             &["secret", "rollback", "default/K", "s3cret"],
@@ -294,17 +303,18 @@ mod tests {
             &["dev", "--edges", "s3cret"],
             &["xyzzy-s3cret-xyzzy-12345"],
         ] {
-            let said = rejection(arguments);
-            assert!(!said.contains("s3cret") && !said.contains("cret"), "{arguments:?}: {said}");
+            let message = rejection(arguments);
+            assert!(!message.contains("s3cret") && !message.contains("cret"), "{arguments:?}: {message}");
         }
+
         for name in ["GREETING=s3cret", "default/GREETING=s3cret", "s3cret="] {
-            let said = reject_value(name).unwrap_err().to_string();
-            assert!(said.contains("read from stdin") && !said.contains("s3cret"), "{said}");
+            let message = reject_value(name).unwrap_err().to_string();
+            assert!(message.contains("read from stdin") && !message.contains("s3cret"), "{message}");
         }
     }
 
     #[test]
-    fn rejection_names_options_and_commands_that_are_misspelt() {
+    fn errors_show_misspelt_options_and_commands() {
         assert!(rejection(&["secret", "creat"]).contains("'creat'"), "{}", rejection(&["secret", "creat"]));
         assert!(rejection(&["secret", "create", "default/K", "--comments", "x"]).contains("'--comments'"));
         assert!(rejection(&["secret", "list", "default", "--format", "jsn"]).contains("'jsn'"));
@@ -313,14 +323,16 @@ mod tests {
             "{}",
             rejection(&["secret", "get", "default/K"])
         );
+
         let unknown = rejection(&["secret", "list", "default", "--frobnicate"]);
         assert!(unknown.contains("'--frobnicate'") && !unknown.contains("read from stdin"), "{unknown}");
+
         let synonym = rejection(&["secret", "rm", "default/K"]);
         assert!(synonym.contains("'delete'") && !synonym.contains("read from stdin"), "{synonym}");
     }
 
     #[test]
-    fn rejected_number_says_which_are_taken() {
+    fn invalid_number_error_shows_accepted_range() {
         for (arguments, wanted) in [
             (
                 &["secret", "set", "default/K", "--generate", "8"][..],
@@ -333,22 +345,25 @@ mod tests {
     }
 
     #[test]
-    fn argument_too_many_is_found_by_its_place() {
-        let said = rejection(&["secret", "undelete", "default/A", "default/s3cret"]);
+    fn extra_argument_is_identified_by_position() {
+        let message = rejection(&["secret", "undelete", "default/A", "default/s3cret"]);
         assert!(
-            said.contains("see argument 4 after") && !said.contains("s3cret") && !said.contains("read from stdin"),
-            "{said}"
+            message.contains("see argument 4 after")
+                && !message.contains("s3cret")
+                && !message.contains("read from stdin"),
+            "{message}"
         );
     }
 
     #[test]
-    fn version_of_a_secret_is_not_taken_for_the_programs_own() {
+    fn version_flag_with_number_is_usage_error() {
         for arguments in [
             &["secret", "destroy", "default/K", "--version", "1", "--yes"][..],
             &["get", "worker/web", "K", "--version", "2"],
         ] {
             assert!(rejection(arguments).contains("nothing was done"), "{arguments:?}");
         }
+
         assert_eq!(
             rejection(&["secret", "destroy", "--version"]),
             format!("cinnabar-secret-destroy {}\n", env!("CARGO_PKG_VERSION"))
@@ -373,6 +388,7 @@ mod tests {
         for arguments in [&["cinnabar", "backup", "save", "a.cbsnap"][..], &["cinnabar", "ui"]] {
             assert!(Cli::try_parse_from(arguments).is_ok(), "{arguments:?}");
         }
+
         for (guess, hint) in [
             ("run -- npm start", "cinnabar exec"),
             ("setup", "cinnabar init"),
@@ -397,6 +413,7 @@ mod tests {
                     "{guess}"
                 );
             }
+
             for command in hint.split('`').skip(1).step_by(2) {
                 assert_ne!(
                     Cli::try_parse_from(command.split(' ')).err().map(|error| error.kind()),

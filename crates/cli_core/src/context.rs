@@ -1,5 +1,5 @@
-//! Contexts. Each one has the address and the CA of a cluster, a token, and the account to work in. A user has one file
-//! of contexts, with mode 0600.
+//! Saved cluster connections. A context holds a cluster's address and CA, a token, and a default account. Each user has
+//! one context file, with mode 0600.
 
 use std::{
     collections::BTreeMap,
@@ -16,14 +16,14 @@ use zeroize::Zeroizing;
 #[derive(Debug, thiserror::Error)]
 pub enum ContextError {
     #[error("cannot locate the context file: set HOME, XDG_CONFIG_HOME or CINNABAR_CONFIG")]
-    NoPlace,
+    NoLocation,
     /// The file cannot be read, or others can read it.
     #[error(transparent)]
     File(#[from] SecretFileError),
     #[error("{} is not a context file: {reason}", path.display())]
     Invalid {
         path: PathBuf,
-        /// The text of the line is left out, because it could hold a token.
+        /// Omits the offending line, which could contain a token.
         reason: String,
     },
     #[error("cannot write {}", path.display())]
@@ -38,7 +38,7 @@ pub enum ContextError {
     )]
     Unknown {
         name: String,
-        /// Says which variable has the name, if one has.
+        /// Names the environment variable that selected the context, if any.
         origin: &'static str,
         /// The names of all contexts, separated by commas.
         known: String,
@@ -128,18 +128,19 @@ impl Contexts {
         if let Some(file) = runtime::variable("CINNABAR_CONFIG") {
             return Ok(file.into());
         }
-        // The rules for XDG variables say that a relative path does not count.
+
+        // The XDG specification says to ignore relative paths.
         let dir = runtime::variable("XDG_CONFIG_HOME")
             .map(PathBuf::from)
             .filter(|dir| dir.is_absolute())
             .or_else(|| runtime::variable("HOME").map(|home| Path::new(&home).join(".config")));
-        Ok(dir.ok_or(ContextError::NoPlace)?.join("cinnabar").join("contexts.toml"))
+        Ok(dir.ok_or(ContextError::NoLocation)?.join("cinnabar").join("contexts.toml"))
     }
 
     /// Reads the file. Without a file there are no contexts.
     ///
     /// # Errors
-    /// [`ContextError`] when the file is open to others, corrupt or unreadable.
+    /// [`ContextError`] if the file is accessible to other users, corrupt or unreadable.
     pub fn load(path: &Path) -> Result<Self, ContextError> {
         let bytes = match runtime::read_secret_file(path) {
             Err(SecretFileError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
@@ -147,6 +148,7 @@ impl Contexts {
             }
             read => Zeroizing::new(read?),
         };
+
         let text = str::from_utf8(&bytes)
             .map_err(|_| ContextError::Invalid { path: path.into(), reason: "it is not text".to_owned() })?;
         Self::parse(path, text)
@@ -172,37 +174,41 @@ impl Contexts {
         Ok(changed)
     }
 
-    /// Writes what has changed since these contexts were read. Comments stay, and so does what
-    /// other commands have written meanwhile. The file is replaced in one step, so that a crash
-    /// leaves either the old or the new one. If the path is a link, the file behind it is replaced.
+    /// Writes the changes made since the contexts were read, preserving comments and concurrent changes by other
+    /// commands. The file is replaced atomically. If `path` is a symlink, its target is replaced.
     pub fn save(&self, path: &Path) -> Result<(), ContextError> {
         let disk = |source| ContextError::Disk { path: path.into(), source };
         let invalid =
             |error: TomlError| ContextError::Invalid { path: path.into(), reason: error.message().to_owned() };
+
         let file = follow_links(path);
         if fs::metadata(&file).is_ok_and(|found| !found.is_file()) {
             return Err(disk(io::Error::other("it is not a regular file")));
         }
         let dir = file.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
         fs::create_dir_all(dir).map_err(disk)?;
-        // Two commands at once must not undo each other's change. Some network disks have no locks, and there this is
-        // left to chance.
+
+        // Lock the directory so that concurrent commands do not undo each other's changes. This is best effort: some
+        // network file systems have no locks.
         let lock = fs::File::open(dir).map_err(disk)?;
         let _ = lock.lock();
+
         let (text, read) = match fs::read_to_string(&file) {
             Ok(text) => (text, self.read.as_str()),
             // A new file gets all contexts.
             Err(error) if error.kind() == io::ErrorKind::NotFound => (String::new(), ""),
             Err(error) => return Err(disk(error)),
         };
-        let has_windows_lines = text.contains("\r\n");
+        let has_crlf = text.contains("\r\n");
+
         let mut document: DocumentMut = text.parse().map_err(invalid)?;
         let after = toml::to_string(self).map_err(|error| disk(io::Error::other(error)))?;
         let before: DocumentMut = read.parse().map_err(invalid)?;
         let after: DocumentMut = after.parse().map_err(invalid)?;
         apply_changes(document.as_table_mut(), before.as_table(), after.as_table());
+
         let written = document.to_string();
-        let text = if has_windows_lines { written.replace("\r\n", "\n").replace('\n', "\r\n") } else { written };
+        let text = if has_crlf { written.replace("\r\n", "\n").replace('\n', "\r\n") } else { written };
         disk::replace_file(&file, text.as_bytes(), None).map_err(disk)
     }
 
@@ -213,6 +219,7 @@ impl Contexts {
             _ => ContextError::None,
         };
         let name = name.or(self.current.as_deref()).ok_or_else(none)?;
+
         let known = || self.contexts.keys().cloned().collect::<Vec<_>>().join(", ");
         let is_variable = runtime::variable("CINNABAR_CONTEXT").is_some_and(|value| value == *name);
         let origin = if is_variable { " (set by CINNABAR_CONTEXT)" } else { "" };
@@ -229,7 +236,7 @@ impl Contexts {
     }
 }
 
-/// Changes in `table` what differs between `before` and `after`, and leaves everything else as it is.
+/// Applies the differences between `before` and `after` to `table`, and leaves everything else unchanged.
 fn apply_changes(table: &mut Table, before: &Table, after: &Table) {
     for (key, _) in before.iter().filter(|(key, _)| !after.contains_key(key)) {
         let comment = table.key(key).and_then(|key| key.leaf_decor().prefix()?.as_str()).unwrap_or_default().to_owned();
@@ -241,17 +248,18 @@ fn apply_changes(table: &mut Table, before: &Table, after: &Table) {
             table.decor_mut().set_prefix(both);
         }
     }
+
     for (key, new) in after {
         let old = before.get(key);
-        if let (Some(there), Some(new)) = (table.get_mut(key).and_then(Item::as_table_mut), new.as_table()) {
-            apply_changes(there, old.and_then(Item::as_table).unwrap_or(&Table::new()), new);
+        if let (Some(existing), Some(new)) = (table.get_mut(key).and_then(Item::as_table_mut), new.as_table()) {
+            apply_changes(existing, old.and_then(Item::as_table).unwrap_or(&Table::new()), new);
         } else if old.map(render_item) == Some(render_item(new)) {
             // This command did not change it.
-        } else if let (Some(there), Some(new)) = (table.get_mut(key).and_then(Item::as_value_mut), new.as_value()) {
-            // A comment on the same line belongs to the old value, and stays.
-            let decor = there.decor().clone();
-            *there = new.clone();
-            *there.decor_mut() = decor;
+        } else if let (Some(existing), Some(new)) = (table.get_mut(key).and_then(Item::as_value_mut), new.as_value()) {
+            // Keep a comment on the same line, which is attached to the old value.
+            let decor = existing.decor().clone();
+            *existing = new.clone();
+            *existing.decor_mut() = decor;
         } else {
             table.insert(key, new.clone());
         }
@@ -263,10 +271,10 @@ fn render_item(item: &Item) -> String {
     item.clone().into_value().map(|value| value.to_string()).unwrap_or_default()
 }
 
-/// Returns the file that a link leads to. People who keep their settings elsewhere put a link in the usual place.
+/// Resolves symlinks. Users who keep their dotfiles elsewhere put a link at the default path.
 fn follow_links(path: &Path) -> PathBuf {
     let mut file = path.to_owned();
-    // A chain of more links than this is a circle, and the file system rejects it.
+    // The kernel rejects a longer chain as a loop.
     for _ in 0..40 {
         let Ok(target) = fs::read_link(&file) else { break };
         file = file.parent().unwrap_or(Path::new("")).join(target);
@@ -280,29 +288,31 @@ mod tests {
 
     use super::*;
 
-    fn place() -> (tempfile::TempDir, PathBuf) {
+    fn temp_context_path() -> (tempfile::TempDir, PathBuf) {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("a/contexts.toml");
         (dir, path)
     }
 
     #[test]
-    fn contexts_round_trip_in_a_file_that_only_the_owner_reads() {
-        let (_dir, path) = place();
+    fn contexts_round_trip_in_owner_only_file() {
+        let (_dir, path) = temp_context_path();
         let mut contexts = Contexts { current: Some("dev".into()), ..Contexts::default() };
         contexts
             .contexts
             .insert("dev".into(), Context { control: "127.0.0.1:1".into(), token: "t".into(), ..Context::default() });
+
         contexts.save(&path).unwrap();
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
+
         let read = Contexts::load(&path).unwrap();
         assert_eq!(read.choose(None).unwrap().1.control, "127.0.0.1:1");
         assert!(read.choose(Some("prod")).err().unwrap().to_string().contains("known contexts: dev"));
     }
 
     #[test]
-    fn contexts_changed_at_the_same_time_are_all_kept() {
-        let (_dir, path) = place();
+    fn concurrent_context_changes_are_all_kept() {
+        let (_dir, path) = temp_context_path();
         let path = path.as_path();
         let add = |name: &str| {
             Contexts::change(path, |contexts| {
@@ -310,6 +320,7 @@ mod tests {
                 Ok::<_, ContextError>(())
             })
         };
+
         let names = ["a", "b", "c", "d", "e", "f", "g", "h"];
         std::thread::scope(|scope| {
             for name in names {
@@ -317,6 +328,7 @@ mod tests {
             }
         });
         assert_eq!(Contexts::load(path).unwrap().contexts.len(), names.len());
+
         let rejected = Contexts::change(path, |contexts| {
             contexts.contexts.clear();
             Err::<(), _>(ContextError::None)
@@ -325,29 +337,32 @@ mod tests {
     }
 
     #[test]
-    fn contexts_are_written_into_no_file_that_was_there_before() {
-        let (dir, path) = place();
+    fn save_does_not_follow_planted_temporary_symlink() {
+        let (dir, path) = temp_context_path();
         Contexts::default().save(&path).unwrap();
         let trap = dir.path().join("readable by others");
         fs::write(&trap, "").unwrap();
         std::os::unix::fs::symlink(&trap, path.with_extension(format!("toml.{}", std::process::id()))).unwrap();
+
         let context = Context { token: "cbo_topsecret".into(), ..Context::default() };
         Contexts { contexts: [("dev".to_owned(), context)].into(), ..Contexts::default() }.save(&path).unwrap();
+
         assert_eq!(fs::read_to_string(&trap).unwrap(), "");
         assert!(!fs::symlink_metadata(&path).unwrap().is_symlink());
         assert!(Contexts::load(&path).unwrap().contexts.contains_key("dev"));
     }
 
     #[test]
-    fn contexts_saved_keep_links_comments_and_what_others_wrote() {
+    fn save_preserves_symlink_comments_and_concurrent_changes() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("dots.toml");
         let link = dir.path().join("contexts.toml");
-        let text = "# mine\ncurrent = \"a\"\n\n# the old cluster\n[contexts.a]\ncontrol = \"h:1\" # by cable\nca = \"\"\n\
-             token = \"t\"\n";
+        let text = "# mine\ncurrent = \"a\"\n\n# the old cluster\n[contexts.a]\ncontrol = \"h:1\" # by cable\n\
+             ca = \"\"\ntoken = \"t\"\n";
         fs::write(&file, text).unwrap();
         fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).unwrap();
         std::os::unix::fs::symlink("dots.toml", &link).unwrap();
+
         let mut one = Contexts::load(&link).unwrap();
         let mut other = Contexts::load(&link).unwrap();
         one.contexts.insert("b".into(), Context { control: "h:2".into(), ..Context::default() });
@@ -355,10 +370,12 @@ mod tests {
         other.current = Some("b".into());
         other.contexts.get_mut("a").unwrap().token = "new".into();
         other.save(&link).unwrap();
+
         assert!(fs::symlink_metadata(&link).unwrap().is_symlink());
         let written = fs::read_to_string(&file).unwrap();
         let kept = text.replace("\"a\"", "\"b\"").replace("\"t\"", "\"new\"");
         assert!(written.starts_with(&kept), "{written}");
+
         let mut read = Contexts::load(&link).unwrap();
         assert_eq!(read.contexts["b"].control, "h:2");
         read.contexts.remove("a");
@@ -367,44 +384,49 @@ mod tests {
     }
 
     #[test]
-    fn contexts_saved_keep_the_comments_of_removed_values_and_windows_lines() {
-        let (_dir, path) = place();
+    fn save_preserves_crlf_and_comments_of_removed_values() {
+        let (_dir, path) = temp_context_path();
         Contexts::default().save(&path).unwrap();
         let text = "# mine\r\ncurrent = \"a\"\r\n\r\n# by cable\r\n[contexts.a]\r\ncontrol = \"h:1\"\r\nca = \"\"\r\n\
              token = \"t\"\r\n# of the shop\r\naccount = \"x\"\r\n";
         fs::write(&path, text).unwrap();
+
         let mut contexts = Contexts::load(&path).unwrap();
         contexts.current = None;
         contexts.contexts.get_mut("a").unwrap().account = None;
         contexts.save(&path).unwrap();
-        let kept = "# mine\r\n\r\n# by cable\r\n# of the shop\r\n[contexts.a]\r\ncontrol = \"h:1\"\r\nca = \"\"\r\ntoken \
-             = \"t\"\r\n";
+
+        let kept = "# mine\r\n\r\n# by cable\r\n# of the shop\r\n[contexts.a]\r\ncontrol = \"h:1\"\r\nca = \"\"\r\n\
+             token = \"t\"\r\n";
         assert_eq!(fs::read_to_string(&path).unwrap(), kept);
     }
 
     #[test]
-    fn contexts_open_to_others_are_rejected() {
-        let (_dir, path) = place();
+    fn world_readable_context_file_is_rejected() {
+        let (_dir, path) = temp_context_path();
         Contexts::default().save(&path).unwrap();
         fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).unwrap();
+
         let rejected = Contexts::load(&path).err().unwrap().to_string();
         assert!(rejected.ends_with(&format!("others can read it; run: chmod 600 {}", path.display())), "{rejected}");
     }
 
     #[test]
-    fn contexts_corrupt_are_rejected_without_showing_the_line() {
-        let (_dir, path) = place();
+    fn corrupt_context_file_error_hides_the_line() {
+        let (_dir, path) = temp_context_path();
         Contexts::default().save(&path).unwrap();
         fs::write(&path, "[contexts.dev]\ntoken = cbo_topsecret\n").unwrap();
+
         let error = Contexts::load(&path).err().unwrap().to_string();
         assert!(!error.contains("topsecret"), "{error}");
     }
 
     #[test]
-    fn context_is_added_to_a_file_whose_last_context_was_removed() {
+    fn context_can_be_added_to_empty_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("contexts.toml");
         runtime::write_secret_file(&path, b"# no contexts\n").unwrap();
+
         Contexts::change(&path, |contexts| {
             Ok::<_, ContextError>(contexts.contexts.insert("new".into(), Context::default()))
         })

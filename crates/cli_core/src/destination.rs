@@ -1,13 +1,13 @@
-//! The place that a command writes its product to: a backup, an export, a token or a key.
+//! Where a command writes its output: a backup, an export, a token or a key.
 //!
 //! | the user names | the command |
 //! |---|---|
 //! | `-`, or a link to stdout | writes to stdout, and prints its summary to stderr |
 //! | a pipe, or an open descriptor such as `/dev/fd/3` | writes into it |
 //! | a device | writes into it, but only with `--force` |
-//! | a file | writes beside it, and gives that the name when it is complete. Replacing one needs `--force` |
+//! | a file | writes a temporary file, and renames it when complete. Replacing a file needs `--force` |
 //!
-//! Nothing but a plain file, or a link to one, is ever replaced.
+//! Only a regular file, or a link to one, is ever replaced.
 
 use std::{
     fs::{self, File, Metadata, OpenOptions},
@@ -26,7 +26,7 @@ use crate::{Failure, Output};
 /// Linux follows at most this many links in a row.
 const LINKS_MAX: usize = 40;
 
-/// A place that may be written to. Nothing has been opened yet.
+/// A validated destination that has not been opened yet.
 pub struct Destination {
     path: PathBuf,
     kind: DestinationKind,
@@ -40,7 +40,7 @@ enum DestinationKind {
 }
 
 impl Destination {
-    /// Looks at what `path` is. `force` is the command's `--force`, or `None` if it has no such option.
+    /// Classifies `path`. `force` is the command's `--force`, or `None` if it has no such option.
     ///
     /// # Errors
     /// [`Failure`] with exit code 2 for a directory, and without `--force` for an existing file or a device.
@@ -64,6 +64,7 @@ impl Destination {
             }
             (Ok(_), None) => return reject("already exists: specify a new file, or - for stdout"),
         };
+
         Ok(Self { path: path.to_owned(), kind })
     }
 
@@ -71,26 +72,27 @@ impl Destination {
         self.kind == DestinationKind::Stdout
     }
 
-    /// Returns the name under which a later command can read the product, or `FILE` if only the user knows it.
+    /// Returns the path from which a later command can read the output, or `FILE` if only the user knows it.
     pub fn name_for_advice(&self) -> String {
         if self.kind == DestinationKind::File { self.path.display().to_string() } else { "FILE".to_owned() }
     }
 
-    /// Returns the output for the command's summary, which must not mix with the product.
+    /// Returns the output for the command's summary, which must not mix with the data.
     pub fn choose_output(&self, out: Output) -> Output {
         if self.is_stdout() { out.divert_to_stderr() } else { out }
     }
 
-    /// Begins to write. For a named pipe, this waits until somebody reads it.
+    /// For a named pipe, this blocks until there is a reader.
     pub fn open(&self) -> Result<OpenDestination<'_>, Failure> {
         let sink = match self.kind {
             DestinationKind::Stdout => duplicate_stdout().map(Sink::Stream),
-            // The shell has emptied a file behind a descriptor, unless the user wants to add to it.
+            // Append to a file behind a descriptor: the shell has already truncated it if the user wanted that.
             DestinationKind::Stream => {
                 OpenOptions::new().write(true).append(self.path.is_file()).open(&self.path).map(Sink::Stream)
             }
             DestinationKind::File => disk::start_file(&self.path).map(Sink::File),
         };
+
         let sink = sink.map_err(|error| Failure::failed(format!("cannot write to {self}: {error}")))?;
         Ok(OpenDestination { destination: self, sink })
     }
@@ -112,7 +114,7 @@ impl std::fmt::Display for Destination {
     }
 }
 
-/// A destination that is being written. If this is dropped unfinished, a file is removed again.
+/// A destination that is being written. Dropping it before [`Self::finish`] removes the temporary file.
 pub struct OpenDestination<'a> {
     destination: &'a Destination,
     sink: Sink,
@@ -132,13 +134,14 @@ impl OpenDestination<'_> {
         written.map_err(|error| self.destination.explain_error(&error))
     }
 
-    /// Makes the bytes durable, and gives a file its name.
+    /// Syncs the data, and renames a temporary file to its final name.
     pub fn finish(self) -> Result<(), Failure> {
         let finished = match self.sink {
-            // Pipes and terminals cannot be synced, and say so with this error.
-            Sink::Stream(stream) => stream
-                .sync_data()
-                .or_else(|error| (error.kind() == io::ErrorKind::InvalidInput).then_some(()).ok_or(error)),
+            Sink::Stream(stream) => match stream.sync_data() {
+                // Pipes and terminals cannot be synced.
+                Err(error) if error.kind() == io::ErrorKind::InvalidInput => Ok(()),
+                synced => synced,
+            },
             Sink::File(file) => file.finish(),
         };
         finished.map_err(|error| self.destination.explain_error(&error))
@@ -155,8 +158,8 @@ fn is_stdout(found: &Metadata) -> bool {
         .is_ok_and(|stdout| (stdout.dev(), stdout.ino()) == (found.dev(), found.ino()))
 }
 
-/// Returns true if the path leads through `/proc`, as `/dev/stdout` and `/dev/fd/3` do. It may then end at a plain
-/// file, but it stands for a descriptor that the user has opened.
+/// Returns true if the path resolves through `/proc`, as `/dev/stdout` and `/dev/fd/3` do. Its target may be a regular
+/// file, but it represents a descriptor that the user has opened.
 fn is_descriptor(path: &Path) -> bool {
     let follow = |link: &PathBuf| Some(link.parent()?.join(fs::read_link(link).ok()?));
     let mut steps = std::iter::successors(std::path::absolute(path).ok(), follow).take(LINKS_MAX);
@@ -177,11 +180,12 @@ mod tests {
     }
 
     #[test]
-    fn pipe_and_descriptor_behind_a_link_are_written_into_and_stay() {
+    fn pipes_and_descriptors_are_written_not_replaced() {
         let dir = tempfile::tempdir().unwrap();
         let path = |name: &str| dir.path().join(name);
         rustix::fs::mkfifoat(rustix::fs::CWD, path("pipe"), rustix::fs::Mode::RWXU).unwrap();
         symlink("pipe", path("to-pipe")).unwrap();
+
         for (name, force) in [("pipe", None), ("to-pipe", Some(false)), ("to-pipe", Some(true))] {
             let read = std::thread::scope(|scope| {
                 let reader = scope.spawn(|| fs::read(path("pipe")).unwrap());
@@ -190,6 +194,7 @@ mod tests {
             });
             assert_eq!(read, b"new");
         }
+
         fs::write(path("log"), "old ").unwrap();
         let log = OpenOptions::new().append(true).open(path("log")).unwrap();
         symlink(format!("/proc/self/fd/{}", log.as_raw_fd()), path("to-descriptor")).unwrap();
@@ -199,16 +204,18 @@ mod tests {
     }
 
     #[test]
-    fn file_and_device_need_force_and_only_the_file_is_replaced() {
+    fn existing_file_or_device_requires_force() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("file");
         let device = dir.path().join("device");
         fs::write(&file, "an older one").unwrap();
         symlink("/dev/null", &device).unwrap();
+
         for path in [&file, &device] {
             assert_eq!([None, Some(false)].map(|force| write_to(path, force).unwrap_err().code()), [2, 2]);
             write_to(path, Some(true)).unwrap();
         }
+
         assert_eq!((fs::read(&file).unwrap(), device.is_symlink()), (b"new".to_vec(), true));
         assert_eq!(write_to(dir.path(), Some(true)).unwrap_err().code(), 2);
     }

@@ -10,8 +10,8 @@ use crate::Global;
 const ACCOUNT_COMMANDS: [&str; 11] =
     ["app", "bind", "binding", "consumer", "quota", "rollout", "rotator", "secret", "store", "unbind", "worker"];
 
-/// Shells report this exit code for a program that SIGPIPE ended: 128 plus the signal's number.
-const READER_GONE: u8 = 141;
+/// The exit code that shells report for a program killed by SIGPIPE: 128 plus the signal number.
+const SIGPIPE_EXIT_CODE: u8 = 141;
 
 /// A failed command. The message says what went wrong, why, and what to do next.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -20,27 +20,26 @@ pub struct Failure {
     code: u8,
     message: String,
     kind: Option<ErrorKind>,
-    /// The error of the call that has failed.
+    /// Set if the failure came from a call to a server.
     public: Option<Box<PublicError>>,
 }
 
 impl Failure {
-    /// Makes a failure with exit code 1, for a reason that has no code of its own.
+    /// Exit code 1: a failure with no more specific code.
     pub fn failed(message: impl Into<String>) -> Self {
         Self::with_code(1, message)
     }
 
-    /// Makes a failure with exit code 2: the command was not understood.
+    /// Exit code 2: a usage error.
     pub fn usage(message: impl Into<String>) -> Self {
         Self::with_code(2, message)
     }
 
-    /// Makes a failure with the exit code from the table of public errors.
+    /// Uses the exit code from the table of public errors.
     pub fn with_kind(kind: ErrorKind, message: impl Into<String>) -> Self {
         Self { kind: Some(kind), ..Self::with_code(kind.exit_code(), message) }
     }
 
-    /// Makes the failure of a call.
     pub(crate) fn from_public(error: &PublicError, message: String) -> Self {
         Self { public: Some(Box::new(error.clone())), ..Self::with_kind(error.kind, message) }
     }
@@ -49,53 +48,51 @@ impl Failure {
         Self { code, message: message.into(), kind: None, public: None }
     }
 
-    /// Makes a failure with exit code 7: the change is written, but it was not live at every edge when the time ran
-    /// out.
+    /// Exit code 7: a timeout, such as a change that was written but did not reach every edge in time.
     pub fn deadline(message: impl Into<String>) -> Self {
         Self::with_code(7, message)
     }
 
-    /// Makes the failure of a write to stdout. The reader of a pipe may stop early, as `head` does. Then the failure is
-    /// silent and has the exit code of any tool in a pipe.
+    /// Converts a failed write to stdout. If the pipe's reader exited early, as `head` does, the failure is silent and
+    /// has the exit code for SIGPIPE.
     pub fn from_stdout_error(error: &io::Error) -> Self {
         match error.kind() {
-            io::ErrorKind::BrokenPipe => Self::with_code(READER_GONE, "stdout was closed"),
+            io::ErrorKind::BrokenPipe => Self::with_code(SIGPIPE_EXIT_CODE, "stdout was closed"),
             _ => Self::failed(format!("cannot write to stdout: {error}")),
         }
     }
 
-    /// Makes a silent failure with the exit code of a command that this process ran. That command has already said why
-    /// it failed.
+    /// Passes on a child process's exit code. There is no message, because the child has printed its own.
     pub fn from_child_exit(code: u8) -> Self {
         Self::with_code(code, "")
     }
 
-    /// Puts `prefix` before the message.
     pub fn prefixed(self, prefix: &str) -> Self {
         Self { message: format!("{prefix}{}", self.message), ..self }
     }
 
-    /// Adds the chosen context and account to each command that the message advises. Without them, a person who follows
-    /// the advice could change a secret of the same name in another account or cluster.
+    /// Adds the selected context and account to each command that the message suggests. Without them, following the
+    /// advice could change a secret of the same name in another account or cluster.
     pub(crate) fn with_options_of(self, global: &Global) -> Self {
         let message = add_options(&self.message, global.context.as_deref(), global.account.as_deref());
         Self { message, ..self }
     }
 
-    /// Tells if the same call may succeed later, without anybody mending something.
+    /// Whether the failure is transient, so that the same call may succeed later without intervention.
     pub fn may_pass(&self) -> bool {
         self.kind.is_some_and(ErrorKind::retryable)
     }
 
     /// Returns whether there is no message to print.
     pub fn is_silent(&self) -> bool {
-        self.code == READER_GONE || self.message.is_empty()
+        self.code == SIGPIPE_EXIT_CODE || self.message.is_empty()
     }
 
     /// Returns the error of a failed call as one line of JSON, for programs.
     pub fn to_json(&self) -> Option<String> {
         let PublicError { kind, reason, arguments, message, request_id, .. } = self.public.as_deref()?;
         let [reason, request_id] = [reason, request_id].map(|text| Some(text).filter(|text| !text.is_empty()));
+
         let error = serde_json::json!({
             "kind": kind.name(),
             "reason": reason,
@@ -115,32 +112,38 @@ impl Failure {
     }
 }
 
-/// Appends `-c` and `-a` to the commands that stand between backticks.
+/// Adds `-c` and `-a` to the commands between backticks.
 fn add_options(message: &str, context: Option<&str>, account: Option<&str>) -> String {
-    let complete = |(index, part): (usize, &str)| {
-        let words: Vec<&str> = part.split(' ').collect();
-        let mut part = part.to_owned();
-        let (1, ["cinnabar", command, ..]) = (index % 2, &words[..]) else { return part };
-        let options = [
-            ("-c", context.filter(|_| *command != "context")),
-            ("-a", account.filter(|_| ACCOUNT_COMMANDS.contains(command))),
-        ];
-        for (option, value) in options {
-            if let Some(value) =
-                value.filter(|value| !value.is_empty() && !words.contains(&option) && !words.contains(&"--"))
-            {
-                // Advice may end with an option whose value the person must add, so the new options go before the first
-                // one.
-                part.insert_str(part.find(" --").unwrap_or(part.len()), &format!(" {option} {value}"));
-            }
-        }
-        part
-    };
-    message.split('`').enumerate().map(complete).collect::<Vec<_>>().join("`")
+    let mut parts = Vec::new();
+    for (index, part) in message.split('`').enumerate() {
+        let is_quoted = index % 2 == 1;
+        parts.push(if is_quoted { add_options_to_command(part, context, account) } else { part.to_owned() });
+    }
+    parts.join("`")
 }
 
-/// The message of a server has details that change, such as a position or a request id. So its kind stands for the
-/// cause.
+fn add_options_to_command(text: &str, context: Option<&str>, account: Option<&str>) -> String {
+    let words: Vec<&str> = text.split(' ').collect();
+    let mut text = text.to_owned();
+    let ["cinnabar", command, ..] = &words[..] else { return text };
+
+    let options = [("-c", context, *command != "context"), ("-a", account, ACCOUNT_COMMANDS.contains(command))];
+    for (option, value, applies) in options {
+        if applies
+            && let Some(value) = value
+            && !value.is_empty()
+            && !words.contains(&option)
+            && !words.contains(&"--")
+        {
+            // Insert before the first long option, because advice may end with an option whose value the user must add.
+            text.insert_str(text.find(" --").unwrap_or(text.len()), &format!(" {option} {value}"));
+        }
+    }
+    text
+}
+
+/// Server errors are compared by kind, because their messages contain details that vary, such as a position or a
+/// request id.
 impl runtime::follow::Cause for Failure {
     fn is_same_cause(&self, earlier: &Self) -> bool {
         self.kind == earlier.kind && (self.kind.is_some() || self.message == earlier.message)
@@ -176,7 +179,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn advised_command_keeps_the_chosen_context_and_account() {
+    fn suggested_commands_include_selected_context_and_account() {
         for (advice, expected) in [
             (
                 "Run `cinnabar secret edit a/B --add-scope dex`.",

@@ -1,5 +1,4 @@
-//! Gets the signed identity of a job from its CI system. GitLab puts it into a variable, and GitHub hands it out on
-//! request.
+//! Fetches a CI job's OIDC token (workload identity). GitLab provides it in a variable, and GitHub through an HTTP API.
 
 use std::{error::Error, time::Duration};
 
@@ -15,7 +14,7 @@ use crate::{Failure, value::check_signed_token};
 /// Any CI system may put the job's token here.
 const TOKEN_VARIABLE: &str = "CINNABAR_ID_TOKEN";
 const RESPONSE_BYTES_MAX: usize = 64 << 10;
-/// GitHub's service fails or stalls now and then, and that must not end a job.
+/// GitHub's token service occasionally fails or stalls, which must not fail the job.
 const RETRY: types::Backoff = types::Backoff::new(Duration::from_millis(500), Duration::from_secs(4));
 
 #[derive(Deserialize)]
@@ -23,7 +22,7 @@ struct GitHubResponse {
     value: String,
 }
 
-/// Returns none outside a job. A job without a token fails at once, because nobody would come with a browser.
+/// Returns `None` outside a CI job. A job without a token fails immediately, because it cannot sign in with a browser.
 pub async fn fetch_token(audience: &str, timeout: Duration) -> Result<Option<String>, Failure> {
     if let Some(token) = text_variable(TOKEN_VARIABLE) {
         return check_signed_token(token.as_bytes())
@@ -34,6 +33,7 @@ pub async fn fetch_token(audience: &str, timeout: Duration) -> Result<Option<Str
         check_audience(audience)?;
         return github.fetch_token(audience, timeout).await.map(Some);
     }
+
     let advice = if text_variable("GITHUB_ACTIONS").is_some() {
         "add `permissions: id-token: write` to the job".to_owned()
     } else if text_variable("CI").is_some() {
@@ -60,14 +60,18 @@ impl GitHub {
 
     pub async fn fetch_token(&self, audience: &str, timeout: Duration) -> Result<String, Failure> {
         let start = Instant::now();
-        let within = timeout / 3;
+        let attempt_timeout = timeout / 3;
         let mut backoff = RETRY;
+
         loop {
-            let error = match tokio::time::timeout(within, ask_github(&self.url, &self.credential, audience)).await {
-                Ok(Ok(token)) => return Ok(token),
-                Ok(Err(error)) => types::with_causes(&*error),
-                Err(_) => format!("no response within {within:?}"),
-            };
+            let error =
+                match tokio::time::timeout(attempt_timeout, request_token(&self.url, &self.credential, audience)).await
+                {
+                    Ok(Ok(token)) => return Ok(token),
+                    Ok(Err(error)) => types::with_causes(&*error),
+                    Err(_) => format!("no response within {attempt_timeout:?}"),
+                };
+
             let pause = backoff.next_pause();
             if start.elapsed() + pause >= timeout {
                 return Err(Failure::with_kind(
@@ -80,7 +84,8 @@ impl GitHub {
     }
 }
 
-/// The server chooses the audience. It must not get a token that a cloud would accept from this job.
+/// The server chooses the audience, and must not be able to obtain a token that a cloud provider would accept from this
+/// job.
 fn check_audience(audience: &str) -> Result<(), Failure> {
     let cluster = audience.strip_prefix(types::prefixes::AUDIENCE).and_then(|rest| rest.strip_suffix(":login"));
     match cluster.map(str::parse::<types::ClusterId>) {
@@ -91,27 +96,26 @@ fn check_audience(audience: &str) -> Result<(), Failure> {
     }
 }
 
-async fn ask_github(url: &str, credential: &str, audience: &str) -> Result<String, Box<dyn Error + Send + Sync>> {
+async fn request_token(url: &str, credential: &str, audience: &str) -> Result<String, Box<dyn Error + Send + Sync>> {
     let mut bearer = header::HeaderValue::try_from(format!("Bearer {credential}"))?;
     bearer.set_sensitive(true);
-    let request = Request::get(format!(
-        "{url}{}audience={}",
-        if url.contains('?') { '&' } else { '?' },
-        audience.replace(':', "%3A")
-    ))
-    .header(header::AUTHORIZATION, bearer)
-    .header(header::ACCEPT, "application/json")
-    .header(header::USER_AGENT, concat!("cinnabar/", env!("CARGO_PKG_VERSION")))
-    .body(Empty::<Bytes>::new())?;
+    let separator = if url.contains('?') { '&' } else { '?' };
+    let request = Request::get(format!("{url}{separator}audience={}", audience.replace(':', "%3A")))
+        .header(header::AUTHORIZATION, bearer)
+        .header(header::ACCEPT, "application/json")
+        .header(header::USER_AGENT, concat!("cinnabar/", env!("CARGO_PKG_VERSION")))
+        .body(Empty::<Bytes>::new())?;
+
     let client = pooled_client::<Empty<Bytes>>(None)?;
     let response = client.request(request).await?;
     if !response.status().is_success() {
         return Err(format!("the server returned {}", response.status()).into());
     }
+
     let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await?.to_bytes();
     // The library's error may quote the response.
-    let answer: GitHubResponse = serde_json::from_slice(&body).map_err(|_| "the response has no token")?;
-    Ok(answer.value)
+    let parsed: GitHubResponse = serde_json::from_slice(&body).map_err(|_| "the response has no token")?;
+    Ok(parsed.value)
 }
 
 #[cfg(test)]
@@ -119,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn audience_for_anything_but_a_login_is_rejected() {
+    fn non_login_audience_is_rejected() {
         check_audience("cinnabar:00112233445566778899aabbccddeeff:login").unwrap();
         for other in
             ["sts.amazonaws.com", "cinnabar:00112233445566778899aabbccddeeff:admission", "cinnabar:&audience=x&:login"]

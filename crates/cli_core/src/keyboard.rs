@@ -5,13 +5,13 @@ use std::io::{self, IsTerminal, Read};
 use rustix::termios::{LocalModes, OptionalActions, SpecialCodeIndex, Termios, tcgetattr, tcsetattr};
 use tokio::sync::mpsc;
 
-/// Queue at most this many keys, and drop further ones. A person can press a key again.
+/// Keys beyond this queue length are dropped. The user can press them again.
 const KEYS_MAX: usize = 16;
 
 /// Reads keys until it is dropped.
 pub struct Keyboard {
     keys: mpsc::Receiver<char>,
-    before: Termios,
+    saved_settings: Termios,
 }
 
 impl Keyboard {
@@ -21,28 +21,21 @@ impl Keyboard {
         if !stdin.is_terminal() {
             return None;
         }
-        let before = tcgetattr(&stdin).ok()?;
-        let mut single = before.clone();
-        single.local_modes.remove(LocalModes::ICANON | LocalModes::ECHO);
-        single.special_codes[SpecialCodeIndex::VMIN] = 1;
-        single.special_codes[SpecialCodeIndex::VTIME] = 0;
-        tcsetattr(&stdin, OptionalActions::Now, &single).ok()?;
-        let (send, keys) = mpsc::channel(KEYS_MAX);
-        std::thread::Builder::new()
-            .name("keyboard".into())
-            .spawn(move || {
-                let mut byte = [0];
-                while io::stdin().lock().read_exact(&mut byte).is_ok() {
-                    if let Err(mpsc::error::TrySendError::Closed(_)) = send.try_send(byte[0] as char) {
-                        return;
-                    }
-                }
-            })
-            .ok()?;
-        Some(Self { keys, before })
+
+        // Deliver each key immediately, without echo.
+        let saved_settings = tcgetattr(&stdin).ok()?;
+        let mut settings = saved_settings.clone();
+        settings.local_modes.remove(LocalModes::ICANON | LocalModes::ECHO);
+        settings.special_codes[SpecialCodeIndex::VMIN] = 1;
+        settings.special_codes[SpecialCodeIndex::VTIME] = 0;
+        tcsetattr(&stdin, OptionalActions::Now, &settings).ok()?;
+
+        let (sender, keys) = mpsc::channel(KEYS_MAX);
+        std::thread::Builder::new().name("keyboard".into()).spawn(move || forward_keys(&sender)).ok()?;
+        Some(Self { keys, saved_settings })
     }
 
-    /// Waits for the next key. If the terminal is gone, it waits for ever.
+    /// Waits for the next key, or forever if the terminal has closed.
     pub async fn next_key(&mut self) -> char {
         match self.keys.recv().await {
             Some(key) => key,
@@ -54,6 +47,15 @@ impl Keyboard {
 impl Drop for Keyboard {
     fn drop(&mut self) {
         // Ignore an error: the terminal may be gone.
-        let _ = tcsetattr(io::stdin(), OptionalActions::Now, &self.before);
+        let _ = tcsetattr(io::stdin(), OptionalActions::Now, &self.saved_settings);
+    }
+}
+
+fn forward_keys(sender: &mpsc::Sender<char>) {
+    let mut byte = [0];
+    while io::stdin().lock().read_exact(&mut byte).is_ok() {
+        if let Err(mpsc::error::TrySendError::Closed(_)) = sender.try_send(byte[0] as char) {
+            return;
+        }
     }
 }

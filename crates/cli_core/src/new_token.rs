@@ -14,11 +14,12 @@ struct NewToken {
 }
 
 pub fn print_new_token(session: &Session, reply: v1::TokenReply) -> Result<(), Failure> {
-    let made = NewToken { token_id: reply.token_id, token: reply.token, expires: time_or_none(reply.expires_ms) };
-    let expires = some_or_dash(made.expires.as_ref());
+    let row = NewToken { token_id: reply.token_id, token: reply.token, expires: time_or_none(reply.expires_ms) };
+    let expires = some_or_dash(row.expires.as_ref());
+
     session
         .out
-        .record(&made, &[("token id", made.token_id.clone()), ("token", made.token.clone()), ("expires", expires)])?;
+        .record(&row, &[("token id", row.token_id.clone()), ("token", row.token.clone()), ("expires", expires)])?;
     session.out.say("save it now: it is not shown again");
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Prints results to stdout, and messages for people to stderr.
+//! Prints results to stdout, and diagnostics to stderr.
 
 use std::{
     io::{self, IsTerminal, Write},
@@ -12,7 +12,7 @@ use types::escape_invisible;
 
 use crate::{Failure, Format, Global};
 
-/// Prints in the format that the global options ask for.
+/// Prints in the format selected by the global options.
 #[derive(Debug, Clone, Copy)]
 pub struct Output {
     format: Format,
@@ -34,7 +34,7 @@ impl Output {
         self.format == Format::Json
     }
 
-    /// Returns the name for people, if it is known. Programs get the id.
+    /// Returns the name if it is known, except in JSON output, which always uses the id.
     pub fn name_or_id<'a>(self, name: &'a str, id: &'a str) -> &'a str {
         if self.is_json() || name.is_empty() { id } else { name }
     }
@@ -53,6 +53,7 @@ impl Output {
             self.say("none");
             return Ok(());
         }
+
         let mut table = Table::new();
         table
             .load_style(presets::NOTHING)
@@ -61,6 +62,7 @@ impl Output {
         for row in rows {
             table.add_row(cells(row).iter().map(|cell| escape_invisible(cell)));
         }
+
         if let Some(first) = table.column_mut(0) {
             first.set_padding((0, 1));
         }
@@ -72,6 +74,7 @@ impl Output {
         if self.is_json() {
             return self.json(value);
         }
+
         let width = fields.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
         for (name, text) in fields {
             self.line(&format!("{name:width$}  {}", escape_invisible(text)))?;
@@ -79,7 +82,7 @@ impl Output {
         Ok(())
     }
 
-    /// Prints a value as JSON, whatever format was asked for.
+    /// Prints a value as JSON, regardless of `--format`.
     pub fn json<T: Serialize + ?Sized>(self, value: &T) -> Result<(), Failure> {
         let text = serde_json::to_string_pretty(value)
             .map_err(|error| Failure::failed(format!("cannot print the result as JSON: {error}")))?;
@@ -102,7 +105,7 @@ impl Output {
         written.map_err(|error| Failure::from_stdout_error(&error))
     }
 
-    /// Returns the bar that `make` builds if a person watches stderr, and otherwise one that draws nothing.
+    /// Returns the bar that `make` builds, or a hidden one with `--quiet` or if stderr is not a terminal.
     pub fn show_progress(self, make: impl FnOnce() -> ProgressBar) -> ProgressBar {
         if !self.quiet && io::stderr().is_terminal() { make() } else { ProgressBar::hidden() }
     }
@@ -115,14 +118,14 @@ impl Output {
         })
     }
 
-    /// Prints a message for a person, unless `--quiet` was given.
+    /// Prints an informational message to stderr, unless `--quiet` was given.
     pub fn say(self, text: &str) {
         if !self.quiet {
             self.warn(text);
         }
     }
 
-    /// Prints a problem that does not end the command, or the end of such a problem. `--quiet` does not hide it.
+    /// Prints a non-fatal problem, or its recovery, to stderr even with `--quiet`.
     pub fn warn(self, text: &str) {
         let _ = writeln!(io::stderr().lock(), "{text}");
     }

@@ -25,6 +25,7 @@ pub(crate) fn group_commands(command: Command) -> Command {
     // clap adds the command `help` only when it builds the whole command.
     let mut built = command.clone();
     built.build();
+
     let mut groups = String::new();
     for (heading, names) in GROUPS {
         // clap removes these colours when the output is not a terminal.
@@ -36,6 +37,7 @@ pub(crate) fn group_commands(command: Command) -> Command {
         }
         groups.push('\n');
     }
+
     command.help_template(format!(
         "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{groups}\u{1b}[1m\u{1b}[4mGlobal \
          options:\u{1b}[0m\n{{options}}{{after-help}}"
@@ -53,13 +55,15 @@ mod tests {
     fn help_shows_each_command_once_and_fits_the_terminal() {
         let mut command = group_commands(Cli::command());
         let help = command.render_help().to_string();
-        for name in command.get_subcommands().filter(|one| !one.is_hide_set()).map(|one| one.get_name().to_owned()) {
+
+        for name in command.get_subcommands().filter(|sub| !sub.is_hide_set()).map(|sub| sub.get_name().to_owned()) {
             let lines = help
                 .lines()
                 .filter(|line| line.strip_prefix("  ").is_some_and(|rest| rest.starts_with(&format!("{name}  "))))
                 .count();
             assert_eq!(lines, 1, "{name}:\n{help}");
         }
+
         let groups = help.lines().take_while(|line| !line.starts_with("Global options:"));
         let long: Vec<_> = groups.filter(|line| line.chars().count() > 100).collect();
         assert!(long.is_empty(), "{long:?}");

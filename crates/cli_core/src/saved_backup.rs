@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use crate::{Destination, Failure, Output};
 
-/// `snapshot save` prints this.
+/// The result of `snapshot save`.
 #[derive(Serialize)]
 pub struct SavedBackup {
     pub file: String,
@@ -18,11 +18,11 @@ pub struct SavedBackup {
     pub records: u64,
     pub bytes: u64,
     pub signers: String,
-    /// Only a backup of a stopped node has this.
+    /// Set only for a backup of a stopped node.
     pub log_end: Option<LogEnd>,
 }
 
-/// The last entry of a stopped node's log. Survivors are compared by it.
+/// The last entry of a stopped node's log. It shows which surviving node is the most up to date.
 #[derive(Serialize)]
 pub struct LogEnd {
     pub term: u64,
@@ -41,13 +41,14 @@ impl SavedBackup {
         ];
         fields.extend(self.log_end.as_ref().map(|end| ("log ends", format!("term {}, index {}", end.term, end.index))));
         destination.choose_output(out).record(self, &fields)?;
+
         let shown = destination.name_for_advice();
         out.say(&format!("verify the stored copy: cinnabar snapshot verify {shown} --recovery-key-file recovery.key"));
         Ok(())
     }
 }
 
-/// Looks at the place for a backup, and rejects a terminal.
+/// Like [`Destination::choose`], but also rejects a terminal.
 pub fn choose_backup_destination(path: &Path, force: bool) -> Result<Destination, Failure> {
     let destination = Destination::choose(path, Some(force))?;
     if destination.is_stdout() && io::stdout().is_terminal() {

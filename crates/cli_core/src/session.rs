@@ -1,4 +1,4 @@
-//! The session of a command: its context, its client, and its questions to the person.
+//! The session of a command: its context, clients and confirmation prompts.
 
 use std::{
     sync::{
@@ -22,12 +22,12 @@ use crate::{Context, Contexts, Failure, Global, Output, arguments::reject_value,
 /// When a wait times out, name at most this many edges that are behind.
 const LAGGARDS_SHOWN: usize = 8;
 const RELAYS_SHOWN: usize = 3;
-/// A control node that does not answer in this time counts as down, if the context knows another one.
+/// A control node that does not respond in this time is considered down, if the context has another one.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Makes a client that soon gives up.
+/// Creates a client with a short timeout.
 pub fn make_quick_client(context: &Context, addresses: Vec<String>) -> Result<Client, Failure> {
-    let token = (!context.token.is_empty()).then(|| read_token(context)).transpose()?;
+    let token = if context.token.is_empty() { None } else { Some(read_token(context)?) };
     Client::new(configure(context, addresses, token).timeout(RESPONSE_TIMEOUT)).map_err(explain_bad_context)
 }
 
@@ -52,11 +52,11 @@ fn read_token(context: &Context) -> Result<Token, Failure> {
 pub struct Session {
     pub global: Global,
     pub out: Output,
-    /// The highest version that a server has named of its list of trusted certificate authorities.
+    /// The highest version of the trusted CA list that a server has reported.
     pub trust: Arc<AtomicU32>,
-    /// True once a control node has carried out a change.
+    /// True once a control node has applied a change.
     pub changed: Arc<AtomicBool>,
-    /// Zero unless a control node has said that the token expires soon.
+    /// Zero unless a control node has reported that the token expires soon.
     pub token_expires_in_ms: Arc<AtomicU64>,
 }
 
@@ -78,7 +78,7 @@ impl Session {
             command(&session).await.map_err(|failure| failure.with_options_of(global))?;
 
             trust::refresh(&session).await;
-            session.say_changed_cluster();
+            session.print_changed_cluster();
             session.warn_of_token_expiry();
             Ok(())
         })
@@ -112,6 +112,7 @@ impl Session {
         if self.context().is_ok_and(|context| context.members == members) {
             return;
         }
+
         if let Err(error) = self.change_context(|context| context.members = members) {
             self.out.say(&format!("cannot update the context's list of control nodes: {error}"));
         }
@@ -127,40 +128,46 @@ impl Session {
         }
     }
 
-    /// Makes a client of the context's control nodes.
+    /// Creates a client for the context's control nodes.
     pub fn control(&self) -> Result<Client, Failure> {
         self.control_as(Some(read_token(&self.context()?)?))
     }
 
-    /// Returns the address of a control node that answers now, for programs that take only one. If none answers, it is
-    /// the context's own.
+    /// Returns the address of a responsive control node, for programs that accept only one. Falls back to the context's
+    /// primary address.
     pub async fn find_live_address(&self) -> Result<String, Failure> {
         let context = self.context()?;
         let addresses = context.addresses();
-        for address in addresses.iter().filter(|_| addresses.len() > 1) {
+        if addresses.len() <= 1 {
+            return Ok(context.control);
+        }
+
+        for address in &addresses {
             let response = make_quick_client(&context, vec![address.clone()])?.who_am_i(v1::WhoAmIRequest {}).await;
-            // A rejection is a response, too.
-            if !response
-                .is_err_and(|error| matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::DeadlineExceeded))
-            {
+            // A rejection also shows that the node is up.
+            let is_down = response
+                .is_err_and(|error| matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::DeadlineExceeded));
+            if !is_down {
                 return Ok(address.clone());
             }
         }
         Ok(context.control)
     }
 
-    /// Makes a client of the context's control nodes with another token, or without one.
+    /// Creates a client for the context's control nodes with a different token, or none.
     pub fn control_as(&self, token: Option<Token>) -> Result<Client, Failure> {
         let contexts = self.contexts()?;
         let (name, context) = contexts.choose(self.global.context.as_deref())?;
+
         let config = configure(context, context.addresses(), token).trust_seen(self.trust.clone()).control_only();
-        let config =
-            self.add_patience(config, format!("the control node of context {name}")).changes_seen(self.changed.clone());
+        let config = self
+            .with_retries_until_timeout(config, format!("the control node of context {name}"))
+            .changes_seen(self.changed.clone());
         Client::new(config.expiry_seen(self.token_expires_in_ms.clone())).map_err(explain_bad_context)
     }
 
-    /// Makes a client for each control node of the context, by address. It makes one attempt, of at most `within`.
-    pub fn each_control(&self, within: Duration) -> Result<Vec<(String, Client)>, Failure> {
+    /// Creates one client per control node, paired with its address. The clients do not retry.
+    pub fn each_control(&self, attempt_timeout: Duration) -> Result<Vec<(String, Client)>, Failure> {
         let context = self.context()?;
         let connect = |address: String| {
             let config = configure(&context, vec![address.clone()], Some(read_token(&context)?));
@@ -168,32 +175,35 @@ impl Session {
                 .trust_seen(self.trust.clone())
                 .control_only()
                 .retries(Retries::NONE)
-                .timeout(within.min(self.global.timeout));
+                .timeout(attempt_timeout.min(self.global.timeout));
             Ok((address, Client::new(config).map_err(explain_bad_context)?))
         };
+
         context.addresses().into_iter().map(connect).collect()
     }
 
-    /// Lets a client wait for its server as long as `--timeout` says. When the usual attempts have failed, which takes
-    /// about a second, the person learns what the command waits for.
-    pub fn add_patience(&self, config: Config, whom: String) -> Config {
+    /// Makes a client keep retrying until `--timeout`. Once the default retries have failed, after about a second,
+    /// prints what the command is waiting for.
+    pub fn with_retries_until_timeout(&self, config: Config, server_name: String) -> Config {
         let out = self.out;
-        let said = AtomicBool::new(false);
+        let has_notified = AtomicBool::new(false);
+
         config.timeout(self.global.timeout).patience(move |error| {
             let public = &error.error;
             let cause = error.error.argument("cause");
             // Waiting does not help with these.
             let is_final = [reason::CERTIFICATE_INVALID, reason::ISSUER_UNKNOWN, reason::CONNECTION_FORBIDDEN]
                 .contains(&public.reason.as_str());
-            if !is_final && !said.swap(true, Ordering::Relaxed) {
+
+            if !is_final && !has_notified.swap(true, Ordering::Relaxed) {
                 // If the connection to a socket fails, the cause already names its path.
-                let place = if cause.is_some() && error.server.contains('/') {
+                let location = if cause.is_some() && error.server.contains('/') {
                     String::new()
                 } else {
                     format!(" at {}", error.server)
                 };
                 let cause = cause.unwrap_or(&public.message);
-                out.say(&format!("waiting for {whom}{place}: {cause}"));
+                out.say(&format!("waiting for {server_name}{location}: {cause}"));
             }
             !is_final
         })
@@ -209,8 +219,8 @@ impl Session {
         }
     }
 
-    /// Says which cluster a command has changed, if the person has several.
-    fn say_changed_cluster(&self) {
+    /// Prints which cluster the command changed, if the user has several contexts.
+    fn print_changed_cluster(&self) {
         if !self.changed.load(Ordering::Relaxed) {
             return;
         }
@@ -222,8 +232,8 @@ impl Session {
         }
     }
 
-    /// Returns the account that `--account` names, or else the context's. If there is neither, the text is empty and
-    /// the server decides.
+    /// Returns the account from `--account` or the context. If neither has one, returns an empty string, and the server
+    /// chooses.
     pub fn account(&self) -> Result<String, Failure> {
         match &self.global.account {
             Some(account) => Ok(account.clone()),
@@ -244,9 +254,9 @@ impl Session {
     }
 
     fn parse_consumer(account: String, text: &str) -> Result<v1::ConsumerRef, Failure> {
-        let none = types::AccountId::from_bytes([0; 16]);
+        let placeholder_account = types::AccountId::from_bytes([0; 16]);
         let text = if text.contains('/') { text.to_owned() } else { format!("worker/{text}") };
-        let parsed = types::ConsumerRef::parse(none, &text).map_err(|error| {
+        let parsed = types::ConsumerRef::parse(placeholder_account, &text).map_err(|error| {
             Failure::usage(format!(
                 "{error}. The first argument must be an app's name, or a consumer in the form KIND/NAME"
             ))
@@ -258,6 +268,7 @@ impl Session {
     pub fn secret(&self, text: &str) -> Result<v1::SecretRef, Failure> {
         reject_value(text)?;
         let account = self.account()?;
+
         match text.split_once('/') {
             Some((store, secret)) if !store.is_empty() && !secret.is_empty() && !secret.contains('/') => {
                 Ok(v1::SecretRef { account, store: store.into(), secret: secret.into() })
@@ -271,12 +282,12 @@ impl Session {
         }
     }
 
-    /// Refers to a secret by its ids, which cannot come to mean another secret meanwhile.
+    /// Refers to a secret by id. Unlike a name, an id cannot be reassigned to another secret.
     pub fn secret_by_id(&self, secret: &v1::Secret) -> Result<v1::SecretRef, Failure> {
         Ok(v1::SecretRef { account: self.account()?, store: secret.store_id.clone(), secret: secret.id.clone() })
     }
 
-    /// Makes a reference to a store, by name or id.
+    /// Parses a reference to a store: a name or an id.
     pub fn store(&self, text: &str) -> Result<v1::StoreRef, Failure> {
         reject_value(text)?;
         Ok(v1::StoreRef { account: self.account()?, store: text.into() })
@@ -297,8 +308,8 @@ impl Session {
         if wait { self.wait_live(client, store, receipt).await } else { Ok(()) }
     }
 
-    /// Waits until every edge that counts holds the receipt's position. If the time runs out,
-    /// it fails with exit code 7: the change is written, but some edges lack it.
+    /// Waits until every relevant edge has reached the receipt's position. On timeout, fails with exit code 7: the
+    /// change is written, but some edges do not have it yet.
     pub async fn wait_live(
         &self,
         client: &Client,
@@ -309,40 +320,44 @@ impl Session {
         let bar = self.out.show_spinner(format!("waiting until {position} is live at every edge"));
         let reply = client.wait_live_for_store(store, position, self.global.timeout).await;
         bar.finish_and_clear();
+
         let reply = reply?;
         if reply.is_everywhere() {
             self.out.say(&format!("live on {}/{} edges at {position}", reply.edges_live, reply.edges_known));
             return Ok(());
         }
+
         if reply.edges_known == 0 {
             let message =
                 format!("written at {position}, but the cluster has no edge that can serve it; see `cinnabar status`");
             return Err(Failure::deadline(message));
         }
         if reply.edges_live >= reply.edges_known {
-            return Err(Failure::deadline(describe_unheard(position, &reply)));
+            return Err(Failure::deadline(describe_unreachable(position, &reply)));
         }
         Err(Failure::deadline(describe_missing(position, &reply)))
     }
 
-    /// Asks for confirmation before something that cannot be undone. Without a terminal, `--yes` is needed.
+    /// Prompts for confirmation of an irreversible action. Without a terminal, `--yes` is required.
     pub fn confirm(&self, what: &str, yes: bool) -> Result<(), Failure> {
         self.ask(&format!("{what} cannot be undone"), yes)
     }
 
-    /// Says what is about to happen, and asks for confirmation. Without a terminal, `--yes` is needed.
+    /// Prints `what` and prompts for confirmation. Without a terminal, `--yes` is required.
     pub fn ask(&self, what: &str, yes: bool) -> Result<(), Failure> {
         use std::io::{BufRead, IsTerminal, Write};
+
         if yes {
             return Ok(());
         }
         if !std::io::stdin().is_terminal() {
             return Err(Failure::usage(format!("{what}: add --yes to confirm")));
         }
+
         let mut response = String::new();
-        let asked = write!(std::io::stderr(), "{what}. Continue? [y/N] ")
+        let prompted = write!(std::io::stderr(), "{what}. Continue? [y/N] ")
             .and_then(|()| std::io::stdin().lock().read_line(&mut response));
-        match asked {
+        match prompted {
             Ok(_) if matches!(response.trim(), "y" | "Y" | "yes") => Ok(()),
             _ => Err(Failure::failed("nothing was done")),
         }
@@ -356,16 +371,17 @@ fn trace_calls() -> Result<(), Failure> {
     telemetry::init_logging(&config).map_err(|error| Failure::failed(error.to_string()))
 }
 
-/// Makes the failure for a context whose address, certificate or token cannot be used.
+/// Describes a context whose address, certificate or token is unusable.
 fn explain_bad_context(error: ConfigError) -> Failure {
     Failure::usage(format!("the context cannot be used: {}", types::with_causes(&error)))
 }
 
-/// Describes a wait that ended while some edges lacked the position.
+/// Describes a wait that timed out before all edges reached the position.
 fn describe_missing(position: Position, reply: &v1::WaitLiveReply) -> String {
     let live = reply.edges_live;
     let known = reply.edges_known;
     let missing = known.saturating_sub(live) as usize;
+
     // The reply names only the first edges, and only to callers who may see names.
     let shown = &reply.behind[..reply.behind.len().min(LAGGARDS_SHOWN)];
     let names = match missing.saturating_sub(shown.len()) {
@@ -373,6 +389,7 @@ fn describe_missing(position: Position, reply: &v1::WaitLiveReply) -> String {
         0 => format!("; behind: {}", shown.join(", ")),
         more => format!("; behind: {} and {more} more", shown.join(", ")),
     };
+
     let advice = match &reply.behind_relays[..] {
         [] => "See `cinnabar status`".to_owned(),
         [only] if only.edges as usize >= missing => {
@@ -384,12 +401,13 @@ fn describe_missing(position: Position, reply: &v1::WaitLiveReply) -> String {
             format!("By relay: {}. See `cinnabar fleet --tree`", display::tree::describe_missing(relays, RELAYS_SHOWN))
         }
     };
+
     format!("written at {position}, but timed out with the change live on {live} of {known} edges{names}. {advice}")
 }
 
-/// Describes an incomplete wait. Every edge that the asked control node knows holds the position. But it does not hear
-/// some other nodes, which may know of edges that are behind.
-fn describe_unheard(position: Position, reply: &v1::WaitLiveReply) -> String {
+/// Describes an inconclusive wait: every edge known to the queried control node has the position, but that node cannot
+/// reach other control nodes, whose edges may be behind.
+fn describe_unreachable(position: Position, reply: &v1::WaitLiveReply) -> String {
     let who = if reply.unheard.is_empty() {
         format!("{} control nodes", reply.controls_unheard)
     } else {

@@ -1,4 +1,4 @@
-//! The local machine as the package sets it up, for `init`, `join` and `app`.
+//! Package defaults and helpers for the local machine, used by `init`, `join` and `app`.
 
 use std::process::{Command, Stdio};
 
@@ -18,11 +18,9 @@ pub fn run_tool(program: &str, arguments: &[&str]) -> Result<(), Failure> {
     if output.status.success() {
         return Ok(());
     }
-    Err(Failure::failed(format!(
-        "`{program} {}` failed: {}",
-        arguments.join(" "),
-        String::from_utf8_lossy(&output.stderr).trim()
-    )))
+
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    Err(Failure::failed(format!("`{program} {}` failed: {}", arguments.join(" "), stderr.trim())))
 }
 
 /// Sends a GET request to a local node. Returns whether it succeeded, and the body.
@@ -31,13 +29,12 @@ pub async fn query_node(
     url: &str,
 ) -> Result<(bool, String), Failure> {
     let response = client.get(url.parse().map_err(failed)?).await.map_err(failed)?;
-    Ok((
-        response.status().is_success(),
-        String::from_utf8_lossy(&response.collect().await.map_err(failed)?.to_bytes()).into_owned(),
-    ))
+    let is_success = response.status().is_success();
+    let body = response.collect().await.map_err(failed)?.to_bytes();
+    Ok((is_success, String::from_utf8_lossy(&body).into_owned()))
 }
 
-/// Puts a value into single quotes, so that a shell changes nothing in it.
+/// Single-quotes a value so that a shell reads it literally.
 pub fn quote_for_shell(value: &str) -> String {
     format!("'{}'", value.replace('\'', r"'\''"))
 }

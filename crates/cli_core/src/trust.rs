@@ -7,22 +7,24 @@ use wire::v1;
 
 use crate::{Failure, session::Session};
 
-/// Replaces the context's list of trusted authorities by the cluster's, whatever the context holds. The cluster's list
-/// was read from the newest state, over a connection that the context's list verified.
+/// Unconditionally replaces the context's trusted CA list with the cluster's. The cluster's list was read from the
+/// latest state, over a connection verified with the context's list.
 ///
-/// The context's list may claim to be newer. Then it is from before a restore, or somebody with a stolen authority has
-/// forged it. It must give way too, or the context would trust that authority for ever.
+/// If the context's list claims to be newer, it either predates a restore or was forged with a stolen CA. It is
+/// replaced too, or the context would trust that CA forever.
 pub fn store_authorities(session: &Session, reply: &v1::ShowAuthorityReply) -> Result<(), Failure> {
     let context = session.context()?;
     let held = trust_version(&context.ca);
-    // Version 0 means that the authority was never replaced. The context has had it from the start.
+    // Version 0 means that the CA was never rotated, so the context already has it.
     if reply.authorities.is_empty() || (reply.version == 0 && held == 0) {
         return Ok(());
     }
+
     let pem = trust_pem(reply.version, reply.authorities.iter().map(|authority| &authority.certificate[..]));
     if pem == context.ca {
         return Ok(());
     }
+
     if reply.version < held {
         session.out.say(&format!(
             "the context had version {held} of the trusted CA list, but the cluster has only version {}. The \
@@ -34,15 +36,16 @@ pub fn store_authorities(session: &Session, reply: &v1::ShowAuthorityReply) -> R
     session.change_context(|context| context.ca = pem)
 }
 
-/// Updates the context's list after a command, if a server has named a different
-/// version. The command itself has succeeded, so a failure is only reported.
+/// Updates the context's list after a command, if a server reported a different version. The command itself has
+/// succeeded, so a failure is only printed.
 pub async fn refresh(session: &Session) {
     let seen = session.trust.load(Ordering::Relaxed);
     let held = session.context().map_or(seen, |context| trust_version(&context.ca));
-    // No server names a version if the command made no call, or if the cluster has never replaced its authority.
+    // `seen` is zero if the command made no call, or if the cluster has never rotated its CA.
     if seen == 0 || seen == held {
         return;
     }
+
     let refreshed = async {
         let reply = session.control()?.show_authority(v1::ShowAuthorityRequest {}).await?;
         store_authorities(session, &reply)

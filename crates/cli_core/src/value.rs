@@ -14,57 +14,58 @@ use zeroize::Zeroizing;
 
 use crate::{Failure, SourceArgs, arguments::explain_unreadable};
 
-/// Read at most this many bytes: the longest value, a line break of two bytes, and one byte more. So a value that is
-/// too long is rejected, never cut.
+/// The longest value, plus CRLF, plus one byte, so that an oversized value is rejected instead of truncated.
 const READ_BYTES_MAX: usize = types::VALUE_BYTES_MAX + 3;
 
-/// Reads or generates the value of a secret, as the arguments ask. `say` receives messages for the person.
+/// Reads or generates a secret's value, depending on the arguments. `notify` receives messages for the user.
 pub fn read_or_generate(
     arguments: &SourceArgs,
     prompt: &str,
     timeout: Duration,
-    say: impl Fn(&str),
+    notify: impl Fn(&str),
 ) -> Result<Zeroizing<Vec<u8>>, Failure> {
-    match arguments.generate {
-        Some(length) => Ok(display::generate_value(length.into())),
-        None => read_secret(arguments.file.as_deref(), arguments.raw, prompt, timeout, &say).inspect(|value| {
-            if let Some(warning) = locked::describe_locked(value) {
-                say(&format!("{warning}. The value is stored unchanged"));
-            }
-        }),
+    if let Some(length) = arguments.generate {
+        return Ok(display::generate_value(length.into()));
     }
+
+    let value = read_secret(arguments.file.as_deref(), arguments.raw, prompt, timeout, &notify)?;
+    if let Some(warning) = locked::describe_locked(&value) {
+        notify(&format!("{warning}. The value is stored unchanged"));
+    }
+    Ok(value)
 }
 
-/// Reads the value of a secret. A file is taken byte for byte. Text from stdin loses the line break that `echo` adds,
-/// unless `raw` is set. `say` receives messages for the person.
+/// Reads a secret's value. A file is read byte for byte. Text from stdin loses the line break that `echo` adds, unless
+/// `raw` is set. `notify` receives messages for the user.
 ///
 /// # Errors
-/// [`Failure`] with exit code 2 when there is nothing to read, or more than any limit allows, and 7 when the time is
-/// over.
+/// [`Failure`] with exit code 2 if the input is empty or exceeds the hard limit, and 7 on timeout.
 pub fn read_secret(
     file: Option<&Path>,
     raw: bool,
     prompt: &str,
     timeout: Duration,
-    say: impl Fn(&str),
+    notify: impl Fn(&str),
 ) -> Result<Zeroizing<Vec<u8>>, Failure> {
     let mut value = read_or_prompt(file, prompt, timeout)?;
+
     let is_file = file.is_some_and(|file| file != Path::new("-"));
     if !is_file && !raw && is_text(&value) && strip_line_break(&mut value) {
-        say("removed the trailing line break; --raw keeps it");
+        notify("removed the trailing line break; --raw keeps it");
     } else if is_file && !raw && is_text(&value) && is_one_line(&value) {
-        // A file with a single line is usually a password, whose line break is a mistake. Keep it, because a file is
-        // taken byte for byte, but say so.
-        say("the value includes the file's trailing line break. To strip it, pass the file on stdin: `cinnabar … \
-             < FILE`");
+        // A one-line file is usually a password with an unintended line break. Files are never altered, so only warn.
+        notify(
+            "the value includes the file's trailing line break. To strip it, pass the file on stdin: `cinnabar … \
+             < FILE`",
+        );
     }
+
     if let Some(warning) = find_hidden_part(&value) {
-        say(&format!("{warning}. The value is stored unchanged"));
+        notify(&format!("{warning}. The value is stored unchanged"));
     }
     check_length(value, &describe_empty(file))
 }
 
-/// Says that no value came, and from where.
 fn describe_empty(file: Option<&Path>) -> String {
     match file {
         Some(file) if file != Path::new("-") => format!("{} is empty", file.display()),
@@ -72,11 +73,10 @@ fn describe_empty(file: Option<&Path>) -> String {
     }
 }
 
-/// Reads a key or a token, and changes nothing in it.
+/// Reads a key or a token verbatim.
 ///
 /// # Errors
-/// [`Failure`] with exit code 2 when there is nothing to read, or more than any limit allows, and 7 when the time is
-/// over.
+/// [`Failure`] with exit code 2 if the input is empty or exceeds the hard limit, and 7 on timeout.
 pub fn read(file: Option<&Path>, prompt: &str, timeout: Duration) -> Result<Zeroizing<Vec<u8>>, Failure> {
     let missing = match file {
         Some(file) if file != Path::new("-") => describe_empty(Some(file)),
@@ -85,15 +85,15 @@ pub fn read(file: Option<&Path>, prompt: &str, timeout: Duration) -> Result<Zero
     check_length(read_or_prompt(file, prompt, timeout)?, &missing)
 }
 
-/// Reads a text, such as a certificate or a token, from a file.
+/// Reads a text file, such as a certificate or a token.
 pub fn read_text(what: &str, file: &Path, timeout: Duration) -> Result<Zeroizing<String>, Failure> {
-    let bytes = read_within(timeout, file, FILE_BYTES_MAX, what)?;
+    let bytes = read_with_timeout(timeout, file, FILE_BYTES_MAX, what)?;
     let text = std::str::from_utf8(&bytes).map_err(|_| Failure::usage(format!("the {what} is not text")))?;
     Ok(Zeroizing::new(text.trim_start_matches('\u{feff}').to_owned()))
 }
 
-/// Reads an operator's token from stdin or a hidden prompt, and removes blanks around it. With `from_stdin`, it reads
-/// stdin even if that is a terminal.
+/// Reads an operator token from stdin or a hidden prompt, and trims whitespace. With `from_stdin`, reads stdin even if
+/// it is a terminal.
 pub fn read_token(from_stdin: bool, prompt: &str, timeout: Duration) -> Result<Zeroizing<String>, Failure> {
     let source = from_stdin.then_some(Path::new("-"));
     let bytes = check_length(
@@ -102,7 +102,8 @@ pub fn read_token(from_stdin: bool, prompt: &str, timeout: Duration) -> Result<Z
     )?;
     let text = std::str::from_utf8(&bytes).map_err(|_| Failure::usage("the token is not text"))?;
     let text = Zeroizing::new(text.trim().to_owned());
-    // Anything else must not be stored, nor sent to a server.
+
+    // Other credentials must not be stored or sent to a server.
     match OTHER_KEYS.iter().find(|(start, _)| text.starts_with(start)) {
         Some((_, what)) => Err(Failure::usage(format!(
             "this is {what}, but this command needs an operator token, which begins with {}",
@@ -112,12 +113,12 @@ pub fn read_token(from_stdin: bool, prompt: &str, timeout: Duration) -> Result<Z
     }
 }
 
-/// Reads a token that an issuer has signed from a file, a pipe or a hidden prompt.
+/// Reads a JWT from a file, a pipe or a hidden prompt.
 pub fn read_signed_token(file: Option<&Path>, timeout: Duration) -> Result<String, Failure> {
     check_signed_token(&read(file, "JWT", timeout)?)
 }
 
-/// Another secret that was given by mistake must not be sent to a server.
+/// Checks that the input looks like a JWT, so that another secret passed by mistake is not sent to a server.
 pub(crate) fn check_signed_token(bytes: &[u8]) -> Result<String, Failure> {
     let text = std::str::from_utf8(bytes).map(str::trim).ok().filter(|text| text.starts_with(prefixes::SIGNED_TOKEN));
     text.map(str::to_owned).ok_or_else(|| {
@@ -125,7 +126,7 @@ pub(crate) fn check_signed_token(bytes: &[u8]) -> Result<String, Failure> {
     })
 }
 
-/// Keys and tokens that people have at hand beside an operator's token.
+/// Credentials that users may confuse with an operator token.
 const OTHER_KEYS: [(&str, &str); 3] = [
     (prefixes::RECOVERY_KEY, "a recovery key"),
     (prefixes::CONSUMER_TOKEN, "a consumer token"),
@@ -139,25 +140,32 @@ fn read_or_prompt(file: Option<&Path>, prompt: &str, timeout: Duration) -> Resul
             .map(|typed| Zeroizing::new(typed.into_bytes()))
             .map_err(|error| Failure::usage(format!("cannot prompt for the value: {error}")));
     }
-    read_within(timeout, file.unwrap_or(Path::new("-")), READ_BYTES_MAX, prompt)
+    read_with_timeout(timeout, file.unwrap_or(Path::new("-")), READ_BYTES_MAX, prompt)
 }
 
-/// Wait in silence for this long. After that, say what the command waits for.
-const SILENT: Duration = Duration::from_secs(1);
+/// How long to wait for input before printing what the command is waiting for.
+const NOTICE_DELAY: Duration = Duration::from_secs(1);
 
-/// Reads a file, or stdin for `-`. Stdin or a named pipe may stay open without anybody writing to it, as under some CI
-/// runners. So the reading happens in a thread, which is left behind when the time is over.
-fn read_within(timeout: Duration, path: &Path, bytes_max: usize, what: &str) -> Result<Zeroizing<Vec<u8>>, Failure> {
+/// Reads a file, or stdin for `-`. Stdin or a named pipe may stay open without any input, as under some CI runners, so
+/// the read runs in a thread that is abandoned on timeout.
+fn read_with_timeout(
+    timeout: Duration,
+    path: &Path,
+    bytes_max: usize,
+    what: &str,
+) -> Result<Zeroizing<Vec<u8>>, Failure> {
     let source = path.to_owned();
     let shown = if path == Path::new("-") { "stdin".to_owned() } else { path.display().to_string() };
     let (sender, receiver) = sync_channel(1);
     std::thread::spawn(move || sender.send(open(&source).and_then(|opened| read_at_most(opened, bytes_max))));
-    let silent = SILENT.min(timeout);
-    let mut read = receiver.recv_timeout(silent);
-    if matches!(read, Err(RecvTimeoutError::Timeout)) && timeout > silent {
+
+    let notice_delay = NOTICE_DELAY.min(timeout);
+    let mut read = receiver.recv_timeout(notice_delay);
+    if matches!(read, Err(RecvTimeoutError::Timeout)) && timeout > notice_delay {
         let _ = writeln!(io::stderr(), "waiting for the {what} from {shown} (until end of input)");
-        read = receiver.recv_timeout(timeout - silent);
+        read = receiver.recv_timeout(timeout - notice_delay);
     }
+
     match read {
         Ok(read) => read.map_err(|error| explain_unreadable(&format!("the {what}"), path, &error)),
         Err(_) => Err(Failure::deadline(format!(
@@ -171,8 +179,8 @@ fn open(path: &Path) -> io::Result<Box<dyn Read>> {
     if path == Path::new("-") { Ok(Box::new(io::stdin().lock())) } else { Ok(Box::new(fs::File::open(path)?)) }
 }
 
-/// Describes a part of a value that hardly anybody wants, such as a byte-order mark. Nobody sees it, but services would
-/// answer "unauthorized" to a token that looks right. Returns none for binary values.
+/// Describes content that is hard to see and almost never intended, such as a byte-order mark. It would make services
+/// reject a token that looks correct. Returns `None` for binary values.
 pub fn find_hidden_part(value: &[u8]) -> Option<String> {
     if looks_like_utf16(value) {
         return Some(
@@ -185,9 +193,11 @@ pub fn find_hidden_part(value: &[u8]) -> Option<String> {
         let advice = "the value looks like Latin-1 text, which most services cannot read. Save the file as UTF-8";
         return (is_latin && is_mostly_ascii).then(|| advice.to_owned());
     };
+
     if let Some(warning) = locked::describe_mask(value) {
         return Some(warning);
     }
+
     let hidden = |(_, c): &(usize, char)| !is_visible(*c) && !matches!(c, '\t' | '\r' | '\n');
     // Bytes of a binary key may happen to be text, but then have many such characters.
     if text.chars().enumerate().filter(hidden).count() * 4 > text.chars().count() {
@@ -196,6 +206,7 @@ pub fn find_hidden_part(value: &[u8]) -> Option<String> {
     if let Some((at, character)) = text.chars().enumerate().find(hidden) {
         return Some(describe_invisible(at, character));
     }
+
     if text.contains("-----BEGIN ") && text.contains('\r') {
         return Some(
             "the key has Windows line breaks, which some programs reject. Save the file with Unix line breaks"
@@ -205,7 +216,8 @@ pub fn find_hidden_part(value: &[u8]) -> Option<String> {
     if text.starts_with(CURLY_QUOTES) && text.trim_end().ends_with(CURLY_QUOTES) {
         return Some("the value is enclosed in typographic quotes. Remove them".to_owned());
     }
-    // macOS writes some texts like this. To a service, they are another password.
+
+    // macOS sometimes produces decomposed characters, which a service treats as a different password.
     let (at, accent) = text.chars().enumerate().find(|(_, c)| ('\u{300}'..='\u{36f}').contains(c))?;
     Some(format!(
         "character {} of the value is a combining accent, {}. Most programs use a single precomposed character",
@@ -214,7 +226,7 @@ pub fn find_hidden_part(value: &[u8]) -> Option<String> {
     ))
 }
 
-/// Text in UTF-16 has a zero in every second byte, and often a mark before it.
+/// ASCII text in UTF-16 has a zero in every second byte, and often starts with a byte-order mark.
 fn looks_like_utf16(value: &[u8]) -> bool {
     let marked = value.strip_prefix(b"\xff\xfe").or_else(|| value.strip_prefix(b"\xfe\xff"));
     let (pairs, rest) = marked.unwrap_or(value).as_chunks::<2>();
@@ -238,15 +250,15 @@ fn check_length(value: Zeroizing<Vec<u8>>, empty: &str) -> Result<Zeroizing<Vec<
     Ok(value)
 }
 
-/// A file of secrets may have this many bytes, which is as much as one command to the cluster holds.
+/// The size limit of an import file, equal to that of one command to the cluster.
 const FILE_BYTES_MAX: usize = 8 << 20;
 
 /// Reads a whole file of secrets, or stdin for `-`.
 ///
 /// # Errors
-/// [`Failure`] with exit code 2 when the file cannot be read or is longer than 8 MiB, and 7 when the time is over.
+/// [`Failure`] with exit code 2 if the file cannot be read or is larger than 8 MiB, and 7 on timeout.
 pub fn read_file(path: &Path, timeout: Duration) -> Result<Zeroizing<Vec<u8>>, Failure> {
-    let bytes = read_within(timeout, path, FILE_BYTES_MAX + 1, "secrets")?;
+    let bytes = read_with_timeout(timeout, path, FILE_BYTES_MAX + 1, "secrets")?;
     if bytes.len() > FILE_BYTES_MAX {
         return Err(Failure::usage(format!(
             "the file is larger than the import limit of {} MiB",
@@ -269,6 +281,7 @@ fn read_at_most(mut source: impl Read, bytes_max: usize) -> io::Result<Zeroizing
             Err(error) => return Err(error),
         }
     }
+
     buffer.truncate(filled);
     Ok(buffer)
 }
@@ -295,19 +308,20 @@ fn strip_line_break(value: &mut Vec<u8>) -> bool {
 mod tests {
     use super::*;
 
-    const LONG: Duration = Duration::from_secs(60);
+    const TIMEOUT: Duration = Duration::from_secs(60);
 
     #[test]
-    fn value_that_does_not_come_is_awaited_for_a_limited_time() {
+    fn read_from_idle_pipe_times_out() {
         let dir = tempfile::tempdir().unwrap();
         let pipe = dir.path().join("pipe");
         assert!(std::process::Command::new("mkfifo").arg(&pipe).status().unwrap().success());
+
         let failure = read(Some(&pipe), "value", Duration::from_millis(50)).unwrap_err();
         assert!(failure.code() == 7 && failure.to_string().contains("still open after 50ms"), "{failure}");
     }
 
     #[test]
-    fn value_with_a_part_that_nobody_sees_is_pointed_at() {
+    fn hidden_characters_and_wrong_encodings_are_detected() {
         for (value, part) in [
             ("\u{feff}tok-123".as_bytes(), "character 1 of the value is invisible: \\u{feff}"),
             ("tok\u{200b}".as_bytes(), "character 4 of the value is invisible: \\u{200b}"),
@@ -322,6 +336,7 @@ mod tests {
         ] {
             assert!(find_hidden_part(value).unwrap().contains(part), "{:?}", find_hidden_part(value));
         }
+
         for value in ["tok-123".as_bytes(), b"a\tb\r\n", "\u{e4} \u{20ac}".as_bytes(), b"\x01\x02\xff", b"\xff\xfe\x01"]
         {
             assert_eq!(find_hidden_part(value), None, "{value:?}");
@@ -332,47 +347,52 @@ mod tests {
     fn value_from_a_file_is_taken_byte_for_byte() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("v");
+
         for content in [&b"s3cret\n"[..], b"\n", b"\r\n", b"\x01\x02\xff\n", b"\0", b"a\r\nb\r\n"] {
             fs::write(&path, content).unwrap();
             for raw in [false, true] {
-                let told = std::cell::Cell::new(false);
+                let warned = std::cell::Cell::new(false);
                 assert_eq!(
-                    read_secret(Some(&path), raw, "value", LONG, |_| told.set(true)).unwrap().as_slice(),
+                    read_secret(Some(&path), raw, "value", TIMEOUT, |_| warned.set(true)).unwrap().as_slice(),
                     content
                 );
-                assert_eq!(told.get(), !raw && content == b"s3cret\n", "a password of one line is pointed at");
+                assert_eq!(warned.get(), !raw && content == b"s3cret\n", "a one-line password gets a warning");
             }
         }
     }
 
     #[test]
-    fn line_break_is_taken_off_text_alone() {
+    fn trailing_line_break_is_stripped_only_from_text() {
         let shortened = |value: &[u8]| {
             let mut value = value.to_vec();
             is_text(&value) && strip_line_break(&mut value)
         };
+
         for text in [&b"s3cret\n"[..], b"s3cret\r\n", b"two\nlines\n", "\u{e4}\n".as_bytes(), b"\n"] {
             assert!(shortened(text), "{text:?}");
         }
         for other in [&b"s3cret"[..], b"\x01\x02\xff\n", b"\x01\x02\n", b"key\0\n", b"\x7f\n", b""] {
             assert!(!shortened(other), "{other:?}");
         }
+
         let mut value = b"a\n\r\n".to_vec();
         strip_line_break(&mut value);
-        assert_eq!(value, b"a\n", "one of them");
+        assert_eq!(value, b"a\n", "only one line break is stripped");
     }
 
     #[test]
-    fn value_empty_or_too_long_is_rejected() {
+    fn empty_or_oversized_value_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("v");
         fs::write(&path, "").unwrap();
-        assert!(read(Some(&path), "value", LONG).unwrap_err().to_string().contains("empty"));
+        assert!(read(Some(&path), "value", TIMEOUT).unwrap_err().to_string().contains("empty"));
+
         fs::write(&path, vec![b'x'; types::VALUE_BYTES_MAX]).unwrap();
-        assert_eq!(read(Some(&path), "value", LONG).unwrap().len(), types::VALUE_BYTES_MAX);
+        assert_eq!(read(Some(&path), "value", TIMEOUT).unwrap().len(), types::VALUE_BYTES_MAX);
+
         for more in ["x", "\n", "\r\nxyz"] {
             fs::write(&path, format!("{}{more}", "x".repeat(types::VALUE_BYTES_MAX))).unwrap();
-            assert!(read(Some(&path), "value", LONG).unwrap_err().to_string().contains("longer than"), "{more:?}");
+            assert!(read(Some(&path), "value", TIMEOUT).unwrap_err().to_string().contains("longer than"), "{more:?}");
         }
     }
 }

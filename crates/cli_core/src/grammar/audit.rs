@@ -59,10 +59,11 @@ pub struct AuditFilters {
 }
 
 impl AuditFilters {
-    /// Returns the times that `--since` and `--before` leave, in milliseconds.
+    /// Returns the range selected by `--since` and `--before`, in milliseconds since the epoch.
     pub fn read_times(&self) -> Result<std::ops::Range<u64>, Failure> {
-        let read =
-            |option, text: &Option<String>, open| text.as_ref().map_or(Ok(open), |text| parse_past_time(option, text));
+        let read = |option, text: &Option<String>, unbounded| {
+            text.as_ref().map_or(Ok(unbounded), |text| parse_past_time(option, text))
+        };
         Ok(read("--since", &self.since, 0)?..read("--before", &self.before, u64::MAX)?)
     }
 }
@@ -83,7 +84,9 @@ pub struct AuditList {
 }
 
 #[derive(Debug, Args)]
-#[command(group = ArgGroup::new("whole").arg("from_data").conflicts_with_all(["actions", "principal", "token", "store", "secret", "outcome", "request", "origin"]))]
+#[command(group = ArgGroup::new("whole")
+    .arg("from_data")
+    .conflicts_with_all(["actions", "principal", "token", "store", "secret", "outcome", "request", "origin"]))]
 pub struct AuditExport {
     /// The output file. Defaults to stdout, as does `-`
     pub file: Option<PathBuf>,

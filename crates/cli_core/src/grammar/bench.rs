@@ -41,7 +41,13 @@ pub struct BenchLookup {
     #[command(flatten)]
     pub common: BenchCommon,
     /// The number of concurrent callers. Pass a list to measure each
-    #[arg(long, default_value = "1,64", value_delimiter = ',', value_name = "N", value_parser = clap::value_parser!(u32).range(1..=4096))]
+    #[arg(
+        long,
+        default_value = "1,64",
+        value_delimiter = ',',
+        value_name = "N",
+        value_parser = clap::value_parser!(u32).range(1..=4096)
+    )]
     pub callers: Vec<u32>,
     /// The number of secrets, at most 1,000 per consumer
     #[arg(long, default_value_t = 1000, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
@@ -77,7 +83,13 @@ pub struct BenchWrite {
     #[command(flatten)]
     pub common: BenchCommon,
     /// The number of concurrent writers, each updating a different secret. Pass a list to measure each
-    #[arg(long, default_value = "1,16,64,256", value_delimiter = ',', value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1000))]
+    #[arg(
+        long,
+        default_value = "1,16,64,256",
+        value_delimiter = ',',
+        value_name = "N",
+        value_parser = clap::value_parser!(u32).range(1..=1000)
+    )]
     pub writers: Vec<u32>,
     /// The size of each value
     #[arg(long, default_value_t = 256, value_name = "BYTES", value_parser = clap::value_parser!(u32).range(1..=65_536))]
@@ -89,10 +101,16 @@ pub struct BenchWrite {
     #[arg(long, default_value_t = 4, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=64))]
     pub connections: u32,
     /// The number of edges replicating during the measurement. Pass a list to measure each
-    #[arg(long, default_value = "0", value_delimiter = ',', value_name = "N", value_parser = clap::value_parser!(u16).range(0..=100))]
+    #[arg(
+        long,
+        default_value = "0",
+        value_delimiter = ',',
+        value_name = "N",
+        value_parser = clap::value_parser!(u16).range(0..=100)
+    )]
     pub edges: Vec<u16>,
     /// Run 1, 3 or 5 voters and the edges as separate processes. By default one control node runs in this process
-    #[arg(long, value_name = "N", value_parser = voters)]
+    #[arg(long, value_name = "N", value_parser = parse_voters)]
     pub voters: Option<u8>,
     /// Spread the writers over all voters. By default all write to the leader
     #[arg(long, requires = "voters")]
@@ -104,7 +122,13 @@ pub struct BenchPropagate {
     #[command(flatten)]
     pub common: BenchCommon,
     /// The number of edges. Pass a list to measure each
-    #[arg(long, default_value = "2,100", value_delimiter = ',', value_name = "N", value_parser = clap::value_parser!(u16).range(1..=500))]
+    #[arg(
+        long,
+        default_value = "2,100",
+        value_delimiter = ',',
+        value_name = "N",
+        value_parser = clap::value_parser!(u16).range(1..=500)
+    )]
     pub edges: Vec<u16>,
     /// The number of secrets
     #[arg(long, default_value_t = 1000, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=100_000))]
@@ -153,18 +177,23 @@ pub struct BenchScale {
     #[command(flatten)]
     pub common: BenchCommon,
     /// The number of secrets
-    #[arg(long, default_value_t = 100_000, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+    #[arg(
+        long,
+        default_value_t = 100_000,
+        value_name = "N",
+        value_parser = clap::value_parser!(u32).range(1..=1_000_000)
+    )]
     pub secrets: u32,
     /// The size of each value
     #[arg(long, default_value_t = 256, value_name = "BYTES", value_parser = clap::value_parser!(u32).range(1..=65_536))]
     pub value_bytes: u32,
     /// The number of voters: 1, 3 or 5
-    #[arg(long, default_value_t = 1, value_name = "N", value_parser = voters)]
+    #[arg(long, default_value_t = 1, value_name = "N", value_parser = parse_voters)]
     pub voters: u8,
 }
 
-/// Accepts a useful number of voters. An even number survives no more failures than the odd number below it.
-fn voters(text: &str) -> Result<u8, String> {
+/// Rejects even numbers, which tolerate no more failures than the next lower odd number.
+fn parse_voters(text: &str) -> Result<u8, String> {
     match text.parse() {
         Ok(number @ (1 | 3 | 5)) => Ok(number),
         _ => Err("1, 3 or 5".to_owned()),

@@ -164,10 +164,20 @@ pub struct RuleCreate {
     #[arg(long, value_name = "D", value_parser = parse_duration, conflicts_with_all = ["consumer", "edge"])]
     pub expires_in: Option<Duration>,
     /// The maximum number of active logins. Defaults to 1000
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..), conflicts_with_all = ["consumer", "edge"])]
+    #[arg(
+        long,
+        value_name = "N",
+        value_parser = clap::value_parser!(u32).range(1..),
+        conflicts_with_all = ["consumer", "edge"]
+    )]
     pub logins_max: Option<u32>,
     /// The maximum number of new logins per minute. Defaults to 120
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..), conflicts_with_all = ["consumer", "edge"])]
+    #[arg(
+        long,
+        value_name = "N",
+        value_parser = clap::value_parser!(u32).range(1..),
+        conflicts_with_all = ["consumer", "edge"]
+    )]
     pub logins_per_minute: Option<u32>,
     /// Wait until the change is live at every edge
     #[arg(long)]

@@ -88,7 +88,12 @@ pub struct KeySettings {
     #[arg(long, value_name = "D")]
     pub rotate_kek_every: Option<String>,
     /// Re-encrypt all values after each KEK rotation
-    #[arg(long, value_name = "yes|no", value_parser = clap::builder::BoolishValueParser::new(), hide_possible_values = true)]
+    #[arg(
+        long,
+        value_name = "yes|no",
+        value_parser = clap::builder::BoolishValueParser::new(),
+        hide_possible_values = true
+    )]
     pub reseal_after_rotation: Option<bool>,
 }
 

@@ -107,7 +107,11 @@ pub struct StagingArgs {
     pub now: bool,
 }
 
-/// In a request, 0 would mean the default.
+/// Rejects zero, which means "use the default" in a request.
 fn parse_soak(text: &str) -> Result<Duration, &'static str> {
-    Some(parse_duration(text)?).filter(|soak| soak.as_millis() > 0).ok_or("must be greater than zero, such as 5m")
+    let soak = parse_duration(text)?;
+    if soak.as_millis() == 0 {
+        return Err("must be greater than zero, such as 5m");
+    }
+    Ok(soak)
 }

@@ -68,7 +68,10 @@ pub enum SecretCommand {
         wait: bool,
     },
     /// Change a secret's scopes, comment or reminders. To change its value, use `secret set`
-    #[command(group = ArgGroup::new("change").args(["scopes", "add_scopes", "remove_scopes", "comment", "expires", "rotate_every"]).required(true).multiple(true))]
+    #[command(group = ArgGroup::new("change")
+        .args(["scopes", "add_scopes", "remove_scopes", "comment", "expires", "rotate_every"])
+        .required(true)
+        .multiple(true))]
     Edit {
         /// The secret, by store and name or by id
         #[arg(value_name = "STORE/NAME")]
@@ -233,7 +236,12 @@ pub struct SourceArgs {
     #[arg(long)]
     pub raw: bool,
     /// Generate a random alphanumeric value of this length. The value is not shown; services read it from an edge
-    #[arg(long, value_name = "LENGTH", value_parser = clap::value_parser!(u16).range(16..=4096), conflicts_with_all = ["file", "raw"])]
+    #[arg(
+        long,
+        value_name = "LENGTH",
+        value_parser = clap::value_parser!(u16).range(16..=4096),
+        conflicts_with_all = ["file", "raw"]
+    )]
     pub generate: Option<u16>,
 }
 
@@ -280,7 +288,9 @@ pub struct ImportArgs {
     /// Copy this KV mount, or a directory in it, from the Vault at `VAULT_ADDR`. Its directories become stores, so
     /// specify no store or file
     #[arg(long, value_name = "MOUNT", requires = "scopes")]
-    #[arg(conflicts_with_all = ["store", "file", "from_file", "from_api", "form", "plain", "skip_empty", "comment", "stages"])]
+    #[arg(conflicts_with_all = [
+        "store", "file", "from_file", "from_api", "form", "plain", "skip_empty", "comment", "stages"
+    ])]
     pub from_vault: Option<String>,
     /// Create a store for each Vault directory this many levels below the mount. The default is 1
     #[arg(long, value_name = "N", conflicts_with = "store")]
