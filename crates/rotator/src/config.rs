@@ -9,7 +9,7 @@ use std::{
 use runtime::config::{Checks, Fault, HostPort, duration};
 use serde::{Deserialize, Serialize};
 
-/// With the random suffix, a name then fits MySQL's 32 characters.
+/// Keeps a user name, with its random suffix, within MySQL's limit of 32 characters.
 const PREFIX_BYTES_MAX: usize = 19;
 
 /// Configuration of `cinnabar rotator run`. Relative paths of `ca_file` and `token_file` start at this file's
@@ -76,6 +76,7 @@ impl Checks for RotatorConfig {
         require(self.check_every >= Duration::from_millis(100), "check_every", "must be at least 100ms")?;
         // An attempt has ten minutes for `create`, `test` and `list`.
         require((1..=180).contains(&self.recipe_timeout.as_secs()), "recipe_timeout", "must be between 1s and 3m")?;
+
         let mut secrets = BTreeSet::new();
         for RotateGroup { store, values, prefix, command, .. } in &self.rotate {
             let is_word = prefix.starts_with(|first: char| first.is_ascii_lowercase())
@@ -85,6 +86,7 @@ impl Checks for RotatorConfig {
                 "rotate.prefix",
                 "must be a letter and up to 18 more of a-z, 0-9 and _",
             )?;
+
             let uses = |placeholder| values.values().any(|template| template.contains(placeholder));
             require(uses("{password}"), "rotate.values", "must contain {password}")?;
             require(!uses("{username}"), "rotate.values", "contains {username}; write {user}")?;
@@ -93,6 +95,7 @@ impl Checks for RotatorConfig {
                 "rotate.command",
                 "is empty, so nothing would create {user}",
             )?;
+
             let is_database = command
                 .first()
                 .is_some_and(|program| ["/postgres", "/mysql", "/redis"].iter().any(|name| program.ends_with(name)));
@@ -101,6 +104,7 @@ impl Checks for RotatorConfig {
                 "rotate.values",
                 "must contain {user}, because each password has a new user",
             )?;
+
             require(
                 values.keys().all(|name| secrets.insert((store, name))),
                 "rotate.values",

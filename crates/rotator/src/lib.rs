@@ -87,7 +87,7 @@ fn connect(config: &RotatorConfig, arguments: &RotatorRunArgs) -> Result<Client,
     Client::new(client_config).map_err(misused)
 }
 
-#[expect(clippy::disallowed_methods, reason = "a command runs on the real clock alone")]
+#[expect(clippy::disallowed_methods, reason = "the rotator is never simulated")]
 pub(crate) async fn pause(duration: Duration) {
     tokio::time::sleep(duration).await;
 }

@@ -18,7 +18,7 @@ pub(crate) type Users = BTreeMap<String, ListedUser>;
 #[derive(Default)]
 pub(crate) struct ListedUser {
     pub(crate) has_sessions: bool,
-    /// Only some nodes of the database have it.
+    /// The user exists on only some of the database's nodes.
     pub(crate) is_partial: bool,
 }
 
@@ -192,8 +192,7 @@ fn split_url(template: &str) -> Option<[&str; 3]> {
     let target = template.split_once("://{user}:{password}@")?.1.split('?').next()?;
     let (address, database) = target.split_once('/').unwrap_or((target, ""));
     let (host, port) = address.split_once(':').unwrap_or((address, ""));
-    target
-        .bytes()
-        .all(|byte| byte.is_ascii_alphanumeric() || b"-_.:/".contains(&byte))
-        .then_some([host, port, database])
+
+    let is_plain = target.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.:/".contains(&byte));
+    is_plain.then_some([host, port, database])
 }
