@@ -65,9 +65,8 @@ async fn dispatch_command(session: &Session, command: Command) -> Result<(), Fai
         Command::Rotator(command) => Box::pin(rotators::run(session, command)).await,
         Command::Rollout(command) => rollouts::run(session, command).await,
         Command::Bind { consumer, name, binding, store, replace, wait } => {
-            let (derived, target) = bindings::parse_target(session, binding, store)?;
-            let target = (name.unwrap_or(derived), target);
-            bindings::bind(session, &consumer, target, replace, wait).await
+            let (default_name, target) = bindings::parse_target(session, binding, store)?;
+            bindings::bind(session, &consumer, name.unwrap_or(default_name), target, replace, wait).await
         }
         Command::Unbind { consumer, binding, store, wait } => {
             bindings::unbind(session, &consumer, binding.or(store), wait).await

@@ -6,7 +6,11 @@ use serde::Serialize;
 use types::to_millis;
 use wire::v1;
 
-use super::{deletion, domains, fetch};
+use super::{
+    deletion,
+    domains::{self, DomainColumn},
+    fetch,
+};
 
 #[derive(Serialize)]
 struct AccountRow {
@@ -39,6 +43,7 @@ impl AccountRow {
 
 pub(super) async fn run(session: &Session, command: AccountCommand) -> Result<(), Failure> {
     let client = session.control()?;
+
     match command {
         AccountCommand::Create { name } => {
             let reply = client.create_account(v1::CreateAccountRequest { name, ..Default::default() }).await?;
@@ -50,9 +55,10 @@ pub(super) async fn run(session: &Session, command: AccountCommand) -> Result<()
                 Ok((reply.accounts, reply.next_page))
             });
             let rows: Vec<AccountRow> = accounts.await?.into_iter().map(AccountRow::from).collect();
+
             domains::print_rows(
                 session,
-                ("default domain", AccountRow::domains),
+                DomainColumn { header: "default domain", domains: AccountRow::domains },
                 &["id", "name", "created"],
                 &rows,
                 |row| vec![row.id.clone(), row.name.clone(), row.created.clone()],
@@ -67,6 +73,7 @@ pub(super) async fn run(session: &Session, command: AccountCommand) -> Result<()
             let request =
                 v1::EditAccountRequest { account, default_domain: Some(domain.clone()), ..Default::default() };
             AccountRow::from(client.edit_account(request).await?.account.unwrap_or_default()).print(session)?;
+
             session.out.say(&format!(
                 "new stores will be created in {domain}. To move an existing store, run `cinnabar store move \
                  STORE --domain {domain}`"
@@ -119,15 +126,18 @@ pub(super) async fn run_quota(session: &Session, command: QuotaCommand) -> Resul
                 all_accounts,
                 ..Default::default()
             };
+
             let reply = client.set_quota(request).await?;
             let Some(quota) = reply.quota else {
                 session.out.say("updated the defaults for all accounts that do not override them");
                 return Ok(());
             };
+
             warn_about_undelete(session, &quota);
             quota
         }
     };
+
     print_quota(session, &quota)
 }
 
@@ -146,6 +156,7 @@ fn print_quota(session: &Session, quota: &v1::Quota) -> Result<(), Failure> {
         deleted_bytes: quota.deleted_bytes,
         undelete_bytes_max: quota.undelete_bytes_max,
     };
+
     let window = if row.undelete_window_ms == 0 {
         "disabled".to_owned()
     } else {
@@ -160,6 +171,7 @@ fn print_quota(session: &Session, quota: &v1::Quota) -> Result<(), Failure> {
         ("deleted secrets", format!("{} of {}", row.deleted_secrets, row.undelete_secrets_max)),
         ("deleted bytes", format!("{} of {}", row.deleted_bytes, row.undelete_bytes_max)),
     ];
+
     session.out.record(&row, &fields)
 }
 
@@ -179,6 +191,7 @@ fn warn_about_undelete(session: &Session, quota: &v1::Quota) {
              `--undelete-secrets {wanted}`"
         ));
     }
+
     if let Some(warning) = deletion::describe_excess(quota) {
         session.out.say(&warning);
     }

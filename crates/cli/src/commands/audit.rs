@@ -22,14 +22,16 @@ fn build_filter(session: &Session, filters: AuditFilters) -> Result<v1::AuditFil
         },
         None => (filters.store.unwrap_or_default(), String::new()),
     };
-    // Names of stores and secrets have a meaning only within an account. Without such a name, search the whole log,
-    // unless `--account` limits it.
-    let named = !store.is_empty();
+
+    // Store and secret names are unique only within an account. If the filter has no such name, search the whole log,
+    // unless `--account` is given.
+    let names_store = !store.is_empty();
     let account = match &session.global.account {
         Some(account) => account.clone(),
-        None if named => session.account()?,
+        None if names_store => session.account()?,
         None => String::new(),
     };
+
     Ok(v1::AuditFilter {
         since_ms: time("--since", filters.since)?,
         before_ms: time("--before", filters.before)?,
@@ -45,7 +47,7 @@ fn build_filter(session: &Session, filters: AuditFilters) -> Result<v1::AuditFil
     })
 }
 
-/// `audit list` prints this as JSON.
+/// The JSON output of `audit list`.
 #[derive(Serialize)]
 struct AuditPage {
     entries: Vec<AuditEntryLine>,
@@ -65,6 +67,7 @@ pub(super) async fn list(session: &Session, arguments: AuditList) -> Result<(), 
     let AuditList { filters, limit, oldest_first, cursor } = arguments;
     let filter = build_filter(session, filters)?;
     let client = session.control()?;
+
     let mut listed = AuditPage {
         entries: Vec::new(),
         next_cursor: cursor,
@@ -73,24 +76,28 @@ pub(super) async fn list(session: &Session, arguments: AuditList) -> Result<(), 
         head: LogHead::default(),
     };
     loop {
-        let left = limit.saturating_sub(u32::try_from(listed.entries.len()).unwrap_or(u32::MAX));
+        let remaining = limit.saturating_sub(u32::try_from(listed.entries.len()).unwrap_or(u32::MAX));
         let cursor = listed.next_cursor.take().unwrap_or_default();
-        let request = v1::ListAuditRequest { filter: Some(filter.clone()), oldest_first, cursor, limit: left };
+        let request = v1::ListAuditRequest { filter: Some(filter.clone()), oldest_first, cursor, limit: remaining };
         let reply = client.list_audit(request).await?;
+
         listed.entries.extend(reply.entries.into_iter().map(AuditEntryLine::from));
         listed.missing.extend(reply.missing.iter().map(|gap| (gap.first, gap.last)));
         listed.held_from = reply.held_from;
         listed.next_cursor = non_empty(reply.next_cursor);
         let head = reply.head.unwrap_or_default();
         listed.head = LogHead { sequence: head.sequence, hash: head.hash };
-        // The server looks at a limited number of entries for each page, so a page may end before it is full.
+
+        // The server scans a limited number of entries per page, so a short page is not necessarily the last.
         if listed.next_cursor.is_none() || listed.entries.len() >= limit as usize {
             break;
         }
     }
+
     if session.out.is_json() {
         return session.out.json(&listed);
     }
+
     let shared = find_shared_names(&listed.entries);
     session.out.rows(
         &["entry", "time", "principal", "action", "target", "outcome", "from"],
@@ -107,6 +114,7 @@ pub(super) async fn list(session: &Session, arguments: AuditList) -> Result<(), 
             ]
         },
     )?;
+
     for (first, last) in &listed.missing {
         session.out.say(&format!("this node is missing entries {first} to {last}: query another control node"));
     }
@@ -127,10 +135,12 @@ pub(super) async fn export(session: &Session, arguments: AuditExport) -> Result<
     let filter = build_filter(session, filters)?;
     let destination = Destination::choose(file.as_deref().unwrap_or(Path::new("-")), Some(force))?;
     let client = session.control()?;
+
     let mut file = destination.open()?;
     let mut parts = client.export_audit(v1::ExportAuditRequest { filter: Some(filter) }).await?;
     let bar =
         if destination.is_stdout() { ProgressBar::hidden() } else { session.out.show_spinner("exporting".to_owned()) };
+
     let mut whole = false;
     let mut end = None;
     while let Some(part) = parts.next().await? {
@@ -146,14 +156,17 @@ pub(super) async fn export(session: &Session, arguments: AuditExport) -> Result<
                 AuditLine::End(last)
             }
         };
+
         bar.inc(1);
         let text = serde_json::to_string(&line)
             .map_err(|error| Failure::failed(format!("cannot write an entry as JSON: {error}")))?;
         file.write((text + "\n").as_bytes())?;
     }
     bar.finish_and_clear();
+
     let Some(end) = end else { return Err(Failure::failed("the export is incomplete: run the command again")) };
     file.finish()?;
+
     session.out.say(&format!("{} entries up to {}, {}", end.entries, end.sequence, end.hash));
     if whole {
         let to = destination.name_for_advice();

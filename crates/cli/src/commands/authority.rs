@@ -2,15 +2,13 @@
 
 use cli_core::{CaCommand, Failure, Session, trust::store_authorities};
 use display::{some_or_dash, time_or_none};
-
 use serde::Serialize;
 use types::{join_first, to_millis};
 use wire::v1;
 
 use super::snapshots;
 
-/// Name at most this many nodes.
-const NAMED_MAX: usize = 16;
+const NODES_SHOWN_MAX: usize = 16;
 
 #[derive(Serialize)]
 struct AuthorityRow {
@@ -22,7 +20,7 @@ struct AuthorityRow {
     drop_by: Option<String>,
 }
 
-/// All three commands print this as JSON.
+/// The JSON output of all three commands.
 #[derive(Serialize)]
 struct AuthorityReport {
     version: u32,
@@ -47,37 +45,42 @@ impl From<v1::Authority> for AuthorityRow {
 
 pub(super) async fn run(session: &Session, command: CaCommand) -> Result<(), Failure> {
     let client = session.control()?;
+
     match command {
         CaCommand::Show => print_authorities(session, client.show_authority(v1::ShowAuthorityRequest {}).await?),
         CaCommand::Rotate { keep, yes } => {
             session.confirm("rotating the CA invalidates unused join tokens and", yes)?;
+
             let keep_ms = keep.map(to_millis);
             let request = v1::RotateAuthorityRequest { keep_ms, ..Default::default() };
             let reply = client.rotate_authority(request).await?;
             store_authorities(session, &reply)?;
+
             session.out.say("rotated the CA; every node gets a new certificate within seconds");
-            ask_to_reissue(session);
+            advise_reissue(session);
             session.out.say(
                 "unused join tokens no longer work: create new ones. `cinnabar cluster ca show` lists the nodes \
                  that still need a new certificate, and how long the old CA stays trusted",
             );
-            snapshots::ask_for_backup(session, &client, "edges will not follow a cluster restored from an older one")
+            snapshots::advise_backup(session, &client, "edges will not follow a cluster restored from an older one")
                 .await;
+
             print_authorities(session, reply)
         }
         CaCommand::Finish { force, yes } => {
             session.confirm("removing trust in the old CAs", yes)?;
             let reply = client.finish_authority(v1::FinishAuthorityRequest { force, ..Default::default() }).await?;
+
             session.out.say("the old CAs are no longer trusted");
-            ask_to_reissue(session);
+            advise_reissue(session);
             print_authorities(session, reply)
         }
     }
 }
 
-/// Asks the operator to reissue the certificates of consumers. The cluster cannot do that, because it does not know who
-/// holds them.
-fn ask_to_reissue(session: &Session) {
+/// Reminds the operator to reissue consumer certificates. The cluster cannot reissue them, because it does not track
+/// their holders.
+fn advise_reissue(session: &Session) {
     session.out.say(
         "consumer certificates issued by an old CA will be rejected once it is no longer trusted. Reissue them \
          now, and distribute the new CA file (identity/ca.pem on any node). The cluster does not track these \
@@ -87,6 +90,7 @@ fn ask_to_reissue(session: &Session) {
 
 fn print_authorities(session: &Session, reply: v1::ShowAuthorityReply) -> Result<(), Failure> {
     store_authorities(session, &reply)?;
+
     let report = AuthorityReport {
         version: reply.version,
         exposed: reply.exposed,
@@ -97,6 +101,7 @@ fn print_authorities(session: &Session, reply: v1::ShowAuthorityReply) -> Result
     if session.out.is_json() {
         return session.out.json(&report);
     }
+
     if report.exposed {
         session.out.line("this CA is being rotated because a revoked node had access to its key")?;
     }
@@ -109,12 +114,13 @@ fn print_authorities(session: &Session, reply: v1::ShowAuthorityReply) -> Result
         };
         vec![row.number.to_string(), state.to_owned(), some_or_dash(row.since.as_ref()), until, row.fingerprint.clone()]
     })?;
-    let former = report.authorities.len() > 1;
-    if former && report.behind.is_empty() {
+
+    let has_former_ca = report.authorities.len() > 1;
+    if has_former_ca && report.behind.is_empty() {
         session.out.say(&format!("all nodes ({}) have certificates from the current CA", report.nodes));
     } else if !report.behind.is_empty() {
         let count = report.behind.len();
-        let names = join_first(&report.behind, NAMED_MAX);
+        let names = join_first(&report.behind, NODES_SHOWN_MAX);
         session
             .out
             .say(&format!("{count} of {} nodes still need a certificate from the new CA: {names}", report.nodes));

@@ -11,8 +11,8 @@ use wire::v1;
 
 use super::{fetch, readers};
 
-/// A binding that names no store refers to this one.
-const USUAL_STORE: &str = "default";
+/// The store used when a binding names none.
+const DEFAULT_STORE: &str = "default";
 
 #[derive(Serialize)]
 struct BindingRow {
@@ -35,6 +35,7 @@ impl From<v1::Binding> for BindingRow {
         } else {
             format!("{}/{}", binding.store_name, binding.secret_name)
         };
+
         Self {
             consumer: format_consumer(binding.consumer_kind, &binding.consumer_name),
             name: binding.name,
@@ -67,12 +68,12 @@ pub(super) fn parse_target(
     })
 }
 
-/// Reads `VAR`, `STORE/VAR` or `VAR=STORE/NAME`.
+/// Parses `VAR`, `STORE/VAR` or `VAR=STORE/NAME`.
 pub(super) fn parse_binding(session: &Session, binding: String) -> Result<(String, v1::SecretRef), Failure> {
     let (name, secret) = match binding.split_once('=') {
         Some((name, secret)) => (name.to_owned(), secret.to_owned()),
         None if binding.contains('/') => (binding.rsplit('/').next().unwrap_or_default().to_owned(), binding),
-        None => (binding.clone(), format!("{USUAL_STORE}/{binding}")),
+        None => (binding.clone(), format!("{DEFAULT_STORE}/{binding}")),
     };
     Ok((name, session.secret(&secret)?))
 }
@@ -80,7 +81,8 @@ pub(super) fn parse_binding(session: &Session, binding: String) -> Result<(Strin
 pub(super) async fn bind(
     session: &Session,
     consumer: &str,
-    (name, target): (String, v1::bind_request::Target),
+    name: String,
+    target: v1::bind_request::Target,
     replace: bool,
     wait: bool,
 ) -> Result<(), Failure> {
@@ -89,12 +91,20 @@ pub(super) async fn bind(
     let request = v1::BindRequest { consumer, name, target: Some(target), replace, ..Default::default() };
     let reply = client.bind(request).await?;
     let binding = reply.binding.unwrap_or_default();
-    // A replaced binding may have led into another key domain, so all edges count then.
-    let store = Some(v1::StoreRef { account: binding.account_id.clone(), store: binding.store_id.clone() });
-    let store = store.filter(|store| !replace && !store.store.is_empty());
+
+    // A replaced binding may have pointed into another key domain, so wait for all edges in that case.
+    let store = if replace || binding.store_id.is_empty() {
+        None
+    } else {
+        Some(v1::StoreRef { account: binding.account_id.clone(), store: binding.store_id.clone() })
+    };
+
     let row = BindingRow::from(binding);
     session.out.record(&row, &[("bound", format!("{} reads {} as {}", row.consumer, row.target, row.name))])?;
-    row.advice.iter().for_each(|advice| session.out.warn(advice));
+    if let Some(advice) = &row.advice {
+        session.out.warn(advice);
+    }
+
     session.wait_for_store_if(wait, &client, store, reply.receipt).await
 }
 
@@ -102,17 +112,20 @@ pub(super) async fn unbind(session: &Session, consumer: &str, name: Option<Strin
     let client = session.control()?;
     let name = name_store_binding(&name.ok_or_else(|| Failure::usage("specify a binding: VAR, or --store STORE"))?);
     let reference = session.consumer(consumer)?;
-    let (last, rest) = find_read_and_other_binding(&client, &reference, &name).await.unwrap_or_default();
+    let (last_read, other_binding) = find_read_and_other_binding(&client, &reference, &name).await.unwrap_or_default();
+
     let request = v1::UnbindRequest { consumer: Some(reference), name: name.clone(), ..Default::default() };
     let reply = client.unbind(request).await?;
-    let last = last.map(|day| format!(" (last read on {day})")).unwrap_or_default();
-    session.out.say(&match rest {
+
+    let last_read = last_read.map(|day| format!(" (last read on {day})")).unwrap_or_default();
+    session.out.say(&match other_binding {
         Some(store) => format!("removed binding {name}, but {consumer} can still read the secret through {store}"),
-        None => format!("{consumer} no longer reads {name}{last}"),
+        None => format!("{consumer} no longer reads {name}{last_read}"),
     });
-    if let Some(missing) = readers::describe_absent_edges(&client).await {
+    if let Some(missing) = readers::describe_disconnected_edges(&client).await {
         session.out.say(&missing);
     }
+
     session.wait_if(wait, &client, reply.receipt).await
 }
 
@@ -125,17 +138,20 @@ async fn find_read_and_other_binding(
 ) -> Option<(Option<String>, Option<String>)> {
     let bindings = fetch::bindings(client, &consumer.account, Some(consumer)).await.ok()?;
     let binding = bindings.iter().find(|binding| binding.name == name)?.clone();
-    let reads_it = |other: &&v1::Binding| {
+
+    let reads_same_secret = |other: &&v1::Binding| {
         let is_same =
             other.secret_id == binding.secret_id || other.secret_id.is_empty() && !binding.secret_id.is_empty();
         other.name != name && other.store_id == binding.store_id && is_same
     };
-    let rest = bindings.iter().find(reads_it).map(|other| other.name.clone());
+    let other_binding = bindings.iter().find(reads_same_secret).map(|other| other.name.clone());
+
     let secret =
         v1::SecretRef { account: consumer.account.clone(), store: binding.store_id, secret: binding.secret_id };
     let reads = readers::fetch_reads(client, &secret).await.readers;
     let read = reads.iter().find(|read| (read.consumer_kind, &read.consumer_name) == (consumer.kind, &consumer.name));
-    Some((read.map(|read| readers::format_day(read.last_read_ms)), rest))
+
+    Some((read.map(|read| readers::format_day(read.last_read_ms)), other_binding))
 }
 
 pub(super) async fn run(session: &Session, command: BindingCommand) -> Result<(), Failure> {
@@ -147,6 +163,7 @@ pub(super) async fn run(session: &Session, command: BindingCommand) -> Result<()
         .into_iter()
         .map(BindingRow::from)
         .collect();
+
     session.out.rows(&["consumer", "name", "reads", "created", "note"], &rows, |row| {
         let note = match row.excluded_secrets {
             0 => or_dash(if row.dangling { "target deleted" } else { "" }),
@@ -154,7 +171,10 @@ pub(super) async fn run(session: &Session, command: BindingCommand) -> Result<()
         };
         vec![row.consumer.clone(), row.name.clone(), row.target.clone(), row.created.clone(), note]
     })?;
+
     let advice: BTreeSet<_> = rows.iter().filter_map(|row| row.advice.as_ref()).collect();
-    advice.into_iter().for_each(|advice| session.out.say(advice));
+    for advice in advice {
+        session.out.say(advice);
+    }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Runs `cluster status|members|add|promote|remove|transfer`, which show and change who votes and who leads.
+//! Runs `cluster status|members|add|promote|remove|transfer`, which show and change Raft membership and leadership.
 
 use std::time::{Duration, Instant};
 
@@ -10,8 +10,8 @@ use wire::{ErrorKind, v1};
 
 use super::{authority, doctor::FindingRow, levels};
 
-/// Ask this often whether a learner has caught up.
-const REQUEST_INTERVAL: Duration = Duration::from_secs(1);
+/// How often to check whether a learner has caught up.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Serialize)]
 struct MemberRow {
@@ -40,7 +40,7 @@ impl MemberRow {
     }
 }
 
-/// `cluster members` prints this as JSON.
+/// The JSON output of `cluster members`.
 #[derive(Serialize)]
 struct MembersReport {
     members: Vec<MemberRow>,
@@ -58,7 +58,27 @@ struct StatusRow {
     clock_ahead_ms: Option<i64>,
 }
 
-/// `cluster status` prints this as JSON.
+impl StatusRow {
+    fn cells(&self, is_leaderless: bool) -> Vec<String> {
+        let behind = match self.behind_entries {
+            _ if is_leaderless => "-".to_owned(),
+            Some(entries) => entries.to_string(),
+            None => "unknown".to_owned(),
+        };
+        let last_contact = match self.heard_ms_ago {
+            _ if self.member.leader || is_leaderless => "-".to_owned(),
+            Some(ms) => format!("{ms} ms ago"),
+            None => "never".to_owned(),
+        };
+        let clock = some_or_dash(self.clock_ahead_ms.map(format_clock_offset));
+
+        let mut cells = self.member.cells();
+        cells.extend([behind, last_contact, clock]);
+        cells
+    }
+}
+
+/// The JSON output of `cluster status`.
 #[derive(Serialize)]
 struct StatusReport {
     leader: Option<String>,
@@ -85,6 +105,7 @@ pub(super) async fn run(session: &Session, command: ClusterCommand) -> Result<()
         ClusterCommand::Level(arguments) => return levels::run(session, arguments).await,
         ClusterCommand::Init(_) => return Err(Failure::failed("this is not an operator command")),
     }
+
     // The members have changed, so update the context. Ignore a failure, because the change itself has succeeded.
     if let Ok(reply) = session.control()?.cluster_members(v1::ClusterMembersRequest {}).await {
         remember_members(session, &reply.members);
@@ -103,6 +124,7 @@ async fn reset_time(session: &Session) -> Result<(), Failure> {
     let v1::ResetTimeReply { from_ms, to_ms } = session.control()?.reset_time(v1::ResetTimeRequest::default()).await?;
     let report =
         TimeResetReport { from: format_time(from_ms), to: format_time(to_ms), moved_ms: from_ms.saturating_sub(to_ms) };
+
     match report.moved_ms {
         _ if session.out.is_json() => session.out.json(&report),
         0 => session
@@ -119,10 +141,12 @@ fn remember_members(session: &Session, members: &[v1::Member]) {
 async fn print_members(session: &Session) -> Result<(), Failure> {
     let reply = session.control()?.cluster_members(v1::ClusterMembersRequest {}).await?;
     remember_members(session, &reply.members);
+
     let members: Vec<MemberRow> = reply.members.into_iter().map(MemberRow::from).collect();
     if session.out.is_json() {
         return session.out.json(&MembersReport { members, change_unfinished: reply.joint });
     }
+
     if reply.joint {
         session.out.say(UNFINISHED);
     }
@@ -134,6 +158,7 @@ async fn print_status(session: &Session) -> Result<(), Failure> {
     session.remember_members(
         reply.members.iter().filter_map(|row| row.member.as_ref()).map(|member| member.address.clone()),
     );
+
     let row = |status: v1::MemberStatus| {
         let progress = status.progress.unwrap_or_default();
         StatusRow {
@@ -154,9 +179,11 @@ async fn print_status(session: &Session) -> Result<(), Failure> {
         change_unfinished: reply.joint,
         findings: reply.findings.into_iter().map(FindingRow::from).collect(),
     };
+
     if session.out.is_json() {
         return session.out.json(&report);
     }
+
     if let Some(ms) = report.no_leader_ms {
         session.out.line(&format!(
             "this node has had no leader for {} s. If the other nodes have none either, writes are unavailable \
@@ -168,21 +195,11 @@ async fn print_status(session: &Session) -> Result<(), Failure> {
     if report.change_unfinished {
         session.out.line(UNFINISHED)?;
     }
+
     session.out.rows(&["node", "id", "role", "address", "behind", "heard", "clock"], &report.members, |row| {
-        let mut cells = row.member.cells();
-        cells.push(match row.behind_entries {
-            _ if report.no_leader_ms.is_some() => "-".to_owned(),
-            Some(entries) => entries.to_string(),
-            None => "unknown".to_owned(),
-        });
-        cells.push(match row.heard_ms_ago {
-            _ if row.member.leader || report.no_leader_ms.is_some() => "-".to_owned(),
-            Some(ms) => format!("{ms} ms ago"),
-            None => "never".to_owned(),
-        });
-        cells.push(some_or_dash(row.clock_ahead_ms.map(format_clock_offset)));
-        cells
+        row.cells(report.no_leader_ms.is_some())
     })?;
+
     for case in report.findings.iter().flat_map(|finding| &finding.cases) {
         session.out.say(&format!("warning: {case}. Run `cinnabar doctor` for a fix"));
     }
@@ -195,7 +212,7 @@ fn format_clock_offset(ahead_ms: i64) -> String {
     format!("{:+.1} s", tenths as f64 / 10.0)
 }
 
-/// Prints the member that a change was about.
+/// Prints the member affected by a change.
 fn print_member(session: &Session, reply: v1::ClusterChangeReply) -> Result<(), Failure> {
     let row = MemberRow::from(reply.member.unwrap_or_default());
     let fields = [
@@ -210,6 +227,7 @@ fn print_member(session: &Session, reply: v1::ClusterChangeReply) -> Result<(), 
 async fn add(session: &Session, node: String, address: Option<String>) -> Result<(), Failure> {
     let request = v1::ClusterAddRequest { node: node.clone(), address: address.unwrap_or_default() };
     let reply = session.control()?.cluster_add(request).await?;
+
     if reply.member.as_ref().is_some_and(|member| member.role() == v1::MemberRole::Learner) {
         session
             .out
@@ -218,40 +236,44 @@ async fn add(session: &Session, node: String, address: Option<String>) -> Result
     print_member(session, reply)
 }
 
-/// Asks again until the learner has caught up or `--timeout` is over.
-#[expect(clippy::disallowed_methods, reason = "an operator's command waits in the real world")]
+/// Retries until the learner has caught up or `--timeout` expires.
+#[expect(clippy::disallowed_methods, reason = "operator commands wait in real time")]
 async fn promote(session: &Session, node: String) -> Result<(), Failure> {
     let client = session.control()?;
-    let end = Instant::now() + session.global.timeout;
+    let deadline = Instant::now() + session.global.timeout;
+
     loop {
         match client.cluster_promote(v1::ClusterPromoteRequest { node: node.clone() }).await {
             Ok(reply) => return print_member(session, reply),
-            Err(error) if error.kind() == ErrorKind::Unavailable && Instant::now() + REQUEST_INTERVAL < end => {
-                say_progress(session, &client, &node, &error).await;
-                tokio::time::sleep(REQUEST_INTERVAL).await;
+            Err(error) if error.kind() == ErrorKind::Unavailable && Instant::now() + POLL_INTERVAL < deadline => {
+                report_progress(session, &client, &node, &error).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
             Err(error) => return Err(error.into()),
         }
     }
 }
 
-async fn say_progress(session: &Session, client: &Client, node: &str, error: &ClientError) {
-    let found = client.cluster_status(v1::ClusterStatusRequest {}).await.ok().and_then(|reply| {
-        let last = reply.last_index;
-        let is_node = |member: &v1::Member| member.name == node || member.node_id.to_string() == node;
-        let row = reply.members.into_iter().find(|row| row.member.as_ref().is_some_and(is_node))?;
-        Some((row.progress?.matched_index?, last))
-    });
-    match found {
+async fn report_progress(session: &Session, client: &Client, node: &str, error: &ClientError) {
+    let status = client.cluster_status(v1::ClusterStatusRequest {}).await.ok();
+    match status.and_then(|status| find_progress(status, node)) {
         Some((matched, last)) => session.out.say(&format!("{node} has entry {matched} of {last}; waiting")),
         None => session.out.say(&format!("waiting: {}", error.error.message)),
     }
 }
 
+/// Returns the node's matched index and the last index of the log.
+fn find_progress(status: v1::ClusterStatusReply, node: &str) -> Option<(u64, u64)> {
+    let is_node = |member: &v1::Member| member.name == node || member.node_id.to_string() == node;
+    let row = status.members.into_iter().find(|row| row.member.as_ref().is_some_and(is_node))?;
+    Some((row.progress?.matched_index?, status.last_index))
+}
+
 async fn remove(session: &Session, node: String, force: bool, yes: bool) -> Result<(), Failure> {
-    let what =
+    let prompt =
         format!("this removes {node} from the cluster's membership; undo it with `cluster add` and `cluster promote`");
-    session.ask(&what, yes)?;
+    session.ask(&prompt, yes)?;
+
     let reply = session.control()?.cluster_remove(v1::ClusterRemoveRequest { node, force }).await?;
     session.out.say(
         "the node is no longer a member and should be stopped. To prevent it from rejoining, run `cinnabar node \
@@ -270,7 +292,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clock_is_shown_with_its_sign() {
+    fn clock_offset_is_signed_and_rounded() {
         let shown = [0, 49, -49, 50, -1_449, 3_600_000].map(format_clock_offset);
         assert_eq!(shown, ["+0.0 s", "+0.0 s", "+0.0 s", "+0.1 s", "-1.4 s", "+3600.0 s"]);
     }

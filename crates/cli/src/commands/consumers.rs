@@ -25,7 +25,7 @@ impl From<v1::Consumer> for ConsumerRow {
     }
 }
 
-/// A token in a list. Its text was shown once, when it was created, and is stored nowhere.
+/// A row of `consumer token list`. The token itself is shown only once, at creation, and is never stored.
 #[derive(Serialize)]
 struct TokenRow {
     token_id: String,
@@ -36,6 +36,7 @@ struct TokenRow {
 
 pub(super) async fn run(session: &Session, command: ConsumerCommand) -> Result<(), Failure> {
     let client = session.control()?;
+
     match command {
         ConsumerCommand::Create { consumer } => {
             let request =
@@ -51,9 +52,11 @@ pub(super) async fn run(session: &Session, command: ConsumerCommand) -> Result<(
         ConsumerCommand::Delete { consumer, yes, wait } => {
             session
                 .confirm(&format!("deleting consumer {consumer} with its bindings, tokens and issuer rules"), yes)?;
+
             let request =
                 v1::DeleteConsumerRequest { consumer: Some(session.consumer(&consumer)?), ..Default::default() };
             let reply = client.delete_consumer(request).await?;
+
             session.out.say(&format!("deleted {consumer}"));
             session.wait_if(wait, &client, reply.receipt).await
         }
@@ -70,6 +73,18 @@ struct GrantRow {
     expires: Option<String>,
 }
 
+impl From<v1::ReadGrant> for GrantRow {
+    fn from(grant: v1::ReadGrant) -> Self {
+        let v1::MemberRef { account, name } = grant.member.unwrap_or_default();
+        Self {
+            member: name,
+            account: display::non_empty(account),
+            created: format_time(grant.created_ms),
+            expires: time_or_none(grant.expires_ms),
+        }
+    }
+}
+
 async fn run_grant(session: &Session, client: &client::Client, command: ConsumerGrantCommand) -> Result<(), Failure> {
     match command {
         ConsumerGrantCommand::Create { consumer, member, expires_in } => {
@@ -81,9 +96,10 @@ async fn run_grant(session: &Session, client: &client::Client, command: Consumer
                 ..Default::default()
             };
             let v1::MemberRef { account, name } = client.create_read_grant(request).await?.member.unwrap_or_default();
-            let home = if account.is_empty() { "cluster" } else { "account" };
+
+            let level = if account.is_empty() { "cluster" } else { "account" };
             session.out.say(&format!(
-                "everyone who signs in as the {home} member {name} can now read the secrets of {consumer}"
+                "everyone who signs in as the {level} member {name} can now read the secrets of {consumer}"
             ));
             Ok(())
         }
@@ -94,6 +110,7 @@ async fn run_grant(session: &Session, client: &client::Client, command: Consumer
                 ..Default::default()
             };
             let reply = client.revoke_read_grant(request).await?;
+
             session.out.say("revoked the grant. Rotate any secret that its holders must no longer know");
             session.wait_if(wait, client, reply.receipt).await
         }
@@ -101,16 +118,8 @@ async fn run_grant(session: &Session, client: &client::Client, command: Consumer
             let reply = client
                 .list_read_grants(v1::ListReadGrantsRequest { consumer: Some(session.consumer(&consumer)?) })
                 .await?;
-            let make_row = |v1::ReadGrant { member, created_ms, expires_ms }| {
-                let v1::MemberRef { account, name } = member.unwrap_or_default();
-                GrantRow {
-                    member: name,
-                    account: display::non_empty(account),
-                    created: format_time(created_ms),
-                    expires: time_or_none(expires_ms),
-                }
-            };
-            let rows: Vec<_> = reply.grants.into_iter().map(make_row).collect();
+            let rows: Vec<_> = reply.grants.into_iter().map(GrantRow::from).collect();
+
             session.out.rows(&["member", "account", "created", "expires"], &rows, |row| {
                 vec![
                     row.member.clone(),
@@ -151,6 +160,7 @@ async fn run_token(session: &Session, client: &client::Client, command: Consumer
                 ..Default::default()
             };
             let reply = client.revoke_consumer_token(request).await?;
+
             session.out.say(&format!("revoked {token}; each edge rejects it once the change has replicated"));
             session.wait_if(wait, client, reply.receipt).await
         }
@@ -168,12 +178,13 @@ async fn fetch_consumers(session: &Session, client: &client::Client) -> Result<V
 }
 
 async fn list_tokens(session: &Session, client: &client::Client, only: Option<String>) -> Result<(), Failure> {
-    let refer_to =
+    let to_ref =
         |found: v1::Consumer| v1::ConsumerRef { account: found.account_id, kind: found.kind, name: found.name };
     let consumers = match &only {
         Some(consumer) => vec![session.consumer(consumer)?],
-        None => fetch_consumers(session, client).await?.into_iter().map(refer_to).collect(),
+        None => fetch_consumers(session, client).await?.into_iter().map(to_ref).collect(),
     };
+
     let mut rows = Vec::new();
     for consumer in consumers {
         let name = format_consumer(consumer.kind, &consumer.name);
@@ -183,6 +194,7 @@ async fn list_tokens(session: &Session, client: &client::Client, only: Option<St
             Err(error) if only.is_none() && error.kind() == wire::ErrorKind::NotFound => continue,
             reply => reply?.tokens,
         };
+
         rows.extend(tokens.into_iter().map(|token| TokenRow {
             token_id: token.token_id,
             created: format_time(token.created_ms),
@@ -190,6 +202,7 @@ async fn list_tokens(session: &Session, client: &client::Client, only: Option<St
             consumer: name.clone(),
         }));
     }
+
     session.out.rows(&["token id", "created", "expires", "consumer"], &rows, |row| {
         vec![row.token_id.clone(), row.created.clone(), some_or_dash(row.expires.as_ref()), row.consumer.clone()]
     })

@@ -19,6 +19,7 @@ struct ContextRow {
 
 pub(super) async fn run(session: &Session, command: ContextCommand) -> Result<(), Failure> {
     let path = Contexts::path()?;
+
     match command {
         ContextCommand::List => {
             let contexts = session.contexts()?;
@@ -31,6 +32,7 @@ pub(super) async fn run(session: &Session, command: ContextCommand) -> Result<()
                 edges: context.edge_urls.into_iter().chain(context.edges.into_iter().map(|edge| edge.name)).collect(),
             };
             let rows: Vec<ContextRow> = contexts.contexts.into_iter().map(row).collect();
+
             session.out.rows(&["", "name", "control", "account", "edges"], &rows, |row| {
                 let mark = if row.current { "*" } else { "" };
                 vec![
@@ -48,6 +50,7 @@ pub(super) async fn run(session: &Session, command: ContextCommand) -> Result<()
                 contexts.current = Some(name.clone());
                 Ok::<_, Failure>(())
             })?;
+
             session.out.say(&format!("{name} is now the current context"));
             Ok(())
         }
@@ -61,6 +64,7 @@ pub(super) async fn run(session: &Session, command: ContextCommand) -> Result<()
             } else {
                 value::read_token(false, "operator token", session.global.timeout)?.to_string()
             };
+
             let account = session.global.account.clone();
             let mut addresses = control.into_iter();
             let control = addresses.next().unwrap_or_default();
@@ -68,36 +72,27 @@ pub(super) async fn run(session: &Session, command: ContextCommand) -> Result<()
             let mut context =
                 Context { control, ca, token, account, members, edge_urls, consumer_token_file, ..Context::default() };
             let client = make_quick_client(&context, context.addresses())?;
-            let (done, in_force) = Contexts::change(&path, |contexts| {
+
+            let (verb, is_current) = Contexts::change(&path, |contexts| {
                 let replaced = contexts.contexts.remove(&name);
-                let done = if replaced.is_some() { "replaced" } else { "added" };
-                // People add the edges to the file by hand, so a replaced context keeps them. Its account is one of the
-                // same cluster.
+                let verb = if replaced.is_some() { "replaced" } else { "added" };
                 if let Some(replaced) = replaced {
-                    // The old token may be the only copy, but must not be sent to another cluster.
-                    if no_token && !replaced.token.is_empty() {
-                        if !share_authority(&replaced.ca, &context.ca) {
-                            return Err(Failure::usage(format!(
-                                "context {name} already has a token and a different CA. Choose another name, or \
-                                 run `cinnabar context remove {name}` first"
-                            )));
-                        }
-                        (context.token, context.oidc) = (replaced.token, replaced.oidc);
-                    }
-                    context.edges = replaced.edges;
-                    context.account = context.account.take().or(replaced.account.filter(|_| replaced.ca == context.ca));
+                    inherit_settings(&mut context, replaced, &name, no_token)?;
                 }
                 contexts.contexts.insert(name.clone(), context);
-                Ok::<_, Failure>((done, *contexts.current.get_or_insert(name.clone()) == name))
+                Ok::<_, Failure>((verb, *contexts.current.get_or_insert(name.clone()) == name))
             })?;
-            let (choice, note) = if in_force { (String::new(), ", now current") } else { (format!("-c {name} "), "") };
-            // The context learns the other control nodes, if the cluster runs already and the token may list them.
+            let (context_flag, note) =
+                if is_current { (String::new(), ", now current") } else { (format!("-c {name} "), "") };
+
+            // Discover the other control nodes, if the cluster is already running and the token may list them.
             if !no_token && let Ok(reply) = client.cluster_members(v1::ClusterMembersRequest {}).await {
                 let added = Session::new(&Global { context: Some(name.clone()), ..session.global.clone() });
                 added.remember_members(reply.members.into_iter().map(|member| member.address));
             }
+
             let (purpose, next) = if no_token { ("get a token", "login --oidc") } else { ("test it", "whoami") };
-            session.out.say(&format!("{done} {name}{note}; to {purpose}, run `cinnabar {choice}{next}`"));
+            session.out.say(&format!("{verb} {name}{note}; to {purpose}, run `cinnabar {context_flag}{next}`"));
             Ok(())
         }
         ContextCommand::Ca { name, ca } => {
@@ -105,19 +100,21 @@ pub(super) async fn run(session: &Session, command: ContextCommand) -> Result<()
             Contexts::change(&path, |contexts| {
                 let context = contexts.choose_mut(Some(&name))?;
                 context.ca = ca;
-                // This does not connect to the cluster, but finds a file that holds no certificate.
+                // Building a client does not connect, but it detects a file without a certificate.
                 make_quick_client(context, context.addresses()).map(drop)
             })?;
+
             session.out.say(&format!("{name} now trusts this CA"));
             Ok(())
         }
         ContextCommand::Remove { name } => {
-            let was_in_force = Contexts::change(&path, |contexts| {
+            let was_current = Contexts::change(&path, |contexts| {
                 contexts.choose(Some(&name))?;
                 contexts.contexts.remove(&name);
                 Ok::<_, Failure>(contexts.current.take_if(|current| *current == name).is_some())
             })?;
-            let note = if was_in_force { "; no context is selected now: `cinnabar context use NAME`" } else { "" };
+
+            let note = if was_current { "; no context is selected now: `cinnabar context use NAME`" } else { "" };
             session.out.say(&format!("removed {name} and its token{note}"));
             Ok(())
         }
@@ -126,7 +123,29 @@ pub(super) async fn run(session: &Session, command: ContextCommand) -> Result<()
     }
 }
 
-/// Tells if two texts in PEM form have a certificate in common. Either may hold several, and other lines.
+/// Carries settings over to `context` from the context of the same `name` that it replaces.
+fn inherit_settings(context: &mut Context, replaced: Context, name: &str, keep_token: bool) -> Result<(), Failure> {
+    // The old token may be the only copy, but must not be sent to another cluster.
+    if keep_token && !replaced.token.is_empty() {
+        if !share_authority(&replaced.ca, &context.ca) {
+            return Err(Failure::usage(format!(
+                "context {name} already has a token and a different CA. Choose another name, or \
+                 run `cinnabar context remove {name}` first"
+            )));
+        }
+        context.token = replaced.token;
+        context.oidc = replaced.oidc;
+    }
+
+    // Users add edges to the file by hand, so keep them. The account is valid only in the same cluster.
+    context.edges = replaced.edges;
+    if context.account.is_none() && replaced.ca == context.ca {
+        context.account = replaced.account;
+    }
+    Ok(())
+}
+
+/// Whether two PEM bundles have a certificate in common. Text outside the certificates is ignored.
 fn share_authority(one: &str, other: &str) -> bool {
     let read = |text: &str| CertificateDer::pem_slice_iter(text.as_bytes()).flatten().collect::<Vec<_>>();
     let others = read(other);

@@ -7,7 +7,7 @@ use display::format_time;
 use serde::Serialize;
 use wire::{ErrorKind, v1};
 
-/// Each further control node gets this long to answer.
+/// The timeout for each control node after the first.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Serialize)]
@@ -21,27 +21,36 @@ pub(super) async fn print_link(session: &Session) -> Result<(), Failure> {
     if session.out.is_json() {
         return session.out.json(&LinkRow { url: code.url, expires: format_time(code.expires_ms) });
     }
+
     session.out.line(&code.url)?;
     session.out.say("open this single-use link within a minute to sign in");
     Ok(())
 }
 
-/// Asks the control nodes in turn, because only some of them may serve the dashboard.
+/// Tries each control node in turn, because not all of them may serve the dashboard.
 async fn find_link(session: &Session) -> Result<v1::SignInCode, Failure> {
     let first = session.control()?.create_sign_in_code(v1::CreateSignInCodeRequest {}).await?;
     if !first.url.is_empty() {
         return Ok(first);
     }
+
     let nodes = session.each_control(RESPONSE_TIMEOUT)?;
-    let mut silent = Vec::new();
-    for (address, client) in nodes.iter().filter(|_| nodes.len() > 1) {
-        match client.create_sign_in_code(v1::CreateSignInCodeRequest {}).await {
-            Ok(code) if !code.url.is_empty() => return Ok(code),
-            Ok(_) => {}
-            Err(_) => silent.push(address.as_str()),
+    let mut unresponsive = Vec::new();
+    if nodes.len() > 1 {
+        for (address, client) in &nodes {
+            match client.create_sign_in_code(v1::CreateSignInCodeRequest {}).await {
+                Ok(code) if !code.url.is_empty() => return Ok(code),
+                Ok(_) => {}
+                Err(_) => unresponsive.push(address.as_str()),
+            }
         }
     }
-    let except = if silent.is_empty() { String::new() } else { format!(" (no response from {})", silent.join(", ")) };
+
+    let except = if unresponsive.is_empty() {
+        String::new()
+    } else {
+        format!(" (no response from {})", unresponsive.join(", "))
+    };
     let message = format!(
         "no control node in this context serves the dashboard{except}. To enable it, add [dashboard] with \
          `listen`, `url`, `cert` and `key` to a control node's configuration (see the sample control.toml) and \

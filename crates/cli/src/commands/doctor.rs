@@ -1,8 +1,8 @@
-//! Runs `doctor`. A control node makes the findings, and this adds the commands that mend them.
+//! Runs `doctor`. A control node produces the findings, and this module adds the commands that fix them.
 //!
-//! All control nodes of the context are asked at once, because the first one may be the one that is cut off. If none
-//! gives a diagnosis, their rejections and their silence are the findings. That happens after the lease, when a node
-//! without a quorum accepts no token.
+//! All control nodes of the context are queried concurrently, because any one of them may be partitioned. If none
+//! returns a diagnosis, their errors and timeouts become the findings. That happens once the lease has expired, when a
+//! node without a quorum rejects all tokens.
 
 use std::{collections::BTreeMap, fmt, time::Duration};
 
@@ -17,7 +17,7 @@ use wire::{ErrorKind, reason, v1};
 
 use super::fetch;
 
-/// A node without a quorum needs up to 3 s to be sure of that.
+/// A node needs up to 3 s to detect that it has no quorum.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
 /// A finding shows this many cases, unless `--all` is given.
 const CASES_SHOWN: usize = 3;
@@ -26,7 +26,7 @@ const COLUMNS: usize = 100;
 #[derive(Serialize)]
 struct Diagnosis {
     safe: bool,
-    /// The control node that made the diagnosis. If none did, there is no summary either.
+    /// The control node that produced the diagnosis. If `None`, there is no summary either.
     node: Option<String>,
     summary: Option<Summary>,
     findings: Vec<FindingRow>,
@@ -99,6 +99,7 @@ impl From<v1::DiagnoseReply> for Diagnosis {
             nodes_with_keeper: summary.nodes_with_keeper,
             archive_age_ms: summary.archive_age_ms,
         });
+
         let findings: Vec<_> = reply.findings.into_iter().map(FindingRow::from).collect();
         Self { safe: findings.iter().all(|finding| !finding.fault), node: Some(reply.node), summary, findings }
     }
@@ -111,15 +112,18 @@ pub(super) async fn run(session: &Session, all: bool) -> Result<(), Failure> {
     } else {
         session.out.line(&describe(&diagnosis, all).join("\n"))?;
     }
-    // The output has said what is wrong, so the failure needs no message.
+
+    // The output already describes the problem, so the failure needs no message.
     if diagnosis.safe { Ok(()) } else { Err(Failure::failed("")) }
 }
 
 /// Prefers the diagnosis of a node that has a leader, and then that of a node that is still a member.
 async fn fetch_diagnosis(session: &Session) -> Result<Diagnosis, Failure> {
-    let ask =
+    let diagnose =
         async |(address, client): (String, client::Client)| (address, client.diagnose(v1::DiagnoseRequest {}).await);
-    let mut responses: FuturesUnordered<_> = session.each_control(RESPONSE_TIMEOUT)?.into_iter().map(ask).collect();
+    let mut responses: FuturesUnordered<_> =
+        session.each_control(RESPONSE_TIMEOUT)?.into_iter().map(diagnose).collect();
+
     let mut leaderless = Vec::new();
     let mut errors = BTreeMap::new();
     let is_removed =
@@ -127,26 +131,30 @@ async fn fetch_diagnosis(session: &Session) -> Result<Diagnosis, Failure> {
     while let Some((address, response)) = responses.next().await {
         match response {
             Ok(reply) => {
-                match reply.summary.as_ref().filter(|summary| !summary.leader.is_empty() && !is_removed(&reply)) {
-                    Some(summary) => {
-                        session.remember_members(summary.member_addresses.iter().cloned());
-                        return Ok(reply.into());
-                    }
-                    None => leaderless.push(reply),
+                if let Some(summary) = &reply.summary
+                    && !summary.leader.is_empty()
+                    && !is_removed(&reply)
+                {
+                    session.remember_members(summary.member_addresses.iter().cloned());
+                    return Ok(reply.into());
                 }
+                leaderless.push(reply);
             }
-            Err(error) => drop(errors.insert(address, error)),
+            Err(error) => {
+                errors.insert(address, error);
+            }
         }
     }
+
     match leaderless.into_iter().min_by_key(is_removed) {
         Some(reply) => Ok(reply.into()),
-        None => diagnose_from_here(errors),
+        None => diagnose_from_errors(errors),
     }
 }
 
-/// Makes findings of the failed calls. An error that is about the caller, such as a wrong token, says nothing about the
-/// cluster.
-fn diagnose_from_here(errors: BTreeMap<String, ClientError>) -> Result<Diagnosis, Failure> {
+/// Turns failed calls into findings. A client-side problem, such as an invalid token, is returned as an error instead,
+/// because it reveals nothing about the cluster.
+fn diagnose_from_errors(errors: BTreeMap<String, ClientError>) -> Result<Diagnosis, Failure> {
     let mut rejecting = Vec::new();
     let mut unreachable = Vec::new();
     for (address, error) in errors {
@@ -169,36 +177,44 @@ fn diagnose_from_here(errors: BTreeMap<String, ClientError>) -> Result<Diagnosis
             _ => return Err(fetch::explain_old_node(error, "run health checks")),
         }
     }
-    let make_finding = |cases: Vec<CaseRow>, (kind, causes, remedy): (&str, &str, &str)| {
-        let count = cases.len() as u32;
-        (count > 0).then(|| FindingRow {
-            kind: kind.to_owned(),
-            fault: true,
-            count,
-            cases,
-            causes: causes.to_owned(),
-            remedy: remedy.to_owned(),
-        })
-    };
-    let findings = [make_finding(rejecting, remedies::NOT_SERVING), make_finding(unreachable, remedies::UNREACHABLE)];
-    Ok(Diagnosis { safe: false, node: None, summary: None, findings: findings.into_iter().flatten().collect() })
+
+    let mut findings = Vec::new();
+    for (cases, (kind, causes, remedy)) in [(rejecting, remedies::NOT_SERVING), (unreachable, remedies::UNREACHABLE)] {
+        if !cases.is_empty() {
+            findings.push(FindingRow {
+                kind: kind.to_owned(),
+                fault: true,
+                count: cases.len() as u32,
+                cases,
+                causes: causes.to_owned(),
+                remedy: remedy.to_owned(),
+            });
+        }
+    }
+    Ok(Diagnosis { safe: false, node: None, summary: None, findings })
 }
 
-/// Returns the lines for people. While there is a fault, warnings share one line, so that the faults stay on the
-/// screen.
+/// Returns the human-readable report. If there are faults, warnings are collapsed into one line so that the faults stay
+/// on screen.
 fn describe(diagnosis: &Diagnosis, all: bool) -> Vec<String> {
     let (faults, warnings): (Vec<_>, Vec<_>) = diagnosis.findings.iter().partition(|finding| finding.fault);
     let mut lines = diagnosis.summary.as_ref().map(describe_summary).unwrap_or_default();
+
     let are_warnings_shown = all || faults.is_empty();
-    for finding in faults.iter().chain(warnings.iter().filter(|_| are_warnings_shown)) {
-        lines.extend((!lines.is_empty()).then(String::new));
+    let shown_warnings: &[&FindingRow] = if are_warnings_shown { &warnings } else { &[] };
+    for finding in faults.iter().chain(shown_warnings) {
+        if !lines.is_empty() {
+            lines.push(String::new());
+        }
         describe_finding(finding, all, &mut lines);
     }
     lines.push(String::new());
+
     if !are_warnings_shown && !warnings.is_empty() {
         let kinds: Vec<_> = warnings.iter().map(|finding| finding.kind.as_str()).collect();
         wrap("warnings ", &format!("{}. Use --all for details.", kinds.join(", ")), &mut lines);
     }
+
     let verdict = if diagnosis.safe { "The cluster has no faults" } else { "The cluster is NOT SAFE" };
     lines.push(match &diagnosis.node {
         Some(node) => format!("{verdict}, according to {node}."),
@@ -218,6 +234,7 @@ fn describe_summary(summary: &Summary) -> Vec<String> {
         nodes_with_keeper,
         ..
     } = summary;
+
     let time = |ms: Option<u64>| ms.map(|ms| roughly(Duration::from_millis(ms)));
     let leader = summary.leader.as_ref().map_or_else(|| "no leader".to_owned(), |leader| format!("leader {leader}"));
     let versions: Vec<_> =
@@ -230,6 +247,7 @@ fn describe_summary(summary: &Summary) -> Vec<String> {
         time(summary.first_certificate_ends_in_ms).map(|left| format!("certificates valid for {left}")),
         Some(format!("nodes with keepers: {nodes_with_keeper}")),
     ];
+
     vec![
         format!(
             "voters   {voters_up_to_date} of {voters} up to date; {leader}; the cluster can lose {voters_to_spare}"
@@ -248,10 +266,13 @@ fn describe_finding(finding: &FindingRow, all: bool, lines: &mut Vec<String>) {
     let shown = &finding.cases[..if all { finding.cases.len() } else { finding.cases.len().min(CASES_SHOWN) }];
     let mut cases: Vec<String> = shown.iter().map(CaseRow::to_string).collect();
     let rest = (finding.count as usize).saturating_sub(shown.len());
-    cases.extend((rest > 0).then(|| format!("and {rest} more")));
+    if rest > 0 {
+        cases.push(format!("and {rest} more"));
+    }
+
     let label = if finding.fault { "FAULT    " } else { "warning  " };
     wrap(label, &format!("{}: {}", finding.kind, cases.join("; ")), lines);
-    // The causes of a warning are mostly plain from its case.
+    // The cause of a warning is usually obvious from its case.
     if finding.fault || all {
         wrap("  cause  ", &finding.causes, lines);
     }
@@ -262,10 +283,11 @@ fn describe_finding(finding: &FindingRow, all: bool, lines: &mut Vec<String>) {
 /// be copied.
 fn wrap(label: &str, text: &str, lines: &mut Vec<String>) {
     let mut is_in_command = false;
-    let words = text.split(|letter| {
-        is_in_command ^= letter == '`';
-        letter == ' ' && !is_in_command
+    let words = text.split(|character| {
+        is_in_command ^= character == '`';
+        character == ' ' && !is_in_command
     });
+
     let mut line = label.to_owned();
     for word in words {
         if line.len() > label.len() && line.len() + word.len() > COLUMNS {
@@ -282,7 +304,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn thousand_silent_edges_fit_one_screen_and_all_names_each() {
+    fn thousand_silent_edges_fit_one_screen_by_default() {
         let make_finding = |kind: v1::FindingKind, fault| v1::Finding {
             kind: kind.into(),
             name: "some_kind".into(),
@@ -300,6 +322,7 @@ mod tests {
             summary: Some(Default::default()),
             findings,
         });
+
         let lines = describe(&diagnosis, false);
         assert!(lines.len() <= 24 && lines.iter().all(|line| line.len() <= COLUMNS), "{lines:#?}");
         assert!(

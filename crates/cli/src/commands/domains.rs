@@ -8,7 +8,7 @@ use wire::v1;
 
 use super::fetch;
 
-/// Every cluster has this domain. An older control node names no domain, because it knows no other.
+/// The domain that every cluster has. Older control nodes support no other, and leave the domain field empty.
 const GLOBAL: &str = "global";
 
 #[derive(Serialize)]
@@ -21,12 +21,14 @@ struct DomainRow {
 
 pub(super) async fn run(session: &Session, command: DomainCommand) -> Result<(), Failure> {
     let client = session.control()?;
+
     match command {
         DomainCommand::Create { name } => {
             client.create_domain(v1::CreateDomainRequest { name: name.clone(), ..Default::default() }).await?;
             if let Some(row) = fetch_rows(&client).await?.into_iter().find(|row| row.name == name) {
                 session.out.record(&row, &[("name", row.name.clone()), ("created", row.created.clone())])?;
             }
+
             session.out.say(&format!(
                 "the domain has no edges yet. Add one with `cinnabar node token create edge --domain {name}`, and \
                  create a store with `cinnabar store create STORE --domain {name}`"
@@ -59,10 +61,16 @@ pub(super) fn are_global(domains: &[String]) -> bool {
     domains.iter().all(|domain| domain == GLOBAL)
 }
 
-/// Prints rows with one more column for their key domains. A table leaves that out if it would only say `global`.
+/// An extra table column that lists each row's key domains.
+pub(super) struct DomainColumn<T> {
+    pub(super) header: &'static str,
+    pub(super) domains: fn(&T) -> &[String],
+}
+
+/// Prints rows with an extra column for their key domains, which is omitted if every row is `global`.
 pub(super) fn print_rows<T: Serialize>(
     session: &Session,
-    (header, domains): (&str, fn(&T) -> &[String]),
+    DomainColumn { header, domains }: DomainColumn<T>,
     headers: &[&str],
     rows: &[T],
     cells: impl Fn(&T) -> Vec<String>,
@@ -70,6 +78,7 @@ pub(super) fn print_rows<T: Serialize>(
     if rows.iter().all(|row| are_global(domains(row))) {
         return session.out.rows(headers, rows, cells);
     }
+
     session.out.rows(&[headers, &[header]].concat(), rows, |row| [cells(row), vec![domains(row).join(",")]].concat())
 }
 
@@ -80,7 +89,8 @@ pub(super) async fn list_losing_edges(client: &Client, from: &String, to: &Strin
         Ok((reply.nodes, reply.next_page))
     });
     let nodes = nodes.await?;
-    // Control nodes hold every domain. If nobody holds `to`, it does not exist, and the move says so.
+
+    // Control nodes hold every domain. If no node holds `to`, it does not exist, and the move will report that.
     let exists = nodes.iter().any(|node| node.domains.contains(to));
     let loses =
         |node: &v1::Node| exists && node.revoked_ms == 0 && node.domains.contains(from) && !node.domains.contains(to);

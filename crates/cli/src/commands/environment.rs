@@ -1,8 +1,8 @@
 //! Runs `context exec` and `context env`, which put the context into the environment, where wrangler, Cloudflare's SDKs
 //! and Terraform look for it.
 //!
-//! **Invariant**: The token appears on no terminal and in no argument. `exec` gives it to a single command, and `env`
-//! writes it into a pipe for a shell that asks for it.
+//! **Invariant**: The token never appears on a terminal or in an argument. `exec` passes it to a single command, and
+//! `env` prints it only if stdout is redirected, for a shell to evaluate.
 
 use std::{
     env,
@@ -22,25 +22,28 @@ use cli_core::{Contexts, Failure, Session, system::quote_for_shell};
 use serde_json::{Map, Value};
 use wire::v1;
 
-/// Programs for Cloudflare's API read the token from this variable.
-const TOKEN: &str = "CLOUDFLARE_API_TOKEN";
-/// With these variables, programs would send the user's own key for Cloudflare to the cluster, in place of the token.
-const OTHER_KEYS: [&str; 5] = ["CLOUDFLARE_API_KEY", "CLOUDFLARE_EMAIL", "CF_API_KEY", "CF_API_TOKEN", "CF_EMAIL"];
+/// Cloudflare API clients read the token from this variable.
+const TOKEN_VARIABLE: &str = "CLOUDFLARE_API_TOKEN";
+/// These are unset, because clients would send the user's Cloudflare credentials to the cluster instead of the token.
+const CREDENTIAL_VARIABLES: [&str; 5] =
+    ["CLOUDFLARE_API_KEY", "CLOUDFLARE_EMAIL", "CF_API_KEY", "CF_API_TOKEN", "CF_EMAIL"];
 
 /// Runs the command in place of this process.
 pub(super) async fn exec(session: &Session, command: Vec<OsString>) -> Result<(), Failure> {
     let (program, arguments) = command.split_first().ok_or_else(|| Failure::usage("specify a command to run"))?;
     let file = Contexts::path()?;
     let name = session.context_name()?;
+
     let mut command = Command::new(program);
     command
         .args(arguments)
         .envs(build_variables(session).await?)
         .env("CINNABAR_CONFIG", file)
         .env("CINNABAR_CONTEXT", name);
-    for key in OTHER_KEYS {
+    for key in CREDENTIAL_VARIABLES {
         command.env_remove(key);
     }
+
     runtime::process::restore_inherited()
         .map_err(|error| Failure::failed(format!("cannot restore the umask and limits: {error}")))?;
     let error = command.exec();
@@ -49,18 +52,21 @@ pub(super) async fn exec(session: &Session, command: Vec<OsString>) -> Result<()
 
 /// Prints the variables as commands for a shell, or as a JSON object.
 pub(super) async fn print(session: &Session) -> Result<(), Failure> {
-    let hidden = io::stdout().is_terminal();
-    let shown = build_variables(session).await?.into_iter().filter(|(name, _)| !(hidden && *name == TOKEN));
+    let hide_token = io::stdout().is_terminal();
+    let shown =
+        build_variables(session).await?.into_iter().filter(|(name, _)| !(hide_token && *name == TOKEN_VARIABLE));
+
     if session.out.is_json() {
         let object: Map<String, Value> = shown.map(|(name, value)| (name.to_owned(), value.into())).collect();
         session.out.json(&object)?;
     } else {
         let lines: Vec<_> = shown.map(|(name, value)| format!("export {name}={}", quote_for_shell(&value))).collect();
-        session.out.line(&format!("{}\nunset {}", lines.join("\n"), OTHER_KEYS.join(" ")))?;
+        session.out.line(&format!("{}\nunset {}", lines.join("\n"), CREDENTIAL_VARIABLES.join(" ")))?;
     }
-    if hidden {
+
+    if hide_token {
         session.out.say(&format!(
-            "{TOKEN} is not printed to a terminal: use eval \"$(cinnabar context env)\", or `cinnabar context \
+            "{TOKEN_VARIABLE} is not printed to a terminal: use eval \"$(cinnabar context env)\", or `cinnabar context \
              exec -- COMMAND`"
         ));
     }
@@ -73,43 +79,52 @@ async fn build_variables(session: &Session) -> Result<Vec<(&'static str, String)
     let account = find_account_id(session).await?;
     let control = session.find_live_address().await?;
     let base = format!("https://{control}{API_PATH}");
-    // Another shell may trust other authorities, and use its file right now. So the file's name depends on its content,
-    // and the content never changes.
-    let file = |ending: &str, pem: &str| {
-        write_for_others(&list_dirs()?, &format!("{}.{ending}-{:016x}.pem", make_file_name(name), checksum(pem)), pem)
+
+    // Another shell may be using a bundle with different CAs. The file name therefore includes a checksum, so an
+    // existing file's content never changes.
+    let write_bundle = |suffix: &str, pem: &str| {
+        write_public_file(
+            &list_dirs()?,
+            &format!("{}.{suffix}-{:016x}.pem", sanitize_file_name(name), checksum(pem)),
+            pem,
+        )
     };
-    // Node adds this file to its built-in authorities. Other programs trust only what is in their file, so that one
-    // also needs the system's authorities.
-    let for_node = file("ca", &join_authorities(read_path_variable(NODE_AUTHORITIES), &context.ca))?;
-    let for_all = file("all-ca", &join_authorities(find_authority_files(), &context.ca))?;
+
+    // Node.js adds its bundle to its built-in CAs. Other programs trust only their bundle, so it must include the
+    // system's CAs.
+    let for_node = write_bundle("ca", &join_authorities(read_path_variable(NODE_CA_VARIABLE), &context.ca))?;
+    let for_all = write_bundle("all-ca", &join_authorities(find_authority_files(), &context.ca))?;
+
     let mut variables = vec![
         ("CLOUDFLARE_API_BASE_URL", base.clone()),
         ("CLOUDFLARE_BASE_URL", base.clone()),
-        // Older SDKs and Terraform providers know only these. They would send the token to Cloudflare.
+        // Older SDKs and Terraform providers read only these, and would otherwise send the token to Cloudflare.
         ("CLOUDFLARE_API_URL", base),
         ("CLOUDFLARE_API_HOSTNAME", control.clone()),
         ("CLOUDFLARE_API_BASE_PATH", API_PATH.to_owned()),
         ("CLOUDFLARE_ACCOUNT_ID", account),
-        (NODE_AUTHORITIES, for_node.display().to_string()),
+        (NODE_CA_VARIABLE, for_node.display().to_string()),
         ("WRANGLER_SEND_METRICS", "false".to_owned()),
     ];
-    variables.extend(AUTHORITIES.map(|variable| (variable, for_all.display().to_string())));
+    variables.extend(CA_VARIABLES.map(|variable| (variable, for_all.display().to_string())));
+
     let direct =
         exempt_from_proxy(&control, &NO_PROXY.into_iter().filter_map(runtime::text_variable).collect::<Vec<_>>());
     variables.extend(NO_PROXY.map(|variable| (variable, direct.clone())));
-    variables.push((TOKEN, context.token.clone()));
+
+    variables.push((TOKEN_VARIABLE, context.token.clone()));
     Ok(variables)
 }
 
-/// The API of Cloudflare begins with this path, and so does ours.
+/// The base path of Cloudflare's API, and of ours.
 const API_PATH: &str = "/client/v4";
-/// These variables name the authorities for OpenSSL, Go and Terraform, for Python's `requests`, and for curl.
-const AUTHORITIES: [&str; 3] = ["SSL_CERT_FILE", "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE"];
-const NODE_AUTHORITIES: &str = "NODE_EXTRA_CA_CERTS";
+/// The variables that select the CA bundle: for OpenSSL, Go and Terraform; for Python's `requests`; and for curl.
+const CA_VARIABLES: [&str; 3] = ["SSL_CERT_FILE", "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE"];
+const NODE_CA_VARIABLE: &str = "NODE_EXTRA_CA_CERTS";
 /// These variables name the hosts that are called without a proxy. Programs read one or the other.
 const NO_PROXY: [&str; 2] = ["no_proxy", "NO_PROXY"];
-/// Linux distributions keep the authorities that they trust in one of these files.
-const SYSTEM_AUTHORITIES: [&str; 5] = [
+/// Where Linux distributions keep their CA bundle.
+const SYSTEM_CA_FILES: [&str; 5] = [
     "/etc/ssl/certs/ca-certificates.crt",
     "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",
     "/etc/pki/tls/certs/ca-bundle.crt",
@@ -121,22 +136,21 @@ fn read_path_variable(variable: &str) -> Option<PathBuf> {
     runtime::variable(variable).map(PathBuf::from)
 }
 
-/// Finds the files of the authorities that are trusted now. They are those that the user's variables name, or else the
-/// system's file. So the command trusts nobody new but the cluster.
+/// Finds the currently trusted CA bundles: those named by the user's variables, or else the system's. The cluster's CA
+/// is then the only one that the command newly trusts.
 fn find_authority_files() -> Vec<PathBuf> {
-    let named: Vec<_> = AUTHORITIES.into_iter().filter_map(read_path_variable).collect();
+    let named: Vec<_> = CA_VARIABLES.into_iter().filter_map(read_path_variable).collect();
     if named.is_empty() {
-        SYSTEM_AUTHORITIES.into_iter().map(PathBuf::from).filter(|path| path.exists()).take(1).collect()
+        SYSTEM_CA_FILES.into_iter().map(PathBuf::from).filter(|path| path.exists()).take(1).collect()
     } else {
         named
     }
 }
 
-/// Joins the authorities in these files with the cluster's own. A text that is already there is not added again, for
-/// example under a second `context exec`.
-fn join_authorities(files: impl IntoIterator<Item = PathBuf>, own: &str) -> String {
+/// Concatenates the CA bundles in `files` and the cluster's CA. Skips duplicates, as in a nested `context exec`.
+fn join_authorities(files: impl IntoIterator<Item = PathBuf>, cluster_ca: &str) -> String {
     let mut texts: Vec<String> = Vec::new();
-    for text in files.into_iter().filter_map(|file| fs::read_to_string(file).ok()).chain([own.to_owned()]) {
+    for text in files.into_iter().filter_map(|file| fs::read_to_string(file).ok()).chain([cluster_ca.to_owned()]) {
         if !texts.iter().any(|known| known.contains(text.trim())) {
             texts.push(text);
         }
@@ -145,14 +159,15 @@ fn join_authorities(files: impl IntoIterator<Item = PathBuf>, own: &str) -> Stri
 }
 
 /// Adds the cluster to the hosts that are called without a proxy, because the proxy may not reach it.
-fn exempt_from_proxy(control: &str, before: &[String]) -> String {
+fn exempt_from_proxy(control: &str, existing: &[String]) -> String {
     let host = control.rsplit_once(':').map_or(control, |(host, _)| host).trim_start_matches('[').trim_end_matches(']');
     // A `*` means all hosts, but only if it stands alone.
-    if before.iter().any(|hosts| hosts.trim() == "*") {
+    if existing.iter().any(|hosts| hosts.trim() == "*") {
         return "*".to_owned();
     }
+
     let mut hosts: Vec<&str> = Vec::new();
-    for host in before.iter().flat_map(|hosts| hosts.split(',')).map(str::trim).chain([host]) {
+    for host in existing.iter().flat_map(|hosts| hosts.split(',')).map(str::trim).chain([host]) {
         if !host.is_empty() && !hosts.contains(&host) {
             hosts.push(host);
         }
@@ -160,27 +175,29 @@ fn exempt_from_proxy(control: &str, before: &[String]) -> String {
     hosts.join(",")
 }
 
-/// Returns the id of the account in use, because those programs accept no names.
+/// Returns the id of the current account, because Cloudflare clients do not accept account names.
 async fn find_account_id(session: &Session) -> Result<String, Failure> {
     let account = session.account()?;
     if account.parse::<types::AccountId>().is_ok() {
         return Ok(account);
     }
+
     let client = session.control()?;
     if !account.is_empty() {
         return Ok(client.show_account(v1::ShowAccountRequest { account }).await?.id);
     }
-    let seen = client.list_accounts(v1::ListAccountsRequest { page: None }).await?.accounts;
-    match &seen[..] {
+
+    let accounts = client.list_accounts(v1::ListAccountsRequest { page: None }).await?.accounts;
+    match &accounts[..] {
         [only] => Ok(only.id.clone()),
         _ => Err(Failure::usage(format!(
             "this token has access to {} accounts: select one with `-a ACCOUNT`",
-            seen.len()
+            accounts.len()
         ))),
     }
 }
 
-/// Returns a number that tells texts apart, the same one in every process.
+/// A hash that is stable across processes.
 fn checksum(text: &str) -> u64 {
     let mut hasher = DefaultHasher::new();
     text.hash(&mut hasher);
@@ -188,7 +205,7 @@ fn checksum(text: &str) -> u64 {
 }
 
 /// Makes the name of a context safe for a file name.
-fn make_file_name(name: &str) -> String {
+fn sanitize_file_name(name: &str) -> String {
     name.chars().map(|c| if c.is_ascii_alphanumeric() || matches!(c, '-' | '_') { c } else { '_' }).collect()
 }
 
@@ -198,36 +215,39 @@ fn list_dirs() -> Result<Vec<PathBuf>, Failure> {
     let contexts = Contexts::path()?;
     let dir = contexts.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let dir = dir.canonicalize().unwrap_or_else(|_| dir.to_owned());
+
     Ok([Some(dir), read_path_variable("XDG_RUNTIME_DIR"), read_path_variable("XDG_CACHE_HOME"), make_private_dir()]
         .into_iter()
         .flatten()
         .collect())
 }
 
-/// Makes a directory for this user alone among the temporary files. Others could put their own authorities into a
-/// shared one.
+/// Creates a temporary directory that only this user can access. In a shared one, other users could plant their own
+/// CAs.
 fn make_private_dir() -> Option<PathBuf> {
     let user = rustix::process::geteuid().as_raw();
     let dir = env::temp_dir().join(format!("cinnabar-{user}"));
     let _ = DirBuilder::new().mode(0o700).create(&dir);
-    let found = fs::symlink_metadata(&dir).ok()?;
-    (found.is_dir() && found.uid() == user && found.mode() & 0o077 == 0).then_some(dir)
+
+    let metadata = fs::symlink_metadata(&dir).ok()?;
+    (metadata.is_dir() && metadata.uid() == user && metadata.mode() & 0o077 == 0).then_some(dir)
 }
 
-/// Writes a text without secrets into the first directory that allows it.
-fn write_for_others(dirs: &[PathBuf], name: &str, text: &str) -> Result<PathBuf, Failure> {
-    let mut rejected = Vec::new();
+/// Writes non-secret text to the first writable directory.
+fn write_public_file(dirs: &[PathBuf], name: &str, text: &str) -> Result<PathBuf, Failure> {
+    let mut errors = Vec::new();
     for dir in dirs {
         let path = dir.join(name);
-        if fs::read_to_string(&path).is_ok_and(|before| before == text) {
+        if fs::read_to_string(&path).is_ok_and(|existing| existing == text) {
             return Ok(path);
         }
         match disk::replace_file(&path, text.as_bytes(), None) {
             Ok(()) => return Ok(path),
-            Err(error) => rejected.push(format!("{}: {error}", path.display())),
+            Err(error) => errors.push(format!("{}: {error}", path.display())),
         }
     }
-    Err(Failure::failed(format!("cannot write the cluster's CA file for other programs: {}", rejected.join("; "))))
+
+    Err(Failure::failed(format!("cannot write the cluster's CA file for other programs: {}", errors.join("; "))))
 }
 
 #[cfg(test)]
@@ -235,7 +255,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shell_reads_back_what_was_quoted() {
+    fn shell_quoting_round_trips() {
         for value in ["plain", "it's", "$HOME `id` \\ \"x\"", "a\nb"] {
             let run =
                 Command::new("sh").arg("-c").arg(format!("printf %s {}", quote_for_shell(value))).output().unwrap();
@@ -244,31 +264,36 @@ mod tests {
     }
 
     #[test]
-    fn text_is_written_where_there_is_a_directory_that_takes_it_and_follows_its_source() {
+    fn ca_file_is_written_to_first_writable_directory() {
         let dir = tempfile::tempdir().unwrap();
         let dirs = [dir.path().join("missing"), dir.path().to_owned()];
-        let first = write_for_others(&dirs, "a.ca.pem", "one").unwrap();
+
+        let first = write_public_file(&dirs, "a.ca.pem", "one").unwrap();
         assert_eq!((first.parent().unwrap(), fs::read_to_string(&first).unwrap().as_str()), (dir.path(), "one"));
-        assert_eq!(write_for_others(&dirs, "a.ca.pem", "two").unwrap(), first);
+
+        assert_eq!(write_public_file(&dirs, "a.ca.pem", "two").unwrap(), first);
         assert_eq!(fs::read_to_string(&first).unwrap(), "two");
-        assert!(write_for_others(&dirs[..1], "a.ca.pem", "one").unwrap_err().to_string().contains("missing"));
-        assert_eq!(make_file_name("../up here"), "___up_here");
+
+        assert!(write_public_file(&dirs[..1], "a.ca.pem", "one").unwrap_err().to_string().contains("missing"));
+        assert_eq!(sanitize_file_name("../up here"), "___up_here");
     }
 
     #[test]
-    fn authorities_of_the_user_stay_beside_the_clusters_and_come_once() {
+    fn ca_bundles_are_joined_without_duplicates() {
         let dir = tempfile::tempdir().unwrap();
         let company = dir.path().join("company.pem");
         let all = dir.path().join("all.pem");
         fs::write(&company, "COMPANY\n").unwrap();
+
         let both = join_authorities([company.clone(), dir.path().join("missing")], "OWN\n");
         assert_eq!(both, "COMPANY\nOWN\n");
+
         fs::write(&all, &both).unwrap();
         assert_eq!(join_authorities([all, company], "OWN\n"), both, "also under `context exec` in `context exec`");
     }
 
     #[test]
-    fn cluster_is_called_without_the_proxy_and_so_is_what_the_user_excepts() {
+    fn cluster_is_appended_to_no_proxy() {
         assert_eq!(exempt_from_proxy("control-1.example:7400", &[]), "control-1.example");
         assert_eq!(exempt_from_proxy("[::1]:7400", &["localhost, 10.0.0.0/8,".to_owned()]), "localhost,10.0.0.0/8,::1");
         assert_eq!(exempt_from_proxy("a:1", &["a,b".to_owned(), "b,c".to_owned()]), "a,b,c");

@@ -11,6 +11,7 @@ where
 {
     let mut all = Vec::new();
     let mut token = String::new();
+
     loop {
         let (mut rows, next) = page(v1::Page { size: 0, token }).await?;
         all.append(&mut rows);
@@ -58,14 +59,14 @@ pub(super) async fn secret(client: &Client, secret: v1::SecretRef) -> Result<v1:
     client.show_secret(v1::ShowSecretRequest { secret: Some(secret) }).await
 }
 
-/// Converts the error of a call that older control nodes do not know. `what` completes "too old to".
-pub(super) fn explain_old_node(error: ClientError, what: &str) -> Failure {
-    if error.kind() == ErrorKind::Unsupported { reject_old_node(what) } else { error.into() }
+/// Explains the error of an RPC that older control nodes do not support. `action` completes "too old to".
+pub(super) fn explain_old_node(error: ClientError, action: &str) -> Failure {
+    if error.kind() == ErrorKind::Unsupported { reject_old_node(action) } else { error.into() }
 }
 
-pub(super) fn reject_old_node(what: &str) -> Failure {
+pub(super) fn reject_old_node(action: &str) -> Failure {
     Failure::with_kind(
         ErrorKind::Unsupported,
-        format!("the control node is too old to {what}: upgrade it, or use a matching version of `cinnabar`"),
+        format!("the control node is too old to {action}: upgrade it, or use a matching version of `cinnabar`"),
     )
 }

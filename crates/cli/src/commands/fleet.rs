@@ -7,7 +7,11 @@ use display::{format_position, format_time, non_empty, role_name, some_or_dash, 
 use serde::Serialize;
 use wire::v1;
 
-use super::{domains, fetch, status::NEVER};
+use super::{
+    domains::{self, DomainColumn},
+    fetch,
+    status::NEVER,
+};
 
 #[derive(Default, Serialize)]
 struct FleetRow {
@@ -25,7 +29,7 @@ struct FleetRow {
     certificate_ends: Option<String>,
     domains: Vec<String>,
     version: Option<String>,
-    /// Only a node that is not registered has this.
+    /// Set only for unregistered nodes.
     address: Option<String>,
 }
 
@@ -67,7 +71,7 @@ impl From<v1::UnregisteredNode> for FleetRow {
     }
 }
 
-/// A row of `fleet --tree` for programs.
+/// A row in the JSON output of `fleet --tree`.
 #[derive(Serialize)]
 struct TreeRow {
     #[serde(flatten)]
@@ -84,8 +88,11 @@ async fn fetch_nodes(session: &Session) -> Result<(Vec<v1::FleetNode>, Vec<v1::U
         Ok((vec![(reply.nodes, reply.unregistered)], reply.next_page))
     });
     let (nodes, unregistered): (Vec<_>, Vec<_>) = pages.await?.into_iter().unzip();
+
     let unregistered = unregistered.concat();
-    unregistered.iter().for_each(|node| warn_of_unregistered(session, node));
+    for node in &unregistered {
+        warn_of_unregistered(session, node);
+    }
 
     let nodes = nodes.concat();
     for node in nodes.iter().filter(|node| node.cloned) {
@@ -100,6 +107,7 @@ async fn fetch_nodes(session: &Session) -> Result<(Vec<v1::FleetNode>, Vec<v1::U
 pub(super) async fn run_tree(session: &Session, all: bool) -> Result<(), Failure> {
     let (nodes, _) = fetch_nodes(session).await?;
     let branches = display::tree::arrange(&nodes);
+
     if session.out.is_json() {
         let rows = branches.iter().map(|branch| TreeRow {
             row: branch.node.clone().into(),
@@ -108,16 +116,21 @@ pub(super) async fn run_tree(session: &Session, all: bool) -> Result<(), Failure
         });
         return session.out.json(&rows.collect::<Vec<_>>());
     }
+
     session.out.rows(&tree::HEADERS, &tree::draw(&branches, all), |line| line.to_vec())
 }
 
 pub(super) async fn run(session: &Session) -> Result<(), Failure> {
     let (nodes, unregistered) = fetch_nodes(session).await?;
-    // People get only the warning, and programs also get a row.
-    let unregistered = unregistered.into_iter().filter(|_| session.out.is_json()).map(FleetRow::from);
-    let rows: Vec<FleetRow> = nodes.into_iter().map(FleetRow::from).chain(unregistered).collect();
+    let mut rows: Vec<FleetRow> = nodes.into_iter().map(FleetRow::from).collect();
+    // Unregistered nodes get a row only in JSON. For the table, the warning is enough.
+    if session.out.is_json() {
+        rows.extend(unregistered.into_iter().map(FleetRow::from));
+    }
+
     let headers = ["node", "id", "role", "connected to", "holds", "behind", "seen", "version", "level", "cert expires"];
-    domains::print_rows(session, ("domains", |row: &FleetRow| &row.domains), &headers, &rows, |row| {
+    let column = DomainColumn::<FleetRow> { header: "domains", domains: |row| &row.domains };
+    domains::print_rows(session, column, &headers, &rows, |row| {
         vec![
             row.node.clone(),
             row.node_id.to_string(),

@@ -19,7 +19,7 @@ use crate::import::{
     api::{self, Api, RemoteSecret},
 };
 
-/// Clients of such an API read their token from this variable.
+/// Cloudflare API clients read their token from this variable.
 const API_TOKEN: &str = "CLOUDFLARE_API_TOKEN";
 
 /// The name of the permission that allows no changes.
@@ -59,56 +59,63 @@ pub(super) async fn run(session: &Session, client: &Client, arguments: ImportArg
     if let Some(directory) = &arguments.from_vault {
         return vault::import_mount(session, client, &arguments, directory.trim_matches('/')).await;
     }
+
     if !arguments.from_file.is_empty() {
         let entries =
-            import::read_value_files(&arguments.from_file, session.global.timeout, |said| session.out.say(said))?;
+            import::read_value_files(&arguments.from_file, session.global.timeout, |message| session.out.say(message))?;
         check_import(&arguments, &entries)?;
         return import_entries(session, client, &arguments, entries).await.map(drop);
     }
+
     let source = match &arguments.from_api {
         Some(url) => Some(list_remote_secrets(session, &arguments, url).await?),
         None => None,
     };
-    let reading = ReadOptions { form: arguments.form.map(Into::into), skip_empty: arguments.skip_empty };
+    let read_options = ReadOptions { form: arguments.form.map(Into::into), skip_empty: arguments.skip_empty };
     let entries =
-        arguments.file.as_deref().map(|file| import::read(file, reading, session.global.timeout)).transpose()?;
+        arguments.file.as_deref().map(|file| import::read(file, read_options, session.global.timeout)).transpose()?;
+
     let entries = match (source, entries) {
         (Some(source), None) => return show_names(session, source),
         (Some(source), Some(values)) => match_values(session, source, values)?,
         (None, Some(entries)) => entries,
         (None, None) => return Err(Failure::usage("specify a file, or - for stdin")),
     };
+
     review_file(session, &arguments, &entries)?;
     import_entries(session, client, &arguments, entries).await.map(drop)
 }
 
-/// Rejects, questions or warns of entries that the user probably did not mean to store.
+/// Rejects, prompts or warns about entries that the user probably did not mean to store.
 pub(super) fn review_file(session: &Session, arguments: &ImportArgs, entries: &[Entry]) -> Result<(), Failure> {
     check_import(arguments, entries)?;
+
     for Entry { name, value, .. } in entries {
         if let Some(warning) = value::find_hidden_part(value) {
             session.out.say(&format!("{name}: {warning}. The value is stored unchanged"));
         }
     }
+
     if !arguments.plain.is_empty() {
         session.out.say(&format!(
             "marked as plain, for anyone with a role in the store to read: {}",
             arguments.plain.join(", ")
         ));
     }
+
     if import_file::is_one_credential(entries) {
-        let what = format!(
+        let prompt = format!(
             "this file looks like a single credential; to store it whole, use `cinnabar secret create STORE/NAME \
              --file FILE`. Importing it splits it into {} secrets",
             entries.len()
         );
-        if arguments.dry_run { session.out.say(&what) } else { session.ask(&what, arguments.yes)? }
+        if arguments.dry_run { session.out.say(&prompt) } else { session.ask(&prompt, arguments.yes)? }
     }
     Ok(())
 }
 
-/// Checks the scopes and the comment of the command line, and the values and scopes of the secrets. So a dry run finds
-/// their faults too.
+/// Validates `--scope`, `--comment`, and each entry's value and scopes locally, so that a dry run reports these errors
+/// too.
 fn check_import(arguments: &ImportArgs, entries: &[Entry]) -> Result<(), Failure> {
     if !arguments.yes
         && let Some(cause) = locked::explain_locked_values(entries)
@@ -117,15 +124,18 @@ fn check_import(arguments: &ImportArgs, entries: &[Entry]) -> Result<(), Failure
             "nothing was done, because {cause}. To store these values literally, add --yes"
         )));
     }
-    if let Some(place) = arguments.plain.iter().position(|name| entries.iter().all(|entry| entry.name != *name)) {
+
+    if let Some(index) = arguments.plain.iter().position(|name| entries.iter().all(|entry| entry.name != *name)) {
         return Err(Failure::usage(format!(
             "--plain: name number {} has no value in the file, so nothing was done",
-            place + 1
+            index + 1
         )));
     }
+
     wire::parse::new_scopes("scopes", &arguments.scopes)
         .map_err(|error| Failure::usage(format!("--scope: {}", error.reason)))?;
     types::Comment::new(arguments.comment.as_str()).map_err(|error| Failure::usage(format!("--comment: {error}")))?;
+
     for entry in entries {
         let scopes = entry.scopes.clone().map(to_request_scopes).unwrap_or_default();
         wire::parse::new_scopes("scopes", &scopes).map_err(|error| {
@@ -146,21 +156,23 @@ async fn list_remote_secrets(
 ) -> Result<Vec<RemoteSecret>, Failure> {
     let token = read_api_token(session, arguments, url)?;
     let api = Api::new(url, arguments.ca.as_deref(), token)?;
+
     let text = |part: &Option<String>| part.clone().unwrap_or_default();
-    let found =
+    let remote =
         api.secrets(&text(&arguments.from_account), &text(&arguments.from_store), session.global.timeout).await?;
-    if found.is_empty() {
+    if remote.is_empty() {
         return Err(Failure::failed("the source store has no secrets: nothing was done"));
     }
-    Ok(found)
+    Ok(remote)
 }
 
 /// Reads the API's token from a file, the environment or a prompt, never from an argument.
 fn read_api_token(session: &Session, arguments: &ImportArgs, url: &str) -> Result<Zeroizing<String>, Failure> {
     let stdin = Path::new("-");
-    let named = arguments.api_token_file.as_deref();
+    let token_file = arguments.api_token_file.as_deref();
     let values_from_stdin = arguments.file.as_deref() == Some(stdin);
-    if named.is_none()
+
+    if token_file.is_none()
         && let Some(token) = runtime::text_variable(API_TOKEN)
     {
         let token = Zeroizing::new(token.trim().to_owned());
@@ -172,43 +184,47 @@ fn read_api_token(session: &Session, arguments: &ImportArgs, url: &str) -> Resul
         }
         return Ok(token);
     }
-    if values_from_stdin && named.is_none_or(|named| named == stdin) {
+
+    if values_from_stdin && token_file.is_none_or(|token_file| token_file == stdin) {
         return Err(Failure::usage(format!(
             "stdin is already used for the values: pass the API token in a file (--api-token-file FILE) or in \
              {API_TOKEN}"
         )));
     }
-    let bytes = value::read(named, "API token", session.global.timeout)?;
+
+    let bytes = value::read(token_file, "API token", session.global.timeout)?;
     let text = std::str::from_utf8(&bytes).map_err(|_| Failure::usage("the API token is not text"))?;
     Ok(Zeroizing::new(text.trim().to_owned()))
 }
 
-/// Says if the token from the environment must not be sent to this API. `context env` puts the token of a cluster into
-/// the same variable where people keep their token for Cloudflare. So an operator's token goes only to the cluster
-/// whose context has it.
+/// Whether the token from the environment must not be sent to this API. `context env` exports a cluster's token in the
+/// variable that normally holds a Cloudflare token, so an operator token is sent only to the cluster of its own
+/// context.
 fn is_for_another_server(token: &str, contexts: &Contexts, url: &str) -> bool {
     let server = api::host_and_port(url);
-    let is_of_server = |context: &Context| {
+    let matches_server = |context: &Context| {
         context.token == token && context.addresses().iter().any(|one| Some(one) == server.as_ref())
     };
-    token.starts_with(types::prefixes::OPERATOR_TOKEN) && !contexts.contexts.values().any(is_of_server)
+    token.starts_with(types::prefixes::OPERATOR_TOKEN) && !contexts.contexts.values().any(matches_server)
 }
 
-/// Takes the values for the secrets of another store from a file. Every secret needs one.
+/// Pairs the source store's secrets with the values from a file. Fails if any secret has no value.
 fn match_values(session: &Session, source: Vec<RemoteSecret>, values: Vec<Entry>) -> Result<Vec<Entry>, Failure> {
     let mut values: BTreeMap<String, Entry> = values.into_iter().map(|entry| (entry.name.clone(), entry)).collect();
     let missing: Vec<_> =
-        source.iter().map(|found| found.name.as_str()).filter(|name| !values.contains_key(*name)).collect();
+        source.iter().map(|remote| remote.name.as_str()).filter(|name| !values.contains_key(*name)).collect();
     if !missing.is_empty() {
         return Err(Failure::usage(format!("the file has no value for {}: nothing was done", missing.join(", "))));
     }
-    let with_value = |found: RemoteSecret| {
-        let mut entry = values.remove(&found.name)?;
-        entry.scopes = entry.scopes.or(found.scopes);
-        entry.comment = entry.comment.or(found.comment);
+
+    let with_value = |remote: RemoteSecret| {
+        let mut entry = values.remove(&remote.name)?;
+        entry.scopes = entry.scopes.or(remote.scopes);
+        entry.comment = entry.comment.or(remote.comment);
         Some(entry)
     };
     let entries = source.into_iter().filter_map(with_value).collect();
+
     if !values.is_empty() {
         let names: Vec<_> = values.into_keys().collect();
         session.out.say(&format!("skipped (not in the source store): {}", names.join(", ")));
@@ -221,24 +237,26 @@ fn match_values(session: &Session, source: Vec<RemoteSecret>, values: Vec<Entry>
 struct BlankSecret {
     name: String,
     value: &'static str,
-    /// Without scopes, the secret follows its store.
+    /// `None` inherits the store's scopes.
     scopes: Option<Vec<String>>,
     comment: String,
 }
 
 fn show_names(session: &Session, source: Vec<RemoteSecret>) -> Result<(), Failure> {
-    let blank = |found: RemoteSecret| BlankSecret {
-        name: found.name,
+    let blank = |remote: RemoteSecret| BlankSecret {
+        name: remote.name,
         value: "",
-        scopes: found.scopes,
-        comment: found.comment.unwrap_or_default(),
+        scopes: remote.scopes,
+        comment: remote.comment.unwrap_or_default(),
     };
     let rows: Vec<_> = source.into_iter().map(blank).collect();
+
     session.out.rows(&["name", "scopes", "comment"], &rows, |row| {
         let scopes =
             row.scopes.as_ref().map_or_else(|| "(inherited)".to_owned(), |scopes| format_scopes(scopes, false));
         vec![row.name.clone(), scopes, or_dash(&row.comment)]
     })?;
+
     session.out.say(
         "nothing was written because the API does not return values. Put the values in a file and pass it after \
          the store name. Use --format json to print a template for that file",
@@ -253,89 +271,116 @@ pub(super) async fn import_entries(
     entries: Vec<Entry>,
 ) -> Result<Option<v1::Receipt>, Failure> {
     let store = session.store(&arguments.store)?;
-    let present: BTreeMap<_, _> =
+    let stored: BTreeMap<_, _> =
         fetch::secrets(client, &store).await?.into_iter().map(|secret| (secret.name.clone(), secret)).collect();
-    let longest = entries.iter().map(|entry| entry.value.len()).max().unwrap_or_default();
-    let (known, fresh): (Vec<_>, Vec<_>) = entries.into_iter().partition(|entry| present.contains_key(&entry.name));
-    let total = known.len() + fresh.len();
-    let fresh: Vec<_> = fresh.into_iter().map(|entry| new_secret(entry, arguments)).collect();
-    let values = known.iter().map(|entry| new_value(entry, &present[&entry.name])).collect();
-    let mut calls = write::split_into_calls(&store, fresh.clone(), values);
+    let max_value_len = entries.iter().map(|entry| entry.value.len()).max().unwrap_or_default();
+    let (existing, new_secrets): (Vec<_>, Vec<_>) =
+        entries.into_iter().partition(|entry| stored.contains_key(&entry.name));
+    let total = existing.len() + new_secrets.len();
+
+    let new_secrets: Vec<_> = new_secrets.into_iter().map(|entry| new_secret(entry, arguments)).collect();
+    let values = existing.iter().map(|entry| new_value(entry, &stored[&entry.name])).collect();
+    let mut calls = write::split_into_calls(&store, new_secrets.clone(), values);
     write::add_plan(&mut calls, &arguments.staging)?;
+
     if arguments.dry_run || calls.len() > 1 {
-        check_quota(client, &store.account, fresh.len(), longest).await?;
+        check_quota(client, &store.account, new_secrets.len(), max_value_len).await?;
     }
+
     if arguments.update {
-        if let Some(Entry { name, .. }) =
-            known.iter().find(|entry| present[&entry.name].plain != arguments.plain.contains(&entry.name))
-        {
-            let advice = if present[name].plain {
-                "a plain variable: if its value is not secret, add it to"
-            } else {
-                "a secret: remove it from"
-            };
-            return Err(Failure::with_kind(
-                ErrorKind::Precondition,
-                format!("nothing was written, because {name} is {advice} --plain"),
-            ));
-        }
-        let written: Vec<&str> = known
-            .iter()
-            .filter(|entry| present[&entry.name].staged_version != 0)
-            .map(|entry| entry.name.as_str())
-            .collect();
-        if !written.is_empty() {
-            super::rollouts::warn_of_cancellations(session, client, &store.store, Some(&written)).await;
-        }
-        warn_of_lost_scopes(session, client, arguments, (&store, &present), &known).await?;
+        review_updates(session, client, arguments, &store, &stored, &existing).await?;
     }
+
     if arguments.dry_run {
         if client.who_am_i(v1::WhoAmIRequest {}).await.is_ok_and(|me| me.permission == READ_ONLY) {
             session.out.say("this token is read-only; the actual import needs a token with edit permission");
         }
         write::warn_if_split(session, &calls);
-        let of_store = fetch::store(client, store).await?.scopes;
-        return show_plan(session, arguments, (&present, &of_store), &known, fresh).map(|()| None);
+        let store_scopes = fetch::store(client, store).await?.scopes;
+        show_plan(session, arguments, &stored, &store_scopes, &existing, new_secrets)?;
+        return Ok(None);
     }
-    if !arguments.update && !known.is_empty() {
+
+    if !arguments.update && !existing.is_empty() {
         let message = format!(
             "{}, so nothing was written. Use --update to overwrite them or to resume an interrupted import",
-            describe_existing(&known, total)
+            describe_existing(&existing, total)
         );
         return Err(Failure::with_kind(ErrorKind::AlreadyExists, message));
     }
-    if !known.is_empty() && !arguments.scopes.is_empty() {
+    if !existing.is_empty() && !arguments.scopes.is_empty() {
         session
             .out
             .say("--scope applies only to new secrets. Existing secrets keep their scopes unless the file sets others");
     }
+
     write::warn_if_split(session, &calls);
     let receipt = write::send_calls(session, client, calls, &arguments.plain, arguments.wait).await?;
     session.wait_for_store_if(arguments.wait && receipt.is_some(), client, Some(store), receipt).await?;
     Ok(receipt)
 }
 
-/// Warns of the consumers that the file's scopes would cut off from secrets that exist.
+/// Checks the secrets that `--update` would overwrite, and warns about side effects on rollouts and consumers.
+async fn review_updates(
+    session: &Session,
+    client: &Client,
+    arguments: &ImportArgs,
+    store: &v1::StoreRef,
+    stored: &BTreeMap<String, v1::Secret>,
+    existing: &[Entry],
+) -> Result<(), Failure> {
+    // An import cannot turn a secret into a plain variable, or the reverse.
+    if let Some(Entry { name, .. }) =
+        existing.iter().find(|entry| stored[&entry.name].plain != arguments.plain.contains(&entry.name))
+    {
+        let advice = if stored[name].plain {
+            "a plain variable: if its value is not secret, add it to"
+        } else {
+            "a secret: remove it from"
+        };
+        return Err(Failure::with_kind(
+            ErrorKind::Precondition,
+            format!("nothing was written, because {name} is {advice} --plain"),
+        ));
+    }
+
+    let in_rollout: Vec<&str> = existing
+        .iter()
+        .filter(|entry| stored[&entry.name].staged_version != 0)
+        .map(|entry| entry.name.as_str())
+        .collect();
+    if !in_rollout.is_empty() {
+        super::rollouts::warn_of_cancellations(session, client, &store.store, Some(&in_rollout)).await;
+    }
+
+    warn_of_lost_scopes(session, client, arguments, store, stored, existing).await
+}
+
+/// Warns about consumers that would lose access to existing secrets under the file's scopes.
 async fn warn_of_lost_scopes(
     session: &Session,
     client: &Client,
     arguments: &ImportArgs,
-    (store, present): (&v1::StoreRef, &BTreeMap<String, v1::Secret>),
-    known: &[Entry],
+    store: &v1::StoreRef,
+    stored: &BTreeMap<String, v1::Secret>,
+    existing: &[Entry],
 ) -> Result<(), Failure> {
     let mut warnings = Vec::new();
-    for entry in known {
-        let seen = &present[&entry.name];
-        let Some(scopes) = entry.scopes.clone().filter(|new| seen.scopes.iter().any(|old| !new.contains(old))) else {
+    for entry in existing {
+        let current = &stored[&entry.name];
+        let Some(scopes) = entry.scopes.clone().filter(|new| current.scopes.iter().any(|old| !new.contains(old)))
+        else {
             continue;
         };
+
         let secret =
-            v1::SecretRef { account: store.account.clone(), store: store.store.clone(), secret: seen.id.clone() };
+            v1::SecretRef { account: store.account.clone(), store: store.store.clone(), secret: current.id.clone() };
         warnings.extend(
             usage::describe_import_loss(session, client, secret, v1::ScopeList { scopes: to_request_scopes(scopes) })
                 .await,
         );
     }
+
     if warnings.is_empty() {
         Ok(())
     } else {
@@ -343,24 +388,30 @@ async fn warn_of_lost_scopes(
     }
 }
 
-/// Rejects more secrets or longer values than the account may have, before anything is written. Whoever may not see the
-/// limits learns of them from the import itself.
-pub(super) async fn check_quota(client: &Client, account: &str, fresh: usize, longest: usize) -> Result<(), Failure> {
+/// Checks the number of secrets and the value size against the account's quota before anything is written. A caller
+/// that may not read the quota gets the error from the import itself.
+pub(super) async fn check_quota(
+    client: &Client,
+    account: &str,
+    new_secrets: usize,
+    max_value_len: usize,
+) -> Result<(), Failure> {
     let Ok(quota) = client.show_quota(v1::ShowQuotaRequest { account: account.to_owned() }).await else {
         return Ok(());
     };
-    display::describe_excess(&quota, fresh, longest)
-        .map_or(Ok(()), |excess| Err(Failure::with_kind(ErrorKind::QuotaExceeded, excess)))
+    match display::describe_excess(&quota, new_secrets, max_value_len) {
+        Some(excess) => Err(Failure::with_kind(ErrorKind::QuotaExceeded, excess)),
+        None => Ok(()),
+    }
 }
 
-/// A message names at most so many secrets.
+/// The maximum number of secret names in a message.
 const NAMES_SHOWN: usize = 10;
 
-/// Says which secrets of a file exist already.
-fn describe_existing(known: &[Entry], total: usize) -> String {
-    let names: Vec<_> = known.iter().take(NAMES_SHOWN).map(|entry| entry.name.as_str()).collect();
-    let more = if known.len() > names.len() { ", …" } else { "" };
-    format!("{} of {total} already exist ({}{more})", known.len(), names.join(", "))
+fn describe_existing(existing: &[Entry], total: usize) -> String {
+    let names: Vec<_> = existing.iter().take(NAMES_SHOWN).map(|entry| entry.name.as_str()).collect();
+    let more = if existing.len() > names.len() { ", …" } else { "" };
+    format!("{} of {total} already exist ({}{more})", existing.len(), names.join(", "))
 }
 
 /// Converts the scopes of a file for a request, where an empty list would mean the scopes of the store.
@@ -377,13 +428,12 @@ fn new_secret(entry: Entry, arguments: &ImportArgs) -> v1::NewSecret {
     }
 }
 
-/// The value is set only over the version that was seen. So a value that somebody else has set meanwhile is not
-/// overwritten.
-fn new_value(entry: &Entry, seen: &v1::Secret) -> v1::NewValue {
+/// Builds a write that is conditional on the version read earlier, so that a concurrent write is not overwritten.
+fn new_value(entry: &Entry, current: &v1::Secret) -> v1::NewValue {
     v1::NewValue {
-        secret: seen.id.clone(),
+        secret: current.id.clone(),
         value: entry.value.to_vec(),
-        expect_version: Some(seen.version_to_replace()),
+        expect_version: Some(current.version_to_replace()),
         // The new value gets the scopes that the file gives it. With the old ones, more consumers could read it than
         // the file allows.
         scopes: entry.scopes.clone().map(|scopes| v1::ScopeList { scopes: to_request_scopes(scopes) }),
@@ -392,7 +442,7 @@ fn new_value(entry: &Entry, seen: &v1::Secret) -> v1::NewValue {
 }
 
 fn make_row(secret: v1::Secret, action: Action) -> ImportRow {
-    // During a rollout, this is the version that was written, or that a write would end.
+    // During a rollout, this is the candidate: either just written, or the version that a write would replace.
     let version = Some(secret.version_to_replace()).filter(|version| *version != 0);
     ImportRow {
         name: secret.name,
@@ -407,17 +457,19 @@ fn make_row(secret: v1::Secret, action: Action) -> ImportRow {
 fn show_plan(
     session: &Session,
     arguments: &ImportArgs,
-    (present, of_store): (&BTreeMap<String, v1::Secret>, &[String]),
-    known: &[Entry],
-    fresh: Vec<v1::NewSecret>,
+    stored: &BTreeMap<String, v1::Secret>,
+    store_scopes: &[String],
+    existing: &[Entry],
+    new_secrets: Vec<v1::NewSecret>,
 ) -> Result<(), Failure> {
     let action = if arguments.update { Action::Set } else { Action::Exists };
     let show_scopes = |scopes: Vec<String>| match scopes.as_slice() {
-        [] => of_store.to_vec(),
+        [] => store_scopes.to_vec(),
         [none] if none == SCOPES_NONE => Vec::new(),
         _ => scopes,
     };
-    let planned = fresh.into_iter().map(|new| ImportRow {
+
+    let planned = new_secrets.into_iter().map(|new| ImportRow {
         name: new.name,
         action: Action::Create,
         scopes: show_scopes(new.scopes),
@@ -425,25 +477,28 @@ fn show_plan(
         id: None,
         version: None,
     });
-    let there = known.iter().filter_map(|entry| {
-        let mut row = make_row(present.get(&entry.name)?.clone(), action);
+
+    let updated = existing.iter().filter_map(|entry| {
+        let mut row = make_row(stored.get(&entry.name)?.clone(), action);
         if arguments.update {
             row.scopes = entry.scopes.clone().map_or(row.scopes, |scopes| show_scopes(to_request_scopes(scopes)));
             row.comment = entry.comment.clone().unwrap_or(row.comment);
         }
         Some(row)
     });
-    let rows: Vec<ImportRow> = planned.chain(there).collect();
+
+    let rows: Vec<ImportRow> = planned.chain(updated).collect();
     print_rows(session, &rows)?;
     session.out.say("nothing was written: this was a dry run");
-    if known.is_empty() || arguments.update {
+
+    if existing.is_empty() || arguments.update {
         return Ok(());
     }
     Err(Failure::with_kind(
         ErrorKind::AlreadyExists,
         format!(
             "{}, so nothing would be written. Use --update to overwrite them",
-            describe_existing(known, rows.len())
+            describe_existing(existing, rows.len())
         ),
     ))
 }
@@ -466,7 +521,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn token_of_a_cluster_from_the_environment_is_sent_to_that_cluster_alone() {
+    fn operator_token_is_sent_only_to_its_cluster() {
         let context =
             |control: &str, token: &str| Context { control: control.into(), token: token.into(), ..Context::default() };
         let contexts =
@@ -474,6 +529,7 @@ mod tests {
         let mut all = Contexts::default();
         all.contexts.extend(contexts);
         let contexts = all;
+
         for (token, url, is_rejected) in [
             ("cbo_1", "https://api.cloudflare.com/client/v4", true),
             ("cbo_replaced", "https://api.cloudflare.com/client/v4", true),

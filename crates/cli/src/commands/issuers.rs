@@ -104,6 +104,7 @@ struct VerdictRow {
 
 pub(super) async fn run(session: &Session, command: IssuerCommand) -> Result<(), Failure> {
     let client = session.control()?;
+
     match command {
         IssuerCommand::Create(arguments) => create_issuer(session, &client, arguments).await,
         IssuerCommand::Edit { name, options, no_client_secret } => {
@@ -117,18 +118,11 @@ pub(super) async fn run(session: &Session, command: IssuerCommand) -> Result<(),
             print_issuer(session, client.edit_issuer(request).await?.issuer.unwrap_or_default())
         }
         IssuerCommand::Show { name } => {
-            let found = client
-                .list_issuers(v1::ListIssuersRequest {})
-                .await?
-                .issuers
-                .into_iter()
-                .find(|issuer| issuer.name == name);
-            print_issuer(
-                session,
-                found.ok_or_else(|| {
-                    Failure::with_kind(ErrorKind::NotFound, "no such issuer: see `cinnabar issuer list`")
-                })?,
-            )
+            let issuers = client.list_issuers(v1::ListIssuersRequest {}).await?.issuers;
+            let Some(issuer) = issuers.into_iter().find(|issuer| issuer.name == name) else {
+                return Err(Failure::with_kind(ErrorKind::NotFound, "no such issuer: see `cinnabar issuer list`"));
+            };
+            print_issuer(session, issuer)
         }
         IssuerCommand::List => {
             let issuers = client.list_issuers(v1::ListIssuersRequest {}).await?.issuers;
@@ -142,6 +136,7 @@ pub(super) async fn run(session: &Session, command: IssuerCommand) -> Result<(),
             session.confirm(&format!("deleting issuer {name} with its rules and logins"), yes)?;
             let reply =
                 client.delete_issuer(v1::DeleteIssuerRequest { name: name.clone(), ..Default::default() }).await?;
+
             session.out.say(&format!("deleted {name}"));
             session.wait_if(wait, &client, reply.receipt).await
         }
@@ -154,6 +149,7 @@ pub(super) async fn run(session: &Session, command: IssuerCommand) -> Result<(),
                 admission: reply.admission_audience,
                 pin: reply.join_pin,
             };
+
             let fields =
                 [("login", &all.login), ("lookup", &all.lookup), ("admission", &all.admission), ("pin", &all.pin)];
             session.out.record(&all, &fields.map(|(name, text)| (name, text.clone())))
@@ -165,14 +161,16 @@ pub(super) async fn run(session: &Session, command: IssuerCommand) -> Result<(),
 async fn create_issuer(session: &Session, client: &Client, arguments: IssuerCreate) -> Result<(), Failure> {
     let IssuerCreate { name, url, preset, keys, ca, client_id, scopes, options, replace, wait } = arguments;
     let edit = read_options(session, name.clone(), options)?;
+
     let read = |what: &str, file: Option<PathBuf>| {
         let Some(file) = file else { return Ok(String::new()) };
-        // In a request, an empty text means that none was given.
+        // The request would treat an empty string as unset.
         let text = non_empty(value::read_text(what, &file, session.global.timeout)?.to_string());
         text.ok_or_else(|| Failure::usage(format!("the {what} is empty")))
     };
-    // People who sign in at GitLab have none of the claims of its jobs.
-    let named_preset = (client_id.is_none() && PRESETS.contains(&name.as_str())).then(|| name.clone());
+
+    // The name implies a preset, except for SSO: GitLab's user tokens have none of the claims of its CI jobs.
+    let named_preset = if client_id.is_none() && PRESETS.contains(&name.as_str()) { Some(name.clone()) } else { None };
     let request = v1::CreateIssuerRequest {
         name,
         url: url.unwrap_or_default(),
@@ -184,11 +182,13 @@ async fn create_issuer(session: &Session, client: &Client, arguments: IssuerCrea
         replace,
         ..Default::default()
     };
+
     let reply = if edit.has_options() {
         client.edit_issuer(v1::EditIssuerRequest { create: Some(request), ..edit }).await?
     } else {
         client.create_issuer(request).await?
     };
+
     print_issuer(session, reply.issuer.unwrap_or_default())?;
     for scope in reply.unlisted_scopes {
         session.out.warn(&format!(
@@ -196,20 +196,28 @@ async fn create_issuer(session: &Session, client: &Client, arguments: IssuerCrea
              and without it"
         ));
     }
+
     session.wait_if(wait, client, reply.receipt).await
 }
 
+fn read_client_secret(session: &Session, file: &Path) -> Result<String, Failure> {
+    let text = value::read_text("client secret", file, session.global.timeout)?;
+    let secret = text.trim();
+    if secret.is_empty() || secret.starts_with("{\"") || secret.contains('\n') {
+        return Err(Failure::usage("the file must contain only the client secret"));
+    }
+    Ok(secret.to_owned())
+}
+
 fn read_options(session: &Session, name: String, options: IssuerOptions) -> Result<v1::EditIssuerRequest, Failure> {
-    let read_secret = |file: PathBuf| {
-        let text = value::read_text("client secret", &file, session.global.timeout)?;
-        let is_secret = |text: &String| !text.starts_with("{\"") && !text.contains('\n');
-        non_empty(text.trim().to_owned())
-            .filter(is_secret)
-            .ok_or_else(|| Failure::usage("the file must contain only the client secret"))
+    let client_secret = match &options.client_secret_file {
+        Some(file) => read_client_secret(session, file)?,
+        None => String::new(),
     };
+
     Ok(v1::EditIssuerRequest {
         name,
-        client_secret: options.client_secret_file.map(read_secret).transpose()?.unwrap_or_default(),
+        client_secret,
         all_rules: options.matching.map(|rules| rules == "all"),
         userinfo: options.userinfo.map(|state| state == "on"),
         redirect_uri: options.redirect_uri,
@@ -222,6 +230,7 @@ fn print_issuer(session: &Session, issuer: v1::Issuer) -> Result<(), Failure> {
     let row = IssuerRow::from(issuer);
     let fields = [("name", &row.name), ("url", &row.url), ("preset", &row.preset), ("keys", &row.keys)];
     let mut fields = fields.map(|(name, text)| (name, text.clone())).to_vec();
+
     if let Some(client_id) = row.client_id.clone() {
         fields.extend([
             ("client id", client_id),
@@ -232,7 +241,10 @@ fn print_issuer(session: &Session, issuer: v1::Issuer) -> Result<(), Failure> {
             ("userinfo", if row.userinfo { "on" } else { "off" }.to_owned()),
         ]);
     }
-    fields.extend(non_empty(row.identifying_claims.join(" ")).map(|claims| ("identifying claims", claims)));
+    if let Some(claims) = non_empty(row.identifying_claims.join(" ")) {
+        fields.push(("identifying claims", claims));
+    }
+
     session.out.record(&row, &fields)?;
     if row.rules == 0 {
         session.out.say(&format!(
@@ -249,6 +261,7 @@ async fn run_rule(session: &Session, client: &Client, command: RuleCommand) -> R
             let wait = arguments.wait;
             let request = v1::CreateRuleRequest { rule: Some(build_rule(session, arguments)?), ..Default::default() };
             let reply = client.create_rule(request).await?;
+
             let row = RuleRow::from(reply.rule.unwrap_or_default());
             session.out.record(
                 &row,
@@ -283,6 +296,7 @@ fn split_rule_name(text: &str) -> Result<(String, String), Failure> {
 
 fn build_rule(session: &Session, arguments: RuleCreate) -> Result<v1::Rule, Failure> {
     let (issuer, name) = split_rule_name(&arguments.rule)?;
+
     let mut claims = arguments.claims;
     if let Some(text) = arguments.service_account {
         let parts = text.split_once('/').filter(|(namespace, account)| !namespace.is_empty() && !account.is_empty());
@@ -291,6 +305,7 @@ fn build_rule(session: &Session, arguments: RuleCreate) -> Result<v1::Rule, Fail
         claims
             .push(v1::Claim { name: "sub".to_owned(), value: format!("system:serviceaccount:{namespace}:{account}") });
     }
+
     let gives = match (arguments.member, arguments.consumer) {
         (Some(member), _) => Gives::Login(v1::LoginRule {
             member: Some(roles::make_member_ref(session, member)),
@@ -301,12 +316,14 @@ fn build_rule(session: &Session, arguments: RuleCreate) -> Result<v1::Rule, Fail
         (None, Some(consumer)) => Gives::Consumer(session.consumer(&consumer)?),
         (None, None) => Gives::Admission(v1::AdmissionRule { domains: arguments.domains }),
     };
+
     Ok(v1::Rule { issuer, name, claims, gives: Some(gives), ..Default::default() })
 }
 
 async fn test_token(session: &Session, client: &Client, file: Option<&Path>) -> Result<(), Failure> {
     let token = value::read_signed_token(file, session.global.timeout)?;
     let reply = client.test_token(v1::TestTokenRequest { token }).await?;
+
     let show_verdict = |verdict: v1::RuleVerdict| {
         let rule = verdict.rule.unwrap_or_default();
         VerdictRow { rule: name_rule(&rule), gives: describe_result(&rule), mismatch: non_empty(verdict.mismatch) }
@@ -318,18 +335,21 @@ async fn test_token(session: &Session, client: &Client, file: Option<&Path>) -> 
         claims: format_claims(&reply.claims),
         rules: reply.rules.into_iter().map(show_verdict).collect(),
     };
+
     let fields = [
         ("issuer", some_or_dash(report.issuer.as_ref())),
         ("purpose", some_or_dash(report.purpose.as_ref())),
         ("claims", or_dash(&report.claims.join(" "))),
     ];
     session.out.record(&report, &fields)?;
+
     if !session.out.is_json() && !report.rules.is_empty() {
         session.out.line("")?;
         session.out.rows(&["rule", "result"], &report.rules, |row| {
             vec![row.rule.clone(), row.mismatch.clone().unwrap_or_else(|| format!("matches; grants {}", row.gives))]
         })?;
     }
+
     match report.refusal {
         Some(rejection) => Err(Failure::with_kind(ErrorKind::Unauthenticated, types::escape_invisible(&rejection))),
         None if report.rules.iter().any(|row| row.mismatch.is_none()) => Ok(()),

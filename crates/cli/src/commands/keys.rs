@@ -1,4 +1,4 @@
-//! Runs `key`. Each module below has its commands, and its part of `key status`.
+//! Runs `key`. Each submodule implements its own commands and its section of `key status`.
 
 pub(super) mod keepers;
 mod node;

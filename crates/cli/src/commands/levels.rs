@@ -15,7 +15,7 @@ struct LevelRow {
     version: Option<String>,
 }
 
-/// `cluster level` prints this as JSON.
+/// The JSON output of `cluster level`.
 #[derive(Serialize)]
 struct LevelReport {
     in_force: u32,
@@ -32,6 +32,7 @@ pub(super) async fn run(session: &Session, arguments: LevelArgs) -> Result<(), F
 
 async fn show(session: &Session) -> Result<(), Failure> {
     let reply = session.control()?.show_level(v1::ShowLevelRequest {}).await?;
+
     let row = |node: v1::NodeFeatureLevel| LevelRow {
         role: role_name(node.role()),
         node: node.node_name,
@@ -48,6 +49,7 @@ async fn show(session: &Session) -> Result<(), Failure> {
     if session.out.is_json() {
         return session.out.json(&report);
     }
+
     session.out.line(&match report.blockers.as_slice() {
         [] => format!("feature level {} is active; it can be raised to the next level", report.in_force),
         _ if report.nodes.iter().all(|node| node.feature_level <= report.in_force) => {
@@ -61,6 +63,7 @@ async fn show(session: &Session) -> Result<(), Failure> {
             )
         }
     })?;
+
     let cells = |row: &LevelRow| {
         vec![
             row.node.clone(),

@@ -1,5 +1,5 @@
-//! Runs `login`, which replaces the token of the current context. With `--oidc`, the cluster makes that token for a
-//! signed identity.
+//! Runs `login`, which replaces the current context's token. With `--oidc`, the cluster issues the token in exchange
+//! for an OIDC identity.
 
 mod browser;
 
@@ -12,35 +12,39 @@ use wire::{ErrorKind, v1};
 
 use super::status;
 
-/// A login lasts a day at most. One more hour allows for clocks that differ.
+/// A login lasts at most a day. The extra hour allows for clock skew.
 const LOGIN_MS_MAX: u64 = 25 * 60 * 60 * 1000;
-/// A job waits this long and this often for its rule's rate. That reaches into the next two minutes, and a job's token
-/// lasts five.
-const TURN_PAUSE: Duration = Duration::from_secs(10);
-const TURN_PAUSES_MAX: u32 = 13;
+/// How a CI job retries a rate-limited login. The retries reach into the next two minutes, and a job's identity token
+/// is valid for five.
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+const RETRIES_MAX: u32 = 13;
 
 /// Stores the token only after the cluster has accepted it. If anything fails, the context stays as it was.
 pub(super) async fn run(session: &Session, arguments: LoginArgs) -> Result<(), Failure> {
     let name = session.context_name()?;
     let text = if arguments.oidc {
-        protect_lasting_token(session, &name).await?;
+        protect_long_lived_token(session, &name).await?;
         exchange_identity(session, &arguments).await?
     } else {
         value::read_token(arguments.token_stdin, &format!("token for context {name}"), session.global.timeout)?
             .to_string()
     };
+
     let token = Token::new(text.clone()).map_err(|error| Failure::usage(error.to_string()))?;
     let reply = session.control_as(Some(token))?.who_am_i(v1::WhoAmIRequest {}).await?;
+
     Contexts::change(&Contexts::path()?, |contexts| {
         let context = contexts.choose_mut(Some(&name))?;
-        (context.token, context.oidc) = (text, arguments.oidc);
+        context.token = text;
+        context.oidc = arguments.oidc;
         Ok::<_, Failure>(())
     })?;
+
     session.out.say(&format!("saved the new token in context {name}"));
     status::print_caller(session, reply)
 }
 
-/// If the cluster cannot revoke the token, the context keeps it, so that this can be repeated.
+/// If the cluster cannot revoke the token, the context keeps it, so that the logout can be retried.
 pub(super) async fn log_out(session: &Session, user: Option<String>) -> Result<(), Failure> {
     if let Some(user) = user {
         let count =
@@ -50,6 +54,7 @@ pub(super) async fn log_out(session: &Session, user: Option<String>) -> Result<(
         ));
         return Ok(());
     }
+
     let name = session.context_name()?;
     let token = session.context()?.token;
     if !token.is_empty()
@@ -58,21 +63,25 @@ pub(super) async fn log_out(session: &Session, user: Option<String>) -> Result<(
     {
         return Err(error.into());
     }
+
     Contexts::change(&Contexts::path()?, |contexts| {
         let context = contexts.choose_mut(Some(&name))?;
         if context.token == token {
-            (context.token, context.oidc) = (String::new(), false);
+            context.token = String::new();
+            context.oidc = false;
         }
         Ok::<_, Failure>(())
     })?;
+
     session.out.say(&format!("signed out of context {name}"));
     Ok(())
 }
 
-/// Refuses to replace a token that outlasts any login. The context may have the only copy of the cluster's first one.
-async fn protect_lasting_token(session: &Session, name: &str) -> Result<(), Failure> {
-    // A context without a token makes no client.
+/// Fails if the context's token outlives any login, because it may be the only copy of the cluster's bootstrap token.
+async fn protect_long_lived_token(session: &Session, name: &str) -> Result<(), Failure> {
+    // Creating a client fails if the context has no token.
     let Ok(client) = session.control() else { return Ok(()) };
+
     match client.who_am_i(v1::WhoAmIRequest {}).await {
         Ok(caller) if caller.expires_ms == 0 || caller.expires_ms > RealClock::wall_millis() + LOGIN_MS_MAX => {
             let message = format!(
@@ -87,28 +96,35 @@ async fn protect_lasting_token(session: &Session, name: &str) -> Result<(), Fail
     }
 }
 
-/// Returns the token that the cluster gives for the identity of this job, or else of the person.
+/// Exchanges the identity of this CI job, or else of the user, for a cluster token.
 async fn exchange_identity(session: &Session, arguments: &LoginArgs) -> Result<String, Failure> {
-    // The context's token has often expired.
+    // Connect without the context's token, which has often expired.
     let client = session.control_as(None)?;
-    let described = client.describe_login(v1::DescribeLoginRequest {}).await?;
+    let description = client.describe_login(v1::DescribeLoginRequest {}).await?;
+
     let token = match &arguments.id_token_file {
         Some(file) => Some(value::read_signed_token(Some(file.as_path()), session.global.timeout)?),
         None if arguments.issuer.is_some() || arguments.port.is_some() || arguments.no_browser => None,
-        None => cli_core::job_identity::fetch_token(&described.audience, session.global.timeout).await?,
+        None => cli_core::job_identity::fetch_token(&description.audience, session.global.timeout).await?,
     };
     let request = match token {
         Some(token) => v1::LoginRequest { token, ..Default::default() },
-        None => browser::sign_in(session.out, &described.providers, arguments).await?,
+        None => browser::sign_in(session.out, &description.providers, arguments).await?,
     };
     let request = v1::LoginRequest { rule: arguments.rule.clone().unwrap_or_default(), ..request };
-    // Each attempt with a code counts as a failed login of this address, so it must not be repeated until the timeout.
+
+    // Each attempt with an authorization code counts as a failed login from this address, so do not retry until the
+    // timeout.
     let client = if request.code.is_empty() { client } else { client.impatient() };
     let log_in = async || client.login(request.clone()).await;
     let announce = || session.out.say("the rule's login rate limit was reached; waiting for the next minute");
-    // A person's code works only once.
-    let login =
-        if request.code.is_empty() { wait_for_turn(TURN_PAUSE, announce, log_in).await } else { log_in().await }?;
+    // An authorization code is single-use.
+    let login = if request.code.is_empty() {
+        retry_while_rate_limited(RETRY_INTERVAL, announce, log_in).await
+    } else {
+        log_in().await
+    }?;
+
     session.out.say(&format!("signed in with rule {}/{}", login.issuer, login.rule));
     if arguments.rule.is_none() && !login.other_rules.is_empty() {
         let others = if login.all_rules { "and with" } else { "other matching rules (select one with --rule)" };
@@ -120,22 +136,24 @@ async fn exchange_identity(session: &Session, arguments: &LoginArgs) -> Result<S
     Ok(login.token)
 }
 
-/// Repeats a login while its rule's rate rejects it. One workflow can start hundreds of jobs at once.
-async fn wait_for_turn<T>(
-    pause: Duration,
+/// Retries a login while its rule's rate limit rejects it. One workflow can start hundreds of jobs at once.
+async fn retry_while_rate_limited<T>(
+    interval: Duration,
     announce: impl Fn(),
     log_in: impl AsyncFn() -> Result<T, ClientError>,
 ) -> Result<T, ClientError> {
-    for pauses in 0..TURN_PAUSES_MAX {
+    for attempt in 0..RETRIES_MAX {
         match log_in().await {
             Err(failed) if failed.error.reason != "logins_too_fast" => return Err(failed),
-            Err(_) if pauses == 0 => announce(),
+            Err(_) if attempt == 0 => announce(),
             Err(_) => {}
             Ok(login) => return Ok(login),
         }
+
         #[expect(clippy::disallowed_methods, reason = "a command is never simulated")]
-        tokio::time::sleep(pause).await;
+        tokio::time::sleep(interval).await;
     }
+
     log_in().await
 }
 
@@ -148,7 +166,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn job_waits_for_the_rate_of_its_rule_but_not_for_ever_nor_for_other_rejections() {
+    async fn login_retries_are_bounded_and_only_for_rate_limits() {
         let count_calls = async |reason: &str, rejections: u32| {
             let calls = Cell::new(0);
             let log_in = async || {
@@ -157,10 +175,11 @@ mod tests {
                     ClientError { call: "logins.create", server: String::new(), error, attempts: 1, is_change: true };
                 if calls.replace(calls.get() + 1) < rejections { Err(rejection) } else { Ok(()) }
             };
-            (wait_for_turn(Duration::ZERO, || {}, log_in).await.is_ok(), calls.get())
+            (retry_while_rate_limited(Duration::ZERO, || {}, log_in).await.is_ok(), calls.get())
         };
+
         assert_eq!(count_calls("logins_too_fast", 2).await, (true, 3));
-        assert_eq!(count_calls("logins_too_fast", 100).await, (false, TURN_PAUSES_MAX + 1));
+        assert_eq!(count_calls("logins_too_fast", 100).await, (false, RETRIES_MAX + 1));
         assert_eq!(count_calls("too_many_logins", 2).await, (false, 1));
     }
 }

@@ -8,9 +8,12 @@ use serde::Serialize;
 use types::to_millis;
 use wire::v1;
 
-use super::{domains, fetch, snapshots};
+use super::{
+    domains::{self, DomainColumn},
+    fetch, snapshots,
+};
 
-/// The table of join tokens shows the last nodes that have joined with each.
+/// How many of the most recently joined nodes are listed for each join token.
 const NODES_SHOWN_MAX: usize = 5;
 
 #[derive(Serialize)]
@@ -22,7 +25,7 @@ struct NodeRow {
     feature_level: u32,
     labels: Vec<String>,
     joined: String,
-    /// The time at which its identity ended.
+    /// When the node was revoked or removed.
     revoked: Option<String>,
     left: bool,
     domains: Vec<String>,
@@ -123,7 +126,8 @@ async fn list(session: &Session, former: bool) -> Result<(), Failure> {
         Ok((reply.nodes, reply.next_page))
     });
     let mut nodes = nodes.await?;
-    // An older control node ignores the field, and lists the registry.
+
+    // An older control node ignores `former` and lists all registered nodes.
     nodes.retain(|node| !former || node.revoked_ms != 0);
     print_nodes(session, nodes)
 }
@@ -131,7 +135,8 @@ async fn list(session: &Session, former: bool) -> Result<(), Failure> {
 fn print_nodes(session: &Session, nodes: Vec<v1::Node>) -> Result<(), Failure> {
     let rows: Vec<NodeRow> = nodes.into_iter().map(NodeRow::from).collect();
     let headers = ["node", "id", "role", "address", "level", "labels", "joined", "revoked"];
-    domains::print_rows(session, ("domains", |row: &NodeRow| &row.domains), &headers, &rows, |row| {
+    let column = DomainColumn::<NodeRow> { header: "domains", domains: |row| &row.domains };
+    domains::print_rows(session, column, &headers, &rows, |row| {
         vec![
             row.node.clone(),
             row.node_id.to_string(),
@@ -147,14 +152,16 @@ fn print_nodes(session: &Session, nodes: Vec<v1::Node>) -> Result<(), Failure> {
 
 async fn run_token(session: &Session, command: JoinTokenCommand) -> Result<(), Failure> {
     let client = session.control()?;
+
     match command {
         JoinTokenCommand::Create { role, name, label, domains, uses, expires_in, out } => {
             let labels = parse_labels("--label", &label)?;
             if !domains::are_global(&domains) {
-                // An older control node would ignore the domains, and hand out the keys of `global`. It rejects this
-                // call.
+                // An older control node would ignore the domains and hand out the keys of `global`. This call fails on
+                // such a node.
                 client.list_domains(v1::ListDomainsRequest {}).await?;
             }
+
             let request = v1::CreateJoinTokenRequest {
                 role: match role {
                     NodeKind::Control => v1::NodeRole::Control,
@@ -169,34 +176,38 @@ async fn run_token(session: &Session, command: JoinTokenCommand) -> Result<(), F
                 request_id: String::new(),
                 domains,
             };
-            // Open the file first, so that no token is made that nobody gets.
+
+            // Open the file first, to avoid creating a token that cannot be saved.
             let destination = out.map(|path| Destination::choose(&path, None)).transpose()?;
             let file = destination.as_ref().map(Destination::open).transpose()?;
             let reply = client.create_join_token(request).await?;
-            // A context that knows only the first control node would be lost with it.
+
+            // Save the control nodes listed in the token, so that the context survives the loss of the first one.
             if reply.token.contains('@') {
                 session.remember_members(reply.token.split('@').skip(2).map(str::to_owned));
             }
+
             let advice = if reply.token.contains('@') {
                 "pass it to `cinnabar join` on the new machine"
             } else {
                 "use it as the new node's `[join] token_file`"
             };
-            let mut made = NewJoinToken {
+
+            let mut created = NewJoinToken {
                 token_id: reply.token_id,
                 token: Some(reply.token),
                 expires: format_time(reply.expires_ms),
             };
-            let mut fields = vec![("token id", made.token_id.clone()), ("expires", made.expires.clone())];
+            let mut fields = vec![("token id", created.token_id.clone()), ("expires", created.expires.clone())];
             if let Some((destination, mut file)) = destination.as_ref().zip(file) {
-                let token = zeroize::Zeroizing::new(format!("{}\n", made.token.take().unwrap_or_default()));
+                let token = zeroize::Zeroizing::new(format!("{}\n", created.token.take().unwrap_or_default()));
                 file.write(token.as_bytes())?;
                 file.finish()?;
-                destination.choose_output(session.out).record(&made, &fields)?;
+                destination.choose_output(session.out).record(&created, &fields)?;
                 session.out.say(&format!("wrote the token to {destination}: {advice}"));
             } else {
-                fields.insert(1, ("token", made.token.clone().unwrap_or_default()));
-                session.out.record(&made, &fields)?;
+                fields.insert(1, ("token", created.token.clone().unwrap_or_default()));
+                session.out.record(&created, &fields)?;
                 session.out.say(&format!(
                     "save it now: it is not shown again. Store it in a file with mode 0600, and {advice}"
                 ));
@@ -209,18 +220,17 @@ async fn run_token(session: &Session, command: JoinTokenCommand) -> Result<(), F
                 Ok((reply.tokens, reply.next_page))
             });
             let rows: Vec<TokenRow> = tokens.await?.into_iter().map(TokenRow::from).collect();
+
             let headers = ["token id", "role", "name", "state", "uses left", "nodes", "created by", "expires"];
-            domains::print_rows(session, ("domains", |row: &TokenRow| &row.domains), &headers, &rows, |row| {
-                let earlier = row.node_ids.len().saturating_sub(NODES_SHOWN_MAX);
-                let last = row.node_ids.iter().skip(earlier).map(u64::to_string);
-                let nodes: Vec<String> = (earlier > 0).then(|| "...".to_owned()).into_iter().chain(last).collect();
+            let column = DomainColumn::<TokenRow> { header: "domains", domains: |row| &row.domains };
+            domains::print_rows(session, column, &headers, &rows, |row| {
                 vec![
                     row.token_id.clone(),
                     row.role.to_owned(),
                     or_dash(&row.name),
                     row.state.to_owned(),
                     row.uses_left.to_string(),
-                    or_dash(&nodes.join(",")),
+                    format_recent_nodes(&row.node_ids),
                     row.created_by.clone(),
                     row.expires.clone(),
                 ]
@@ -236,6 +246,15 @@ async fn run_token(session: &Session, command: JoinTokenCommand) -> Result<(), F
     }
 }
 
+fn format_recent_nodes(node_ids: &[u64]) -> String {
+    let omitted = node_ids.len().saturating_sub(NODES_SHOWN_MAX);
+    let mut nodes: Vec<String> = node_ids.iter().skip(omitted).map(u64::to_string).collect();
+    if omitted > 0 {
+        nodes.insert(0, "...".to_owned());
+    }
+    or_dash(&nodes.join(","))
+}
+
 impl From<v1::JoinToken> for TokenRow {
     fn from(token: v1::JoinToken) -> Self {
         let state = match token.state() {
@@ -245,6 +264,7 @@ impl From<v1::JoinToken> for TokenRow {
             v1::JoinTokenState::Revoked => "revoked",
             v1::JoinTokenState::Unspecified => "unknown",
         };
+
         Self {
             role: role_or_none(token.role()),
             state,
@@ -262,11 +282,13 @@ impl From<v1::JoinToken> for TokenRow {
 
 async fn remove(session: &Session, node: String, yes: bool) -> Result<(), Failure> {
     session.confirm(&format!("removing {node}"), yes)?;
+
     let client = session.control()?;
     let reply = client.remove_node(v1::RemoveNodeRequest { node, ..Default::default() }).await?;
     let node = reply.node.unwrap_or_default();
     let is_relay = node.role() == v1::NodeRole::Relay;
     let row = NodeRow::from(node);
+
     if !row.left {
         session.out.say(&format!("{} (id {}) is already revoked", row.node, row.node_id));
         return Ok(());
@@ -275,10 +297,12 @@ async fn remove(session: &Session, node: String, yes: bool) -> Result<(), Failur
         "removed {} (id {}): it can no longer connect, and its name can be reused",
         row.node, row.node_id
     ));
-    // An autoscaler removes edges all day, so these do not cost a list of the fleet.
+
+    // Autoscalers remove edges constantly, so pay for listing the fleet only when a relay is removed.
     if is_relay {
         warn_of_followers(session, &client, &row).await;
     }
+
     if reply.new_keys_ms != 0 {
         let at = format_time(reply.new_keys_ms);
         let node = row.node_id;
@@ -292,23 +316,26 @@ async fn remove(session: &Session, node: String, yes: bool) -> Result<(), Failur
 async fn remove_unseen(session: &Session, unseen_for: Duration, dry_run: bool, yes: bool) -> Result<(), Failure> {
     let client = session.control()?;
     let unseen_for_ms = to_millis(unseen_for);
-    let ask = |dry_run| client.remove_unseen_nodes(v1::RemoveUnseenNodesRequest { unseen_for_ms, dry_run });
-    let found = ask(true).await?;
-    let count = found.nodes.len() as u64 + found.remaining;
+    let send_request = |dry_run| client.remove_unseen_nodes(v1::RemoveUnseenNodesRequest { unseen_for_ms, dry_run });
+
+    let preview = send_request(true).await?;
+    let count = preview.nodes.len() as u64 + preview.remaining;
     let time = format_duration(unseen_for_ms);
     if dry_run || count == 0 {
         session.out.say(&format!("edges not seen for {time}: {count}"));
-        return print_nodes(session, found.nodes);
+        return print_nodes(session, preview.nodes);
     }
+
     session.confirm(&format!("removing the edges not seen for {time} ({count} in total)"), yes)?;
     let mut removed = Vec::new();
     loop {
-        let reply = ask(false).await?;
+        let reply = send_request(false).await?;
         removed.extend(reply.nodes);
         if reply.remaining == 0 {
             break;
         }
     }
+
     session.out.say(&format!("edges removed: {}. Their keys will be rotated within an hour", removed.len()));
     print_nodes(session, removed)
 }
@@ -324,14 +351,18 @@ async fn revoke(session: &Session, node: String, keep_authority: bool, yes: bool
         &if keep_authority { format!("revoking {node} without rotating the CA") } else { format!("revoking {node}") },
         yes,
     )?;
+
     let client = session.control()?;
     let request = v1::RevokeNodeRequest { node: node.clone(), keep_authority, ..Default::default() };
     let reply = client.revoke_node(request).await?;
+
     let node = reply.node.unwrap_or_default();
     let role = node.role();
-    let issued = role == v1::NodeRole::Control && !keep_authority;
+    let rotates_ca = role == v1::NodeRole::Control && !keep_authority;
     let had_keys = role != v1::NodeRole::Relay;
     let row = NodeRow::from(node);
+
+    // Report the revocation and its side effects.
     let keys = if had_keys { "its keys cannot decrypt new values" } else { "it held no decryption keys" };
     session.out.say(&format!("revoked {} (id {}): it can no longer connect, and {keys}", row.node, row.node_id));
     if role != v1::NodeRole::Control {
@@ -357,6 +388,8 @@ async fn revoke(session: &Session, node: String, keep_authority: bool, yes: bool
              Kubernetes cluster, revoke its access there, or it can rejoin through {rules}"
         ));
     }
+
+    // List what the operator still has to do.
     if had_keys {
         let node = row.node_id;
         session.out.say(&format!(
@@ -369,42 +402,43 @@ async fn revoke(session: &Session, node: String, keep_authority: bool, yes: bool
                  `cinnabar cluster ca rotate`",
         );
     }
-    if issued {
+    if rotates_ca {
         session.out.say(
             "the CA is being rotated because the node had access to its key. The old CA stays trusted until all \
              nodes have new certificates, for at most 10 minutes (`cinnabar cluster ca show`). Create new join \
              tokens and consumer certificates. Contexts on other machines may need `cinnabar context ca`",
         );
     }
-    if row.node_id == FIRST_NODE {
+
+    if row.node_id == BOOTSTRAP_NODE_ID {
         warn_of_first_token(session, &client).await;
     }
-    snapshots::ask_for_backup(session, &client, "restoring an older one would undo the revocation").await;
+    snapshots::advise_backup(session, &client, "restoring an older one would undo the revocation").await;
     Ok(())
 }
 
-/// Says how many nodes have lost their upstream. The node is gone in any case, so a failure here does not fail the
-/// command.
-async fn warn_of_followers(session: &Session, client: &client::Client, gone: &NodeRow) {
+/// Warns about nodes that have lost their upstream. Errors are ignored, because the removal has already succeeded.
+async fn warn_of_followers(session: &Session, client: &client::Client, removed: &NodeRow) {
     let nodes = fetch::all_pages(|page| async {
         let reply = client.list_fleet(v1::ListFleetRequest { page: Some(page) }).await?;
         Ok((reply.nodes, reply.next_page))
     });
-    let count = nodes.await.unwrap_or_default().iter().filter(|node| node.upstream_id == gone.node_id).count();
+
+    let count = nodes.await.unwrap_or_default().iter().filter(|node| node.upstream_id == removed.node_id).count();
     if count > 0 {
         session.out.warn(&format!(
             "nodes that replicated from {}: {count}. They are disconnected unless they have another upstream: see \
              `cinnabar fleet --tree`",
-            gone.node
+            removed.node
         ));
     }
 }
 
-/// `cluster init` gives its node this number.
-const FIRST_NODE: u64 = 1;
+/// The id of the node that ran `cluster init`.
+const BOOTSTRAP_NODE_ID: u64 = 1;
 
-/// `cluster init` leaves the first operator's token on the founding node's machine. Whoever has that machine may have
-/// the token.
+/// `cluster init` leaves the first operator token on the bootstrap node's machine, so anyone with that machine may have
+/// it.
 async fn warn_of_first_token(session: &Session, client: &client::Client) {
     let tokens = fetch::all_pages(|page| async {
         let reply = client.list_tokens(v1::ListTokensRequest { page: Some(page) }).await?;
@@ -416,6 +450,7 @@ async fn warn_of_first_token(session: &Session, client: &client::Client) {
                  shows it, replace it",
         );
     };
+
     let is_valid = |expires_ms: u64| expires_ms == 0 || expires_ms > runtime::RealClock::wall_millis();
     for token in tokens.iter().filter(|token| token.name == "first-operator" && is_valid(token.expires_ms)) {
         session.out.warn(&format!(
@@ -431,23 +466,25 @@ async fn print_exposure(session: &Session, node: String) -> Result<(), Failure> 
     let secrets = fetch::all_pages(|page| async {
         let reply = client.node_exposure(v1::ExposureRequest { node: node.clone(), page: Some(page) }).await?;
         if reply.next_page.is_empty() {
-            let shown = reply.node_id;
+            let node_id = reply.node_id;
             if reply.new_keys_ms != 0 {
                 let at = format_time(reply.new_keys_ms);
                 session.out.warn(&format!(
                     "this node has left, but its keys can decrypt new values until {at}. To rotate them now, run \
-                     `cinnabar node revoke {shown}`"
+                     `cinnabar node revoke {node_id}`"
                 ));
             }
             for other in &reply.revoked_namesakes {
                 session.out.warn(&format!(
-                    "this is node {shown}. The former node {other} had the same name: `cinnabar node exposure {other}`"
+                    "this is node {node_id}. The former node {other} had the same name: `cinnabar node exposure \
+                     {other}`"
                 ));
             }
         }
         Ok((reply.secrets, reply.next_page))
     });
     let secrets = secrets.await?;
+
     let row = |secret: v1::ExposedSecret| ExposedRow {
         account: session.out.name_or_id(&secret.account_name, &secret.account_id).to_owned(),
         store: secret.store_name,
@@ -458,6 +495,7 @@ async fn print_exposure(session: &Session, node: String) -> Result<(), Failure> 
         deleted: time_or_none(secret.deleted_ms),
     };
     let rows: Vec<ExposedRow> = secrets.into_iter().map(row).collect();
+
     session.out.rows(&["account", "secret", "versions", "current", "deleted"], &rows, |row| {
         let versions: Vec<String> = row.versions.iter().map(u64::to_string).collect();
         let current = yes_or_no(row.current);

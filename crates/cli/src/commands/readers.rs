@@ -1,25 +1,28 @@
-//! Describes who has read a secret lately, as the edges reported it.
+//! Describes a secret's recent readers, as reported by the edges.
 
 use client::Client;
 use display::{format_consumer, format_time};
 use wire::v1;
 
-/// Asks who has read a secret, for a warning. There is none if the caller may change the secret, but may not see its
-/// readers.
+/// Fetches a secret's readers for use in a warning. The reply is empty if the caller may not see them.
 pub(super) async fn fetch_reads(client: &Client, secret: &v1::SecretRef) -> v1::ListReadersReply {
     client.list_readers(v1::ListReadersRequest { secret: Some(secret.clone()) }).await.unwrap_or_default()
 }
 
 /// Names the edges that are not connected, whose latest reads are unknown. Returns `None` if all are connected.
-pub(super) async fn describe_absent_edges(client: &Client) -> Option<String> {
+pub(super) async fn describe_disconnected_edges(client: &Client) -> Option<String> {
     let status = client.status(v1::ShowStatusRequest {}).await.ok()?;
-    let away: Vec<&str> =
+    let disconnected: Vec<&str> =
         status.edges.iter().filter(|edge| !edge.connected).map(|edge| edge.node_name.as_str()).collect();
-    (!away.is_empty()).then(|| format!("Disconnected edges may have unreported reads: {}", away.join(", ")))
+    if disconnected.is_empty() {
+        return None;
+    }
+
+    Some(format!("Disconnected edges may have unreported reads: {}", disconnected.join(", ")))
 }
 
-/// Describes who read the secret last, for somebody who is about to remove it. Returns `None` if the cluster does not
-/// record reads.
+/// Describes the secret's most recent reader, for the deletion prompt. Returns `None` if the cluster does not record
+/// reads.
 pub(super) fn describe_last_read(reply: &v1::ListReadersReply) -> Option<String> {
     match &reply.readers[..] {
         _ if reply.since_ms == 0 => None,
@@ -39,7 +42,7 @@ pub(super) fn describe_last_read(reply: &v1::ListReadersReply) -> Option<String>
     }
 }
 
-/// Returns the date of a time, in UTC.
+/// Formats a timestamp as a UTC date.
 pub(super) fn format_day(ms: u64) -> String {
     format_time(ms).chars().take("2026-12-31".len()).collect()
 }
@@ -49,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_deletes_a_secret_hears_who_read_it_last() {
+    fn last_read_names_most_recent_reader() {
         const DAY_MS: u64 = 86_400_000;
         let reader = |name: &str, day: u64| v1::SecretReader {
             consumer_kind: v1::ConsumerKind::Worker.into(),
@@ -59,12 +62,14 @@ mod tests {
         };
         let reply =
             |readers: Vec<v1::SecretReader>, since_ms| describe_last_read(&v1::ListReadersReply { readers, since_ms });
+
         assert_eq!(reply(Vec::new(), 0), None);
         assert_eq!(
             reply(Vec::new(), DAY_MS).unwrap(),
             "No reads reported since 1970-01-02. The latest reads may be missing"
         );
         assert_eq!(reply(vec![reader("web", 3)], DAY_MS).unwrap(), "worker/web last read it on 1970-01-04");
+
         let many = vec![reader("web", 3), reader("jobs", 2), reader("old", 1)];
         assert_eq!(
             reply(many, DAY_MS).unwrap(),

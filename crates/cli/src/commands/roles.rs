@@ -63,14 +63,15 @@ pub(super) fn describe_grant(out: Output, grant: &v1::TokenGrant) -> String {
     }
 }
 
-/// Refers to a member. It belongs to the account that `--account` names, or else to the cluster. The context's account
-/// does not count, because it only says where a person works.
+/// The member belongs to the account given with `--account`, or else to the cluster. The context's account is ignored,
+/// because it is only the user's working default.
 pub(super) fn make_member_ref(session: &Session, name: String) -> v1::MemberRef {
     v1::MemberRef { account: session.global.account.clone().unwrap_or_default(), name }
 }
 
 pub(super) async fn run(session: &Session, command: RoleCommand) -> Result<(), Failure> {
     let client = session.control()?;
+
     match command {
         RoleCommand::List { member: Some(name) } => {
             let request = v1::ShowMemberRequest { member: Some(make_member_ref(session, name)) };
@@ -84,6 +85,7 @@ pub(super) async fn run(session: &Session, command: RoleCommand) -> Result<(), F
             });
             let rows: Vec<MemberRow> =
                 members.await?.into_iter().map(|member| MemberRow::new(session.out, member)).collect();
+
             session.out.rows(&["member", "home", "roles", "tokens", "modified"], &rows, |row| {
                 vec![
                     row.member.clone(),
@@ -108,6 +110,7 @@ pub(super) async fn run(session: &Session, command: RoleCommand) -> Result<(), F
         }
         RoleCommand::Revoke { member: name, role: None, yes, .. } => {
             session.confirm(&format!("deleting member {name} with its tokens and issuer rules"), yes)?;
+
             let request =
                 v1::DeleteMemberRequest { member: Some(make_member_ref(session, name.clone())), ..Default::default() };
             let reply = client.delete_member(request).await?;
@@ -136,5 +139,6 @@ async fn grant_role(
         }
         reply => reply?,
     };
+
     MemberRow::new(session.out, reply.member.unwrap_or_default()).print(session)
 }

@@ -23,10 +23,10 @@ use super::fetch;
 
 /// Edges report their readers within this time.
 const WARNING_TIMEOUT: Duration = Duration::from_secs(5);
-/// A write waits this long to learn which rollouts it cancels.
+/// The timeout for checking which rollouts a write cancels.
 const PREVIEW_TIMEOUT: Duration = Duration::from_secs(1);
-const SECRETS_NAMED: usize = 10;
-const REQUEST_INTERVAL: Duration = Duration::from_millis(500);
+const SECRETS_SHOWN: usize = 10;
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Serialize)]
 struct RolloutRow {
@@ -92,6 +92,7 @@ impl From<v1::Rollout> for RolloutRow {
             untried,
             untried_by,
         };
+
         Self {
             id: display::format_position(rollout.id),
             store: rollout.store_name.clone(),
@@ -105,7 +106,7 @@ impl From<v1::Rollout> for RolloutRow {
             reached: rollout
                 .stages
                 .iter()
-                .map(|one| StageRow { edges: one.edges, healthy: one.healthy, failed: one.failed })
+                .map(|stage| StageRow { edges: stage.edges, healthy: stage.healthy, failed: stage.failed })
                 .collect(),
             began: format_time(rollout.began_ms),
             ended: time_or_none(rollout.ended_ms),
@@ -116,6 +117,7 @@ impl From<v1::Rollout> for RolloutRow {
 
 pub(super) async fn run(session: &Session, command: RolloutCommand) -> Result<(), Failure> {
     let client = session.control()?;
+
     match command {
         RolloutCommand::List { running } => {
             let request = v1::ListRolloutsRequest { account: session.account()?, only_running: running };
@@ -129,6 +131,7 @@ pub(super) async fn run(session: &Session, command: RolloutCommand) -> Result<()
                     listed.left_out
                 ));
             }
+
             let rows: Vec<RolloutRow> = listed.rollouts.into_iter().map(RolloutRow::from).collect();
             session.out.rows(&["secret", "state", "stage", "began"], &rows, |row| {
                 vec![name_secrets(&row.message), row.state.to_owned(), describe_stage(&row.message), row.began.clone()]
@@ -145,6 +148,7 @@ pub(super) async fn run(session: &Session, command: RolloutCommand) -> Result<()
             } else {
                 rollout
             };
+
             print_rollout(session, rollout.clone())?;
             if wait { confirm_promotion(session, &client, &rollout).await } else { Ok(()) }
         }
@@ -159,6 +163,7 @@ pub(super) async fn run(session: &Session, command: RolloutCommand) -> Result<()
             if found.staged_version != 0 && exact.is_some() {
                 warn_of_siblings(session, &client, &secret).await;
             }
+
             let request = v1::RetryRolloutRequest {
                 secret: Some(secret),
                 version: exact.unwrap_or(0),
@@ -169,9 +174,10 @@ pub(super) async fn run(session: &Session, command: RolloutCommand) -> Result<()
                 .retry_rollout(request)
                 .await
                 .map_err(|error| fetch::explain_old_node(error, "retry rollouts"))?;
+
             let rollout = reply.rollout.unwrap_or_default();
             print_rollout(session, rollout.clone())?;
-            attend(session, &client, (rollout.id.unwrap_or_default(), &found), wait).await
+            report_or_follow(session, &client, rollout.id.unwrap_or_default(), &found, wait).await
         }
         RolloutCommand::Exempt { secret, remove } => {
             let edits = vec![v1::secret_edit::Edit::PlanExempt(!remove).into()];
@@ -182,6 +188,7 @@ pub(super) async fn run(session: &Session, command: RolloutCommand) -> Result<()
                     ..Default::default()
                 })
                 .await?;
+
             session.out.say(&format!(
                 "new values of {secret} {} the store's default plan",
                 if remove { "follow" } else { "skip" }
@@ -198,6 +205,7 @@ pub(super) async fn run(session: &Session, command: RolloutCommand) -> Result<()
                 .set_default_plan(request)
                 .await
                 .map_err(|error| fetch::explain_old_node(error, "support rollouts"))?;
+
             let how = if none {
                 "take effect everywhere immediately"
             } else {
@@ -215,6 +223,7 @@ async fn steer(session: &Session, client: &Client, action: RolloutAction, argume
         v1::SteerRolloutRequest { secret, action: action.into(), reason: arguments.reason, ..Default::default() };
     let reply =
         client.steer_rollout(request).await.map_err(|error| fetch::explain_old_node(error, "support rollouts"))?;
+
     // The response to a repeated request has only the receipt.
     let Some(rollout) = reply.rollout else { return session.wait_if(arguments.wait, client, reply.receipt).await };
     let store = Some(session.store(&rollout.store_id)?);
@@ -234,9 +243,20 @@ fn print_rollout(session: &Session, rollout: v1::Rollout) -> Result<(), Failure>
         ("stage", describe_stage(&row.message)),
         ("began", row.began.clone()),
     ];
-    fields.push(row.ended.clone().map_or_else(|| ("reached", describe_edges(&row.message)), |ended| ("ended", ended)));
-    fields.extend(describe_untried(&row.message).map(|untried| ("untried", untried)));
-    fields.extend(row.warning.clone().filter(|_| row.warning != row.reason).map(|warning| ("warning", warning)));
+
+    match &row.ended {
+        Some(ended) => fields.push(("ended", ended.clone())),
+        None => fields.push(("reached", describe_edges(&row.message))),
+    }
+    if let Some(untried) = describe_untried(&row.message) {
+        fields.push(("untried", untried));
+    }
+    if let Some(warning) = &row.warning
+        && row.warning != row.reason
+    {
+        fields.push(("warning", warning.clone()));
+    }
+
     session.out.record(&row, &fields)
 }
 
@@ -251,7 +271,7 @@ fn build_plan(arguments: &PlanArgs) -> v1::RolloutPlan {
 
 /// Returns the plan that a write sends. Without one, the store's default applies.
 pub(super) fn choose_plan(arguments: &StagingArgs) -> Option<v1::RolloutPlan> {
-    (arguments.now || !arguments.plan.stages.is_empty()).then(|| build_plan(&arguments.plan))
+    if arguments.now || !arguments.plan.stages.is_empty() { Some(build_plan(&arguments.plan)) } else { None }
 }
 
 pub(super) fn has_stages(plan: Option<&v1::RolloutPlan>) -> bool {
@@ -264,16 +284,18 @@ pub(super) fn choose_stage(plan: Option<&v1::RolloutPlan>) -> i32 {
     if has_stages(plan) { v1::Stage::Planned } else { v1::Stage::Unspecified }.into()
 }
 
-/// Says that a write to `secret` has started the rollout `id`. With `wait`, it follows that until the value is live
-/// everywhere, or fails.
-pub(super) async fn attend(
+/// Reports that a write to `secret` has started the rollout `id`. With `wait`, follows the rollout until the value is
+/// live everywhere or the rollout fails.
+pub(super) async fn report_or_follow(
     session: &Session,
     client: &Client,
-    (id, secret): (v1::Position, &v1::Secret),
+    id: v1::Position,
+    secret: &v1::Secret,
     wait: bool,
 ) -> Result<(), Failure> {
     let request = v1::ShowRolloutRequest { secret: Some(session.secret_by_id(secret)?), id: Some(id) };
     let _ = tokio::time::timeout(WARNING_TIMEOUT, warn_if_blocked(session, client, &request)).await;
+
     if !wait {
         let name = format!("{}/{}", secret.store_name, secret.name);
         session.out.say(&format!(
@@ -281,6 +303,7 @@ pub(super) async fn attend(
         ));
         return Ok(());
     }
+
     let ended = follow(session, client, request).await?;
     confirm_promotion(session, client, &ended).await
 }
@@ -304,63 +327,76 @@ pub(super) async fn warn_of_siblings(session: &Session, client: &Client, secret:
     warn_of_cancellations(session, client, &secret.store, Some(&[&secret.secret])).await;
 }
 
-/// Names the other secrets whose rollouts end if these secrets change, or the whole store. All are given by name or id.
-/// An error here must not hold up the change, which loses no value.
+/// Warns about other secrets whose rollouts are cancelled by a change to the `changed` secrets, or to the whole store
+/// if `None`. Accepts names or ids. Errors must not block the change, which loses no value.
 pub(super) async fn warn_of_cancellations(session: &Session, client: &Client, store: &str, changed: Option<&[&str]>) {
-    let is_changed = |secret: &v1::RolloutSecret| {
-        changed.into_iter().flatten().any(|name| *name == secret.name || *name == secret.id)
+    let preview = Box::pin(preview_cancellations(session, client, store, changed));
+    let failed_transiently = match tokio::time::timeout(PREVIEW_TIMEOUT, preview).await {
+        Ok(Ok(())) => false,
+        Ok(Err(failure)) => failure.may_pass(),
+        Err(_) => true,
     };
-    let preview = async {
-        let running = client
-            .list_rollouts(v1::ListRolloutsRequest { account: session.account()?, only_running: true })
-            .await?
-            .rollouts;
-        for mut rollout in
-            running.into_iter().filter(|rollout| ["", &rollout.store_id, &rollout.store_name].contains(&store))
-        {
-            // The list has only the first secrets of each rollout.
-            if let Some(listed) = rollout.secrets.get(SECRETS_NAMED - 1) {
-                rollout = client
-                    .show_rollout(v1::ShowRolloutRequest { secret: Some(session.secret(&listed.id)?), id: rollout.id })
-                    .await?;
-            }
-            let others = rollout.secrets.iter().filter(|secret| !is_changed(secret));
-            let others: Vec<_> = others.map(|secret| format!("{}/{}", rollout.store_name, secret.name)).collect();
-            if let Some(first) = others.first().filter(|_| changed.is_none() || others.len() < rollout.secrets.len()) {
-                let names = join_first(&others, SECRETS_NAMED);
-                session.out.warn(&format!(
-                    "warning: this change also ends the rollout of {names}. `cinnabar rollout retry {first}` \
-                         restarts it"
-                ));
-            }
-        }
-        Ok::<(), Failure>(())
-    };
-    // A caller who may not list rollouts, or an older cluster, would get this warning at every write.
-    if tokio::time::timeout(PREVIEW_TIMEOUT, Box::pin(preview))
-        .await
-        .map_or(true, |result| result.is_err_and(|failure| failure.may_pass()))
-    {
+
+    // A permanent error, such as a missing permission or an older cluster, would print this on every write.
+    if failed_transiently {
         session.out.say("cannot check whether this change ends a rollout: see `cinnabar rollout list`");
     }
 }
 
-/// Returns the rollout once it has ended. `--timeout` limits each call and not the whole, because a rollout may take
-/// days.
+async fn preview_cancellations(
+    session: &Session,
+    client: &Client,
+    store: &str,
+    changed: Option<&[&str]>,
+) -> Result<(), Failure> {
+    let is_changed = |secret: &v1::RolloutSecret| {
+        changed.into_iter().flatten().any(|name| *name == secret.name || *name == secret.id)
+    };
+    let request = v1::ListRolloutsRequest { account: session.account()?, only_running: true };
+    let running = client.list_rollouts(request).await?.rollouts;
+
+    for mut rollout in running {
+        if !store.is_empty() && store != rollout.store_id && store != rollout.store_name {
+            continue;
+        }
+
+        // The list has only the first secrets of each rollout.
+        if let Some(listed) = rollout.secrets.get(SECRETS_SHOWN - 1) {
+            let request = v1::ShowRolloutRequest { secret: Some(session.secret(&listed.id)?), id: rollout.id };
+            rollout = client.show_rollout(request).await?;
+        }
+
+        let others = rollout.secrets.iter().filter(|secret| !is_changed(secret));
+        let others: Vec<_> = others.map(|secret| format!("{}/{}", rollout.store_name, secret.name)).collect();
+        let is_cancelled = changed.is_none() || others.len() < rollout.secrets.len();
+        if is_cancelled && let Some(first) = others.first() {
+            let names = join_first(&others, SECRETS_SHOWN);
+            session.out.warn(&format!(
+                "warning: this change also ends the rollout of {names}. `cinnabar rollout retry {first}` restarts it"
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Polls until the rollout has finished. A rollout may take days, so `--timeout` applies to each call, not to the
+/// total.
 async fn follow(session: &Session, client: &Client, request: v1::ShowRolloutRequest) -> Result<v1::Rollout, Failure> {
     let bar = session.out.show_progress(|| {
         let style = ProgressStyle::with_template("{bar:20} {elapsed} {prefix}\n{msg}");
         ProgressBar::no_length().with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()))
     });
-    let mut said = String::new();
+
+    let mut last_line = String::new();
     loop {
-        let shown = ask_through_outages(session, client, &request, &bar).await.inspect_err(|_| bar.finish_and_clear());
+        let shown = fetch_with_retry(session, client, &request, &bar).await.inspect_err(|_| bar.finish_and_clear());
         let rollout = shown
             .map_err(|error| Failure::from(error).prefixed("cannot watch the rollout, which may still be running: "))?;
         if rollout.ended_ms != 0 {
             bar.finish_and_clear();
             return Ok(rollout);
         }
+
         let state = if rollout.state() == RolloutState::Waiting {
             rollout.reason.as_str()
         } else {
@@ -369,30 +405,33 @@ async fn follow(session: &Session, client: &Client, request: v1::ShowRolloutRequ
         let progress = format!("stage {}, {}", describe_stage(&rollout), describe_edges(&rollout));
         let state = escape_invisible(state);
         let line = format!("{progress}: {state}");
+
         bar.set_length(list_stages(&rollout).len() as u64 + 1);
         bar.set_position(rollout.stage.into());
         bar.set_prefix(progress);
         bar.set_message(state.into_owned());
-        if bar.is_hidden() && line != said {
+        if bar.is_hidden() && line != last_line {
             session.out.say(&line);
-            said = line;
+            last_line = line;
         }
+
         pause().await;
     }
 }
 
-/// A rollout outlives an outage of the control plane, so waiting for it does too.
-async fn ask_through_outages(
+/// Retries transient errors indefinitely, because a rollout survives a control plane outage.
+async fn fetch_with_retry(
     session: &Session,
     client: &Client,
     request: &v1::ShowRolloutRequest,
     bar: &ProgressBar,
 ) -> Result<v1::Rollout, ClientError> {
-    let mut is_told = false;
+    let mut has_warned = false;
     loop {
         match client.show_rollout(request.clone()).await {
             Err(error) if error.kind().retryable() => {
-                if !std::mem::replace(&mut is_told, true) {
+                if !has_warned {
+                    has_warned = true;
                     let cause = escape_invisible(&error.error.message);
                     bar.suspend(|| session.out.warn(&format!("cannot watch the rollout; retrying: {cause}")));
                 }
@@ -405,10 +444,10 @@ async fn ask_through_outages(
 
 #[expect(clippy::disallowed_methods, reason = "a command is never simulated")]
 async fn pause() {
-    tokio::time::sleep(REQUEST_INTERVAL).await;
+    tokio::time::sleep(POLL_INTERVAL).await;
 }
 
-/// Fails unless the rollout was promoted, and otherwise waits until the edges know that.
+/// Waits until the promotion has reached the edges. Fails if the rollout was not promoted.
 async fn confirm_promotion(session: &Session, client: &Client, rollout: &v1::Rollout) -> Result<(), Failure> {
     let name = name_secrets(rollout);
     let took = display::format_duration(rollout.ended_ms.saturating_sub(rollout.began_ms));
@@ -420,21 +459,23 @@ async fn confirm_promotion(session: &Session, client: &Client, rollout: &v1::Rol
         )));
     }
     session.out.say(&format!("the new value of {name} was promoted after {took}"));
+
     let store = session.store(&rollout.store_id)?;
     let secret = rollout.secrets.first().map(|secret| secret.id.clone()).unwrap_or_default();
     let promoted =
         fetch::secret(client, v1::SecretRef { account: store.account.clone(), store: store.store.clone(), secret })
             .await?;
+
     let allows_silence = rollout.plan.as_ref().is_some_and(|plan| plan.silent_edges > 0);
     match session
         .wait_live(client, Some(store), Some(Position::from(promoted.changed.unwrap_or_default()).into()))
         .await
     {
-        // Such a plan expects that some edges are away.
+        // The plan tolerates unreachable edges.
         Err(failure) if allows_silence && failure.code() == ErrorKind::DeadlineExceeded.exit_code() => {
             session.out.warn(&failure.to_string());
             Ok(())
         }
-        live => live,
+        result => result,
     }
 }

@@ -15,7 +15,7 @@ use wire::{
 use super::fetch::explain_old_node;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// A rotator that has begun has two minutes to test its user.
+/// Once it has started, a rotator has two minutes to test the new user.
 const STEP_TIMEOUT: Duration = Duration::from_secs(240);
 
 #[derive(Serialize)]
@@ -51,6 +51,7 @@ impl From<v1::Rotator> for GroupRow {
                 waiting_for: user.waiting_for,
             })
             .collect();
+
         Self {
             store: group.store_name,
             secrets: group.secrets,
@@ -81,6 +82,7 @@ pub(super) async fn run(session: &Session, command: RotatorCommand) -> Result<()
                 .split_first()
                 .filter(|(first, others)| others.iter().all(|other| other.store == first.store))
                 .ok_or_else(|| Failure::usage("secrets that rotate together must be in one store"))?;
+
             let schedule = Some(v1::RotatorSchedule {
                 every_ms: to_millis(every),
                 overlap_ms: to_millis(overlap),
@@ -102,6 +104,7 @@ pub(super) async fn run(session: &Session, command: RotatorCommand) -> Result<()
             let secret = session.secret(&secret)?;
             let (group, _) = fetch_group(&client, &secret).await?;
             change(&client, &secret, Change::Disable(true)).await?;
+
             session.out.say(&format!("automatic rotation is off for {}", group.secrets.join(", ")));
             warn_of_other_users(session, &group);
             Ok(())
@@ -126,6 +129,7 @@ async fn retire(session: &Session, secret: &v1::SecretRef, name: String, yes: bo
             .map(|user| format!(", and {} is waiting for {}", user.name, user.waiting_for.join("; ")));
         session.ask(&format!("whoever still uses {name} loses access{}", waits.unwrap_or_default()), yes)?;
     }
+
     let next = if name == ORIGINAL_USER {
         "its versions are destroyed, but its user is not revoked"
     } else {
@@ -147,6 +151,7 @@ pub(super) async fn rotate(
     let (before, _) = fetch_group(client, &secret).await?;
     change(client, &secret, Change::Rotate(v1::RequestRotation { leaked })).await?;
     session.out.say("rotation requested; `cinnabar rotator list` shows its progress");
+
     let is_foreign =
         |user: &&v1::RotatedUser| leaked && (user.name == ORIGINAL_USER || user.state() == UserState::Unmanaged);
     for user in before.users.iter().filter(is_foreign) {
@@ -156,19 +161,22 @@ pub(super) async fn rotate(
             user.name
         ));
     }
+
     if !wait {
         return Ok(());
     }
+
     let (group, receipt) = wait_for_rotation(session, client, &secret, &before, leaked).await?;
     print_groups(session, vec![group])?;
+
     let store = Some(v1::StoreRef { account: secret.account, store: before.store_name });
     match session.wait_for_store_if(true, client, store, receipt).await {
-        // An edge that is away keeps its old user.
+        // An unreachable edge keeps serving the old user.
         Err(failure) if !leaked && failure.code() == ErrorKind::DeadlineExceeded.exit_code() => {
             session.out.warn(&failure.to_string());
             Ok(())
         }
-        live => live,
+        result => result,
     }
 }
 
@@ -182,6 +190,7 @@ async fn wait_for_rotation(
     let is_new = |user: &v1::RotatedUser| {
         user.state() == UserState::Current && before.users.iter().all(|old| old.name != user.name)
     };
+
     let mut waited = Duration::ZERO;
     let mut limit = session.global.timeout;
     while waited < limit {
@@ -189,15 +198,18 @@ async fn wait_for_rotation(
         let has = |state| group.users.iter().any(|user| user.state() == state);
         let is_rolling_out = has(UserState::Candidate) && !leaked;
         let is_unfinished = group.requested || is_rolling_out || leaked && has(UserState::Retired);
+
         if !is_unfinished && group.users.iter().any(is_new) {
             return Ok((group, receipt));
         }
         if !is_rolling_out && !group.problem.is_empty() {
             return Err(Failure::failed(format!("the rotation failed: {}", group.problem)));
         }
+
         if has(UserState::Pending) {
             limit = limit.max(STEP_TIMEOUT);
         }
+        // Time spent in a rollout does not count towards the timeout.
         waited = if is_rolling_out { Duration::ZERO } else { waited + POLL_INTERVAL };
         pause().await;
     }
@@ -207,7 +219,7 @@ async fn wait_for_rotation(
     ))
 }
 
-/// Returns an empty group if the secret is not rotated. A change then explains that.
+/// Returns an empty group if rotation is not enabled for the secret. A subsequent change reports that error.
 async fn fetch_group(client: &Client, secret: &v1::SecretRef) -> Result<(v1::Rotator, Option<v1::Receipt>), Failure> {
     let listed =
         client.list_rotators(v1::ListRotatorsRequest { secret: Some(secret.clone()), ..Default::default() }).await;
@@ -228,6 +240,7 @@ fn warn_of_other_users(session: &Session, group: &v1::Rotator) {
         .filter(|user| matches!(user.state(), UserState::Old | UserState::Retired | UserState::Pending))
         .map(|user| user.name.as_str())
         .collect();
+
     if !others.is_empty() {
         session.out.warn(&format!(
             "these old users may still log in: {}. Revoke them in the database once they are unused",
@@ -242,9 +255,11 @@ fn print_groups(session: &Session, groups: Vec<v1::Rotator>) -> Result<(), Failu
     if out.is_json() {
         return out.json(&rows);
     }
+
     if rows.is_empty() {
         out.say("no secret is rotated automatically: see `cinnabar rotator enable --help`");
     }
+
     let span = |millis| roughly(Duration::from_millis(millis));
     for row in rows {
         out.line(&format!(
@@ -256,7 +271,10 @@ fn print_groups(session: &Session, groups: Vec<v1::Rotator>) -> Result<(), Failu
             row.deadline_ms.map_or_else(|| "none".to_owned(), span),
             row.due
         ))?;
-        row.problem.iter().try_for_each(|problem| out.line(&format!("  problem: {problem}")))?;
+        if let Some(problem) = &row.problem {
+            out.line(&format!("  problem: {problem}"))?;
+        }
+
         let width = row.users.iter().map(|user| user.name.len()).max().unwrap_or(0);
         for user in &row.users {
             out.line(&format!(
@@ -265,13 +283,15 @@ fn print_groups(session: &Session, groups: Vec<v1::Rotator>) -> Result<(), Failu
                 user.state,
                 if user.missing { ", not in the database" } else { "" }
             ))?;
-            user.waiting_for.iter().try_for_each(|reason| out.line(&format!("    waiting for {reason}")))?;
+            for reason in &user.waiting_for {
+                out.line(&format!("    waiting for {reason}"))?;
+            }
         }
     }
     Ok(())
 }
 
-#[expect(clippy::disallowed_methods, reason = "a command runs on the real clock alone")]
+#[expect(clippy::disallowed_methods, reason = "a command is never simulated")]
 async fn pause() {
     tokio::time::sleep(POLL_INTERVAL).await;
 }

@@ -46,6 +46,7 @@ impl From<v1::Secret> for SecretRow {
             v1::SecretStatus::Deleted => "deleted",
             v1::SecretStatus::Unspecified => "unknown",
         };
+
         Self {
             name: secret.name,
             id: secret.id,
@@ -87,7 +88,8 @@ impl SecretRow {
             ("created", self.created.clone()),
             ("modified", self.modified.clone()),
         ];
-        // Few secrets have these fields, so the others get no empty lines for them.
+
+        // Few secrets have these fields, so omit them when unset.
         fields.extend(self.plain.then(|| ("type", "plain variable".to_owned())));
         fields.extend(self.value.clone().map(|value| ("value", value)));
         fields.extend(
@@ -102,6 +104,7 @@ impl SecretRow {
         fields.extend(self.due.is_some().then(|| ("due", self.due())));
         fields.extend(self.deleted.clone().map(|deleted| ("deleted", deleted)));
         fields.extend(self.undelete_until.clone().map(|until| ("undelete until", until)));
+
         session.out.record(self, &fields)
     }
 
@@ -114,7 +117,7 @@ impl SecretRow {
     }
 }
 
-/// Lists the secrets of one store or of all. With `deleted`, it lists those that can be brought back.
+/// Lists the secrets of one store or of all stores. With `deleted`, lists the recoverable deleted secrets instead.
 pub(super) async fn list(
     session: &Session,
     client: &Client,
@@ -131,6 +134,7 @@ pub(super) async fn list(
     for store in stores {
         rows.extend(fetch_matching(client, &store, &filter, deleted).await?.into_iter().map(SecretRow::from));
     }
+
     let name = |row: &SecretRow| if store.is_some() { row.name.clone() } else { format!("{}/{}", row.store, row.name) };
     if plain {
         rows.retain(|row| row.plain);
@@ -139,6 +143,7 @@ pub(super) async fn list(
             vec![name(row), row.version.to_string(), some_or_dash(row.value.as_ref())]
         });
     }
+
     if deleted {
         return session.out.rows(&["name", "id", "deleted", "undelete until", "comment"], &rows, |row| {
             let deleted = some_or_dash(row.deleted.as_ref());
@@ -146,6 +151,7 @@ pub(super) async fn list(
             vec![name(row), row.id.clone(), deleted, until, or_dash(&row.comment)]
         });
     }
+
     session.out.rows(&["name", "id", "version", "status", "scopes", "modified", "due", "comment"], &rows, |row| {
         let scopes = or_dash(&row.scopes.join(","));
         let version = row.version.to_string();
@@ -161,13 +167,14 @@ pub(super) async fn list(
 
 /// Fills in the values of plain variables.
 pub(super) async fn add_values(session: &Session, client: &Client, rows: &mut [SecretRow]) -> Result<(), Failure> {
-    let parts = rows.chunk_by_mut(|one, next| one.store_id == next.store_id).flat_map(|rows| rows.chunks_mut(50));
-    for part in parts.filter(|part| part.iter().any(|row| row.plain)).collect::<Vec<_>>() {
-        let store = Some(session.store(&part[0].store_id)?);
-        let variables = part.iter().map(|row| row.id.clone()).collect();
-        for read in client.read_variables(v1::ReadVariablesRequest { store, variables }).await?.variables {
-            let Some(row) = part.iter_mut().find(|row| row.id == read.id) else { continue };
-            (row.value, row.version) = (Some(String::from_utf8_lossy(&read.value).into_owned()), read.version);
+    let batches = rows.chunk_by_mut(|one, next| one.store_id == next.store_id).flat_map(|rows| rows.chunks_mut(50));
+    for batch in batches.filter(|batch| batch.iter().any(|row| row.plain)).collect::<Vec<_>>() {
+        let store = Some(session.store(&batch[0].store_id)?);
+        let variables = batch.iter().map(|row| row.id.clone()).collect();
+        for variable in client.read_variables(v1::ReadVariablesRequest { store, variables }).await?.variables {
+            let Some(row) = batch.iter_mut().find(|row| row.id == variable.id) else { continue };
+            row.value = Some(String::from_utf8_lossy(&variable.value).into_owned());
+            row.version = variable.version;
         }
     }
     Ok(())
@@ -188,6 +195,7 @@ async fn fetch_matching(
 ) -> Result<Vec<v1::Secret>, Failure> {
     let mut secrets = Vec::new();
     let mut token = String::new();
+
     loop {
         let store = Some(store.clone());
         let page = Some(v1::Page { size: 0, token });
@@ -196,10 +204,12 @@ async fn fetch_matching(
             true => client.list_deleted_secrets(v1::ListDeletedSecretsRequest { store, page, filter: sent }).await?,
             false => client.list_secrets(v1::ListSecretsRequest { store, page, filter: sent }).await?,
         };
+
         // An older node ignores the filter, and each page may come from another node.
         if reply.filter.unwrap_or_default() != *filter {
             return Err(fetch::reject_old_node("search secrets"));
         }
+
         secrets.extend(reply.secrets);
         if reply.next_page.is_empty() {
             return Ok(secrets);

@@ -25,6 +25,7 @@ struct VersionRow {
 
 pub(super) async fn run(session: &Session, command: SecretCommand) -> Result<(), Failure> {
     let client = session.control()?;
+
     match command {
         SecretCommand::Rotate { secret, leaked, wait } => {
             super::rotators::rotate(session, &client, &secret, leaked, wait).await
@@ -34,16 +35,19 @@ pub(super) async fn run(session: &Session, command: SecretCommand) -> Result<(),
             if store.is_empty() {
                 return Err(Failure::usage("a new secret needs a store and a name: STORE/NAME"));
             }
+
             let expires_ms = expires.as_deref().map(|text| parse_expiry(session, text)).transpose()?.unwrap_or(0);
             let rotate_every_ms = rotate_every.as_deref().map(parse_rotation).transpose()?.unwrap_or(0);
             let reminder = v1::Reminder { expires_ms, rotate_every_ms };
             let reminder = (reminder != v1::Reminder::default()).then_some(reminder);
+
             let value =
-                value::read_or_generate(&value, &format!("value of {secret}"), session.global.timeout, |said| {
-                    session.out.say(said)
+                value::read_or_generate(&value, &format!("value of {secret}"), session.global.timeout, |message| {
+                    session.out.say(message)
                 })?;
             let item = v1::NewSecret { name, value: value.to_vec(), scopes, comment };
             let store = Some(v1::StoreRef { account, store });
+
             if plain {
                 let names = vec![item.name.clone()];
                 let mut reply = client
@@ -54,6 +58,7 @@ pub(super) async fn run(session: &Session, command: SecretCommand) -> Result<(),
                 return print_when_live(session, &client, reply.created.pop().unwrap_or_default(), wait, reply.receipt)
                     .await;
             }
+
             let request = v1::CreateSecretsRequest { store, secrets: vec![item], reminder, ..Default::default() };
             let reply = client.create_secrets(request).await?;
             let created = reply.secrets.into_iter().next().unwrap_or_default();
@@ -65,11 +70,15 @@ pub(super) async fn run(session: &Session, command: SecretCommand) -> Result<(),
             if let Some(list) = &scopes {
                 usage::warn_of_secret(session, &client, &reference, &list.scopes).await?;
             }
-            let value =
-                value::read_or_generate(&value, &format!("new value of {secret}"), session.global.timeout, |said| {
-                    session.out.say(said)
-                })?;
+
+            let value = value::read_or_generate(
+                &value,
+                &format!("new value of {secret}"),
+                session.global.timeout,
+                |message| session.out.say(message),
+            )?;
             rollouts::warn_of_siblings(session, &client, &reference).await;
+
             let secret = Some(reference);
             let value = value.to_vec();
             let plan = rollouts::choose_plan(&staging);
@@ -86,18 +95,20 @@ pub(super) async fn run(session: &Session, command: SecretCommand) -> Result<(),
             };
             let reply =
                 if plain { set_variable(session, &client, request).await? } else { client.set_value(request).await? };
+
             let written = reply.secret.unwrap_or_default();
             let Some(rollout) = reply.rollout else {
                 return print_when_live(session, &client, written, wait, reply.receipt).await;
             };
-            let attended = rollouts::attend(session, &client, (rollout, &written), wait).await;
-            let now = if wait {
+
+            let rollout_result = rollouts::report_or_follow(session, &client, rollout, &written, wait).await;
+            let latest = if wait {
                 fetch::secret(&client, session.secret_by_id(&written)?).await.unwrap_or(written)
             } else {
                 written
             };
-            SecretRow::from(now).print(session)?;
-            attended
+            SecretRow::from(latest).print(session)?;
+            rollout_result
         }
         SecretCommand::Edit { secret, scopes, add_scopes, remove_scopes, comment, expires, rotate_every, wait } => {
             let list = |scopes: Vec<String>| (!scopes.is_empty()).then_some(v1::ScopeList { scopes });
@@ -109,12 +120,13 @@ pub(super) async fn run(session: &Session, command: SecretCommand) -> Result<(),
                 .as_deref()
                 .map(|text| if text == NEVER { Ok(0) } else { parse_rotation(text) })
                 .transpose()?;
+
             let secret = Some(session.secret(&secret)?);
             let scopes = list(scopes);
             let request =
                 v1::EditSecretRequest { secret, scopes, comment, expires_ms, rotate_every_ms, ..Default::default() };
-            let steps = [list(remove_scopes).map(Edit::RemoveScopes), list(add_scopes).map(Edit::AddScopes)];
-            let reply = edit_secret(session, &client, request, steps.into_iter().flatten().collect()).await?;
+            let scope_edits = [list(remove_scopes).map(Edit::RemoveScopes), list(add_scopes).map(Edit::AddScopes)];
+            let reply = edit_secret(session, &client, request, scope_edits.into_iter().flatten().collect()).await?;
             print_when_live(session, &client, reply.secret.unwrap_or_default(), wait, reply.receipt).await
         }
         SecretCommand::List { store, search, unused_for, deleted, plain } => {
@@ -143,41 +155,7 @@ pub(super) async fn run(session: &Session, command: SecretCommand) -> Result<(),
         SecretCommand::Usage(arguments) => usage::run(session, &client, &arguments).await,
         SecretCommand::Import(arguments) => imports::run(session, &client, arguments).await,
         SecretCommand::Copy { source, target, scopes, wait } => {
-            let reference = session.secret(&source)?;
-            let copy = session.secret(&target)?;
-            if copy.store.is_empty() {
-                return Err(Failure::usage("a copy needs a store and a name: STORE/NEW-NAME"));
-            }
-            if copy.store != reference.store {
-                // The source may be named by its id alone, and a store by its name or its id. So ask the cluster which
-                // store this is.
-                let found = fetch::secret(&client, reference.clone()).await?;
-                if copy.store != found.store_id && copy.store != found.store_name {
-                    let source = Some(session.store(&found.store_id)?);
-                    let scopes = (!scopes.is_empty()).then_some(v1::ScopeList { scopes });
-                    let request = v1::CopySecretsRequest {
-                        source,
-                        target: copy.store,
-                        secrets: vec![found.id],
-                        name: copy.secret,
-                        scopes,
-                        ..Default::default()
-                    };
-                    let mut reply = client.copy_secrets(request).await?;
-                    return print_when_live(
-                        session,
-                        &client,
-                        reply.secrets.pop().unwrap_or_default(),
-                        wait,
-                        reply.receipt,
-                    )
-                    .await;
-                }
-            }
-            let request =
-                v1::DuplicateSecretRequest { source: Some(reference), name: copy.secret, scopes, ..Default::default() };
-            let reply = client.duplicate_secret(request).await?;
-            print_when_live(session, &client, reply.secret.unwrap_or_default(), wait, reply.receipt).await
+            copy_secret(session, &client, &source, &target, scopes, wait).await
         }
         SecretCommand::Rollback { secret, to, wait } => {
             rollouts::warn_of_siblings(session, &client, &session.secret(&secret)?).await;
@@ -199,10 +177,11 @@ pub(super) async fn run(session: &Session, command: SecretCommand) -> Result<(),
             print_when_live(session, &client, reply.secret.unwrap_or_default(), wait, reply.receipt).await
         }
         SecretCommand::Destroy { secret, exact: version, force, yes, wait } => {
-            let what = match version {
+            let description = match version {
                 Some(version) => format!("version {version} of {secret}"),
                 None => format!("the deleted secret {secret}"),
             };
+
             if version.is_some()
                 && fetch::secret(&client, session.secret(&secret)?)
                     .await
@@ -210,10 +189,14 @@ pub(super) async fn run(session: &Session, command: SecretCommand) -> Result<(),
             {
                 rollouts::warn_of_siblings(session, &client, &session.secret(&secret)?).await;
             }
-            session.confirm(&format!("destroying {what}"), yes)?;
+            session.confirm(&format!("destroying {description}"), yes)?;
+
             let secret = session.secret(&secret)?;
-            let store = (!secret.store.is_empty())
-                .then(|| v1::StoreRef { account: secret.account.clone(), store: secret.store.clone() });
+            let store = if secret.store.is_empty() {
+                None
+            } else {
+                Some(v1::StoreRef { account: secret.account.clone(), store: secret.store.clone() })
+            };
             let request = v1::DestroySecretRequest {
                 secret: Some(secret),
                 version: version.unwrap_or(0),
@@ -221,10 +204,49 @@ pub(super) async fn run(session: &Session, command: SecretCommand) -> Result<(),
                 ..Default::default()
             };
             let reply = client.destroy_secret(request).await?;
-            session.out.say(&format!("destroyed {what}"));
+
+            session.out.say(&format!("destroyed {description}"));
             session.wait_for_store_if(wait, &client, store, reply.receipt).await
         }
     }
+}
+
+async fn copy_secret(
+    session: &Session,
+    client: &Client,
+    source: &str,
+    target: &str,
+    scopes: Vec<String>,
+    wait: bool,
+) -> Result<(), Failure> {
+    let source = session.secret(source)?;
+    let target = session.secret(target)?;
+    if target.store.is_empty() {
+        return Err(Failure::usage("a copy needs a store and a name: STORE/NEW-NAME"));
+    }
+
+    if target.store != source.store {
+        // The source may be given by id alone, and a store by name or id, so check whether the stores really differ.
+        let found = fetch::secret(client, source.clone()).await?;
+        if target.store != found.store_id && target.store != found.store_name {
+            let request = v1::CopySecretsRequest {
+                source: Some(session.store(&found.store_id)?),
+                target: target.store,
+                secrets: vec![found.id],
+                name: target.secret,
+                scopes: (!scopes.is_empty()).then_some(v1::ScopeList { scopes }),
+                ..Default::default()
+            };
+            let mut reply = client.copy_secrets(request).await?;
+            return print_when_live(session, client, reply.secrets.pop().unwrap_or_default(), wait, reply.receipt)
+                .await;
+        }
+    }
+
+    let request =
+        v1::DuplicateSecretRequest { source: Some(source), name: target.secret, scopes, ..Default::default() };
+    let reply = client.duplicate_secret(request).await?;
+    print_when_live(session, client, reply.secret.unwrap_or_default(), wait, reply.receipt).await
 }
 
 async fn set_variable(
@@ -235,6 +257,7 @@ async fn set_variable(
     let found = fetch::secret(client, request.secret.clone().unwrap_or_default()).await?;
     let secret = Some(v1::SecretRef { account: session.account()?, store: found.store_id, secret: found.id });
     let mut reply = client.set_variables(v1::SetValueRequest { secret, ..request }.with_plain(found.name)).await?;
+
     Ok(v1::SetValueReply {
         secret: reply.secrets.pop(),
         receipt: reply.receipt,
@@ -243,22 +266,24 @@ async fn set_variable(
     })
 }
 
-/// This word removes a reminder.
+/// The option value that removes a reminder.
 const NEVER: &str = "never";
 
-/// Parses a date, a moment, or how long from now.
+/// Parses a date, a timestamp, or a duration from now.
 fn parse_expiry(session: &Session, text: &str) -> Result<u64, Failure> {
     if let Ok(after) = humantime::parse_duration(text).map(to_millis)
         && after > 0
     {
         return Ok(RealClock::wall_millis().saturating_add(after));
     }
+
     let time = runtime::parse_time(text).map_err(|error| {
         Failure::usage(format!("--expires {error}. It also accepts a duration from now, such as 90d"))
     })?;
     if time.get() <= RealClock::wall_millis() {
         session.out.say("warning: --expires is in the past, so the secret is already overdue");
     }
+
     // In a request, 0 means that there is no reminder.
     Ok(time.get().max(1))
 }
@@ -272,20 +297,21 @@ fn parse_rotation(text: &str) -> Result<u64, Failure> {
     }
 }
 
-/// Sends the edits of `request`, and the steps that add or remove scopes.
+/// Sends the edits in `request` together with `scope_edits`, which add or remove individual scopes.
 async fn edit_secret(
     session: &Session,
     client: &Client,
     request: v1::EditSecretRequest,
-    steps: Vec<Edit>,
+    scope_edits: Vec<Edit>,
 ) -> Result<v1::EditSecretReply, Failure> {
     let mut change = v1::ChangeSecretRequest::from(request.clone());
-    change.edits.extend(steps.iter().cloned().map(Into::into));
-    if request.scopes.is_some() || !steps.is_empty() {
+    change.edits.extend(scope_edits.iter().cloned().map(Into::into));
+    if request.scopes.is_some() || !scope_edits.is_empty() {
         usage::warn_of_edits(session, client, change.secret.clone(), change.edits.clone()).await?;
     }
-    if steps.is_empty() {
-        // Control nodes of every release know this call.
+
+    if scope_edits.is_empty() {
+        // Control nodes of every release support this RPC.
         return Ok(client.edit_secret(request).await?);
     }
     client
@@ -306,10 +332,11 @@ async fn print_when_live(
     if !wait {
         return SecretRow::from(written).print(session);
     }
+
     let store = Some(v1::StoreRef { account: session.account()?, store: written.store_id.clone() });
     let waited = session.wait_live(client, store.filter(|store| !store.store.is_empty()), receipt).await;
-    let now = fetch::secret(client, session.secret_by_id(&written)?).await.unwrap_or(written);
-    SecretRow::from(now).print(session)?;
+    let latest = fetch::secret(client, session.secret_by_id(&written)?).await.unwrap_or(written);
+    SecretRow::from(latest).print(session)?;
     waited
 }
 
@@ -320,7 +347,8 @@ fn version_row(version: &v1::SecretVersion) -> VersionRow {
         (version.candidate, "candidate"),
         (version.dropped_until_ms > 0, "dropped"),
     ];
-    let pointers = pointers.into_iter().filter_map(|(is, name)| is.then_some(name)).collect();
+    let pointers = pointers.into_iter().filter_map(|(is_set, name)| is_set.then_some(name)).collect();
+
     VersionRow {
         version: version.version,
         tag: format!("{:016x}", version.tag),
@@ -341,27 +369,33 @@ async fn delete_secret(
     let found = fetch::secret(client, session.secret(secret)?).await?;
     let store = v1::StoreRef { account: session.account()?, store: found.store_id.clone() };
     let preview = deletion::preview(client, &store, vec![found.id.clone()]).await;
+
+    // Describe who still uses the secret.
     let last_read = readers::describe_last_read(&readers::fetch_reads(client, &session.secret_by_id(&found)?).await);
-    let missing = if last_read.is_some() { readers::describe_absent_edges(client).await } else { None };
-    let who = usage::name_dependents(session, preview.as_ref());
+    let missing = if last_read.is_some() { readers::describe_disconnected_edges(client).await } else { None };
+    let consumers = usage::name_dependents(session, preview.as_ref());
     let is_bound =
         preview.as_ref().and_then(|preview| preview.dependents.as_ref()).is_some_and(|dependents| dependents.bound);
-    let readers = [who, last_read, missing].into_iter().flatten().collect::<Vec<_>>().join(". ");
+    let readers = [consumers, last_read, missing].into_iter().flatten().collect::<Vec<_>>().join(". ");
+
     if yes && !readers.is_empty() {
         session.out.say(&readers);
     }
     if !yes && is_bound && !force {
-        // The cluster would reject the deletion. So do not ask whether to go on.
+        // The cluster would reject the deletion, so do not prompt for confirmation.
         return Err(deletion::reject_without_force(&readers));
     }
+
     if found.staged_version != 0 {
         rollouts::warn_of_siblings(session, client, &session.secret_by_id(&found)?).await;
     }
-    let what = deletion::describe_secret(secret, preview.as_ref());
-    session.ask(&if readers.is_empty() { what } else { format!("{what}. {readers}") }, yes)?;
+    let description = deletion::describe_secret(secret, preview.as_ref());
+    session.ask(&if readers.is_empty() { description } else { format!("{description}. {readers}") }, yes)?;
+
     let request =
         v1::DeleteSecretsRequest { store: Some(store.clone()), secrets: vec![found.id], force, ..Default::default() };
     let reply = client.delete_secrets(request).await?;
+
     session.out.say(&match &preview {
         Some(preview) if preview.kept == 0 => format!("permanently deleted {secret}"),
         _ => format!(
@@ -372,5 +406,6 @@ async fn delete_secret(
     if let Some(losses) = preview.as_ref().and_then(deletion::describe_losses) {
         session.out.say(&losses);
     }
+
     session.wait_for_store_if(wait, client, Some(store), reply.receipt).await
 }

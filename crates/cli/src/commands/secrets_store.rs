@@ -1,7 +1,7 @@
 //! Runs `secrets-store`, which has wrangler's commands and makes the same calls as `store` and `secret`.
 //!
-//! Without `--remote`, a command goes only to the cluster of `cinnabar dev` on this machine. So a local trial never
-//! reaches a cluster that people depend on.
+//! Without `--remote`, a command goes only to the `cinnabar dev` cluster on this machine, so a local test never reaches
+//! production.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -16,9 +16,9 @@ use zeroize::Zeroizing;
 use super::{accounts, fetch, secret_rows::SecretRow, stores, usage};
 
 /// `cinnabar dev` writes this context.
-const LOCAL: &str = "dev";
+const DEV_CONTEXT: &str = "dev";
 /// A cluster on this machine must accept a connection within this time.
-const LOCAL_CONNECT: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) async fn run(session: &Session, command: SecretsStoreCommand) -> Result<(), Failure> {
     match command {
@@ -30,43 +30,47 @@ pub(super) async fn run(session: &Session, command: SecretsStoreCommand) -> Resu
     }
 }
 
-/// Returns the session for the chosen cluster. Rejects if that should be `cinnabar dev`, but it is not running.
-async fn open_session(session: &Session, place: RemoteArgs) -> Result<Session, Failure> {
-    if place.remote {
-        let here = Session {
+/// Returns a session for the selected cluster. Fails if that cluster is `cinnabar dev` and it is not running.
+async fn open_session(session: &Session, target: RemoteArgs) -> Result<Session, Failure> {
+    if target.remote {
+        let selected = Session {
             trust: session.trust.clone(),
             token_expires_in_ms: session.token_expires_in_ms.clone(),
             ..Session::new(&session.global)
         };
-        if let Ok((name, context)) = here.contexts()?.choose(here.global.context.as_deref()) {
-            here.out.say(&format!("context {name}, {}", context.control));
+        if let Ok((name, context)) = selected.contexts()?.choose(selected.global.context.as_deref()) {
+            selected.out.say(&format!("context {name}, {}", context.control));
         }
-        return Ok(here);
+        return Ok(selected);
     }
-    if let Some(other) = session.global.context.as_deref().filter(|name| *name != LOCAL) {
+
+    if let Some(other) = session.global.context.as_deref().filter(|name| *name != DEV_CONTEXT) {
         let message = format!(
             "without --remote, this command uses only `cinnabar dev` on this machine. To use context {other:?}, \
              add --remote"
         );
         return Err(Failure::usage(message));
     }
-    let here = Session::new(&Global { context: Some(LOCAL.into()), ..session.global.clone() });
-    let has_others = here.contexts().is_ok_and(|contexts| contexts.contexts.keys().any(|name| name != LOCAL));
+
+    let selected = Session::new(&Global { context: Some(DEV_CONTEXT.into()), ..session.global.clone() });
+    let has_others = selected.contexts().is_ok_and(|contexts| contexts.contexts.keys().any(|name| name != DEV_CONTEXT));
     let remote = if has_others { ", or add --remote" } else { "" };
     let reject = |why: &str| {
         let message =
             format!("without --remote, this command uses `cinnabar dev` on this machine, but {why}: start it{remote}");
         Failure::with_kind(ErrorKind::Unavailable, message)
     };
-    let Ok(context) = here.context() else { return Err(reject("it was never started here")) };
+
+    let Ok(context) = selected.context() else { return Err(reject("it was never started here")) };
     let Some(address) = context.control.parse::<SocketAddr>().ok().filter(|address| address.ip().is_loopback()) else {
         return Err(Failure::usage(format!(
-            "context {LOCAL:?} is at {}, which is not this machine: add --remote",
+            "context {DEV_CONTEXT:?} is at {}, which is not this machine: add --remote",
             context.control
         )));
     };
-    match tokio::time::timeout(LOCAL_CONNECT, tokio::net::TcpStream::connect(address)).await {
-        Ok(Ok(_)) => Ok(here),
+
+    match tokio::time::timeout(CONNECT_TIMEOUT, tokio::net::TcpStream::connect(address)).await {
+        Ok(Ok(_)) => Ok(selected),
         _ => Err(reject("it is not running")),
     }
 }
@@ -76,15 +80,17 @@ async fn run_store(session: &Session, command: AliasStoreCommand) -> Result<(), 
         AliasStoreCommand::Create { name, place } => {
             let session = open_session(session, place).await?;
             let request = v1::CreateStoreRequest { account: session.account()?, name, ..Default::default() };
-            let made = session.control()?.create_store(request).await?.store.unwrap_or_default();
-            print_line(&session, &format!("✅ Created store! (Name: {}, ID: {})", made.name, made.id))?;
-            if session.out.is_json() { session.out.json(&stores::StoreRow::from(made)) } else { Ok(()) }
+            let created = session.control()?.create_store(request).await?.store.unwrap_or_default();
+
+            print_line(&session, &format!("✅ Created store! (Name: {}, ID: {})", created.name, created.id))?;
+            if session.out.is_json() { session.out.json(&stores::StoreRow::from(created)) } else { Ok(()) }
         }
         AliasStoreCommand::List { page, place } => {
             let session = open_session(session, place).await?;
             let stores = fetch::stores(&session.control()?, &session.account()?).await?;
             let mut rows: Vec<_> = stores.into_iter().map(stores::StoreRow::from).collect();
             rows.sort_by(|a, b| a.name.cmp(&b.name));
+
             session.out.rows(&["name", "id", "accountid", "created", "modified"], select_page(&rows, page), |row| {
                 vec![
                     row.name.clone(),
@@ -116,6 +122,7 @@ async fn run_secret(session: &Session, command: AliasSecretCommand) -> Result<()
                 secrets: vec![item],
                 ..Default::default()
             };
+
             let reply = session.control()?.create_secrets(request).await?;
             print_written(&session, "Created", reply.secrets.into_iter().next().unwrap_or_default())
         }
@@ -125,6 +132,7 @@ async fn run_secret(session: &Session, command: AliasSecretCommand) -> Result<()
             let store = session.store(&store)?;
             let mut rows: Vec<_> = fetch::secrets(&client, &store).await?.into_iter().map(SecretRow::from).collect();
             rows.sort_by(|a, b| a.name.cmp(&b.name));
+
             session.out.rows(
                 &["name", "id", "comment", "scopes", "status", "created", "modified"],
                 select_page(&rows, page),
@@ -145,6 +153,7 @@ async fn run_secret(session: &Session, command: AliasSecretCommand) -> Result<()
             if !scopes.is_empty() {
                 usage::warn_of_secret(&session, &session.control()?, &reference, &scopes).await?;
             }
+
             let changed = update(&session, reference, scopes, comment, &value).await?;
             print_written(&session, "Updated", changed)
         }
@@ -152,10 +161,12 @@ async fn run_secret(session: &Session, command: AliasSecretCommand) -> Result<()
             let session = open_session(session, place).await?;
             let reference = make_secret_ref(&session, &store, &which)?;
             let client = session.control()?;
+
             // Look the secret up first. Then the deletion can name it by its id, and the last line can show that id.
             let found = fetch::secret(&client, reference).await?;
             let store = Some(session.store(&found.store_id)?);
             let id = found.id;
+
             let request = v1::DeleteSecretsRequest { store, secrets: vec![id.clone()], ..Default::default() };
             let command = format!("secret delete {}/{}", found.store_name, found.name);
             client.delete_secrets(request).await.map_err(|error| explain_rejected_delete(&session, error, &command))?;
@@ -173,11 +184,12 @@ async fn run_secret(session: &Session, command: AliasSecretCommand) -> Result<()
     }
 }
 
-/// wrangler's commands have no `--force`. So this names the command that has it, for the same cluster and account.
+/// wrangler's commands have no `--force`, so this suggests the native command, for the same cluster and account.
 fn explain_rejected_delete(session: &Session, error: ClientError, command: &str) -> Failure {
     if error.kind() != ErrorKind::Precondition {
         return error.into();
     }
+
     let option =
         |flag: &str, value: &Option<String>| value.as_ref().map(|value| format!(" {flag} {value}")).unwrap_or_default();
     let context = option("-c", &session.global.context);
@@ -203,7 +215,7 @@ fn parse_copy_names(
     }
 }
 
-/// Changes the value, the scopes and the comment in one call, as far as they are given.
+/// Updates whichever of the value, scopes and comment are given, in one call.
 async fn update(
     session: &Session,
     reference: v1::SecretRef,
@@ -214,23 +226,26 @@ async fn update(
     let client = session.control()?;
     let keeps_value = value.value.is_none() && value.file.is_none() && (!scopes.is_empty() || comment.is_some());
     let scopes = (!scopes.is_empty()).then_some(v1::ScopeList { scopes });
+
     if keeps_value {
         let request = v1::EditSecretRequest { secret: Some(reference), scopes, comment, ..Default::default() };
         return Ok(client.edit_secret(request).await?.secret.unwrap_or_default());
     }
+
     let value = read_value(session, value, &reference.secret)?.to_vec();
     let request = v1::SetValueRequest { secret: Some(reference), value, scopes, comment, ..Default::default() };
     Ok(client.set_value(request).await?.secret.unwrap_or_default())
 }
 
-/// Reads a value from the argument, with a warning, or from a file, stdin or a prompt. Like wrangler, it removes blanks
-/// and line breaks at the end of a text that does not come from the argument.
+/// Reads a value from the argument (with a warning), a file, stdin or a prompt. Like wrangler, trims trailing
+/// whitespace from text unless it comes from the argument.
 fn read_value(session: &Session, arguments: &ValueArgs, name: &str) -> Result<Zeroizing<Vec<u8>>, Failure> {
     let warn_of_mistake = |value: &[u8]| {
         if let Some(warning) = value::find_hidden_part(value).or_else(|| import_file::locked::describe_locked(value)) {
             session.out.say(&format!("{warning}. The value is stored unchanged"));
         }
     };
+
     if let Some(value) = &arguments.value {
         session.out.say(
             "warning: the value is visible in the shell history and the process list; pipe it in instead: `printf \
@@ -242,6 +257,7 @@ fn read_value(session: &Session, arguments: &ValueArgs, name: &str) -> Result<Ze
         warn_of_mistake(value.as_bytes());
         return Ok(Zeroizing::new(value.clone().into_bytes()));
     }
+
     let mut value = value::read(arguments.file.as_deref(), &format!("value of {name}"), session.global.timeout)?;
     if let Ok(text) = std::str::from_utf8(&value) {
         let length = text.trim_end().len();
@@ -250,6 +266,7 @@ fn read_value(session: &Session, arguments: &ValueArgs, name: &str) -> Result<Ze
             value.truncate(length);
         }
     }
+
     warn_of_mistake(&value);
     if value.is_empty() {
         Err(Failure::usage("the value is empty: the input had only spaces and line breaks"))
@@ -263,7 +280,7 @@ fn make_secret_ref(session: &Session, store: &str, which: &SecretArgs) -> Result
     Ok(v1::SecretRef { account: session.account()?, store: store.to_owned(), secret })
 }
 
-/// Removes blanks around scopes, so that `a, b` works like `a,b`.
+/// Trims whitespace around scopes, so that `a, b` works like `a,b`.
 fn trim_scopes(scopes: Vec<String>) -> Vec<String> {
     scopes.into_iter().map(|scope| scope.trim().to_owned()).collect()
 }
@@ -278,8 +295,8 @@ fn print_line(session: &Session, line: &str) -> Result<(), Failure> {
     if session.out.is_json() { Ok(()) } else { session.out.line(line) }
 }
 
-fn print_written(session: &Session, how: &str, secret: v1::Secret) -> Result<(), Failure> {
-    print_line(session, &format!("✅ {how} secret! (ID: {})", secret.id))?;
+fn print_written(session: &Session, verb: &str, secret: v1::Secret) -> Result<(), Failure> {
+    print_line(session, &format!("✅ {verb} secret! (ID: {})", secret.id))?;
     print_secret(session, secret)
 }
 
@@ -288,6 +305,7 @@ fn print_secret(session: &Session, secret: v1::Secret) -> Result<(), Failure> {
     if session.out.is_json() {
         return session.out.json(&row);
     }
+
     session.out.rows(&["name", "id", "storeid", "comment", "scopes", "status", "created", "modified"], &[row], |row| {
         cells(row, true)
     })
@@ -313,14 +331,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn copy_is_named_in_both_ways() {
+    fn duplicate_accepts_source_by_id_or_name() {
         let some = |text: &str| Some(text.to_owned());
+
         let (which, name) = parse_copy_names(some("id"), some("NEW"), None).unwrap();
         assert_eq!((which.secret_id.as_deref(), name.as_str()), (Some("id"), "NEW"));
+
         let (which, name) = parse_copy_names(None, some("OLD"), some("NEW")).unwrap();
         assert_eq!((which.name.as_deref(), name.as_str()), (Some("OLD"), "NEW"));
+
         let (which, name) = parse_copy_names(some("id"), None, some("NEW")).unwrap();
         assert_eq!((which.secret_id.as_deref(), name.as_str()), (Some("id"), "NEW"));
+
         for (id, name, new) in [
             (some("id"), None, None),
             (None, some("A"), None),
@@ -335,6 +357,7 @@ mod tests {
     fn page_past_the_end_is_empty() {
         let rows = [1, 2, 3];
         let page = |page, per_page| PageArgs { page, per_page };
+
         assert_eq!(select_page(&rows, page(1, None)), [1, 2, 3]);
         assert_eq!(select_page(&rows, page(2, None)), [0; 0]);
         assert_eq!(select_page(&rows, page(2, Some(2))), [3]);

@@ -1,4 +1,4 @@
-//! Runs `snapshot save`, and says when it is time for that. A file gets its final name only when the backup is
+//! Runs `snapshot save`, and reports when a new backup is due. The file gets its final name only once the backup is
 //! complete.
 
 use std::path::Path;
@@ -11,7 +11,8 @@ use wire::v1::{self, save_snapshot_reply::Part};
 pub(super) async fn save(session: &Session, path: &Path, force: bool) -> Result<(), Failure> {
     let destination = choose_backup_destination(path, force)?;
     let client = session.control()?;
-    // Open this first. A named pipe may wait for its reader longer than the server waits for this command.
+
+    // Open the destination first: a named pipe may block on its reader for longer than the server's timeout.
     let mut file = destination.open()?;
     let mut parts = client.save_snapshot_to_confirm().await?;
     let bar = session.out.show_progress(|| {
@@ -20,6 +21,7 @@ pub(super) async fn save(session: &Session, path: &Path, force: bool) -> Result<
         let bar = indicatif::ProgressBar::no_length().with_message("saving");
         style.map_or(bar.clone(), |style| bar.with_style(style))
     });
+
     let mut begin = None;
     let mut end = None;
     let mut bytes = 0;
@@ -39,6 +41,7 @@ pub(super) async fn save(session: &Session, path: &Path, force: bool) -> Result<
         }
     }
     bar.finish_and_clear();
+
     let (Some(begin), Some(end)) = (begin, end) else {
         return Err(Failure::failed("the backup stream is incomplete: try again"));
     };
@@ -46,12 +49,14 @@ pub(super) async fn save(session: &Session, path: &Path, force: bool) -> Result<
         return Err(Failure::failed(format!("received {bytes} bytes, but the server sent {}: try again", end.bytes)));
     }
     file.finish()?;
-    // An older server expects no confirmation. The file is good in any case, so a failure here is only a warning.
+
+    // An older server expects no confirmation. The file is valid either way, so a failure is only a warning.
     if end.index != 0
         && let Err(error) = client.confirm_snapshot(v1::ConfirmSnapshotRequest { index: end.index }).await
     {
         session.out.warn(&format!("the backup was saved, but may not appear in `cinnabar status`: {error}"));
     }
+
     let saved = SavedBackup {
         file: path.display().to_string(),
         cluster: begin.cluster_id,
@@ -64,7 +69,7 @@ pub(super) async fn save(session: &Session, path: &Path, force: bool) -> Result<
     saved.print(session.out, &destination)
 }
 
-/// `status` prints this about the newest backup.
+/// The state of the latest backup, as shown by `status`.
 #[derive(Serialize)]
 pub(super) struct BackupsReport {
     saved: Option<String>,
@@ -100,11 +105,11 @@ impl BackupsReport {
     }
 }
 
-/// Asks for a new backup after a change that a restore would undo, unless the leader saves one by itself.
-pub(super) async fn ask_for_backup(session: &Session, client: &client::Client, danger: &str) {
-    // The change is done, so a failure here only means that the advice may be needless.
+/// Recommends a new backup after a change that a restore would undo, unless backups are scheduled.
+pub(super) async fn advise_backup(session: &Session, client: &client::Client, reason: &str) {
+    // The change has succeeded, so an error here at worst causes unnecessary advice.
     let backups = client.status(v1::ShowStatusRequest {}).await.ok().and_then(|status| status.archives);
     if backups.is_none_or(|backups| backups.every_ms == 0) {
-        session.out.say(&format!("save a new backup now, because {danger}: `cinnabar snapshot save FILE`"));
+        session.out.say(&format!("save a new backup now, because {reason}: `cinnabar snapshot save FILE`"));
     }
 }

@@ -35,6 +35,7 @@ struct EdgeRow {
 pub(super) async fn status(session: &Session) -> Result<(), Failure> {
     let client = session.control()?;
     let status = client.status(v1::ShowStatusRequest {}).await?;
+
     let edge = |edge: v1::EdgeStatus| EdgeRow {
         watermark: format_position(edge.watermark),
         node: edge.node_name,
@@ -59,6 +60,7 @@ pub(super) async fn status(session: &Session) -> Result<(), Failure> {
     if session.out.is_json() {
         return session.out.json(&report);
     }
+
     let mut fields = vec![
         ("context", session.context_name()?),
         ("cluster", report.cluster.clone()),
@@ -70,8 +72,9 @@ pub(super) async fn status(session: &Session) -> Result<(), Failure> {
     fields.extend(report.archives.as_ref().map(|backups| ("last backup", backups.describe())));
     session.out.record(&report, &fields)?;
     if let Some(keepers) = &report.keepers {
-        keepers.print_trouble(session.out)?;
+        keepers.print_problems(session.out)?;
     }
+
     if report.edges.is_empty() {
         // Only tokens for the whole cluster see its nodes.
         let may_see = client.list_fleet(v1::ListFleetRequest::default()).await.is_ok();
@@ -82,6 +85,7 @@ pub(super) async fn status(session: &Session) -> Result<(), Failure> {
         });
         return Ok(());
     }
+
     session.out.line("")?;
     session.out.rows(&["edge", "connected", "holds", "behind", "seen"], &report.edges, |edge| {
         let seen = edge.seen.as_deref().unwrap_or(NEVER).to_owned();
@@ -95,7 +99,7 @@ pub(super) async fn status(session: &Session) -> Result<(), Failure> {
     })
 }
 
-/// A table shows this if no control node has heard from a node since the control nodes were started.
+/// Shown for a node that no control node has seen since it started.
 pub(super) const NEVER: &str = "never";
 
 #[derive(Serialize)]
@@ -113,9 +117,9 @@ pub(super) async fn whoami(session: &Session) -> Result<(), Failure> {
     print_caller(session, session.control()?.who_am_i(v1::WhoAmIRequest {}).await?)
 }
 
-/// Prints the identity and the rights of a token, as the server reports them.
+/// Prints a token's identity and permissions, as reported by the server.
 pub(super) fn print_caller(session: &Session, reply: v1::WhoAmIReply) -> Result<(), Failure> {
-    let me = CallerRow {
+    let caller = CallerRow {
         name: reply.name,
         all_accounts: reply.all_accounts,
         accounts: reply.account_ids,
@@ -124,14 +128,15 @@ pub(super) fn print_caller(session: &Session, reply: v1::WhoAmIReply) -> Result<
         permission: reply.permission,
         expires: time_or_none(reply.expires_ms),
     };
-    let accounts = if me.all_accounts { "all".to_owned() } else { or_dash(&me.accounts.join(", ")) };
-    let expires = some_or_dash(me.expires.as_ref());
+
+    let accounts = if caller.all_accounts { "all".to_owned() } else { or_dash(&caller.accounts.join(", ")) };
+    let expires = some_or_dash(caller.expires.as_ref());
     let fields = [
-        ("name", me.name.clone()),
-        ("roles", or_dash(&if me.grants.is_empty() { &me.roles } else { &me.grants }.join(", "))),
-        ("permission", or_dash(&me.permission)),
+        ("name", caller.name.clone()),
+        ("roles", or_dash(&if caller.grants.is_empty() { &caller.roles } else { &caller.grants }.join(", "))),
+        ("permission", or_dash(&caller.permission)),
         ("accounts", accounts),
         ("expires", expires),
     ];
-    session.out.record(&me, &fields)
+    session.out.record(&caller, &fields)
 }

@@ -7,12 +7,20 @@ use serde::Serialize;
 use types::join_first;
 use wire::v1;
 
-use super::{deletion, domains, fetch, keys::rotation, rollouts::PlanRow, usage};
+use super::{
+    deletion,
+    domains::{self, DomainColumn},
+    fetch,
+    keys::rotation,
+    rollouts::PlanRow,
+    usage,
+};
 
-/// A question names at most this many edges.
+/// The maximum number of edges named in a prompt.
 const EDGES_SHOWN: usize = 5;
-/// The largest page that a node gives.
-const COMPARED_AT_ONCE: u32 = 1000;
+/// The largest page that a node returns.
+const COMPARE_PAGE_SIZE: u32 = 1000;
+const DOMAIN_COLUMN: DomainColumn<StoreRow> = DomainColumn { header: "domain", domains: StoreRow::domains };
 
 #[derive(Serialize)]
 struct ComparedRow {
@@ -68,6 +76,7 @@ impl StoreRow {
             fields.push(("domain", self.domain.clone()));
         }
         fields.extend(self.default_plan.as_ref().map(|plan| ("default plan", plan.text.clone())));
+
         session.out.record(self, &fields)
     }
 
@@ -78,6 +87,7 @@ impl StoreRow {
 
 pub(super) async fn run(session: &Session, command: StoreCommand) -> Result<(), Failure> {
     let client = session.control()?;
+
     match command {
         StoreCommand::Create { name, domain } => create_store(session, &client, name, domain).await,
         StoreCommand::Move { store, domain, yes, wait } => {
@@ -90,8 +100,9 @@ pub(super) async fn run(session: &Session, command: StoreCommand) -> Result<(), 
                 async { client.list_deleted_stores(request).await.map(|reply| (reply.stores, reply.next_page)) }
             });
             let rows: Vec<StoreRow> = stores.await?.into_iter().map(StoreRow::from).collect();
+
             let headers = ["name", "id", "deleted", "secrets", "undelete until"];
-            domains::print_rows(session, ("domain", StoreRow::domains), &headers, &rows, |row| {
+            domains::print_rows(session, DOMAIN_COLUMN, &headers, &rows, |row| {
                 let secrets = row.deleted_secrets.unwrap_or_default().to_string();
                 let deleted = some_or_dash(row.deleted.as_ref());
                 let until = some_or_dash(row.undelete_until.as_ref());
@@ -101,13 +112,9 @@ pub(super) async fn run(session: &Session, command: StoreCommand) -> Result<(), 
         StoreCommand::List { deleted: false } => {
             let rows: Vec<StoreRow> =
                 fetch::stores(&client, &session.account()?).await?.into_iter().map(StoreRow::from).collect();
-            domains::print_rows(
-                session,
-                ("domain", StoreRow::domains),
-                &["name", "id", "created", "modified"],
-                &rows,
-                |row| vec![row.name.clone(), row.id.clone(), row.created.clone(), row.modified.clone()],
-            )
+            domains::print_rows(session, DOMAIN_COLUMN, &["name", "id", "created", "modified"], &rows, |row| {
+                vec![row.name.clone(), row.id.clone(), row.created.clone(), row.modified.clone()]
+            })
         }
         StoreCommand::Show { store } => {
             StoreRow::from(fetch::store(&client, session.store(&store)?).await?).print(session)
@@ -121,6 +128,7 @@ pub(super) async fn run(session: &Session, command: StoreCommand) -> Result<(), 
         StoreCommand::Edit { store, scopes, wait } => {
             let store = session.store(&store)?;
             usage::warn_of_store(session, &client, &store, &scopes).await?;
+
             let request = v1::EditStoreRequest { store: Some(store.clone()), scopes, ..Default::default() };
             let reply = client.edit_store(request).await?;
             StoreRow::from(reply.store.unwrap_or_default()).print(session)?;
@@ -133,9 +141,10 @@ pub(super) async fn run(session: &Session, command: StoreCommand) -> Result<(), 
             let name = name.unwrap_or_default();
             let request = v1::UndeleteStoreRequest { store: Some(session.store(&store)?), name, ..Default::default() };
             let reply = client.undelete_store(request).await?;
-            let back = StoreRow::from(reply.store.unwrap_or_default());
-            back.print(session)?;
-            let name = &back.name;
+
+            let restored = StoreRow::from(reply.store.unwrap_or_default());
+            restored.print(session)?;
+            let name = &restored.name;
             session.out.say(&format!(
                 "its secrets are still deleted: `cinnabar secret list {name} --deleted`, `cinnabar secret \
                  undelete {name}/SECRET`"
@@ -152,14 +161,16 @@ async fn compare_stores(
     right: &str,
     only_missing: bool,
 ) -> Result<(), Failure> {
-    let one = Some(session.store(left)?);
-    let other = Some(session.store(right)?);
-    let request = v1::CompareStoresRequest { left: one, right: other, only_missing, skip: 0, take: COMPARED_AT_ONCE };
+    let left_ref = Some(session.store(left)?);
+    let right_ref = Some(session.store(right)?);
+    let request =
+        v1::CompareStoresRequest { left: left_ref, right: right_ref, only_missing, skip: 0, take: COMPARE_PAGE_SIZE };
+
     let mut rows = Vec::new();
     let last = loop {
         let mut page =
             client.compare_stores(v1::CompareStoresRequest { skip: rows.len() as u64, ..request.clone() }).await?;
-        let is_full = page.names.len() == COMPARED_AT_ONCE as usize;
+        let is_full = page.names.len() == COMPARE_PAGE_SIZE as usize;
         let present = |version| (version > 0).then_some(version);
         rows.extend(page.names.drain(..).map(|pair| ComparedRow {
             name: pair.name,
@@ -170,6 +181,7 @@ async fn compare_stores(
             break page;
         }
     };
+
     let cell = |version: Option<u64>| version.map_or_else(|| "missing".to_owned(), |version| format!("v{version}"));
     session.out.rows(&["name", left, right], &rows, |row| {
         vec![row.name.clone(), cell(row.left_version), cell(row.right_version)]
@@ -191,13 +203,15 @@ async fn compare_many(
         name: String,
         present: Vec<bool>,
     }
+
     let request = v1::CompareManyStoresRequest {
         account: session.account()?,
         stores,
         only_missing,
         skip: 0,
-        take: COMPARED_AT_ONCE,
+        take: COMPARE_PAGE_SIZE,
     };
+
     let mut rows = Vec::new();
     let mut total = 1;
     while (rows.len() as u64) < total {
@@ -210,6 +224,7 @@ async fn compare_many(
             present: row.versions.iter().map(|version| *version > 0).collect(),
         }));
     }
+
     let headers: Vec<_> = ["name"].into_iter().chain(request.stores.iter().map(String::as_str)).collect();
     session.out.rows(&headers, &rows, |row| {
         [row.name.as_str()]
@@ -221,23 +236,25 @@ async fn compare_many(
 }
 
 async fn create_store(session: &Session, client: &Client, name: String, domain: Option<String>) -> Result<(), Failure> {
-    // An empty name, as from a variable that is not set, must not mean the default.
+    // An empty name, for example from an unset shell variable, must not select the default domain.
     if domain.as_deref() == Some("") {
         return Err(Failure::usage("--domain needs the name of a key domain"));
     }
+
     let request = v1::CreateStoreRequest {
         account: session.account()?,
         name,
         domain: domain.clone().unwrap_or_default(),
         ..Default::default()
     };
-    let made = StoreRow::from(client.create_store(request).await?.store.unwrap_or_default());
-    made.print(session)?;
+    let created = StoreRow::from(client.create_store(request).await?.store.unwrap_or_default());
+    created.print(session)?;
+
     match domain {
         // An older control node ignores the field.
-        Some(domain) if domain != made.domain => Err(Failure::failed(format!(
+        Some(domain) if domain != created.domain => Err(Failure::failed(format!(
             "the store was created in key domain {} instead of {domain}: delete or move it",
-            made.domain
+            created.domain
         ))),
         _ => Ok(()),
     }
@@ -255,14 +272,17 @@ async fn move_store(
     if before.domain != domain {
         super::rollouts::warn_of_cancellations(session, client, &before.id, None).await;
     }
+
     let losing = domains::list_losing_edges(client, &before.domain, &domain).await?;
     if !losing.is_empty() {
         let edges = join_first(&losing, EDGES_SHOWN);
         session.ask(&format!("edges outside key domain {domain} will stop serving {}: {edges}", before.name), yes)?;
     }
+
     let request = v1::MoveStoreRequest { store: Some(session.store(&before.id)?), domain, ..Default::default() };
     let moved = StoreRow::from(client.move_store(request).await?.store.unwrap_or_default());
     rotation::wait_for_store(session, &before.id).await?;
+
     moved.print(session)?;
     if let Some(edge) = losing.first() {
         session.out.say(&format!(
@@ -271,6 +291,7 @@ async fn move_store(
             before.domain
         ));
     }
+
     if wait {
         let position = client.status(v1::ShowStatusRequest {}).await?.position;
         session.wait_live(client, None, Some(v1::Receipt { position })).await?;
@@ -288,22 +309,29 @@ async fn delete_store(
 ) -> Result<(), Failure> {
     let reference = session.store(store)?;
     let preview = deletion::preview(client, &reference, Vec::new()).await;
-    let who = usage::name_dependents(session, preview.as_ref());
-    if !yes && !force && (who.is_some() || preview.as_ref().is_some_and(|preview| preview.secrets > 0)) {
-        // The cluster would reject the deletion. So do not ask whether to go on.
-        let held = preview.as_ref().map_or(0, |preview| preview.secrets);
+    let dependents = usage::name_dependents(session, preview.as_ref());
+
+    if !yes && !force && (dependents.is_some() || preview.as_ref().is_some_and(|preview| preview.secrets > 0)) {
+        // The cluster would reject the deletion, so do not prompt for confirmation.
+        let count = preview.as_ref().map_or(0, |preview| preview.secrets);
         return Err(deletion::reject_without_force(&format!(
-            "{store} has {held} secrets{}",
-            who.map(|who| format!(", and {who}")).unwrap_or_default()
+            "{store} has {count} secrets{}",
+            dependents.map(|dependents| format!(", and {dependents}")).unwrap_or_default()
         )));
     }
-    if let Some(who) = who.as_ref().filter(|_| yes) {
-        session.out.say(who);
+
+    if yes && let Some(dependents) = &dependents {
+        session.out.say(dependents);
     }
-    let what = deletion::describe_store(store, preview.as_ref());
-    session.ask(&who.map_or_else(|| what.clone(), |who| format!("{what}. {who}")), yes)?;
+    let description = deletion::describe_store(store, preview.as_ref());
+    session.ask(
+        &dependents.map_or_else(|| description.clone(), |dependents| format!("{description}. {dependents}")),
+        yes,
+    )?;
+
     let request = v1::DeleteStoreRequest { store: Some(reference), force, ..Default::default() };
     let reply = client.delete_store(request).await?;
+
     session.out.say(&match reply.kept {
         Some(kept) if preview.as_ref().is_some_and(|preview| preview.kept == 0 && preview.secrets > 0) => format!(
             "deleted {store} and permanently destroyed its secrets. `cinnabar store undelete {}` recovers the \
@@ -323,5 +351,6 @@ async fn delete_store(
     if let Some(losses) = preview.as_ref().and_then(deletion::describe_losses) {
         session.out.say(&losses);
     }
+
     session.wait_if(wait, client, reply.receipt).await
 }

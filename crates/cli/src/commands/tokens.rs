@@ -50,6 +50,7 @@ fn describe_reach(out: Output, reach: &v1::TokenReach) -> String {
 
 pub(super) async fn run(session: &Session, command: TokenCommand) -> Result<(), Failure> {
     let client = session.control()?;
+
     match command {
         TokenCommand::Create { name, grants, member, permission, reach: within, expires_in } => {
             let permission = match permission {
@@ -74,6 +75,7 @@ pub(super) async fn run(session: &Session, command: TokenCommand) -> Result<(), 
             });
             let rows: Vec<TokenRow> =
                 tokens.await?.into_iter().map(|token| TokenRow::new(session.out, token)).collect();
+
             session.out.rows(
                 &["token id", "name", "grants", "permission", "within", "created", "expires"],
                 &rows,

@@ -1,5 +1,5 @@
-//! Runs `secret usage`, which lists the consumers that read a secret. It also words the cluster's previews of whom a
-//! change would cut off.
+//! Runs `secret usage`, which lists the consumers that read a secret. Also formats the cluster's previews of which
+//! consumers would lose access through a change.
 
 mod holders;
 
@@ -16,10 +16,10 @@ use wire::{
 
 use super::{
     fetch,
-    readers::{describe_absent_edges, format_day},
+    readers::{describe_disconnected_edges, format_day},
 };
 
-/// This takes the place of a preview. Silence would look as if nobody were cut off.
+/// Printed when no preview is available, because silence would suggest that no consumer loses access.
 const NO_PREVIEW: &str = "warning: the control node is too old to report which consumers will lose access";
 
 #[derive(Serialize)]
@@ -60,7 +60,8 @@ pub(super) async fn run(session: &Session, client: &Client, arguments: &UsageArg
     if !shows_bindings || !session.out.is_json() {
         holders::print(session, client, arguments, shows_bindings).await?;
     }
-    if let Some(missing) = describe_absent_edges(client).await {
+
+    if let Some(missing) = describe_disconnected_edges(client).await {
         session.out.say(&missing);
     }
     Ok(())
@@ -74,10 +75,12 @@ async fn print_bindings(session: &Session, client: &Client, secret: &str) -> Res
     });
     let uses = uses.await.map_err(|error| fetch::explain_old_node(error, "report secret usage"))?;
     let rows: Vec<UsageRow> = uses.into_iter().map(UsageRow::from).collect();
+
     if rows.is_empty() && !session.out.is_json() {
         session.out.say(&format!("{secret} has no bindings: create one with `cinnabar bind KIND/NAME VAR=STORE/NAME`"));
         return Ok(());
     }
+
     session.out.rows(&["consumer", "reads it as", "by", "last read", "at", "note"], &rows, |row| {
         let reads = match &row.secret {
             Some(secret) => format!("{} with --secret {secret}", row.binding),
@@ -97,13 +100,15 @@ async fn print_bindings(session: &Session, client: &Client, secret: &str) -> Res
 
 /// Names the consumers that a deletion would cut off. Returns `None` if there are none, or if they are not known.
 pub(super) fn name_dependents(session: &Session, preview: Option<&v1::PreviewDeleteReply>) -> Option<String> {
-    const NAMED_MAX: usize = 3;
+    const NAMES_SHOWN_MAX: usize = 3;
+
     let Some(v1::Dependents { count, first, .. }) = &preview?.dependents else {
         session.out.say(NO_PREVIEW);
         return None;
     };
+
     let named: Vec<_> =
-        first.iter().take(NAMED_MAX).map(|consumer| format_consumer(consumer.kind, &consumer.name)).collect();
+        first.iter().take(NAMES_SHOWN_MAX).map(|consumer| format_consumer(consumer.kind, &consumer.name)).collect();
     match count.saturating_sub(named.len() as u64) {
         0 if named.is_empty() => None,
         0 => Some(format!("{} can read it", named.join(", "))),
@@ -111,7 +116,7 @@ pub(super) fn name_dependents(session: &Session, preview: Option<&v1::PreviewDel
     }
 }
 
-/// Warns before a secret gets other scopes, if a consumer that reads it now would be rejected.
+/// Warns if a secret's new scopes would deny access to a consumer that can read it now.
 pub(super) async fn warn_of_secret(
     session: &Session,
     client: &Client,
@@ -133,11 +138,15 @@ pub(super) async fn warn_of_edits(
     secret: Option<v1::SecretRef>,
     edits: Vec<v1::SecretEdit>,
 ) -> Result<(), Failure> {
-    warn_or_ask(session, client, client.preview_secret_change(v1::PreviewSecretChangeRequest { secret, edits }).await)
-        .await
+    warn_or_prompt(
+        session,
+        client,
+        client.preview_secret_change(v1::PreviewSecretChangeRequest { secret, edits }).await,
+    )
+    .await
 }
 
-/// Warns before a store gets other scopes.
+/// Warns if a store's new scopes would deny access to a consumer.
 pub(super) async fn warn_of_store(
     session: &Session,
     client: &Client,
@@ -145,10 +154,10 @@ pub(super) async fn warn_of_store(
     scopes: &[String],
 ) -> Result<(), Failure> {
     let request = v1::PreviewStoreEditRequest { store: Some(store.clone()), scopes: scopes.to_vec() };
-    warn_or_ask(session, client, client.preview_store_edit(request).await).await
+    warn_or_prompt(session, client, client.preview_store_edit(request).await).await
 }
 
-/// Says whom an import would cut off by replacing the scopes of a secret.
+/// Describes the consumers that would lose access if an import replaced a secret's scopes.
 pub(super) async fn describe_import_loss(
     session: &Session,
     client: &Client,
@@ -159,15 +168,18 @@ pub(super) async fn describe_import_loss(
     describe_loss(session, client, client.preview_secret_change(request).await).await
 }
 
-async fn warn_or_ask(
+async fn warn_or_prompt(
     session: &Session,
     client: &Client,
     preview: Result<v1::LostAccess, ClientError>,
 ) -> Result<(), Failure> {
-    describe_loss(session, client, preview).await.map_or(Ok(()), |warning| confirm_loss(session, &warning, false))
+    match describe_loss(session, client, preview).await {
+        Some(warning) => confirm_loss(session, &warning, false),
+        None => Ok(()),
+    }
 }
 
-/// Asks a person at a terminal whether to go on, unless the response is known. Everybody else gets a warning.
+/// Prompts for confirmation on a terminal, unless already confirmed. Otherwise prints a warning.
 pub(super) fn confirm_loss(session: &Session, warning: &str, is_confirmed: bool) -> Result<(), Failure> {
     if std::io::stdin().is_terminal() && !is_confirmed {
         return session.ask(warning, false);
@@ -185,14 +197,16 @@ async fn describe_loss(
     if preview.as_ref().is_err_and(|error| error.kind() == ErrorKind::Unsupported) {
         session.out.say(NO_PREVIEW);
     }
-    // If the preview is rejected, the change itself will be rejected too, and say why.
+
+    // If the preview is rejected, the change itself will be rejected too, with the reason.
     let v1::LostAccess { count, first, .. } = preview.unwrap_or_default();
     let first = first.first()?;
+
     let consumer = format_consumer(first.consumer_kind, &first.consumer_name);
     let others = if count > 1 { format!(" (and {} more such bindings)", count - 1) } else { String::new() };
     let last =
         if first.last_read_ms > 0 { format!(", last on {}", format_day(first.last_read_ms)) } else { String::new() };
-    let missing = describe_absent_edges(client).await.map(|missing| format!(". {missing}")).unwrap_or_default();
+    let missing = describe_disconnected_edges(client).await.map(|missing| format!(". {missing}")).unwrap_or_default();
     Some(format!(
         "{consumer} reads {}{others}{last}, and will be denied without the scope {}{missing}",
         first.secret_name, first.scope

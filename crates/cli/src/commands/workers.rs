@@ -11,9 +11,9 @@ use wire::v1;
 
 use super::bindings;
 
-/// So many digits of a version's id are shown, and are enough to name it.
+/// The number of digits shown of a version id, which is enough to identify the version.
 const ID_DIGITS: usize = 8;
-const REQUEST_INTERVAL: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Serialize)]
 struct WorkerRow {
@@ -23,6 +23,26 @@ struct WorkerRow {
     by: String,
     routes: Vec<String>,
     reached_by_name: bool,
+}
+
+impl From<&v1::Worker> for WorkerRow {
+    fn from(worker: &v1::Worker) -> Self {
+        let newest = worker.deployments.first().cloned().unwrap_or_default();
+        let share = |share: v1::WorkerShare| ShareRow {
+            run: RunRow::new(worker, &share.version_id),
+            version: share.version_id,
+            percent: f64::from(share.basis_points) / 100.0,
+        };
+
+        Self {
+            name: worker.name.clone(),
+            answers: newest.shares.into_iter().map(share).collect(),
+            deployed: format_time(newest.created_ms),
+            by: newest.author,
+            routes: worker.routes.clone(),
+            reached_by_name: !worker.private,
+        }
+    }
 }
 
 #[derive(Serialize)]
@@ -36,7 +56,7 @@ struct ShareRow {
 /// The state of a version at the runners.
 #[derive(Serialize)]
 struct RunRow {
-    /// A version that neither has a share nor stands in for another one has no state.
+    /// `None` for a version that has no traffic share and is not serving as a fallback.
     state: Option<&'static str>,
     reason: Option<String>,
 }
@@ -77,6 +97,7 @@ struct LimitsRow {
 
 pub(super) async fn run(session: &Session, command: WorkerCommand) -> Result<(), Failure> {
     let client = session.control()?;
+
     match command {
         WorkerCommand::List => list(session, &client).await,
         WorkerCommand::Versions { name } => list_versions(session, &client, name).await,
@@ -125,6 +146,7 @@ pub(super) async fn run(session: &Session, command: WorkerCommand) -> Result<(),
         }
         WorkerCommand::Delete { name, force, yes } => {
             session.confirm(&format!("deleting Worker {name} with all its versions and its own secrets"), yes)?;
+
             let request = v1::DeleteWorkerRequest {
                 worker: Some(make_worker_ref(session, name.clone())?),
                 force,
@@ -154,33 +176,21 @@ fn make_worker_ref(session: &Session, name: String) -> Result<v1::WorkerRef, Fai
 
 async fn list(session: &Session, client: &Client) -> Result<(), Failure> {
     let reply = client.list_workers(v1::ListWorkersRequest { account: session.account()? }).await?;
-    let row = |worker: &v1::Worker| {
-        let newest = worker.deployments.first().cloned().unwrap_or_default();
-        let share = |share: v1::WorkerShare| ShareRow {
-            run: RunRow::new(worker, &share.version_id),
-            version: share.version_id,
-            percent: f64::from(share.basis_points) / 100.0,
-        };
-        WorkerRow {
-            name: worker.name.clone(),
-            answers: newest.shares.into_iter().map(share).collect(),
-            deployed: format_time(newest.created_ms),
-            by: newest.author,
-            routes: worker.routes.clone(),
-            reached_by_name: !worker.private,
-        }
-    };
-    let rows: Vec<WorkerRow> = reply.workers.iter().map(row).collect();
+    let rows: Vec<WorkerRow> = reply.workers.iter().map(WorkerRow::from).collect();
+
     session.out.rows(&["worker", "version", "state", "deployed", "by", "reached by"], &rows, |row| {
-        let answers: Vec<_> =
+        let shares: Vec<_> =
             row.answers.iter().map(|share| format!("{} {}%", shorten_id(&share.version), share.percent)).collect();
         let states: Vec<_> = row.answers.iter().filter_map(|share| share.run.state).collect();
-        let ways: Vec<_> =
+        let entry_points: Vec<_> =
             row.reached_by_name.then_some("name").into_iter().chain(row.routes.iter().map(String::as_str)).collect();
-        let ways = if ways.is_empty() { "bindings only".to_owned() } else { ways.join(", ") };
-        vec![row.name.clone(), answers.join(", "), states.join(", "), row.deployed.clone(), row.by.clone(), ways]
+        let entry_points = if entry_points.is_empty() { "bindings only".to_owned() } else { entry_points.join(", ") };
+        vec![row.name.clone(), shares.join(", "), states.join(", "), row.deployed.clone(), row.by.clone(), entry_points]
     })?;
-    reply.workers.iter().filter_map(describe_failure).for_each(|failure| session.out.say(&failure));
+
+    for failure in reply.workers.iter().filter_map(describe_failure) {
+        session.out.say(&failure);
+    }
     Ok(())
 }
 
@@ -188,6 +198,7 @@ async fn list_versions(session: &Session, client: &Client, name: String) -> Resu
     let worker = make_worker_ref(session, name)?;
     let shown = client.show_worker(v1::ShowWorkerRequest { worker: Some(worker.clone()) }).await?;
     let reply = client.list_worker_versions(v1::ListWorkerVersionsRequest { worker: Some(worker) }).await?;
+
     let row = |version: v1::WorkerVersion| VersionRow {
         percent: find_share(&shown, &version.id).map(|share| f64::from(share.basis_points) / 100.0),
         run: RunRow::new(&shown, &version.id),
@@ -198,6 +209,7 @@ async fn list_versions(session: &Session, client: &Client, name: String) -> Resu
         by: version.author,
     };
     let rows: Vec<VersionRow> = reply.versions.into_iter().map(row).collect();
+
     session.out.rows(&["version", "no.", "uploaded", "by", "answers", "state", "message"], &rows, |row| {
         let percent = some_or_dash(row.percent.map(|percent| format!("{percent}%")));
         let state = some_or_dash(row.run.state.map(str::to_owned));
@@ -211,7 +223,10 @@ async fn list_versions(session: &Session, client: &Client, name: String) -> Resu
             row.message.clone(),
         ]
     })?;
-    describe_failure(&shown).inspect(|failure| session.out.say(failure));
+
+    if let Some(failure) = describe_failure(&shown) {
+        session.out.say(&failure);
+    }
     Ok(())
 }
 
@@ -223,14 +238,15 @@ fn find_share<'a>(worker: &'a v1::Worker, version: &str) -> Option<&'a v1::Worke
     list_shares(worker).iter().find(|share| share.version_id == version)
 }
 
-/// Says why a deployed version does not start, and which version answers in its place.
+/// Describes why a deployed version fails to start, and which version is serving instead.
 fn describe_failure(worker: &v1::Worker) -> Option<String> {
     let run = worker.runs.iter().find(|run| run.failed > 0 && find_share(worker, &run.version_id).is_some())?;
-    let stand_in = worker.runs.iter().find(|other| other.running > 0 && other.version_id != run.version_id);
-    let instead = stand_in.map_or_else(
+    let fallback = worker.runs.iter().find(|other| other.running > 0 && other.version_id != run.version_id);
+    let instead = fallback.map_or_else(
         || "no other version is serving".to_owned(),
         |other| format!("{} is serving with its previous secrets", shorten_id(&other.version_id)),
     );
+
     let version = shorten_id(&run.version_id);
     let reason = run.reason.split_whitespace().collect::<Vec<_>>().join(" ");
     let reason = escape_invisible(&reason);
@@ -246,6 +262,7 @@ async fn run_limits(session: &Session, client: &Client, request: v1::EditWorkerL
     } else {
         client.edit_worker_limits(request).await?.limits
     };
+
     let v1::WorkerLimits { version_bytes, versions, account_bytes, used_bytes } = limits.unwrap_or_default();
     let lines = [
         ("bytes per version", version_bytes.to_string()),
@@ -274,8 +291,10 @@ async fn deploy(
         .iter()
         .map(|share| format!("{} {}%", shorten_id(&share.version_id), f64::from(share.basis_points) / 100.0))
         .collect();
+
     let reply = client.deploy_worker(v1::DeployWorkerRequest { shares: shares.clone(), ..request }).await?;
     session.out.say(&format!("deployed {}: {}", worker.name, shown.join(", ")));
+
     if wait {
         session.wait_live(client, None, reply.receipt).await?;
         wait_for_runners(session, client, worker, &shares).await?;
@@ -283,17 +302,20 @@ async fn deploy(
     Ok(())
 }
 
-/// An upload may remove a binding that is not there, so a typing mistake would pass for a success.
+/// Checks that the binding exists. An upload ignores the removal of an unknown binding, so a typo would appear to
+/// succeed.
 async fn check_bound(session: &Session, client: &Client, name: &str, binding: &str) -> Result<(), Failure> {
     let worker = Some(make_worker_ref(session, name.to_owned())?);
     let v1::ListWorkerVersionsReply { versions, newest_id } =
         client.list_worker_versions(v1::ListWorkerVersionsRequest { worker }).await?;
+
     let newest = versions
         .into_iter()
         .find(|version| version.id == newest_id)
         .and_then(|version| version.script)
         .unwrap_or_default();
     let bound: Vec<_> = newest.bindings.into_iter().map(|binding| binding.name).collect();
+
     if bound.iter().any(|known| known == binding) {
         return Ok(());
     }
@@ -319,11 +341,13 @@ async fn patch(
             ..request
         })
         .await?;
+
     let v1::WorkerVersion { id, number, .. } = reply.version.unwrap_or_default();
     session.out.say(&match save_version {
         true => format!("saved version {number} of {name}. To deploy it: `cinnabar worker deploy {name} {number}`"),
         false => format!("deployed version {number} of {name}"),
     });
+
     if wait {
         session.wait_live(client, None, reply.receipt).await?;
         wait_for_runners(session, client, worker, &[v1::WorkerShare { version_id: id, basis_points: 10_000 }]).await?;
@@ -332,7 +356,7 @@ async fn patch(
 }
 
 /// Waits until every runner runs the versions. It fails as soon as one runner cannot start one.
-#[expect(clippy::disallowed_methods, reason = "an operator's command waits in the real world")]
+#[expect(clippy::disallowed_methods, reason = "operator commands wait in real time")]
 async fn wait_for_runners(
     session: &Session,
     client: &Client,
@@ -341,6 +365,7 @@ async fn wait_for_runners(
 ) -> Result<(), Failure> {
     let started = Instant::now();
     let request = v1::ShowWorkerRequest { worker: Some(worker) };
+
     loop {
         let shown = client.show_worker(request.clone()).await?;
         if list_shares(&shown) != shares {
@@ -349,6 +374,7 @@ async fn wait_for_runners(
         if let Some(failure) = describe_failure(&shown) {
             return Err(Failure::failed(failure));
         }
+
         let count = |share: &v1::WorkerShare| {
             shown.runs.iter().find(|run| run.version_id == share.version_id).map_or(0, |run| run.running)
         };
@@ -360,6 +386,7 @@ async fn wait_for_runners(
             });
             return Ok(());
         }
+
         if started.elapsed() >= session.global.timeout {
             let message = format!(
                 "deployed, but timed out with the version running on {running} of {} runners: see `cinnabar \
@@ -368,24 +395,26 @@ async fn wait_for_runners(
             );
             return Err(Failure::deadline(message));
         }
-        tokio::time::sleep(REQUEST_INTERVAL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Reads `3f2a1b09` or `3f2a1b09=10`. A version is named by its number, or by the beginning of its id.
+/// Parses `3f2a1b09` or `3f2a1b09=10`. A version is identified by its number or by a prefix of its id.
 fn parse_share(text: &str, known: &[v1::WorkerVersion], count: usize) -> Result<v1::WorkerShare, Failure> {
     let (version, percent) = text.split_once('=').map_or((text, None), |(version, percent)| (version, Some(percent)));
     let basis_points = match percent.map(|percent| percent.trim_end_matches('%').parse::<f64>()) {
         None if count == 1 => 10_000,
-        // It lies between 0 and 10,000.
+        // The result is between 0 and 10,000, so the cast cannot overflow.
         Some(Ok(percent)) if (0.0..=100.0).contains(&percent) => (percent * 100.0).round() as u32,
         _ => return Err(Failure::usage("with two versions, specify a percentage for each: VERSION=10 VERSION=90")),
     };
+
     let digits = version.replace('-', "").to_lowercase();
     let by_number = known.iter().filter(|known| known.number.to_string() == digits);
     let by_id = known.iter().filter(|known| digits.len() >= 4 && known.id.starts_with(&digits));
     let mut found: Vec<&str> = by_number.chain(by_id).map(|known| known.id.as_str()).collect();
     found.dedup();
+
     match found[..] {
         [id] => Ok(v1::WorkerShare { version_id: id.to_owned(), basis_points }),
         [] => Err(Failure::usage("no version has this number or id: `cinnabar worker versions NAME` lists them")),
@@ -398,16 +427,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn version_is_named_by_its_number_or_the_begin_of_its_id() {
+    fn version_is_selected_by_number_or_id_prefix() {
         let version = |number: u32, id: &str| v1::WorkerVersion { number, id: id.repeat(16), ..Default::default() };
         let known = [version(1, "ab"), version(2, "ac"), version(1234, "00")];
         let share = |text: &str, count| {
             parse_share(text, &known, count).map(|share| (share.version_id[..2].to_owned(), share.basis_points)).ok()
         };
+
         assert_eq!(share("2", 1), Some(("ac".to_owned(), 10_000)));
         assert_eq!(share("ABAB-abab", 1), Some(("ab".to_owned(), 10_000)));
         assert_eq!(share("acac=12.5%", 2), Some(("ac".to_owned(), 1_250)));
         assert_eq!(share("1234", 1), Some(("00".to_owned(), 10_000)));
+
         for wrong in ["a", "3", "acac=101", "acac=x"] {
             assert_eq!(share(wrong, 2), None, "{wrong}");
         }

@@ -1,10 +1,9 @@
-//! Reads the names, scopes and comments of secrets from an API that is shaped like Cloudflare's. No such API returns
-//! values.
+//! Reads the names, scopes and comments of secrets from a Cloudflare-compatible API. Such APIs never return values.
 //!
 //! A page past the end is an empty list, and clients of that API rely on this.
 //!
 //! **Invariants**
-//! 1. The token goes only to the host that was named, over TLS, and never into an error. Redirections are not followed.
+//! 1. The token is sent only to the given host, over TLS, and never appears in an error. Redirects are not followed.
 //! 2. Everything from the server has a limit: the bytes of a page, the number of pages, and the length of a message
 //!    that is shown.
 //! 3. No text from the server can control a terminal that shows it.
@@ -19,27 +18,24 @@ use serde::Deserialize;
 use wire::ErrorKind;
 use zeroize::Zeroizing;
 
-/// Ask for this many secrets a page. The API is not known to return more.
+/// Secrets per page. The API is not known to return more.
 const PAGE_SIZE: usize = 100;
-/// Ask for at most this many pages.
 const PAGES_MAX: usize = 1000;
-/// Reject a page with more bytes.
 const PAGE_BYTES_MAX: usize = 4 << 20;
 /// Show at most this many characters of a message from the server.
 const MESSAGE_CHARS_MAX: usize = 300;
-/// This port is used if the address names none.
-const HTTPS: u16 = 443;
+const HTTPS_PORT: u16 = 443;
 
 /// A secret as the API shows it.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub(crate) struct RemoteSecret {
     pub(crate) name: String,
-    /// If the response has no scopes, or null, the secret follows its store.
+    /// Missing or null if the secret inherits its store's scopes.
     pub(crate) scopes: Option<Vec<String>>,
     pub(crate) comment: Option<String>,
 }
 
-/// Every answer has this shape.
+/// The wrapper around every API response.
 #[derive(Deserialize)]
 struct Envelope {
     #[serde(default)]
@@ -61,7 +57,7 @@ impl RemoteSecret {
     /// Checks the name, and removes control characters from the other texts. A comment keeps its line breaks and tabs.
     fn sanitize(self) -> Result<Self, types::NameError> {
         types::SecretName::new(self.name.as_str())?;
-        let scopes = self.scopes.map(|scopes| scopes.iter().map(|scope| without_controls(scope)).collect());
+        let scopes = self.scopes.map(|scopes| scopes.iter().map(|scope| strip_control_chars(scope)).collect());
         let comment =
             self.comment.map(|text| text.chars().filter(|c| !c.is_control() || matches!(c, '\n' | '\t')).collect());
         Ok(Self { name: self.name, scopes, comment })
@@ -72,13 +68,13 @@ impl RemoteSecret {
 pub(crate) fn host_and_port(url: &str) -> Option<String> {
     let uri: Uri = url.parse().ok()?;
     let authority = uri.authority()?;
-    Some(format!("{}:{}", authority.host(), authority.port_u16().unwrap_or(HTTPS)))
+    Some(format!("{}:{}", authority.host(), authority.port_u16().unwrap_or(HTTPS_PORT)))
 }
 
-/// An API, and the token for it.
+/// An authenticated API client.
 pub(crate) struct Api {
     host: String,
-    /// The URL before `/accounts`, without a slash at its end.
+    /// The URL up to `/accounts`, without a trailing slash.
     base: String,
     token: Zeroizing<String>,
     client: PooledClient<Empty<Bytes>>,
@@ -97,11 +93,13 @@ impl Api {
                  password or query",
             )
         };
+
         let uri: Uri = url.parse().map_err(|_| reject())?;
         let authority = uri.authority().filter(|authority| !authority.as_str().contains('@')).ok_or_else(reject)?;
         if uri.scheme_str() != Some("https") || uri.query().is_some() {
             return Err(reject());
         }
+
         Ok(Self {
             host: authority.to_string(),
             base: format!("https://{authority}{}", uri.path().trim_end_matches('/')),
@@ -122,6 +120,7 @@ impl Api {
                 return Err(Failure::usage(format!("--from-{what} takes an id of letters and digits, not a name")));
             }
         }
+
         let all = tokio::time::timeout(timeout, self.fetch_pages(account, store)).await;
         all.unwrap_or_else(|_| {
             Err(Failure::with_kind(
@@ -139,12 +138,14 @@ impl Api {
                 self.base
             );
             let mut found = self.fetch_page(&url).await?;
-            // An API that ignores `page` would return the same secrets for ever. Stop at a page with nothing new.
-            if found.is_empty() || found.iter().all(|one| all.iter().any(|seen| seen.name == one.name)) {
+
+            // An API that ignores `page` would return the same secrets forever, so stop at a page with nothing new.
+            if found.is_empty() || found.iter().all(|secret| all.iter().any(|seen| seen.name == secret.name)) {
                 return Ok(all);
             }
             all.append(&mut found);
         }
+
         Err(Failure::failed(format!("{} has more than {} secrets in that store", self.host, PAGES_MAX * PAGE_SIZE)))
     }
 
@@ -156,6 +157,7 @@ impl Api {
                 self.host
             )));
         }
+
         let envelope: Envelope = serde_json::from_slice(&body).map_err(|_| {
             self.make_failure(
                 status,
@@ -163,6 +165,7 @@ impl Api {
                  https://HOST/client/v4",
             )
         })?;
+
         match envelope.result {
             Some(result) if envelope.success && status.is_success() => {
                 let sanitized = result.into_iter().map(RemoteSecret::sanitize).collect::<Result<_, _>>();
@@ -171,23 +174,24 @@ impl Api {
                 })
             }
             _ => {
-                let complaints: Vec<_> = envelope
+                let messages: Vec<_> = envelope
                     .errors
                     .iter()
-                    .map(|one| format!("{} [code {}]", sanitize_message(&one.message), one.code))
+                    .map(|error| format!("{} [code {}]", sanitize_message(&error.message), error.code))
                     .collect();
-                Err(self.make_failure(status, &complaints.join("; ")))
+                Err(self.make_failure(status, &messages.join("; ")))
             }
         }
     }
 
     async fn send_request(&self, url: &str) -> Result<(StatusCode, Bytes), Failure> {
-        let lost = |step: &str, error: &(dyn Error + 'static)| {
+        let unavailable = |step: &str, error: &(dyn Error + 'static)| {
             Failure::with_kind(
                 ErrorKind::Unavailable,
                 format!("{step} at {}: {}", self.host, types::with_causes(error)),
             )
         };
+
         let mut bearer = header::HeaderValue::try_from(format!("Bearer {}", self.token.as_str())).map_err(|_| {
             Failure::usage("the API token contains invalid characters; was it copied whole, without line breaks?")
         })?;
@@ -198,16 +202,18 @@ impl Api {
             .header(header::USER_AGENT, concat!("cinnabar/", env!("CARGO_PKG_VERSION")))
             .body(Empty::<Bytes>::new())
             .map_err(|error| Failure::usage(format!("not a valid API path: {error}")))?;
+
         let response = self.client.request(request).await.map_err(|error| {
             let untrusted = "cannot establish a trusted connection (for a private CA, add --ca FILE)";
-            lost(if error.is_connect() { untrusted } else { "no response" }, &error)
+            unavailable(if error.is_connect() { untrusted } else { "no response" }, &error)
         })?;
+
         let status = response.status();
         let body = Limited::new(response.into_body(), PAGE_BYTES_MAX).collect().await;
-        Ok((status, body.map_err(|error| lost("the response was truncated or too long", &*error))?.to_bytes()))
+        Ok((status, body.map_err(|error| unavailable("the response was truncated or too long", &*error))?.to_bytes()))
     }
 
-    /// Makes a failure with the exit code that fits the server's status.
+    /// Creates a failure whose exit code matches the HTTP status.
     fn make_failure(&self, status: StatusCode, why: &str) -> Failure {
         Failure::with_kind(classify_status(status), format!("{} returned {status}: {why}", self.host))
     }
@@ -225,10 +231,10 @@ pub(super) fn classify_status(status: StatusCode) -> ErrorKind {
 
 /// Makes a text from the server safe for a terminal: it removes control characters and limits the length.
 pub(super) fn sanitize_message(text: &str) -> String {
-    without_controls(text).chars().take(MESSAGE_CHARS_MAX).collect()
+    strip_control_chars(text).chars().take(MESSAGE_CHARS_MAX).collect()
 }
 
-fn without_controls(text: &str) -> String {
+fn strip_control_chars(text: &str) -> String {
     text.chars().filter(|c| !c.is_control()).collect()
 }
 

@@ -23,11 +23,11 @@ use super::api::{classify_status, sanitize_message};
 const CONCURRENT_REQUESTS: usize = 8;
 /// Vault's default limit for a request, and so for a secret.
 const RESPONSE_BYTES_MAX: usize = 32 << 20;
-/// These two bound the walk, even if a server's lists never end.
+/// These two limits bound the traversal, even if the server returns endless listings.
 const PATHS_MAX: usize = 1_000_000;
 const PATH_BYTES_MAX: usize = 2048;
-/// A rate limit quota or a failover must not end a long import.
-const ATTEMPTS: u32 = 6;
+/// Requests are retried so that a rate limit or a failover does not abort a long import.
+const ATTEMPTS_MAX: u32 = 6;
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'_').remove(b'.');
 
 pub(crate) struct Vault {
@@ -54,6 +54,7 @@ impl Vault {
         let address = text_variable("VAULT_ADDR")
             .filter(is_url)
             .ok_or_else(|| Failure::usage("set VAULT_ADDR to Vault's URL, such as https://vault.example.com:8200"))?;
+
         let saved = || std::fs::read_to_string(Path::new(&text_variable("HOME")?).join(".vault-token")).ok();
         let token = text_variable("VAULT_TOKEN")
             .or_else(saved)
@@ -63,6 +64,7 @@ impl Vault {
                 "the Vault token is a Cinnabar token, which is never sent to another server: set VAULT_TOKEN",
             ));
         }
+
         let mut headers = HeaderMap::new();
         let namespace = text_variable("VAULT_NAMESPACE").map(|name| ("x-vault-namespace", name));
         for (name, text) in
@@ -73,6 +75,7 @@ impl Vault {
             value.set_sensitive(true);
             headers.insert(name, value);
         }
+
         let client = pooled_client(text_variable("VAULT_CACERT").as_deref().map(Path::new))
             .map_err(|error| Failure::usage(format!("VAULT_CACERT: {}", with_causes(&error))))?;
         Ok(Self { address: address.trim_end_matches('/').to_owned(), headers, client, timeout })
@@ -95,6 +98,7 @@ impl Vault {
         directory: &str,
         progress: &ProgressBar,
     ) -> Result<Vec<VaultSecret>, Failure> {
+        // List all paths breadth-first, before reading any secret.
         let mut directories = vec![format!("{directory}/")];
         let mut paths = Vec::new();
         while !directories.is_empty() {
@@ -113,6 +117,7 @@ impl Vault {
                 progress.set_message(format!("found {} secrets in Vault", paths.len()));
             }
         }
+
         paths.sort();
         let total = paths.len();
         let reads = stream::iter(paths).enumerate().map(|(index, path)| {
@@ -126,28 +131,32 @@ impl Vault {
         if directory.len() > PATH_BYTES_MAX {
             return Err(reject_response(&directory));
         }
-        let Some(response) = self.get(&locate(mount, "metadata", &directory), "?list=true").await? else {
+
+        let Some(response) = self.get(&api_path(mount, "metadata", &directory), "?list=true").await? else {
             return Ok(Vec::new());
         };
+
         let keys = vault::read_keys(&response)
             .filter(|keys| keys.iter().all(|key| vault_path::is_valid(key.strip_suffix('/').unwrap_or(key))));
         Ok(keys.ok_or_else(|| reject_response(&directory))?.iter().map(|key| format!("{directory}{key}")).collect())
     }
 
     async fn read(&self, mount: &Mount, path: String) -> Result<VaultSecret, Failure> {
-        let Some(response) = self.get(&locate(mount, "data", &path), "").await? else {
+        let Some(response) = self.get(&api_path(mount, "data", &path), "").await? else {
             return Ok(VaultSecret { path, value: None, version: None });
         };
+
         let (fields, version) =
             vault::read_secret(&response, mount.is_versioned).ok_or_else(|| reject_response(&path))?;
         Ok(VaultSecret { path, value: Some(Zeroizing::new(fields.into())), version })
     }
 
-    /// Returns none if Vault has nothing at this path.
+    /// Returns `None` if Vault has nothing at this path.
     #[expect(clippy::disallowed_methods, reason = "a command waits in real time")]
     async fn get(&self, path: &str, query: &str) -> Result<Option<String>, Failure> {
         let url = format!("{}/v1/{}{query}", self.address, utf8_percent_encode(path, ESCAPED));
         let mut attempt = 1;
+
         loop {
             let sent = tokio::time::timeout(self.timeout, self.send(&url)).await;
             let (kind, cause) = match sent {
@@ -164,13 +173,15 @@ impl Vault {
                 Ok(Err(cause)) => (ErrorKind::Unavailable, format!("{cause}. Check VAULT_ADDR and VAULT_CACERT")),
                 Err(_) => (ErrorKind::DeadlineExceeded, format!("no response within {:?}", self.timeout)),
             };
-            // The first request shows a wrong setting at once.
-            if kind != ErrorKind::Unavailable || attempt == ATTEMPTS || path.starts_with("sys/") {
+
+            // The first request (to `sys/`) is not retried, so that a misconfiguration fails fast.
+            if kind != ErrorKind::Unavailable || attempt == ATTEMPTS_MAX || path.starts_with("sys/") {
                 return Err(Failure::with_kind(
                     kind,
                     format!("cannot read {path:?} from {}: {cause}\n  nothing was written", self.address),
                 ));
             }
+
             tokio::time::sleep(Duration::from_millis(500 << attempt)).await;
             attempt += 1;
         }
@@ -179,6 +190,7 @@ impl Vault {
     async fn send(&self, url: &str) -> Result<(StatusCode, String), String> {
         let mut request = Request::get(url).body(Empty::new()).map_err(|error| error.to_string())?;
         request.headers_mut().clone_from(&self.headers);
+
         let (head, body) = self.client.request(request).await.map_err(|error| describe_error(&error))?.into_parts();
         let body =
             Limited::new(body, RESPONSE_BYTES_MAX).collect().await.map_err(|error| with_causes(&*error))?.to_bytes();
@@ -187,7 +199,7 @@ impl Vault {
 }
 
 /// KV version 2 has a `section` between the mount and the rest of the path.
-fn locate(mount: &Mount, section: &str, path: &str) -> String {
+fn api_path(mount: &Mount, section: &str, path: &str) -> String {
     if mount.is_versioned { format!("{}/{section}{}", mount.path, &path[mount.path.len()..]) } else { path.to_owned() }
 }
 

@@ -21,7 +21,7 @@ use toml_edit::{Array, ArrayOfTables, DocumentMut, Item, Table, value};
 use types::{AccountId, Position};
 use wire::{ErrorKind, local::LocalView};
 
-/// Something that was created a moment ago gets this long to reach the edge.
+/// How long to wait for a newly created account or consumer to replicate to the edge.
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) struct LocalEdge<'a> {
@@ -35,11 +35,12 @@ pub(super) struct LocalEdge<'a> {
 }
 
 impl<'a> LocalEdge<'a> {
-    /// Returns none if no user or unit is to get access.
+    /// Returns `None` if `access` names no user or unit.
     pub(super) fn find(session: &'a Session, access: &'a AppAccess) -> Result<Option<Self>, Failure> {
         if access.user.is_empty() && access.unit.is_empty() {
             return Ok(None);
         }
+
         let find_user = |name: &String| {
             let unknown =
                 || Failure::usage(format!("this machine has no user {name:?}: create it with `useradd --system NAME`"));
@@ -47,6 +48,7 @@ impl<'a> LocalEdge<'a> {
         };
         let users = access.user.iter().map(find_user).collect::<Result<_, _>>()?;
         let consumer = access.app.parse().map_err(misused)?;
+
         // `init --dir` records its edge in the context.
         let from_context = || {
             Some(session.context().ok()?.edges.first()?.socket.with_file_name("edge.toml")).filter(|file| file.exists())
@@ -59,6 +61,7 @@ impl<'a> LocalEdge<'a> {
             .or_else(from_context)
             .unwrap_or_else(|| packaged.clone());
         let is_service = file == packaged;
+
         let no_edge = |error| {
             Failure::usage(format!(
                 "cannot open {}: {error}. Set up an edge with `cinnabar join`, or pass --dir",
@@ -68,6 +71,7 @@ impl<'a> LocalEdge<'a> {
         let file = file.canonicalize().map_err(no_edge)?;
         runtime::check_writable(&file.with_file_name(""))
             .map_err(|error| Failure::usage(format!("cannot change {}: {error}. Run this as root", file.display())))?;
+
         let socket = config::load::<EdgeConfig>(&file).map_err(misused)?.listen.unix.path;
         Ok(Some(Self { session, access, consumer, users, file, socket, is_service }))
     }
@@ -82,6 +86,7 @@ impl<'a> LocalEdge<'a> {
                 .filter(|(id, name)| wanted.is_none_or(|wanted| wanted == name || *wanted == id.to_string()));
             accounts.map(|(id, _)| *id).collect()
         };
+
         match select(&self.poll(app, REPLICATION_TIMEOUT, |view| !select(view).is_empty()).await?)[..] {
             [account] => Ok(account),
             [] => Err(Failure::with_kind(
@@ -93,27 +98,32 @@ impl<'a> LocalEdge<'a> {
     }
 
     pub(super) async fn check_can_allow(&self, account: AccountId) -> Result<(), Failure> {
-        let knows = |view: &LocalView| view.accounts.iter().any(|(id, _)| *id == account);
-        if !knows(&self.poll(&ConsumerPattern::Any, REPLICATION_TIMEOUT, knows).await?) {
+        let has_account = |view: &LocalView| view.accounts.iter().any(|(id, _)| *id == account);
+        if !has_account(&self.poll(&ConsumerPattern::Any, REPLICATION_TIMEOUT, has_account).await?) {
             return Err(Failure::usage(
                 "this machine's edge does not know the context's account: it is behind, or in another cluster",
             ));
         }
+
         self.add_rules(account).map(drop)
     }
 
-    /// Returns once the edge applies the rules, and has reached `position`.
+    /// Adds the rules, and waits until the edge has applied them and has reached `position`.
     pub(super) async fn allow(&self, account: AccountId, position: Position) -> Result<(), Failure> {
         let out = self.session.out;
         let file = self.file.display();
+
+        // Lock the directory, so that concurrent commands do not overwrite each other's rules.
         let lock = fs::File::open(self.file.with_file_name("")).map_err(failed)?;
         lock.lock().map_err(failed)?;
         let changed = self.add_rules(account)?;
         let readers = [&self.access.user[..], &self.access.unit].concat().join(", ");
+
         if self.access.dry_run {
             out.say(&format!("would allow {readers} in {file}, and reload the edge"));
             return Ok(());
         }
+
         if let Some(text) = changed {
             let old = self.file.metadata().map_err(failed)?;
             let access = FileAccess { mode: old.mode() & 0o777, owner: Some(old.uid()), group: Some(old.gid()) };
@@ -121,6 +131,7 @@ impl<'a> LocalEdge<'a> {
         }
         self.grant_socket_access()?;
         self.reload().await?;
+
         let app = &self.access.app;
         let view = self.poll(&self.consumer, self.session.global.timeout, |view| view.position >= position).await?;
         match view.obstacles.iter().find(|(id, _)| *id == account) {
@@ -135,27 +146,26 @@ impl<'a> LocalEdge<'a> {
         Ok(())
     }
 
-    /// Returns the new text of the configuration, or none if it has the rules already.
+    /// Returns the updated configuration text, or `None` if the rules already exist.
     fn add_rules(&self, account: AccountId) -> Result<Option<String>, Failure> {
         let text = types::decode_text(&fs::read(&self.file).map_err(failed)?).map_err(misused)?.to_string();
         let mut known = config::parse::<EdgeConfig>(&self.file, &text).map_err(misused)?;
         let consumer = &self.consumer;
         let mut rules = Vec::new();
+
         known.peer.retain(|rule| rule.account == account && rule.consumers.contains(consumer));
-        for user in
-            self.users.iter().filter(|user| !known.peer.iter().any(|rule| rule.find_uid() == Some(user.uid.as_raw())))
-        {
+        for user in &self.users {
+            if known.peer.iter().any(|rule| rule.find_uid() == Some(user.uid.as_raw())) {
+                continue;
+            }
             rules.push((
                 "peer",
                 [("user", value(&user.name)), ("consumers", value(Array::from_iter([consumer.to_string()])))],
             ));
         }
-        for unit in self
-            .access
-            .unit
-            .iter()
-            .map(|unit| if unit.contains('.') { unit.clone() } else { format!("{unit}.service") })
-        {
+
+        for unit in &self.access.unit {
+            let unit = if unit.contains('.') { unit.clone() } else { format!("{unit}.service") };
             match known.unit.iter().find(|rule| rule.is_for(&unit)) {
                 Some(rule) if rule.account == account && rule.consumer == *consumer => {}
                 Some(rule) => {
@@ -168,9 +178,11 @@ impl<'a> LocalEdge<'a> {
                 None => rules.push(("unit", [("name", value(unit)), ("consumer", value(consumer.to_string()))])),
             }
         }
+
         if rules.is_empty() {
             return Ok(None);
         }
+
         let mut new = text.clone();
         for (section, keys) in rules {
             new = append_rule(
@@ -179,14 +191,18 @@ impl<'a> LocalEdge<'a> {
                 keys.into_iter().chain([("account", value(account.to_string()))]).collect(),
             )?;
         }
+
+        // Validate the result, and preserve the file's line endings.
         config::parse::<EdgeConfig>(&self.file, &new).map_err(misused)?;
         Ok(Some(if text.contains("\r\n") { new.replace("\r\n", "\n").replace('\n', "\r\n") } else { new }))
     }
 
     fn grant_socket_access(&self) -> Result<(), Failure> {
-        let Some(group) = Group::from_name(SERVICE_USER).map_err(failed)?.filter(|_| self.is_service) else {
-            return Ok(());
+        let group = match Group::from_name(SERVICE_USER).map_err(failed)? {
+            Some(group) if self.is_service => group,
+            _ => return Ok(()),
         };
+
         for User { name, .. } in self.users.iter().filter(|user| !user.uid.is_root() && !group.mem.contains(&user.name))
         {
             // Unlike usermod, this also accepts users from a directory service.
@@ -200,6 +216,7 @@ impl<'a> LocalEdge<'a> {
 
     async fn reload(&self) -> Result<(), Failure> {
         let before = self.poll(&self.consumer, Duration::ZERO, |_| true).await?.rules_edition;
+
         let listener = tokio::net::UnixStream::connect(&self.socket)
             .await
             .and_then(|stream| stream.peer_cred())
@@ -210,29 +227,28 @@ impl<'a> LocalEdge<'a> {
             Some(edge) => rustix::process::kill_process(edge, Signal::HUP).map_err(failed)?,
             None => run_tool("systemctl", &["reload", "cinnabar-edge"])?,
         }
-        if self
-            .poll(&self.consumer, self.session.global.timeout, |view| view.rules_edition != before)
-            .await?
-            .rules_edition
-            == before
-        {
+
+        let view = self.poll(&self.consumer, self.session.global.timeout, |view| view.rules_edition != before).await?;
+        if view.rules_edition == before {
             return Err(Failure::failed(format!("the edge did not reload {}: see its log", self.file.display())));
         }
         Ok(())
     }
 
-    /// Asks the edge until its view is as wanted, or `within` is over. An edge that is starting gets `--timeout`.
+    /// Polls the edge until its view satisfies `condition` or `max_wait` has elapsed, and returns the last view. Waits
+    /// up to `--timeout` for an edge that is still starting.
     async fn poll(
         &self,
         consumer: &ConsumerPattern,
-        within: Duration,
-        is_wanted: impl Fn(&LocalView) -> bool,
+        max_wait: Duration,
+        condition: impl Fn(&LocalView) -> bool,
     ) -> Result<LocalView, Failure> {
         let start = Instant::now();
         let url = format!("http://edge{}?{consumer}", LocalView::PATH);
         let socket = self.socket.display();
         let timeout = self.session.global.timeout;
-        let mut has_said = false;
+        let mut reported_waiting = false;
+
         loop {
             let response = timeout_at(
                 Instant::now() + timeout,
@@ -241,7 +257,7 @@ impl<'a> LocalEdge<'a> {
             .await;
             let problem = match response.map_err(failed).flatten() {
                 Ok((true, body)) => match serde_json::from_str::<Option<LocalView>>(&body).map_err(failed)? {
-                    Some(view) if is_wanted(&view) || start.elapsed() >= within => return Ok(view),
+                    Some(view) if condition(&view) || start.elapsed() >= max_wait => return Ok(view),
                     Some(_) => None,
                     None => Some("it has no replica yet".to_owned()),
                 },
@@ -252,6 +268,7 @@ impl<'a> LocalEdge<'a> {
                 }
                 Err(failure) => Some(failure.to_string()),
             };
+
             match problem {
                 Some(problem) if start.elapsed() >= timeout => {
                     return Err(Failure::with_kind(
@@ -259,11 +276,13 @@ impl<'a> LocalEdge<'a> {
                         format!("the edge at {socket} is not ready: {problem}. Is it running?"),
                     ));
                 }
-                Some(_) if !std::mem::replace(&mut has_said, true) => {
-                    self.session.out.say(&format!("waiting for the edge at {socket}"))
+                Some(_) if !reported_waiting => {
+                    reported_waiting = true;
+                    self.session.out.say(&format!("waiting for the edge at {socket}"));
                 }
                 _ => {}
             }
+
             sleep_until(Instant::now() + Duration::from_millis(50)).await;
         }
     }
@@ -271,11 +290,13 @@ impl<'a> LocalEdge<'a> {
 
 fn append_rule(text: &str, section: &str, rule: Table) -> Result<String, Failure> {
     let mut document: DocumentMut = text.parse().map_err(misused)?;
+
     // TOML allows no `[[peer]]` after `peer = []`, which `config show` prints.
     if let Some(inline) = document.get_mut(section).and_then(Item::as_array_mut) {
         inline.push(rule.into_inline_table());
         return Ok(document.to_string());
     }
+
     let addition = Table::from_iter([(section, Item::ArrayOfTables(ArrayOfTables::from_iter([rule])))]);
     Ok(format!("{text}\n{}", DocumentMut::from(addition)))
 }

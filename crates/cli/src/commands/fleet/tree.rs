@@ -1,4 +1,4 @@
-//! Draws the lines of `fleet --tree`. Edges that are alike share a line, so that a thousand of them fit on a screen.
+//! Renders `fleet --tree`. Edges in the same state share a line, so that a thousand of them fit on a screen.
 
 use std::collections::BTreeMap;
 
@@ -9,17 +9,17 @@ use display::{
 use wire::v1::{FleetNode, NodeRole};
 
 pub(super) const HEADERS: [&str; 5] = ["node", "role", "holds", "behind", "state"];
-/// Up to this many edges with the same upstream and pace get lines of their own.
-const APART_MAX: usize = 5;
+/// Up to this many edges with the same upstream and sync status are listed individually.
+const UNGROUPED_MAX: usize = 5;
 /// The heading for the nodes whose upstream is not known.
-const LOOSE: &str = "(no upstream)";
+const NO_UPSTREAM: &str = "(no upstream)";
 
 type Line = [String; 5];
 
 /// One line of the tree, with the indices of the branches that it stands for.
 enum Item {
     One(usize),
-    Alike(Vec<usize>),
+    Group(Vec<usize>),
 }
 
 pub(super) fn draw(tree: &[Branch<'_>], all: bool) -> Vec<Line> {
@@ -27,18 +27,21 @@ pub(super) fn draw(tree: &[Branch<'_>], all: bool) -> Vec<Line> {
     for (index, branch) in tree.iter().enumerate() {
         followers.entry(branch.parent).or_default().push(index);
     }
+
     let roots = followers.remove(&None).unwrap_or_default();
-    let (controls, loose): (Vec<_>, Vec<_>) =
+    let (controls, orphans): (Vec<_>, Vec<_>) =
         roots.into_iter().partition(|root| tree[*root].node.role() == NodeRole::Control);
+
     let mut drawing = Drawing { tree, followers, all, lines: Vec::new() };
     for control in controls {
         drawing.lines.push(drawing.describe_one(control));
         let below = drawing.followers.remove(&Some(control)).unwrap_or_default();
         drawing.draw_followers(below);
     }
-    if !loose.is_empty() {
-        drawing.lines.push([LOOSE, "", "", "", ""].map(str::to_owned));
-        drawing.draw_followers(loose);
+
+    if !orphans.is_empty() {
+        drawing.lines.push([NO_UPSTREAM, "", "", "", ""].map(str::to_owned));
+        drawing.draw_followers(orphans);
     }
     drawing.lines
 }
@@ -51,22 +54,24 @@ struct Drawing<'a> {
 }
 
 impl Drawing<'_> {
-    /// Draws these nodes and all below them.
+    /// Draws these nodes and their descendants.
     fn draw_followers(&mut self, followers: Vec<usize>) {
-        // Each level has the strokes to its left, and the items that are still to be drawn.
+        // A stack with one entry per tree level: its line prefix, and the items still to be drawn.
         let mut levels = vec![(String::new(), self.group(followers).into_iter())];
         while let Some((margin, items)) = levels.last_mut() {
             let Some(item) = items.next() else {
                 levels.pop();
                 continue;
             };
+
             let (fork, stem) = if items.len() == 0 { ("└─ ", "   ") } else { ("├─ ", "│  ") };
             let mut line = match &item {
                 Item::One(index) => self.describe_one(*index),
-                Item::Alike(indices) => self.describe_alike(indices),
+                Item::Group(indices) => self.describe_group(indices),
             };
             line[0] = format!("{margin}{fork}{}", line[0]);
             self.lines.push(line);
+
             if let Item::One(index) = item
                 && let Some(below) = self.followers.remove(&Some(index))
             {
@@ -76,7 +81,7 @@ impl Drawing<'_> {
         }
     }
 
-    /// Puts the nodes that feed others first, and then the edges, those with trouble before the rest.
+    /// Orders nodes with followers first, then unhealthy edges, then the remaining edges.
     fn group(&self, followers: Vec<usize>) -> Vec<Item> {
         let mut items = Vec::new();
         let mut edges = BTreeMap::<Pace, Vec<usize>>::new();
@@ -87,11 +92,12 @@ impl Drawing<'_> {
                 edges.entry(Pace::of(self.tree[index].node)).or_default().push(index);
             }
         }
-        for alike in edges.into_values() {
-            if self.all || alike.len() <= APART_MAX {
-                items.extend(alike.into_iter().map(Item::One));
+
+        for group in edges.into_values() {
+            if self.all || group.len() <= UNGROUPED_MAX {
+                items.extend(group.into_iter().map(Item::One));
             } else {
-                items.push(Item::Alike(alike));
+                items.push(Item::Group(group));
             }
         }
         items
@@ -104,8 +110,9 @@ impl Drawing<'_> {
             let verb = if Pace::of(node) == Pace::Silent { "served" } else { "serves" };
             state.push(format!("{verb} {}", describe_below(below)));
         }
-        let leads = node.role() == NodeRole::Control && !node.connected_to.is_empty();
-        let role = if leads { "control (leader)" } else { role_name(node.role()) };
+
+        let is_leader = node.role() == NodeRole::Control && !node.connected_to.is_empty();
+        let role = if is_leader { "control (leader)" } else { role_name(node.role()) };
         [
             node.node_name.clone(),
             role.to_owned(),
@@ -116,7 +123,7 @@ impl Drawing<'_> {
     }
 
     /// Describes several edges by the one that is furthest behind.
-    fn describe_alike(&self, indices: &[usize]) -> Line {
+    fn describe_group(&self, indices: &[usize]) -> Line {
         let lag = |index: &usize| self.tree[*index].node.lag_revisions.unwrap_or(u64::MAX);
         let worst = indices.iter().copied().max_by_key(lag).unwrap_or_default();
         let [_, role, holds, behind, state] = self.describe_one(worst);
@@ -128,7 +135,7 @@ impl Drawing<'_> {
         let is_cut_off = parent.is_some_and(|parent| Pace::of(self.tree[parent].node) == Pace::Silent);
         match Pace::of(node) {
             _ if node.role() == NodeRole::Control => None,
-            // The node may be well, and may even follow another relay that no control node hears.
+            // The node may be healthy, and may even follow another relay that cannot reach a control node.
             Pace::Silent if is_cut_off => Some("unknown: last seen through this relay".to_owned()),
             Pace::Silent => Some(describe_silence(node)),
             Pace::Behind => Some("behind".to_owned()),
@@ -160,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn tree_of_a_thousand_edges_folds_the_alike_and_keeps_those_of_a_dead_relay_under_it() {
+    fn large_tree_groups_edges_by_upstream_and_status() {
         let mut nodes = vec![
             FleetNode { role: NodeRole::Control.into(), ..make_node(1, "control-1", 0, Some(0)) },
             make_node(2, "relay-1", 1, Some(0)),
@@ -171,9 +178,11 @@ mod tests {
         ];
         nodes.extend((1..=900).map(|n| make_node(100 + n, &format!("edge-{n}"), 4, Some(u64::from(n == 17)))));
         nodes.extend((901..=1000).map(|n| make_node(100 + n, &format!("edge-{n}"), 3, None)));
+
         let tree = display::tree::arrange(&nodes);
         let lines: Vec<String> =
             draw(&tree, false).iter().map(|[node, _, _, _, state]| format!("{node}: {state}")).collect();
+
         let expected = [
             "control-1: serves 902 nodes, 1 behind",
             "└─ relay-1: up to date; serves 901 nodes, 1 behind",

@@ -1,7 +1,7 @@
 //! Runs `secret import --from-vault`. It reads and checks everything, and then writes one store at a time.
 //!
-//! Writing an equal value makes no version. So `--update` resumes an import, and verifies a finished one without
-//! reading a value back.
+//! Writing an unchanged value creates no new version. `--update` can therefore resume an import, or verify a finished
+//! one without reading any value back.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +22,7 @@ use crate::{
 #[derive(Default)]
 struct StorePlan {
     existing: Option<v1::Store>,
-    present: BTreeMap<String, v1::Secret>,
+    stored: BTreeMap<String, v1::Secret>,
     entries: Vec<Entry>,
 }
 
@@ -32,7 +32,7 @@ struct StoreRow {
     path: String,
     new: usize,
     existing: usize,
-    /// How many existing secrets got a new version. A dry run cannot know.
+    /// How many existing secrets got a new version. `None` in a dry run.
     changed: Option<usize>,
 }
 
@@ -47,37 +47,26 @@ pub(super) async fn import_mount(
         return Err(Failure::usage("--from-vault takes a mount or a directory, such as secret or secret/shop"));
     }
     let vault = Vault::from_environment(session.global.timeout)?;
+
     let account = session.account()?;
     let account = client.show_account(v1::ShowAccountRequest { account }).await?.id;
-    let allowed = client
-        .list_allowed(v1::ListAllowedRequest { account: account.clone(), ..Default::default() })
-        .await?
-        .operations;
-    if !["stores.create", "secrets.set_values"].iter().all(|needed| allowed.iter().any(|operation| operation == needed))
-    {
-        return Err(Failure::with_kind(
-            ErrorKind::Denied,
-            "this import needs a token that may create stores and secrets in the whole account",
-        ));
-    }
+    check_permissions(client, &account).await?;
 
     let mount = vault.find_mount(directory).await?;
     let progress = session.out.show_spinner("listing the secrets in Vault".to_owned());
     let secrets = vault.read_all(&mount, directory, &progress).await;
     progress.finish_and_clear();
-    let mut plans = divide_into_stores(session, &mount, arguments.depth.unwrap_or(1), secrets?)?;
-    compare_with_cluster(session, client, (&account, directory), &mut plans).await?;
+
+    let mut plans = group_by_store(session, &mount, arguments.depth.unwrap_or(1), secrets?)?;
+    compare_with_cluster(session, client, &account, directory, &mut plans).await?;
     warn_of_extra_steps(session, arguments, &plans);
+
     let mut rows: Vec<_> = plans.iter().map(|(store, plan)| plan.summarize(store)).collect();
     if arguments.dry_run {
         print_stores(session, &rows)?;
     }
-    check_plans(
-        &client.show_quota(v1::ShowQuotaRequest { account: account.clone() }).await?,
-        arguments,
-        &plans,
-        &rows,
-    )?;
+    let quota = client.show_quota(v1::ShowQuotaRequest { account: account.clone() }).await?;
+    check_plans(&quota, arguments, &plans, &rows)?;
 
     let mut last_writes = BTreeMap::new();
     if arguments.dry_run {
@@ -86,29 +75,43 @@ pub(super) async fn import_mount(
         let total = rows.len();
         for (index, (plan, row)) in plans.into_values().zip(&mut rows).enumerate() {
             session.out.say(&format!("writing store {} of {total}: {}", index + 1, row.store));
-            let advise = |failure: Failure| {
-                Failure::with_code(
-                    failure.code(),
-                    format!("{failure}\n  Run the same command with --update to continue"),
-                )
-            };
             let domain = plan.existing.as_ref().map(|store| store.domain.clone());
-            let receipt = write_store(session, client, arguments, (&account, plan), row).await.map_err(advise)?;
+            let receipt =
+                write_store(session, client, arguments, &account, plan, row).await.map_err(add_resume_hint)?;
             last_writes.insert(domain, (session.store(&row.store)?, receipt));
         }
         print_stores(session, &rows)?;
     }
+
     suggest_next_steps(session, &mount, &rows);
-    // Only the edges of a store's key domain count.
+    // A wait covers only the edges of the store's key domain, so wait once per domain.
     for (store, receipt) in last_writes.into_values() {
         session.wait_for_store_if(arguments.wait, client, Some(store), receipt).await?;
     }
     Ok(())
 }
 
+async fn check_permissions(client: &Client, account: &str) -> Result<(), Failure> {
+    let request = v1::ListAllowedRequest { account: account.to_owned(), ..Default::default() };
+    let allowed = client.list_allowed(request).await?.operations;
+
+    let is_allowed = |required: &str| allowed.iter().any(|operation| operation == required);
+    if !is_allowed("stores.create") || !is_allowed("secrets.set_values") {
+        return Err(Failure::with_kind(
+            ErrorKind::Denied,
+            "this import needs a token that may create stores and secrets in the whole account",
+        ));
+    }
+    Ok(())
+}
+
+fn add_resume_hint(failure: Failure) -> Failure {
+    Failure::with_code(failure.code(), format!("{failure}\n  Run the same command with --update to continue"))
+}
+
 impl StorePlan {
     fn list_existing(&self) -> impl Iterator<Item = &v1::Secret> {
-        self.entries.iter().filter_map(|entry| self.present.get(&entry.name))
+        self.entries.iter().filter_map(|entry| self.stored.get(&entry.name))
     }
 
     fn summarize(&self, store: &str) -> StoreRow {
@@ -123,7 +126,7 @@ impl StorePlan {
     }
 }
 
-fn divide_into_stores(
+fn group_by_store(
     session: &Session,
     mount: &Mount,
     depth: u8,
@@ -136,10 +139,13 @@ fn divide_into_stores(
             session.out.warn(&format!("skipped {path:?}: its current version is deleted"));
             continue;
         };
+
+        // The mount and the next `depth` segments name the store. At least one segment remains for the secret.
         let segments: Vec<_> = path.split('/').collect();
         let (store, name) =
             segments.split_at((mount.path.split('/').count() + usize::from(depth)).min(segments.len() - 1));
         let [store, name] = [store, name].map(|segments| vault_path::to_name(&segments.join("/")));
+
         if store.len().max(name.len()) > SecretName::BYTES_MAX {
             problems.push(format!(
                 "{path:?} needs a name of more than {} bytes: shorten it, or change --depth",
@@ -149,11 +155,13 @@ fn divide_into_stores(
         if value.len() > VALUE_BYTES_MAX {
             problems.push(format!("{path:?} has {} bytes (limit {VALUE_BYTES_MAX}): split it", value.len()));
         }
+
         let comment =
             format!("from Vault: {path}{}", version.map(|version| format!(", version {version}")).unwrap_or_default());
         let comment = Some(comment).filter(|comment| Comment::new(comment.as_str()).is_ok());
         plans.entry(store).or_default().entries.push(Entry { name, value, scopes: None, comment, line: 0 });
     }
+
     if plans.is_empty() {
         problems.push(
             "Vault has no secrets below this path. Specify a mount or directory, without data/ or metadata/".to_owned(),
@@ -162,11 +170,12 @@ fn divide_into_stores(
     reject_problems(ErrorKind::InvalidArgument, &problems).map(|()| plans)
 }
 
-/// Adds the existing stores and secrets to the plans, and names the secrets that Vault does not have.
+/// Adds the existing stores and secrets to the plans, and warns about secrets that are not in Vault.
 async fn compare_with_cluster(
     session: &Session,
     client: &Client,
-    (account, directory): (&str, &str),
+    account: &str,
+    directory: &str,
     plans: &mut BTreeMap<String, StorePlan>,
 ) -> Result<(), Failure> {
     let join = |store: &str, name: &str| format!("{}/{}", vault_path::from_name(store), vault_path::from_name(name));
@@ -174,12 +183,14 @@ async fn compare_with_cluster(
         .iter()
         .flat_map(|(store, plan)| plan.entries.iter().map(|entry| (join(store, &entry.name), store.clone())))
         .collect();
+
     let mut problems = BTreeSet::new();
     for store in fetch::stores(client, account).await? {
         let path = vault_path::from_name(&store.name);
         if strip_directory(&path, directory).or(strip_directory(directory, &path)).is_none() {
             continue;
         }
+
         let secrets =
             fetch::secrets(client, &v1::StoreRef { account: account.to_owned(), store: store.id.clone() }).await?;
         for v1::Secret { name, plain, .. } in &secrets {
@@ -197,15 +208,17 @@ async fn compare_with_cluster(
                 _ => {}
             }
         }
+
         if let Some(plan) = plans.get_mut(&store.name) {
-            (plan.existing, plan.present) =
-                (Some(store), secrets.into_iter().map(|secret| (secret.name.clone(), secret)).collect());
+            plan.existing = Some(store);
+            plan.stored = secrets.into_iter().map(|secret| (secret.name.clone(), secret)).collect();
         }
     }
+
     reject_problems(ErrorKind::Precondition, &Vec::from_iter(problems))
 }
 
-/// Names the secrets that a plain `bind --store` would not make readable.
+/// Warns about secrets that `bind --store` alone would not make readable.
 fn warn_of_extra_steps(session: &Session, arguments: &ImportArgs, plans: &BTreeMap<String, StorePlan>) {
     let mut bindings = BTreeMap::new();
     for (store, plan) in plans {
@@ -218,18 +231,25 @@ fn warn_of_extra_steps(session: &Session, arguments: &ImportArgs, plans: &BTreeM
                 types::name_store_binding(name)
             ));
         }
+
         if let Some(other) = bindings.insert(types::name_store_binding(store), store) {
             session.out.warn(&format!("to bind both {other} and {store} to one consumer, add `--as NAME`"));
         }
+
         if plan.list_existing().any(|secret| arguments.scopes.iter().any(|scope| !secret.scopes.contains(scope))) {
             session
                 .out
                 .warn(&format!("existing secrets in {store} keep their scopes: see `cinnabar store edit --help`"));
         }
+
         let missing =
             plan.existing.iter().flat_map(|store| &store.scopes).find(|scope| !arguments.scopes.contains(scope));
         let has_new = plan.list_existing().count() < plan.entries.len();
-        if let Some(scope) = missing.filter(|_| has_new && !plan.present.is_empty() && arguments.scopes != ["store"]) {
+        if let Some(scope) = missing
+            && has_new
+            && !plan.stored.is_empty()
+            && arguments.scopes != ["store"]
+        {
             session.out.warn(&format!(
                 "new secrets in {store} lack its scope {scope}. To inherit the store's scopes, use `--scope store`"
             ));
@@ -244,13 +264,16 @@ fn check_plans(
     rows: &[StoreRow],
 ) -> Result<(), Failure> {
     let existing: Vec<_> = plans.values().filter_map(|plan| plan.existing.as_ref()).collect();
-    if let Some(store) = existing.first().filter(|_| !arguments.update) {
+    if !arguments.update
+        && let Some(store) = existing.first()
+    {
         let problem = format!(
             "the store {} exists, and may be bound already. Use --update to write into it, or to resume an import",
             store.name
         );
         return reject_problems(ErrorKind::AlreadyExists, &[problem]);
     }
+
     if let Some(secret) = plans
         .values()
         .flat_map(StorePlan::list_existing)
@@ -260,12 +283,14 @@ fn check_plans(
             format!("{}/{} is being rolled out. Wait for that, or end it with --now", secret.store_name, secret.name);
         return reject_problems(ErrorKind::Precondition, &[problem]);
     }
+
     let longest = plans.values().flat_map(|plan| &plan.entries).map(|entry| entry.value.len()).max().unwrap_or(0);
     let needs = [
         ("stores", quota.stores, plans.len() - existing.len(), quota.stores_max),
         ("secrets", quota.secrets, rows.iter().map(|row| row.new).sum(), quota.secrets_max),
         ("value-bytes", 0, longest, quota.value_bytes_max),
     ];
+
     let exceeded = needs.into_iter().filter(|&(_, used, added, limit)| added > 0 && used + added as u64 > limit);
     let options: Vec<_> =
         exceeded.map(|(option, used, added, _)| format!("--{option} {}", used + added as u64)).collect();
@@ -285,38 +310,45 @@ async fn write_store(
     session: &Session,
     client: &Client,
     arguments: &ImportArgs,
-    (account, plan): (&str, StorePlan),
+    account: &str,
+    plan: StorePlan,
     row: &mut StoreRow,
 ) -> Result<Option<v1::Receipt>, Failure> {
     let (store, inherits) = prepare_store(client, account, &row.store, &plan, &arguments.scopes).await?;
-    let (known, new): (Vec<_>, Vec<_>) =
-        plan.entries.into_iter().partition(|entry| plan.present.contains_key(&entry.name));
+
+    let (existing, new): (Vec<_>, Vec<_>) =
+        plan.entries.into_iter().partition(|entry| plan.stored.contains_key(&entry.name));
     let scopes = if inherits { Vec::new() } else { arguments.scopes.clone() };
     let new =
         new.into_iter().map(|entry| v1::NewSecret { scopes: scopes.clone(), ..new_secret(entry, arguments) }).collect();
+
     let mut calls = write::split_into_calls(
         &store,
         new,
-        known.iter().map(|entry| new_value(entry, &plan.present[&entry.name])).collect(),
+        existing.iter().map(|entry| new_value(entry, &plan.stored[&entry.name])).collect(),
     );
     write::add_plan(&mut calls, &arguments.staging)?;
     write::warn_if_split(session, &calls);
 
     let is_changed = |secret: &&v1::Secret| {
-        plan.present.get(&secret.name).is_some_and(|old| old.version_to_replace() != secret.version_to_replace())
+        plan.stored.get(&secret.name).is_some_and(|old| old.version_to_replace() != secret.version_to_replace())
     };
     let mut receipt = None;
     for mut call in calls {
-        call.plan.take_if(|_| call.values.is_empty());
+        if call.values.is_empty() {
+            call.plan = None;
+        }
         let reply = client.set_values(call).await?;
-        reply
-            .secrets
-            .iter()
-            .filter(is_changed)
-            .for_each(|secret| session.out.say(&format!("  changed {}", secret.name)));
+
+        for secret in reply.secrets.iter().filter(is_changed) {
+            session.out.say(&format!("  changed {}", secret.name));
+        }
         *row.changed.get_or_insert(0) += reply.secrets.iter().filter(is_changed).count();
-        if let Some(started) = reply.rollout.zip(reply.secrets.iter().max_by_key(|secret| secret.staged_version)) {
-            rollouts::attend(session, client, started, arguments.wait).await?;
+
+        if let Some(rollout) = reply.rollout
+            && let Some(secret) = reply.secrets.iter().max_by_key(|secret| secret.staged_version)
+        {
+            rollouts::report_or_follow(session, client, rollout, secret, arguments.wait).await?;
         }
         receipt = reply.receipt;
     }
@@ -338,8 +370,9 @@ async fn prepare_store(
         None => client.create_store(create).await?.store.unwrap_or_default(),
     };
     let store = v1::StoreRef { account: account.to_owned(), store: found.id };
+
     let has_scopes = BTreeSet::from_iter(&found.scopes) == BTreeSet::from_iter(scopes) || scopes == ["store"];
-    if !has_scopes && plan.present.is_empty() {
+    if !has_scopes && plan.stored.is_empty() {
         client
             .edit_store(v1::EditStoreRequest {
                 store: Some(store.clone()),
@@ -348,7 +381,7 @@ async fn prepare_store(
             })
             .await?;
     }
-    Ok((store, has_scopes || plan.present.is_empty()))
+    Ok((store, has_scopes || plan.stored.is_empty()))
 }
 
 fn print_stores(session: &Session, rows: &[StoreRow]) -> Result<(), Failure> {
@@ -371,12 +404,14 @@ fn suggest_next_steps(session: &Session, mount: &Mount, rows: &[StoreRow]) {
             mount.path
         ));
     }
+
     if mount.is_versioned {
         session.out.say(
             "versions restart at 1, so remove pinned versions from clients. Older versions and custom_metadata \
              are not copied",
         );
     }
+
     if let Some(row) = rows.iter().rfind(|row| row.existing == 0) {
         session.out.say(&format!("to let a consumer read a store: `cinnabar bind KIND/NAME --store {}`", row.store));
     }

@@ -11,21 +11,21 @@ use wire::{ErrorKind, v1};
 use super::{Action, ImportRow, make_row, print_rows};
 use crate::commands::rollouts;
 
-/// One call writes at most so many secrets, with so many bytes in their values. Their records then fit into one change
-/// set.
+/// The limits per call on the number of secrets and the total size of their values, chosen to fit one change set.
 const CALL_SECRETS_MAX: usize = 1000;
 const CALL_BYTES_MAX: usize = 4 << 20;
 
 /// Divides secrets among as few calls as their order allows. The new secrets come first.
 pub(super) fn split_into_calls(
     store: &v1::StoreRef,
-    fresh: Vec<v1::NewSecret>,
+    new_secrets: Vec<v1::NewSecret>,
     values: Vec<v1::NewValue>,
 ) -> Vec<v1::SetValuesRequest> {
     let empty = || v1::SetValuesRequest { store: Some(store.clone()), ..Default::default() };
     let mut calls = Vec::new();
     let mut call = empty();
     let mut bytes = 0;
+
     let mut make_room = |call: &mut v1::SetValuesRequest, value: &[u8]| {
         if count_secrets(call) == CALL_SECRETS_MAX || bytes + value.len() > CALL_BYTES_MAX {
             calls.push(std::mem::replace(call, empty()));
@@ -33,7 +33,8 @@ pub(super) fn split_into_calls(
         }
         bytes += value.len();
     };
-    for secret in fresh {
+
+    for secret in new_secrets {
         make_room(&mut call, &secret.value);
         call.create.push(secret);
     }
@@ -41,11 +42,12 @@ pub(super) fn split_into_calls(
         make_room(&mut call, &new.value);
         call.values.push(new);
     }
+
     calls.push(call);
     calls
 }
 
-/// Gives each call the plan that the options ask for.
+/// Sets the rollout plan from the command line on each call.
 pub(super) fn add_plan(calls: &mut [v1::SetValuesRequest], staging: &StagingArgs) -> Result<(), Failure> {
     let plan = rollouts::choose_plan(staging);
     if calls.len() > 1 && rollouts::has_stages(plan.as_ref()) {
@@ -53,7 +55,10 @@ pub(super) fn add_plan(calls: &mut [v1::SetValuesRequest], staging: &StagingArgs
             "the file is too large for one rollout, so nothing was written: import a smaller one",
         ));
     }
-    calls.iter_mut().for_each(|call| call.plan.clone_from(&plan));
+
+    for call in calls {
+        call.plan.clone_from(&plan);
+    }
     Ok(())
 }
 
@@ -94,16 +99,18 @@ pub(super) async fn send_calls(
         bar: ProgressBar::hidden(),
         is_one_by_one: false,
     };
+
     if calls.len() > 1 {
         writer.show_progress();
     }
     let sent = writer.send_all(calls, plain).await;
     writer.bar.finish_and_clear();
+
     match sent {
         Ok(()) => {
             print_rows(session, &writer.rows)?;
-            for (rollout, secret) in &writer.started {
-                rollouts::attend(session, client, (*rollout, secret), wait).await?;
+            for StartedRollout { id, secret } in &writer.started {
+                rollouts::report_or_follow(session, client, *id, secret, wait).await?;
             }
             Ok(writer.receipt)
         }
@@ -117,28 +124,34 @@ pub(super) async fn send_calls(
 }
 
 fn explain_failure(error: ClientError, written: usize, total: usize) -> Failure {
-    let is_unknown = matches!(error.kind(), ErrorKind::DeadlineExceeded | ErrorKind::Unavailable);
-    let advice = match (written, is_unknown) {
+    let is_outcome_unknown = matches!(error.kind(), ErrorKind::DeadlineExceeded | ErrorKind::Unavailable);
+    let advice = match (written, is_outcome_unknown) {
         (0, false) => "nothing was written".to_owned(),
         (0, true) => "the cluster did not confirm the change. Run the same command with --update to retry".to_owned(),
         _ => format!("{written} of {total} secrets are confirmed. Run the same command with --update to continue"),
     };
+
     let failure = Failure::from(error);
     Failure::with_code(failure.code(), format!("{failure}\n  {advice}"))
 }
 
-/// An import under way.
+struct StartedRollout {
+    id: v1::Position,
+    /// One of the rollout's secrets.
+    secret: v1::Secret,
+}
+
+/// An import in progress.
 struct Writer<'a> {
     session: &'a Session,
     client: &'a Client,
     total: usize,
-    /// These secrets are written.
+    /// The secrets written so far.
     rows: Vec<ImportRow>,
     receipt: Option<v1::Receipt>,
-    /// The id of each rollout that was started, and one of its secrets.
-    started: Vec<(v1::Position, v1::Secret)>,
+    started: Vec<StartedRollout>,
     bar: ProgressBar,
-    /// The cluster has said that it cannot change secrets together.
+    /// Set once the cluster has reported that it cannot update several secrets atomically.
     is_one_by_one: bool,
 }
 
@@ -150,20 +163,25 @@ impl Writer<'_> {
                 self.send_separately(call).await?;
                 continue;
             }
+
             let written = match plain {
                 [] => self.client.set_values(call.clone()).await,
                 _ => self.client.set_variables(call.clone().with_plain(plain.to_vec())).await,
             };
             match written {
                 Ok(reply) => {
-                    self.started.extend(
-                        reply.rollout.zip(reply.secrets.iter().max_by_key(|secret| secret.staged_version).cloned()),
-                    );
-                    self.note_written(reply.created, Action::Create, None);
-                    self.note_written(reply.secrets, Action::Set, reply.receipt);
-                    self.receipt.take_if(|_| reply.rollout.is_some());
+                    if let Some(id) = reply.rollout
+                        && let Some(secret) = reply.secrets.iter().max_by_key(|secret| secret.staged_version)
+                    {
+                        self.started.push(StartedRollout { id, secret: secret.clone() });
+                    }
+                    self.record_written(reply.created, Action::Create, None);
+                    self.record_written(reply.secrets, Action::Set, reply.receipt);
+                    if reply.rollout.is_some() {
+                        self.receipt = None;
+                    }
                 }
-                // A control node that is older than the call does not know it.
+                // Older control nodes do not support this RPC.
                 Err(error)
                     if matches!(error.kind(), ErrorKind::Level | ErrorKind::Unsupported)
                         && !rollouts::has_stages(call.plan.as_ref())
@@ -194,8 +212,9 @@ impl Writer<'_> {
         if !create.is_empty() {
             let request = v1::CreateSecretsRequest { store: store.clone(), secrets: create, ..Default::default() };
             let reply = self.client.create_secrets(request).await?;
-            self.note_written(reply.secrets, Action::Create, reply.receipt);
+            self.record_written(reply.secrets, Action::Create, reply.receipt);
         }
+
         let v1::StoreRef { account, store } = store.unwrap_or_default();
         for v1::NewValue { secret, value, expect_version, comment, scopes } in values {
             let secret = Some(v1::SecretRef { account: account.clone(), store: store.clone(), secret });
@@ -212,14 +231,21 @@ impl Writer<'_> {
                 ..Default::default()
             };
             let reply = self.client.set_value(request).await?;
-            self.started.extend(reply.rollout.zip(reply.secret.clone()));
-            self.note_written(vec![reply.secret.unwrap_or_default()], Action::Set, reply.receipt);
-            self.receipt.take_if(|_| reply.rollout.is_some());
+
+            if let Some(id) = reply.rollout
+                && let Some(secret) = reply.secret.clone()
+            {
+                self.started.push(StartedRollout { id, secret });
+            }
+            self.record_written(vec![reply.secret.unwrap_or_default()], Action::Set, reply.receipt);
+            if reply.rollout.is_some() {
+                self.receipt = None;
+            }
         }
         Ok(())
     }
 
-    fn note_written(&mut self, secrets: Vec<v1::Secret>, action: Action, receipt: Option<v1::Receipt>) {
+    fn record_written(&mut self, secrets: Vec<v1::Secret>, action: Action, receipt: Option<v1::Receipt>) {
         self.rows.extend(secrets.into_iter().map(|secret| make_row(secret, action)));
         self.receipt = receipt.or(self.receipt);
         self.bar.set_position(self.rows.len() as u64);
@@ -237,13 +263,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn secrets_are_divided_by_number_and_size() {
-        let sizes = |fresh: usize, known: usize, bytes: usize| {
-            let fresh = vec![v1::NewSecret { value: vec![0; bytes], ..Default::default() }; fresh];
-            let values = vec![v1::NewValue { value: vec![0; bytes], ..Default::default() }; known];
-            let calls = split_into_calls(&v1::StoreRef::default(), fresh, values);
+    fn calls_are_split_by_count_and_size() {
+        let sizes = |new_secrets: usize, existing: usize, bytes: usize| {
+            let new_secrets = vec![v1::NewSecret { value: vec![0; bytes], ..Default::default() }; new_secrets];
+            let values = vec![v1::NewValue { value: vec![0; bytes], ..Default::default() }; existing];
+            let calls = split_into_calls(&v1::StoreRef::default(), new_secrets, values);
             calls.iter().map(|call| (call.create.len(), call.values.len())).collect::<Vec<_>>()
         };
+
         assert_eq!(sizes(400, 600, 1), [(400, 600)]);
         assert_eq!(sizes(1001, 1000, 1), [(1000, 0), (1, 999), (0, 1)]);
         assert_eq!(sizes(1, 4, CALL_BYTES_MAX / 2), [(1, 1), (0, 2), (0, 1)]);

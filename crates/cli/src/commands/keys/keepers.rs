@@ -1,4 +1,4 @@
-//! Shows how the nodes keep their private keys, for `key status`, `key rotate root` and `status`.
+//! Shows how nodes protect their private keys, for `key status`, `key rotate root` and `status`.
 
 use std::collections::BTreeMap;
 
@@ -8,8 +8,8 @@ use serde::Serialize;
 use types::{escape_invisible, join_first};
 use wire::v1;
 
-/// A sentence names at most this many nodes.
-const NAMED_MAX: usize = 5;
+/// The maximum number of names in one message.
+const NAMES_SHOWN_MAX: usize = 5;
 
 #[derive(Serialize)]
 pub(crate) struct KeepersReport {
@@ -29,7 +29,7 @@ struct NodeRow {
     node_id: u64,
     role: &'static str,
     connected: bool,
-    /// This is `None` if the node has not reported, and empty if its keys lie in the clear.
+    /// `None` if the node has not reported, and empty if its keys are stored unencrypted.
     keepers: Option<Vec<String>>,
     locked: Option<String>,
     problem: Option<String>,
@@ -58,6 +58,7 @@ impl From<v1::KeeperOverview> for KeepersReport {
             lags: node.lags,
             has_root_key: node.has_root_key,
         };
+
         let v1::KeeperOverview { total, clear, failing, lagging, unreported, replacing, nodes, in_use } = overview;
         Self {
             total,
@@ -73,7 +74,7 @@ impl From<v1::KeeperOverview> for KeepersReport {
 }
 
 impl NodeRow {
-    fn is_clear(&self) -> bool {
+    fn has_plaintext_keys(&self) -> bool {
         self.keepers.as_ref().is_some_and(Vec::is_empty) && self.role != role_name(v1::NodeRole::Relay)
     }
 
@@ -85,6 +86,7 @@ impl NodeRow {
             Some(_) if self.replacement.is_some() => "old keys valid",
             Some(_) => "ok",
         };
+
         let lags = if self.lags { ", lagging" } else { "" };
         format!("{state}{lags}{}", if self.connected { "" } else { ", down" })
     }
@@ -112,54 +114,56 @@ impl KeepersReport {
                 row.describe_state(),
             ]
         })?;
+
         match (self.total as usize).saturating_sub(self.nodes.len()) {
             0 => Ok(()),
             more => out.line(&format!("and {more} more: `cinnabar key status --all` lists them")),
         }
     }
 
-    /// Prints a line for each kind of trouble, after an empty one. It prints nothing if all is well.
-    pub(crate) fn print_trouble(&self, out: Output) -> Result<(), Failure> {
-        let lines = self.list_trouble();
+    /// Prints a blank line and then one line per kind of problem, or nothing if there are no problems.
+    pub(crate) fn print_problems(&self, out: Output) -> Result<(), Failure> {
+        let lines = self.list_problems();
         if lines.is_empty() { Ok(()) } else { out.line(&format!("\n{}", lines.join("\n"))) }
     }
 
-    pub(super) fn list_trouble(&self) -> Vec<String> {
+    pub(super) fn list_problems(&self) -> Vec<String> {
         let mut lines = Vec::new();
+
         if self.clear > 0 {
-            let names = self.name_nodes(self.clear, |row| row.is_clear().then(|| row.node.clone()));
+            let names = self.name_nodes(self.clear, |row| row.has_plaintext_keys().then(|| row.node.clone()));
             lines.push(format!(
                 "Keys are stored in plaintext on {names}. Add a [[keeper]] (auto-unseal) so that a stolen disk \
                  does not expose secrets."
             ));
         }
+
         if self.unreported > 0 {
-            let why =
+            let describe =
                 |row: &NodeRow| format!("{} ({})", row.node, if row.connected { "older version" } else { "down" });
-            let names = self.name_nodes(self.unreported, |row| row.keepers.is_none().then(|| why(row)));
+            let names = self.name_nodes(self.unreported, |row| row.keepers.is_none().then(|| describe(row)));
             lines.push(format!("Keeper status is unknown for {names}: no report received."));
         }
+
         let failing = self.nodes.iter().filter_map(|row| Some((&row.node, escape_invisible(row.problem.as_ref()?))));
-        lines
-            .extend(failing.take(NAMED_MAX).map(|(node, problem)| format!("A keeper is failing on {node}: {problem}")));
-        if self.failing as usize > NAMED_MAX {
+        lines.extend(
+            failing.take(NAMES_SHOWN_MAX).map(|(node, problem)| format!("A keeper is failing on {node}: {problem}")),
+        );
+        if self.failing as usize > NAMES_SHOWN_MAX {
             lines.push(format!("Keepers are failing on {} nodes in total.", self.failing));
         }
+
         if self.lagging > 0 {
             let names =
                 self.name_nodes(self.lagging, |row| row.lags.then(|| format!("{} ({})", row.node, row.explain_lag())));
             lines.push(format!("Root key rotation is waiting for {names}. Keep the old root key."));
         }
+
         lines.extend(self.list_replacements());
         lines
     }
 
     pub(super) fn list_replacements(&self) -> Vec<String> {
-        let describe = |(step, text): (&str, &str)| {
-            let names: Vec<_> =
-                self.nodes.iter().filter(|row| row.replacement == Some(step)).map(|row| row.node.clone()).collect();
-            (!names.is_empty()).then(|| format!("Key rotation for {} {text}.", join_first(&names, NAMED_MAX)))
-        };
         let steps = [
             ("node_keys", "is pending. It starts when the node is running and the feature level is 9"),
             ("keks", "is waiting for the KEK rotation"),
@@ -169,25 +173,34 @@ impl KeepersReport {
                  cluster ca finish`",
             ),
         ];
-        steps.into_iter().filter_map(describe).collect()
+
+        let mut lines = Vec::new();
+        for (step, text) in steps {
+            let names: Vec<_> =
+                self.nodes.iter().filter(|row| row.replacement == Some(step)).map(|row| row.node.clone()).collect();
+            if !names.is_empty() {
+                lines.push(format!("Key rotation for {} {text}.", join_first(&names, NAMES_SHOWN_MAX)));
+            }
+        }
+        lines
     }
 
-    /// Names the keepers that nodes use. An old root may go only if it is not among them.
+    /// Lists the keepers in use. An old root key may be deleted only if it is not among them.
     pub(super) fn describe_in_use(&self) -> String {
         let describe =
             |(name, nodes): (&String, &u32)| format!("{} on {nodes} of {} nodes", escape_invisible(name), self.total);
         let keepers: Vec<_> = self.in_use.iter().map(describe).collect();
-        if keepers.is_empty() { "none".to_owned() } else { join_first(&keepers, NAMED_MAX) }
+        if keepers.is_empty() { "none".to_owned() } else { join_first(&keepers, NAMES_SHOWN_MAX) }
     }
 
-    /// Names the nodes on which a root key file lies.
+    /// Lists the nodes that have a root key file.
     pub(super) fn list_root_key_holders(&self) -> Vec<&str> {
         self.nodes.iter().filter(|row| row.has_root_key).map(|row| row.node.as_str()).collect()
     }
 
     /// Names the first few of `count` nodes.
     fn name_nodes(&self, count: u32, name: impl Fn(&NodeRow) -> Option<String>) -> String {
-        let names: Vec<_> = self.nodes.iter().filter_map(name).take(NAMED_MAX).collect();
+        let names: Vec<_> = self.nodes.iter().filter_map(name).take(NAMES_SHOWN_MAX).collect();
         match (count as usize).saturating_sub(names.len()) {
             0 => names.join(", "),
             more => format!("{} and {more} more", names.join(", ")),

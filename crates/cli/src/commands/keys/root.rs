@@ -39,6 +39,7 @@ impl RootReport {
                 format!("started {began}, done on {} of {} nodes", keepers.total.saturating_sub(lagging), keepers.total)
             }
         };
+
         let holders = keepers.list_root_key_holders().join(", ");
         let root_key = match (&self.root_key_retired, self.root_key_blockers.join(", and ")) {
             (Some(_), _) if holders.is_empty() => "not used".to_owned(),
@@ -49,22 +50,24 @@ impl RootReport {
             (None, blockers) if blockers.is_empty() => "in use; the leader is about to retire it".to_owned(),
             (None, blockers) => format!("in use, because {blockers}"),
         };
+
         vec![("keepers in use", keepers.describe_in_use()), ("root rotation", rotation), ("root key file", root_key)]
     }
 }
 
-/// `key rotate root` prints this as JSON.
+/// The JSON output of `key rotate root`.
 #[derive(Serialize)]
 struct RotationReport {
     rotation: String,
     complete: bool,
-    /// This is `None` if the command did not wait.
+    /// `None` if the command did not wait.
     keepers: Option<KeepersReport>,
 }
 
 pub(super) async fn rotate(session: &Session, arguments: RotateRoot) -> Result<(), Failure> {
     let out = session.out;
     let client = session.control()?;
+
     let began_ms = if arguments.resume {
         client.key_status(v1::KeyStatusRequest::default()).await?.root.unwrap_or_default().rotation_ms
     } else {
@@ -76,6 +79,7 @@ pub(super) async fn rotate(session: &Session, arguments: RotateRoot) -> Result<(
             "no root key rotation to resume: omit --resume to start one",
         ));
     }
+
     let rotation = format_time(began_ms);
     if arguments.no_wait {
         out.say(
@@ -87,21 +91,30 @@ pub(super) async fn rotate(session: &Session, arguments: RotateRoot) -> Result<(
             Ok(())
         };
     }
-    let ask = async || {
+
+    let poll = async || {
         let reply = client.key_status(v1::KeyStatusRequest::default()).await?;
         let keepers = KeepersReport::from(reply.keepers.unwrap_or_default());
-        // The node that answers may not have applied the command yet. It would then count the rotation before.
-        let is_known = reply.root.is_some_and(|root| root.rotation_ms >= began_ms);
-        let done = if is_known { keepers.total.saturating_sub(keepers.lagging) } else { 0 };
+
+        // The responding node may not have applied the command yet, and would then report the previous rotation.
+        let is_applied = reply.root.is_some_and(|root| root.rotation_ms >= began_ms);
+        let done = if is_applied { keepers.total.saturating_sub(keepers.lagging) } else { 0 };
         Ok((
-            Progress { done: done.into(), total: keepers.total.into(), is_finished: is_known && keepers.lagging == 0 },
+            Progress {
+                done: done.into(),
+                total: keepers.total.into(),
+                is_finished: is_applied && keepers.lagging == 0,
+            },
             keepers,
         ))
     };
     let (Progress { done, total, is_finished }, keepers) =
-        follow_job(out, "nodes done", Some(session.global.timeout), ask).await?;
-    keepers.list_trouble().iter().for_each(|line| out.warn(line));
-    // The name of a failing keeper is that in the configuration. Its slot may have been made by another key.
+        follow_job(out, "nodes done", Some(session.global.timeout), poll).await?;
+    for line in keepers.list_problems() {
+        out.warn(&line);
+    }
+
+    // A failing keeper is listed under its configured name, but its slot may have been created with another key.
     let complete = is_finished && keepers.failing == 0;
     if out.is_json() {
         out.json(&RotationReport { rotation, complete, keepers: Some(keepers) })?;
@@ -112,6 +125,7 @@ pub(super) async fn rotate(session: &Session, arguments: RotateRoot) -> Result<(
         ))?;
         out.line("you can now delete all other root keys, and older versions of these keepers' keys")?;
     }
+
     if !is_finished {
         return Err(Failure::deadline(format!(
             "timed out with {done} of {total} nodes done. The rotation continues: wait for it with `cinnabar key \
@@ -119,8 +133,8 @@ pub(super) async fn rotate(session: &Session, arguments: RotateRoot) -> Result<(
         )));
     }
     if !complete {
-        let message = "a keeper is failing, so its node may need a root key that is not listed. Keep all root keys, fix the \
-             keeper, and rotate again";
+        let message = "a keeper is failing, so its node may need a root key that is not listed. Keep all root keys, \
+             fix the keeper, and rotate again";
         return Err(Failure::with_kind(ErrorKind::Precondition, message));
     }
     Ok(())

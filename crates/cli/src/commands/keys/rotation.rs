@@ -11,8 +11,8 @@ use wire::{ErrorKind, v1};
 
 use crate::commands::progress::{Progress, follow_job};
 
-/// A rotation waits some seconds for the nodes, so a job may stand still for this long, whatever --timeout says.
-const TIMEOUT_MIN: Duration = Duration::from_secs(20);
+/// A rotation waits several seconds for the nodes, so a job may stall for this long regardless of `--timeout`.
+const STALL_TIMEOUT_MIN: Duration = Duration::from_secs(20);
 
 #[derive(Serialize)]
 pub(super) struct RotationReport {
@@ -64,6 +64,7 @@ impl From<v1::RotationStatus> for RotationReport {
             values_resealed: job.values_resealed,
             values_unreadable: job.values_unreadable,
         };
+
         Self {
             available: status.available,
             kek_every_ms: Some(status.kek_every_ms).filter(|every| *every > 0),
@@ -85,6 +86,7 @@ impl RotationReport {
             (None, Some(next), Some(every)) => format!("every {}, next at {next}", format_duration(every)),
             (None, ..) => "manual (`cinnabar key rotate kek`)".to_owned(),
         };
+
         let mut fields = vec![("kek rotation", rotation)];
         if self.find_reseal(None).is_none() {
             fields.push(("reseal", "none yet".to_owned()));
@@ -112,6 +114,7 @@ impl ResealRow {
         } else {
             String::new()
         };
+
         match &self.ended {
             Some(ended) => format!("{store}finished at {ended}; values re-encrypted: {values_resealed}{unreadable}"),
             None => format!("{store}in progress since {began}: {secrets_done} of {secrets} secrets done{unreadable}"),
@@ -123,14 +126,16 @@ pub(super) async fn rotate_kek(session: &Session, arguments: RotateKek) -> Resul
     let RotateKek { domains, reseal, no_wait } = arguments;
     session.control()?.rotate_kek(v1::RotateKekRequest { domains, reseal, ..Default::default() }).await?;
     if no_wait {
-        return say_begun(session, "rotation").await;
+        return report_started(session, "rotation").await;
     }
-    let judge = |report: &RotationReport| match &report.in_progress {
+
+    let measure_progress = |report: &RotationReport| match &report.in_progress {
         Some(rotation) => Progress { done: rotation.data_keys_done, total: rotation.data_keys, is_finished: false },
         None => Progress { done: 0, total: 0, is_finished: true },
     };
-    let mut report = follow(session, "data keys rewrapped", judge).await?;
-    say_result(session, "rewrapped all data keys with the new KEK. The old KEK will be destroyed within a day")?;
+    let mut report = follow(session, "data keys rewrapped", measure_progress).await?;
+    print_result(session, "rewrapped all data keys with the new KEK. The old KEK will be destroyed within a day")?;
+
     if reseal || report.reseal_after_rotation {
         report = finish_reseal(session).await?;
     }
@@ -140,7 +145,7 @@ pub(super) async fn rotate_kek(session: &Session, arguments: RotateKek) -> Resul
 pub(super) async fn reseal(session: &Session, no_wait: bool) -> Result<(), Failure> {
     session.control()?.reseal(v1::ResealRequest::default()).await?;
     if no_wait {
-        return say_begun(session, "reseal").await;
+        return report_started(session, "reseal").await;
     }
     print_json(session, &finish_reseal(session).await?)
 }
@@ -148,7 +153,7 @@ pub(super) async fn reseal(session: &Session, no_wait: bool) -> Result<(), Failu
 async fn finish_reseal(session: &Session) -> Result<RotationReport, Failure> {
     let report = follow_reseal(session, None).await?;
     let values = report.find_reseal(None).map_or(0, |job| job.values_resealed);
-    say_result(session, &format!("values re-encrypted with new data keys: {values}. The old keys are deleted"))?;
+    print_result(session, &format!("values re-encrypted with new data keys: {values}. The old keys are deleted"))?;
     Ok(report)
 }
 
@@ -158,11 +163,12 @@ pub(crate) async fn wait_for_store(session: &Session, store_id: &str) -> Result<
 }
 
 async fn follow_reseal(session: &Session, store_id: Option<&str>) -> Result<RotationReport, Failure> {
-    let judge = |report: &RotationReport| match report.find_reseal(store_id) {
+    let measure_progress = |report: &RotationReport| match report.find_reseal(store_id) {
         Some(job) => Progress { done: job.secrets_done, total: job.secrets, is_finished: job.ended.is_some() },
         None => Progress { done: 0, total: 0, is_finished: true },
     };
-    let report = follow(session, "secrets re-encrypted", judge).await?;
+    let report = follow(session, "secrets re-encrypted", measure_progress).await?;
+
     match report.find_reseal(store_id).map_or(0, |job| job.values_unreadable) {
         0 => Ok(report),
         count => {
@@ -175,28 +181,32 @@ async fn follow_reseal(session: &Session, store_id: Option<&str>) -> Result<Rota
     }
 }
 
-/// Follows a job for as long as it moves. Its size has no limit, so --timeout only limits how long it may stand still.
+/// Follows a job for as long as it makes progress. Jobs can be arbitrarily large, so `--timeout` limits only stalls.
 async fn follow(
     session: &Session,
-    what: &str,
-    judge: impl Fn(&RotationReport) -> Progress,
+    label: &str,
+    measure_progress: impl Fn(&RotationReport) -> Progress,
 ) -> Result<RotationReport, Failure> {
-    let patience = session.global.timeout.max(TIMEOUT_MIN);
-    let mut moved = (Instant::now(), Vec::new());
-    let ask = async || {
+    let stall_timeout = session.global.timeout.max(STALL_TIMEOUT_MIN);
+    let mut last_progress_at = Instant::now();
+    let mut last_counters: Vec<u64> = Vec::new();
+
+    let poll = async || {
         let (epochs, report) = read_status(session).await?;
-        let progress = judge(&report);
-        // The jobs share the leader, so each one's progress counts.
-        let marks: Vec<_> = report
+        let progress = measure_progress(&report);
+
+        // All jobs share the leader, so progress in any of them resets the stall timer.
+        let counters: Vec<_> = report
             .reseals
             .iter()
             .map(|job| job.secrets_done + job.values_resealed)
             .chain([progress.done, epochs])
             .collect();
-        if marks != moved.1 {
-            moved = (Instant::now(), marks);
-        } else if !progress.is_finished && moved.0.elapsed() >= patience {
-            let waited = format_duration(to_millis(patience));
+        if counters != last_counters {
+            last_progress_at = Instant::now();
+            last_counters = counters;
+        } else if !progress.is_finished && last_progress_at.elapsed() >= stall_timeout {
+            let waited = format_duration(to_millis(stall_timeout));
             let message = format!(
                 "the job has made no progress for {waited}; check the leader's log. It is still running: see \
                  `cinnabar key status`"
@@ -205,10 +215,11 @@ async fn follow(
         }
         Ok((progress, report))
     };
-    Ok(follow_job(session.out, what, None, ask).await?.1)
+
+    Ok(follow_job(session.out, label, None, poll).await?.1)
 }
 
-/// Reads the newest status. The number grows with each epoch that becomes active.
+/// Reads the latest status. Also returns the sum of the active epochs, which grows whenever an epoch is activated.
 async fn read_status(session: &Session) -> Result<(u64, RotationReport), Failure> {
     let reply = session.control()?.key_status(v1::KeyStatusRequest { newest: true, ..Default::default() }).await?;
     let active =
@@ -216,12 +227,12 @@ async fn read_status(session: &Session) -> Result<(u64, RotationReport), Failure
     Ok((active.map(|epoch| u64::from(epoch.epoch)).sum(), reply.rotation.unwrap_or_default().into()))
 }
 
-async fn say_begun(session: &Session, job: &str) -> Result<(), Failure> {
+async fn report_started(session: &Session, job: &str) -> Result<(), Failure> {
     session.out.say(&format!("{job} started: `cinnabar key status` shows the progress"));
     if session.out.is_json() { session.out.json(&read_status(session).await?.1) } else { Ok(()) }
 }
 
-fn say_result(session: &Session, text: &str) -> Result<(), Failure> {
+fn print_result(session: &Session, text: &str) -> Result<(), Failure> {
     if session.out.is_json() { Ok(()) } else { session.out.line(text) }
 }
 
@@ -236,6 +247,7 @@ pub(super) async fn change_settings(session: &Session, settings: KeySettings) ->
         let request = v1::ChangeKeySettingsRequest { kek_every_ms, reseal_after_rotation, ..Default::default() };
         session.control()?.change_key_settings(request).await?;
     }
+
     let (_, report) = read_status(session).await?;
     let fields = [
         ("rotate kek every", report.kek_every_ms.map_or_else(|| "never".to_owned(), format_duration)),
@@ -245,7 +257,7 @@ pub(super) async fn change_settings(session: &Session, settings: KeySettings) ->
     session.out.record(&report, &fields)
 }
 
-/// Returns 0 for `never`. A duration of zero is more likely a mistake, so it is left to the server's limits.
+/// Returns 0 for `never`. A zero duration is probably a mistake, so it becomes 1 ms and is left to the server's limits.
 fn parse_interval(text: &str) -> Result<u64, Failure> {
     match text {
         "never" => Ok(0),

@@ -49,6 +49,7 @@ impl DomainRow {
             data_keys: epoch.data_keys,
             nodes: epoch.nodes,
         };
+
         Self { epochs: domain.epochs.iter().map(row).collect(), name: domain.name }
     }
 }
@@ -62,15 +63,17 @@ pub(super) async fn run(session: &Session, all_nodes: bool) -> Result<(), Failur
         root: reply.root.unwrap_or_default().into(),
         keepers: reply.keepers.unwrap_or_default().into(),
     };
+
     if out.is_json() {
         return out.json(&report);
     }
+
     print_epochs(out, &report.domains)?;
     out.line("")?;
     out.record(&report, &[report.rotation.list_fields(), report.root.list_fields(&report.keepers)].concat())?;
     out.line("")?;
     report.keepers.print_nodes(out)?;
-    report.keepers.print_trouble(out)
+    report.keepers.print_problems(out)
 }
 
 fn print_epochs(out: Output, domains: &[DomainRow]) -> Result<(), Failure> {

@@ -1,8 +1,8 @@
-//! Sends a person to their provider, and waits on loopback until the browser comes back with a code.
+//! Sends the user to their identity provider, and waits on loopback for the redirect with the authorization code.
 //!
-//! The code can reach only the machine that began the sign-in. So a link that somebody else has begun gives them
-//! nothing. Other programs and web pages can call the port too, but cannot end the wait. They get only fixed sentences
-//! in plain text.
+//! The code reaches only the machine that started the sign-in, so an attacker gains nothing by sending someone their
+//! own sign-in link. Other programs and web pages can connect to the port, but cannot end the wait, and receive only
+//! fixed plain-text responses.
 
 use std::{future::ready, io, io::IsTerminal, net::Ipv4Addr, process::Stdio, time::Duration};
 
@@ -25,8 +25,9 @@ use tokio::{
 };
 use wire::{ErrorKind, v1};
 
-const USUAL_REDIRECT_URI: &str = "http://127.0.0.1/callback";
-/// Browsers open connections in advance, and may never use them. So several are read at once, each for a limited time.
+const DEFAULT_REDIRECT_URI: &str = "http://127.0.0.1/callback";
+/// Browsers open speculative connections that they may never use, so several are served concurrently, each with a
+/// timeout.
 const CONNECTIONS_MAX: usize = 32;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -38,8 +39,9 @@ pub(super) async fn sign_in(
     arguments: &LoginArgs,
 ) -> Result<v1::LoginRequest, Failure> {
     let provider = choose_provider(providers, arguments.issuer.as_deref())?;
-    let registered = if provider.redirect_uri.is_empty() { USUAL_REDIRECT_URI } else { &provider.redirect_uri };
+    let registered = if provider.redirect_uri.is_empty() { DEFAULT_REDIRECT_URI } else { &provider.redirect_uri };
     let (host, port, path) = wire::parse::redirect_uri(registered).map_err(failed)?;
+
     let port = arguments.port.unwrap_or(port);
     let listener = match TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await {
         Err(_) if arguments.no_browser => None,
@@ -51,21 +53,25 @@ pub(super) async fn sign_in(
         Ok(listener) => Some(listener),
     };
     let port = listener.iter().flat_map(TcpListener::local_addr).next().map_or(port, |bound| bound.port());
+
     let attempt = SignIn::begin();
     let redirect_uri = format!("http://{host}:{port}{path}");
     open_page(out, &attempt.make_url(provider, &redirect_uri), arguments.no_browser)?;
+
     let read_response = |query: &str| attempt.read_response(provider, &redirect_uri, query);
     // A script's stdin is not meant for this command, and reading the terminal would stop a background job.
     let reads_stdin = arguments.no_browser || rustix::termios::tcgetpgrp(io::stdin()) == Ok(rustix::process::getpgrp());
     let response = async {
+        let callback = OptionFuture::from(listener.as_ref().map(|listener| await_callback(listener, read_response)));
         tokio::select! {
-            Some(response) = OptionFuture::from(listener.as_ref().map(|listener| await_response(listener, read_response))) => response,
+            Some(response) = callback => response,
             Some(response) = await_pasted(out, read_response), if reads_stdin => response.map_err(deny),
             else => Err(Failure::usage("stdin was closed before an address was pasted")),
         }
     };
-    let late = |_| Failure::deadline(format!("sign-in timed out after {} minutes", SECONDS_MAX / 60));
-    timeout(Duration::from_secs(SECONDS_MAX), response).await.map_err(late)?
+
+    let timed_out = |_| Failure::deadline(format!("sign-in timed out after {} minutes", SECONDS_MAX / 60));
+    timeout(Duration::from_secs(SECONDS_MAX), response).await.map_err(timed_out)?
 }
 
 fn deny(error: SignInError) -> Failure {
@@ -76,9 +82,13 @@ async fn await_pasted(out: Output, read_response: impl Fn(&str) -> SignInResult)
     out.warn(
         "If the browser is on another machine, it ends on a page that does not load. Paste that page's address here.",
     );
-    let (send, mut lines) = tokio::sync::mpsc::channel(1);
-    // The runtime would wait for one of its own threads at exit.
-    std::thread::spawn(move || io::stdin().lines().map_while(Result::ok).try_for_each(|line| send.blocking_send(line)));
+
+    let (sender, mut lines) = tokio::sync::mpsc::channel(1);
+    // Use a plain thread, because the runtime would wait for a blocking task at exit.
+    std::thread::spawn(move || {
+        io::stdin().lines().map_while(Result::ok).try_for_each(|line| sender.blocking_send(line))
+    });
+
     loop {
         match read_response(lines.recv().await?.trim().split(['?', '#']).nth(1).unwrap_or_default()) {
             Err(SignInError::NotOurs) => out.warn("that is not the final address of this sign-in: try again"),
@@ -91,8 +101,8 @@ fn choose_provider<'a>(
     providers: &'a [v1::LoginProvider],
     wanted: Option<&str>,
 ) -> Result<&'a v1::LoginProvider, Failure> {
-    let mut fitting = providers.iter().filter(|provider| wanted.is_none_or(|name| provider.issuer == name));
-    match (fitting.next(), fitting.next()) {
+    let mut matching = providers.iter().filter(|provider| wanted.is_none_or(|name| provider.issuer == name));
+    match (matching.next(), matching.next()) {
         (Some(only), None) => Ok(only),
         _ if providers.is_empty() => Err(Failure::with_kind(
             ErrorKind::Precondition,
@@ -106,26 +116,26 @@ fn choose_provider<'a>(
     }
 }
 
-/// Shows the address, and opens it with the program in `BROWSER`, or on a desktop with the usual one.
-fn open_page(out: Output, url: &str, only_prints: bool) -> Result<(), Failure> {
-    // A desktop would also open files and programs.
+/// Prints the URL, and opens it with the program in `BROWSER` or with the desktop's default browser.
+fn open_page(out: Output, url: &str, no_browser: bool) -> Result<(), Failure> {
+    // Allow only web URLs, because `xdg-open` would also open files and programs.
     if !(url.starts_with("https://") || url.starts_with("http://")) || !url.bytes().all(|byte| byte.is_ascii_graphic())
     {
         return Err(Failure::failed("the identity provider's sign-in URL is invalid"));
     }
+
     out.warn(&format!("to sign in, open this URL in a browser:\n\n  {url}\n"));
     let has_desktop = io::stderr().is_terminal()
         && ["DISPLAY", "WAYLAND_DISPLAY"].into_iter().any(|name| runtime::variable(name).is_some());
-    if let Some(program) =
-        runtime::variable("BROWSER").or_else(|| has_desktop.then(|| "xdg-open".into())).filter(|_| !only_prints)
-    {
-        // If this fails, the person still has the address.
+    let browser = runtime::variable("BROWSER").or_else(|| has_desktop.then(|| "xdg-open".into()));
+    if !no_browser && let Some(program) = browser {
+        // If this fails, the user can still open the printed URL.
         let _ = Command::new(program).arg(url).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
     }
     Ok(())
 }
 
-async fn await_response(
+async fn await_callback(
     listener: &TcpListener,
     read_response: impl Fn(&str) -> SignInResult,
 ) -> Result<v1::LoginRequest, Failure> {
@@ -144,24 +154,26 @@ async fn await_response(
     }
 }
 
-/// Answers the one request of a connection, and returns what it has brought.
+/// Serves a connection's single request, and returns the sign-in result from its query string.
 async fn serve_request(stream: TcpStream, read_response: impl Fn(&str) -> SignInResult) -> SignInResult {
-    let brought = Mutex::new(Err(SignInError::NotOurs));
+    let result = Mutex::new(Err(SignInError::NotOurs));
     let respond = |request: Request<Incoming>| {
         let response = read_response(request.uri().query().unwrap_or_default());
         let (status, text) = match response {
             Err(SignInError::NotOurs) => (StatusCode::BAD_REQUEST, "This sign-in was not started from this terminal."),
             _ => (StatusCode::OK, "You can close this page. Your terminal shows the result."),
         };
-        *brought.lock() = response;
+        *result.lock() = response;
+
         let page = Response::builder()
             .status(status)
             .header(CONTENT_TYPE, "text/plain; charset=utf-8")
             .header(CACHE_CONTROL, "no-store");
         ready(page.body(text.to_owned()))
     };
+
     let serving = http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(stream), service_fn(respond));
-    // The sign-in does not depend on the page.
+    // The sign-in proceeds even if the page cannot be delivered.
     let _ = timeout(REQUEST_TIMEOUT, serving).await;
-    brought.into_inner()
+    result.into_inner()
 }

@@ -1,13 +1,12 @@
 //! Prints the holders or the denials of a secret, and always the nodes whose reports are missing.
 
-use cli_core::Session;
+use cli_core::{Failure, Session, UsageArgs};
 use client::Client;
-use display::format_time;
+use display::{format_time, non_empty, or_dash};
 use serde::Serialize;
 use wire::{ErrorKind, v1};
 
-use super::{Failure, UsageArgs, fetch, or_dash};
-use display::non_empty;
+use crate::commands::fetch;
 
 #[derive(Serialize)]
 struct HolderList {
@@ -36,23 +35,25 @@ struct UnreportedRow {
     reason: String,
 }
 
-/// With `is_appendix`, the table follows that of the bindings, which an older control node can still show.
+/// With `follows_bindings`, the bindings table has already been printed, so an older control node causes only a
+/// warning.
 pub(super) async fn print(
     session: &Session,
     client: &Client,
     arguments: &UsageArgs,
-    is_appendix: bool,
+    follows_bindings: bool,
 ) -> Result<(), Failure> {
     let secret = Some(session.secret(&arguments.secret)?);
     let version = arguments.exact.unwrap_or(0);
     let denied = arguments.denied;
     let reply = match client.list_holders(v1::ListHoldersRequest { secret, version, denied }).await {
-        Err(error) if is_appendix && error.kind() == ErrorKind::Unsupported => {
+        Err(error) if follows_bindings && error.kind() == ErrorKind::Unsupported => {
             session.out.warn("the control node is too old to report who holds the secret");
             return Ok(());
         }
         reply => reply.map_err(|error| fetch::explain_old_node(error, "report who holds a secret"))?,
     };
+
     let gaps = display::holders::describe_missing_holders(&reply);
     let current_version = reply.current_version;
     let unreported = reply
@@ -69,10 +70,11 @@ pub(super) async fn print(
     if session.out.is_json() {
         return session.out.json(&list);
     }
+
     if list.holders.is_empty() {
         session.out.say(if denied { "no recent denials are known" } else { "no holders are known" });
     } else {
-        if is_appendix {
+        if follows_bindings {
             session.out.line("")?;
         }
         session.out.rows(
@@ -93,13 +95,17 @@ pub(super) async fn print(
             },
         )?;
     }
-    gaps.iter().for_each(|gap| session.out.warn(gap));
+
+    for gap in &gaps {
+        session.out.warn(gap);
+    }
     Ok(())
 }
 
 fn make_row(holder: v1::SecretHolder) -> HolderRow {
     let v1::SecretHolder { node, consumer, version, tag, certain, lost, last_seen_ms, instance, error } = holder;
     let (version, tag) = error.is_empty().then(|| (version, format!("{tag:016x}"))).unzip();
+
     HolderRow {
         node,
         consumer,
