@@ -1,11 +1,10 @@
-//! Runs `audit verify`, which checks without a cluster that an exported audit log is the one that was written.
+//! Runs `audit verify`, which checks offline that an exported audit log has not been altered.
 //!
-//! Each entry holds the hash of the stored bytes of the entry before it. The check also makes the readable part of each
-//! line again from the stored bytes, and compares the two. So it finds and names each entry that was removed, changed,
-//! moved or doubled.
+//! Each entry holds the hash of the previous entry's stored bytes. The check also rebuilds each line's readable fields
+//! from its stored bytes and compares the two. It reports every entry that was removed, changed, moved or duplicated.
 //!
-//! The chain alone cannot show that the log was cut short, or replaced as a whole. That takes the head that the
-//! operator has noted elsewhere, or the signature of the node that exported the log.
+//! The hash chain alone cannot detect a log that was truncated or replaced entirely. That requires a head that the
+//! operator recorded elsewhere, or the signature of the exporting node.
 
 mod check;
 mod from_data;
@@ -23,25 +22,25 @@ use serde::Serialize;
 use state::AuditEntry;
 use types::{Hash, NodeId};
 
-use crate::blocking::off_the_async_threads;
+use crate::blocking::run_blocking;
 pub use check::{Checked, Checker};
 
-/// Read at most this many bytes as one line. An entry may name thousands of secrets, in hex and in Base64.
+/// The maximum line length. An entry may list thousands of secrets, in both hex and Base64.
 const LINE_BYTES_MAX: u64 = 4 << 20;
 
 /// Runs `audit verify`.
 pub async fn run_verify(global: &Global, arguments: AuditVerify) -> Result<(), Failure> {
     let global = global.clone();
-    off_the_async_threads(move || verify(&global, &arguments)).await
+    run_blocking(move || verify(&global, &arguments)).await
 }
 
 /// Runs `audit export --from-data`.
 pub async fn run_export(global: &Global, dir: PathBuf, arguments: AuditExport) -> Result<(), Failure> {
     let global = global.clone();
-    off_the_async_threads(move || from_data::export(&global, &dir, &arguments)).await
+    run_blocking(move || from_data::export(&global, &dir, &arguments)).await
 }
 
-/// `audit verify` prints this.
+/// The output of `audit verify`.
 #[derive(Serialize)]
 struct Report {
     file: String,
@@ -59,7 +58,7 @@ struct Report {
     faults_more: u64,
 }
 
-/// Parses SEQUENCE:HASH, which says that the entry with this number has this hash.
+/// Parses `SEQUENCE:HASH`: an entry's sequence number and its expected hash.
 fn parse_head(text: &str) -> Result<(u64, Hash), Failure> {
     let parsed = text.split_once(':').and_then(|(sequence, hash)| Some((sequence.parse().ok()?, hash.parse().ok()?)));
     parsed.ok_or_else(|| {
@@ -74,14 +73,15 @@ pub(crate) fn parse_signer(option: &str, text: &str) -> Result<(NodeId, [u8; 32]
 }
 
 fn verify(global: &Global, arguments: &AuditVerify) -> Result<(), Failure> {
-    let noted = arguments.head.as_deref().map(parse_head).transpose()?;
+    let expected_head = arguments.head.as_deref().map(parse_head).transpose()?;
     let pinned = arguments.signers.iter().map(|text| parse_signer("--signer", text)).collect::<Result<Vec<_>, _>>()?;
-    let checked = check_file(&arguments.file, Checker::new(noted, pinned), drop)?;
+
+    let checked = check_file(&arguments.file, Checker::new(expected_head, pinned), drop)?;
     print(global, arguments.file.display().to_string(), checked)
 }
 
-/// Checks an export, and passes each entry to `take`. The entries count only if the result has no faults.
-pub(crate) fn check_file(path: &Path, checker: Checker, take: impl FnMut(AuditEntry)) -> Result<Checked, Failure> {
+/// Checks an export and passes each entry to `on_entry`. Trust the entries only if the result has no faults.
+pub(crate) fn check_file(path: &Path, checker: Checker, on_entry: impl FnMut(AuditEntry)) -> Result<Checked, Failure> {
     let shown = path.display().to_string();
     let reader: Box<dyn BufRead> = if shown == "-" {
         Box::new(BufReader::new(io::stdin()))
@@ -92,14 +92,15 @@ pub(crate) fn check_file(path: &Path, checker: Checker, take: impl FnMut(AuditEn
         })?;
         Box::new(BufReader::with_capacity(1 << 20, file))
     };
-    check_lines(reader, checker, &shown, take)
+
+    check_lines(reader, checker, &shown, on_entry)
 }
 
 fn check_lines(
     mut reader: impl BufRead,
     mut checker: Checker,
     shown: &str,
-    mut take: impl FnMut(AuditEntry),
+    mut on_entry: impl FnMut(AuditEntry),
 ) -> Result<Checked, Failure> {
     let mut line = Vec::new();
     loop {
@@ -109,7 +110,10 @@ fn check_lines(
             0 => return checker.end(),
             _ => checker.check_line(line.trim_ascii())?,
         }
-        checker.take_entry().into_iter().for_each(&mut take);
+
+        if let Some(entry) = checker.take_entry() {
+            on_entry(entry);
+        }
     }
 }
 
@@ -118,6 +122,7 @@ fn print(global: &Global, file: String, checked: Checked) -> Result<(), Failure>
     let Checked { begin, entries, first, last, signed_by, checked, not_checked, faults, faults_more } = checked;
     let total = faults.len() as u64 + faults_more;
     let (last, head) = last.map_or((0, String::new()), |(last, hash)| (last, format!("{last}:{hash}")));
+
     let report = Report {
         file,
         cluster: begin.cluster,
@@ -133,6 +138,7 @@ fn print(global: &Global, file: String, checked: Checked) -> Result<(), Failure>
         faults,
         faults_more,
     };
+
     out.record(
         &report,
         &[
@@ -146,6 +152,7 @@ fn print(global: &Global, file: String, checked: Checked) -> Result<(), Failure>
             ("faults", total.to_string()),
         ],
     )?;
+
     if total == 0 {
         return Ok(());
     }

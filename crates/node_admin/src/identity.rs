@@ -1,5 +1,5 @@
-//! Makes the keys and certificates that are needed before any control node runs. `cluster init` and `dev` found their
-//! clusters with [`bootstrap_cluster`], and `snapshot restore` uses the same parts.
+//! Creates the keys and certificates that are needed before any control node runs. `cluster init` and `dev` call
+//! [`bootstrap_cluster`], and `snapshot restore` reuses its parts.
 
 use std::path::Path;
 
@@ -16,12 +16,12 @@ use seams::{Clock, Disk, Entropy};
 use state::record::{MemberKey, SignerSetRecord};
 use types::{ClusterId, Hash, NodeId};
 
-/// The first control node's number, unless the configuration names another.
+/// The first control node's default id.
 pub const FIRST_NODE: NodeId = NodeId::new(1);
 
 /// A cluster whose first node has its certificate. It cannot start until the caller has stored `keys`.
 pub struct NewCluster {
-    /// The node's private keys, and the founding.
+    /// The node's private keys and the encoded bootstrap data.
     pub keys: PrivateKeys,
     pub bootstrap: BootstrapData,
     pub node: NodeId,
@@ -31,8 +31,7 @@ pub struct NewCluster {
     pub operator: OperatorToken,
 }
 
-/// Makes a new cluster's CA and the keys of its first control node, and writes those files of the node that are not
-/// secret.
+/// Creates a new cluster's CA and the keys of its first control node, and writes the node's non-secret files.
 pub fn bootstrap_cluster(config: &ControlConfig) -> Result<NewCluster> {
     let cluster = config.node.cluster.unwrap_or_else(|| ClusterId::from_bytes(OsEntropy.id()));
     let node = config.node.id.unwrap_or(FIRST_NODE);
@@ -69,6 +68,7 @@ pub fn bootstrap_cluster(config: &ControlConfig) -> Result<NewCluster> {
             first_set: recovery.sign(&first_set.signing_bytes(cluster)).to_vec(),
         },
     };
+
     let keys = own.encode_for_control().with(KeyName::Bootstrap, &bootstrap.encode()?);
     Ok(NewCluster { keys, bootstrap, node, signers, recovery, operator })
 }
@@ -102,15 +102,15 @@ impl OwnKeys {
 
 /// Fails unless every keeper works. Call it before anything is written, so that a mistake leaves nothing to clean up.
 pub async fn require_working_keepers(store: &KeyStore) -> Result<()> {
-    let trials = store.try_keepers().await?;
-    match trials.into_iter().find_map(|trial| Some((trial.name, trial.problem?))) {
+    let results = store.try_keepers().await?;
+    match results.into_iter().find_map(|result| Some((result.name, result.problem?))) {
         Some((keeper, problem)) => anyhow::bail!("keeper {keeper} failed, so nothing was written: {problem}"),
         None => Ok(()),
     }
 }
 
-/// Opens the root key that the operator has brought, or creates one. With a keeper it creates none, because that file
-/// would open every value for the thief of the disk.
+/// Opens the root key that the operator supplied, or creates one. A node with a keeper gets none, because anyone who
+/// stole the disk could decrypt every value with that file.
 pub(crate) fn open_or_create_root_key(config: &ControlConfig) -> Result<Option<FileRoot>> {
     let path: &Path = &config.keys.root;
     if path.exists() {
@@ -121,17 +121,20 @@ pub(crate) fn open_or_create_root_key(config: &ControlConfig) -> Result<Option<F
     if !config.keeper.is_empty() {
         return Ok(None);
     }
+
     if let Some(dir) = path.parent() {
         RealDisk.create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
     }
     Ok(Some(FileRoot::create(&RealDisk, &OsEntropy, path)?))
 }
 
-/// Names the node's keepers and its locked file, for a summary. Returns none if it has no keeper.
+/// Describes the node's keepers and its encrypted key file, for a summary. Returns `None` if it has no keeper.
 pub(crate) fn describe_keepers(config: &ControlConfig) -> Option<String> {
     let names: Vec<_> = config.keeper.iter().map(|keeper| format!("{} ({})", keeper.name, keeper.kind)).collect();
-    (!names.is_empty())
-        .then(|| format!("{}, for {}", names.join(", "), KeyStore::control(config).files().locked().display()))
+    if names.is_empty() {
+        return None;
+    }
+    Some(format!("{}, for {}", names.join(", "), KeyStore::control(config).files().locked().display()))
 }
 
 /// A certificate authority (CA) with its private key.

@@ -1,9 +1,8 @@
-//! Runs `cluster init`, which makes the keys and the identity of a new cluster's first control node before anything
-//! runs.
+//! Runs `cluster init`, which creates the keys and identity of a new cluster's first control node before it starts.
 //!
-//! The node's keys and the founding ([`enrol::BootstrapData`]) are written last, when the operator has the recovery key
-//! and the context. So no cluster can begin whose keys nobody has. After an interruption, empty the data directory and
-//! start over.
+//! The node's keys and the [`enrol::BootstrapData`] are written last, once the operator has the recovery key and the
+//! context, so a cluster can never start with keys that nobody holds. After an interruption, empty the data directory
+//! and start over.
 
 use std::io::{self, IsTerminal};
 
@@ -16,21 +15,23 @@ use seal::{OperatorToken, RecoveryKey};
 
 use crate::identity::{NewCluster, bootstrap_cluster, describe_keepers, require_working_keepers};
 
-/// The name of the context if the operator gives none.
-const CONTEXT: &str = "default";
+const DEFAULT_CONTEXT: &str = "default";
 
 pub async fn run(global: &Global, arguments: &ClusterInit) -> Result<(), Failure> {
     let config: ControlConfig = config::load(&arguments.config).map_err(misused)?;
-    let name = global.context.clone().unwrap_or_else(|| CONTEXT.to_owned());
+    let name = global.context.clone().unwrap_or_else(|| DEFAULT_CONTEXT.to_owned());
     let mut plan =
         Plan { config: &config, arguments, recovery_file: None, name: &name, account: global.account.clone() };
+
     plan.check().map_err(misused)?;
     let store = KeyStore::control(&config);
     require_working_keepers(&store).await.map_err(failed)?;
+
     plan.recovery_file =
         arguments.recovery_key_file.as_deref().map(|path| Destination::choose(path, None)).transpose()?;
     let out = plan.recovery_file.as_ref().map_or(Output::new(global), |file| file.choose_output(Output::new(global)));
-    Box::pin(plan.carry_out(store, out)).await.map_err(|error| {
+
+    Box::pin(plan.execute(store, out)).await.map_err(|error| {
         Failure::failed(format!(
             "{error:#}; the cluster was not created: empty {} and try again",
             config.node.data_dir.display()
@@ -47,7 +48,7 @@ struct Plan<'a> {
 }
 
 impl Plan<'_> {
-    /// Looks for everything that can be known to be wrong before anything is made.
+    /// Runs every check that is possible before anything is created.
     fn check(&self) -> Result<()> {
         let data = &self.config.node.data_dir;
         let entry = runtime::first_entry(data).with_context(|| format!("cannot read {}", data.display()))?;
@@ -58,11 +59,16 @@ impl Plan<'_> {
                 entry.display()
             );
         }
+
         let layout = Layout::control(self.config);
-        let own = [&layout.tls.cert, &layout.tls.key, &layout.tls.ca, &layout.envelope_key, &layout.signers];
-        if let Some(there) = own.into_iter().chain(&layout.signing_key).find(|file| file.exists()) {
-            bail!("{} already exists: move it elsewhere, or set different paths in [tls] and [keys]", there.display());
+        let node_files = [&layout.tls.cert, &layout.tls.key, &layout.tls.ca, &layout.envelope_key, &layout.signers];
+        if let Some(existing) = node_files.into_iter().chain(&layout.signing_key).find(|file| file.exists()) {
+            bail!(
+                "{} already exists: move it elsewhere, or set different paths in [tls] and [keys]",
+                existing.display()
+            );
         }
+
         if self.arguments.recovery_key_file.is_none() && !io::stdout().is_terminal() {
             bail!(
                 "the recovery key is shown only once: run this command in a terminal, or save the key to a file \
@@ -72,6 +78,7 @@ impl Plan<'_> {
         if self.config.listen.grpc.port() == 0 && self.config.listen.advertise.is_none() {
             bail!("listen.grpc has port 0: choose a fixed port so that other nodes can connect");
         }
+
         if Contexts::load(&Contexts::path()?)?.contexts.contains_key(self.name) {
             bail!(
                 "context {:?} already exists: choose another name with --context, or remove it with `cinnabar \
@@ -82,31 +89,35 @@ impl Plan<'_> {
         Ok(())
     }
 
-    async fn carry_out(&self, store: KeyStore, out: Output) -> Result<()> {
+    async fn execute(&self, store: KeyStore, out: Output) -> Result<()> {
         let had_root = self.config.keys.root.exists();
         let new = bootstrap_cluster(self.config)?;
-        self.hand_out_recovery_key(&new.recovery, out)?;
-        let in_force =
+
+        self.deliver_recovery_key(&new.recovery, out)?;
+        let is_current =
             self.save_context(&new.operator, certificates_pem([new.bootstrap.authority_certificate.as_slice()]))?;
+
         let store = store.with_new_keys(new.keys.clone()).with_recovery_slot(new.recovery.public().opening);
         if let Err(error) = store.open().await {
             // Remove the context again. It belongs to no cluster, and would block the next attempt.
-            let _ = self.forget_context();
+            let _ = self.remove_context();
             return Err(error.into());
         }
-        // The cluster is bootstrapped now. A reader who has gone away must not turn this into a failure.
-        let _ = self.print_summary(out, &new, had_root, in_force);
+
+        // The cluster is bootstrapped now. A closed stdout must not turn this into a failure.
+        let _ = self.print_summary(out, &new, had_root, is_current);
         Ok(())
     }
 
     /// Gives the recovery key to the operator. This happens only once.
-    fn hand_out_recovery_key(&self, recovery: &RecoveryKey, out: Output) -> Result<()> {
+    fn deliver_recovery_key(&self, recovery: &RecoveryKey, out: Output) -> Result<()> {
         let text = recovery.text();
         if let Some(destination) = &self.recovery_file {
             let mut file = destination.open()?;
             file.write(format!("{}\n", text.expose()).as_bytes())?;
             return Ok(file.finish()?);
         }
+
         out.line(
             "Recovery key, shown only once. Write it down and keep it offline: only this key can restore a lost \
              cluster.\n",
@@ -125,13 +136,14 @@ impl Plan<'_> {
             account: self.account.clone(),
             ..Context::default()
         };
+
         Contexts::change(&Contexts::path()?, |contexts| {
             contexts.contexts.insert(self.name.to_owned(), context);
             Ok(contexts.current.get_or_insert_with(|| self.name.to_owned()) == self.name)
         })
     }
 
-    fn forget_context(&self) -> Result<()> {
+    fn remove_context(&self) -> Result<()> {
         Contexts::change(&Contexts::path()?, |contexts| {
             contexts.contexts.remove(self.name);
             contexts.current.take_if(|current| current == self.name);
@@ -139,13 +151,15 @@ impl Plan<'_> {
         })
     }
 
-    fn print_summary(&self, out: Output, new: &NewCluster, had_root: bool, in_force: bool) -> Result<()> {
+    fn print_summary(&self, out: Output, new: &NewCluster, had_root: bool, is_current: bool) -> Result<()> {
         let config = self.config;
         let cluster = new.bootstrap.cluster;
         let node = new.node;
         let root = config.keys.root.display();
+
         out.line(&format!("cluster    {cluster}"))?;
         out.line(&format!("node       {node} ({}), reachable at {}", config.node.name, config.advertise()))?;
+
         match (describe_keepers(config), had_root) {
             (None, false) => {
                 out.line(&format!("root key   {root}: keep a copy offline, separate from your backups"))?
@@ -163,13 +177,15 @@ impl Plan<'_> {
         if let Some(file) = &self.recovery_file {
             out.line(&format!("recovery   {file}: move it offline. Only this key can restore a lost cluster"))?;
         }
+
         out.line(&format!(
             "signers    {}: store it with your backups. `snapshot verify --signers` uses it to prove that a \
              backup is from this cluster",
             new.signers
         ))?;
-        out.line(&format!("operator   context {:?}{}", self.name, if in_force { ", now current" } else { "" }))?;
-        let context = if in_force { String::new() } else { format!("-c {} ", self.name) };
+        out.line(&format!("operator   context {:?}{}", self.name, if is_current { ", now current" } else { "" }))?;
+
+        let context = if is_current { String::new() } else { format!("-c {} ", self.name) };
         out.line(&format!(
             "\nNext:\n  cinnabar control --config {}\n  cinnabar {context}status\n  cinnabar {context}node token \
              create edge --out edge-1.token   # then start the edge with [join]",

@@ -27,13 +27,13 @@ pub async fn run(global: &Global, command: KeeperCommand) -> Result<(), Failure>
     }
 }
 
-/// `keeper test` prints this for each keeper.
+/// The output of `keeper test` for one keeper.
 #[derive(Serialize)]
-struct Tested {
+struct TestRow {
     name: String,
     kind: String,
     works: bool,
-    /// This is none if there is no locked file.
+    /// `None` if there is no encrypted key file.
     opens_file: Option<bool>,
     problem: Option<String>,
 }
@@ -43,9 +43,10 @@ async fn test(global: &Global, config: &Path) -> Result<(), Failure> {
     if !store.has_keepers() {
         return Err(Failure::failed(format!("{} has no [[keeper]], so there is nothing to test", config.display())));
     }
-    let trials = unless_interrupted(store.try_keepers()).await?.into_iter();
-    let rows: Vec<_> = trials
-        .map(|KeeperTestResult { name, kind, works, opens_file, problem }| Tested {
+
+    let results = unless_interrupted(store.try_keepers()).await?.into_iter();
+    let rows: Vec<_> = results
+        .map(|KeeperTestResult { name, kind, works, opens_file, problem }| TestRow {
             name,
             kind: kind.to_string(),
             works,
@@ -53,12 +54,16 @@ async fn test(global: &Global, config: &Path) -> Result<(), Failure> {
             problem,
         })
         .collect();
+
     let out = Output::new(global);
     let file = store.files().locked().display();
     out.rows(&["keeper", "kind", "works", "decrypts the file"], &rows, |row| {
-        let word = |yes: bool| if yes { "yes" } else { "no" };
-        [row.name.as_str(), &row.kind, word(row.works), row.opens_file.map_or("-", word)].map(str::to_owned).into()
+        let yes_or_no = |yes: bool| if yes { "yes" } else { "no" };
+        [row.name.as_str(), &row.kind, yes_or_no(row.works), row.opens_file.map_or("-", yes_or_no)]
+            .map(str::to_owned)
+            .into()
     })?;
+
     let mut problems: Vec<_> =
         rows.iter().filter_map(|row| Some(format!("keeper {}: {}", row.name, row.problem.as_ref()?))).collect();
     if rows.iter().all(|row| row.opens_file == Some(false)) {
@@ -74,6 +79,7 @@ async fn test(global: &Global, config: &Path) -> Result<(), Failure> {
     if !problems.is_empty() {
         return Err(Failure::failed(problems.join("; ")));
     }
+
     if rows.iter().any(|row| row.opens_file.is_none()) {
         out.say(&format!("{file} does not exist yet: the node encrypts its keys at startup"));
     } else if rows.iter().any(|row| row.opens_file == Some(false)) {
@@ -84,7 +90,7 @@ async fn test(global: &Global, config: &Path) -> Result<(), Failure> {
 
 #[derive(Serialize)]
 struct Unlocked {
-    /// This is false if the keys were not locked.
+    /// False if the keys were not encrypted.
     unlocked: bool,
 }
 
@@ -92,6 +98,7 @@ async fn unlock(global: &Global, config: &Path, recovery_key_file: Option<&Path>
     let (store, data) = load_store(config)?;
     let store =
         store.with_recovery_key(recovery_key_file.map(|file| read_recovery_key(Some(file), global)).transpose()?);
+
     let file = store.files().locked();
     if file.metadata().is_ok_and(|found| found.uid() != rustix::process::geteuid().as_raw()) {
         let file = file.display();
@@ -99,8 +106,10 @@ async fn unlock(global: &Global, config: &Path, recovery_key_file: Option<&Path>
             "{file} belongs to another user, who would be unable to read the keys: run this as the node's user"
         )));
     }
+
     let _lock = DataLock::acquire(&data).map_err(failed)?;
     let unlocked = unless_interrupted(store.unlock()).await?;
+
     let out = Output::new(global);
     if out.is_json() {
         return out.json(&Unlocked { unlocked });
@@ -115,7 +124,7 @@ async fn unlock(global: &Global, config: &Path, recovery_key_file: Option<&Path>
     })
 }
 
-/// Ends the work at Ctrl-C. A keeper's program has a process group of its own, so the terminal's signal does not reach
+/// Cancels `work` on Ctrl-C. A keeper's program runs in its own process group, so the terminal's signal does not reach
 /// it.
 pub(crate) async fn unless_interrupted<T>(work: impl Future<Output = Result<T, KeeperError>>) -> Result<T, Failure> {
     let signals = process::cancelled_by_signals(Hangup::Ends).map_err(failed)?;
@@ -126,8 +135,8 @@ pub(crate) async fn unless_interrupted<T>(work: impl Future<Output = Result<T, K
         .map_err(failed)
 }
 
-/// Returns the keys of a control node or an edge, and its data directory. A short file is valid for both roles. An
-/// edge's keys are then a part of a control node's, in the same places.
+/// Returns the key store and data directory of a control node or an edge. A minimal configuration is valid for both
+/// roles; an edge's keys are then a subset of a control node's, at the same paths.
 fn load_store(path: &Path) -> Result<(KeyStore, PathBuf), Failure> {
     if !path.is_file() {
         return Err(Failure::usage(format!(
@@ -135,18 +144,19 @@ fn load_store(path: &Path) -> Result<(KeyStore, PathBuf), Failure> {
             path.display()
         )));
     }
+
     let as_control = match config::load::<ControlConfig>(path) {
         Ok(config) => return Ok((KeyStore::control(&config), config.node.data_dir)),
         Err(error) => error,
     };
     match config::load::<EdgeConfig>(path) {
         Ok(config) => Ok((KeyStore::edge(&config), config.node.data_dir)),
-        // The wrong role adds mistakes of its own.
-        Err(as_edge) => Err(misused(std::cmp::min_by_key(as_control, as_edge, count_unreadable_keys))),
+        // Parsing for the wrong role adds spurious errors, so report the role with fewer.
+        Err(as_edge) => Err(misused(std::cmp::min_by_key(as_control, as_edge, count_config_errors))),
     }
 }
 
-const fn count_unreadable_keys(error: &ConfigError) -> usize {
+const fn count_config_errors(error: &ConfigError) -> usize {
     match error {
         ConfigError::Several { mistakes, .. } => mistakes.len(),
         ConfigError::Parse { .. } => 1,
@@ -154,12 +164,14 @@ const fn count_unreadable_keys(error: &ConfigError) -> usize {
     }
 }
 
-/// This is the child process of a `pkcs11` keeper.
+/// Runs as the child process of a `pkcs11` keeper.
 fn call_hsm(global: &Global, arguments: &KeeperPkcs11) -> Result<(), Failure> {
     let KeeperPkcs11 { module, token, key, pin_file, operation, file_id } = arguments;
     let key = HsmKey { module, token, key, pin_file };
     let context = file_id.parse().map_err(Failure::usage)?;
-    match if operation == "wrap" { key.wrap(context, io::stdin()) } else { key.unwrap(context, io::stdin()) } {
+
+    let result = if operation == "wrap" { key.wrap(context, io::stdin()) } else { key.unwrap(context, io::stdin()) };
+    match result {
         Ok(bytes) => Output::new(global).bytes(&bytes, false),
         Err(CallError::Rejected(why)) => Err(Failure::with_code(EXIT_REJECTED, why)),
         Err(CallError::Failed(why)) => Err(Failure::failed(why)),

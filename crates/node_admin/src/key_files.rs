@@ -1,4 +1,4 @@
-//! Reads the keys that an operator names on the command line.
+//! Reads the key files given on the command line.
 
 use std::path::Path;
 
@@ -14,15 +14,16 @@ pub(crate) fn is_stdin(path: &Path) -> bool {
 /// Reads the recovery key from a file of mode 0600, from stdin, or from a hidden prompt.
 pub fn read_recovery_key(file: Option<&Path>, global: &Global) -> Result<RecoveryKey, Failure> {
     let text = match file.filter(|file| !is_stdin(file)) {
-        Some(file) => key_file("the recovery key", file)?,
+        Some(file) => read_key_file("the recovery key", file)?,
         None => cli_core::value::read(None, "recovery key", global.timeout)?,
     };
+
     let text = std::str::from_utf8(&text).map_err(|_| Failure::usage("the recovery key is not text"))?;
     RecoveryKey::parse(text.trim()).map_err(|error| Failure::usage(error.to_string()))
 }
 
 /// Reads a file that only its owner may read.
-pub(crate) fn key_file(what: &str, file: &Path) -> Result<Zeroizing<Vec<u8>>, Failure> {
+pub(crate) fn read_key_file(what: &str, file: &Path) -> Result<Zeroizing<Vec<u8>>, Failure> {
     let read = runtime::read_secret_file(file).map_err(|error| match &error {
         SecretFileError::Io { source, .. } => cli_core::arguments::explain_unreadable(what, file, source),
         _ => Failure::usage(types::with_causes(&error)),

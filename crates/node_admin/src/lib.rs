@@ -8,7 +8,7 @@
 //! | `keeper test`, `keeper unlock` | [`keepers`] |
 //! | `node leave` | [`leave`] |
 //! | `audit verify` | [`audit`] |
-//! | `snapshot save` and `audit export` with `--from-data` | [`snapshot`] and [`audit`]; `stopped` reads the data directory |
+//! | `snapshot save` and `audit export` with `--from-data` | [`snapshot`] and [`audit`], which use `stopped` |
 //! | `token recover` | [`recover`] |
 //!
 //! **Invariant**: the recovery key never leaves the machine on which the command runs.

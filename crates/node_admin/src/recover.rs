@@ -1,5 +1,5 @@
-//! Runs `token recover`, which makes an operator's token on this machine and signs for it with the offline recovery
-//! key. That key never leaves this machine.
+//! Runs `token recover`, which generates an operator token locally and authorises it with a signature from the offline
+//! recovery key. That key never leaves this machine.
 
 use std::{
     path::{Path, PathBuf},
@@ -20,15 +20,21 @@ use crate::snapshot::read_recovery_key;
 /// The token works for a day, which is enough to create a permanent one.
 const LIFETIME: Duration = Duration::from_secs(86_400);
 
-/// Without a context, `at` names a control node and the file with its CA certificate.
-pub async fn run(global: &Global, key: Option<&Path>, at: Option<(String, PathBuf)>) -> Result<(), Failure> {
+/// `control_and_ca` replaces the context with a control node's address and its CA certificate file.
+pub async fn run(
+    global: &Global,
+    key: Option<&Path>,
+    control_and_ca: Option<(String, PathBuf)>,
+) -> Result<(), Failure> {
     let key = read_recovery_key(key, global)?;
     let entropy = OsEntropy;
     let now = RealClock::default().wall();
+
     let token = OperatorToken::generate(&entropy);
     let id = TokenId::from_bytes(entropy.id());
     let hash = Hash::from_bytes(token.hash());
     let expires = now.plus(LIFETIME);
+
     let statement = AccessStatement { token: id, hash, expires, signed: now };
     let request = internal::RecoverRequest {
         token_id: id.as_bytes().to_vec().into(),
@@ -37,16 +43,16 @@ pub async fn run(global: &Global, key: Option<&Path>, at: Option<(String, PathBu
         signed_ms: now.get(),
         signature: key.sign(&statement.signing_bytes()).to_vec().into(),
     };
-    let shown =
+    let reply =
         v1::TokenReply { token_id: id.to_string(), token: token.text().expose().to_owned(), expires_ms: expires.get() };
 
     let session = Session::new(global);
-    let client = match at {
+    let client = match control_and_ca {
         None => session.control()?,
         Some((control, ca_file)) => connect_without_context(global, control, &ca_file)?,
     };
     client.recover_access(request).await?;
-    print_new_token(&session, shown)
+    print_new_token(&session, reply)
 }
 
 fn connect_without_context(global: &Global, control: String, ca_file: &Path) -> Result<Client, Failure> {

@@ -3,9 +3,9 @@
 
 mod from_data;
 mod later;
+mod recovery_token;
 mod restore;
 mod review;
-mod way_in;
 mod withdrawals;
 
 pub use crate::key_files::read_recovery_key;
@@ -25,29 +25,29 @@ use serde::Serialize;
 use types::Hash;
 
 use crate::{
-    blocking::{off_the_async_threads, wait_for},
-    key_files::{is_stdin, key_file},
+    blocking::{block_on, run_blocking},
+    key_files::{is_stdin, read_key_file},
 };
 
 /// Runs `snapshot save --from-data`.
 pub async fn run_save(global: &Global, dir: PathBuf, arguments: SnapshotSave) -> Result<(), Failure> {
     let global = global.clone();
-    off_the_async_threads(move || from_data::save(&global, &dir, &arguments)).await
+    run_blocking(move || from_data::save(&global, &dir, &arguments)).await
 }
 
 /// Runs `snapshot verify`.
 pub async fn run_verify(global: &Global, arguments: SnapshotVerify) -> Result<(), Failure> {
     let global = global.clone();
-    off_the_async_threads(move || verify(&global, &arguments)).await
+    run_blocking(move || verify(&global, &arguments)).await
 }
 
 /// Runs `snapshot restore`.
 pub async fn run_restore(global: &Global, arguments: SnapshotRestore) -> Result<(), Failure> {
     let global = global.clone();
-    off_the_async_threads(move || restore::run(&global, &arguments)).await
+    run_blocking(move || restore::run(&global, &arguments)).await
 }
 
-/// `snapshot verify` prints this.
+/// The output of `snapshot verify`.
 #[derive(Serialize)]
 struct Report {
     file: String,
@@ -66,7 +66,7 @@ struct Report {
     origin: &'static str,
 }
 
-/// These facts are known only with a key.
+/// The part of the report that requires a decryption key.
 #[derive(Serialize)]
 struct ContentsReport {
     accounts: u64,
@@ -89,11 +89,12 @@ fn verify(global: &Global, arguments: &SnapshotVerify) -> Result<(), Failure> {
             .into_iter()
             .flatten(),
     )?;
+
     let key = match (&arguments.recovery_key_file, &arguments.key_file) {
-        (Some(file), _) => Some(OpeningKey::Recovery(read_recovery_key(Some(file), global)?.into())),
-        (None, Some(file)) => Some(OpeningKey::Node(node_key(file, global)?.into())),
+        (Some(file), _) => Some(DecryptionKey::Recovery(read_recovery_key(Some(file), global)?.into())),
+        (None, Some(file)) => Some(DecryptionKey::Node(read_node_key(file, global)?.into())),
         (None, None) if let Some(config) = &arguments.config => {
-            Some(OpeningKey::Node(configured_node_key(config)?.into()))
+            Some(DecryptionKey::Node(configured_node_key(config)?.into()))
         }
         (None, None) if arguments.signers.is_some() => {
             return Err(Failure::usage(
@@ -102,15 +103,18 @@ fn verify(global: &Global, arguments: &SnapshotVerify) -> Result<(), Failure> {
         }
         (None, None) => None,
     };
+
     let out = Output::new(global);
     let Some(key) = key else {
         let checked = backup::check(open_backup(path)?).map_err(|error| explain_rejection(path, &error))?;
         return print(out, &report(path, checked, None, Origin::Unproven));
     };
+
     let origin = choose_origin(arguments.signers.as_deref(), arguments.trust_archive, key.recovery())?;
     let opened =
         backup::open(open_backup(path)?, key.pair(), origin).map_err(|error| explain_rejection(path, &error))?;
     let epochs = backup::key_epochs(&opened, key.pair()).map_err(|error| explain_rejection(path, &error))?;
+
     let OpenedBackup { checked, contents, opened_as, anchor, .. } = opened;
     let contents = ContentsReport {
         accounts: contents.accounts,
@@ -126,6 +130,7 @@ fn verify(global: &Global, arguments: &SnapshotVerify) -> Result<(), Failure> {
         signers: anchor.first_signer_set.to_string(),
     };
     print(out, &report(path, checked, Some(contents), origin))?;
+
     if epochs.opened < epochs.there {
         return Err(Failure::failed(format!(
             "the backup is complete, but this key cannot decrypt {} of its {} key epochs, so it cannot restore \
@@ -139,7 +144,7 @@ fn verify(global: &Global, arguments: &SnapshotVerify) -> Result<(), Failure> {
 
 fn report(path: &Path, checked: CheckedBackup, contents: Option<ContentsReport>, origin: Origin) -> Report {
     let CheckedBackup { header, length, .. } = checked;
-    let (done, left): (&[_], &[_]) = match &contents {
+    let (done, skipped): (&[_], &[_]) = match &contents {
         None => (
             &["all checksums and the file's SHA-256"],
             &[
@@ -157,6 +162,7 @@ fn report(path: &Path, checked: CheckedBackup, contents: Option<ContentsReport>,
             &["that values were intact before the backup: secret values are not decrypted"],
         ),
     };
+
     let origin = match origin {
         Origin::RecoveryKey(_) => "proven by the recovery key",
         Origin::Signers(_) => "proven by --signers",
@@ -165,6 +171,7 @@ fn report(path: &Path, checked: CheckedBackup, contents: Option<ContentsReport>,
         }
         Origin::Unproven => "NOT proven: the contents were not decrypted",
     };
+
     Report {
         file: path.display().to_string(),
         cluster: header.cluster.to_string(),
@@ -178,7 +185,7 @@ fn report(path: &Path, checked: CheckedBackup, contents: Option<ContentsReport>,
         records: header.records,
         contents,
         checked: done.to_vec(),
-        not_checked: left.to_vec(),
+        not_checked: skipped.to_vec(),
         origin,
     }
 }
@@ -193,6 +200,7 @@ fn print(out: Output, report: &Report) -> Result<(), Failure> {
         ("records", report.records.to_string()),
         ("recipients", report.opens_with.join(", ")),
     ];
+
     if let Some(contents) = &report.contents {
         fields.push(("accounts", contents.accounts.to_string()));
         fields.push(("stores", contents.stores.to_string()));
@@ -206,21 +214,21 @@ fn print(out: Output, report: &Report) -> Result<(), Failure> {
         ));
         fields.push(("signers", contents.signers.clone()));
     }
+
     fields.push(("origin", report.origin.to_owned()));
     fields.extend(report.checked.iter().map(|text| ("checked", (*text).to_owned())));
     fields.extend(report.not_checked.iter().map(|text| ("NOT checked", (*text).to_owned())));
     out.record(report, &fields)
 }
 
-/// A key that may open a backup.
-enum OpeningKey {
+/// A key that may decrypt a backup.
+enum DecryptionKey {
     Recovery(Box<RecoveryKey>),
     Node(Box<NodeKeyPair>),
 }
 
-impl OpeningKey {
-    /// Returns the public half of the recovery key's signing key, if this is the recovery key. It can prove whose
-    /// backup this is.
+impl DecryptionKey {
+    /// For the recovery key, returns its public signing key, which can prove the backup's origin.
     fn recovery(&self) -> Option<[u8; 32]> {
         match self {
             Self::Recovery(key) => Some(key.public().signing),
@@ -267,29 +275,32 @@ fn explain_rejection(path: &Path, error: &BackupError) -> Failure {
         }
         _ => "",
     };
+
     let name = if is_stdin(path) { Path::new("stdin") } else { path };
     Failure::failed(format!("{}: {}{hint}", name.display(), types::with_causes(error)))
 }
 
-fn node_key(file: &Path, global: &Global) -> Result<NodeKeyPair, Failure> {
+fn read_node_key(file: &Path, global: &Global) -> Result<NodeKeyPair, Failure> {
     if !file.exists() && file.with_file_name("keys.locked").exists() {
         return Err(Failure::usage(format!(
             "{} is now encrypted by a keeper: use --config with the node's configuration",
             file.display()
         )));
     }
+
     let bytes = if is_stdin(file) {
         cli_core::value::read(Some(file), "node's key", global.timeout)?
     } else {
-        key_file("the node's key", file)?
+        read_key_file("the node's key", file)?
     };
     NodeKeyPair::from_file_bytes(&bytes).map_err(|error| Failure::usage(format!("{}: {error}", file.display())))
 }
 
-/// Returns the envelope key of a control node, whether it is locked or not.
+/// Returns a control node's envelope key, whether or not a keeper protects it.
 fn configured_node_key(path: &Path) -> Result<NodeKeyPair, Failure> {
     let config: config::ControlConfig = config::load(path).map_err(misused)?;
-    let keys = wait_for(KeyStore::control(&config).read()).map_err(failed)?;
+    let keys = block_on(KeyStore::control(&config).read()).map_err(failed)?;
+
     let missing = || {
         Failure::failed(format!(
             "{} does not exist, and the node has no encrypted key file",
@@ -299,17 +310,19 @@ fn configured_node_key(path: &Path) -> Result<NodeKeyPair, Failure> {
     NodeKeyPair::from_file_bytes(keys.get(KeyName::Envelope).ok_or_else(missing)?.expose()).map_err(failed)
 }
 
-/// Chooses what must prove whose backup this is. It is the hash of the first signer set if that was given, or else the
-/// recovery key. No proof is needed if the caller trusts the file, or if there is nothing to prove it with.
+/// Chooses how to prove the backup's origin: by the hash of the first signer set if given, otherwise by the recovery
+/// key. No proof is required if the caller trusts the file or has neither.
 fn choose_origin(signers: Option<&str>, trusted: bool, recovery: Option<[u8; 32]>) -> Result<Origin, Failure> {
-    let bad = |_| {
+    let malformed = |_| {
         Failure::usage("--signers: expected a hash of 64 hex digits, as printed by `cluster init` and `snapshot save`")
     };
+
     match (signers, recovery) {
-        // Trust nothing else in this case, and above all no recovery key that the file itself names.
-        (Some(text), _) => {
-            Ok(Origin::Signers(feed::Anchor { first_signer_set: text.parse::<Hash>().map_err(bad)?, recovery: None }))
-        }
+        // Trust nothing else, especially not a recovery key named by the file itself.
+        (Some(text), _) => Ok(Origin::Signers(feed::Anchor {
+            first_signer_set: text.parse::<Hash>().map_err(malformed)?,
+            recovery: None,
+        })),
         (None, Some(recovery)) if !trusted => Ok(Origin::RecoveryKey(recovery)),
         (None, _) => Ok(Origin::Unproven),
     }

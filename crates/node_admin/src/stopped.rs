@@ -1,9 +1,9 @@
-//! Reads the data directory of a control node that does not run. When the quorum is lost for good, that directory may
-//! be the last copy of the cluster, and is newer than any backup.
+//! Reads the data directory of a stopped control node. When quorum is permanently lost, that directory may be the last
+//! copy of the cluster, and is newer than any backup.
 //!
 //! **Invariants**
 //! 1. Nothing in the directory is written, created or removed.
-//! 2. A node that runs is rejected, and none can start while its directory is read.
+//! 2. A running node is rejected, and no node can start while its directory is being read.
 
 mod shadow;
 
@@ -22,7 +22,7 @@ use runtime::config::{self, ControlConfig};
 use state::record::SignerSetRecord;
 use types::{ClusterId, NodeId, NodeName};
 
-use crate::{blocking::wait_for, key_files::read_recovery_key};
+use crate::{blocking::block_on, key_files::read_recovery_key};
 use shadow::ShadowDisk;
 
 pub(crate) struct StoppedNode {
@@ -30,17 +30,17 @@ pub(crate) struct StoppedNode {
     pub(crate) node: NodeId,
     pub(crate) name: NodeName,
     pub(crate) salvaged: Salvaged,
-    /// The signer set in force, of which the node is a member.
+    /// The current signer set, which includes this node.
     pub(crate) signers: SignerSetRecord,
     pub(crate) key: SigningKey,
-    /// The public halves of the signing keys that the node has replaced.
+    /// The node's previous public signing keys.
     pub(crate) previous_keys: Vec<[u8; 32]>,
     dir: PathBuf,
     _lock: Option<File>,
 }
 
 impl StoppedNode {
-    /// Opens the node's signing key, and applies its whole log. Blocks.
+    /// Loads the node's signing key and replays its whole log. This call blocks.
     pub(crate) fn read(global: &Global, dir: &Path, arguments: &FromData) -> Result<Self, Failure> {
         let shown = dir.display();
         let raft = dir.join("raft");
@@ -53,7 +53,8 @@ impl StoppedNode {
             }
             Err(error) => return Err(Failure::failed(format!("cannot read {shown}: {error}"))),
         }
-        let lock = share_lock(dir)?;
+
+        let lock = acquire_shared_lock(dir)?;
         let (newest, previous) = open_signing_keys(global, dir, arguments)?;
         let salvaged = consensus::salvage(Arc::new(ShadowDisk::default()), &raft).map_err(|error| {
             Failure::failed(format!(
@@ -62,11 +63,14 @@ impl StoppedNode {
                 types::with_causes(&error)
             ))
         })?;
+
         let state = &salvaged.state;
         let Some((settings, signers)) = state.settings().map_err(failed)?.zip(state.signer_set().map_err(failed)?)
         else {
             return Err(Failure::failed(format!("{shown} has no state: the node was never added to its cluster")));
         };
+
+        // Identify the node by whichever of its signing keys is in the signer set.
         let previous_keys = previous.iter().map(SigningKey::public).collect();
         let find_node =
             |key: SigningKey| Some((signers.keys.iter().find(|member| member.key == key.public())?.node, key));
@@ -80,6 +84,7 @@ impl StoppedNode {
             .node(node)
             .map_err(failed)?
             .ok_or_else(|| Failure::failed(format!("the registry in {shown} has no record of this node")))?;
+
         Ok(Self {
             cluster: settings.cluster,
             node,
@@ -97,8 +102,8 @@ impl StoppedNode {
         AuditLog::open(Arc::new(ShadowDisk::default()), AuditOptions::new(self.dir.join("audit"))).map_err(failed)
     }
 
-    /// Says how far the node's copy reaches.
-    pub(crate) fn warn_of_its_end(&self, out: Output) {
+    /// Warns the operator that writes after the end of this node's log are missing.
+    pub(crate) fn warn_about_log_end(&self, out: Output) {
         let Salvaged { state, unconfirmed, end: (term, index), .. } = &self.salvaged;
         let name = &self.name;
         let time = runtime::date(state.last_time().get());
@@ -107,6 +112,7 @@ impl StoppedNode {
              are missing. If other control nodes survive, use the one with the highest term, then the highest \
              index"
         ));
+
         if let Some(corruption) = &self.salvaged.corruption {
             out.warn(&format!("{corruption}. A snapshot covers that part, so nothing is lost"));
         }
@@ -116,13 +122,14 @@ impl StoppedNode {
     }
 }
 
-/// Takes the node's lock without creating its file. Readers share it.
-fn share_lock(dir: &Path) -> Result<Option<File>, Failure> {
-    let cannot = |error: io::Error| Failure::failed(format!("cannot lock {}: {error}", dir.display()));
+/// Takes a shared lock on the data directory, without creating the lock file.
+fn acquire_shared_lock(dir: &Path) -> Result<Option<File>, Failure> {
+    let lock_error = |error: io::Error| Failure::failed(format!("cannot lock {}: {error}", dir.display()));
     let file = match File::open(dir.join("lock")) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        opened => opened.map_err(cannot)?,
+        opened => opened.map_err(lock_error)?,
     };
+
     match file.try_lock_shared() {
         Ok(()) => Ok(Some(file)),
         Err(TryLockError::WouldBlock) => Err(Failure::usage(format!(
@@ -130,7 +137,7 @@ fn share_lock(dir: &Path) -> Result<Option<File>, Failure> {
              instead",
             dir.display()
         ))),
-        Err(TryLockError::Error(error)) => Err(cannot(error)),
+        Err(TryLockError::Error(error)) => Err(lock_error(error)),
     }
 }
 
@@ -141,17 +148,19 @@ fn open_signing_keys(
 ) -> Result<(SigningKey, Vec<SigningKey>), Failure> {
     let mut config: ControlConfig =
         arguments.config.as_deref().map(config::load).transpose().map_err(misused)?.unwrap_or_default();
+
     // The directory may be a copy, or the disk of another machine.
     let configured = std::mem::replace(&mut config.node.data_dir, dir.to_owned());
     for path in [&mut config.tls.key, &mut config.keys.node, &mut config.keys.signing] {
-        if let Ok(within) = path.strip_prefix(&configured) {
-            *path = dir.join(within);
+        if let Ok(relative) = path.strip_prefix(&configured) {
+            *path = dir.join(relative);
         }
     }
+
     let recovery =
         arguments.recovery_key_file.as_deref().map(|file| read_recovery_key(Some(file), global)).transpose()?;
     let keys =
-        wait_for(KeyStore::control(&config).with_recovery_key(recovery).read()).map_err(|error| match error {
+        block_on(KeyStore::control(&config).with_recovery_key(recovery).read()).map_err(|error| match error {
             KeeperError::NoKeeper { path } => Failure::usage(format!(
                 "the node's keys are encrypted in {}: add --config with the file that configures its keeper, or \
              --recovery-key-file",
@@ -163,6 +172,7 @@ fn open_signing_keys(
             )),
             error => failed(error),
         })?;
+
     let missing = || {
         Failure::usage(format!(
             "{} does not exist: if the key is stored elsewhere, add --config",

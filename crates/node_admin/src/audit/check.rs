@@ -1,5 +1,4 @@
-//! Checks the lines of an export, one after the other, against their own stored bytes and against the lines around
-//! them.
+//! Checks each line of an export against its own stored bytes and against the neighbouring lines.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,13 +10,12 @@ use consensus::{AuditCut, CutSignature, audit_head_signing_bytes};
 use state::AuditEntry;
 use types::{ClusterId, Hash, LogIndex, NodeId, UnixMillis, from_hex, to_hex};
 
-/// Remember at most this many gaps. A missing entry may turn up later in the file, and was then moved.
+/// How many gaps are tracked. A missing entry may still appear later in the file, which means that it was moved.
 const GAPS_MAX: usize = 10_000;
-/// Keep the text of at most this many faults, and only count the others.
+/// How many faults are described. The rest are only counted.
 const FAULTS_SHOWN: usize = 100;
-/// Remember at most this many entries for which a fault was reported. If a file has more, an entry may be reported
-/// twice.
-const NAMED_MAX: usize = 10_000;
+/// How many reported entries are remembered. Beyond this limit, an entry may be reported twice.
+const REPORTED_MAX: usize = 10_000;
 
 /// The result of a check.
 pub struct Checked {
@@ -29,11 +27,11 @@ pub struct Checked {
     pub checked: Vec<String>,
     pub not_checked: Vec<String>,
     pub faults: Vec<String>,
-    /// There are this many faults beyond those in `faults`.
+    /// The number of faults omitted from `faults`.
     pub faults_more: u64,
 }
 
-/// The first findings of one sort, and the number of the others. A corrupt file may have millions.
+/// The first few findings of one kind, and a count of the rest. A corrupt file may have millions.
 #[derive(Default)]
 struct Findings {
     shown: Vec<String>,
@@ -46,7 +44,7 @@ impl Findings {
     }
 }
 
-/// The place of an entry in the chain of hashes.
+/// An entry's position in the hash chain.
 #[derive(Clone, Copy)]
 struct Link {
     sequence: u64,
@@ -54,11 +52,11 @@ struct Link {
     hash: Hash,
 }
 
-/// Checks the lines in the order of the file.
+/// Checks an export's lines in file order.
 pub struct Checker {
-    /// The operator has noted that this entry has this hash.
-    noted: Option<(u64, Hash)>,
-    /// The operator trusts only these keys. If there are none, the keys in the file count.
+    /// The sequence number and hash that the operator recorded earlier (`--head`).
+    expected_head: Option<(u64, Hash)>,
+    /// The only signer keys to trust. If empty, the keys in the file are used.
     pinned: Vec<(NodeId, [u8; 32])>,
     begin: Option<AuditBegin>,
     end: Option<AuditEnd>,
@@ -68,28 +66,28 @@ pub struct Checker {
     first: Option<Link>,
     /// The entry with the highest number so far.
     last: Option<Link>,
-    /// This entry does not continue the one before it. The next entry will show which of the two was changed.
+    /// An entry that does not link to its predecessor. The next entry shows which of the two was changed.
     broken: Option<Link>,
     /// The stored bytes of the last entry could not be decoded. Its hash is unknown, so the next entry cannot be
     /// checked against it.
-    unread: bool,
-    /// The ranges of numbers that are missing so far, from the first to the last.
+    last_is_undecodable: bool,
+    /// The inclusive ranges of sequence numbers missing so far, as first → last.
     gaps: BTreeMap<u64, u64>,
     /// The entries for which a fault was reported. A changed entry also breaks the chain, and must not be reported
     /// twice.
-    named: BTreeSet<u64>,
-    noted_seen: Option<Hash>,
+    reported: BTreeSet<u64>,
+    actual_head_hash: Option<Hash>,
     faults: Findings,
-    /// The numbers of the rejections that the file words differently than this build.
+    /// The sequence numbers of rejections whose message differs from this build's wording.
     reworded: Findings,
-    /// The entry of the last line, until somebody takes it.
+    /// The last line's entry, until `take_entry` is called.
     entry: Option<AuditEntry>,
 }
 
 impl Checker {
-    pub fn new(noted: Option<(u64, Hash)>, pinned: Vec<(NodeId, [u8; 32])>) -> Self {
+    pub fn new(expected_head: Option<(u64, Hash)>, pinned: Vec<(NodeId, [u8; 32])>) -> Self {
         Self {
-            noted,
+            expected_head,
             pinned,
             begin: None,
             end: None,
@@ -98,10 +96,10 @@ impl Checker {
             first: None,
             last: None,
             broken: None,
-            unread: false,
+            last_is_undecodable: false,
             gaps: BTreeMap::new(),
-            named: BTreeSet::new(),
-            noted_seen: None,
+            reported: BTreeSet::new(),
+            actual_head_hash: None,
             faults: Findings::default(),
             reworded: Findings::default(),
             entry: None,
@@ -113,17 +111,17 @@ impl Checker {
         self.entry.take()
     }
 
-    fn fault(&mut self, text: impl Into<String>) {
+    fn report(&mut self, text: impl Into<String>) {
         let line = self.lines;
         self.faults.push(format!("line {line}: {}", text.into()));
     }
 
-    fn name(&mut self, sequence: u64, text: impl Into<String>) {
-        if self.named.insert(sequence) {
-            self.fault(text);
+    fn report_once(&mut self, sequence: u64, text: impl Into<String>) {
+        if self.reported.insert(sequence) {
+            self.report(text);
         }
-        if self.named.len() > NAMED_MAX {
-            self.named.pop_first();
+        if self.reported.len() > REPORTED_MAX {
+            self.reported.pop_first();
         }
     }
 
@@ -156,47 +154,58 @@ impl Checker {
             Ok(AuditLine::Entry(entry)) => self.check_entry(entry),
             Ok(AuditLine::End(end)) if self.end.is_none() => self.end = Some(end),
             Ok(AuditLine::Begin(_) | AuditLine::End(_)) => {
-                self.fault("the export has a second opening or closing line")
+                self.report("the export has a second opening or closing line")
             }
-            Err(_) => self.fault("this line cannot be parsed: it was changed or truncated"),
+            Err(_) => self.report("this line cannot be parsed: it was changed or truncated"),
         }
+
         Ok(())
     }
 
     fn check_entry(&mut self, line: AuditEntryLine) {
         self.entries += 1;
-        let at = line.sequence;
+        let sequence = line.sequence;
         if self.end.is_some() {
-            self.fault(format!("entry {at} comes after the export's closing line"));
+            self.report(format!("entry {sequence} comes after the export's closing line"));
         }
+
         let stored = line.stored.as_ref().and_then(|text| BASE64.decode(text).ok()).map(Bytes::from);
         let read = stored.and_then(|stored| Some((AuditEntry::decode(&stored).ok()?, stored)));
         let Some((entry, stored)) = read else {
-            self.name(at, format!("entry {at} was changed: its stored bytes cannot be decoded"));
-            if let Some(last) = self.last.filter(|last| last.sequence + 1 == at) {
+            self.report_once(sequence, format!("entry {sequence} was changed: its stored bytes cannot be decoded"));
+            if let Some(last) = self.last.filter(|last| last.sequence + 1 == sequence) {
                 self.report_broken_entry(None);
-                (self.last, self.unread) = (Some(Link { sequence: at, ..last }), true);
+                self.last = Some(Link { sequence, ..last });
+                self.last_is_undecodable = true;
             }
             return;
         };
-        let shown = control::exported_audit_entry(&stored).ok().map(AuditEntryLine::from);
+
+        let expected = control::exported_audit_entry(&stored).ok().map(AuditEntryLine::from);
         let link = Link { sequence: entry.sequence, previous: entry.previous, hash: AuditEntry::hash_of(&stored) };
-        if entry.sequence != at {
-            self.name(at, format!("entry {at} was changed: its stored bytes belong to entry {}", entry.sequence));
-        } else if !shown.is_some_and(|shown| self.compare_fields(shown, line)) {
-            self.name(at, format!("entry {at} was changed: its readable fields do not match its stored bytes"));
+        if entry.sequence != sequence {
+            self.report_once(
+                sequence,
+                format!("entry {sequence} was changed: its stored bytes belong to entry {}", entry.sequence),
+            );
+        } else if !expected.is_some_and(|expected| self.compare_fields(expected, line)) {
+            self.report_once(
+                sequence,
+                format!("entry {sequence} was changed: its readable fields do not match its stored bytes"),
+            );
         }
+
         self.check_link(link);
         self.entry = Some(entry);
     }
 
-    /// Returns whether a line has the fields that its stored bytes give. The hash does not cover the wording of a
-    /// reason, and another build may have chosen other words. So a different wording is no fault, but the report names
-    /// the entry.
+    /// Returns whether a line's readable fields match its stored bytes. The hash does not cover the wording of a
+    /// reason, which may vary between builds, so different wording is noted in the report but is not a fault.
     fn compare_fields(&mut self, mut expected: AuditEntryLine, mut line: AuditEntryLine) -> bool {
         if expected.reason.is_none() {
             return line == expected;
         }
+
         if line.message.take() != expected.message.take() {
             self.reworded.push(line.sequence.to_string());
         }
@@ -204,62 +213,68 @@ impl Checker {
         if line.reason.is_none() {
             (expected.reason, expected.arguments) = Default::default();
         }
+
         line == expected
     }
 
-    /// Checks the entry's place in the chain.
+    /// Checks the entry's position in the hash chain.
     fn check_link(&mut self, link: Link) {
         let Link { sequence, previous, hash } = link;
-        if self.noted.is_some_and(|(noted, _)| noted == sequence) {
-            self.noted_seen = Some(hash);
+        if self.expected_head.is_some_and(|(expected_head, _)| expected_head == sequence) {
+            self.actual_head_hash = Some(hash);
         }
+
         let Some(last) = self.last else {
             self.first = Some(link);
             self.last = Some(link);
             return self.check_first_link(link);
         };
+
         if sequence <= last.sequence {
             match self.take_gap(sequence) {
-                true => self.fault(format!("entry {sequence} was moved: it comes after entry {}", last.sequence)),
-                false => self.fault(format!("entry {sequence} appears again: it was duplicated or inserted")),
+                true => self.report(format!("entry {sequence} was moved: it comes after entry {}", last.sequence)),
+                false => self.report(format!("entry {sequence} appears again: it was duplicated or inserted")),
             }
             return;
         }
-        let unread = std::mem::take(&mut self.unread);
+
+        let last_is_undecodable = std::mem::take(&mut self.last_is_undecodable);
         if sequence > last.sequence + 1 {
             if self.gaps.len() < GAPS_MAX {
                 self.gaps.insert(last.sequence + 1, sequence - 1);
             } else {
-                self.fault(format!("entries {} to {} are missing", last.sequence + 1, sequence - 1));
+                self.report(format!("entries {} to {} are missing", last.sequence + 1, sequence - 1));
             }
             self.report_broken_entry(None);
-        } else if unread || previous == last.hash {
+        } else if last_is_undecodable || previous == last.hash {
             self.report_broken_entry(Some(true));
         } else {
-            // If the entry before this one is broken too, then that one was changed. Otherwise the next entry will
-            // tell.
-            let settled = self.report_broken_entry(Some(false));
-            if !settled {
+            // If the previous entry is broken too, it is the one that was changed. Otherwise the next entry decides.
+            let previous_was_broken = self.report_broken_entry(Some(false));
+            if !previous_was_broken {
                 self.broken = Some(link);
             }
         }
+
         self.last = Some(link);
     }
 
-    /// Reports a broken entry, one that did not continue the entry before it. `goes_on` says whether the entry behind
-    /// it continues it, or is `None` if nobody can tell. Returns whether there was a broken entry.
-    fn report_broken_entry(&mut self, goes_on: Option<bool>) -> bool {
+    /// Reports the pending broken entry, and returns whether there was one. `next_links` is whether the following entry
+    /// links to it, or `None` if that is unknown.
+    fn report_broken_entry(&mut self, next_links: Option<bool>) -> bool {
         let Some(Link { sequence, .. }) = self.broken.take() else { return false };
-        match goes_on {
+
+        match next_links {
             // The next entry confirms this one, so the one before it was changed.
-            Some(true) => self.name(
+            Some(true) => self.report_once(
                 sequence - 1,
                 format!("entry {} was changed: entry {sequence} does not link to it", sequence - 1),
             ),
-            Some(false) => {
-                self.name(sequence, format!("entry {sequence} was changed: the hash chain breaks before and after it"))
-            }
-            None => self.name(
+            Some(false) => self.report_once(
+                sequence,
+                format!("entry {sequence} was changed: the hash chain breaks before and after it"),
+            ),
+            None => self.report_once(
                 sequence,
                 format!("entry {sequence} does not link to entry {}: one of them was changed", sequence - 1),
             ),
@@ -267,11 +282,12 @@ impl Checker {
         true
     }
 
-    /// Removes a number from the gaps, because its entry has turned up. Returns whether the number was missing.
+    /// Removes an entry that appeared late from the gaps. Returns whether it was missing.
     fn take_gap(&mut self, sequence: u64) -> bool {
         let Some((&from, &to)) = self.gaps.range(..=sequence).next_back().filter(|(_, to)| **to >= sequence) else {
             return false;
         };
+
         self.gaps.remove(&from);
         if from < sequence {
             self.gaps.insert(from, sequence - 1);
@@ -282,14 +298,15 @@ impl Checker {
         true
     }
 
-    /// Checks the first entry against the first line, which says where the log begins.
+    /// Checks the first entry against the opening line, which records where the log begins.
     fn check_first_link(&mut self, link: Link) {
         let Some(begin) = &self.begin else { return };
         let Link { sequence, previous, .. } = link;
         let held = begin.held_from;
+
         match &begin.cut {
             Some(cut) if cut.sequence + 1 == sequence && cut.hash != previous.to_string() => {
-                self.name(
+                self.report_once(
                     sequence,
                     format!(
                         "entry {sequence} or the truncation record before it was changed: their hashes do not match"
@@ -297,10 +314,11 @@ impl Checker {
                 );
             }
             _ if sequence == 1 && previous != Hash::ZERO => {
-                self.name(1, "entry 1 was changed: it links to an earlier entry, but it is the first");
+                self.report_once(1, "entry 1 was changed: it links to an earlier entry, but it is the first");
             }
             _ => {}
         }
+
         if sequence > held && held > 0 {
             self.gaps.insert(held, sequence - 1);
         }
@@ -311,6 +329,7 @@ impl Checker {
         let Some(begin) = self.begin.take() else {
             return Err(Failure::usage("the file is empty: `cinnabar audit export` writes at least two lines"));
         };
+
         self.report_broken_entry(None);
         for (from, to) in std::mem::take(&mut self.gaps) {
             self.faults.push(match from == to {
@@ -318,6 +337,7 @@ impl Checker {
                 false => format!("entries {from} to {to} are missing: they were removed"),
             });
         }
+
         let mut checked = vec!["each entry against its stored bytes".to_owned(), "the hash chain".to_owned()];
         let mut not_checked = Vec::new();
         if !self.reworded.shown.is_empty() {
@@ -328,9 +348,10 @@ impl Checker {
                 self.reworded.shown.join(", ")
             ));
         }
+
         let last = self.last.map(|last| (last.sequence, last.hash));
         let reached = last.map_or(0, |(sequence, _)| sequence);
-        self.check_noted(reached, &mut checked, &mut not_checked);
+        self.check_expected_head(reached, &mut checked, &mut not_checked);
         let signed_by = match self.end.take() {
             None => {
                 self.faults
@@ -340,13 +361,14 @@ impl Checker {
             Some(end) => self.check_end(&begin, &end, last, &mut checked, &mut not_checked),
         };
         self.check_cut(&begin, &mut checked, &mut not_checked);
+
         let first = self.first.map_or(0, |first| first.sequence);
         let Findings { shown: faults, more: faults_more } = self.faults;
         Ok(Checked { begin, entries: self.entries, first, last, signed_by, checked, not_checked, faults, faults_more })
     }
 
-    fn check_noted(&mut self, reached: u64, checked: &mut Vec<String>, not_checked: &mut Vec<String>) {
-        match (self.noted, self.noted_seen) {
+    fn check_expected_head(&mut self, reached: u64, checked: &mut Vec<String>, not_checked: &mut Vec<String>) {
+        match (self.expected_head, self.actual_head_hash) {
             (None, _) => {
                 not_checked.push("the end of the log against a head that you recorded earlier (--head)".to_owned())
             }
@@ -370,11 +392,13 @@ impl Checker {
 
     /// Verifies a node's signature. If it is valid, returns the node and its key as text.
     fn verify_signature(&self, begin: &AuditBegin, node: NodeId, bytes: &[u8], signature: &[u8; 64]) -> Option<String> {
-        let from_file = begin.signers.iter().filter_map(|one| Some((NodeId::new(one.node), from_hex(&one.key)?)));
+        let from_file =
+            begin.signers.iter().filter_map(|signer| Some((NodeId::new(signer.node), from_hex(&signer.key)?)));
         let keys: Vec<(NodeId, [u8; 32])> =
             if self.pinned.is_empty() { from_file.collect() } else { self.pinned.clone() };
+
         let (_, key) =
-            keys.into_iter().find(|(of, key)| *of == node && feed::is_valid_signature(key, bytes, signature))?;
+            keys.into_iter().find(|(owner, key)| *owner == node && feed::is_valid_signature(key, bytes, signature))?;
         Some(format!("{node}:{}", to_hex(&key)))
     }
 
@@ -399,26 +423,34 @@ impl Checker {
                 last.0
             ));
         }
+
         let (Ok(cluster), Some(signature)) = (begin.cluster.parse::<ClusterId>(), from_hex::<[u8; 64]>(&end.signature))
         else {
             self.faults.push("the signature in the closing line cannot be parsed".to_owned());
             return None;
         };
+
         let first = self.first.map_or((0, Hash::ZERO), |first| (first.sequence, first.previous));
         let node = NodeId::new(begin.node);
-        let said = (end.sequence, end.hash.parse().unwrap_or(Hash::ZERO));
-        let by = self.verify_signature(begin, node, &audit_head_signing_bytes(cluster, node, first, said), &signature);
-        match &by {
+        let claimed_head = (end.sequence, end.hash.parse().unwrap_or(Hash::ZERO));
+        let signed_by = self.verify_signature(
+            begin,
+            node,
+            &audit_head_signing_bytes(cluster, node, first, claimed_head),
+            &signature,
+        );
+        match &signed_by {
             None => self.faults.push(format!("the range of entries does not have a valid signature from node {node}")),
             Some(_) => checked.push(format!("the range of entries is signed by node {node}")),
         }
+
         if self.pinned.is_empty() {
             not_checked.push(
                 "whether the signer's key belongs to the cluster: the key comes from the file itself (--signer)"
                     .to_owned(),
             );
         }
-        by
+        signed_by
     }
 
     fn check_cut(&mut self, begin: &AuditBegin, checked: &mut Vec<String>, not_checked: &mut Vec<String>) {
@@ -431,6 +463,7 @@ impl Checker {
             }
             return;
         };
+
         let signature =
             from_hex(&cut.signature).map(|signature| CutSignature { node: NodeId::new(cut.node), signature });
         let (Ok(hash), Ok(cluster)) = (cut.hash.parse(), begin.cluster.parse::<ClusterId>()) else {
@@ -443,6 +476,7 @@ impl Checker {
             time: UnixMillis::new(cut.time_ms),
             signature,
         };
+
         match record
             .verify(cluster, |node, bytes, signature| self.verify_signature(begin, node, bytes, signature).is_some())
         {

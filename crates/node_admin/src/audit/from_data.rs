@@ -1,7 +1,7 @@
 //! Runs `audit export --from-data`, which writes the audit log of a stopped node. The file is signed, and can be
 //! verified like any other.
 //!
-//! The node stores entries up to a second after their commands. The last ones are made again from its Raft log.
+//! The node stores entries up to a second after their commands, so the newest ones are rebuilt from its Raft log.
 
 use std::{ops::Range, path::Path};
 
@@ -14,13 +14,13 @@ use types::{Hash, to_hex};
 
 use crate::stopped::StoppedNode;
 
-/// The log is read this many bytes at a time.
-const STEP_BYTES: usize = 1 << 20;
+const READ_BATCH_BYTES: usize = 1 << 20;
 
 pub(super) fn export(global: &Global, dir: &Path, arguments: &AuditExport) -> Result<(), Failure> {
     let out = Output::new(global);
     let times = arguments.filters.read_times()?;
     let destination = Destination::choose(arguments.file.as_deref().unwrap_or(Path::new("-")), Some(arguments.force))?;
+
     let stopped = StoppedNode::read(global, dir, &arguments.data)?;
     let log = stopped.open_audit_log()?;
     let run = find_last_run(out, &stopped, &log, &times)?;
@@ -34,7 +34,7 @@ pub(super) fn export(global: &Global, dir: &Path, arguments: &AuditExport) -> Re
         node_name: stopped.name.to_string(),
         held_from: if arguments.filters.since.is_none() { run.start } else { 0 },
         whole: true,
-        cut: log.cut().map(|cut| show_cut(&stopped, cut)),
+        cut: log.cut().map(|cut| export_cut(&stopped, cut)),
         signers: stopped
             .signers
             .keys
@@ -42,6 +42,7 @@ pub(super) fn export(global: &Global, dir: &Path, arguments: &AuditExport) -> Re
             .map(|member| AuditSignerLine { node: member.node.get(), key: to_hex(&member.key) })
             .collect(),
     }))?;
+
     let mut first = None;
     let mut last = (0, Hash::ZERO);
     visit_entries(&stopped, &log, run.clone(), |entry, stored| {
@@ -49,6 +50,7 @@ pub(super) fn export(global: &Global, dir: &Path, arguments: &AuditExport) -> Re
         last = (entry.sequence, AuditEntry::hash_of(stored));
         write(AuditLine::Entry(control::exported_audit_entry(stored).map_err(failed)?.into()))
     })?;
+
     let signature = stopped.key.sign_bytes(&audit_head_signing_bytes(
         stopped.cluster,
         stopped.node,
@@ -65,12 +67,12 @@ pub(super) fn export(global: &Global, dir: &Path, arguments: &AuditExport) -> Re
         "verify it at its destination: cinnabar audit verify {} --head {sequence}:{hash}",
         destination.name_for_advice()
     ));
-    stopped.warn_of_its_end(out);
+    stopped.warn_about_log_end(out);
     Ok(())
 }
 
-/// Returns the numbers of the newest entries within `times` that have no gap. A node that once caught up by a snapshot
-/// lacks entries, and a file across that gap would look as if somebody had removed them.
+/// Returns the newest contiguous range of sequence numbers within `times`. A node that caught up from a snapshot lacks
+/// some entries, and an export across that gap would look tampered with.
 fn find_last_run(
     out: Output,
     stopped: &StoppedNode,
@@ -80,11 +82,13 @@ fn find_last_run(
     let mut run = 0..0;
     let mut held = 0..0;
     visit_entries(stopped, log, 1..u64::MAX, |entry, _| {
-        // After a reset of cluster time, the run also includes the entries of other times that lie within it.
-        held = if entry.sequence == held.end { held.start } else { entry.sequence }..entry.sequence + 1;
+        // After a reset of cluster time, the run also includes any entries inside it that fall outside `times`.
+        let held_from = if entry.sequence == held.end { held.start } else { entry.sequence };
+        held = held_from..entry.sequence + 1;
         if !times.contains(&entry.time.get()) {
             return Ok(());
         }
+
         if run.is_empty() || held.start > run.end {
             if !run.is_empty() {
                 let from = run.end;
@@ -100,10 +104,11 @@ fn find_last_run(
         run.end = entry.sequence + 1;
         Ok(())
     })?;
+
     Ok(run)
 }
 
-/// Calls `visit` with each entry in a range of numbers, and its stored bytes.
+/// Calls `visit` with each entry in a range of sequence numbers, and with its stored bytes.
 fn visit_entries(
     stopped: &StoppedNode,
     log: &AuditLog,
@@ -113,22 +118,27 @@ fn visit_entries(
     let (held_from, stored_end) = log.bounds();
     let mut next = numbers.start.max(held_from);
     loop {
-        let entries = log.read(next..stored_end.min(numbers.end), STEP_BYTES).map_err(failed)?;
+        let entries = log.read(next..stored_end.min(numbers.end), READ_BATCH_BYTES).map_err(failed)?;
         let Some((last, _)) = entries.last() else { break };
         next = last + 1;
-        entries.iter().try_for_each(|(_, stored)| visit(&AuditEntry::decode(stored).map_err(failed)?, stored))?;
+        for (_, stored) in &entries {
+            visit(&AuditEntry::decode(stored).map_err(failed)?, stored)?;
+        }
     }
+
+    // The newest entries exist only in the Raft log.
     let mut unstored =
         stopped.salvaged.audit.iter().filter(|entry| entry.sequence >= stored_end && numbers.contains(&entry.sequence));
     unstored.try_for_each(|entry| visit(entry, &entry.encode()))
 }
 
-fn show_cut(stopped: &StoppedNode, cut: AuditCut) -> AuditCutLine {
+fn export_cut(stopped: &StoppedNode, cut: AuditCut) -> AuditCutLine {
     let cut = cut.with_current_signature(
         stopped.cluster,
         |bytes, signature| stopped.previous_keys.iter().any(|key| feed::is_valid_signature(key, bytes, signature)),
         |bytes| stopped.key.sign_bytes(bytes),
     );
+
     AuditCutLine {
         sequence: cut.sequence,
         hash: cut.hash.to_string(),

@@ -1,5 +1,5 @@
-//! Runs `snapshot save --from-data`, which makes a backup of a stopped node's state. The node's own key signs it, so it
-//! is a backup like any other.
+//! Runs `snapshot save --from-data`, which backs up a stopped node's state. The node's own key signs the result, so it
+//! is an ordinary backup.
 
 use std::{io, path::Path};
 
@@ -15,19 +15,21 @@ pub(super) fn save(global: &Global, dir: &Path, arguments: &SnapshotSave) -> Res
     let stopped = StoppedNode::read(global, dir, &arguments.data)?;
     let state = &stopped.salvaged.state;
     let node = stopped.node;
+
     let first_signers = state.first_signer_set().map_err(failed)?.ok_or(BackupError::Empty).map_err(failed)?;
     let sign = |statement| Some(stopped.key.sign(statement, node, stopped.signers.version));
     let draft = Draft::prepare(state.clone(), Identity { node, now: RealClock::new().wall() }, &OsEntropy, &sign)
         .map_err(failed)?;
     let records = draft.header().records;
 
+    // The callback must return a `BackupError`, so the real error is kept in `write_error`.
     let mut file = destination.open()?;
-    let mut unwritten = None;
+    let mut write_error = None;
     let written = draft.write(&mut |bytes| {
-        unwritten = file.write(&bytes).err();
-        if unwritten.is_some() { Err(BackupError::io("write")(io::ErrorKind::Other.into())) } else { Ok(()) }
+        write_error = file.write(&bytes).err();
+        if write_error.is_some() { Err(BackupError::io("write")(io::ErrorKind::Other.into())) } else { Ok(()) }
     });
-    let bytes = written.map_err(|error| unwritten.unwrap_or_else(|| failed(error)))?;
+    let bytes = written.map_err(|error| write_error.unwrap_or_else(|| failed(error)))?;
     file.finish()?;
 
     let (term, index) = stopped.salvaged.end;
@@ -42,6 +44,6 @@ pub(super) fn save(global: &Global, dir: &Path, arguments: &SnapshotSave) -> Res
     };
     let out = Output::new(global);
     saved.print(out, &destination)?;
-    stopped.warn_of_its_end(out);
+    stopped.warn_about_log_end(out);
     Ok(())
 }

@@ -1,10 +1,10 @@
 //! Reads from exports of the audit log what happened after a backup was saved.
 //!
-//! An export counts only if it has no faults, a control node of the backup has signed it, and it does not contradict
-//! the backup's own head of the audit chain. Otherwise somebody could leave a revocation out, or make one up.
+//! An export is accepted only if it has no faults, is signed by one of the backup's control nodes, and is consistent
+//! with the backup's audit head. Otherwise an attacker could omit or forge a revocation.
 //!
-//! Two exports may continue the backup in different ways, for example from before and after an earlier restore. Then
-//! both histories count.
+//! Two exports may continue the backup in different ways, for example from before and after an earlier restore. Both
+//! histories then apply.
 
 use std::{collections::BTreeMap, ops::RangeInclusive, path::Path};
 
@@ -14,27 +14,49 @@ use types::{ClusterId, Hash, NodeId, UnixMillis, to_hex};
 
 use crate::audit::{Checked, Checker, check_file, parse_signer};
 
-/// The history after a backup, as far as the exports have it.
+/// The history after a backup, as far as the exports cover it.
 #[derive(Default)]
-pub(super) struct Later {
-    /// The entries of the commands that were carried out, by number and hash.
+pub(super) struct LaterHistory {
+    /// The entries of successful commands, by sequence number and hash.
     pub(super) done: BTreeMap<(u64, Hash), AuditEntry>,
-    /// The first number under which two exports have different entries.
+    /// The first sequence number at which two exports differ.
     pub(super) fork: Option<u64>,
-    /// No export has these entries, but one has later ones.
+    /// Entries that are missing from every export, although later ones are present.
     pub(super) gaps: Vec<RangeInclusive<u64>>,
-    /// The time of the newest entry. It is none if no entry is newer than the backup.
+    /// The time of the newest entry, or `None` if no entry is newer than the backup.
     pub(super) until: Option<UnixMillis>,
 }
 
-pub(super) fn read_exports(state: &State, cluster: ClusterId, arguments: &SnapshotRestore) -> Result<Later, Failure> {
+impl LaterHistory {
+    /// `hashes` holds the first hash seen for each sequence number, to detect a fork.
+    fn add_entry(&mut self, entry: AuditEntry, hashes: &mut BTreeMap<u64, Hash>) {
+        self.until = self.until.max(Some(entry.time));
+
+        let sequence = entry.sequence;
+        let hash = AuditEntry::hash_of(&entry.encode());
+        if *hashes.entry(sequence).or_insert(hash) != hash {
+            self.fork = Some(self.fork.map_or(sequence, |fork| fork.min(sequence)));
+        }
+
+        if matches!(entry.outcome, AuditOutcome::Done { .. }) {
+            self.done.insert((sequence, hash), entry);
+        }
+    }
+}
+
+pub(super) fn read_exports(
+    state: &State,
+    cluster: ClusterId,
+    arguments: &SnapshotRestore,
+) -> Result<LaterHistory, Failure> {
     let head = state.audit_head().map_err(failed)?;
     let members = state.signer_set().map_err(failed)?.map(|set| set.keys).unwrap_or_default();
     let mut trusted: Vec<(NodeId, [u8; 32])> = members.iter().map(|member| (member.node, member.key)).collect();
     for signer in &arguments.audit_signer {
         trusted.push(parse_signer("--audit-signer", signer)?);
     }
-    let mut later = Later::default();
+
+    let mut later = LaterHistory::default();
     let mut covered = Vec::new();
     let mut hashes = BTreeMap::new();
     for path in &arguments.audit {
@@ -42,20 +64,14 @@ pub(super) fn read_exports(state: &State, cluster: ClusterId, arguments: &Snapsh
         let checked = check_file(path, Checker::new(None, trusted.clone()), |entry| {
             is_forked |= contradicts(&head, &entry);
             if entry.sequence > head.sequence {
-                later.until = later.until.max(Some(entry.time));
-                let sequence = entry.sequence;
-                let hash = AuditEntry::hash_of(&entry.encode());
-                if *hashes.entry(sequence).or_insert(hash) != hash {
-                    later.fork = Some(later.fork.map_or(sequence, |fork| fork.min(sequence)));
-                }
-                if matches!(entry.outcome, AuditOutcome::Done { .. }) {
-                    later.done.insert((sequence, hash), entry);
-                }
+                later.add_entry(entry, &mut hashes);
             }
         })?;
-        require_sound(path, &checked, cluster, &trusted, is_forked)?;
+        require_valid_export(path, &checked, cluster, &trusted, is_forked)?;
         covered.extend(checked.last.map(|(last, _)| (checked.first, last)));
     }
+
+    // Find the ranges that no export covers.
     covered.sort_unstable();
     let mut next = head.sequence + 1;
     for (first, last) in covered {
@@ -71,7 +87,7 @@ fn contradicts(head: &AuditHeadRecord, entry: &AuditEntry) -> bool {
     entry.sequence == head.sequence + 1 && entry.previous != head.hash
 }
 
-fn require_sound(
+fn require_valid_export(
     path: &Path,
     checked: &Checked,
     cluster: ClusterId,
@@ -82,6 +98,7 @@ fn require_sound(
     let begin = &checked.begin;
     let claimed = begin.signers.iter().find(|signer| signer.node == begin.node);
     let has_other_key = claimed.is_some_and(|signer| trusted.iter().all(|(_, key)| to_hex(key) != signer.key));
+
     let problem = if begin.cluster != cluster.to_string() {
         "is the audit log of another cluster".to_owned()
     } else if trusted.iter().all(|(node, _)| node.get() != begin.node) {

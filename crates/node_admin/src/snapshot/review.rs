@@ -12,24 +12,24 @@ use state::{
 };
 use types::{AccountId, ConsumerRef, SecretId, StoreId, TokenId, UnixMillis, join_first};
 
-/// A summary names at most this many things of a kind.
-const NAMED_MAX: usize = 20;
+/// A summary lists at most this many items of each kind.
+const LISTED_MAX: usize = 20;
 
 const EDGE: &str = "edge";
 const KINDS: [&str; 6] = [EDGE, "operator token", "role", "consumer token", "binding", "rule"];
 
-/// One way to reach secrets or the cluster.
+/// One means of access to secrets or the cluster.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 struct Access {
     kind: &'static str,
     name: String,
-    /// The number of a node, or the id of a token.
+    /// The id of a node or token.
     id: Option<String>,
     /// The key domains of an edge, the roles of an operator or member, or the target of a binding or rule.
     reach: String,
 }
 
-/// The access that a restore gives again, and the access that it keeps withdrawn.
+/// The access that a restore reinstates, and the access that it keeps withdrawn.
 #[derive(Serialize)]
 pub(super) struct Review {
     trusted: Vec<Access>,
@@ -43,8 +43,10 @@ impl Review {
         let identify = |access: &Access| (access.kind, access.id.clone(), access.id.is_none().then(|| access.clone()));
         let before = list_access(saved, now)?;
         let mut trusted = list_access(restored, now)?;
-        let [had, has] = [&before, &trusted].map(|all| all.iter().map(identify).collect::<BTreeSet<_>>());
-        // This leaves out the token that the restore itself has made.
+        let had: BTreeSet<_> = before.iter().map(identify).collect();
+        let has: BTreeSet<_> = trusted.iter().map(identify).collect();
+
+        // Omit the token that the restore itself created.
         trusted.retain(|access| had.contains(&identify(access)));
         let withdrawn = before.into_iter().filter(|access| !has.contains(&identify(access))).collect();
         Ok(Self { trusted, withdrawn, to_check })
@@ -55,22 +57,24 @@ impl Review {
         if out.is_json() {
             return out.json(self);
         }
+
         let withdrawn = self.withdrawn.iter().map(|access| ("withdrawn", access));
         let rows: Vec<_> = self.trusted.iter().map(|access| ("trusted", access)).chain(withdrawn).collect();
-        out.rows(&["will be", "kind", "name", "id", "reach"], &rows, |(fate, access)| {
-            [*fate, access.kind, &access.name, access.id.as_deref().unwrap_or("-"), &access.reach]
+        out.rows(&["will be", "kind", "name", "id", "reach"], &rows, |(status, access)| {
+            [*status, access.kind, &access.name, access.id.as_deref().unwrap_or("-"), &access.reach]
                 .map(str::to_owned)
                 .into()
         })?;
+
         self.to_check.iter().try_for_each(|change| out.line(&format!("to check: {change}")))
     }
 
-    /// Returns the lines about this in the result of a restore.
+    /// Returns the review's lines in the restore summary.
     pub(super) fn summarize(&self) -> Vec<(&'static str, String)> {
         let mut lines = vec![("trusted", count_kinds(&self.trusted)), ("withdrawn", count_kinds(&self.withdrawn))];
-        lines.extend(self.to_check.iter().take(NAMED_MAX).map(|change| ("to check", change.clone())));
-        if self.to_check.len() > NAMED_MAX {
-            lines.push(("to check", format!("{} more; list them with --dry-run", self.to_check.len() - NAMED_MAX)));
+        lines.extend(self.to_check.iter().take(LISTED_MAX).map(|change| ("to check", change.clone())));
+        if self.to_check.len() > LISTED_MAX {
+            lines.push(("to check", format!("{} more; list them with --dry-run", self.to_check.len() - LISTED_MAX)));
         }
         lines
     }
@@ -80,9 +84,10 @@ impl Review {
 fn count_kinds(all: &[Access]) -> String {
     let count = |kind: &str| {
         let names: Vec<_> = all.iter().filter(|access| access.kind == kind).map(|access| access.name.clone()).collect();
-        let named = if kind == EDGE { format!(" ({})", join_first(&names, NAMED_MAX)) } else { String::new() };
+        let named = if kind == EDGE { format!(" ({})", join_first(&names, LISTED_MAX)) } else { String::new() };
         (!names.is_empty()).then(|| format!("{} {kind}{}{named}", names.len(), if names.len() == 1 { "" } else { "s" }))
     };
+
     if all.is_empty() {
         "nothing".to_owned()
     } else {
@@ -95,7 +100,8 @@ fn list_access(state: &State, now: UnixMillis) -> Result<Vec<Access>> {
     let names = Names(state);
     let mut all = Vec::new();
     let is_valid = |expires: Option<UnixMillis>| expires.is_none_or(|expires| now < expires);
-    let of_token = |kind, name, id: TokenId, reach| Access { kind, name, id: Some(id.to_string()), reach };
+    let token_access = |kind, name, id: TokenId, reach| Access { kind, name, id: Some(id.to_string()), reach };
+
     for node in state.each_node() {
         let (node, record) = node?;
         if record.role != NodeRole::Control && record.revoked.is_none() {
@@ -108,24 +114,34 @@ fn list_access(state: &State, now: UnixMillis) -> Result<Vec<Access>> {
             });
         }
     }
+
     for Operator { token, rights, .. } in
         list_operators(state)?.into_iter().filter(|operator| is_valid(operator.token.expires))
     {
         let grants = rights.grants().iter().map(|grant| names.grant(grant)).collect::<Result<Vec<_>>>()?;
-        all.push(of_token(operator_token, token.name.to_string(), token.token_id, grants.join(", ")));
+        all.push(token_access(operator_token, token.name.to_string(), token.token_id, grants.join(", ")));
     }
+
     for key in list_keys(state, Keyspace::Member) {
         let TypedKey::Member { member } = key else { continue };
-        let name = member
-            .account
-            .map_or_else(|| Ok(member.name.to_string()), |account| names.within(&member.name, account))?;
+        let name = match member.account {
+            Some(account) => names.in_account(&member.name, account)?,
+            None => member.name.to_string(),
+        };
         for grant in state.member(&member)?.map(|record| record.grants).unwrap_or_default() {
             all.push(Access { kind: role, name: name.clone(), id: None, reach: names.grant(&grant)? });
         }
     }
+
     for token in list_consumer_tokens(state)?.into_iter().filter(|token| is_valid(token.expires)) {
-        all.push(of_token(consumer_token, names.consumer(&token.consumer)?, token.token_id, "its bindings".to_owned()));
+        all.push(token_access(
+            consumer_token,
+            names.consumer(&token.consumer)?,
+            token.token_id,
+            "its bindings".to_owned(),
+        ));
     }
+
     for key in list_keys(state, Keyspace::Binding) {
         let TypedKey::Binding { consumer, name } = key else { continue };
         let Some(record) = state.binding(&consumer, &name)? else { continue };
@@ -135,6 +151,7 @@ fn list_access(state: &State, now: UnixMillis) -> Result<Vec<Access>> {
         };
         all.push(Access { kind: binding, name: names.consumer(&consumer)?, id: None, reach });
     }
+
     for found in state::read_all_pages(|after| state.rules(None, after, PAGE_MAX)) {
         let (rule, record) = found?;
         let reach = match record.result {
@@ -144,6 +161,7 @@ fn list_access(state: &State, now: UnixMillis) -> Result<Vec<Access>> {
         };
         all.push(Access { kind: issuer_rule, name: rule.to_string(), id: None, reach });
     }
+
     Ok(all)
 }
 
@@ -159,12 +177,12 @@ pub(super) fn list_consumer_tokens(state: &State) -> Result<Vec<ConsumerTokenRec
     Ok(state::read_all_pages(|after| state.all_consumer_tokens(after, PAGE_MAX)).collect::<Result<_, _>>()?)
 }
 
-/// Finds the names that people know things by. An id stands in for a name that the state lacks.
+/// Resolves ids to display names. Falls back to the id if the state has no such record.
 #[derive(Clone, Copy)]
 pub(super) struct Names<'a>(pub(super) &'a State);
 
 impl Names<'_> {
-    fn within(self, name: impl std::fmt::Display, account: AccountId) -> Result<String> {
+    fn in_account(self, name: impl std::fmt::Display, account: AccountId) -> Result<String> {
         Ok(format!(
             "{name} in {}",
             self.0.account(account)?.map_or_else(|| account.to_string(), |record| record.name.to_string())
@@ -176,20 +194,20 @@ impl Names<'_> {
     }
 
     pub(super) fn consumer(self, consumer: &ConsumerRef) -> Result<String> {
-        self.within(consumer, consumer.account)
+        self.in_account(consumer, consumer.account)
     }
 
     fn grant(self, grant: &Grant) -> Result<String> {
         let role = grant.role.name();
         match grant.scope {
             GrantScope::Cluster => Ok(role.to_owned()),
-            GrantScope::Account(account) => self.within(role, account),
-            GrantScope::Store(account, store) => self.within(format!("{role} of {}", self.store(store)?), account),
+            GrantScope::Account(account) => self.in_account(role, account),
+            GrantScope::Store(account, store) => self.in_account(format!("{role} of {}", self.store(store)?), account),
         }
     }
 
-    /// Names a secret, or without one its store. Returns none if the state lacks it.
-    pub(super) fn place(self, store: StoreId, secret: Option<SecretId>) -> Result<Option<String>> {
+    /// Names a secret, or the store if `secret` is `None`. Returns `None` if it is not in the state.
+    pub(super) fn secret_or_store(self, store: StoreId, secret: Option<SecretId>) -> Result<Option<String>> {
         let Some(record) = self.0.store(store)? else { return Ok(None) };
         let name = match secret {
             None => Some(format!("store {}", record.name)),
@@ -197,6 +215,6 @@ impl Names<'_> {
                 self.0.secret(store, secret)?.map(|secret| format!("secret {}/{}", record.name, secret.name))
             }
         };
-        name.map(|name| self.within(name, record.account)).transpose()
+        name.map(|name| self.in_account(name, record.account)).transpose()
     }
 }

@@ -1,12 +1,11 @@
-//! Keeps withdrawals of access across a restore.
+//! Keeps revoked access revoked across a restore.
 //!
-//! A backup knows nothing of what was revoked after it. The operator names such edges and tokens, or gives the audit
-//! log since then. Each becomes an ordinary command, which is applied to the restored state before that is written. So
-//! the node never serves a state without them, and its audit log shows them.
+//! A backup does not know what was revoked after it was saved. The operator lists those edges and tokens, or supplies
+//! the audit log since then. Each withdrawal of access becomes an ordinary command, applied to the restored state
+//! before it is written. The node therefore never serves a state without them, and its audit log shows them.
 //!
-//! An audit entry names what a command was about, but not always what it did: it has no scopes and no values. Such
-//! changes are listed for the operator to repeat. So are deletions of secrets, because a restore should not destroy
-//! data by itself.
+//! An audit entry records a command's target, but not always its effect: it has no scopes or values. Such changes are
+//! listed for the operator to repeat. So are deletions of secrets, because a restore should not destroy data by itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,53 +17,56 @@ use state::{
 };
 use types::{ConsumerRef, LogIndex, NodeId, TokenId, UnixMillis};
 
-use super::{later::Later, review, review::Names};
+use super::{later::LaterHistory, review, review::Names};
 
 #[derive(Default)]
 pub(super) struct Withdrawals {
     /// The edges and relays that must get no new key.
     pub(super) nodes: BTreeSet<NodeId>,
-    /// These nodes were revoked. The others have only left, or were removed.
+    /// The nodes that were revoked, as opposed to those that left or were removed.
     revoked: BTreeSet<NodeId>,
     /// The newest keys of the nodes that have replaced theirs.
     pub(super) keys: BTreeMap<NodeId, NodePublicKeys>,
-    /// The other withdrawals, in their order.
+    /// The other withdrawals, in order.
     commands: Vec<CommandBody>,
     /// The changes that the operator has to repeat or check, one sentence each.
-    pub(super) left: BTreeSet<String>,
-    /// The same for single secrets. There may be many, so they are listed last.
-    pub(super) left_of_secrets: BTreeSet<String>,
+    pub(super) to_check: BTreeSet<String>,
+    /// Like `to_check`, for individual secrets. There may be many, so they are listed last.
+    pub(super) secrets_to_check: BTreeSet<String>,
     /// The consumers that got a token after the backup.
     with_new_tokens: BTreeSet<ConsumerRef>,
-    /// These edges have joined by a pod's token after the backup, so the restored state does not know their machines.
+    /// The edges that joined with a pod's token after the backup. The restored state does not know their machines.
     admitted_later: BTreeSet<NodeId>,
-    /// This is true from the entry on at which the exports differ. The next entry may then be of another history than
-    /// the last.
+    /// Set from the first entry at which the exports diverge. Consecutive entries may then belong to different
+    /// histories.
     is_forked: bool,
 }
 
 impl Withdrawals {
-    /// Adds the nodes that `--revoke` names. Those that a restore shuts out anyway are accepted, too.
+    /// Adds the nodes given with `--revoke`. Nodes that the restore revokes anyway are accepted too.
     pub(super) fn add_nodes(&mut self, state: &State, names: &[String]) -> Result<()> {
         let registry: Vec<_> = state.each_node().collect::<Result<_, _>>()?;
         for name in names {
-            let mut named = registry
+            let mut matching = registry
                 .iter()
                 .filter(|(node, record)| record.name.as_str() == name || node.to_string() == *name)
                 .peekable();
-            if named.peek().is_none() {
+            if matching.peek().is_none() {
                 bail!(
                     "--revoke: the backup has no node {name}. Nodes that joined after the backup are rejected \
                      anyway. List the edges with --dry-run"
                 );
             }
-            named.try_for_each(|(node, _)| self.add_revoked_node(state, *node))?;
+
+            for (node, _) in matching {
+                self.add_revoked_node(state, *node)?;
+            }
         }
         Ok(())
     }
 
-    /// Adds the nodes that a later state has revoked or removed, or that have new keys there. An audit export tells a
-    /// revocation from a removal, so it takes precedence.
+    /// Adds the nodes that are revoked, removed or have new keys in a later state. An audit export takes precedence,
+    /// because it distinguishes a revocation from a removal.
     pub(super) fn add_later_state(&mut self, state: &State, later: &State) -> Result<()> {
         for node in state.each_node() {
             let (node, record) = node?;
@@ -73,6 +75,7 @@ impl Withdrawals {
                     .entry(node)
                     .or_insert(NodePublicKeys { public_key: later.public_key, envelope_key: later.envelope_key });
             }
+
             let is_revoked = later.node_even_former(node)?.is_some_and(|later| later.revoked.is_some());
             if is_revoked && record.revoked.is_none() && !self.nodes.contains(&node) {
                 self.add_revoked_node(state, node)?;
@@ -93,8 +96,8 @@ impl Withdrawals {
         self.add_node(state, node)
     }
 
-    /// A restore also revokes the edges that have only left. That must not bar their machines, so it forgets those
-    /// first.
+    /// Deletes the machine records of edges that only left. A restore revokes those edges too, which must not ban their
+    /// machines.
     pub(super) fn forget_machines(&self) -> impl Iterator<Item = Write> {
         self.nodes
             .difference(&self.revoked)
@@ -107,11 +110,13 @@ impl Withdrawals {
         if names.is_empty() {
             return Ok(());
         }
+
         let operators = review::list_operators(state)?;
         let consumers = review::list_consumer_tokens(state)?;
-        for (place, name) in names.iter().enumerate() {
+        for (index, name) in names.iter().enumerate() {
             let id = name.parse::<TokenId>().ok();
             let before = self.commands.len();
+
             for operator in operators
                 .iter()
                 .filter(|operator| Some(operator.token.token_id) == id || operator.token.name.as_str() == name)
@@ -122,11 +127,12 @@ impl Withdrawals {
                 self.commands
                     .push(CommandBody::RevokeConsumerToken { consumer: token.consumer.clone(), token: token.token_id });
             }
+
             if self.commands.len() == before {
                 bail!(
                     "--revoke-token number {}: the backup has no token with this id or name. List the tokens with \
                      --dry-run",
-                    place + 1
+                    index + 1
                 );
             }
         }
@@ -134,17 +140,20 @@ impl Withdrawals {
     }
 
     /// Adds what the audit log shows after the backup.
-    pub(super) fn add_history(&mut self, state: &State, later: &Later) -> Result<()> {
+    pub(super) fn add_history(&mut self, state: &State, later: &LaterHistory) -> Result<()> {
         for gap in &later.gaps {
-            self.left.insert(format!(
+            self.to_check.insert(format!(
                 "audit entries {} to {} are missing from the exports: any revocations among them are not reapplied",
                 gap.start(),
                 gap.end()
             ));
         }
-        self.left.extend(later.fork.map(|fork| {
-            format!("the exports diverge at audit entry {fork}: revocations from every history are reapplied")
-        }));
+        if let Some(fork) = later.fork {
+            self.to_check.insert(format!(
+                "the exports diverge at audit entry {fork}: revocations from every history are reapplied"
+            ));
+        }
+
         for entry in later.done.values() {
             self.is_forked = later.fork.is_some_and(|fork| entry.sequence >= fork);
             self.add_withdrawal(state, entry)?;
@@ -159,6 +168,7 @@ impl Withdrawals {
         let detail = entry.detail.clone().unwrap_or_default();
         let consumer = target.consumer.clone();
         let role = detail.member.clone().zip(detail.grant);
+
         let body = match entry.action {
             CommandKind::RevokeNode => return target.node.map_or(Ok(()), |node| self.add_revoked_node(state, node)),
             CommandKind::RemoveNode | CommandKind::LeaveCluster => {
@@ -210,6 +220,7 @@ impl Withdrawals {
                 let Some(saved) = state.binding(&consumer, &name)? else { return Ok(()) };
                 let bound =
                     target.secrets.first().map(|secret| BoundTo::Secret(*secret)).or(target.store.map(BoundTo::Store));
+
                 let unbind = Some(CommandBody::Unbind { consumer, name });
                 if bound == Some(saved.target.bound_to()) {
                     self.cancel(unbind.as_ref());
@@ -219,16 +230,17 @@ impl Withdrawals {
             }
             _ => None,
         };
+
         self.commands.extend(body);
         Ok(())
     }
 
-    /// Stops the backup's rollouts that were taken back or paused later. Otherwise they would go on, and promote their
-    /// values.
+    /// Stops the backup's rollouts that were later rolled back or paused. Otherwise they would continue and promote
+    /// their values.
     fn add_rollout_stops(&mut self, state: &State, entry: &AuditEntry) -> Result<()> {
         let Some(account) = entry.target.account else { return Ok(()) };
         for event in entry.detail.iter().flat_map(|detail| &detail.rollouts) {
-            let (rollout, action, holds) = match event {
+            let (rollout, action, is_stopped) = match event {
                 RolloutEvent::Ended { rollout, end } if !end.is_promotion() => (*rollout, RolloutAction::Abort, true),
                 RolloutEvent::Paused { rollout, .. } => (*rollout, RolloutAction::Pause, true),
                 RolloutEvent::Resumed { rollout, .. } | RolloutEvent::Ended { rollout, .. } => {
@@ -236,10 +248,11 @@ impl Withdrawals {
                 }
                 _ => continue,
             };
+
             let Some(record) = state.rollout(account, rollout)? else { continue };
             let note = "repeated by a restore".to_owned();
             let stop = CommandBody::SteerRollout { account, store: record.store, rollout, action, note };
-            if holds {
+            if is_stopped {
                 self.commands.push(stop);
             } else {
                 self.cancel(Some(&stop));
@@ -252,24 +265,25 @@ impl Withdrawals {
     fn note_running_rollouts(&mut self, state: &State) -> Result<()> {
         for (account, rollout) in state.list_running_rollouts() {
             let Some(record) = state.rollout(account, rollout)? else { continue };
-            let place = Names(state).place(record.store, record.secrets.first().map(|(secret, _)| *secret))?;
-            self.left.extend(place.map(|place| {
-                format!("{place} is in a rollout: abort it if its value was rolled back after the backup")
-            }));
+            let first_secret = record.secrets.first().map(|(secret, _)| *secret);
+            if let Some(name) = Names(state).secret_or_store(record.store, first_secret)? {
+                self.to_check
+                    .insert(format!("{name} is in a rollout: abort it if its value was rolled back after the backup"));
+            }
         }
         Ok(())
     }
 
-    /// Drops a withdrawal, because the same access was given again later. One history must not cancel a withdrawal of
-    /// another.
+    /// Drops a withdrawal because the same access was granted again later. After a fork, one history must not cancel
+    /// another's withdrawal.
     fn cancel(&mut self, withdrawal: Option<&CommandBody>) {
         if !self.is_forked {
             self.commands.retain(|body| Some(body) != withdrawal);
         }
     }
 
-    /// Below feature level 8, the entry of a roll names only the new token. So the old one is known only if the
-    /// consumer had no other.
+    /// Below feature level 8, the audit entry for rolling a token records only the new token. The old one can be
+    /// inferred only if the consumer had no other.
     fn find_replaced_token(&mut self, state: &State, consumer: ConsumerRef) -> Result<Option<CommandBody>> {
         let revoke = |token| CommandBody::RevokeConsumerToken { consumer: consumer.clone(), token };
         let mut held: Vec<_> = state.consumer_tokens(&consumer)?.iter().map(|token| revoke(token.token_id)).collect();
@@ -277,9 +291,10 @@ impl Withdrawals {
         if held.len() <= 1 && !self.is_forked && !self.with_new_tokens.contains(&consumer) {
             return Ok(held.pop());
         }
+
         if !held.is_empty() {
             let name = Names(state).consumer(&consumer)?;
-            self.left.insert(format!(
+            self.to_check.insert(format!(
                 "a token of {name} was rolled, but the audit log does not record which: specify it with --revoke-token"
             ));
         }
@@ -290,6 +305,7 @@ impl Withdrawals {
     fn note_for_operator(&mut self, state: &State, entry: &AuditEntry) -> Result<()> {
         let target = &entry.target;
         let names = Names(state);
+
         let change = match entry.action {
             CommandKind::EditSecret
             | CommandKind::EditWithReminder
@@ -310,7 +326,7 @@ impl Withdrawals {
             | CommandKind::DeleteWorker => {
                 let workers =
                     target.consumer.iter().map(|worker| names.consumer(worker)).collect::<Result<Vec<_>>>()?;
-                self.left.extend(workers.iter().map(|worker| {
+                self.to_check.extend(workers.iter().map(|worker| {
                     format!("{worker} was deployed or deleted after the backup and has its previous bindings")
                 }));
                 return Ok(());
@@ -318,7 +334,7 @@ impl Withdrawals {
             CommandKind::PutIssuer | CommandKind::EditIssuer => {
                 let issuer =
                     entry.detail.iter().filter_map(|detail| detail.identity.as_ref()).map(|identity| &identity.issuer);
-                self.left.extend(issuer.map(|issuer| {
+                self.to_check.extend(issuer.map(|issuer| {
                     format!("the issuer {issuer} was added or replaced: check its keys, client secret and options")
                 }));
                 return Ok(());
@@ -330,17 +346,20 @@ impl Withdrawals {
                 else {
                     return Ok(());
                 };
+
                 let note = format!("the rule {issuer}/{rule} was created after the backup: create it again");
                 if entry.action == CommandKind::CreateRule {
-                    self.left.insert(note);
+                    self.to_check.insert(note);
                 } else {
-                    self.left.remove(&note);
+                    self.to_check.remove(&note);
                 }
                 return Ok(());
             }
             CommandKind::EnrolNode | CommandKind::AdmitEdge | CommandKind::RegisterNode => {
-                self.left.extend(target.node.map(describe_join));
-                self.admitted_later.extend(target.node.filter(|_| entry.action == CommandKind::AdmitEdge));
+                self.to_check.extend(target.node.map(describe_join));
+                if entry.action == CommandKind::AdmitEdge {
+                    self.admitted_later.extend(target.node);
+                }
                 return Ok(());
             }
             CommandKind::RevokeNode
@@ -348,9 +367,9 @@ impl Withdrawals {
             | CommandKind::RemoveNode
             | CommandKind::LeaveCluster => {
                 if let Some(node) = target.node {
-                    self.left.remove(&describe_join(node));
+                    self.to_check.remove(&describe_join(node));
                     if entry.action == CommandKind::RevokeNode && self.admitted_later.contains(&node) {
-                        self.left.insert(format!(
+                        self.to_check.insert(format!(
                             "node {node} joined after the backup and was revoked, but its machine can join again: \
                              delete its node in Kubernetes"
                         ));
@@ -359,7 +378,7 @@ impl Withdrawals {
                 return Ok(());
             }
             CommandKind::RotateAuthority => {
-                self.left.insert(
+                self.to_check.insert(
                     "the CA was rotated after the backup: edges that no longer trust the previous CA must rejoin"
                         .to_owned(),
                 );
@@ -367,12 +386,13 @@ impl Withdrawals {
             }
             _ => return Ok(()),
         };
+
         let Some(store) = target.store else { return Ok(()) };
         let secrets: Vec<_> =
             if target.secrets.is_empty() { vec![None] } else { target.secrets.iter().copied().map(Some).collect() };
         for secret in secrets {
-            let left = if secret.is_some() { &mut self.left_of_secrets } else { &mut self.left };
-            left.extend(names.place(store, secret)?.map(|place| format!("{place} {change}")));
+            let to_check = if secret.is_some() { &mut self.secrets_to_check } else { &mut self.to_check };
+            to_check.extend(names.secret_or_store(store, secret)?.map(|name| format!("{name} {change}")));
         }
         Ok(())
     }
@@ -384,8 +404,9 @@ impl Withdrawals {
             else {
                 continue;
             };
+
             if state.feature_level()? < CommandKind::ReplaceNodeKeys.level() {
-                self.left.insert(
+                self.to_check.insert(
                     "nodes replaced their keys after the backup: the old keys are valid again until you run \
                      `cinnabar cluster level raise`"
                         .to_owned(),
@@ -403,32 +424,35 @@ impl Withdrawals {
         Ok(())
     }
 
-    /// Applies the withdrawals to the restored state, as its control node or the holder of the token with this hash.
-    /// Returns their audit entries.
+    /// Applies the withdrawals to the restored state, acting as `control_node` or as the operator whose token hash is
+    /// `token`. Returns their audit entries.
     pub(super) fn apply(
         &mut self,
         state: &mut State,
-        own: NodeId,
+        control_node: NodeId,
         token: [u8; 32],
         now: UnixMillis,
     ) -> Result<Vec<AuditEntry>> {
         self.add_key_replacements(state)?;
+
         // These nodes have no envelope of an active epoch, so their revocation needs no new one.
         let nodes =
             self.nodes.iter().map(|node| CommandBody::RevokeNode { node: *node, epochs: Vec::new(), signer_set: None });
         let bodies: Vec<_> = nodes.chain(self.commands.drain(..)).collect();
+
         let mut entries = Vec::new();
         for body in bodies {
             let principal = if body.kind() == CommandKind::ReplaceNodeKeys {
-                Principal::Node { node: own }
+                Principal::Node { node: control_node }
             } else {
                 Principal::Operator { token }
             };
+
             match state.rehearse_body(principal, &body, now)? {
                 Ok(()) => {}
-                // It came after the backup, or an earlier withdrawal has taken it along.
+                // The target was created after the backup, or an earlier withdrawal already removed it.
                 Err(rejection) if rejection.kind == RejectionKind::NotFound => continue,
-                // Another history has ended the rollout, too.
+                // Another history has already stopped the rollout.
                 Err(rejection)
                     if rejection.kind == RejectionKind::Precondition && body.kind() == CommandKind::SteerRollout =>
                 {
@@ -436,6 +460,7 @@ impl Withdrawals {
                 }
                 Err(rejection) => bail!("cannot reapply {}: {rejection}", body.kind()),
             }
+
             let origin = Origin { peer: "offline".to_owned(), request: String::new() };
             let command = Command {
                 level: state.feature_level()?,
@@ -450,6 +475,7 @@ impl Withdrawals {
             applied.result.ok().with_context(|| format!("cannot reapply {}", command.body.kind()))?;
             entries.extend(applied.audit);
         }
+
         self.note_running_rollouts(state)?;
         Ok(entries)
     }

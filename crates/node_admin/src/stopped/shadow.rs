@@ -1,8 +1,8 @@
 //! A disk that reads real files, and keeps every change in memory.
 //!
-//! Opening a log repairs it: it cuts a torn end, writes its last block again, and removes leftovers. The last copy of a
-//! cluster must not be changed by the command that rescues it, and may lie on a disk that is mounted read-only. So the
-//! usual code opens it through this disk.
+//! Opening a log repairs it: it truncates a torn tail, rewrites the last block and removes leftover files. The last
+//! copy of a cluster must not be changed by the command that rescues it, and may be on a read-only mount. So the
+//! regular log code opens it through this overlay.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,14 +22,14 @@ pub(super) struct ShadowDisk {
     dirs: Mutex<BTreeSet<PathBuf>>,
 }
 
-/// Clones are handles of the same file.
+/// Clones are handles to the same file.
 #[derive(Clone, Default)]
 struct ShadowFile(Arc<Mutex<Content>>);
 
 #[derive(Default)]
 struct Content {
     real: Option<Box<dyn DiskFile>>,
-    /// The bytes of the real file count up to here.
+    /// How much of the real file is still visible after truncation.
     real_len: u64,
     len: u64,
     /// The writes with their offsets, the oldest first.
@@ -41,6 +41,7 @@ impl ShadowDisk {
         if let Some(known) = self.files.lock().get(path) {
             return known.clone().ok_or_else(|| io::ErrorKind::NotFound.into());
         }
+
         let real = RealDisk.open(path, OpenMode::Read)?;
         let len = real.len()?;
         Ok(ShadowFile(Arc::new(Mutex::new(Content { real: Some(real), real_len: len, len, writes: Vec::new() }))))
@@ -54,6 +55,7 @@ impl Disk for ShadowDisk {
             (Err(error), OpenMode::CreateNew) if error.kind() == io::ErrorKind::NotFound => ShadowFile::default(),
             (found, _) => found?,
         };
+
         if mode != OpenMode::Read {
             self.files.lock().insert(path.to_owned(), Some(file.clone()));
         }
@@ -65,9 +67,14 @@ impl Disk for ShadowDisk {
             Err(error) if error.kind() == io::ErrorKind::NotFound && self.dirs.lock().contains(dir) => BTreeSet::new(),
             listed => listed?.into_iter().collect(),
         };
+
         for (path, file) in self.files.lock().iter().filter(|(path, _)| path.parent() == Some(dir)) {
             let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-            let _ = if file.is_some() { names.insert(name) } else { names.remove(&name) };
+            if file.is_some() {
+                names.insert(name);
+            } else {
+                names.remove(&name);
+            }
         }
         Ok(names.into_iter().collect())
     }
@@ -105,9 +112,14 @@ impl DiskFile for ShadowFile {
             .checked_add(buffer.len() as u64)
             .filter(|end| *end <= content.len)
             .ok_or(io::ErrorKind::UnexpectedEof)?;
-        let (of_real, beyond) = buffer.split_at_mut(content.real_len.min(end).saturating_sub(offset) as usize);
-        content.real.iter().try_for_each(|real| real.read_exact_at(of_real, offset))?;
+
+        let (real_part, beyond) = buffer.split_at_mut(content.real_len.min(end).saturating_sub(offset) as usize);
+        if let Some(real) = &content.real {
+            real.read_exact_at(real_part, offset)?;
+        }
         beyond.fill(0);
+
+        // Overlay the in-memory writes.
         for (at, bytes) in &content.writes {
             let from = offset.max(*at);
             let to = end.min(at + bytes.len() as u64);
@@ -128,8 +140,11 @@ impl DiskFile for ShadowFile {
 
     fn set_len(&self, len: u64) -> io::Result<()> {
         let mut content = self.0.lock();
-        (content.len, content.real_len) = (len, content.real_len.min(len));
-        content.writes.iter_mut().for_each(|(at, bytes)| bytes.truncate(len.saturating_sub(*at) as usize));
+        content.len = len;
+        content.real_len = content.real_len.min(len);
+        for (at, bytes) in &mut content.writes {
+            bytes.truncate(len.saturating_sub(*at) as usize);
+        }
         Ok(())
     }
 
@@ -145,12 +160,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn changes_are_read_back_and_never_reach_the_directory() {
+    fn changes_are_readable_but_never_reach_the_real_disk() {
         let dir = tempfile::tempdir().unwrap();
         let disk = ShadowDisk::default();
         let path = |name: &str| dir.path().join(name);
         fs::write(path("log"), "0123456789").unwrap();
         fs::write(path("old"), "left over").unwrap();
+
         let log = disk.open(&path("log"), OpenMode::Write).unwrap();
         log.write_all_at(b"abcd", 4).unwrap();
         log.set_len(6).unwrap();
@@ -164,6 +180,7 @@ mod tests {
         moved.read_exact_at(&mut read, 2).unwrap();
         assert_eq!(&read, b"23ab\0\0z");
         assert_eq!(moved.read_exact_at(&mut read, 3).unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
+
         assert_eq!(disk.list(dir.path()).unwrap(), ["moved", "new"]);
         assert_eq!(RealDisk.list(dir.path()).unwrap(), ["log", "old"]);
         assert_eq!(fs::read(path("log")).unwrap(), b"0123456789");

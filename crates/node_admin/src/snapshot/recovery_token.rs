@@ -1,0 +1,73 @@
+//! Creates a new operator token for a restored cluster. The tokens in the backup may be lost or expired, or may have
+//! been replaced since it was saved.
+
+use std::{path::Path, time::Duration};
+
+use anyhow::Result;
+use seal::OperatorToken;
+use seams::Entropy;
+use state::{Grant, GrantScope, Role, State, Write, limits::PAGE_MAX, record::OperatorTokenRecord};
+use types::{TokenId, UnixMillis};
+
+/// The new token works for a day.
+const LIFETIME: Duration = Duration::from_secs(86_400);
+
+/// A new token with the role Super Administrator for the whole cluster.
+pub(super) struct RecoveryToken {
+    token: OperatorToken,
+    pub(super) expires: UnixMillis,
+    pub(super) writes: Vec<Write>,
+}
+
+impl RecoveryToken {
+    /// Generates the token, and the records that the restored state needs to accept it.
+    pub(super) fn generate(entropy: &dyn Entropy, now: UnixMillis, state: &State) -> Result<Self> {
+        let token = OperatorToken::generate(entropy);
+        let id = TokenId::from_bytes(entropy.id());
+        let hash = token.hash();
+        let expires = now.plus(LIFETIME);
+
+        let record = OperatorTokenRecord {
+            token_id: id,
+            name: "recovery".parse()?,
+            grants: vec![Grant { role: Role::SuperAdministrator, scope: GrantScope::Cluster }],
+            created: now,
+            expires: Some(expires),
+        };
+        let writes = state.writes_of_operator_token(hash, &record)?;
+        Ok(Self { token, expires, writes })
+    }
+
+    pub(super) fn hash(&self) -> [u8; 32] {
+        self.token.hash()
+    }
+
+    /// Writes the token into the data directory. Only this user can read the file.
+    pub(super) fn write(&self, data: &Path) -> Result<(), runtime::SecretFileError> {
+        runtime::write_secret_file(
+            &data.join(enrol::OPERATOR_TOKEN_FILE),
+            format!("{}\n", self.token.text().expose()).as_bytes(),
+        )
+    }
+}
+
+/// Lists the name and expiry of the backup's Super Administrator tokens that are valid in the restored cluster.
+pub(super) fn list_administrators(
+    saved: &State,
+    restored: &State,
+    now: UnixMillis,
+) -> Result<Vec<(String, Option<UnixMillis>)>> {
+    let is_super_administrator =
+        |grant: &Grant| grant.role == Role::SuperAdministrator && grant.scope == GrantScope::Cluster;
+    let is_valid_administrator = |operator: &state::Operator| {
+        operator.token.expires.is_none_or(|expires| expires > now)
+            && operator.token.grants.iter().any(is_super_administrator)
+    };
+    let survives_restore = |operator: &state::Operator| {
+        is_valid_administrator(operator) && matches!(restored.operator_by_id(operator.token.token_id), Ok(Some(_)))
+    };
+
+    let operators = state::read_all_pages(|after| saved.operators(after, PAGE_MAX, survives_restore));
+    let name_and_expiry = |operator: state::Operator| (operator.token.name.to_string(), operator.token.expires);
+    operators.map(|operator| Ok(name_and_expiry(operator?))).collect()
+}
