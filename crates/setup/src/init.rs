@@ -253,7 +253,7 @@ impl<'a> Init<'a> {
         runtime::read_checked_file(&self.control.tls.ca).is_ok_and(|ca| ca == context.ca.as_bytes())
     }
 
-    /// The identity goes last, because it shows which context is from the interrupted run.
+    /// Deletes the identity last, because it shows which context belongs to the interrupted run.
     fn discard_unused_keys(&self) -> Result<(), Failure> {
         let identity = self.control.node.data_dir.join(IDENTITY_DIR);
         Contexts::change(&Contexts::path()?, |contexts| {
@@ -274,6 +274,7 @@ impl<'a> Init<'a> {
 
     async fn bootstrap(&self, recovery: &Destination) -> Result<(), Failure> {
         let new = bootstrap_cluster(&self.control).map_err(failed)?;
+
         let key = format!("{}\n", new.recovery.text().expose());
         let mut file = recovery.open()?;
         runtime::write_secret_file(
@@ -283,6 +284,7 @@ impl<'a> Init<'a> {
         .map_err(failed)?;
         file.write(key.as_bytes())?;
         file.finish()?;
+
         let edge = EdgeContext { name: self.edge.node.name.to_string(), socket: self.edge.listen.unix.path.clone() };
         let context = Context {
             control: self.control.advertise().to_string(),
@@ -299,13 +301,14 @@ impl<'a> Init<'a> {
             contexts.current = Some(self.context.to_owned());
             Ok::<_, Failure>(())
         })?;
+
         let store =
             KeyStore::control(&self.control).with_new_keys(new.keys).with_recovery_slot(new.recovery.public().opening);
         store.open().await.map(drop).map_err(failed)
     }
 
-    /// Creates the account and joins the edge. Unless the control node is running, it runs in this process for that
-    /// long.
+    /// Creates the account and joins the edge. If the control node is not running, it is run temporarily in this
+    /// process.
     async fn provision(&self, token_file: &Path) -> Result<(), Failure> {
         let metrics = telemetry::init_metrics().map_err(failed)?;
         let mut config = self.control.clone();
@@ -316,12 +319,14 @@ impl<'a> Init<'a> {
         } else {
             None
         };
+
         let result = async {
             let client = self.connect()?;
             self.create_account(&client).await?;
             self.join_edge(&client, token_file, &metrics).await
         };
         let result = Box::pin(result).await;
+
         if let Some(control) = control {
             control.shutdown(self.control.shutdown.deadline).await;
         }
@@ -343,6 +348,7 @@ impl<'a> Init<'a> {
             }
             shown => drop(shown?),
         }
+
         client
             .set_quota(v1::SetQuotaRequest {
                 account,
@@ -354,7 +360,7 @@ impl<'a> Init<'a> {
         Ok(())
     }
 
-    /// The control node recognises an interrupted join only by its token.
+    /// Tries the saved token first, because the control node recognises an interrupted join only by its token.
     async fn join_edge(&self, client: &Client, token_file: &Path, metrics: &Metrics) -> Result<(), Failure> {
         let join = async || {
             let token = enrol::read_token(token_file).map_err(failed)?;
@@ -367,9 +373,11 @@ impl<'a> Init<'a> {
             .await
             .map(drop)
         };
+
         if Layout::edge(&self.edge).is_enrolled() || join().await.is_ok() {
             return Ok(());
         }
+
         let request = v1::CreateJoinTokenRequest { role: v1::NodeRole::Edge.into(), ..Default::default() };
         runtime::write_secret_file(token_file, client.create_join_token(request).await?.token.as_bytes())
             .map_err(failed)?;
@@ -391,12 +399,12 @@ impl<'a> Init<'a> {
             (self.recovery_file.clone(), "the recovery key; no backup can be restored without it"),
             (Contexts::path()?, "the context, with an administrator's token"),
         ];
-        save.extend(
-            files
-                .iter()
-                .filter(|(file, _)| file.is_file())
-                .map(|(file, what)| format!("\n  {}: {what}", file.display())),
-        );
+        for (file, what) in &files {
+            if file.is_file() {
+                save += &format!("\n  {}: {what}", file.display());
+            }
+        }
+
         let tunnel = self.control.dashboard.as_ref().filter(|dashboard| dashboard.url.is_none()).map(|dashboard| {
             format!(
                 "\n  from elsewhere, first run   ssh -L {}:{} {}",
@@ -412,8 +420,17 @@ impl<'a> Init<'a> {
                then, on its machine        cinnabar join join.token",
             tunnel.unwrap_or_default()
         );
-        let warning = self.control.keeper.is_empty().then(|| keepers::WITHOUT_KEEPER.to_owned());
-        Ok(save.contains('\n').then_some(save).into_iter().chain(warning).chain([next]).collect())
+
+        let mut advice = Vec::new();
+        let has_files_to_save = save.contains('\n');
+        if has_files_to_save {
+            advice.push(save);
+        }
+        if self.control.keeper.is_empty() {
+            advice.push(keepers::WITHOUT_KEEPER.to_owned());
+        }
+        advice.push(next);
+        Ok(advice)
     }
 }
 
@@ -426,6 +443,6 @@ fn find_local_address(control: &ControlConfig) -> String {
         SocketAddr::V6(any) if any.ip().is_unspecified() => {
             SocketAddr::from((Ipv6Addr::LOCALHOST, any.port())).to_string()
         }
-        one => one.to_string(),
+        specific => specific.to_string(),
     }
 }

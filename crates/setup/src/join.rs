@@ -37,7 +37,7 @@ struct Join<'a> {
 
 pub(crate) async fn run(global: &Global, arguments: &JoinArgs) -> Result<(), Failure> {
     let join = Join::read(global, arguments)?;
-    let _lock = (!arguments.machine.dry_run).then(|| join.machine.lock()).transpose()?;
+    let _lock = if arguments.machine.dry_run { None } else { Some(join.machine.lock()?) };
     let file = ConfigFile::read(&join.machine, join.role)?;
     if join.role == "control" {
         Box::pin(join.set_up_control(file)).await
@@ -51,8 +51,10 @@ impl<'a> Join<'a> {
         if arguments.token_file.to_string_lossy().starts_with(JoinToken::PREFIX) {
             return Err(Failure::usage("pass the token in a file or on stdin, because other users can see arguments"));
         }
+
         let machine = Machine::inspect(global, &arguments.machine)?;
         let options = &arguments.machine;
+
         let bytes = cli_core::value::read(
             Some(&*arguments.token_file).filter(|file| *file != Path::new("-")),
             "join token",
@@ -65,6 +67,8 @@ impl<'a> Join<'a> {
             .find(|word| word.starts_with(JoinToken::PREFIX))
             .unwrap_or(&text);
         let token = JoinToken::parse(text).map_err(misused)?;
+
+        // The token ends with hints: `@ROLE@ADDRESS@ADDRESS…`.
         let mut hints = text.split('@').skip(1);
         let role = hints.next().and_then(|hint| ["control", "edge", "relay"].into_iter().find(|role| *role == hint));
         let addresses: Vec<_> = if arguments.relay.is_empty() {
@@ -72,21 +76,26 @@ impl<'a> Join<'a> {
         } else {
             arguments.relay.iter().map(String::as_str).collect()
         };
-        let Some(role) = role.filter(|_| !addresses.is_empty()) else {
-            return Err(Failure::usage(
-                "this token lacks its role or addresses: it is truncated, or `cinnabar cluster level` is below 9",
-            ));
+        let role = match role {
+            Some(role) if !addresses.is_empty() => role,
+            _ => {
+                return Err(Failure::usage(
+                    "this token lacks its role or addresses: it is truncated, or `cinnabar cluster level` is below 9",
+                ));
+            }
         };
+
         let is_for_control = options.dashboard_cert.is_some() || options.dashboard_url.is_some();
-        let misplaced = match role {
+        let unsupported = match role {
             "control" => (!arguments.relay.is_empty()).then_some("--relay"),
             "edge" if options.listen.is_some() && options.advertise.is_none() => Some("--listen without --advertise"),
             "relay" if options.advertise.is_some() => Some("--advertise"),
             _ => is_for_control.then_some("the dashboard options"),
         };
-        if let Some(option) = misplaced {
+        if let Some(option) = unsupported {
             return Err(Failure::usage(format!("this token is for the role `{role}`, which does not take {option}")));
         }
+
         let upstreams = addresses.into_iter().map(str::parse).collect::<Result<_, _>>().map_err(misused)?;
         Ok(Self { machine, arguments, token, role, upstreams })
     }
@@ -94,6 +103,7 @@ impl<'a> Join<'a> {
     async fn set_up_control(mut self, mut file: ConfigFile) -> Result<(), Failure> {
         let existing = file.parse_existing::<ControlConfig>()?;
         let terms = self.fetch_terms(existing.as_ref().map(Layout::control)).await?;
+
         let machine = &self.machine;
         let advertise = machine
             .arguments
@@ -102,11 +112,13 @@ impl<'a> Join<'a> {
             .or_else(|| Some(settings::find_own_address(&self.upstreams[0])?.to_string()));
         let advertise =
             advertise.ok_or_else(|| Failure::usage("cannot find this machine's address: pass it with --advertise"))?;
+
         let shared = terms.as_ref().map_or("", |terms| &terms.settings).parse().map_err(failed)?;
         let mut draft = settings::draft_control(machine, self.choose_name(terms.as_ref())?, &advertise, shared)?;
         draft.set("join", "voter", true);
         draft.chosen.push(("join", "voter"));
         let mut config: ControlConfig = file.decide(draft, terms.is_none())?;
+
         let is_new = !Layout::control(&config).is_enrolled();
         if is_new {
             settings::check_new_control(machine, &config)?;
@@ -118,6 +130,7 @@ impl<'a> Join<'a> {
                 Vec::from_iter(is_new.then(|| "join as a control node, and become a voter".to_owned())),
             );
         }
+
         if is_new {
             let metrics = telemetry::init_metrics().map_err(failed)?;
             keepers::prepare(machine, &config.keeper)?;
@@ -133,8 +146,10 @@ impl<'a> Join<'a> {
             )))
             .await?;
         }
+
         keepers::grant_access(machine, self.role, &config.keeper)?;
         machine.start_node(self.role, &config.node.data_dir, config.listen.health, is_new).await?;
+
         let next = "Check the voters with `cinnabar cluster status`. Run three or five: with two, losing either stops \
              all writes.";
         self.report(&settings::describe_control(&config), config.keeper.is_empty(), next.to_owned())
@@ -143,18 +158,20 @@ impl<'a> Join<'a> {
     async fn set_up_edge(mut self, mut file: ConfigFile) -> Result<(), Failure> {
         let configured: Vec<_> = self.upstreams.iter().map(HostPort::to_string).collect();
         let terms = self.fetch_terms(file.parse_existing::<EdgeConfig>()?.as_ref().map(Layout::edge)).await?;
+
         let machine = &self.machine;
         let has_relays = !self.arguments.relay.is_empty();
         let mut draft = settings::draft_edge(machine, self.role, self.choose_name(terms.as_ref())?)?;
         draft.set("control", if has_relays { "relays" } else { "endpoints" }, configured);
-        draft.chosen.extend(has_relays.then_some(("control", "relays")));
-        let exposed = machine
-            .arguments
-            .advertise
-            .as_ref()
-            .map(|text| settings::expose_edge(machine, &mut draft, text))
-            .transpose()?;
+        if has_relays {
+            draft.chosen.push(("control", "relays"));
+        }
+        let exposed = match &machine.arguments.advertise {
+            Some(text) => Some(settings::expose_edge(machine, &mut draft, text)?),
+            None => None,
+        };
         let mut config: EdgeConfig = file.decide(draft, terms.is_none())?;
+
         let is_new = !Layout::edge(&config).is_enrolled();
         if is_new {
             settings::check_new_edge(&config)?;
@@ -168,6 +185,7 @@ impl<'a> Join<'a> {
                 Vec::from_iter(is_new.then(|| format!("join as the {} {}", self.role, config.node.name))),
             );
         }
+
         if is_new {
             let metrics = telemetry::init_metrics().map_err(failed)?;
             keepers::prepare(machine, &config.keeper)?;
@@ -182,9 +200,12 @@ impl<'a> Join<'a> {
             )))
             .await?;
         }
+
         keepers::grant_access(machine, self.role, &config.keeper)?;
         machine.start_node(self.role, &config.node.data_dir, config.listen.health, is_new).await?;
-        let [dir, socket] = ["", "edge.sock"].map(|name| quote_for_shell(&machine.locate(name)));
+
+        let dir = quote_for_shell(&machine.locate(""));
+        let socket = quote_for_shell(&machine.locate("edge.sock"));
         let next = match &config.relay {
             Some(relay) => {
                 format!("Add edges behind it with `cinnabar join TOKEN_FILE --relay HOST:{}`.", relay.listen.port())
@@ -197,18 +218,20 @@ impl<'a> Join<'a> {
                  -- COMMAND"
             ),
         };
+
         let mut facts = vec![(self.role, config.node.name.to_string()), ("keeper", keepers::describe(&config.keeper))];
         facts.extend(exposed.map(|address| ("lookups", format!("https://{address}"))));
         self.report(&facts, config.keeper.is_empty() && !config.only_relays(), next)
     }
 
-    /// Checks the token with the cluster, and moves the upstream that responded to the front. Returns none if an
+    /// Checks the token with the cluster, and moves the upstream that responded to the front. Returns `None` if an
     /// earlier run has used the token, or may have.
     async fn fetch_terms(&mut self, earlier: Option<Layout>) -> Result<Option<DescribeJoinReply>, Failure> {
         if let Some(layout) = earlier.as_ref().filter(|layout| layout.is_enrolled()) {
             if layout.certificate().map_err(failed)?.identity.cluster() != self.token.cluster() {
                 return Err(Failure::usage("this machine's node belongs to another cluster, so nothing was changed"));
             }
+
             let data = self.machine.locate_data(self.role);
             // A restore keeps the cluster's id, but not its first signers. The old control nodes would form a second
             // cluster.
@@ -221,13 +244,15 @@ impl<'a> Join<'a> {
                     "this node is from before a restore, and must not start: move {data} aside, then join again"
                 )));
             }
+
             self.machine.out.warn(&format!(
                 "this node has already joined. If it was removed since, stop it and delete {data} first"
             ));
             return Ok(None);
         }
+
         self.machine.out.say(&format!("contacting {}", self.upstreams[0]));
-        let asked_ms = RealClock::wall_millis();
+        let sent_ms = RealClock::wall_millis();
         let (upstream, terms) =
             match enrol::describe_token(&self.token, &self.upstreams, &RealClock::new(), self.machine.timeout).await {
                 Err(EnrolError::Rejected { .. }) if earlier.is_some() && !self.machine.arguments.dry_run => {
@@ -235,13 +260,15 @@ impl<'a> Join<'a> {
                 }
                 described => described.map_err(failed)?,
             };
-        let skew_ms = asked_ms.saturating_sub(terms.now_ms).max(terms.now_ms.saturating_sub(RealClock::wall_millis()));
+
+        let skew_ms = sent_ms.saturating_sub(terms.now_ms).max(terms.now_ms.saturating_sub(RealClock::wall_millis()));
         if self.role == "control" && skew_ms > CLOCK_SKEW_MAX_MS {
             let skew = types::roughly(Duration::from_millis(skew_ms));
             return Err(Failure::failed(format!(
                 "this machine's clock differs from the cluster's by {skew}: synchronise them with NTP"
             )));
         }
+
         self.upstreams.sort_by_key(|other| *other != upstream);
         Ok(Some(terms))
     }
@@ -260,10 +287,9 @@ impl<'a> Join<'a> {
     }
 
     fn choose_name<'b>(&'b self, terms: Option<&'b DescribeJoinReply>) -> Result<Option<&'b str>, Failure> {
-        match (
-            terms.map(|terms| terms.name.as_str()).filter(|name| !name.is_empty()),
-            self.machine.arguments.name.as_deref(),
-        ) {
+        let assigned = terms.map(|terms| terms.name.as_str()).filter(|name| !name.is_empty());
+        let chosen = self.machine.arguments.name.as_deref();
+        match (assigned, chosen) {
             (Some(assigned), Some(chosen)) if assigned != chosen => {
                 Err(Failure::usage(format!("the token names this node {assigned}: omit --name")))
             }
@@ -271,22 +297,26 @@ impl<'a> Join<'a> {
         }
     }
 
-    /// A server retries indefinitely, but a command must return.
+    /// Joins with a timeout. A server retries indefinitely, but a command must return.
     async fn enrol<T>(&self, joining: impl Future<Output = Result<T, Failure>>) -> Result<(), Failure> {
-        let late = |_| {
+        let timed_out = |_| {
             Failure::deadline(
                 "no control node admitted this node in time: check `cinnabar doctor`, then run this command again",
             )
         };
-        tokio::time::timeout(self.machine.timeout.saturating_mul(3), joining).await.map_err(late)?.map(drop)
+        tokio::time::timeout(self.machine.timeout.saturating_mul(3), joining).await.map_err(timed_out)?.map(drop)
     }
 
     fn report(&self, facts: &[(&str, String)], lacks_keeper: bool, next: String) -> Result<(), Failure> {
         let file = &self.arguments.token_file;
-        let delete =
-            file.is_file().then(|| format!("Delete {}: a token with uses left lets anyone join.", file.display()));
-        let advice: Vec<_> =
-            [next].into_iter().chain(lacks_keeper.then(|| keepers::WITHOUT_KEEPER.to_owned())).chain(delete).collect();
+        let mut advice = vec![next];
+        if lacks_keeper {
+            advice.push(keepers::WITHOUT_KEEPER.to_owned());
+        }
+        if file.is_file() {
+            advice.push(format!("Delete {}: a token with uses left lets anyone join.", file.display()));
+        }
+
         self.machine.report(self.machine.out, &[self.role], facts, &advice)
     }
 }

@@ -27,7 +27,7 @@ const KINDS: [(&str, &[&str]); 7] = [
     ("file", &["path"]),
     ("command", &["path"]),
 ];
-/// `--dir` works without the package.
+/// Embedded so that `--dir` works without the installed package.
 const SCRIPTS: [(&str, &str); 3] = [
     ("tpm", include_str!("../../../deploy/keepers/tpm")),
     ("transit", include_str!("../../../deploy/keepers/transit")),
@@ -45,6 +45,7 @@ pub(crate) fn parse_option(machine: &Machine<'_>, role: &str, text: &str) -> Res
         .into_iter()
         .find(|(name, _)| Some(*name) == kind)
         .ok_or_else(|| Failure::usage(format!("--keeper takes one of {names}")))?;
+
     let usage = || {
         Failure::usage(format!(
             "write `--keeper {name}{}`",
@@ -57,6 +58,7 @@ pub(crate) fn parse_option(machine: &Machine<'_>, role: &str, text: &str) -> Res
     if keys.len() != required.len() || required.iter().any(|key| !keys.contains_key(key)) {
         return Err(usage());
     }
+
     let path = |key: &str| resolve_path(machine, keys[key]);
     let command = |words: &[&str]| ("command", vec![("command", Value::from(words.to_vec()))]);
     let (kind, mut settings) = match name {
@@ -79,23 +81,27 @@ pub(crate) fn parse_option(machine: &Machine<'_>, role: &str, text: &str) -> Res
             ],
         ),
     };
+
     settings.extend([("name", name.into()), ("kind", kind.into())]);
-    settings.extend((!env.is_empty()).then(|| ("env", env.into())));
+    if !env.is_empty() {
+        settings.push(("env", env.into()));
+    }
     Ok(settings.into_iter().map(|(key, value)| (key.to_owned(), value)).collect())
 }
 
 fn resolve_path(machine: &Machine<'_>, text: &str) -> Result<String, Failure> {
     let path = std::path::absolute(text).map_err(misused)?;
-    if let Some(parent) =
-        path.ancestors().skip(1).find(|parent| machine.has_systemd() && parent.exists()).map(Path::to_string_lossy)
-    {
-        let closed = |_| Failure::usage(format!("--keeper: the user {SERVICE_USER} cannot enter {parent}"));
-        run_tool("runuser", &["--user", SERVICE_USER, "--", "test", "-x", &parent]).map_err(closed)?;
+    if !machine.has_systemd() {
+        return Ok(path.display().to_string());
     }
-    match ["/home", "/root", "/tmp", "/var/tmp", "/run/user"]
-        .into_iter()
-        .find(|hidden| machine.has_systemd() && path.starts_with(hidden))
-    {
+
+    // The service must be able to reach the file.
+    if let Some(parent) = path.ancestors().skip(1).find(|parent| parent.exists()).map(Path::to_string_lossy) {
+        let inaccessible = |_| Failure::usage(format!("--keeper: the user {SERVICE_USER} cannot enter {parent}"));
+        run_tool("runuser", &["--user", SERVICE_USER, "--", "test", "-x", &parent]).map_err(inaccessible)?;
+    }
+
+    match ["/home", "/root", "/tmp", "/var/tmp", "/run/user"].into_iter().find(|hidden| path.starts_with(hidden)) {
         Some(hidden) => {
             Err(Failure::usage(format!("--keeper: the node's sandbox hides {hidden}, so move the file elsewhere")))
         }
@@ -123,6 +129,7 @@ pub(crate) fn prepare(machine: &Machine<'_>, keepers: &[KeeperConfig]) -> Result
                 write_public(&keeper.command[0], script, 0o755)?;
             }
         }
+
         if keeper.name == "systemd" && machine.has_systemd() {
             if !Path::new(ENCRYPTED_CREDENTIAL).exists() {
                 run_tool("sh", &["-c", GENERATE_CREDENTIAL, ENCRYPTED_CREDENTIAL])?;
@@ -143,12 +150,18 @@ pub(crate) fn prepare(machine: &Machine<'_>, keepers: &[KeeperConfig]) -> Result
 
 /// Gives a unit the devices and files that its keepers need.
 pub(crate) fn grant_access(machine: &Machine<'_>, role: &str, keepers: &[KeeperConfig]) -> Result<(), Failure> {
+    if !machine.has_systemd() {
+        return Ok(());
+    }
+
     let install_drop_in = |name: &str, text: &str| {
         let path = format!("/etc/systemd/system/cinnabar-{role}.service.d/{name}");
         if Path::new(&path).exists() { Ok(()) } else { write_public(&path, text, 0o644) }
     };
-    for keeper in keepers.iter().filter(|_| machine.has_systemd()) {
-        let token = keeper.command.last().filter(|_| runs_script(machine, keeper, "transit")).map(PathBuf::from);
+
+    for keeper in keepers {
+        let token =
+            if runs_script(machine, keeper, "transit") { keeper.command.last().map(PathBuf::from) } else { None };
         if runs_script(machine, keeper, "tpm") {
             install_drop_in("tpm.conf", include_str!("../../../deploy/keepers/tpm.conf"))?;
             // A TPM that was present before its udev rules were installed still belongs to root.
@@ -175,5 +188,5 @@ pub(crate) fn describe(keepers: &[KeeperConfig]) -> String {
     }
 }
 
-pub(crate) const WITHOUT_KEEPER: &str = "Without a keeper (auto-unseal), anyone who gets this machine's disk or an image of it can decrypt the \
-     secrets.\nTo add one, see docs/operations/auto-unseal.md.";
+pub(crate) const WITHOUT_KEEPER: &str = "Without a keeper (auto-unseal), anyone who gets this machine's disk or an \
+     image of it can decrypt the secrets.\nTo add one, see docs/operations/auto-unseal.md.";

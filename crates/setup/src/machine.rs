@@ -24,7 +24,7 @@ pub(crate) struct Machine<'a> {
     pub(crate) arguments: &'a MachineArgs,
     /// Holds the configurations. With `--dir`, it holds everything else too.
     pub(crate) directory: PathBuf,
-    /// None with `--dir`.
+    /// `None` with `--dir`.
     service_user: Option<User>,
     pub(crate) out: Output,
     pub(crate) timeout: Duration,
@@ -45,11 +45,13 @@ impl<'a> Machine<'a> {
                     .ok_or_else(|| lacks("the installed Cinnabar package"))?,
             ),
         };
+
         let directory =
             std::path::absolute(arguments.dir.as_deref().unwrap_or(CONFIG_DIRECTORY.as_ref())).map_err(misused)?;
         directory.to_str().ok_or_else(|| Failure::usage("--dir must be valid UTF-8"))?;
         runtime::check_writable(&directory)
             .map_err(|error| Failure::usage(format!("cannot write to {}: {error}", directory.display())))?;
+
         Ok(Self { arguments, directory, service_user, out: Output::new(global), timeout: global.timeout })
     }
 
@@ -65,7 +67,7 @@ impl<'a> Machine<'a> {
         if self.has_systemd() { format!("/var/lib/cinnabar/{role}") } else { self.locate(role) }
     }
 
-    /// Keeps a second run out until the returned file is dropped.
+    /// Excludes concurrent runs until the returned file is dropped.
     pub(crate) fn lock(&self) -> Result<fs::File, Failure> {
         create_public_directory(&self.directory)?;
         let lock = fs::File::open(&self.directory).map_err(failed)?;
@@ -92,14 +94,17 @@ impl<'a> Machine<'a> {
         let Some(User { uid, gid, .. }) = &self.service_user else { return Ok(()) };
         let unit = format!("cinnabar-{role}");
         let clock = RealClock::new();
+
         self.out.say(&format!("starting {unit}"));
         if is_new || data.metadata().map_err(failed)?.uid() != uid.as_raw() {
             run_tool("systemctl", &["enable", &unit])?;
         }
-        // A running node has its files already, and may delete some during the walk.
+
+        // Skip a running node: it already owns its files, and may delete some while `chown` walks them.
         if let Ok(_stopped) = runtime::DataLock::acquire(data) {
             run_tool("chown", &["-R", &format!("{uid}:{gid}"), &data.join(".").to_string_lossy()])?;
         }
+
         // An operator disables a node that must not return, such as one from before a restore.
         let disabled = |_| {
             Failure::failed(format!(
@@ -108,6 +113,7 @@ impl<'a> Machine<'a> {
         };
         run_tool("systemctl", &["is-enabled", &unit]).map_err(disabled)?;
         run_tool("systemctl", &["start", "--no-block", &unit])?;
+
         // The keeper and the first sync can each take a whole timeout.
         let deadline = clock.monotonic().saturating_add(self.timeout.saturating_mul(3));
         let client = runtime::http::pooled_client(None).map_err(failed)?;
@@ -120,6 +126,7 @@ impl<'a> Machine<'a> {
                 }
                 _ => format!("no response at {health}"),
             };
+
             if clock.monotonic() >= deadline {
                 let advice = format!("It keeps trying. See `journalctl -u {unit}`, then run this command again");
                 return Err(Failure::deadline(format!("{unit} is not ready:\n  {reason}\n{advice}")));
@@ -143,16 +150,20 @@ impl<'a> Machine<'a> {
                 quote_for_shell(&self.locate(&format!("{role}.toml")))
             )
         };
-        let start: Vec<_> = roles.iter().filter(|_| !self.has_systemd()).map(format_start).collect();
+        let start: Vec<_> = if self.has_systemd() { Vec::new() } else { roles.iter().map(format_start).collect() };
+
         let json = fields.iter().map(|(name, text)| (name.replace(' ', "_"), text.as_str().into()));
         out.record(
             &json.chain([("start".to_owned(), start.clone().into())]).collect::<serde_json::Map<_, _>>(),
             fields,
         )?;
+
         if !start.is_empty() && !out.is_json() {
             out.line(&format!("\nStart and keep running:\n  {}", start.join("\n  ")))?;
         }
-        advice.iter().for_each(|paragraph| out.say(&format!("\n{paragraph}")));
+        for paragraph in advice {
+            out.say(&format!("\n{paragraph}"));
+        }
         Ok(())
     }
 }
@@ -166,7 +177,7 @@ fn write_file(path: &str, content: &[u8], access: FileAccess) -> Result<(), Fail
     disk::replace_file(path.as_ref(), content, Some(access)).map_err(failed)
 }
 
-/// This process's umask would keep the nodes and their clients out.
+/// Sets the mode explicitly, because this process's umask would deny access to the nodes and their clients.
 fn create_public_directory(path: &Path) -> Result<(), Failure> {
     let missing: Vec<_> = path.ancestors().take_while(|part| !part.exists()).collect();
     let created = fs::create_dir_all(path)

@@ -3,7 +3,6 @@
 use std::{
     fs,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs, UdpSocket},
-    path::Path,
 };
 
 use cli_core::{Failure, failed, misused};
@@ -28,12 +27,11 @@ fn choose_port(machine: &Machine<'_>, offset: u16, default: u16) -> u16 {
         .as_ref()
         .and_then(|text| text.parse::<HostPort>().ok())
         .map(|address| address.port());
-    machine
-        .arguments
-        .port
-        .or(advertised)
-        .filter(|port| *port != CONTROL_PORT)
-        .map_or(default, |port| port.saturating_add(offset))
+
+    match machine.arguments.port.or(advertised) {
+        Some(port) if port != CONTROL_PORT => port.saturating_add(offset),
+        _ => default,
+    }
 }
 
 fn format_loopback(machine: &Machine<'_>, offset: u16, default: u16) -> String {
@@ -43,6 +41,7 @@ fn format_loopback(machine: &Machine<'_>, offset: u16, default: u16) -> String {
 fn draft_node(machine: &Machine<'_>, role: &str, name: Option<&str>) -> Result<Draft, Failure> {
     let arguments = machine.arguments;
     let mut draft = Draft::default();
+
     let host = rustix::system::uname()
         .nodename()
         .to_string_lossy()
@@ -52,10 +51,16 @@ fn draft_node(machine: &Machine<'_>, role: &str, name: Option<&str>) -> Result<D
     let default = if role == "edge" { host.to_owned() } else { format!("{host}-{role}") };
     let name =
         name.unwrap_or(&default).parse::<NodeName>().map_err(|error| Failure::usage(format!("--name: {error}")))?;
+
     draft.set("node", "name", name.as_str());
     draft.set("node", "data_dir", machine.locate_data(role));
-    draft.chosen.extend(arguments.name.as_ref().map(|_| ("node", "name")));
-    draft.chosen.extend(arguments.port.map(|_| ("listen", "health")));
+
+    if arguments.name.is_some() {
+        draft.chosen.push(("node", "name"));
+    }
+    if arguments.port.is_some() {
+        draft.chosen.push(("listen", "health"));
+    }
     if !arguments.keeper.is_empty() {
         let keepers = arguments
             .keeper
@@ -88,8 +93,14 @@ pub(crate) fn draft_control(
     draft.set("listen", "health", format_loopback(machine, 1, 7401));
     // An edge on this machine cannot serve remote readers, because its certificate must not have a control node's name.
     draft.set("lookups", "grpc", SocketAddr::new(listen, choose_port(machine, 2, 7402)).to_string());
-    draft.chosen.extend(arguments.advertise.as_ref().map(|_| ("listen", "advertise")));
-    draft.chosen.extend(arguments.listen.map(|_| ("listen", "grpc")));
+
+    if arguments.advertise.is_some() {
+        draft.chosen.push(("listen", "advertise"));
+    }
+    if arguments.listen.is_some() {
+        draft.chosen.push(("listen", "grpc"));
+    }
+
     if arguments.listen.is_some() && !listen.is_unspecified() {
         draft.set("certificates", "names", vec![listen.to_string()]);
     }
@@ -110,6 +121,7 @@ fn parse_advertise(machine: &Machine<'_>, text: &str, port: u16) -> Result<(Host
     let advertise = advertise.ok_or_else(|| {
         Failure::usage("--advertise takes this machine's DNS name or IP address, with an optional port")
     })?;
+
     let listen = machine.arguments.listen.map_or_else(|| choose_listen_address(&advertise), Ok)?;
     Ok((advertise, listen))
 }
@@ -124,13 +136,14 @@ pub(crate) fn expose_edge(machine: &Machine<'_>, draft: &mut Draft, advertise: &
     Ok(advertise)
 }
 
-/// An IP address is bound alone, so that a private one is not exposed on a public interface. A name may come to mean
-/// any address.
+/// An IP address is bound exactly, so that a private one is not exposed on a public interface. A DNS name binds the
+/// wildcard, because it may later resolve to any address.
 fn choose_listen_address(advertise: &HostPort) -> Result<IpAddr, Failure> {
     let host = advertise.host();
     let resolved = (host, 0)
         .to_socket_addrs()
         .map_err(|error| Failure::usage(format!("--advertise: cannot resolve {host}: {error}")))?;
+
     let own = resolved.filter(|address| UdpSocket::bind(address).is_ok()).map(|address| address.ip()).min();
     let own = own.ok_or_else(|| {
         Failure::usage(format!("--advertise: {host} is not this machine. If it is behind NAT, add `--listen 0.0.0.0`"))
@@ -158,11 +171,13 @@ fn draft_dashboard(machine: &Machine<'_>, draft: &mut Draft, advertise: &HostPor
     if shared.is_none() && arguments.dashboard_cert.is_none() && arguments.dashboard_url.is_none() {
         return;
     }
+
     let inherit = |key: &str| shared.as_ref().and_then(|shared| shared.get(key)?.as_str());
     // A shared URL means that a proxy or load balancer expects the same port on every node.
     let shared_listen = inherit("url").and(inherit("listen")).and_then(|text| text.parse::<SocketAddr>().ok());
     let port = choose_port(machine, 5, shared_listen.map_or(7443, |address| address.port()));
     let mut url = arguments.dashboard_url.clone().or_else(|| inherit("url").map(str::to_owned));
+
     draft.set("dashboard", "listen", format!("127.0.0.1:{port}"));
     if arguments.dashboard_cert.is_some() {
         draft.set("dashboard", "listen", SocketAddr::new(to_wildcard(listen), port).to_string());
@@ -176,8 +191,13 @@ fn draft_dashboard(machine: &Machine<'_>, draft: &mut Draft, advertise: &HostPor
             .warn("without --dashboard-cert and --dashboard-key, this node serves the dashboard only on loopback");
         url = None;
     }
-    url.into_iter().for_each(|url| draft.set("dashboard", "url", url));
-    draft.chosen.extend(arguments.dashboard_url.as_ref().map(|_| ("dashboard", "url")));
+
+    if let Some(url) = url {
+        draft.set("dashboard", "url", url);
+    }
+    if arguments.dashboard_url.is_some() {
+        draft.chosen.push(("dashboard", "url"));
+    }
 }
 
 /// Drafts an edge or a relay, without its upstreams.
@@ -187,6 +207,7 @@ pub(crate) fn draft_edge(machine: &Machine<'_>, role: &str, name: Option<&str>) 
     let socket = |path: String, mode: &str| {
         Table::from_iter([("path".to_owned(), Value::from(path)), ("mode".to_owned(), mode.into())])
     };
+
     draft.set("listen", "grpc", format_loopback(machine, 3, first_port));
     draft.set("listen", "health", format_loopback(machine, 4, first_port + 1));
     if role == "relay" {
@@ -195,6 +216,7 @@ pub(crate) fn draft_edge(machine: &Machine<'_>, role: &str, name: Option<&str>) 
         draft.set("relay", "only", true);
         draft.set("listen", "unix", socket("/run/cinnabar-relay/relay.sock".to_owned(), "0660"));
     }
+
     if !machine.has_systemd() {
         // Only root can add a user to a group. So every user may connect, and the rules decide who may read.
         draft.set("listen", "unix", socket(machine.locate(&format!("{role}.sock")), "0666"));
@@ -207,6 +229,7 @@ pub(crate) fn check_new_control(machine: &Machine<'_>, config: &ControlConfig) -
     if let Some((cert, key)) = machine.arguments.dashboard_cert.as_ref().zip(machine.arguments.dashboard_key.as_ref()) {
         BrowserTls::check_files(cert, key, RealClock::new().wall()).map_err(misused)?;
     }
+
     require_free(
         [config.listen.grpc, config.listen.health]
             .into_iter()
@@ -221,18 +244,20 @@ pub(crate) fn check_new_edge(config: &EdgeConfig) -> Result<(), Failure> {
     )
 }
 
-fn require_free(mut addresses: impl Iterator<Item = SocketAddr>) -> Result<(), Failure> {
-    addresses.try_for_each(|address| {
+fn require_free(addresses: impl Iterator<Item = SocketAddr>) -> Result<(), Failure> {
+    for address in addresses {
         let explain = |error| {
             Failure::failed(format!("cannot listen on {address}: {error}. See the options --port and --listen"))
         };
-        TcpListener::bind(address).map(drop).map_err(explain)
-    })
+        TcpListener::bind(address).map(drop).map_err(explain)?;
+    }
+    Ok(())
 }
 
 /// Copies the dashboard's certificate and key, because the originals are usually readable only by root.
 pub(crate) fn install_certificate(machine: &Machine<'_>) -> Result<(), Failure> {
-    let install = |(source, name): (&Path, &str)| {
+    let sources = [&machine.arguments.dashboard_cert, &machine.arguments.dashboard_key];
+    for (source, name) in sources.into_iter().filter_map(Option::as_deref).zip(["dashboard.pem", "dashboard.key"]) {
         let content = fs::read(source).map_err(failed)?;
         let copy = machine.locate(name);
         if fs::read(&copy).is_ok_and(|existing| existing != content) {
@@ -241,10 +266,9 @@ pub(crate) fn install_certificate(machine: &Machine<'_>) -> Result<(), Failure> 
                 source.display()
             )));
         }
-        machine.install_private(&copy, &content)
-    };
-    let sources = [&machine.arguments.dashboard_cert, &machine.arguments.dashboard_key];
-    sources.into_iter().filter_map(Option::as_deref).zip(["dashboard.pem", "dashboard.key"]).try_for_each(install)
+        machine.install_private(&copy, &content)?;
+    }
+    Ok(())
 }
 
 pub(crate) fn describe_control(config: &ControlConfig) -> Vec<(&'static str, String)> {
