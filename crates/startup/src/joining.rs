@@ -1,5 +1,5 @@
-//! Prepares a server's start: it opens its keys, and joins its cluster if it has no certificate yet. Only such a node
-//! gets new keys.
+//! Prepares a server to start: opens its keys, and joins its cluster if it has no certificate yet. Only a node without
+//! a certificate gets new keys.
 
 use std::{
     path::{Path, PathBuf},
@@ -23,20 +23,20 @@ use types::Backoff;
 use zeroize::Zeroizing;
 
 use crate::{
-    opening::{open_keys, warn_if_left},
+    opening::{open_keys, warn_if_left_on_disk},
     rejoining,
 };
 
-/// Pauses between two looks for the token's file. Each is twice as long as the one before.
-const PAUSE_MIN: Duration = Duration::from_millis(100);
-const PAUSE_MAX: Duration = Duration::from_secs(10);
-/// A token that is being written is whole after this time.
+/// The exponential backoff while polling for the token or pin file.
+const BACKOFF_MIN: Duration = Duration::from_millis(100);
+const BACKOFF_MAX: Duration = Duration::from_secs(10);
+/// How long to wait for a partly written token file to be completed.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(1);
 
-const JOIN_TOKEN_LEFT: &str = "its join token is still on disk: delete the file, because an attacker could use a token with remaining uses \
-     to join and obtain all keys";
-const ROOT_KEY_LEFT: &str = "the root key file can decrypt values without the keeper: move it off this machine, and destroy it once \
-     `cinnabar key status` shows that it is no longer used";
+const JOIN_TOKEN_LEFT: &str = "its join token is still on disk: delete the file, because an attacker could use a \
+     token with remaining uses to join and obtain all keys";
+const ROOT_KEY_LEFT: &str = "the root key file can decrypt values without the keeper: move it off this machine, and \
+     destroy it once `cinnabar key status` shows that it is no longer used";
 const OPERATOR_TOKEN_LEFT: &str =
     "the operator token from the restore is still on disk: delete the file once you have logged in";
 
@@ -44,7 +44,8 @@ const OPERATOR_TOKEN_LEFT: &str =
 pub async fn control(config: &ControlConfig, store: KeyStore, metrics: &Metrics) -> Result<NodeKeys, Failure> {
     let layout = Layout::control(config);
     let data = &config.node.data_dir;
-    check_visible(&layout.tls.cert)?;
+    check_accessible(&layout.tls.cert)?;
+
     let keys = if layout.is_enrolled() {
         let _lock = lock(data)?;
         open_keys(&store, config.listen.health, metrics).await?
@@ -52,13 +53,14 @@ pub async fn control(config: &ControlConfig, store: KeyStore, metrics: &Metrics)
         let token = wait_for_token(&token_file(&config.join, &config.join.endpoints, &layout, "control")?).await?;
         control_with_token(config, store, metrics, &token).await?
     };
-    warn_if_left(&keys, config.join.locate_token().as_deref(), JOIN_TOKEN_LEFT);
-    warn_if_left(&keys, Some(&config.keys.root), ROOT_KEY_LEFT);
-    warn_if_left(&keys, Some(&data.join(OPERATOR_TOKEN_FILE)), OPERATOR_TOKEN_LEFT);
+
+    warn_if_left_on_disk(&keys, config.join.locate_token().as_deref(), JOIN_TOKEN_LEFT);
+    warn_if_left_on_disk(&keys, Some(&config.keys.root), ROOT_KEY_LEFT);
+    warn_if_left_on_disk(&keys, Some(&data.join(OPERATOR_TOKEN_FILE)), OPERATOR_TOKEN_LEFT);
     Ok(keys)
 }
 
-/// Makes the keys that a control node lacks, and joins it.
+/// Generates any keys that a control node lacks, and joins it to the cluster.
 pub async fn control_with_token(
     config: &ControlConfig,
     store: KeyStore,
@@ -68,6 +70,7 @@ pub async fn control_with_token(
     let _lock = lock(&config.node.data_dir)?;
     let store = store.with_new_keys(OwnKeys::generate().map_err(failed)?.encode_for_control());
     let keys = open_keys(&store, config.listen.health, metrics).await?;
+
     let options = JoinOptions {
         layout: &Layout::control(config),
         proof: Proof::JoinToken(token),
@@ -91,11 +94,13 @@ pub async fn control_with_token(
 /// Opens an edge's keys, and joins it to its cluster unless it is a member already.
 pub async fn edge(config: &EdgeConfig, store: KeyStore, metrics: &Metrics) -> Result<NodeKeys, Failure> {
     let layout = Layout::edge(config);
-    check_visible(&layout.tls.cert)?;
-    if rejoining::is_ordered(config) {
+    check_accessible(&layout.tls.cert)?;
+
+    if rejoining::is_scheduled(config) {
         let _lock = lock(&config.node.data_dir)?;
         rejoining::erase_former_node(config)?;
     }
+
     let keys = if layout.is_enrolled() {
         let _lock = lock(&config.node.data_dir)?;
         open_keys(&store, config.listen.health, metrics).await?
@@ -107,11 +112,12 @@ pub async fn edge(config: &EdgeConfig, store: KeyStore, metrics: &Metrics) -> Re
         let token = wait_for_token(&token_file(&config.join, &config.join_endpoints(), &layout, role)?).await?;
         edge_with_proof(config, store, metrics, Proof::JoinToken(&token)).await?
     };
-    warn_if_left(&keys, config.join.locate_token().as_deref(), JOIN_TOKEN_LEFT);
+
+    warn_if_left_on_disk(&keys, config.join.locate_token().as_deref(), JOIN_TOKEN_LEFT);
     Ok(keys)
 }
 
-/// Makes the keys that an edge lacks, and joins it.
+/// Generates any keys that an edge lacks, and joins it to the cluster.
 pub async fn edge_with_proof(
     config: &EdgeConfig,
     store: KeyStore,
@@ -122,6 +128,7 @@ pub async fn edge_with_proof(
     rejoining::record_proof(config, proof)?;
     let store = store.with_new_keys(OwnKeys::generate().map_err(failed)?.encode_for_edge());
     let keys = open_keys(&store, config.listen.health, metrics).await?;
+
     let options = JoinOptions {
         layout: &Layout::edge(config),
         proof,
@@ -142,9 +149,9 @@ pub async fn edge_with_proof(
     Ok(keys)
 }
 
-/// Fails if nobody can tell whether the certificate exists. The node may be a member that another user has set up. It
-/// must not join again.
-fn check_visible(certificate: &Path) -> Result<(), Failure> {
+/// Fails if it cannot be determined whether the certificate exists. The node may be a member that another user set up,
+/// and must not join again.
+fn check_accessible(certificate: &Path) -> Result<(), Failure> {
     certificate.try_exists().map(drop).map_err(|error| {
         Failure::failed(format!(
             "cannot access {}: {error}; the data directory must be owned by the user that runs the node (`chown -R`)",
@@ -153,8 +160,8 @@ fn check_visible(certificate: &Path) -> Result<(), Failure> {
     })
 }
 
-/// Returns the files of the pod's token and of the pin, unless the edge must use a join token. So one manifest also
-/// serves a cluster that has no rule for edges yet.
+/// Returns the pod token file and the pin file, unless the edge must use a join token. This lets the same manifest work
+/// for a cluster that has no edge rule yet.
 fn choose_pod_files(config: &EdgeConfig) -> Option<(&Path, &Path)> {
     let join = &config.join;
     let (token_file, pin_file) = join.pod_token_file.as_deref().zip(join.pin_file.as_deref())?;
@@ -164,7 +171,7 @@ fn choose_pod_files(config: &EdgeConfig) -> Option<(&Path, &Path)> {
 
 async fn wait_for_pin(file: &Path) -> Result<JoinPin, Failure> {
     let clock = RealClock::new();
-    let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
+    let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
     while matches!(file.try_exists(), Ok(false)) {
         tracing::warn!(
             file = %file.display(),
@@ -172,10 +179,11 @@ async fn wait_for_pin(file: &Path) -> Result<JoinPin, Failure> {
         );
         clock.sleep(backoff.next_pause()).await;
     }
+
     JoinPin::read(file).map_err(failed)
 }
 
-/// Returns the file of the join token. The error says what to do if none is named.
+/// Returns the path of the join token. If none is configured, the error explains what to do.
 fn token_file(join: &Join, endpoints: &[HostPort], layout: &Layout, role: &str) -> Result<PathBuf, Failure> {
     let no_certificate = format!("this node has no certificate yet ({} does not exist)", layout.tls.cert.display());
     let Some(file) = join.locate_token() else {
@@ -191,6 +199,7 @@ fn token_file(join: &Join, endpoints: &[HostPort], layout: &Layout, role: &str) 
             Join::TOKEN_FILE_VARIABLE
         )));
     };
+
     if endpoints.is_empty() {
         return Err(Failure::failed(format!(
             "{no_certificate}, and join.endpoints is empty: list the cluster's control nodes there, as HOST:PORT"
@@ -202,20 +211,21 @@ fn token_file(join: &Join, endpoints: &[HostPort], layout: &Layout, role: &str) 
 /// Waits until the file has a token, and reads it. The node may be started before somebody writes the token.
 async fn wait_for_token(file: &Path) -> Result<JoinToken, Failure> {
     if file.to_str().is_some_and(|text| text.starts_with(JoinToken::PREFIX)) {
-        let message = "join.token_file and CINNABAR_JOIN_TOKEN_FILE take the path of a file, not the token itself: save the \
-             token in a file with mode 0600";
+        let message = "join.token_file and CINNABAR_JOIN_TOKEN_FILE take the path of a file, not the token itself: \
+             save the token in a file with mode 0600";
         return Err(Failure::usage(message));
     }
     if file.is_dir() {
-        // Docker makes a directory where the file to mount is missing.
+        // Docker creates a directory if the file to be mounted is missing.
         return Err(Failure::usage(format!(
             "{} is a directory, but must be a file containing a join token",
             file.display()
         )));
     }
+
     let clock = RealClock::new();
-    let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
-    let mut was_wrong = false;
+    let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
+    let mut has_retried = false;
     loop {
         let is_missing = match std::fs::read(file) {
             Ok(found) => Zeroizing::new(found).trim_ascii().is_empty(),
@@ -223,15 +233,16 @@ async fn wait_for_token(file: &Path) -> Result<JoinToken, Failure> {
         };
         if !is_missing {
             match enrol::read_token(file) {
-                // Somebody may be writing the file right now, so look twice.
-                Err(_) if !was_wrong => {
-                    was_wrong = true;
+                // The file may be only partly written, so retry once.
+                Err(_) if !has_retried => {
+                    has_retried = true;
                     clock.sleep(WRITE_TIMEOUT).await;
                     continue;
                 }
                 read => return read.map_err(failed),
             }
         }
+
         tracing::warn!(
             file = %file.display(),
             "waiting for the join token: create one with `cinnabar node token create` and write it to this file"
@@ -270,12 +281,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn certificate_that_cannot_be_looked_at_is_not_taken_for_absent() {
+    fn inaccessible_certificate_is_not_treated_as_missing() {
         let dir = tempfile::tempdir().unwrap();
-        check_visible(&dir.path().join("node.pem")).unwrap();
+        check_accessible(&dir.path().join("node.pem")).unwrap();
+
         let file = dir.path().join("file");
         std::fs::write(&file, "").unwrap();
-        let failure = check_visible(&file.join("node.pem")).unwrap_err();
+        let failure = check_accessible(&file.join("node.pem")).unwrap_err();
         assert!(failure.to_string().contains("chown"), "{failure}");
     }
 }

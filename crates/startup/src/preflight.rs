@@ -1,4 +1,4 @@
-//! Tries the files that a configuration names, for `config check`. It writes nothing, runs no program and calls no
+//! Checks the files that a configuration refers to, for `config check`. It writes nothing, runs no program and calls no
 //! keeper.
 
 use std::{
@@ -40,13 +40,16 @@ impl Preflight {
         self.check("keys.root", Some(&config.keys.root).filter(|path| path.exists()), |path| {
             Ok(FileRoot::open(&RealDisk, path)?)
         });
+
         self.check_socket("lookups.unix.path", config.lookups.unix.as_ref().map(|unix| &*unix.path));
         let backups = config.snapshots.every.duration().map(|_| &config.snapshots.folder);
         self.check("snapshots.folder", backups, |path| Ok(check_writable(path)?));
+
         for node in &config.register {
             self.check("register.certificate", Some(&node.certificate), |path| Ok(PeerCertificate::read_pem(path)?));
             self.check("register.envelope_key", node.envelope_key.as_ref(), |path| Ok(fs::read(path)?));
         }
+
         if let Some((cert, key)) =
             config.dashboard.as_ref().and_then(|dashboard| dashboard.cert.as_ref().zip(dashboard.key.as_ref()))
         {
@@ -61,6 +64,7 @@ impl Preflight {
         let layout = Layout::edge(config);
         self.check_node(&config.node.data_dir, &config.keeper);
         self.check_identity(&layout, KeyFiles::edge(config).locked(), &config.join, &config.keeper);
+
         if let Ok(own) = layout.certificate() {
             self.check("keys.signers", Some(&layout.signers), |path| {
                 Ok(edge::load_anchor(path, own.identity.cluster())?)
@@ -77,6 +81,7 @@ impl Preflight {
             Err(error) => self.notes.push(format!("cannot check files as the owner of node.data_dir: {error}")),
         }
         self.check("node.data_dir", Some(data), |path| Ok(check_writable(path)?));
+
         for keeper in keepers {
             self.check("keeper.path", keeper.path.as_ref(), |path| require_secret(path, KEY_BYTES));
             self.check("keeper.pin_file", keeper.pin_file.as_ref(), |path| require_secret(path, 1));
@@ -95,6 +100,7 @@ impl Preflight {
         if locked.exists() && keepers.is_empty() {
             self.problems.push(format!("keeper: {}", KeeperError::NoKeeper { path: locked.to_owned() }));
         }
+
         if matches!(tls.cert.try_exists(), Ok(false)) {
             if layout.peers.exists() {
                 self.problems
@@ -106,13 +112,16 @@ impl Preflight {
             }
             return self.check_join(join);
         }
+
         self.check("tls.cert", Some(&tls.cert), |_| Ok(layout.certificate()?));
         self.check("tls.ca", Some(&tls.ca), |path| {
             Ok(ClientTls::without_certificate(path, Expect::Host { cluster: None })?)
         });
+
         if locked.exists() {
             return self.check("keeper", Some(locked), |path| Ok(LockedFile::decode(path, &fs::read(path)?)?));
         }
+
         self.check("tls", Some(&tls.key), |_| Ok(ServerTls::load(tls, ClientCertificates::Optional)?));
         self.check("keys.node", Some(&layout.envelope_key), |path| {
             Ok(NodeKeyPair::from_file_bytes(&read_secret_file(path)?)?)
@@ -123,7 +132,10 @@ impl Preflight {
     }
 
     fn check_join(&mut self, join: &Join) {
-        match join.locate_token().filter(|_| !join.pin_file.as_deref().is_some_and(Path::exists)) {
+        let has_pin = join.pin_file.as_deref().is_some_and(Path::exists);
+        let token_file = if has_pin { None } else { join.locate_token() };
+
+        match token_file {
             Some(file) if file.to_string_lossy().starts_with(JoinToken::PREFIX) => {
                 self.problems.push("join.token_file: takes the path of a file, not the token itself".to_owned());
             }
@@ -135,7 +147,7 @@ impl Preflight {
         }
     }
 
-    /// Checks a socket that the server listens at. One that exists may belong to systemd, in a directory that the
+    /// Checks a socket that the server listens on. An existing one may belong to systemd, in a directory that the
     /// server cannot write to.
     pub fn check_socket(&mut self, key: &str, socket: Option<&Path>) {
         self.check(key, socket.filter(|socket| socket.exists()), require_socket);
@@ -147,7 +159,7 @@ impl Preflight {
     pub fn check<T>(&mut self, key: &str, path: Option<impl AsRef<Path>>, load: impl FnOnce(&Path) -> Outcome<T>) {
         let Some(path) = path.as_ref().map(AsRef::as_ref) else { return };
         match path.metadata() {
-            // Reading a pipe could block, or take away what the server is about to read.
+            // Reading a pipe could block, or consume what the server is about to read.
             Ok(found) if !found.is_file() && !found.is_dir() => {
                 if !found.file_type().is_socket() {
                     self.notes
@@ -172,11 +184,13 @@ impl Preflight {
     }
 }
 
-/// Root can read every file, so its view says nothing about the service's. Returns the new user, if it has changed.
+/// Switches from root to the owner of `data`, because root can read files that the service cannot. Returns the new
+/// user, if it changed.
 fn become_owner(data: &Path) -> Outcome<Option<String>> {
     let Some(owner) = data.metadata().ok().filter(|found| unistd::geteuid().is_root() && found.uid() != 0) else {
         return Ok(None);
     };
+
     let (name, group) = User::from_uid(owner.uid().into())?
         .map_or((owner.uid().to_string(), owner.gid().into()), |user| (user.name, user.gid));
     unistd::initgroups(&CString::new(name.clone())?, group)?;
@@ -205,8 +219,10 @@ fn require_secret(path: &Path, bytes_min: usize) -> Outcome {
 
 /// A name without a slash is looked up in `search`, or else in `PATH`.
 pub fn find_program(program: &Path, search: Option<OsString>) -> Outcome {
+    let is_bare_name = program.components().count() == 1;
     let search =
-        search.or_else(|| runtime::variable("PATH")).filter(|_| program.components().count() == 1).unwrap_or_default();
+        if is_bare_name { search.or_else(|| runtime::variable("PATH")).unwrap_or_default() } else { OsString::new() };
+
     let mut candidates = std::env::split_paths(&search).map(|directory| directory.join(program));
     let is_found =
         candidates.any(|file| file.is_file() && rustix::fs::access(&file, rustix::fs::Access::EXEC_OK).is_ok());

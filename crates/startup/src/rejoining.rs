@@ -1,16 +1,16 @@
-//! An edge that has joined by its pod's token joins again by itself after it was removed, as happens to a machine that
-//! is off for a night. It ends, Kubernetes restarts it, and that start deletes the old identity. The control plane
-//! rejects the machine if its edge was revoked.
+//! An edge that joined with its pod's token rejoins automatically after it is removed, as happens to a machine that is
+//! off overnight. The process exits, Kubernetes restarts it, and that start deletes the old identity. The control plane
+//! rejects the machine if its edge was revoked. Two marker files record the state:
 //!
 //! ```text
 //! joins-by-pod    this edge joins by its pod's token, so the control plane knows its machine
-//! starting-over   the next start deletes the identity and the copy
+//! starting-over   the next start deletes the identity and the replica
 //! ```
 //!
 //! **Invariants**
 //! 1. An edge that has joined by a join token never does this. Its machine is unknown, so it would undo its own
 //!    revocation. For the same reason, an edge that has used its pod's token does not fall back to a join token.
-//! 2. `starting-over` is deleted last. So after a crash, no half of an identity is used.
+//! 2. `starting-over` is deleted last, so a partly deleted identity is never used after a crash.
 
 use std::{
     fs, io,
@@ -26,42 +26,43 @@ use seams::Disk;
 const JOINS_BY_POD: &str = "joins-by-pod";
 const STARTING_OVER: &str = "starting-over";
 
-fn locate_pod_mark(config: &EdgeConfig) -> PathBuf {
+fn pod_marker_path(config: &EdgeConfig) -> PathBuf {
     config.node.data_dir.join(JOINS_BY_POD)
 }
 
 /// Records how the edge is about to join. The caller holds the lock of the data directory.
 pub(crate) fn record_proof(config: &EdgeConfig, proof: Proof<'_>) -> Result<(), Failure> {
-    let mark = locate_pod_mark(config);
+    let marker = pod_marker_path(config);
     match proof {
-        Proof::Pod { .. } => write_mark(&mark),
-        Proof::JoinToken(_) => erase_durably(&mark).map_err(|error| describe_failure("delete", &mark, &error)),
+        Proof::Pod { .. } => write_marker(&marker),
+        Proof::JoinToken(_) => erase_durably(&marker).map_err(|error| describe_failure("delete", &marker, &error)),
     }
 }
 
-/// Tells if this edge should start over once it is shut out.
+/// Whether this edge should rejoin after it is removed or revoked.
 pub fn is_possible(config: &EdgeConfig) -> bool {
-    config.join.pod_token_file.is_some() && locate_pod_mark(config).exists()
+    config.join.pod_token_file.is_some() && pod_marker_path(config).exists()
 }
 
-/// Makes the next start delete this edge's identity and copy.
-pub fn order_for_next_start(config: &EdgeConfig) -> Result<(), Failure> {
-    write_mark(&config.node.data_dir.join(STARTING_OVER))
+/// Makes the next start delete this edge's identity and replica.
+pub fn schedule_for_next_start(config: &EdgeConfig) -> Result<(), Failure> {
+    write_marker(&config.node.data_dir.join(STARTING_OVER))
 }
 
-pub(crate) fn is_ordered(config: &EdgeConfig) -> bool {
+pub(crate) fn is_scheduled(config: &EdgeConfig) -> bool {
     config.node.data_dir.join(STARTING_OVER).exists()
 }
 
-/// Deletes the identity and the copy. Other files stay. The caller holds the lock of the data directory.
+/// Deletes the identity and the replica, and leaves other files. The caller holds the data directory lock.
 pub(crate) fn erase_former_node(config: &EdgeConfig) -> Result<(), Failure> {
     let data = &config.node.data_dir;
-    let order = data.join(STARTING_OVER);
+    let marker = data.join(STARTING_OVER);
     let names = RealDisk.list(data).map_err(|error| describe_failure("list", data, &error))?;
-    let copy = names.iter().filter(|name| edge::is_part_of_copy(name)).map(|name| data.join(name));
+    let replica_files = names.iter().filter(|name| edge::is_part_of_copy(name)).map(|name| data.join(name));
     let Layout { tls, envelope_key, signers, peers, .. } = Layout::edge(config);
     let locked_keys = KeyFiles::edge(config).locked().to_owned();
-    for path in copy.chain([
+
+    for path in replica_files.chain([
         runtime::tls::serving_certificate_path(&tls),
         tls.cert,
         tls.key,
@@ -70,22 +71,24 @@ pub(crate) fn erase_former_node(config: &EdgeConfig) -> Result<(), Failure> {
         signers,
         peers,
         locked_keys,
-        order,
+        marker,
     ]) {
         erase_durably(&path).map_err(|error| describe_failure("delete", &path, &error))?;
     }
+
     tracing::info!("this edge was removed or revoked; deleted its identity and replica, and rejoining");
     Ok(())
 }
 
 fn erase_durably(path: &Path) -> io::Result<()> {
-    match if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) } {
+    let removed = if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
+    match removed {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         erased => erased.and_then(|()| path.parent().map_or(Ok(()), |dir| RealDisk.sync_dir(dir))),
     }
 }
 
-fn write_mark(path: &Path) -> Result<(), Failure> {
+fn write_marker(path: &Path) -> Result<(), Failure> {
     RealDisk.replace(path, b"").map_err(|error| describe_failure("write", path, &error))
 }
 
