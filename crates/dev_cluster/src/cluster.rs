@@ -1,4 +1,4 @@
-//! Runs a control node, relays and edges in this process, from the files that `prepare` makes.
+//! Runs a control node, relays and edges in this process, from the files that `prepare` creates.
 
 use std::{net::Ipv4Addr, path::Path, sync::Arc, time::Duration};
 
@@ -21,14 +21,14 @@ use zeroize::Zeroizing;
 
 use crate::prepare::Prepared;
 
-/// A node gets this much time to finish its work when it is stopped.
-const DRAIN: Duration = Duration::from_secs(10);
-/// The control node must answer this soon after its start. It is asked again after each pause.
+/// How long a stopping node may take to finish its work.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// How soon after starting the control node must respond.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
-const PAUSE: Duration = Duration::from_millis(20);
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 const DASHBOARD_PORT: u16 = 7443;
 
-/// Hooks with which a bench measures a cluster from within. By default there are none.
+/// Hooks that let a benchmark measure a cluster from the inside. By default there are none.
 #[derive(Clone, Default)]
 pub struct Watchers {
     /// Used in place of the machine's disk.
@@ -55,48 +55,53 @@ impl Cluster {
         Self::start_watched(prepared, metrics, Watchers::default(), |_| ()).await
     }
 
-    /// Starts a cluster like [`Cluster::start`], with watchers. It calls `started` with the number of running edges
-    /// after each start.
+    /// Like [`Cluster::start`], with watchers. Passes the number of running edges to `on_edge_started`.
     pub async fn start_watched(
         prepared: Prepared,
         metrics: Metrics,
         watchers: Watchers,
-        started: impl Fn(usize),
+        on_edge_started: impl Fn(usize),
     ) -> Result<Self> {
         let mut options = ControlOptions::new(config::load(&prepared.control)?, metrics.clone());
         options.disk = watchers.disk.clone().unwrap_or(options.disk);
         options.observer.clone_from(&watchers.control);
         // The future that starts a node is large and would be part of many others, so it is boxed.
         let control = Box::pin(Control::start(options)).await.context("the control node did not start")?;
+
         let mut cluster =
             Self { prepared, metrics, watchers, dashboard: None, control, relays: Vec::new(), edges: Vec::new() };
         cluster.wait_for_control().await?;
+
         for number in 0..cluster.prepared.relays.len() {
             cluster.relays.push(None);
             cluster.start_relay(number).await?;
         }
+
         for number in 0..cluster.prepared.edges.len() {
             cluster.edges.push(None);
             cluster.start_edge(number).await?;
-            started(number + 1);
+            on_edge_started(number + 1);
         }
         Ok(cluster)
     }
 
-    /// Waits until clients can connect. After a long sleep, the control node first has to renew its certificate.
+    /// Waits until clients can connect. After a long downtime, the control node first has to renew its certificate.
     async fn wait_for_control(&self) -> Result<()> {
         let clock = RealClock::new();
         let operator = self.operator(1)?;
         let deadline = clock.monotonic() + RESPONSE_TIMEOUT;
+
         loop {
             match operator.who_am_i(v1::WhoAmIRequest::default()).await {
-                Err(error) if error.kind().retryable() && clock.monotonic() < deadline => clock.sleep(PAUSE).await,
+                Err(error) if error.kind().retryable() && clock.monotonic() < deadline => {
+                    clock.sleep(RETRY_INTERVAL).await
+                }
                 response => return response.map(drop).context("the control node is not responding"),
             }
         }
     }
 
-    /// Makes a join token as an operator would, and lets the edge join with it. The token stays in a file, because the
+    /// Creates a join token as an operator would, and joins the edge with it. The token is kept in a file, because the
     /// control node recognises an interrupted join only by its token.
     async fn join_edge(&self, config: &EdgeConfig) -> Result<()> {
         let file = config.keys.signers.with_extension("join.token");
@@ -107,10 +112,12 @@ impl Cluster {
         {
             return Ok(());
         }
+
         let role = if config.only_relays() { v1::NodeRole::Relay } else { v1::NodeRole::Edge };
         let request = v1::CreateJoinTokenRequest { role: role.into(), ..Default::default() };
         let token = Zeroizing::new(self.operator(1)?.create_join_token(request).await?.token);
         runtime::write_secret_file(&file, token.as_bytes())?;
+
         joining::edge_with_proof(
             config,
             KeyStore::edge(config),
@@ -121,20 +128,21 @@ impl Cluster {
         Ok(())
     }
 
-    /// Serves the dashboard, and returns its origin. Unless the configuration has `[dashboard]`, it is on loopback: at
-    /// the usual port, or at any other if that is taken. Call this only once.
+    /// Serves the dashboard and returns its origin. Without `[dashboard]` in the configuration, it listens on loopback:
+    /// on the default port, or on any other if that is taken. Call this only once.
     pub async fn open_dashboard(&mut self) -> Result<String> {
         let config: ControlConfig = config::load(&self.prepared.control)?;
         let bind_plain =
             async |port| dashboard::Listener::bind(&DashboardConfig::plain((Ipv4Addr::LOCALHOST, port).into())).await;
         let listener = match &config.dashboard {
-            Some(wanted) => dashboard::Listener::bind(wanted).await?,
+            Some(settings) => dashboard::Listener::bind(settings).await?,
             None if runtime::variable("CINNABAR_ANY_PORT").is_some() => bind_plain(0).await?,
             None => match bind_plain(DASHBOARD_PORT).await {
                 Ok(listener) => listener,
                 Err(_) => bind_plain(0).await?,
             },
         };
+
         let origin = listener.origin().to_owned();
         self.dashboard = Some(listener.serve(self.control.open_to_dashboard(&origin), &config.connections));
         Ok(origin)
@@ -164,6 +172,7 @@ impl Cluster {
         if !Layout::edge(&config).is_enrolled() {
             Box::pin(self.join_edge(&config)).await.with_context(|| format!("{name} could not join"))?;
         }
+
         let mut options = EdgeOptions::new(config, self.metrics.clone());
         options.disk = self.watchers.disk.clone().unwrap_or(options.disk);
         options.observer = observer;
@@ -226,17 +235,17 @@ impl Cluster {
         for number in 0..self.relays.len() {
             self.stop_relay(number).await;
         }
-        self.control.shutdown(DRAIN).await;
+        self.control.shutdown(DRAIN_TIMEOUT).await;
     }
 }
 
 async fn stop_node(node: Option<Edge>) -> bool {
     let Some(node) = node else { return false };
-    let _ = node.shutdown(DRAIN).await;
+    let _ = node.shutdown(DRAIN_TIMEOUT).await;
     true
 }
 
-/// A client for an edge's socket. The edge knows the caller by its uid.
+/// A client for an edge's socket. The edge identifies the caller by its uid.
 pub fn consumer(socket: &Path, connections: usize) -> Result<Client> {
     Ok(Client::new(Config::unix(socket).connections(connections))?)
 }

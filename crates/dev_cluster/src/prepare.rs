@@ -1,5 +1,5 @@
-//! The directory of a development cluster, with its keys, certificates and configuration files. They are made once and
-//! kept.
+//! The directory of a development cluster, with its keys, certificates and configuration files. They are created once
+//! and reused.
 //!
 //! `dev` runs the cluster from the same files that `cinnabar control --config` and `cinnabar edge --config` read. So a
 //! cluster that was tried in one process can be split into several. It is bootstrapped like any other cluster, and its
@@ -31,21 +31,21 @@ use runtime::{
 use seams::{Clock, Disk, Entropy};
 use types::{AccountId, ClusterId, NodeId, ParseIdError};
 
-/// Distance between the usual ports of an edge and those of the next one.
+/// The distance between the default ports of consecutive edges.
 const PORTS_PER_EDGE: u16 = 10;
-/// Relays take the second half of these ports, so that they stay clear of those of edges.
+/// Relays use the second half of each port range, to avoid the edges' ports.
 const RELAY_PORT_SHIFT: u16 = 5;
-/// The numbers of registered edges begin here. An edge that joins gets its number from the control node.
+/// The first id for registered edges. An edge that joins gets its id from the control node.
 const FIRST_EDGE: u64 = 101;
-/// The numbers of registered relays begin here.
+/// The first id for registered relays.
 pub const FIRST_RELAY: u64 = 11;
-/// The numbers below those of edges leave room for this many relays.
+/// How many relay ids fit below those of the edges.
 pub const RELAYS_MAX: u16 = 90;
 /// With certificates of this lifetime, a cluster that was stopped for weeks starts without having to renew them first.
 const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(90 * 86_400);
 const VAULT_PORT: u16 = 8200;
 const CA: &str = "tls/ca.pem";
-/// DEVELOPMENT: the CA's key stays in a file, so that certificates can be made while no control node runs.
+/// DEVELOPMENT: the CA key stays in a file, so that certificates can be issued while no control node runs.
 const CA_KEY: &str = "tls/ca.key";
 const OPERATOR_TOKEN: &str = "keys/operator.token";
 
@@ -66,11 +66,12 @@ impl Prepared {
     pub fn enable_vault_api(&self) -> Result<SocketAddr> {
         let file = self.edges.first().context("the cluster has no edge")?;
         let mut edge: EdgeConfig = config::load(file)?;
-        let chooser = PortChooser { ports: Ports::Usual, held: RefCell::default() };
-        let address = edge
-            .listen
-            .vault
-            .map_or_else(|| chooser.choose_fixed_port(SocketAddr::new(edge.listen.grpc.ip(), VAULT_PORT)), Ok)?;
+        let chooser = PortChooser { ports: Ports::Default, held: RefCell::default() };
+        let address = match edge.listen.vault {
+            Some(address) => address,
+            None => chooser.choose_fixed_port(SocketAddr::new(edge.listen.grpc.ip(), VAULT_PORT))?,
+        };
+
         edge.listen.vault = Some(address);
         write_config(file, &edge)?;
         Ok(address)
@@ -80,24 +81,24 @@ impl Prepared {
 /// The choice of ports for a new cluster.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Ports {
-    /// Takes the usual ports if they are free, or else others. They are kept.
-    Usual,
-    /// Lets the system choose at each start. This is for clusters that come and go beside others. Only the ports of the
-    /// control node and of relays are chosen here, because edges have to know them.
+    /// Uses the default ports if they are free, and others if not. The choice is saved.
+    Default,
+    /// Lets the OS choose at each start, for short-lived clusters that run beside others. Only the ports of the control
+    /// node and relays are fixed, because edges must know them.
     EachStart,
 }
 
-/// The way in which new edges get into the cluster.
+/// How new edges are admitted to the cluster.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Admission {
     /// They join with a token once the control node runs.
     JoinToken,
-    /// They get their certificates now, and the control node's configuration names them under `[[register]]`. This is
-    /// for `--prepare`, which starts no node, and for benches, which start edges faster than one address may join.
+    /// They get their certificates now, and are listed under `[[register]]` in the control node's configuration. Used
+    /// by `--prepare`, which starts no node, and by benchmarks, which would exceed the per-address join rate limit.
     Registered,
 }
 
-/// Creates everything that is missing in `dir`. All paths are written anew, because the directory may have moved.
+/// Creates everything that is missing in `dir`. All paths are rewritten, because the directory may have moved.
 pub fn prepare(dir: &Path, edges: u16, ports: Ports, admission: Admission) -> Result<Prepared> {
     prepare_tree(dir, 0, edges, ports, admission)
 }
@@ -106,17 +107,19 @@ pub fn prepare(dir: &Path, edges: u16, ports: Ports, admission: Admission) -> Re
 /// over the relays. Each falls back on the next relay, and knows no control node.
 pub fn prepare_tree(dir: &Path, relays: u16, edges: u16, ports: Ports, admission: Admission) -> Result<Prepared> {
     ensure!(relays <= RELAYS_MAX, "a development cluster supports at most {RELAYS_MAX} relays");
+
     RealDisk.create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
     // Configuration files contain absolute paths, because a server may be started from any directory.
     let path = dir.canonicalize().with_context(|| format!("cannot find {}", dir.display()))?;
-    let cluster = read_or_make_id(&path.join("cluster"), || ClusterId::from_bytes(OsEntropy.id()))?;
-    let account = read_or_make_id(&path.join("account"), || AccountId::from_bytes(OsEntropy.id()))?;
+    let cluster = read_or_create_id(&path.join("cluster"), || ClusterId::from_bytes(OsEntropy.id()))?;
+    let account = read_or_create_id(&path.join("account"), || AccountId::from_bytes(OsEntropy.id()))?;
     let dir = Dir { path: &path, cluster, account, chooser: PortChooser { ports, held: RefCell::default() } };
 
     let control_file = path.join("control.toml");
     let mut control = dir.configure_control(&control_file)?;
-    dir.found_once(&control)?;
-    dir.prolong_old_authority()?;
+    dir.bootstrap_once(&control)?;
+    dir.extend_legacy_ca()?;
+
     control.register.clear();
     let relays =
         (0..relays).map(|number| dir.prepare_relay(&mut control, number, admission)).collect::<Result<Vec<_>>>()?;
@@ -125,6 +128,7 @@ pub fn prepare_tree(dir: &Path, relays: u16, edges: u16, ports: Ports, admission
         .map(|number| dir.prepare_edge(&mut control, number, &addresses, admission))
         .collect::<Result<_>>()?;
     write_config(&control_file, &control)?;
+
     Ok(Prepared {
         account,
         control: control_file,
@@ -148,13 +152,14 @@ impl Dir<'_> {
         if file.exists() {
             control = config::load(file)?;
         } else {
-            // A developer's machine has only one user, so there is nobody to be fair to. The bench also needs it
-            // without limits, to measure how much a node can take.
+            // Disable the rate limit: a developer's machine has only one user, and benchmarks measure a node's full
+            // throughput.
             control.rates.writes_per_second = 0;
             control.certificates.lifetime = CERTIFICATE_LIFETIME;
             control.listen.grpc = self.chooser.choose_fixed_port(control.listen.grpc)?;
             control.listen.health = self.chooser.choose_private_port(control.listen.health)?;
         }
+
         control.node.id = Some(FIRST_NODE);
         control.node.cluster = Some(self.cluster);
         control.node.data_dir = self.path.join("control-1");
@@ -165,16 +170,18 @@ impl Dir<'_> {
         Ok(control)
     }
 
-    /// Bootstraps the cluster, and keeps in files what `cluster init` gives to the operator. The token is written last.
-    /// So if there is neither a token nor a log, this was interrupted and starts over.
-    fn found_once(&self, control: &ControlConfig) -> Result<()> {
+    /// Bootstraps the cluster, and saves to files what `cluster init` would give to the operator. The token is written
+    /// last, so if there is neither a token nor a log, an earlier attempt was interrupted and this starts over.
+    fn bootstrap_once(&self, control: &ControlConfig) -> Result<()> {
         if self.path.join(OPERATOR_TOKEN).exists() || control.node.data_dir.join("raft").exists() {
             return Ok(());
         }
+
         let new = bootstrap_cluster(control)?;
         let write_line = |name: &str, text: &str| {
             write_secret_file(&self.path.join(name), format!("{}\n", text.trim_end()).as_bytes())
         };
+
         write_line(CA_KEY, &pem::encode(&pem::Pem::new("PRIVATE KEY", new.bootstrap.authority_key.as_slice())))?;
         write_line("keys/signers", &new.signers.to_string())?;
         write_line("keys/recovery.key", new.recovery.text().expose())?;
@@ -182,14 +189,14 @@ impl Dir<'_> {
         Ok(write_line(OPERATOR_TOKEN, new.operator.text().expose())?)
     }
 
-    /// Older versions made the CA's certificate for 90 days, after which curl and Node reject it. This signs it again
-    /// with the same key. Only those versions wrote the file without a checksum in its first line.
-    fn prolong_old_authority(&self) -> Result<()> {
+    /// Older versions issued the CA certificate for 90 days, after which curl and Node reject it. This reissues it with
+    /// the same key. Only those versions wrote the file without a checksum in its first line.
+    fn extend_legacy_ca(&self) -> Result<()> {
         let file = self.path.join(CA);
         if std::fs::read(&file).is_ok_and(|text| text.starts_with(b"-----BEGIN")) {
             let issuer = self.open_authority()?;
-            let prolonged = issuer.cross_sign(&issuer, Validity::lease(RealClock::new().wall(), AUTHORITY_LIFETIME))?;
-            write_checked_file(&file, certificates_pem([prolonged.as_slice()]).as_bytes())?;
+            let extended = issuer.cross_sign(&issuer, Validity::lease(RealClock::new().wall(), AUTHORITY_LIFETIME))?;
+            write_checked_file(&file, certificates_pem([extended.as_slice()]).as_bytes())?;
         }
         Ok(())
     }
@@ -211,17 +218,19 @@ impl Dir<'_> {
         admission: Admission,
     ) -> Result<(PathBuf, SocketAddr)> {
         let name = format!("relay-{}", number + 1);
-        let usual = SocketAddr::new(
+        let preferred = SocketAddr::new(
             RelayConfig::LOCAL.ip(),
             RelayConfig::LOCAL.port() + number * PORTS_PER_EDGE + RELAY_PORT_SHIFT,
         );
-        let mut node = self.configure_edge(&name, SocketAddr::new(usual.ip(), usual.port() + 1))?;
+        let mut node = self.configure_edge(&name, SocketAddr::new(preferred.ip(), preferred.port() + 1))?;
+
         let listen = match &node.relay {
             Some(relay) => relay.listen,
-            None => self.chooser.choose_fixed_port(usual)?,
+            None => self.chooser.choose_fixed_port(preferred)?,
         };
         node.relay.get_or_insert(RelayConfig::at(listen)).only = true;
         node.control.endpoints = vec![control.listen.grpc.into()];
+
         Ok((self.admit(control, node, NodeId::new(FIRST_RELAY + u64::from(number)), admission)?, listen))
     }
 
@@ -233,14 +242,16 @@ impl Dir<'_> {
         relays: &[SocketAddr],
         admission: Admission,
     ) -> Result<PathBuf> {
-        let usual = EdgeListen::default().grpc;
+        let preferred = EdgeListen::default().grpc;
         let mut edge = self.configure_edge(
             &format!("edge-{}", number + 1),
-            SocketAddr::new(usual.ip(), usual.port() + number * PORTS_PER_EDGE),
+            SocketAddr::new(preferred.ip(), preferred.port() + number * PORTS_PER_EDGE),
         )?;
-        let own = relays.iter().cycle().skip(usize::from(number)).take(relays.len().min(2));
-        edge.control.relays = own.map(|relay| (*relay).into()).collect();
-        edge.control.endpoints = Vec::from_iter(relays.is_empty().then(|| control.listen.grpc.into()));
+
+        let upstreams = relays.iter().cycle().skip(usize::from(number)).take(relays.len().min(2));
+        edge.control.relays = upstreams.map(|relay| (*relay).into()).collect();
+        edge.control.endpoints = if relays.is_empty() { vec![control.listen.grpc.into()] } else { Vec::new() };
+
         // DEVELOPMENT: this machine's user may read as every consumer of the account.
         edge.peer = vec![PeerRule {
             user: None,
@@ -248,32 +259,37 @@ impl Dir<'_> {
             account: self.account,
             consumers: vec![ConsumerPattern::Any],
         }];
+
         self.admit(control, edge, NodeId::new(FIRST_EDGE + u64::from(number)), admission)
     }
 
-    /// Returns the settings that edges and relays share. A new node listens at `usual`, and answers probes at the next
-    /// port.
-    fn configure_edge(&self, name: &str, usual: SocketAddr) -> Result<EdgeConfig> {
+    /// Returns the settings that edges and relays share. A new node listens on `preferred`, and serves health probes on
+    /// the next port.
+    fn configure_edge(&self, name: &str, preferred: SocketAddr) -> Result<EdgeConfig> {
         let file = self.path.join(format!("{name}.toml"));
         let mut edge = EdgeConfig { log: quiet_log(), ..EdgeConfig::default() };
         if file.exists() {
             edge = config::load(&file)?;
         } else {
-            edge.listen.grpc = self.chooser.choose_private_port(usual)?;
-            edge.listen.health = self.chooser.choose_private_port(SocketAddr::new(usual.ip(), usual.port() + 1))?;
+            edge.listen.grpc = self.chooser.choose_private_port(preferred)?;
+            edge.listen.health =
+                self.chooser.choose_private_port(SocketAddr::new(preferred.ip(), preferred.port() + 1))?;
         }
+
         edge.node.name = name.parse()?;
         edge.node.cluster = Some(self.cluster);
         edge.node.data_dir = self.path.join(name);
         edge.listen.unix.path = self.path.join(format!("{name}.sock"));
         edge.listen.unix.mode = FileMode::new(0o600);
+
         edge.tls = self.tls_files(name, &format!("tls/{name}.ca.pem"));
         edge.keys.node = self.path.join(format!("keys/{name}.node.key"));
         edge.keys.signers = self.path.join(format!("keys/{name}.signers"));
         Ok(edge)
     }
 
-    /// Registers an edge or relay as number `id`, unless it joins. Then writes its configuration, and returns the file.
+    /// Registers an edge or relay as `id`, unless it joins by token. Then writes its configuration and returns the
+    /// file.
     fn admit(
         &self,
         control: &mut ControlConfig,
@@ -282,22 +298,27 @@ impl Dir<'_> {
         admission: Admission,
     ) -> Result<PathBuf> {
         let file = self.path.join(format!("{}.toml", edge.node.name));
-        // A node that has a key keeps the way in which it was admitted.
+
+        // A node that already has a key keeps its original admission method.
         let registered = self.tls_files(&format!("node-{id}"), CA);
-        let has_begun = |files: &TlsFiles| files.key.exists() || files.cert.exists();
-        if has_begun(&registered) || admission == Admission::Registered && !has_begun(&edge.tls) {
-            (edge.node.id, edge.tls, edge.keys.signers) = (Some(id), registered, self.path.join("keys/signers"));
+        let has_identity = |files: &TlsFiles| files.key.exists() || files.cert.exists();
+        if has_identity(&registered) || admission == Admission::Registered && !has_identity(&edge.tls) {
+            edge.node.id = Some(id);
+            edge.tls = registered;
+            edge.keys.signers = self.path.join("keys/signers");
             control.register.push(self.register_edge(&edge, id)?);
         }
+
         write_config(&file, &edge)?;
         Ok(file)
     }
 
-    /// Makes the keys and the certificate of an edge if it has none, and returns its row under `[[register]]`.
+    /// Creates an edge's keys and certificate if it has none, and returns its `[[register]]` entry.
     fn register_edge(&self, edge: &EdgeConfig, id: NodeId) -> Result<Registered> {
         let public = edge.keys.node.with_extension("pub");
         if !Layout::edge(edge).is_enrolled() {
             write_secret_file(&public, &enrol::envelope_key(&edge.keys.node, &OsEntropy)?.public().encode())?;
+
             let advice = "if the CA was rotated, run `cinnabar dev` without --prepare so that new edges can join";
             let issuer = self.open_authority().map_err(|error| anyhow::anyhow!("{error:#}; {advice}"))?;
             let certificate = issuer.issue(&Leaf {
@@ -309,6 +330,7 @@ impl Dir<'_> {
             })?;
             write_checked_file(&edge.tls.cert, certificates_pem([certificate.as_slice()]).as_bytes())?;
         }
+
         let name = edge.node.name.clone();
         let certificate = edge.tls.cert.clone();
         let (role, envelope_key) =
@@ -329,9 +351,9 @@ fn quiet_log() -> LogConfig {
     LogConfig { format: LogFormat::Pretty, filter: "warn".to_owned() }
 }
 
-/// Reads an id from its file, or chooses one if there is no file. A corrupt file is an error. A new id would make
-/// another cluster.
-fn read_or_make_id<T: FromStr<Err = ParseIdError> + Display>(path: &Path, make: impl FnOnce() -> T) -> Result<T> {
+/// Reads an id from its file, or generates one if there is no file. A corrupt file is an error, because a new id would
+/// mean a different cluster.
+fn read_or_create_id<T: FromStr<Err = ParseIdError> + Display>(path: &Path, make: impl FnOnce() -> T) -> Result<T> {
     match std::fs::read_to_string(path) {
         Ok(text) => text
             .trim()
@@ -346,7 +368,7 @@ fn read_or_make_id<T: FromStr<Err = ParseIdError> + Display>(path: &Path, make: 
     }
 }
 
-/// Chooses ports, and holds each one until all are chosen. Otherwise the system could give the same port twice.
+/// Chooses ports, and keeps each bound until all are chosen. Otherwise the OS could assign the same port twice.
 struct PortChooser {
     ports: Ports,
     held: RefCell<Vec<TcpListener>>,
@@ -354,20 +376,21 @@ struct PortChooser {
 
 impl PortChooser {
     /// Chooses a port that no other node has to know.
-    fn choose_private_port(&self, usual: SocketAddr) -> Result<SocketAddr> {
+    fn choose_private_port(&self, preferred: SocketAddr) -> Result<SocketAddr> {
         match self.ports {
-            Ports::Usual => self.choose_fixed_port(usual),
+            Ports::Default => self.choose_fixed_port(preferred),
             Ports::EachStart => Ok((Ipv4Addr::LOCALHOST, 0).into()),
         }
     }
 
-    /// Returns the usual port if it is wanted and free, or else one that the system chooses. It is kept in the
-    /// configuration file.
-    fn choose_fixed_port(&self, usual: SocketAddr) -> Result<SocketAddr> {
+    /// Chooses a port to save in the configuration: the preferred one if it is allowed and free, otherwise one that the
+    /// OS assigns.
+    fn choose_fixed_port(&self, preferred: SocketAddr) -> Result<SocketAddr> {
         let listen = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port));
-        // Tests prepare several clusters at once, and these would fight over the usual ports.
+        // Tests prepare several clusters at once, which would compete for the default ports.
         let any = self.ports == Ports::EachStart || runtime::variable("CINNABAR_ANY_PORT").is_some();
-        let port = if any { 0 } else { usual.port() };
+        let port = if any { 0 } else { preferred.port() };
+
         let listener = listen(port).or_else(|_| listen(0)).context("no free port on loopback")?;
         let address = listener.local_addr().context("no free port on loopback")?;
         self.held.borrow_mut().push(listener);
@@ -391,10 +414,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ports_that_are_chosen_together_are_all_different() {
+    fn ports_chosen_together_are_distinct() {
         let chooser = PortChooser { ports: Ports::EachStart, held: RefCell::default() };
-        let usual = (Ipv4Addr::LOCALHOST, 0).into();
-        let chosen: BTreeSet<SocketAddr> = (0..500).map(|_| chooser.choose_fixed_port(usual).unwrap()).collect();
+        let preferred = (Ipv4Addr::LOCALHOST, 0).into();
+        let chosen: BTreeSet<SocketAddr> = (0..500).map(|_| chooser.choose_fixed_port(preferred).unwrap()).collect();
         assert_eq!(chosen.len(), 500);
     }
 }
