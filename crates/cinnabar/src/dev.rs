@@ -1,5 +1,4 @@
-//! Runs `cinnabar dev`, a whole cluster in this process. It is for trying Cinnabar, and for developing programs against
-//! it.
+//! Runs `cinnabar dev`: a whole cluster in this process, for trying Cinnabar and developing programs against it.
 
 use std::{
     error::Error,
@@ -22,26 +21,28 @@ use seams::Clock;
 use types::Position;
 use wire::{ErrorKind as CallErrorKind, v1};
 
-use crate::{proof, servers::start_telemetry};
+use crate::{self_test, servers::start_telemetry};
 
 /// The context that `dev` writes.
 const CONTEXT: &str = "dev";
 /// A script in a checkout that runs the binary built there.
 const WRAPPER: &str = "scripts/cinnabar";
-/// The view looks for news this often.
+/// How often the edges' positions are polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Starts the cluster and proves that it works. Then it ends (`--once`) or keeps running.
+/// Starts the cluster and runs the self-test, then exits (`--once`) or keeps running.
 pub(crate) async fn run(global: &Global, arguments: DevArgs) -> Result<(), Failure> {
     let out = Output::new(global);
     let clock = RealClock::new();
+
     let admission = if arguments.prepare { Admission::Registered } else { Admission::JoinToken };
-    let prepared = prepare::prepare_tree(&arguments.data, arguments.relays, arguments.edges, Ports::Usual, admission)
+    let prepared = prepare::prepare_tree(&arguments.data, arguments.relays, arguments.edges, Ports::Default, admission)
         .map_err(failed)?;
     if arguments.vault {
         let address = prepared.enable_vault_api().map_err(failed)?;
         out.line(&format!("for Vault's clients: VAULT_ADDR=https://{address} VAULT_CACERT={}", prepared.ca.display()))?;
     }
+
     if arguments.prepare {
         let data = arguments.data.display();
         let others = if arguments.relays == 0 { "the edges" } else { "the relays and the edges" };
@@ -54,6 +55,7 @@ pub(crate) async fn run(global: &Global, arguments: DevArgs) -> Result<(), Failu
         ));
         return Ok(());
     }
+
     let filter = runtime::text_variable("CINNABAR_LOG")
         .unwrap_or_else(|| if global.verbose { "info".to_owned() } else { "error".to_owned() });
     let metrics = start_telemetry(&LogConfig { format: LogFormat::Pretty, filter })?;
@@ -69,99 +71,114 @@ pub(crate) async fn run(global: &Global, arguments: DevArgs) -> Result<(), Failu
         arguments.edges,
         arguments.data.display()
     ))?;
-    // Many edges take a while to join. Nothing of the user's is written yet, and the next start goes on from here.
+
+    // Many edges take a while to join. Cancelling is safe: no user data is written yet, and the next start resumes.
     let Some(started) = signals.run_until_cancelled(Box::pin(Cluster::start(prepared, metrics))).await else {
         return Ok(());
     };
-    let mut cluster = started.map_err(|error| {
-        let is_taken =
-            |cause: &(dyn Error + 'static)| cause.downcast_ref::<io::Error>().is_some_and(|error| error.kind() == ErrorKind::AddrInUse);
-        let is_running = error.chain().any(is_taken);
-        let hint =
-            "`cinnabar dev` appears to be running in this directory already. Use that cluster, stop it, or choose \
-             another directory with --data";
-        failed(if is_running { error.context(hint) } else { error })
-    })?;
-    let stays = arguments.serve || !arguments.once && std::io::stdout().is_terminal();
-    let ended = tokio::select! {
+    let mut cluster = started.map_err(explain_start_failure)?;
+
+    let keep_running = arguments.serve || !arguments.once && std::io::stdout().is_terminal();
+    let result = tokio::select! {
         biased;
         () = signals.cancelled() => Ok(()),
-        ended = prove_and_stay(&mut cluster, &clock, out, stays) => ended,
+        result = self_test_and_serve(&mut cluster, &clock, out, keep_running) => result,
     };
-    // In every case, finish the accepted work and leave the disks in order.
+
+    // Whatever the result, drain accepted work and shut down cleanly.
     process::notify_stopping();
     cluster.stop().await;
-    ended
+    result
 }
 
-/// Writes the context and proves the main job. If the cluster should stay, it then runs until `q` is pressed or the
-/// voter stops.
-async fn prove_and_stay(cluster: &mut Cluster, clock: &RealClock, out: Output, stays: bool) -> Result<(), Failure> {
-    // A run that ends after the proof must not replace the context of another `dev` that may still be running.
-    let in_force = if stays { save_context(cluster)? } else { false };
-    if stays {
+fn explain_start_failure(error: anyhow::Error) -> Failure {
+    let is_port_in_use = |cause: &(dyn Error + 'static)| {
+        cause.downcast_ref::<io::Error>().is_some_and(|error| error.kind() == ErrorKind::AddrInUse)
+    };
+    let is_running = error.chain().any(is_port_in_use);
+
+    let hint = "`cinnabar dev` appears to be running in this directory already. Use that cluster, stop it, or choose \
+                another directory with --data";
+    failed(if is_running { error.context(hint) } else { error })
+}
+
+/// Runs the self-test. With `keep_running`, also saves the context and serves until `q` is pressed or the voter stops.
+async fn self_test_and_serve(
+    cluster: &mut Cluster,
+    clock: &RealClock,
+    out: Output,
+    keep_running: bool,
+) -> Result<(), Failure> {
+    // A run that exits after the self-test must not replace the context of another `dev` that may still be running.
+    let is_current = if keep_running { save_context(cluster)? } else { false };
+    if keep_running {
         cluster.open_dashboard().await.map_err(failed)?;
     }
-    let proved = proof::prove(cluster, clock, |line| {
+
+    let test = self_test::run(cluster, clock, |line| {
         let _ = out.line(&line);
     });
-    proved.await.map_err(failed)?;
+    test.await.map_err(failed)?;
     process::notify_ready("serving");
-    if !stays {
+
+    if !keep_running {
         out.say("exiting after the self-test (no terminal, or --once); use --serve to keep running");
         return Ok(());
     }
-    let is_new = !proof::exists(cluster, TRIED).await.map_err(failed)?;
-    out.line(&your_turn(cluster, in_force, is_new))?;
+
+    let is_new = !self_test::exists(cluster, EXAMPLE_SECRET).await.map_err(failed)?;
+    out.line(&suggest_commands(cluster, is_current, is_new))?;
     let mut keyboard = Keyboard::open();
     out.line(&describe_sign_in(cluster).await)?;
     if keyboard.is_none() {
-        out.line(&format!("  for a new link, run `{} dashboard`", name_command(in_force)))?;
+        out.line(&format!("  for a new link, run `{} dashboard`", command_prefix(is_current)))?;
     } else {
         let relay = if cluster.relays.is_empty() { "" } else { "   x stops or starts relay-1" };
         out.line(&format!("  keys: d shows a new link   k kills edge-1   r restarts it{relay}   q quits"))?;
     }
+
     watch(cluster, clock, out, &mut keyboard).await
 }
 
 /// The suggested commands write this secret. After an earlier run it may exist.
-const TRIED: &str = "API_KEY";
+const EXAMPLE_SECRET: &str = "API_KEY";
 
-/// Returns the words with which a suggested command begins. If `dev` is not the current context, they name it.
-fn name_command(in_force: bool) -> String {
+/// Returns the start of a suggested command, including `-c dev` unless that is the current context.
+fn command_prefix(is_current: bool) -> String {
     // In the root of a checkout, suggest the script that finds the build. Elsewhere, suggest the installed binary.
     let binary = if Path::new(WRAPPER).is_file() { WRAPPER } else { "cinnabar" };
-    if in_force { binary.to_owned() } else { format!("{binary} -c {CONTEXT}") }
+    if is_current { binary.to_owned() } else { format!("{binary} -c {CONTEXT}") }
 }
 
-/// Makes a link that signs in to the dashboard, or says why there is none. The cluster is of use without it.
+/// Creates a dashboard sign-in link, or explains why that failed. The cluster is usable without it.
 async fn describe_sign_in(cluster: &Cluster) -> String {
-    let made = match cluster.operator(1) {
+    let created = match cluster.operator(1) {
         Ok(operator) => operator.create_sign_in_code(v1::CreateSignInCodeRequest {}).await,
         Err(error) => return format!("Cannot create a dashboard link: {error:#}"),
     };
-    match made {
-        Ok(made) => format!("Dashboard (single-use sign-in link, valid for one minute):\n  {}", made.url),
+
+    match created {
+        Ok(created) => format!("Dashboard (single-use sign-in link, valid for one minute):\n  {}", created.url),
         Err(error) if error.kind() == CallErrorKind::Level => {
-            format!("The dashboard needs a newer feature level: run `{} cluster level raise`", name_command(false))
+            format!("The dashboard needs a newer feature level: run `{} cluster level raise`", command_prefix(false))
         }
         Err(error) => format!("Cannot create a dashboard link: {error}"),
     }
 }
 
 /// Suggests commands to try next.
-fn your_turn(cluster: &Cluster, in_force: bool, is_new: bool) -> String {
+fn suggest_commands(cluster: &Cluster, is_current: bool, is_new: bool) -> String {
     let last = cluster.edges.len();
-    let call = name_command(in_force);
+    let call = command_prefix(is_current);
     format!(
-        "Your turn (another terminal):\n  printf s3cret | {call} secret {write} {store}/{TRIED} --scope workers \
-         --wait\n  {call} bind worker/web {TRIED}={store}/{TRIED}\n  {call} get worker/web {TRIED} --edge \
-         edge-{last}      # the consumer's lookup\nThe same over REST, for wrangler, SDKs and curl; no token is \
-         shown:\n  {call} context exec -- npx wrangler secrets-store secret list {store} --remote\n  eval \
-         \"$({call} context env)\"      # then, in this shell:\n  printf 'Authorization: Bearer %s' \
-         \"$CLOUDFLARE_API_TOKEN\" | curl -H @- --cacert \"$NODE_EXTRA_CA_CERTS\" \\\n    \
-         \"$CLOUDFLARE_API_BASE_URL/accounts/$CLOUDFLARE_ACCOUNT_ID/secrets_store/stores\"\n",
-        store = proof::STORE,
+        "Your turn (another terminal):\n  printf s3cret | {call} secret {write} {store}/{EXAMPLE_SECRET} --scope \
+         workers --wait\n  {call} bind worker/web {EXAMPLE_SECRET}={store}/{EXAMPLE_SECRET}\n  {call} get \
+         worker/web {EXAMPLE_SECRET} --edge edge-{last}      # the consumer's lookup\nThe same over REST, for \
+         wrangler, SDKs and curl; no token is shown:\n  {call} context exec -- npx wrangler secrets-store secret \
+         list {store} --remote\n  eval \"$({call} context env)\"      # then, in this shell:\n  printf \
+         'Authorization: Bearer %s' \"$CLOUDFLARE_API_TOKEN\" | curl -H @- --cacert \"$NODE_EXTRA_CA_CERTS\" \
+         \\\n    \"$CLOUDFLARE_API_BASE_URL/accounts/$CLOUDFLARE_ACCOUNT_ID/secrets_store/stores\"\n",
+        store = self_test::STORE,
         write = if is_new { "create" } else { "set" },
     )
 }
@@ -179,13 +196,14 @@ fn save_context(cluster: &Cluster) -> Result<bool, Failure> {
         edges,
         ..Context::default()
     };
+
     Contexts::change(&Contexts::path()?, |contexts| {
         contexts.contexts.insert(CONTEXT.into(), context);
         Ok(contexts.current.get_or_insert_with(|| CONTEXT.into()) == CONTEXT)
     })
 }
 
-/// Shows each change of position and obeys keys, until `q`.
+/// Prints each change of position and handles key presses, until `q`.
 async fn watch(
     cluster: &mut Cluster,
     clock: &RealClock,
@@ -203,9 +221,12 @@ async fn watch(
         let pressed = tokio::select! {
             biased;
             key = key => Some(key),
-            reason = cluster.control.stopped() => return Err(Failure::failed(format!("the control node stopped: {reason}"))),
+            reason = cluster.control.stopped() => {
+                return Err(Failure::failed(format!("the control node stopped: {reason}")));
+            }
             () = clock.sleep(POLL_INTERVAL) => None,
         };
+
         match pressed {
             Some('q') => return Ok(()),
             Some('d') => out.line(&describe_sign_in(cluster).await)?,
@@ -236,9 +257,10 @@ async fn watch(
             }
             Some(_) | None => {}
         }
+
         let now = positions(cluster);
         if now != shown {
-            out.line(&format!("  {}", describe(cluster, &now)))?;
+            out.line(&format!("  {}", describe_positions(cluster, &now)))?;
             shown = now;
         }
     }
@@ -248,7 +270,7 @@ fn positions(cluster: &Cluster) -> Vec<Option<Position>> {
     cluster.edges.iter().map(|edge| edge.as_ref().and_then(|edge| edge.status().position)).collect()
 }
 
-fn describe(cluster: &Cluster, edges: &[Option<Position>]) -> String {
+fn describe_positions(cluster: &Cluster, edges: &[Option<Position>]) -> String {
     let head = cluster.control.position();
     let held = edges.iter().enumerate().map(|(number, position)| match position {
         Some(position) => format!("edge-{} {position}", number + 1),
@@ -265,11 +287,12 @@ mod tests {
     fn prepare_twice_keeps_identity_keys_and_ports() {
         runtime::tls::install_provider();
         let dir = tempfile::tempdir().unwrap();
-        let first = prepare::prepare(dir.path(), 2, Ports::Usual, Admission::Registered).unwrap();
+        let first = prepare::prepare(dir.path(), 2, Ports::Default, Admission::Registered).unwrap();
         assert!(dir.path().join("control.toml").exists());
         let control = std::fs::read(&first.control).unwrap();
         let root = std::fs::read(dir.path().join("keys/root.key")).unwrap();
-        let second = prepare::prepare(dir.path(), 2, Ports::Usual, Admission::Registered).unwrap();
+
+        let second = prepare::prepare(dir.path(), 2, Ports::Default, Admission::Registered).unwrap();
         assert_eq!(first.account, second.account);
         assert_eq!(control, std::fs::read(&second.control).unwrap());
         assert_eq!(root, std::fs::read(dir.path().join("keys/root.key")).unwrap());

@@ -10,7 +10,7 @@
 
 mod dev;
 mod gateway;
-mod proof;
+mod self_test;
 mod servers;
 mod workers;
 
@@ -32,25 +32,30 @@ fn main() -> ExitCode {
         Ok(cli) => cli,
         Err(failure) => return report(&failure),
     };
+
     // Every command may hold a token or a value, so none leaves a core dump.
     if let Err(error) = runtime::process::harden() {
         return report(&Failure::failed(format!("cannot harden the process: {error}")));
     }
-    // This must come before the first thread. Other commands leave the sockets alone, because `exec` hands them on to
-    // its program.
-    let passed = match matches!(command, Command::Edge(_) | Command::RejectClients)
-        .then(PassedSockets::from_environment)
-        .transpose()
-    {
-        Ok(passed) => passed.unwrap_or_default(),
-        Err(error) => return report(&Failure::usage(error.to_string())),
+
+    // This must run before the first thread starts. Other commands leave the sockets alone, because `exec` passes them
+    // on to its program.
+    let passed = if matches!(command, Command::Edge(_) | Command::RejectClients) {
+        match PassedSockets::from_environment() {
+            Ok(passed) => passed,
+            Err(error) => return report(&Failure::usage(error.to_string())),
+        }
+    } else {
+        PassedSockets::default()
     };
+
     runtime::tls::install_provider();
     runtime::process::install_panic_hook(runtime::process::TABLE_THREADS);
     let tokio = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(tokio) => tokio,
         Err(error) => return report(&Failure::failed(format!("cannot start: {error}"))),
     };
+
     let result = tokio.block_on(async {
         match command {
             Command::Dev(arguments) => dev::run(&global, arguments).await,
@@ -99,13 +104,16 @@ fn main() -> ExitCode {
             command => cli::run(&global, command).await,
         }
     });
+
     // Do not wait for threads that still read a terminal or a pipe.
     tokio.shutdown_background();
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             let code = report(&failure);
-            if let Some(json) = failure.to_json().filter(|_| Output::new(&global).is_json()) {
+            if let Some(json) = failure.to_json()
+                && Output::new(&global).is_json()
+            {
                 let _ = writeln!(std::io::stderr(), "{json}");
             }
             code

@@ -1,5 +1,5 @@
 //! Runs `control`, `edge` and `config`. A server loads its configuration, opens its keys, joins its cluster if
-//! necessary, runs, and drains. SIGHUP makes it load its rules anew.
+//! necessary, serves, and drains. SIGHUP reloads its rules.
 
 use std::{convert::Infallible, time::Duration};
 
@@ -24,7 +24,7 @@ use startup::{
     rejoining,
 };
 
-/// Runs a control node until a signal comes or its voter stops.
+/// Runs a control node until it receives a shutdown signal or its voter stops.
 pub(crate) async fn control(global: &Global, arguments: &ControlArgs) -> Result<(), Failure> {
     let mut hangups = Hangups::listen().map_err(failed)?;
     let config: ControlConfig = config::load(&arguments.server.config).map_err(misused)?;
@@ -34,10 +34,12 @@ pub(crate) async fn control(global: &Global, arguments: &ControlArgs) -> Result<
     let deadline = config.shutdown.deadline;
     let metrics = start_telemetry(&config.log)?;
     let signals = process::cancelled_by_signals(Hangup::Reloads).map_err(failed)?;
+
+    // Decrypt the node's keys, and join the cluster if necessary.
     let keys = tokio::select! {
         biased;
         keys = Box::pin(joining::control(&config, store, &metrics)) => keys?,
-        // A node that waits for its keeper or its join token has nothing to finish.
+        // A node that is waiting for its keeper or its join token has nothing to drain.
         () = signals.cancelled() => return Ok(()),
     };
     if keys.report().opened_by_recovery_key {
@@ -50,33 +52,40 @@ pub(crate) async fn control(global: &Global, arguments: &ControlArgs) -> Result<
             "the recovery key was not needed because this node's keys were not encrypted: return it to offline storage"
         );
     }
+
     let options = ControlOptions { keys: Some(keys), ..ControlOptions::new(config.clone(), metrics) };
     let control = Box::pin(Control::start(options)).await.map_err(failed)?;
+
     let log_failure = |error| {
         tracing::error!(error = types::with_causes(&error), "cannot start the dashboard; continuing without it")
     };
     let listener = match &config.dashboard {
-        Some(wanted) => dashboard::Listener::bind(wanted).await.map_err(log_failure).ok(),
+        Some(settings) => dashboard::Listener::bind(settings).await.map_err(log_failure).ok(),
         None => None,
     };
     let dashboard = listener.map(|listener| {
         let operations = control.open_to_dashboard(listener.origin());
         listener.serve(operations, &config.connections)
     });
+
     process::notify_ready(&format!("serving at {}", control.address()));
     let stopped = loop {
         tokio::select! {
             biased;
             () = signals.cancelled() => break None,
             reason = control.stopped() => break Some(reason),
-            () = hangups.wait() => config::reload(&arguments.server.config, &config, |new| control.rules().replace(&new.peer, &[])),
+            () = hangups.wait() => {
+                config::reload(&arguments.server.config, &config, |new| control.rules().replace(&new.peer, &[]))
+            }
         }
     };
+
     process::notify_stopping();
     if let Some(dashboard) = dashboard {
         dashboard.shutdown().await;
     }
     let drained = control.shutdown(deadline).await;
+
     match stopped {
         Some(reason) => Err(Failure::failed(reason)),
         None if drained => Ok(()),
@@ -87,48 +96,58 @@ pub(crate) async fn control(global: &Global, arguments: &ControlArgs) -> Result<
     }
 }
 
-/// Runs an edge until a signal comes, or until it has to join again.
+/// Runs an edge until it receives a shutdown signal or has to rejoin.
 pub(crate) async fn edge(arguments: &ServerArgs, passed: PassedSockets) -> Result<(), Failure> {
     let mut hangups = Hangups::listen().map_err(failed)?;
-    let config: EdgeConfig = turn_away_on_failure(config::load(&arguments.config).map_err(misused), &passed).await?;
-    let metrics = turn_away_on_failure(start_telemetry(&config.log), &passed).await?;
+    let config: EdgeConfig =
+        reject_clients_on_failure(config::load(&arguments.config).map_err(misused), &passed).await?;
+    let metrics = reject_clients_on_failure(start_telemetry(&config.log), &passed).await?;
     let signals = process::cancelled_by_signals(Hangup::Reloads).map_err(failed)?;
+
     let starting = async {
         let store = KeyStore::edge(&config).with_config_file(&arguments.config);
         let keys = tokio::select! {
             biased;
-            keys = Box::pin(joining::edge(&config, store, &metrics)) => turn_away_on_failure(keys, &passed).await?,
+            keys = Box::pin(joining::edge(&config, store, &metrics)) => reject_clients_on_failure(keys, &passed).await?,
             () = signals.cancelled() => return Ok(None),
         };
+
         let options =
             EdgeOptions { keys: Some(keys), passed: passed.clone(), ..EdgeOptions::new(config.clone(), metrics) };
         tokio::select! {
             biased;
-            edge = Edge::start(options) => turn_away_on_failure(edge.map_err(failed), &passed).await.map(Some),
-            // Callers go on waiting, because this may be a restart.
+            edge = Edge::start(options) => reject_clients_on_failure(edge.map_err(failed), &passed).await.map(Some),
+            // Leave clients queued at the sockets, because this may be a restart.
             () = signals.cancelled() => Err(Failure::failed("stopped by a signal during startup")),
         }
     };
+
     let started = tokio::select! {
         biased;
         started = Box::pin(starting) => started?,
-        never = turn_away_after(config.connections.request_timeout, &passed), if !passed.is_empty() => match never {},
+        never = reject_clients_after(config.connections.request_timeout, &passed), if !passed.is_empty() => {
+            match never {}
+        }
     };
     let Some(edge) = started else { return Ok(()) };
+
     process::notify_ready(&format!("serving at {}", edge.addresses().grpc));
     let may_rejoin = rejoining::is_possible(&config);
-    let is_shut_out = loop {
+    let was_removed = loop {
         tokio::select! {
             biased;
             () = signals.cancelled() => break false,
             () = edge.wait_until_shut_out(), if may_rejoin => break true,
-            () = hangups.wait() => config::reload(&arguments.config, &config, |new| edge.rules().replace(&new.peer, &new.unit)),
+            () = hangups.wait() => {
+                config::reload(&arguments.config, &config, |new| edge.rules().replace(&new.peer, &new.unit))
+            }
         }
     };
+
     process::notify_stopping();
     let drained = edge.shutdown(config.shutdown.deadline).await;
-    if is_shut_out {
-        rejoining::order_for_next_start(&config)?;
+    if was_removed {
+        rejoining::schedule_for_next_start(&config)?;
         return Err(Failure::failed(
             "this edge was removed or revoked. It will try to rejoin with its pod's token at the next start",
         ));
@@ -137,17 +156,17 @@ pub(crate) async fn edge(arguments: &ServerArgs, passed: PassedSockets) -> Resul
 }
 
 /// An edge that fails at every start must not leave callers waiting at the sockets that systemd holds.
-async fn turn_away_on_failure<T>(step: Result<T, Failure>, passed: &PassedSockets) -> Result<T, Failure> {
+async fn reject_clients_on_failure<T>(step: Result<T, Failure>, passed: &PassedSockets) -> Result<T, Failure> {
     if step.is_err() {
         lookup_server::turn_away_waiting(passed).await;
     }
     step
 }
 
-/// A start may wait for ever, for a keeper or a join token. Callers wait no longer than a request may take.
-async fn turn_away_after(patience: Duration, passed: &PassedSockets) -> Infallible {
+/// Startup may wait indefinitely for a keeper or a join token, but clients wait no longer than the request timeout.
+async fn reject_clients_after(timeout: Duration, passed: &PassedSockets) -> Infallible {
     let clock = RealClock::new();
-    clock.sleep(patience).await;
+    clock.sleep(timeout).await;
     tracing::warn!(
         "startup is taking longer than connections.request_timeout; rejecting clients until the edge is ready"
     );
@@ -179,10 +198,16 @@ fn inspect_config<C: Checks>(
     if matches!(command, ConfigCommand::Show { .. }) {
         return output.line(config::render(&config).map_err(failed)?.trim_end());
     }
+
     let mut files = Preflight::default();
     check(&mut files, &config);
-    config.doubts().iter().chain(&files.notes).for_each(|note| output.say(note));
-    files.problems.iter().for_each(|problem| output.warn(problem));
+    for note in config.doubts().iter().chain(&files.notes) {
+        output.say(note);
+    }
+    for problem in &files.problems {
+        output.warn(problem);
+    }
+
     // The exit code stays 0: the systemd units run this before each start, and a server can wait for some files or do
     // without them.
     if !files.problems.is_empty() {
@@ -203,10 +228,12 @@ fn check_gateway_files(files: &mut Preflight, config: &gateway::GatewayConfig) {
     });
     files.check("token_file", config.token_file.as_ref(), |path| Ok(std::fs::read_to_string(path)?));
     files.check("ca_file", config.ca_file.as_ref(), |path| Ok(runtime::http::pooled_client::<String>(Some(path))?));
-    config.upstream.iter().for_each(|upstream| files.check_socket("upstream.socket", upstream.socket.as_deref()));
+    for upstream in &config.upstream {
+        files.check_socket("upstream.socket", upstream.socket.as_deref());
+    }
 }
 
-/// Sets up structured logs and the recorder of metrics for this process.
+/// Sets up structured logging and the metrics recorder for this process.
 pub(crate) fn start_telemetry(log: &LogConfig) -> Result<Metrics, Failure> {
     telemetry::init_logging(log).map_err(failed)?;
     telemetry::init_metrics().map_err(failed)

@@ -12,7 +12,7 @@ use workers::EdgeSocket;
 
 use crate::servers::start_telemetry;
 
-/// Runs workers until a signal comes.
+/// Runs Workers until the process receives a shutdown signal.
 pub(crate) async fn run(arguments: WorkerRun) -> Result<(), Failure> {
     let WorkerRun { config, edge, workerd } = arguments;
     let mut config: WorkersConfig = match config {
@@ -21,29 +21,33 @@ pub(crate) async fn run(arguments: WorkerRun) -> Result<(), Failure> {
     };
     config.edge.socket = edge.unwrap_or(config.edge.socket);
     config.workerd.program = workerd.unwrap_or(config.workerd.program);
+
     let metrics = start_telemetry(&config.log)?;
     let signals = process::cancelled_by_signals(Hangup::Ignored).map_err(failed)?;
     let running = workers::run(config, Arc::new(RealClock::new()), metrics).await.map_err(failed)?;
     process::notify_ready(&format!("serving at http://{}", running.http));
     tracing::info!(http = %running.http, health = %running.health, "Workers are serving requests");
+
     signals.cancelled().await;
     process::notify_stopping();
     running.shutdown().await;
     Ok(())
 }
 
-/// Prints the configuration for a `workerd` that somebody else runs.
+/// Prints the configuration for an externally managed `workerd`.
 pub(crate) async fn config(global: &Global, consumer: &str, edge: &Path) -> Result<(), Failure> {
     let parsed = types::ConsumerRef::parse(types::AccountId::from_bytes([0; 16]), consumer)
         .map_err(|error| Failure::usage(error.to_string()))?;
     let consumer = format!("{}/{}", parsed.kind, parsed.name);
+
     let edge = std::path::absolute(edge).map_err(failed)?;
     let socket = EdgeSocket::new(&edge, Arc::new(RealClock::new()));
     let listed = socket.get(&format!("/v1/consumers/{consumer}/secrets")).await.map_err(failed)?;
     let listed: serde_json::Value = serde_json::from_slice(&listed).map_err(failed)?;
+
     let names = listed["secrets"].as_array().into_iter().flatten().filter_map(|secret| secret["name"].as_str());
-    // If a store is bound as a whole, its secrets have a `/` in their names here. They have no names of their own in
-    // `env`.
+    // Skip the secrets of a store binding. They are listed with a `/`, and have no names of their own in `env`.
     let names: Vec<String> = names.filter(|name| !name.contains('/')).map(str::to_owned).collect();
+
     Output::new(global).line(workers::render_consumer_config(&consumer, &names, &edge).trim_end())
 }

@@ -1,10 +1,5 @@
 //! Runs the binary as a user does, without a cluster: help, completion, usage errors and configuration.
-#![allow(
-    clippy::expect_used,
-    clippy::unwrap_used,
-    clippy::panic,
-    reason = "this is a test: it fails where it stands, and says so"
-)]
+#![allow(clippy::expect_used, clippy::unwrap_used, clippy::panic, reason = "tests fail by panicking")]
 
 use std::{
     fs,
@@ -27,9 +22,10 @@ fn text(bytes: &[u8]) -> String {
 }
 
 #[test]
-fn help_names_the_way_in_and_the_exit_codes() {
+fn help_lists_key_topics_and_exit_codes() {
     let dir = tempfile::tempdir().unwrap();
     let output = cinnabar(dir.path(), &["--help"]);
+
     assert_eq!(output.status.code(), Some(0));
     let help = text(&output.stdout);
     for word in
@@ -37,6 +33,7 @@ fn help_names_the_way_in_and_the_exit_codes() {
     {
         assert!(help.contains(word), "{word} is missing in\n{help}");
     }
+
     let create = text(&cinnabar(dir.path(), &["secret", "create", "--help"]).stdout);
     for scope in types::Scope::all() {
         assert!(create.contains(scope.name()), "{} is missing in\n{create}", scope.name());
@@ -60,19 +57,20 @@ fn usage_errors_exit_2_on_stderr() {
 }
 
 #[test]
-fn command_without_a_context_says_how_to_get_one() {
+fn missing_context_error_explains_how_to_create_one() {
     let dir = tempfile::tempdir().unwrap();
     let output = cinnabar(dir.path(), &["status"]);
+
     assert_eq!(output.status.code(), Some(2));
-    let said = text(&output.stderr);
+    let printed = text(&output.stderr);
     assert!(
-        said.contains("(set by CINNABAR_CONFIG)") && said.contains("`cinnabar dev` or `cinnabar context add`"),
-        "{said}"
+        printed.contains("(set by CINNABAR_CONFIG)") && printed.contains("`cinnabar dev` or `cinnabar context add`"),
+        "{printed}"
     );
 }
 
 #[test]
-fn variable_that_is_empty_counts_as_not_set() {
+fn empty_environment_variable_is_treated_as_unset() {
     let dir = tempfile::tempdir().unwrap();
     let run = |arguments: &[&str], variables: &[(&str, &str)]| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_cinnabar"));
@@ -80,28 +78,34 @@ fn variable_that_is_empty_counts_as_not_set() {
         let output = command.envs(variables.iter().copied()).stdin(std::process::Stdio::null()).output().unwrap();
         (output.status.code(), text(&output.stdout) + &text(&output.stderr))
     };
+
     let contexts = dir.path().join(".config/cinnabar/contexts.toml");
     fs::create_dir_all(contexts.parent().unwrap()).unwrap();
     fs::write(&contexts, "current = \"mine\"\n[contexts.mine]\ncontrol = \"127.0.0.1:1\"\nca = \"\"\ntoken = \"t\"\n")
         .unwrap();
     fs::set_permissions(&contexts, std::os::unix::fs::PermissionsExt::from_mode(0o600)).unwrap();
-    let (code, said) = run(&["context", "list"], &[("CINNABAR_CONFIG", ""), ("XDG_CONFIG_HOME", "")]);
-    assert!(code == Some(0) && said.contains("mine"), "{said}");
+
+    let (code, printed) = run(&["context", "list"], &[("CINNABAR_CONFIG", ""), ("XDG_CONFIG_HOME", "")]);
+    assert!(code == Some(0) && printed.contains("mine"), "{printed}");
+
     // The context is found, and cannot be used because it has no CA.
-    let (_, said) = run(&["status"], &[("CINNABAR_CONFIG", ""), ("CINNABAR_CONTEXT", ""), ("CINNABAR_ACCOUNT", "")]);
-    assert!(said.contains("the context cannot be used"), "{said}");
-    let (_, said) = run(&["status"], &[("CINNABAR_CONFIG", ""), ("CINNABAR_CONTEXT", "other")]);
-    assert!(said.contains("no context \"other\" (set by CINNABAR_CONTEXT)"), "{said}");
-    let (_, said) = run(
+    let (_, printed) = run(&["status"], &[("CINNABAR_CONFIG", ""), ("CINNABAR_CONTEXT", ""), ("CINNABAR_ACCOUNT", "")]);
+    assert!(printed.contains("the context cannot be used"), "{printed}");
+
+    let (_, printed) = run(&["status"], &[("CINNABAR_CONFIG", ""), ("CINNABAR_CONTEXT", "other")]);
+    assert!(printed.contains("no context \"other\" (set by CINNABAR_CONTEXT)"), "{printed}");
+
+    let (_, printed) = run(
         &["get", "worker/web", "X", "--edge", "./none", "--timeout", "1ms"],
         &[("CINNABAR_CONSUMER_TOKEN_FILE", "")],
     );
-    assert!(said.contains("./none"), "{said}");
-    assert_eq!(run(&["context", "list"], &[("HOME", ""), ("CINNABAR_CONFIG", "")]).0, Some(2), "no place was chosen");
+    assert!(printed.contains("./none"), "{printed}");
+
+    assert_eq!(run(&["context", "list"], &[("HOME", ""), ("CINNABAR_CONFIG", "")]).0, Some(2), "no location is set");
 }
 
 #[test]
-fn reader_that_has_enough_ends_a_command_without_a_word() {
+fn closed_stdout_exits_silently() {
     let dir = tempfile::tempdir().unwrap();
     for arguments in [&["completion", "bash"][..], &["context", "list", "--format", "json"]] {
         let (reader, writer) = std::io::pipe().unwrap();
@@ -111,21 +115,24 @@ fn reader_that_has_enough_ends_a_command_without_a_word() {
         let output = command.stderr(std::process::Stdio::piped()).spawn().unwrap().wait_with_output().unwrap();
         assert_eq!((output.status.code(), text(&output.stderr).as_str()), (Some(141), ""), "{arguments:?}");
     }
-    // The command is not undone when nobody reads its output: the cluster is bootstrapped all the same.
-    let at = |name: &str| dir.path().join(name);
-    fs::write(at("control.toml"), format!("[node]\nname = \"control-1\"\ndata_dir = {:?}\n", at("data"))).unwrap();
+
+    // A closed stdout does not undo the command: the cluster is still bootstrapped.
+    let path = |name: &str| dir.path().join(name);
+    fs::write(path("control.toml"), format!("[node]\nname = \"control-1\"\ndata_dir = {:?}\n", path("data"))).unwrap();
     let (reader, writer) = std::io::pipe().unwrap();
     drop(reader);
+
     let mut command = Command::new(env!("CARGO_BIN_EXE_cinnabar"));
     command
         .args(["cluster", "init", "--recovery-key-file"])
-        .arg(at("recovery.key"))
+        .arg(path("recovery.key"))
         .arg("--config")
-        .arg(at("control.toml"));
-    command.env("CINNABAR_CONFIG", at("contexts.toml")).stdout(writer).stderr(std::process::Stdio::piped());
+        .arg(path("control.toml"));
+    command.env("CINNABAR_CONFIG", path("contexts.toml")).stdout(writer).stderr(std::process::Stdio::piped());
     let output = command.spawn().unwrap().wait_with_output().unwrap();
+
     assert_eq!((output.status.code(), text(&output.stderr).as_str()), (Some(0), ""));
-    assert!(at("data/founding").exists());
+    assert!(path("data/founding").exists());
 }
 
 #[test]
@@ -138,7 +145,7 @@ fn completion_is_printed_for_every_shell() {
 }
 
 #[test]
-fn config_check_names_file_line_and_what_is_wrong() {
+fn config_check_reports_error_with_file_and_line() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("edge.toml");
     let check = |content: &str| {
@@ -146,15 +153,18 @@ fn config_check_names_file_line_and_what_is_wrong() {
         let output = cinnabar(dir.path(), &["config", "check", "edge.toml", "--role", "edge"]);
         (output.status.code(), text(&output.stdout) + &text(&output.stderr))
     };
+
     assert_eq!(check("[node]\nname = \"e\"\ndata_dir = \"data\"\n").0, Some(0));
-    let (code, said) = check("");
-    assert!(code == Some(2) && said.contains("node: is missing"), "{said}");
-    let (code, said) = check("[log]\nformat = \"json\"\nfiltre = \"info\"\n");
+    let (code, printed) = check("");
+    assert!(code == Some(2) && printed.contains("node: is missing"), "{printed}");
+
+    let (code, printed) = check("[log]\nformat = \"json\"\nfiltre = \"info\"\n");
     assert_eq!(code, Some(2));
-    assert!(said.contains("edge.toml:3:1") && said.contains("filtre"), "{said}");
-    let (code, said) = check("[node]\nid = 0\nname = \"edge-7\"\ndata_dir = \"data\"\n");
+    assert!(printed.contains("edge.toml:3:1") && printed.contains("filtre"), "{printed}");
+
+    let (code, printed) = check("[node]\nid = 0\nname = \"edge-7\"\ndata_dir = \"data\"\n");
     assert_eq!(code, Some(2));
-    assert!(said.contains("node.id"), "{said}");
+    assert!(printed.contains("node.id"), "{printed}");
 }
 
 #[test]
@@ -184,6 +194,7 @@ fn config_check_warns_of_each_unusable_file_and_exits_0() {
         let node = if matches!(role, "control" | "edge") { "[node]\nname = 'n'\ndata_dir = '~/data'\n" } else { "" };
         fs::write(dir.path().join("a.toml"), format!("{node}{lines}").replace('~', dir.path().to_str().unwrap()))
             .unwrap();
+
         let output = cinnabar(dir.path(), &["config", "check", "a.toml", "--role", role]);
         assert!(
             output.status.success() && text(&output.stderr).contains(key) && !text(&output.stdout).contains("valid"),
@@ -201,6 +212,7 @@ fn config_check_warns_of_a_joined_node_without_its_keeper_or_certificate() {
         fs::write(data.join(file), "").unwrap();
     }
     fs::write(dir.path().join("a.toml"), format!("[node]\nname = 'n'\ndata_dir = {data:?}")).unwrap();
+
     let output = cinnabar(dir.path(), &["config", "check", "a.toml", "--role", "edge"]);
     assert!(
         ["has no [[keeper]]", "has joined before"].iter().all(|warning| text(&output.stderr).contains(warning)),
@@ -213,19 +225,22 @@ fn config_show_prints_what_check_accepts() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("control.toml");
     fs::write(&file, "[node]\nid = 9\nname = \"control-9\"\ndata_dir = \"data\"\n").unwrap();
+
     let shown = cinnabar(dir.path(), &["config", "show", "control.toml", "--role", "control"]);
     assert!(shown.status.success());
     assert!(text(&shown.stdout).contains("name = \"control-9\""));
+
     fs::write(&file, &shown.stdout).unwrap();
     assert!(cinnabar(dir.path(), &["config", "check", "control.toml", "--role", "control"]).status.success());
 }
 
 #[test]
-fn context_is_checked_before_it_is_kept_and_each_change_is_told() {
+fn context_add_validates_before_saving() {
     let dir = tempfile::tempdir().unwrap();
     let prepared = cinnabar(dir.path(), &["dev", "--prepare", "--data", "dev"]);
     assert!(prepared.status.success(), "{}", text(&prepared.stderr));
     fs::write(dir.path().join("no.pem"), "nothing\n").unwrap();
+
     let add = |control: &str, ca: &str, token: &str| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_cinnabar"));
         command.args(["context", "add", "prod", "--control", control, "--ca", ca]).current_dir(dir.path());
@@ -236,21 +251,29 @@ fn context_is_checked_before_it_is_kept_and_each_change_is_told() {
         let output = child.wait_with_output().unwrap();
         (output.status.code(), text(&output.stderr))
     };
-    let good = ("control-1.example:7400", "dev/tls/ca.pem", "cbo_of_somebody\n");
-    for (control, ca, token, said) in [
-        ("control-1.example", good.1, good.2, "control-1.example"),
-        (good.0, "no.pem", good.2, "CA certificate"),
-        (good.0, "absent.pem", good.2, "the CA certificate from absent.pem"),
-        (good.0, good.1, "two words", "the token has invalid characters"),
-        (good.0, good.1, "", "no token was given"),
-        (good.0, good.1, "cbr_two words", "this is a recovery key"),
+
+    let good_control = "control-1.example:7400";
+    let good_ca = "dev/tls/ca.pem";
+    let good_token = "cbo_of_somebody\n";
+    for (control, ca, token, expected) in [
+        ("control-1.example", good_ca, good_token, "control-1.example"),
+        (good_control, "no.pem", good_token, "CA certificate"),
+        (good_control, "absent.pem", good_token, "the CA certificate from absent.pem"),
+        (good_control, good_ca, "two words", "the token has invalid characters"),
+        (good_control, good_ca, "", "no token was given"),
+        (good_control, good_ca, "cbr_two words", "this is a recovery key"),
     ] {
         let (code, stderr) = add(control, ca, token);
-        assert!(code == Some(2) && stderr.contains(said) && !stderr.contains("two words"), "{control} {ca}: {stderr}");
+        assert!(
+            code == Some(2) && stderr.contains(expected) && !stderr.contains("two words"),
+            "{control} {ca}: {stderr}"
+        );
         assert!(!dir.path().join("contexts.toml").exists());
     }
-    let (code, stderr) = add(good.0, good.1, good.2);
+
+    let (code, stderr) = add(good_control, good_ca, good_token);
     assert!(code == Some(0) && stderr.contains("added prod, now current") && !stderr.contains("cbo_"), "{stderr}");
+
     let removed = cinnabar(dir.path(), &["context", "remove", "prod"]);
     assert!(text(&removed.stderr).contains("no context is selected now"), "{}", text(&removed.stderr));
 }

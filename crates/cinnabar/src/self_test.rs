@@ -1,5 +1,5 @@
-//! Does the main job once and measures it: write a secret, wait until it is live everywhere, read it where it is bound,
-//! and be rejected where it is not.
+//! The self-test of `cinnabar dev`. It writes a secret, waits until it is live on every edge, reads it as a bound
+//! consumer, and checks that an unbound consumer is denied. The steps are timed.
 
 use std::time::Duration;
 
@@ -20,8 +20,8 @@ const UNBOUND_CONSUMER: &str = "other-app";
 /// All edges must have a write within this time.
 const LIVE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Runs the proof. Each step is reported as one line.
-pub(crate) async fn prove(cluster: &Cluster, clock: &dyn Clock, mut say: impl FnMut(String)) -> Result<()> {
+/// Runs the self-test, reporting one line per step.
+pub(crate) async fn run(cluster: &Cluster, clock: &dyn Clock, mut report: impl FnMut(String)) -> Result<()> {
     let operator = cluster.operator(1)?;
     let account = cluster.prepared().account.to_string();
     create_first_records(&operator, &account).await?;
@@ -29,7 +29,7 @@ pub(crate) async fn prove(cluster: &Cluster, clock: &dyn Clock, mut say: impl Fn
     let started = clock.monotonic();
     let (version, position) =
         write(&operator, &account, cluster.control.position()).await.context("the write failed")?;
-    say(format_step(
+    report(format_step(
         &format!("wrote {SECRET} v{version}"),
         &format!("durable at revision {}", position.revision),
         &format_time_since(clock, started),
@@ -43,7 +43,7 @@ pub(crate) async fn prove(cluster: &Cluster, clock: &dyn Clock, mut say: impl Fn
         live.edges_known,
         live.behind.join(", ")
     );
-    say(format_step(
+    report(format_step(
         &format!("live on {}/{} edges", live.edges_live, live.edges_known),
         "since the write was sent",
         &format_time_since(clock, started),
@@ -52,23 +52,26 @@ pub(crate) async fn prove(cluster: &Cluster, clock: &dyn Clock, mut say: impl Fn
     bind(&operator, &account).await?;
     let head = cluster.control.position();
     operator.wait_live(head, LIVE_TIMEOUT).await.context("waiting for the edges failed")?;
+
     let mut read_at = Vec::new();
     let mut oldest = 0;
     let mut slowest = Duration::ZERO;
     for (name, socket) in cluster.sockets()? {
         let edge = cluster::consumer(&socket, 1)?;
         let request = |consumer: &str| v1::GetRequest {
-            consumer: Some(reference(&account, consumer)),
+            consumer: Some(consumer_ref(&account, consumer)),
             wanted: Some(v1::Wanted { binding: SECRET.into(), ..Default::default() }),
             freshness: Some(v1::Freshness { min_position: Some(head.into()), max_age_ms: None }),
         };
+
         // The first call also opens the connection. Only the second shows what a service sees.
         edge.get(request(READER)).await.with_context(|| format!("{READER} could not read at {name}"))?;
-        let asked = clock.monotonic();
+        let sent_at = clock.monotonic();
         let found = edge.get(request(READER)).await.with_context(|| format!("{READER} could not read at {name}"))?;
-        slowest = slowest.max(clock.monotonic() - asked);
+        slowest = slowest.max(clock.monotonic() - sent_at);
         ensure!(found.version == version, "{name} returned version {} instead of {version}", found.version);
         oldest = oldest.max(found.age_ms.unwrap_or_default());
+
         match edge.get(request(UNBOUND_CONSUMER)).await {
             Err(error) if error.kind() == ErrorKind::NotBound => {}
             Err(error) => {
@@ -80,16 +83,17 @@ pub(crate) async fn prove(cluster: &Cluster, clock: &dyn Clock, mut say: impl Fn
         }
         read_at.push(name);
     }
-    say(format_step(
+
+    report(format_step(
         &format!("{READER} read it at {}", list_some_names(&read_at)),
         &format!("age {oldest} ms"),
         &human_us(slowest.as_secs_f64() * 1e6),
     ));
-    say(format_step(&format!("{UNBOUND_CONSUMER} denied"), "not bound", ""));
+    report(format_step(&format!("{UNBOUND_CONSUMER} denied"), "not bound", ""));
     Ok(())
 }
 
-/// Formats one step of the proof in columns.
+/// Formats one step of the self-test in columns.
 fn format_step(what: &str, detail: &str, measured: &str) -> String {
     format!("✓ {what:<32} {detail:<28} {measured:>9}").trim_end().to_owned()
 }
@@ -102,37 +106,40 @@ fn format_time_since(clock: &dyn Clock, since: Duration) -> String {
     human_us((clock.monotonic() - since).as_secs_f64() * 1e6)
 }
 
-fn reference(account: &str, name: &str) -> v1::ConsumerRef {
+fn consumer_ref(account: &str, name: &str) -> v1::ConsumerRef {
     v1::ConsumerRef { account: account.into(), kind: v1::ConsumerKind::Worker.into(), name: name.into() }
 }
 
-/// Creates the account, the store and the consumers, unless an earlier run has made them.
+/// Creates the account, the store and the consumers, unless they exist from an earlier run.
 async fn create_first_records(operator: &Client, account: &str) -> Result<()> {
-    let existing_is_fine = |result: Result<(), client::ClientError>| match result {
+    let ignore_existing = |result: Result<(), client::ClientError>| match result {
         Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error),
         _ => Ok(()),
     };
+
     let created = operator
         .create_account(v1::CreateAccountRequest { name: "dev".into(), id: account.into(), ..Default::default() })
         .await;
-    existing_is_fine(created.map(|_| ())).context("cannot create the account")?;
+    ignore_existing(created.map(|_| ())).context("cannot create the account")?;
+
     let created = operator
         .create_store(v1::CreateStoreRequest { account: account.into(), name: STORE.into(), ..Default::default() })
         .await;
-    existing_is_fine(created.map(|_| ())).context("cannot create the store")?;
+    ignore_existing(created.map(|_| ())).context("cannot create the store")?;
+
     for consumer in [READER, UNBOUND_CONSUMER] {
         let created = operator
             .create_consumer(v1::CreateConsumerRequest {
-                consumer: Some(reference(account, consumer)),
+                consumer: Some(consumer_ref(account, consumer)),
                 ..Default::default()
             })
             .await;
-        existing_is_fine(created.map(|_| ())).context("cannot create a consumer")?;
+        ignore_existing(created.map(|_| ())).context("cannot create a consumer")?;
     }
     Ok(())
 }
 
-/// Creates the secret, or gives it a new value if an earlier run has made it.
+/// Creates the secret, or gives it a new value if it exists from an earlier run.
 async fn write(operator: &Client, account: &str, before: Position) -> Result<(u64, Position)> {
     let item = v1::NewSecret {
         name: SECRET.into(),
@@ -144,6 +151,7 @@ async fn write(operator: &Client, account: &str, before: Position) -> Result<(u6
     let position = |receipt: Option<v1::Receipt>| {
         receipt.and_then(|receipt| receipt.position).map(Position::from).context("the response has no position")
     };
+
     match operator
         .create_secrets(v1::CreateSecretsRequest { store: Some(store), secrets: vec![item], ..Default::default() })
         .await
@@ -153,7 +161,7 @@ async fn write(operator: &Client, account: &str, before: Position) -> Result<(u6
             Ok((version, position(reply.receipt)?))
         }
         Err(error) if error.kind() == ErrorKind::AlreadyExists => {
-            // This must be another value. Writing the same one again would make no new version, and prove nothing.
+            // The value must differ. Writing the same one again would create no new version, and test nothing.
             let value = format!("hello again from every edge, after revision {}", before.revision).into_bytes();
             // An empty plan overrides the default plan of the store.
             let plan = Some(v1::RolloutPlan::default());
@@ -183,11 +191,12 @@ pub(crate) async fn exists(cluster: &Cluster, name: &str) -> Result<bool> {
 async fn bind(operator: &Client, account: &str) -> Result<()> {
     let target = v1::bind_request::Target::Secret(secret(account));
     let request = v1::BindRequest {
-        consumer: Some(reference(account, READER)),
+        consumer: Some(consumer_ref(account, READER)),
         name: SECRET.into(),
         target: Some(target),
         ..Default::default()
     };
+
     match operator.bind(request).await {
         Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error).context("cannot bind"),
         _ => Ok(()),
