@@ -1,13 +1,13 @@
-//! Keepers that are programs: the kind `command`, and the kind `pkcs11`, for which our own binary is the program.
+//! Keepers that run a program: the `command` kind, and the `pkcs11` kind, which runs our own binary.
 //!
 //! ```text
 //! PROGRAM ARGUMENTS... wrap CONTEXT      stdin: the 32 bytes of the key    stdout: 1 to 4096 bytes
 //! PROGRAM ARGUMENTS... unwrap CONTEXT    stdin: the output of `wrap`       stdout: the 32 bytes of the key
 //! ```
 //!
-//! Exit code 0 is success, and [`EXIT_REJECTED`] says that the credentials were rejected. The last line on stderr
-//! explains a failure. The program runs in a process group of its own, which is killed when the program ends or the
-//! call is dropped.
+//! Exit code 0 means success, and [`EXIT_REJECTED`] means that the credentials were rejected. The last line on stderr
+//! explains a failure. The program runs in its own process group, which is killed when the program exits or the call is
+//! dropped.
 
 use std::{collections::BTreeMap, ffi::OsString, path::PathBuf};
 
@@ -28,14 +28,14 @@ use crate::{
 
 /// The exit code for rejected credentials. It is `EX_NOPERM` of sysexits.h.
 pub const EXIT_REJECTED: u8 = 77;
-/// This path leads to the running binary, even after an upgrade has replaced its file.
+/// Resolves to the running binary, even after an upgrade has replaced its file.
 const OWN_BINARY: &str = "/proc/self/exe";
 
 pub(crate) struct CommandKeeper {
     program: PathBuf,
     arguments: Vec<OsString>,
     env: BTreeMap<String, String>,
-    /// This is set for the kind `pkcs11`.
+    /// Set for the `pkcs11` kind.
     login: Option<Login>,
 }
 
@@ -56,12 +56,14 @@ impl CommandKeeper {
         }
     }
 
-    /// A library that crashes or hangs takes only the child with it, and every call has a fresh login.
+    /// Runs the HSM library in a child process, so a crash or hang affects only the child and every call gets a fresh
+    /// login.
     pub(crate) fn pkcs11(config: &KeeperConfig) -> Self {
         let module = config.module.clone().unwrap_or_default();
         let pin_file = config.pin_file.clone().unwrap_or_default();
         let token = config.token.as_deref().unwrap_or_default();
         let key = config.key.as_deref().unwrap_or_default();
+
         let arguments = [
             "keeper".to_owned(),
             "pkcs11".to_owned(),
@@ -70,6 +72,7 @@ impl CommandKeeper {
             format!("--key={key}"),
             format!("--pin-file={}", pin_file.display()),
         ];
+
         let login = Some(Login { token: format!("{}\0{token}\0", module.display()), pin_file });
         Self {
             program: OWN_BINARY.into(),
@@ -84,24 +87,28 @@ impl CommandKeeper {
         command.args(&self.arguments).arg(verb).arg(context.to_string());
         let child = spawn(command.envs(&self.env))
             .map_err(|error| CallError::Failed(format!("cannot run {}: {error}", self.program.display())))?;
+
         let (status, output, stderr) = exchange(child, input, WRAPPED_BYTES_MAX)
             .await
             .map_err(|error| CallError::Failed(format!("{verb} failed: {error}")))?;
         if status.success() {
             return Ok(output);
         }
-        let said = last_line(&stderr).unwrap_or_else(|| "no error message".to_owned());
+
+        let message = last_line(&stderr).unwrap_or_else(|| "no error message".to_owned());
         // Our own binary explains each failure itself, and begins the line with its name.
-        let own = said.strip_prefix("cinnabar: ").filter(|_| self.login.is_some());
+        let own_message = if self.login.is_some() { message.strip_prefix("cinnabar: ") } else { None };
         Err(match status.code() {
             Some(code) if code == i32::from(EXIT_REJECTED) => {
                 let until = if self.login.is_some() { "the PIN file changes" } else { "the node restarts" };
                 CallError::Rejected(format!(
                     "its credentials were rejected; not retrying until {until}: {}",
-                    own.unwrap_or(&said)
+                    own_message.unwrap_or(&message)
                 ))
             }
-            _ => CallError::Failed(own.map_or_else(|| format!("{verb} failed ({status}): {said}"), str::to_owned)),
+            _ => CallError::Failed(
+                own_message.map_or_else(|| format!("{verb} failed ({status}): {message}"), str::to_owned),
+            ),
         })
     }
 }

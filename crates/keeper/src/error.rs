@@ -5,10 +5,10 @@ use std::{io, path::PathBuf};
 use runtime::{SecretFileError, config::ConfigError};
 use seal::SealError;
 
-/// One call to a keeper has failed.
+/// The failure of a single keeper call.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
-    /// The keeper has rejected the credentials. Another attempt with them could lock it.
+    /// The keeper rejected the credentials. Retrying with them could lock it.
     #[error("{0}")]
     Rejected(String),
     #[error("{0}")]
@@ -33,15 +33,25 @@ pub enum KeeperError {
         path.display()
     )]
     NoKeeper { path: PathBuf },
-    #[error("{} is missing, and keys cannot be regenerated after joining: restore the file, or revoke the node and rejoin", path.display())]
+    #[error(
+        "{} is missing, and keys cannot be regenerated after joining: restore the file, or revoke the node and rejoin",
+        path.display()
+    )]
     Missing { path: PathBuf },
     #[error("{} does not contain the key {name}: check whether the file belongs to another node", path.display())]
     NotInside { path: PathBuf, name: crate::KeyName },
-    #[error("{} contains a key that is not in {}: move aside the file that does not belong to this node", clear.display(), locked.display())]
+    #[error(
+        "{} contains a key that is not in {}: move aside the file that does not belong to this node",
+        clear.display(),
+        locked.display()
+    )]
     Conflict { clear: PathBuf, locked: PathBuf },
     #[error("{} is corrupt: {detail}. Restore the file, or revoke the node and rejoin", path.display())]
     Corrupt { path: PathBuf, detail: &'static str },
-    #[error("{} has format {got}, which this version cannot read. Run the newer Cinnabar version that wrote it", path.display())]
+    #[error(
+        "{} has format {got}, which this version cannot read. Run the newer Cinnabar version that wrote it",
+        path.display()
+    )]
     NewerFormat { path: PathBuf, got: u8 },
     #[error(
         "{} has no slot for the recovery key; only control nodes that have served with a keeper have one. Fix the \
@@ -62,8 +72,8 @@ pub enum KeeperError {
 }
 
 impl KeeperError {
-    /// Returns true if a keeper is at fault. It may work later, so a node that starts should wait.
-    pub const fn is_worth_waiting(&self) -> bool {
+    /// Returns true if a keeper failed. It may recover, so a starting node should wait and retry.
+    pub const fn is_retryable(&self) -> bool {
         matches!(self, Self::NoSlotOpens { .. } | Self::CannotLock { .. })
     }
 }

@@ -1,5 +1,4 @@
-//! The keeper of the kind `file`: a key that systemd or Kubernetes brings from outside the disk. Each call reads it
-//! again.
+//! The `file` keeper: a key that systemd or Kubernetes supplies from outside the data disk. Each call rereads it.
 
 use std::{path::PathBuf, sync::Arc};
 
@@ -30,7 +29,8 @@ impl FileKeeper {
         } else {
             read_secret(&self.path).await?
         };
-        // A key in text form gains and loses its line break when people copy it.
+
+        // A key in text form may gain or lose a trailing newline when it is copied.
         let key = if bytes.is_ascii() { bytes.trim_ascii() } else { &bytes };
         if key.len() < KEY_BYTES {
             let path = self.path.display();
@@ -48,6 +48,7 @@ async fn decrypt_credential() -> Result<Zeroizing<Vec<u8>>, CallError> {
     let mut command = tokio::process::Command::new("systemd-creds");
     let output =
         command.args(["decrypt", "--name=keeper", ENCRYPTED_CREDENTIAL, "-"]).kill_on_drop(true).output().await;
+
     let failed = |cause: &str| {
         CallError::Failed(format!("systemd-creds cannot decrypt {ENCRYPTED_CREDENTIAL}: {}", cause.trim()))
     };
@@ -63,7 +64,7 @@ impl Keeper for FileKeeper {
     fn wrap<'a>(&'a self, context: Context, key: &'a LockKey) -> BoxFuture<'a, Result<Vec<u8>, CallError>> {
         Box::pin(async move {
             let secret = self.read_key().await?;
-            // Only wrapping is rejected, so that a file that it has locked still opens.
+            // Only wrapping rejects such a key, so that a file already locked with it still opens.
             if secret.iter().all(|byte| *byte == 0) {
                 return Err(CallError::Failed(format!(
                     "{} has only zeros, but a key needs random bytes",
@@ -76,10 +77,10 @@ impl Keeper for FileKeeper {
 
     fn unwrap<'a>(&'a self, context: Context, wrapped: &'a [u8]) -> BoxFuture<'a, Result<LockKey, CallError>> {
         Box::pin(async move {
-            let other = |_| {
+            let wrong_key = |_| {
                 CallError::Failed(format!("{} does not contain the key that encrypted the file", self.path.display()))
             };
-            LockKey::unwrap(context.0, &self.read_key().await?, wrapped).map_err(other)
+            LockKey::unwrap(context.0, &self.read_key().await?, wrapped).map_err(wrong_key)
         })
     }
 

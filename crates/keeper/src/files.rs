@@ -1,4 +1,5 @@
-//! Reads, writes and removes the files that have a node's private keys: the locked one, and those in the clear.
+//! Reads, writes and removes a node's private key files: the encrypted (*locked*) file, and the unencrypted (*clear*)
+//! ones.
 
 use std::{
     collections::BTreeMap,
@@ -18,10 +19,10 @@ use seams::{Disk, OpenMode};
 use crate::{KeeperError, KeyName, LockedFile, PrivateKeys};
 
 const LOCKED_FILE: &str = "keys.locked";
-/// No file of keys comes near this size.
+/// Far above the size of any valid key file.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// The places of a node's private keys.
+/// The locations of a node's private keys.
 #[derive(Clone)]
 pub struct KeyFiles {
     pub(crate) disk: Arc<dyn Disk>,
@@ -57,12 +58,12 @@ impl KeyFiles {
         &self.locked
     }
 
-    /// The file in which this key would lie in the clear.
+    /// The path at which this key would be stored unencrypted.
     pub(crate) fn clear(&self, name: KeyName) -> &Path {
         self.clear.get(&name).unwrap_or(&self.locked)
     }
 
-    /// Returns a key that this node cannot run without, and that is not among `keys`.
+    /// Returns a required key that is missing from `keys`.
     pub(crate) fn find_missing(&self, keys: &PrivateKeys) -> Option<KeyName> {
         self.clear.keys().copied().find(|name| *name != KeyName::Bootstrap && keys.get(*name).is_none())
     }
@@ -87,8 +88,7 @@ impl KeyFiles {
         Ok(())
     }
 
-    /// Makes the name of the locked file durable. A process that was killed may have renamed the file without doing
-    /// that.
+    /// Makes the locked file's directory entry durable. A killed process may have renamed the file without syncing it.
     pub(crate) fn sync_locked(&self) -> Result<(), KeeperError> {
         self.sync_dir_of(&self.locked)
     }
@@ -97,17 +97,18 @@ impl KeyFiles {
         self.remove(&self.locked)
     }
 
-    /// Reads those keys that have a file in the clear.
+    /// Reads the keys that are stored unencrypted.
     pub(crate) fn read_clear(&self) -> Result<PrivateKeys, KeeperError> {
         let mut keys = PrivateKeys::default();
         for (name, path) in &self.clear {
-            // Only this error proves that there is no key. After any other, a new key must not take its place.
+            // Only `NotFound` proves that there is no key. After any other error, a new key must not replace it.
             let Some(file) = absent_as_none(self.disk.open(path, OpenMode::Read)).map_err(failed("open", path))? else {
                 continue;
             };
+
             let bytes = match file.is_private() {
                 Ok(true) => read_all(&*file).map_err(failed("read", path))?,
-                // This accepts a mounted file that a group can read, and explains what is wrong with any other.
+                // This accepts a group-readable mounted file, and explains what is wrong with any other mode.
                 _ => runtime::read_secret_file(path)?,
             };
             keys.0.insert(*name, Arc::new(Plaintext::from_vec(bytes)));
@@ -115,21 +116,25 @@ impl KeyFiles {
         Ok(keys)
     }
 
-    /// Writes each key into its own file, the founding last. A file that already has its key stays, because it may be
-    /// mounted.
+    /// Writes each key to its own file, with the bootstrap data last. A file that already holds its key is left alone,
+    /// because it may be a mount.
     pub fn write_clear(&self, keys: &PrivateKeys) -> Result<(), KeeperError> {
-        let there = self.read_clear()?;
+        let existing = self.read_clear()?;
         for (name, bytes) in &keys.0 {
             let path = self
                 .clear
                 .get(name)
                 .ok_or(KeeperError::Corrupt { path: self.locked.clone(), detail: "it belongs to a control node" })?;
-            if there.get(*name) == Some(bytes) { self.sync_dir_of(path)? } else { self.replace(path, bytes.expose())? }
+            if existing.get(*name) == Some(bytes) {
+                self.sync_dir_of(path)?
+            } else {
+                self.replace(path, bytes.expose())?
+            }
         }
         Ok(())
     }
 
-    /// Fails if a file in the clear has a key that is not among the locked ones. Removing or replacing it would lose
+    /// Fails if an unencrypted file holds a key that is not in the locked file. Removing or replacing it would lose
     /// that key.
     pub(crate) fn check_clear_are_copies(&self, locked: &PrivateKeys) -> Result<(), KeeperError> {
         match self.read_clear()?.0.iter().find(|(name, bytes)| locked.get(**name) != Some(bytes)) {
@@ -156,32 +161,35 @@ impl KeyFiles {
 
     /// Removes a file durably, and also the copy that an interrupted write may have left beside it.
     pub(crate) fn remove(&self, path: &Path) -> Result<(), KeeperError> {
-        let aside = path.with_added_extension("new");
-        for path in [&aside, path] {
-            // Look first. On a file system that is mounted read-only, even removing a missing file fails.
+        let temporary = path.with_added_extension("new");
+        for path in [&temporary, path] {
+            // Check first: on a read-only file system, even removing a missing file fails.
             if absent_as_none(self.disk.open(path, OpenMode::Read)).map_err(failed("open", path))?.is_none() {
                 continue;
             }
-            // A crash must not leave zeros under the key's own name.
-            if path != aside {
-                self.disk.rename(path, &aside).map_err(failed("remove", path))?;
+
+            // Rename before overwriting, so that a crash cannot leave zeros under the key's own name.
+            if path != temporary {
+                self.disk.rename(path, &temporary).map_err(failed("remove", path))?;
             }
             self.sync_dir_of(path)?;
-            if let Err(error) = self.overwrite(&aside) {
+
+            if let Err(error) = self.overwrite(&temporary) {
                 tracing::warn!(file = %path.display(), %error, "cannot overwrite a key file before removing it");
             }
-            self.disk.remove_file(&aside).map_err(failed("remove", path))?;
+            self.disk.remove_file(&temporary).map_err(failed("remove", path))?;
             self.sync_dir_of(path)?;
         }
         Ok(())
     }
 
-    /// SSDs and copy-on-write file systems keep the old blocks anyway, so this does not make a key replacement
-    /// unnecessary.
+    /// Overwrites a file with zeros. SSDs and copy-on-write file systems keep the old blocks anyway, so this is no
+    /// substitute for replacing the key.
     fn overwrite(&self, path: &Path) -> io::Result<()> {
         if path.symlink_metadata().is_ok_and(|found| found.is_symlink() || found.nlink() > 1) {
             return Err(io::Error::other("it is a symlink or has other hard links"));
         }
+
         let file = self.disk.open(path, OpenMode::Write)?;
         file.write_all_at(&vec![0; file.len()?.min(FILE_BYTES_MAX) as usize], 0)?;
         file.sync_data()
@@ -195,7 +203,7 @@ impl KeyFiles {
 
     fn sync_dir_of(&self, path: &Path) -> Result<(), KeeperError> {
         match self.disk.sync_dir(dir_of(path)) {
-            // A read-only file system has nothing to sync, and some say so in this way.
+            // A read-only file system has nothing to sync, and some report that with these errors.
             Err(error) if matches!(error.kind(), io::ErrorKind::InvalidInput | io::ErrorKind::ReadOnlyFilesystem) => {
                 Ok(())
             }
@@ -213,6 +221,7 @@ fn read_all(file: &dyn seams::DiskFile) -> io::Result<Vec<u8>> {
     if length > FILE_BYTES_MAX {
         return Err(io::ErrorKind::FileTooLarge.into());
     }
+
     let mut bytes = vec![0; length as usize];
     file.read_exact_at(&mut bytes, 0)?;
     Ok(bytes)

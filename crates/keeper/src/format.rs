@@ -4,14 +4,16 @@
 //! offset  bytes  content
 //! 0       8      magic "CBN-LCK\0"
 //! 8       1      format: 1
-//! 9              postcard of `LockedFile`: id, slots (keeper's name, wrapped lock key), slot of the recovery key, sealed content, checksum
+//! 9              postcard of `LockedFile`: id, slots (keeper's name, wrapped lock key), recovery key slot,
+//!                sealed content, checksum
 //!
-//! content        postcard of `Stored`: round, time, public half of the recovery key, keys (name, bytes);
-//!                then one byte, which older releases neither write nor read: 1 if the newest keys were never stored unencrypted
+//! content        postcard of `Stored`: round, time, public recovery key, keys (name, bytes); then one byte, which
+//!                older releases neither write nor read: 1 if the newest keys were never stored unencrypted
 //! ```
 //!
-//! The checksum is the SHA-256 of id and sealed content. It tells a corrupt file from a keeper that returns a wrong
-//! key. Neither it nor the seal covers the slots, so that one corrupt slot does not spoil the others.
+//! The checksum is the SHA-256 of the id and the sealed content. It distinguishes a corrupt file from a keeper that
+//! returns the wrong key. Neither the checksum nor the seal covers the slots, so one corrupt slot does not affect the
+//! others.
 
 use std::{fmt, path::Path, str::FromStr};
 
@@ -27,7 +29,7 @@ use crate::{KeeperError, KeyName, PrivateKeys};
 const MAGIC: &[u8; 8] = b"CBN-LCK\0";
 const FORMAT: u8 = 1;
 
-/// The random id of a locked file. A keeper binds what it wraps to it. As text it has 32 hex digits.
+/// The random id of a locked file, to which keepers bind the wrapped key. Its text form is 32 hex digits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Context(pub(crate) [u8; 16]);
 
@@ -42,12 +44,14 @@ impl FromStr for Context {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let is_hex = text.len() == 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
-        let number = u128::from_str_radix(text, 16).ok().filter(|_| is_hex);
-        number.map(|number| Self(number.to_be_bytes())).ok_or("the context must have 32 hex digits")
+        match u128::from_str_radix(text, 16) {
+            Ok(number) if is_hex => Ok(Self(number.to_be_bytes())),
+            _ => Err("the context must have 32 hex digits"),
+        }
     }
 }
 
-/// A locked file that is not opened. Nothing in it is secret.
+/// A locked file before decryption. Nothing in it is secret.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LockedFile {
     pub(crate) id: Context,
@@ -63,10 +67,10 @@ pub(crate) struct Slot {
     pub(crate) wrapped: Vec<u8>,
 }
 
-/// Says when the file got its lock key.
+/// When the file got its current lock key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Locked {
-    /// The number that [`crate::NodeKeys::relock`] got. It is 0 for the first file.
+    /// The round passed to [`crate::NodeKeys::relock`], or 0 for the first file.
     pub round: u64,
     pub at: UnixMillis,
 }
@@ -92,7 +96,7 @@ struct Stored<'a> {
 }
 
 impl LockedFile {
-    /// Seals the content. The slots must have `key`, wrapped under `id`.
+    /// Seals the content. The slots must contain `key`, wrapped with `id` as the context.
     pub(crate) fn seal(
         entropy: &dyn Entropy,
         id: Context,
@@ -102,20 +106,22 @@ impl LockedFile {
     ) -> Result<Self, SealError> {
         let recovery = content.recovery.as_ref().map(NodePublicKey::encode);
         let keys: Vec<_> = content.keys.0.iter().map(|(name, bytes)| (*name, bytes.expose())).collect();
+
         // Allocate enough at once, because a buffer that grows leaves copies behind.
-        let room =
+        let capacity =
             64 + recovery.as_ref().map_or(0, Vec::len) + keys.iter().map(|(_, bytes)| 16 + bytes.len()).sum::<usize>();
-        let mut buffer = Zeroizing::new(vec![0; room]);
+        let mut buffer = Zeroizing::new(vec![0; capacity]);
         let stored =
             Stored { round: content.locked.round, at_ms: content.locked.at.get(), recovery: recovery.as_deref(), keys };
         let plain = postcard::to_slice(&(stored, content.is_protected), &mut buffer)
             .map_err(|_| SealError::Defect { operation: "encode a node's keys" })?;
+
         let sealed = key.seal_content(entropy, id.0, plain)?;
         let recovery_slot = content.recovery.as_ref().map(|to| key.seal_for_recovery(entropy, id.0, to)).transpose()?;
         Ok(Self { id, slots, recovery_slot, checksum: checksum(id, &sealed), sealed })
     }
 
-    /// Returns none if this is not the file's lock key.
+    /// Returns `None` if `key` is not the file's lock key.
     pub(crate) fn open(&self, key: &LockKey) -> Option<Content> {
         let plain = key.open_content(self.id.0, &self.sealed).ok()?;
         let (stored, rest): (Stored<'_>, _) = postcard::take_from_bytes(plain.expose()).ok()?;
@@ -144,6 +150,7 @@ impl LockedFile {
             Some((&got, _)) if got > FORMAT => return Err(KeeperError::NewerFormat { path: path.to_owned(), got }),
             _ => return Err(corrupt("it is not an encrypted key file")),
         };
+
         if file.checksum != checksum(file.id, &file.sealed) {
             return Err(corrupt("its checksum does not match"));
         }

@@ -16,7 +16,7 @@ use crate::{
     kind::{Credentials, Keeper},
 };
 
-/// The problem of a keeper that has no slot in the file.
+/// The problem reported for a keeper that has no slot in the file.
 pub(crate) const NO_SLOT: &str = "the file has no slot for it";
 
 #[derive(Clone)]
@@ -24,8 +24,8 @@ pub(crate) struct Keepers {
     pub(crate) configs: Vec<KeeperConfig>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) entropy: Arc<dyn Entropy>,
-    /// The response to each set of credentials that was rejected. Clones share it, so that it outlasts a change of the
-    /// configuration.
+    /// The error for each set of rejected credentials. Shared between clones, so that it survives a configuration
+    /// change.
     rejected: Arc<Mutex<HashMap<Credentials, CallError>>>,
 }
 
@@ -46,37 +46,42 @@ impl Keepers {
         }
     }
 
-    /// Makes a file with a new id and a new lock key, and a proven slot for every keeper. It writes nothing.
+    /// Builds a file with a new id, a new lock key and a verified slot for every keeper. Writes nothing.
     pub(crate) async fn lock(&self, content: Content) -> Result<OpenFile, KeeperError> {
         let id = Context(self.entropy.id());
         let key = LockKey::generate(&*self.entropy);
+
         let mut slots = Vec::new();
         for config in &self.configs {
             let slot = self.make_slot(config, id, &key).await;
             slots.push(slot.map_err(|problem| KeeperError::CannotLock { keeper: config.name.clone(), problem })?);
         }
+
         Ok(OpenFile { file: LockedFile::seal(&*self.entropy, id, &key, slots, &content)?, key, content })
     }
 
-    /// Has the keeper wrap the key, and proves that it can unwrap it again.
+    /// Wraps the key with the keeper, and verifies that the keeper can unwrap it again.
     pub(crate) async fn make_slot(&self, config: &KeeperConfig, id: Context, key: &LockKey) -> Result<Slot, CallError> {
         let keeper = self.build(config);
         let wrapped = self.call(config, &*keeper, keeper.wrap(id, key)).await?;
-        if shows_key(&wrapped, key) {
+
+        if contains_raw_key(&wrapped, key) {
             return Err(CallError::Failed("it returned the key without encrypting it".into()));
         }
         if self.call(config, &*keeper, keeper.unwrap(id, &wrapped)).await? != *key {
             return Err(CallError::Failed("the unwrapped key does not match the original".into()));
         }
+
         Ok(Slot { keeper: config.name.clone(), wrapped })
     }
 
     /// Opens the file with the keeper's own slot. A keeper without one may have been renamed, so it tries the slots
-    /// that nobody claims.
+    /// that belong to no configured keeper.
     pub(crate) async fn open(&self, config: &KeeperConfig, file: &LockedFile) -> Result<OpenFile, CallError> {
         if let Some(slot) = file.slot(&config.name) {
             return self.open_slot(config, file, slot).await;
         }
+
         let mut problems = vec![NO_SLOT.to_owned()];
         for slot in file.slots.iter().filter(|slot| self.configs.iter().all(|config| config.name != slot.keeper)) {
             match self.open_slot(config, file, slot).await {
@@ -129,18 +134,20 @@ impl Keepers {
             if let Some(rejection) = earlier {
                 return Err(rejection);
             }
+
             call.await.inspect_err(|error| {
                 if matches!(error, CallError::Rejected(_)) {
                     self.rejected.lock().insert(credentials, error.clone());
                 }
             })
         };
+
         let response = seams::timeout(&*self.clock, config.timeout, unless_rejected).await;
         response.unwrap_or_else(|| Err(CallError::Failed(format!("timed out after {:?}", config.timeout))))
     }
 }
 
-/// Catches a program that only copies its input. It would pass the proof, and put the lock key on the disk.
-fn shows_key(wrapped: &[u8], key: &LockKey) -> bool {
+/// Detects a program that only echoes its input. It would pass the round-trip check and expose the lock key on disk.
+fn contains_raw_key(wrapped: &[u8], key: &LockKey) -> bool {
     wrapped.windows(seal::KEY_BYTES).any(|window| window == key.expose())
 }

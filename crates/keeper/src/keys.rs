@@ -1,20 +1,20 @@
-//! The private keys of one node. This crate does not parse them: each has the bytes that its own file would have.
+//! The private keys of one node. This crate does not parse them: each is held as the bytes of its unencrypted file.
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
 use seal::Plaintext;
 use serde::{Deserialize, Serialize};
 
-/// The locked file stores the position of a variant, so add new ones at the end.
+/// The locked file stores the variant's index, so add new variants at the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum KeyName {
     /// The key of the node's certificate.
     Identity,
-    /// This key opens the envelopes of key epochs.
+    /// Opens the envelopes of key epochs.
     Envelope,
     /// A control node signs the feed with this key.
     Signing,
-    /// `cluster init` leaves the CA's key for the first start.
+    /// The data, including the CA key, that `cluster init` leaves for the first start.
     Bootstrap,
 }
 

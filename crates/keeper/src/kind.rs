@@ -1,4 +1,4 @@
-//! The interface that every kind of keeper has.
+//! The interface that every kind of keeper implements.
 
 use std::path::Path;
 
@@ -8,23 +8,23 @@ use zeroize::Zeroizing;
 
 use crate::{CallError, Context};
 
-/// A keeper's output has at most this many bytes.
+/// The maximum size of a keeper's output.
 pub(crate) const WRAPPED_BYTES_MAX: usize = 4096;
 
-/// A hash of what a keeper logs in with. It stays in memory.
+/// A hash of a keeper's login credentials, kept only in memory.
 pub(crate) type Credentials = [u8; 32];
 
-/// Wraps and unwraps a lock key. Dropping a future ends the call.
+/// Wraps and unwraps a lock key. Dropping a future cancels the call.
 pub(crate) trait Keeper: Send + Sync {
     fn wrap<'a>(&'a self, context: Context, key: &'a LockKey) -> BoxFuture<'a, Result<Vec<u8>, CallError>>;
 
     fn unwrap<'a>(&'a self, context: Context, wrapped: &'a [u8]) -> BoxFuture<'a, Result<LockKey, CallError>>;
 
-    /// Identifies the credentials that a call would use now. Returns none if this kind has none.
+    /// Identifies the credentials that a call would use now. Returns `None` if this kind uses no credentials.
     fn credentials(&self) -> BoxFuture<'_, Result<Option<Credentials>, CallError>>;
 }
 
-/// Reads a keeper's key or PIN. That happens on another thread, because the file is often on a mount that can hang.
+/// Reads a keeper's key or PIN on another thread, because the file is often on a mount that can hang.
 pub(crate) async fn read_secret(path: &Path) -> Result<Zeroizing<Vec<u8>>, CallError> {
     let path = path.to_owned();
     let read = tokio::task::spawn_blocking(move || runtime::read_secret_file(&path).map(Zeroizing::new));

@@ -1,5 +1,5 @@
-//! The keys of a running node. They are in memory, so the node goes on while its keepers are dead, and can lock them
-//! with new ones.
+//! The keys of a running node. They are held in memory, so the node keeps running while its keepers are down, and can
+//! re-encrypt the keys with new keepers.
 
 use std::{
     path::{Path, PathBuf},
@@ -21,11 +21,11 @@ use crate::{
     keepers::{Keepers, NO_SLOT, OpenFile},
 };
 
-/// Says how a node's keys are protected. Nothing in it is secret.
+/// How a node's keys are protected. Nothing in it is secret.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
     pub keepers: Vec<KeeperReport>,
-    /// This is none if the keys lie in the clear.
+    /// `None` if the keys are stored unencrypted.
     pub locked: Option<Locked>,
     /// True if this process opened the file with the recovery key.
     pub opened_by_recovery_key: bool,
@@ -41,9 +41,9 @@ pub struct KeeperReport {
     pub kind: KeeperKind,
     /// The label of the key, for the kind `pkcs11`.
     pub key: Option<String>,
-    /// The time of the last test. It is none until this process has asked the keeper.
+    /// The time of the last test, or `None` until this process has called the keeper.
     pub tested: Option<UnixMillis>,
-    /// This is none unless the last test failed.
+    /// Set if the last test failed.
     pub problem: Option<String>,
 }
 
@@ -74,7 +74,7 @@ impl Held {
     }
 }
 
-/// The one owner of a node's private keys. Clones share everything.
+/// The sole owner of a node's private keys. Clones share all state.
 #[derive(Clone)]
 pub struct NodeKeys(Arc<Shared>);
 
@@ -82,8 +82,8 @@ struct Shared {
     files: KeyFiles,
     clock: Arc<dyn Clock>,
     config_file: Option<ConfigFile>,
-    /// Changes and tests take turns. They hold this lock while they wait for keepers.
-    turn: tokio::sync::Mutex<Current>,
+    /// Serialises changes and tests, which hold this lock while they wait for keepers.
+    current: tokio::sync::Mutex<Current>,
     /// Readers get these copies, so that they never wait for a keeper.
     keys: Mutex<PrivateKeys>,
     report: Mutex<Report>,
@@ -108,24 +108,25 @@ impl NodeKeys {
             ..Report::default()
         };
         describe_file(&mut report, &held);
+
         let keys = Mutex::new(held.keys().clone());
         let report = Mutex::new(report);
         Self(Arc::new(Shared {
             files,
             clock: keepers.clock.clone(),
             config_file,
-            turn: Current { keepers, held }.into(),
+            current: Current { keepers, held }.into(),
             keys,
             report,
         }))
     }
 
-    /// Returns a key as its own file would have it. Only the founding can be absent from keys that were opened.
+    /// Returns a key in its file format. Once the keys are open, only [`KeyName::Bootstrap`] can be absent.
     pub fn get(&self, name: KeyName) -> Result<Arc<Plaintext>, KeeperError> {
         self.0.keys.lock().get(name).cloned().ok_or_else(|| KeeperError::Missing { path: self.path(name) })
     }
 
-    /// Returns the file that has this key, for messages.
+    /// Returns the file that holds this key, for messages.
     pub fn path(&self, name: KeyName) -> PathBuf {
         let files = &self.0.files;
         if self.0.report.lock().locked.is_some() { files.locked.clone() } else { files.clear(name).to_owned() }
@@ -141,18 +142,19 @@ impl NodeKeys {
         self.0.report.lock().clone()
     }
 
-    /// Reads the keepers from the configuration again, and replaces the file by one with a new lock key. The former
-    /// keepers are not asked, so they may be dead. Keys in the clear are locked if there is a keeper now, and otherwise
-    /// stay as they are.
+    /// Reloads the keepers from the configuration, and rewrites the file with a new lock key. The former keepers are
+    /// not called, so they may be down. Unencrypted keys are locked if a keeper is now configured, and are otherwise
+    /// left alone.
     ///
     /// # Errors
     /// [`KeeperError::CannotLock`] if any keeper fails. The former file and the former keepers then stay in use.
     pub async fn relock(&self, round: u64) -> Result<(), KeeperError> {
-        let mut current = self.0.turn.lock().await;
+        let mut current = self.0.current.lock().await;
         let mut keepers = current.keepers.clone();
         if let Some(ConfigFile { path, load_keepers }) = &self.0.config_file {
             keepers.configs = load_keepers(path).map_err(|error| KeeperError::Config(Box::new(error)))?;
         }
+
         match current.held {
             _ if !keepers.configs.is_empty() => self.lock_with(&mut current, keepers, round).await,
             Held::Clear { .. } => Ok(()),
@@ -160,16 +162,18 @@ impl NodeKeys {
         }
     }
 
-    /// Finds out whether the node could start again: each keeper opens its slot. The results are in the
-    /// [report](NodeKeys::report), and changes are logged. This also mends a file that was deleted or corrupt, or that
-    /// lacks the slot of a keeper.
+    /// Checks that the node could restart, by having each keeper open its slot. The results go into the
+    /// [report](NodeKeys::report), and changes are logged. Also repairs a file that is missing, is corrupt or lacks a
+    /// keeper's slot.
     pub async fn test_slots(&self) {
-        let mut current = self.0.turn.lock().await;
+        let mut current = self.0.current.lock().await;
         if matches!(&current.held, Held::Locked(open) if !current.keepers.match_slots(&open.file)) {
-            self.renew_slots_in_turn(&mut current).await;
+            self.renew_slots_under_lock(&mut current).await;
         }
+
         let Current { keepers, held: Held::Locked(open) } = &*current else { return };
-        let unwritten = self.mend_file(&open.file).err().map(|error| types::with_causes(&error));
+        let write_error = self.repair_file(&open.file).err().map(|error| types::with_causes(&error));
+
         for config in &keepers.configs {
             let problem = match open.file.slot(&config.name) {
                 Some(slot) => {
@@ -177,14 +181,14 @@ impl NodeKeys {
                 }
                 None => Some(self.last_problem(&config.name).unwrap_or_else(|| NO_SLOT.to_owned())),
             };
-            self.note_test(&config.name, problem.or_else(|| unwritten.clone()));
+            self.record_test(&config.name, problem.or_else(|| write_error.clone()));
         }
     }
 
-    /// Gives the file a slot for the recovery key, unless it has one. Nobody can prove that slot here, because the key
-    /// is offline.
+    /// Adds a slot for the recovery key, unless the file has one. The slot cannot be verified here, because the key is
+    /// offline.
     pub async fn add_recovery_slot(&self, public: NodePublicKey) -> Result<(), KeeperError> {
-        let mut current = self.0.turn.lock().await;
+        let mut current = self.0.current.lock().await;
         match &mut current.held {
             Held::Clear { recovery, .. } => *recovery = Some(public),
             Held::Locked(open) if open.content.recovery.as_ref() == Some(&public) => {}
@@ -198,17 +202,20 @@ impl NodeKeys {
         Ok(())
     }
 
-    /// Puts each new key in front of the previous ones, durably. No key is ever dropped: older envelopes and backups
-    /// still need them.
+    /// Durably prepends each new key to the previous ones. No key is ever dropped: older envelopes and backups still
+    /// need them.
     pub async fn add_keys(&self, new: &PrivateKeys) -> Result<(), KeeperError> {
-        let (current, files) = (&mut *self.0.turn.lock().await, &self.0.files);
+        let current = &mut *self.0.current.lock().await;
+        let files = &self.0.files;
+
         let mut all = current.held.keys().clone();
         for (name, key) in &new.0 {
             all.0.insert(*name, Arc::new(Plaintext::from_vec([key.expose(), self.get(*name)?.expose()].concat())));
         }
+
         match &mut current.held {
             Held::Clear { keys, .. } => {
-                // The identity key goes last, because a new one says that the others are new, too.
+                // Write the identity key last, because a new identity key implies that the others are new too.
                 for (name, key) in all.0.iter().rev() {
                     files.write_clear(&PrivateKeys::default().with(*name, key.expose()))?;
                 }
@@ -224,16 +231,20 @@ impl NodeKeys {
                     &content,
                 )?;
                 files.write_locked(&file)?;
-                (open.file, open.content) = (file, content);
+                open.file = file;
+                open.content = content;
             }
         }
+
         self.publish(&current.held);
         Ok(())
     }
 
-    /// Removes the founding from the disk and from memory. It is no error if there is none.
+    /// Removes the bootstrap data, if any, from disk and from memory.
     pub async fn forget_bootstrap(&self) -> Result<(), KeeperError> {
-        let (mut current, files) = (self.0.turn.lock().await, &self.0.files);
+        let mut current = self.0.current.lock().await;
+        let files = &self.0.files;
+
         match &mut current.held {
             Held::Clear { keys, .. } => {
                 files.remove(files.clear(KeyName::Bootstrap))?;
@@ -245,17 +256,22 @@ impl NodeKeys {
                 }
             }
         }
+
         self.publish(&current.held);
         Ok(())
     }
 
-    /// Locks the keys with the keepers that the node started with. A failure is logged and reported, and stops nothing.
+    /// Locks the keys with the keepers that the node started with. A failure is logged and reported, but is not fatal.
     pub(crate) async fn renew_slots(&self) {
-        self.renew_slots_in_turn(&mut *self.0.turn.lock().await).await;
+        self.renew_slots_under_lock(&mut *self.0.current.lock().await).await;
     }
 
-    async fn renew_slots_in_turn(&self, current: &mut Current) {
-        let (Held::Locked(open), false) = (&current.held, current.keepers.configs.is_empty()) else { return };
+    async fn renew_slots_under_lock(&self, current: &mut Current) {
+        let Held::Locked(open) = &current.held else { return };
+        if current.keepers.configs.is_empty() {
+            return;
+        }
+
         let keepers = current.keepers.clone();
         let round = open.content.locked.round;
         if let Err(error) = self.lock_with(current, keepers, round).await {
@@ -264,7 +280,7 @@ impl NodeKeys {
                 "cannot update the slots in the encrypted key file; retrying"
             );
             if let KeeperError::CannotLock { keeper, problem } = error {
-                self.note_test(&keeper, Some(problem.to_string()));
+                self.record_test(&keeper, Some(problem.to_string()));
             }
         }
     }
@@ -280,10 +296,12 @@ impl NodeKeys {
             keys: current.held.keys().clone(),
         };
         let open = keepers.lock(content).await?;
+
         files.check_clear_are_copies(&open.content.keys)?;
         files.write_locked(&open.file)?;
-        // The keys count as clear until their files are gone, so that the caller tries again.
+        // The keys count as unencrypted until their files are gone, so that the caller retries after a failure here.
         files.remove_all_clear()?;
+
         self.0.report.lock().keepers = list_keepers(&keepers, Some(locked.at));
         *current = Current { keepers, held: Held::Locked(Box::new(open)) };
         self.publish(&current.held);
@@ -291,10 +309,11 @@ impl NodeKeys {
         Ok(())
     }
 
-    /// Writes changed content under the same lock key and slots. That needs no keeper.
+    /// Writes changed content with the same lock key and slots, which requires no keeper.
     fn rewrite(&self, current: &mut Current) -> Result<(), KeeperError> {
         let Held::Locked(open) = &mut current.held else { return Ok(()) };
-        // If the write fails, the next test finds another file on the disk, and writes this one.
+
+        // If the write fails, the next test notices that the file on disk differs, and rewrites it.
         open.file = LockedFile::seal(
             &*current.keepers.entropy,
             open.file.id,
@@ -303,11 +322,12 @@ impl NodeKeys {
             &open.content,
         )?;
         self.0.files.write_locked(&open.file)?;
+
         self.publish(&current.held);
         Ok(())
     }
 
-    fn mend_file(&self, file: &LockedFile) -> Result<(), KeeperError> {
+    fn repair_file(&self, file: &LockedFile) -> Result<(), KeeperError> {
         let files = &self.0.files;
         if !files.read_locked().is_ok_and(|found| found.as_ref() == Some(file)) {
             files.write_locked(file)?;
@@ -329,9 +349,10 @@ impl NodeKeys {
         self.0.report.lock().keepers.iter().find(|known| known.name == keeper)?.problem.clone()
     }
 
-    pub(crate) fn note_test(&self, keeper: &str, problem: Option<String>) {
+    pub(crate) fn record_test(&self, keeper: &str, problem: Option<String>) {
         let mut report = self.0.report.lock();
         let Some(known) = report.keepers.iter_mut().find(|known| known.name == keeper) else { return };
+
         match &problem {
             _ if problem == known.problem => {}
             Some(problem) => {
@@ -343,7 +364,9 @@ impl NodeKeys {
             }
             None => tracing::info!(keeper, "keeper recovered"),
         }
-        (known.tested, known.problem) = (Some(self.0.clock.wall()), problem);
+
+        known.tested = Some(self.0.clock.wall());
+        known.problem = problem;
     }
 }
 
@@ -364,6 +387,7 @@ fn list_keepers(keepers: &Keepers, tested: Option<UnixMillis>) -> Vec<KeeperRepo
 fn describe_file(report: &mut Report, held: &Held) {
     if let Held::Locked(open) = held {
         report.is_protected = open.content.is_protected;
-        (report.locked, report.has_recovery_slot) = (Some(open.content.locked), open.file.recovery_slot.is_some());
+        report.locked = Some(open.content.locked);
+        report.has_recovery_slot = open.file.recovery_slot.is_some();
     }
 }

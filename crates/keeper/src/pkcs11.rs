@@ -1,5 +1,4 @@
-//! The child process of a `pkcs11` keeper. It loads the library of an HSM, logs in, encrypts or decrypts one key, and
-//! ends.
+//! The child process of a `pkcs11` keeper. It loads an HSM's library, logs in, encrypts or decrypts one key, and exits.
 //!
 //! ```text
 //! offset  bytes  content of a wrapped key
@@ -31,7 +30,7 @@ const FORMAT: u8 = 1;
 const NONCE_BYTES: usize = 12;
 const TAG_BITS: u64 = 128;
 
-/// Names an AES key in an HSM.
+/// Identifies an AES key in an HSM.
 pub struct HsmKey<'a> {
     pub module: &'a Path,
     /// The label of the token.
@@ -42,21 +41,23 @@ pub struct HsmKey<'a> {
 }
 
 impl HsmKey<'_> {
-    /// Encrypts the lock key that `input` has.
+    /// Encrypts the lock key read from `input`.
     pub fn wrap(&self, context: Context, input: impl Read) -> Result<Zeroizing<Vec<u8>>, CallError> {
         let plain = read_input(input)?;
         if plain.len() != KEY_BYTES {
             return Err(CallError::Failed(format!("stdin must have {KEY_BYTES} bytes")));
         }
+
         self.with_key(|session, key| {
-            // Only wrapping is rejected. A file that such a key has locked must still open.
+            // Only wrapping rejects an extractable key. A file already locked with one must still open.
             self.reject_extractable(session, key)?;
+
             let mut nonce = [0; NONCE_BYTES];
             runtime::OsEntropy.fill(&mut nonce);
             let sealed = session
                 .encrypt(&gcm(&mut nonce, &context)?, key, &plain)
                 .map_err(failed("cannot encrypt with AES-GCM"))?;
-            // Some HSMs choose the nonce themselves, and write it over ours. So it is read only now.
+            // Some HSMs choose their own nonce and overwrite ours, so read it only now.
             Ok([&[FORMAT][..], &nonce, &sealed].concat())
         })
     }
@@ -67,6 +68,7 @@ impl HsmKey<'_> {
         let parts = wrapped.strip_prefix(&[FORMAT]).and_then(<[u8]>::split_first_chunk::<NONCE_BYTES>);
         let (&(mut nonce), sealed) =
             parts.ok_or_else(|| CallError::Failed("the slot was not created by a pkcs11 keeper".into()))?;
+
         let what = format!("the key {:?} does not decrypt the slot (was it replaced?)", self.key);
         self.with_key(|session, key| session.decrypt(&gcm(&mut nonce, &context)?, key, sealed).map_err(failed(&what)))
     }
@@ -79,8 +81,10 @@ impl HsmKey<'_> {
         library
             .initialize(CInitializeArgs::new(CInitializeFlags::OS_LOCKING_OK))
             .map_err(failed("cannot initialise the module"))?;
+
         let result = self.log_in(&library).and_then(|session| work(&session, self.find_key(&session)?));
-        // This frees the session at a networked HSM. The result is good even if it fails.
+
+        // This frees the session on a network HSM. A failure here does not invalidate the result.
         let _ = library.finalize();
         result.map(Zeroizing::new)
     }
@@ -91,6 +95,7 @@ impl HsmKey<'_> {
         if pin.is_empty() {
             return Err(CallError::Failed(format!("{} is empty", self.pin_file.display())));
         }
+
         let session = library.open_ro_session(self.find_token(library)?).map_err(failed("cannot open a session"))?;
         match session.login_with_raw(UserType::User, &RawAuthPin::new(Box::new(pin.to_vec()))) {
             Ok(()) | Err(Error::Pkcs11(RvError::UserAlreadyLoggedIn, _)) => Ok(session),
@@ -116,6 +121,7 @@ impl HsmKey<'_> {
         let tokens = slots.into_iter().filter_map(|slot| Some((slot, library.get_token_info(slot).ok()?)));
         let (slot, token) =
             exactly_one("token", self.token, tokens.filter(|(_, token)| token.label() == self.token).collect())?;
+
         // Each restart of the node tries the PIN once. Leave the last attempt to a person.
         if token.user_pin_final_try() {
             return Err(CallError::Failed(format!(
@@ -178,7 +184,7 @@ fn exactly_one<T>(what: &str, label: &str, mut found: Vec<T>) -> Result<T, CallE
 
 fn failed(what: &str) -> impl FnOnce(Error) -> CallError {
     move |error| match error {
-        // The library's own text for a code is a whole paragraph of the standard.
+        // The library's own message for an error code is a whole paragraph of the standard.
         Error::Pkcs11(code, function) => CallError::Failed(format!("{what}: C_{function:?} returned {code:?}")),
         Error::LibraryLoading(error) => CallError::Failed(format!("{what}: {error}")),
         other => CallError::Failed(format!("{what}: {other}")),

@@ -1,8 +1,8 @@
-//! Opens a node's keys before it runs, and moves them between the locked file and the files in the clear.
+//! Opens a node's keys at startup, and moves them between the locked file and the unencrypted files.
 //!
 //! | on the disk | with a keeper | without |
 //! |---|---|---|
-//! | files in the clear | write the locked file, then remove them | read them |
+//! | unencrypted files | write the locked file, then remove them | read them |
 //! | the locked file | open it | an error |
 //! | both, after a crash | open it, then remove them | an error |
 
@@ -38,9 +38,9 @@ pub struct KeyStore {
 pub struct KeeperTestResult {
     pub name: String,
     pub kind: KeeperKind,
-    /// True if it wraps a new key, and unwraps it again.
+    /// True if the keeper can wrap and unwrap a new key.
     pub works: bool,
-    /// This is none if there is no locked file.
+    /// `None` if there is no locked file.
     pub opens_file: Option<bool>,
     pub problem: Option<String>,
 }
@@ -64,23 +64,23 @@ impl KeyStore {
         Self { files, keepers, load_keepers, config_file: None, new_keys, recovery_slot: None, recovery_key: None }
     }
 
-    /// Names the file from which [`NodeKeys::relock`] reads the keepers again. Stdin and pipes can be read only once,
-    /// so they are ignored.
+    /// Sets the file from which [`NodeKeys::relock`] reloads the keepers. Stdin and pipes can be read only once, so
+    /// they are ignored.
     #[must_use]
     pub fn with_config_file(mut self, path: &Path) -> Self {
         self.config_file = Some(path.to_owned()).filter(|path| path != Path::new("-") && path.is_file());
         self
     }
 
-    /// Brings keys for a node that has no certificate yet. Keys on the disk come first, because the registry may know
-    /// them from an interrupted join.
+    /// Supplies keys for a node that has no certificate yet. Keys on disk take precedence, because the registry may
+    /// know them from an interrupted join.
     #[must_use]
     pub fn with_new_keys(mut self, keys: PrivateKeys) -> Self {
         self.new_keys = keys;
         self
     }
 
-    /// Gives a new file a slot for the recovery key that has this public half.
+    /// Gives a new file a slot for this public recovery key.
     #[must_use]
     pub fn with_recovery_slot(mut self, public: NodePublicKey) -> Self {
         self.recovery_slot = Some(public);
@@ -108,8 +108,8 @@ impl KeyStore {
         !self.keepers.configs.is_empty()
     }
 
-    /// Makes one attempt to open the keys, and brings the disk into line with the configuration. Call it again if
-    /// [waiting may help](KeeperError::is_worth_waiting).
+    /// Makes one attempt to open the keys, and updates the files to match the configuration. Call it again if the error
+    /// is [retryable](KeeperError::is_retryable).
     pub async fn open(&self) -> Result<NodeKeys, KeeperError> {
         match self.files.read_locked()? {
             Some(file) => self.open_locked(&file).await,
@@ -118,7 +118,7 @@ impl KeyStore {
         }
     }
 
-    /// Returns the keys that are there, and writes nothing. The node may be running.
+    /// Returns the existing keys without writing anything. The node may be running.
     pub async fn read(&self) -> Result<PrivateKeys, KeeperError> {
         match self.files.read_locked()? {
             Some(file) => Ok(self.open_any_slot(&file).await?.0.content.keys),
@@ -126,39 +126,45 @@ impl KeyStore {
         }
     }
 
-    /// Writes the keys in the clear, and then removes the locked file. Returns false if there is none.
+    /// Writes the keys unencrypted, then removes the locked file. Returns false if there is no locked file.
     pub async fn unlock(&self) -> Result<bool, KeeperError> {
         let Some(file) = self.files.read_locked()? else { return Ok(false) };
         let keys = self.open_any_slot(&file).await?.0.content.keys;
+
         self.files.check_clear_are_copies(&keys)?;
         self.files.write_clear(&keys)?;
         self.files.remove_locked()?;
         Ok(true)
     }
 
-    /// Has each keeper open the locked file, if there is one, and wrap and unwrap a key that is then thrown away. It
-    /// writes nothing.
+    /// Tests that each keeper can open the locked file, if there is one, and can wrap and unwrap a throwaway key.
+    /// Writes nothing.
     pub async fn try_keepers(&self) -> Result<Vec<KeeperTestResult>, KeeperError> {
         let file = self.files.read_locked()?;
         let entropy = &*self.keepers.entropy;
-        let mut trials = Vec::new();
+
+        let mut results = Vec::new();
         for config in &self.keepers.configs {
             let opened = match &file {
                 Some(file) => Some(self.keepers.open(config, file).await.map(drop)),
                 None => None,
             };
-            // A keeper that was just added has no slot yet, which is no fault.
+            // A newly added keeper has no slot yet, which is not an error.
             let has_slot = file.as_ref().is_some_and(|file| file.slot(&config.name).is_some());
-            let old_slot =
-                opened.as_ref().and_then(|opened| opened.as_ref().err()).filter(|_| has_slot).map(ToString::to_string);
-            let new_slot =
+            let open_error = match &opened {
+                Some(Err(error)) if has_slot => Some(error.to_string()),
+                _ => None,
+            };
+
+            let wrap_error =
                 self.keepers.make_slot(config, Context(entropy.id()), &LockKey::generate(entropy)).await.err();
-            let works = new_slot.is_none();
+
+            let works = wrap_error.is_none();
             let opens_file = opened.map(|opened| opened.is_ok());
-            let problem = new_slot.map(|problem| problem.to_string()).or(old_slot);
-            trials.push(KeeperTestResult { name: config.name.clone(), kind: config.kind, works, opens_file, problem });
+            let problem = wrap_error.map(|problem| problem.to_string()).or(open_error);
+            results.push(KeeperTestResult { name: config.name.clone(), kind: config.kind, works, opens_file, problem });
         }
-        Ok(trials)
+        Ok(results)
     }
 
     fn open_clear(&self) -> Result<NodeKeys, KeeperError> {
@@ -166,7 +172,7 @@ impl KeyStore {
         if !self.new_keys.0.is_empty() {
             self.files.write_clear(&keys)?;
         }
-        Ok(self.hand_over(Held::Clear { keys, recovery: self.recovery_slot.clone() }, false))
+        Ok(self.build_node_keys(Held::Clear { keys, recovery: self.recovery_slot.clone() }, false))
     }
 
     async fn lock_clear(&self) -> Result<NodeKeys, KeeperError> {
@@ -176,11 +182,15 @@ impl KeyStore {
             .keepers
             .lock(Content { locked, is_protected, recovery: self.recovery_slot.clone(), keys: self.gather_keys()? })
             .await?;
+
         self.files.write_locked(&open.file)?;
         self.files.remove_all_clear()?;
         tracing::info!(file = %self.files.locked.display(), "encrypted this node's keys");
-        let keys = self.hand_over(Held::Locked(Box::new(open)), false);
-        self.keepers.configs.iter().for_each(|config| keys.note_test(&config.name, None));
+
+        let keys = self.build_node_keys(Held::Locked(Box::new(open)), false);
+        for config in &self.keepers.configs {
+            keys.record_test(&config.name, None);
+        }
         Ok(keys)
     }
 
@@ -189,12 +199,18 @@ impl KeyStore {
         if let Some(name) = self.files.find_missing(&open.content.keys) {
             return Err(KeeperError::NotInside { path: self.files.locked.clone(), name });
         }
+
+        // Finish a switch to the locked file that a crash may have interrupted.
         self.files.check_clear_are_copies(&open.content.keys)?;
         self.files.sync_locked()?;
         self.files.remove_all_clear()?;
+
         let by_recovery_key = self.recovery_key.is_some();
-        let keys = self.hand_over(Held::Locked(Box::new(open)), by_recovery_key);
-        tests.into_iter().for_each(|(keeper, problem)| keys.note_test(keeper, problem));
+        let keys = self.build_node_keys(Held::Locked(Box::new(open)), by_recovery_key);
+        for (keeper, problem) in tests {
+            keys.record_test(keeper, problem);
+        }
+
         // After a recovery, a keeper may be a new device with the old name.
         if self.has_keepers() && (by_recovery_key || !self.keepers.match_slots(file)) {
             keys.renew_slots().await;
@@ -202,7 +218,7 @@ impl KeyStore {
         Ok(keys)
     }
 
-    /// Asks the keepers in turn. Also returns the name of each one that was asked, and its problem.
+    /// Tries the keepers in order. Also returns the name and the error, if any, of each keeper that was tried.
     async fn open_any_slot(&self, file: &LockedFile) -> Result<(OpenFile, Vec<(&str, Option<String>)>), KeeperError> {
         let path = self.files.locked.clone();
         if let Some(recovery) = &self.recovery_key {
@@ -211,9 +227,11 @@ impl KeyStore {
             let (content, key) = opened.ok_or(KeeperError::OtherRecoveryKey { path })?;
             return Ok((OpenFile { file: file.clone(), key, content }, Vec::new()));
         }
+
         if !self.has_keepers() {
             return Err(KeeperError::NoKeeper { path });
         }
+
         let mut tests = Vec::new();
         for config in &self.keepers.configs {
             tracing::info!(
@@ -227,15 +245,17 @@ impl KeyStore {
                 return Ok((open, tests));
             }
         }
+
         let problems =
             tests.into_iter().filter_map(|(keeper, problem)| Some(format!("keeper {keeper}: {}", problem?))).collect();
         Err(KeeperError::NoSlotOpens { path, problems })
     }
 
-    /// Returns the keys in the clear, and new ones for those that are not there.
+    /// Returns the unencrypted keys on disk, with new keys filling in for any that are missing.
     fn gather_keys(&self) -> Result<PrivateKeys, KeeperError> {
         let mut keys = self.new_keys.clone();
         keys.0.extend(self.files.read_clear()?.0);
+
         match self.files.find_missing(&keys) {
             None => Ok(keys),
             Some(_) if keys.0.is_empty() && self.has_keepers() => {
@@ -245,7 +265,7 @@ impl KeyStore {
         }
     }
 
-    fn hand_over(&self, held: Held, by_recovery_key: bool) -> NodeKeys {
+    fn build_node_keys(&self, held: Held, by_recovery_key: bool) -> NodeKeys {
         let config_file = self.config_file.clone().map(|path| ConfigFile { path, load_keepers: self.load_keepers });
         NodeKeys::new(self.files.clone(), self.keepers.clone(), config_file, held, by_recovery_key)
     }

@@ -1,5 +1,5 @@
-//! The process dies before each single operation of the disk. Whether or not the power fails too, the next start has
-//! all keys.
+//! Kills the process before each disk operation in turn. With or without a power loss, the next start must have all
+//! keys.
 
 use std::{
     io,
@@ -21,22 +21,22 @@ use crate::fixture::{Fixture, is_complete, recovery_key};
 /// Counts the operations that a process has left. After the last one nothing reaches the disk, not even its attempts to
 /// clean up.
 #[derive(Clone)]
-struct Life(Arc<AtomicI64>);
+struct StepBudget(Arc<AtomicI64>);
 
-impl Life {
+impl StepBudget {
     fn step(&self) -> io::Result<()> {
         if self.0.fetch_sub(1, Ordering::Relaxed) > 0 { Ok(()) } else { Err(io::Error::other("killed")) }
     }
 }
 
-struct Dying<T>(T, Life);
+struct Crashing<T>(T, StepBudget);
 
-impl Disk for Dying<SimDisk> {
+impl Disk for Crashing<SimDisk> {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn DiskFile>> {
         if mode != OpenMode::Read {
             self.1.step()?;
         }
-        Ok(Box::new(Dying(self.0.open(path, mode)?, self.1.clone())))
+        Ok(Box::new(Crashing(self.0.open(path, mode)?, self.1.clone())))
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
@@ -60,7 +60,7 @@ impl Disk for Dying<SimDisk> {
     }
 }
 
-impl DiskFile for Dying<Box<dyn DiskFile>> {
+impl DiskFile for Crashing<Box<dyn DiskFile>> {
     fn len(&self) -> io::Result<u64> {
         self.0.len()
     }
@@ -82,26 +82,29 @@ impl DiskFile for Dying<Box<dyn DiskFile>> {
     }
 }
 
-/// Kills `work` at each of its steps, and returns their number. The work gets a store with the keeper `old`, whose file
-/// is already locked if `is_locked`. The next start has the keepers `old` and `new`, as an operator keeps them until a
-/// rotation is over.
+/// Kills `work` at each of its steps, and returns the number of steps. `work` gets a store with the keeper `old`, whose
+/// file is already locked if `is_locked`. The next start has both `old` and `new`, as it would during a keeper
+/// rotation.
 async fn kill_at_each_step(is_locked: bool, work: impl AsyncFn(&Fixture, KeyStore) -> Result<(), KeeperError>) -> i64 {
     let mut fixture = Fixture::new();
     let old = fixture.file_keeper("old");
     let new = fixture.file_keeper("new");
+
     for steps in 0.. {
         let mut is_done = false;
-        // With seed 0 only the process dies. The others choose what a power loss leaves.
+        // With seed 0 only the process dies. The other seeds choose what survives a power loss.
         for seed in 0..6 {
             fixture.reset_disk();
             if is_locked {
                 fixture.store(&old).open().await.unwrap();
             }
-            let dying = Dying(fixture.disk.clone(), Life(Arc::new(steps.into())));
-            is_done = work(&fixture, fixture.store(&old).with_disk(Arc::new(dying))).await.is_ok();
+
+            let crashing = Crashing(fixture.disk.clone(), StepBudget(Arc::new(steps.into())));
+            is_done = work(&fixture, fixture.store(&old).with_disk(Arc::new(crashing))).await.is_ok();
             if seed > 0 {
                 fixture.disk.crash(&SimEntropy::new(seed));
             }
+
             // The second start follows a power loss, so the first one must have made its work durable.
             for _ in 0..2 {
                 let opened = fixture.store(&format!("{old}{new}")).open().await;
@@ -110,6 +113,7 @@ async fn kill_at_each_step(is_locked: bool, work: impl AsyncFn(&Fixture, KeyStor
                 fixture.disk.crash(&SimEntropy::new(seed));
             }
         }
+
         if is_done {
             return steps;
         }
@@ -132,6 +136,7 @@ async fn relocking_killed_at_any_step_loses_no_key() {
         fixture.configure(&fixture.file_keeper("new"));
         keys.relock(1).await
     };
+
     let steps = kill_at_each_step(true, relock).await;
     assert!(steps >= 18, "the file is written three times, but there were {steps} steps");
 }
@@ -147,18 +152,21 @@ async fn adding_keys_killed_at_any_step_loses_no_key() {
     let mut fixture = Fixture::new();
     let names = [KeyName::Identity, KeyName::Envelope, KeyName::Signing];
     let new = names.into_iter().fold(PrivateKeys::default(), |keys, name| keys.with(name, b"new "));
+
     for keeper in [fixture.file_keeper("old"), String::new()] {
         let mut is_done = false;
         for (steps, seed) in (0..24).flat_map(|steps| (0..3).map(move |seed| (steps, seed))) {
             fixture.reset_disk();
             let before = fixture.store(&keeper).open().await.unwrap();
-            let dying = Dying(fixture.disk.clone(), Life(Arc::new(AtomicI64::new(steps))));
-            is_done = async { fixture.store(&keeper).with_disk(Arc::new(dying)).open().await?.add_keys(&new).await }
+
+            let crashing = Crashing(fixture.disk.clone(), StepBudget(Arc::new(AtomicI64::new(steps))));
+            is_done = async { fixture.store(&keeper).with_disk(Arc::new(crashing)).open().await?.add_keys(&new).await }
                 .await
                 .is_ok();
             if seed > 0 {
                 fixture.disk.crash(&SimEntropy::new(seed));
             }
+
             let after = fixture.store(&keeper).open().await.unwrap();
             assert!(
                 names.iter().all(|name| after
@@ -167,6 +175,7 @@ async fn adding_keys_killed_at_any_step_loses_no_key() {
                     .expose()
                     .ends_with(before.get(*name).unwrap().expose()))
             );
+
             let are_new = names.map(|name| after.get(name).unwrap().expose().starts_with(b"new "));
             assert!(are_new == [true; 3] || !is_done && !are_new[0], "step {steps}, seed {seed}: {are_new:?}");
             assert_eq!(after.report().is_protected, are_new[0] && !keeper.is_empty());

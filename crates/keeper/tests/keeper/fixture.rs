@@ -28,7 +28,7 @@ pub(crate) fn keys() -> PrivateKeys {
     FILES.iter().fold(PrivateKeys::default(), |keys, (name, _)| keys.with(*name, format!("{MARK} {name}").as_bytes()))
 }
 
-/// Returns true if these are the three keys that a node cannot do without.
+/// Returns true if `opened` has the three required keys.
 pub(crate) fn is_complete(opened: &NodeKeys) -> bool {
     FILES[..3].iter().all(|(name, _)| opened.get(*name).ok().as_ref() == keys().get(*name))
 }
@@ -43,7 +43,7 @@ pub(crate) struct Fixture {
 }
 
 impl Fixture {
-    /// The node has its keys in the clear.
+    /// Creates a node with unencrypted keys.
     pub(crate) fn new() -> Self {
         let mut fixture = Self { disk: SimDisk::new(), dir: tempfile::tempdir().unwrap() };
         fixture.reset_disk();
@@ -61,7 +61,7 @@ impl Fixture {
         self.dir.path().join(name)
     }
 
-    /// Makes a key, and returns the section of a `file` keeper for it.
+    /// Creates a key file, and returns the configuration section of a `file` keeper for it.
     pub(crate) fn file_keeper(&self, name: &str) -> String {
         runtime::write_secret_file(&self.at(name), format!("{name:-<32}\n").as_bytes()).unwrap();
         format!("[[keeper]]\nname = '{name}'\nkind = 'file'\npath = '{}'\n", self.at(name).display())
@@ -97,12 +97,12 @@ impl Fixture {
             .with_disk(Arc::new(self.disk.clone()))
     }
 
-    /// Returns the message of a start that must fail.
+    /// Opens the keys, expects that to fail, and returns the error message.
     pub(crate) async fn rejection(&self, keepers: &str) -> String {
         self.store(keepers).open().await.err().expect("the keys do not open").to_string()
     }
 
-    /// Lists the files in which a key can be read.
+    /// Lists the files that contain an unencrypted key.
     pub(crate) fn clear_files(&self) -> Vec<PathBuf> {
         self.disk
             .files()

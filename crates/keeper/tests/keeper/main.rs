@@ -1,11 +1,6 @@
 //! Tests of the locked file and its keepers. Real HSMs and TPMs need whole processes, and are in
-//! `tests/tests/cluster/keepers.rs`.
-#![allow(
-    clippy::expect_used,
-    clippy::unwrap_used,
-    clippy::panic,
-    reason = "this is a test: it fails where it stands, and says so"
-)]
+//! `tests/tests/clients/keepers.rs`.
+#![allow(clippy::expect_used, clippy::unwrap_used, clippy::panic, reason = "tests fail by panicking")]
 
 mod crashes;
 mod fixture;

@@ -7,16 +7,18 @@ use seams::Clock;
 
 use crate::fixture::{Fixture, is_complete};
 
-/// This keeper hides nothing, but it follows the protocol.
+/// A keeper script that follows the protocol, although it encrypts nothing.
 const WORKING: &str = "if [ $1 = wrap ]; then base64; else base64 -d; fi";
 
 #[tokio::test]
-async fn program_wraps_and_unwraps_under_the_id_of_the_file() {
+async fn program_receives_file_id_as_context() {
     let fixture = Fixture::new();
-    // The process that it leaves behind has its stdout, and must not hold up the response.
+    // The background process inherits the script's stdout, and must not delay the response.
     let keeper = fixture.script_keeper(&format!("sleep 1000 &\n{WORKING}"));
+
     fixture.store(&keeper).open().await.unwrap();
     assert!(is_complete(&fixture.store(&keeper).open().await.unwrap()));
+
     let calls = fixture.calls();
     let id = calls[0].strip_prefix("wrap ").unwrap();
     assert_eq!(id.parse::<keeper::Context>().unwrap().to_string(), id);
@@ -24,7 +26,7 @@ async fn program_wraps_and_unwraps_under_the_id_of_the_file() {
 }
 
 #[tokio::test]
-async fn program_that_breaks_the_protocol_locks_nothing() {
+async fn protocol_violation_leaves_keys_unchanged() {
     let fixture = Fixture::new();
     let cases = [
         ("echo first >&2; printf 'no \\033route\\n\\n' >&2; exit 3", "wrap failed (exit status: 3): no \\u{1b}route"),
@@ -36,6 +38,7 @@ async fn program_that_breaks_the_protocol_locks_nothing() {
         ("base64", "but a key must be 32 raw bytes"),
         ("head -c 32 /dev/zero", "unwrapped key does not match"),
     ];
+
     for (script, expected) in cases {
         let rejection = fixture.rejection(&fixture.script_keeper(script)).await;
         assert!(rejection.contains("keeper script") && rejection.contains(expected), "{script}: {rejection}");
@@ -44,13 +47,13 @@ async fn program_that_breaks_the_protocol_locks_nothing() {
 }
 
 #[tokio::test]
-async fn program_that_hangs_is_ended_with_its_children() {
+async fn hung_program_is_killed_with_its_children() {
     let fixture = Fixture::new();
     let keeper = fixture.script_keeper("sleep 1000 & echo $! >child.new; mv child.new child; wait");
     let rejection = fixture.rejection(&format!("{keeper}timeout = '100ms'")).await;
     assert!(rejection.contains("timed out after 100ms"), "{rejection}");
 
-    // A deadline drops the call, as this does. Here the child is sure to exist by then.
+    // Drop the call as a timeout would, but only once the child is known to exist.
     let clock = runtime::RealClock::new();
     let store = fixture.store(&keeper);
     let _ = fs::remove_file(fixture.at("child"));
@@ -61,8 +64,9 @@ async fn program_that_hangs_is_ended_with_its_children() {
     };
     tokio::select! {
         () = started => {}
-        _ = store.open() => panic!("the program has ended"),
+        _ = store.open() => panic!("the program has exited"),
     }
+
     let status = format!("/proc/{}/status", fs::read_to_string(fixture.at("child")).unwrap().trim());
     while fs::read_to_string(&status).is_ok_and(|status| !status.contains("zombie")) {
         clock.sleep(Duration::from_millis(5)).await;
@@ -70,16 +74,17 @@ async fn program_that_hangs_is_ended_with_its_children() {
 }
 
 #[tokio::test]
-async fn rejected_credentials_are_never_tried_again_but_other_failures_are() {
+async fn rejected_credentials_are_not_retried() {
     let fixture = Fixture::new();
     let keeper = fixture.script_keeper(&format!("[ ! -e code ] || exit $(cat code)\n{WORKING}"));
     let running = fixture.store(&keeper).open().await.unwrap();
+
     for (code, attempts) in [("1", 3), ("77", 1)] {
         fs::write(fixture.at("code"), code).unwrap();
         let before = fixture.calls().len();
         let starting = fixture.store(&keeper);
         for _ in 0..3 {
-            assert!(starting.open().await.err().unwrap().is_worth_waiting());
+            assert!(starting.open().await.err().unwrap().is_retryable());
         }
         assert_eq!(fixture.calls().len() - before, attempts, "exit code {code}");
     }

@@ -1,4 +1,4 @@
-//! The life of the locked file: its slots, changes of keepers, the recovery key, and damage.
+//! The lifecycle of the locked file: its slots, changes of keepers, the recovery key, and corruption.
 
 use std::{fs, path::Path};
 
@@ -12,11 +12,12 @@ fn failing(keys: &NodeKeys) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn keys_are_locked_by_a_keeper_and_unlocked_for_a_downgrade() {
+async fn lock_then_unlock_restores_unencrypted_files() {
     let fixture = Fixture::new();
     let keeper = fixture.file_keeper("a");
     let before = fixture.clear_files();
     assert_eq!(fixture.store("").open().await.unwrap().report().locked, None);
+
     assert!(fixture.store(&keeper).open().await.unwrap().report().locked.is_some());
     assert_eq!((fixture.disk.files(), fixture.clear_files().len()), (vec![LOCKED.into()], 0));
     assert!(matches!(fixture.store("").open().await, Err(KeeperError::NoKeeper { .. })));
@@ -27,7 +28,7 @@ async fn keys_are_locked_by_a_keeper_and_unlocked_for_a_downgrade() {
 }
 
 #[tokio::test]
-async fn key_file_of_zeros_locks_nothing() {
+async fn all_zero_keeper_key_is_rejected() {
     let fixture = Fixture::new();
     let keeper = fixture.file_keeper("a");
     fs::write(fixture.at("a"), [0; 32]).unwrap();
@@ -35,41 +36,45 @@ async fn key_file_of_zeros_locks_nothing() {
 }
 
 #[tokio::test]
-async fn missing_key_is_named_and_made_only_for_a_node_that_joins() {
+async fn missing_key_is_an_error_unless_node_is_joining() {
     let fixture = Fixture::new();
     let keeper = fixture.file_keeper("a");
     fixture.disk.remove_file(Path::new("/data/identity/envelope.key")).unwrap();
+
     for keepers in ["", &keeper] {
         assert!(fixture.rejection(keepers).await.starts_with("/data/identity/envelope.key is missing"));
         assert_eq!(fixture.disk.files().len(), 3);
     }
+
     let new = keys().with(KeyName::Identity, b"another than the registry may know");
     assert!(is_complete(&fixture.store(&keeper).with_new_keys(new).open().await.unwrap()));
     assert!(fixture.clear_files().is_empty());
+
     fixture.disk.remove_file(Path::new(LOCKED)).unwrap();
     assert!(fixture.rejection(&keeper).await.starts_with("/data/identity/keys.locked is missing"));
 }
 
 #[tokio::test]
-async fn clear_key_that_is_not_in_the_locked_file_is_neither_removed_nor_replaced() {
+async fn conflicting_unencrypted_key_is_preserved() {
     let fixture = Fixture::new();
     let file = Path::new("/data/identity/node.key");
     let keeper = fixture.file_keeper("a");
     fixture.store(&keeper).open().await.unwrap();
     fixture.disk.replace(file, b"another").unwrap();
+
     assert!(matches!(fixture.store(&keeper).open().await, Err(KeeperError::Conflict { .. })));
     assert!(matches!(fixture.store(&keeper).unlock().await, Err(KeeperError::Conflict { .. })));
     assert_eq!(fixture.disk.read(file).unwrap(), b"another");
 }
 
 #[tokio::test]
-async fn any_slot_opens_the_file_and_a_start_follows_the_configuration() {
+async fn slots_follow_configured_keepers() {
     let fixture = Fixture::new();
     let a = fixture.file_keeper("a");
     let b = fixture.file_keeper("b");
     fixture.store(&a).open().await.unwrap();
 
-    // A new keeper that is dead is reported, and gets its slot at a later test.
+    // A new keeper that is down is reported, and gets its slot at a later test.
     fs::remove_file(fixture.at("b")).unwrap();
     let running = fixture.store(&format!("{a}{b}")).open().await.unwrap();
     assert_eq!(failing(&running), ["b"]);
@@ -86,40 +91,45 @@ async fn any_slot_opens_the_file_and_a_start_follows_the_configuration() {
 }
 
 #[tokio::test]
-async fn running_node_moves_from_a_dead_keeper_to_a_new_one() {
+async fn running_node_replaces_failed_keeper() {
     let fixture = Fixture::new();
     let old = fixture.file_keeper("old");
     let new = fixture.file_keeper("new");
     let running = fixture.store(&old).with_recovery_slot(recovery_key(1).public().opening).open().await.unwrap();
     let before = fixture.locked();
+
     fs::remove_file(fixture.at("old")).unwrap();
     running.test_slots().await;
     assert_eq!(failing(&running), ["old"]);
 
-    // No keeper is skipped, and none at all is not a way to unlock.
+    // A failing keeper is never skipped, and removing all keepers does not unlock the keys.
     for keepers in [format!("{new}{old}"), String::new(), "[[keeper]]".to_owned()] {
         fixture.configure(&keepers);
         assert!(running.relock(7).await.is_err());
         assert_eq!((fixture.locked(), running.report().locked.unwrap().round), (before.clone(), 0));
     }
+
     fixture.configure(&new);
     running.relock(7).await.unwrap();
     assert!(failing(&running).is_empty());
+
     let started = fixture.store(&new).open().await.unwrap();
     assert_eq!((started.report().locked.unwrap().round, started.report().has_recovery_slot), (7, true));
     assert!(fixture.store(&fixture.file_keeper("old")).open().await.is_err());
 }
 
 #[tokio::test]
-async fn recovery_key_opens_the_file_and_gives_a_new_device_its_slot() {
+async fn recovery_key_opens_file_and_renews_slots() {
     let fixture = Fixture::new();
     let keeper = fixture.file_keeper("a");
     let running = fixture.store(&keeper).open().await.unwrap();
     let recover = async |seed| fixture.store(&keeper).with_recovery_key(Some(recovery_key(seed))).open().await;
     assert!(matches!(recover(1).await, Err(KeeperError::NoRecoverySlot { .. })));
+
     fs::remove_file(fixture.at("a")).unwrap();
     running.add_recovery_slot(recovery_key(1).public().opening).await.unwrap();
     assert!(matches!(recover(2).await, Err(KeeperError::OtherRecoveryKey { .. })));
+
     let recovered = recover(1).await.unwrap();
     assert!(is_complete(&recovered) && recovered.report().opened_by_recovery_key);
     assert_eq!(failing(&recovered), ["a"]);
@@ -131,32 +141,36 @@ async fn recovery_key_opens_the_file_and_gives_a_new_device_its_slot() {
 }
 
 #[tokio::test]
-async fn corruption_never_opens_as_other_keys_and_a_running_node_mends_it() {
+async fn corrupt_file_is_detected_and_repaired() {
     let fixture = Fixture::new();
     let path = Path::new(LOCKED);
     let keeper = fixture.file_keeper("a");
     let running = fixture.store(&keeper).open().await.unwrap();
     let good = fixture.locked().unwrap();
     let store = fixture.store(&keeper);
+
     for at in 0..good.len() {
         fixture.disk.corrupt(path, at as u64, 1).unwrap();
-        // Only a changed name of the slot does no harm.
+        // The only harmless corruption is in the slot's name.
         assert!(store.read().await.map_or(true, |read| read == keys()), "byte {at}");
+
         fixture.disk.replace(path, &good[..at]).unwrap();
         assert!(matches!(store.read().await, Err(KeeperError::Corrupt { .. })), "cut to {at}");
+
         running.test_slots().await;
         assert_eq!(fixture.locked().unwrap(), good);
     }
 }
 
 #[tokio::test]
-async fn bootstrap_is_gone_from_the_file_once_it_is_forgotten() {
+async fn forget_bootstrap_removes_it_from_disk_and_memory() {
     let fixture = Fixture::new();
     for keepers in [String::new(), fixture.file_keeper("a")] {
         let store =
             fixture.store(&keepers).with_new_keys(PrivateKeys::default().with(KeyName::Bootstrap, b"the CA's key"));
         let running = store.open().await.unwrap();
         assert!(running.get(KeyName::Bootstrap).is_ok());
+
         running.forget_bootstrap().await.unwrap();
         assert!(
             running.get(KeyName::Bootstrap).is_err() && store.read().await.unwrap().get(KeyName::Bootstrap).is_none()
@@ -167,10 +181,11 @@ async fn bootstrap_is_gone_from_the_file_once_it_is_forgotten() {
 /// `cluster init` wrote the fixture for a cluster that never ran. It never changes, because nodes have files of this
 /// format.
 #[tokio::test]
-async fn file_of_format_1_opens_with_its_keeper_and_with_the_recovery_key() {
+async fn format_1_file_opens_with_keeper_and_recovery_key() {
     let fixture = Fixture::new();
     fixture.disk.replace(Path::new(LOCKED), include_bytes!("../fixtures/keys_1.locked")).unwrap();
     let recovery = seal::RecoveryKey::parse(include_str!("../fixtures/keys_1.recovery").trim()).unwrap();
+
     let by_keeper = fixture.store(&fixture.file_keeper("a")).read().await.unwrap();
     assert!(by_keeper == fixture.store("").with_recovery_key(Some(recovery)).read().await.unwrap());
     assert!(by_keeper.get(KeyName::Identity).unwrap().expose().starts_with(b"-----BEGIN PRIVATE KEY"));
