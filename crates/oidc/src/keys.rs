@@ -1,5 +1,5 @@
-//! Reads the documents that an issuer's server sends: its description, its keys, and its response to the code of a
-//! sign-in.
+//! Parses the documents that an issuer sends: its discovery document, its key set, and its response to an authorization
+//! code.
 
 use std::net::IpAddr;
 
@@ -9,7 +9,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use state::record::{IssuerKey, PublicKey, SignInEndpoints};
 
-use crate::token::show;
+use crate::token::sanitize;
 
 /// These bounds keep an issuer within the size of a record.
 const KEYS_MAX: usize = 32;
@@ -60,8 +60,9 @@ impl Discovery {
         let read: Self = serde_json::from_slice(document)
             .map_err(|_| DocumentError::Malformed { what: "an OpenID configuration" })?;
         if read.issuer != issuer_url {
-            return Err(DocumentError::OtherIssuer { issuer: show(&read.issuer) });
+            return Err(DocumentError::OtherIssuer { issuer: sanitize(&read.issuer) });
         }
+
         read.check_address("jwks_uri", &read.jwks_uri)?;
         Ok(read)
     }
@@ -85,7 +86,7 @@ impl Discovery {
             .is_none_or(|all| all.iter().any(|method| method == "client_secret_basic"))
     }
 
-    /// An issuer elsewhere must not send a node to plain HTTP on its own machine.
+    /// A remote issuer must not direct a node to plain HTTP on the node's own machine.
     fn check_address(&self, name: &'static str, url: &str) -> Result<(), DocumentError> {
         if self.issuer.starts_with("https://") && !url.starts_with("https://") {
             return Err(DocumentError::Url { name });
@@ -94,12 +95,13 @@ impl Discovery {
     }
 }
 
-/// Checks that nobody on the network can answer in the place of this URL. An error calls it `name`.
+/// Checks that a network attacker cannot impersonate this URL's server. Errors refer to the URL as `name`.
 pub fn check_url(name: &'static str, url: &str) -> Result<(), DocumentError> {
-    // The HTTP client uses the same parser, so it cannot find another host in the text.
+    // The HTTP client uses the same parser, so both agree on the host.
     let uri: Uri = url.parse().unwrap_or_default();
     let host =
         uri.authority().filter(|authority| !authority.as_str().contains('@')).map_or("", |authority| authority.host());
+
     let is_local = host == "localhost"
         || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok_and(|address| address.is_loopback());
     let is_plain =
@@ -115,6 +117,7 @@ pub fn read_keys(document: &[u8]) -> Result<Vec<IssuerKey>, DocumentError> {
     if all.iter().any(|key| key.get("d").is_some()) {
         return Err(DocumentError::PrivateKey);
     }
+
     let mut keys: Vec<_> = all.iter().filter_map(read_key).collect();
     keys.sort();
     keys.dedup();
@@ -134,11 +137,13 @@ fn read_key(key: &Value) -> Option<IssuerKey> {
         let digits = if name == "n" { decoded.strip_prefix(&[0]).unwrap_or(&decoded) } else { &decoded[..] };
         bytes.contains(&digits.len()).then(|| URL_SAFE_NO_PAD.encode(digits))
     };
+
     let (algorithm, public) = match (key["kty"].as_str()?, key["crv"].as_str()) {
         ("RSA", _) => ("RS256", PublicKey::Rs256 { n: number("n", 256..=1024)?, e: number("e", 1..=8)? }),
         ("EC", Some("P-256")) => ("ES256", PublicKey::Es256 { x: number("x", 32..=32)?, y: number("y", 32..=32)? }),
         _ => return None,
     };
+
     let allows = |name: &str, value: &str| key.get(name).is_none_or(|stated| stated.as_str() == Some(value));
     let id = key["kid"].as_str().unwrap_or_default();
     let is_usable = allows("alg", algorithm)
@@ -154,7 +159,7 @@ pub fn read_tokens(document: &[u8]) -> Result<(String, String), DocumentError> {
     match (response["id_token"].as_str(), response["error"].as_str()) {
         (_, Some(code)) => {
             let detail = response["error_description"].as_str().map(|text| format!(" ({text})")).unwrap_or_default();
-            let reason = show(&format!("{code}{detail}"));
+            let reason = sanitize(&format!("{code}{detail}"));
             Err(if ["invalid_client", "unauthorized_client", "invalid_request"].contains(&code) {
                 DocumentError::Client { reason }
             } else {

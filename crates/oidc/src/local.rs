@@ -25,7 +25,7 @@ enum Pair {
 }
 
 impl LocalIssuer {
-    /// Most issuers have such a key. Making it takes a good part of a second.
+    /// Most issuers use RS256. Generating the key takes a large fraction of a second.
     pub fn rs256(key_id: &str) -> Result<Self, SigningError> {
         let pair = RsaKeyPair::generate(KeySize::Rsa2048).map_err(|_| SigningError)?;
         Ok(Self { key_id: key_id.to_owned(), pair: Pair::Rs256(pair) })
@@ -44,7 +44,7 @@ impl LocalIssuer {
                 json!({"kty": "RSA", "kid": self.key_id, "n": encode(n), "e": encode(e)})
             }
             Pair::Es256(pair) => {
-                // The point has one byte for its form, and then the two coordinates.
+                // The point is encoded as one format byte, followed by the two coordinates.
                 let point: &[u8] = pair.public_key().as_ref();
                 json!({
                     "kty": "EC",
@@ -66,6 +66,7 @@ impl LocalIssuer {
     pub(crate) fn sign_with_header(&self, header: &Value, claims: &Value) -> Result<String, SigningError> {
         let message = format!("{}.{}", encode(header.to_string()), encode(claims.to_string()));
         let random = SystemRandom::new();
+
         let signature = match &self.pair {
             Pair::Rs256(pair) => {
                 let mut signature = vec![0; pair.public_modulus_len()];
@@ -74,6 +75,7 @@ impl LocalIssuer {
             }
             Pair::Es256(pair) => encode(pair.sign(&random, message.as_bytes()).map_err(|_| SigningError)?),
         };
+
         Ok(format!("{message}.{signature}"))
     }
 }

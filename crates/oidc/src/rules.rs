@@ -6,13 +6,13 @@ use state::{
     record::{RuleRecord, RuleResult, name_claim},
 };
 
-use crate::token::{Purpose, SignedToken, ValidToken, show};
+use crate::token::{Purpose, SignedToken, ValidToken, sanitize};
 
 const EVENT: &str = "/event_name";
-/// GitHub runs this event for a stranger's pull request, with the claims of the base branch.
-const STRANGERS_EVENT: &str = "pull_request_target";
+/// GitHub runs this event for untrusted pull requests, with the claims of the base branch.
+const UNTRUSTED_EVENT: &str = "pull_request_target";
 
-/// The first reason why a rule does not match. It tells what the rule asks for, so only administrators may see it.
+/// The first reason why a rule does not match. It reveals what the rule requires, so only administrators may see it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Mismatch {
     #[error("the rule requires the audience for {}", .0.name())]
@@ -22,11 +22,12 @@ pub enum Mismatch {
     #[error("{name} is {got}, but the rule requires \"{wanted}\"")]
     Differs { name: String, got: String, wanted: String },
     #[error("event_name is \"pull_request_target\", which a rule must allow explicitly")]
-    StrangersEvent,
+    UntrustedEvent,
 }
 
 impl SignedToken {
-    /// Compares a rule of the token's issuer. `purpose` is none if the token is for no purpose of this cluster.
+    /// Compares the token with one of its issuer's rules. `purpose` is `None` if the token's audience is not for this
+    /// cluster.
     pub fn find_mismatch(&self, purpose: Option<Purpose>, rule: &RuleRecord) -> Option<Mismatch> {
         let needed = match rule.result {
             RuleResult::Login(_) => Purpose::Login,
@@ -36,20 +37,28 @@ impl SignedToken {
         if purpose != Some(needed) {
             return Some(Mismatch::Purpose(needed));
         }
+
         for (pointer, wanted) in &rule.claims {
             let name = || name_claim(pointer).to_owned();
             match self.claims.pointer(pointer) {
                 None => return Some(Mismatch::Missing { name: name() }),
-                Some(Value::Array(all)) if all.iter().any(|one| is_equal(one, wanted)) => {}
-                Some(got) if is_equal(got, wanted) => {}
+                Some(Value::Array(all)) if all.iter().any(|item| claim_matches(item, wanted)) => {}
+                Some(got) if claim_matches(got, wanted) => {}
                 Some(got) => {
-                    return Some(Mismatch::Differs { name: name(), got: show(&got.to_string()), wanted: show(wanted) });
+                    return Some(Mismatch::Differs {
+                        name: name(),
+                        got: sanitize(&got.to_string()),
+                        wanted: sanitize(wanted),
+                    });
                 }
             }
         }
-        let is_strangers = self.claims.pointer(EVENT).is_some_and(|event| is_equal(event, STRANGERS_EVENT));
-        (is_strangers && rule.claims.get(EVENT).is_none_or(|event| event != STRANGERS_EVENT))
-            .then_some(Mismatch::StrangersEvent)
+
+        let is_untrusted = self.claims.pointer(EVENT).is_some_and(|event| claim_matches(event, UNTRUSTED_EVENT));
+        if is_untrusted && rule.claims.get(EVENT).is_none_or(|event| event != UNTRUSTED_EVENT) {
+            return Some(Mismatch::UntrustedEvent);
+        }
+        None
     }
 }
 
@@ -63,8 +72,8 @@ impl ValidToken {
     }
 }
 
-/// Numbers and booleans count as their text, because issuers differ in how they send ids and flags.
-fn is_equal(got: &Value, wanted: &str) -> bool {
+/// Numbers and booleans are compared as text, because issuers differ in how they send ids and flags.
+fn claim_matches(got: &Value, wanted: &str) -> bool {
     match got {
         Value::String(text) => wanted.strip_suffix('*').map_or(text == wanted, |prefix| text.starts_with(prefix)),
         Value::Number(number) => number.to_string().as_str() == wanted,

@@ -1,4 +1,4 @@
-//! The classic mistakes in checking a token. `state` tests those in writing a rule, and `control` those in a sign-in.
+//! Tests for the classic JWT validation mistakes. `state` tests mistakes in writing rules, and `control` tests sign-in.
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use jsonwebtoken::{Algorithm, EncodingKey, Header};
@@ -32,7 +32,7 @@ fn register(name: &str, signer: &LocalIssuer, client_id: Option<&str>) -> (Issue
     (name.parse().unwrap(), IssuerRecord { settings, published, modified: NOW })
 }
 
-/// Makes the claims of a valid token for a login, with some changes. `null` removes a claim.
+/// Builds the claims of a valid login token, with some changes. `null` removes a claim.
 fn claims_with(changes: &Value) -> Value {
     let mut claims = json!({
         "iss": URL,
@@ -41,6 +41,7 @@ fn claims_with(changes: &Value) -> Value {
         "iat": SECONDS,
         "exp": SECONDS + 300
     });
+
     let all = claims.as_object_mut().unwrap();
     all.extend(changes.as_object().unwrap().clone());
     all.retain(|_, value| !value.is_null());
@@ -62,9 +63,10 @@ fn compare(token: &Value, rule: &[(&str, &str)]) -> Option<Mismatch> {
 }
 
 #[test]
-fn audience_of_another_cluster_or_purpose_or_beside_another_is_rejected() {
+fn wrong_or_additional_audience_is_rejected() {
     let [login, lookup, _] = Purpose::ALL.map(|purpose| purpose.audience(CLUSTER));
     assert!(accept(Purpose::Login, &json!({"aud": [login]})).is_ok());
+
     let elsewhere = Purpose::Login.audience(ClusterId::from_bytes([2; 16]));
     for audience in [json!(lookup), json!(elsewhere), json!(URL), json!([login, lookup]), json!([]), json!(7)] {
         assert!(
@@ -75,10 +77,11 @@ fn audience_of_another_cluster_or_purpose_or_beside_another_is_rejected() {
 }
 
 #[test]
-fn claim_that_is_missing_or_mistyped_skips_no_check() {
+fn missing_or_mistyped_claim_is_rejected() {
     for name in ["iss", "sub", "aud", "exp"] {
         assert_eq!(accept(Purpose::Login, &json!({name: null})).err(), Some(TokenError::Claim { name }));
     }
+
     for (name, value) in [
         ("iss", json!([URL])),
         ("sub", json!(7)),
@@ -91,9 +94,10 @@ fn claim_that_is_missing_or_mistyped_skips_no_check() {
 }
 
 #[test]
-fn times_are_judged_by_our_clock_and_a_pod_gets_an_hour() {
+fn validity_period_and_pod_lifetime_limit_are_enforced() {
     assert_eq!(accept(Purpose::Login, &json!({"exp": SECONDS})).err(), Some(TokenError::Expired));
     assert_eq!(accept(Purpose::Login, &json!({"nbf": SECONDS + 61})).err(), Some(TokenError::NotYetValid));
+
     let for_pod = |mut changes: Value| {
         changes["aud"] = json!(Purpose::Lookup.audience(CLUSTER));
         accept(Purpose::Lookup, &changes).map(|token| token.expires)
@@ -104,9 +108,9 @@ fn times_are_judged_by_our_clock_and_a_pod_gets_an_hour() {
 }
 
 #[test]
-fn token_chooses_neither_its_algorithm_nor_its_key() {
+fn token_cannot_choose_its_algorithm_or_key() {
     let signer = LocalIssuer::rs256("one").unwrap();
-    let stranger = LocalIssuer::es256("one").unwrap();
+    let attacker = LocalIssuer::es256("one").unwrap();
     let issuers = [register("ci", &signer, None)];
     let claims = claims_with(&json!({}));
     let rejection = |text: &str| SignedToken::verify(text, &issuers).err();
@@ -118,33 +122,37 @@ fn token_chooses_neither_its_algorithm_nor_its_key() {
         rejection(&format!("{}.{}.", encode(&json!({"alg": "none"})), encode(&claims))),
         Some(TokenError::Malformed)
     );
+
     let public_as_secret = EncodingKey::from_secret(signer.keys_json().as_bytes()).unwrap();
     let with_hmac = jsonwebtoken::encode(&Header::new(Algorithm::HS256), &claims, &public_as_secret).unwrap();
     assert_eq!(rejection(&with_hmac), Some(TokenError::Malformed));
-    let own_key = serde_json::from_str::<Value>(&stranger.keys_json()).unwrap()["keys"][0].clone();
+
+    let own_key = serde_json::from_str::<Value>(&attacker.keys_json()).unwrap()["keys"][0].clone();
     let with_own_key =
-        stranger.sign_with_header(&json!({"alg": "ES256", "kid": "one", "jwk": own_key}), &claims).unwrap();
+        attacker.sign_with_header(&json!({"alg": "ES256", "kid": "one", "jwk": own_key}), &claims).unwrap();
     assert_eq!(rejection(&with_own_key), Some(TokenError::Signature));
+
     let altered = good.replace(&encode(&claims), &encode(&claims_with(&json!({"sub": "other"}))));
     assert_eq!(rejection(&altered), Some(TokenError::Signature));
 }
 
 #[test]
-fn issuers_with_one_url_are_told_apart_by_key_and_client() {
+fn issuers_sharing_a_url_are_distinguished_by_key_and_client() {
     let east = LocalIssuer::es256("east").unwrap();
     let west = LocalIssuer::es256("west").unwrap();
     let issuers =
         [register("east", &east, None), register("people", &west, Some("app")), register("west", &west, None)];
     let verify = |changes: Value| SignedToken::verify(&west.sign(&claims_with(&changes)).unwrap(), &issuers).unwrap();
     assert_eq!(verify(json!({})).issuer.as_str(), "west");
-    let of_person = || verify(json!({"aud": "app", "nonce": "mine"}));
-    assert!(of_person().accept_sign_in("mine", CLUSTER, NOW).is_ok());
-    assert_eq!(of_person().accept_sign_in("other", CLUSTER, NOW).err(), Some(TokenError::Nonce));
-    assert_eq!(of_person().accept_for(Purpose::Login, CLUSTER, NOW).err(), Some(TokenError::OnlyForSignIn));
+
+    let sso_token = || verify(json!({"aud": "app", "nonce": "mine"}));
+    assert!(sso_token().accept_sign_in("mine", CLUSTER, NOW).is_ok());
+    assert_eq!(sso_token().accept_sign_in("other", CLUSTER, NOW).err(), Some(TokenError::Nonce));
+    assert_eq!(sso_token().accept_for(Purpose::Login, CLUSTER, NOW).err(), Some(TokenError::OnlyForSignIn));
 }
 
 #[test]
-fn token_of_a_person_may_have_further_audiences_unless_another_client_has_asked() {
+fn sso_token_allows_extra_audiences_unless_azp_differs() {
     let signer = LocalIssuer::es256("one").unwrap();
     let sign_in = |audiences: &[&str], party: Option<&str>| {
         let text = signer.sign(&claims_with(&json!({"aud": audiences, "azp": party, "nonce": "mine"}))).unwrap();
@@ -153,14 +161,16 @@ fn token_of_a_person_may_have_further_audiences_unless_another_client_has_asked(
             .accept_sign_in("mine", CLUSTER, NOW)
             .is_ok()
     };
+
     assert!(sign_in(&["project", "app"], Some("app")) && sign_in(&["project", "app"], None));
     assert!(!sign_in(&["project", "app"], Some("other")) && !sign_in(&["project", "other"], Some("app")));
 }
 
 #[test]
-fn repository_that_took_a_freed_name_has_another_id() {
+fn reused_repository_name_does_not_match_old_id() {
     let rule = [("/repository_id", "42"), ("/repository", "acme/shop")];
     assert_eq!(compare(&json!({"repository": "acme/shop", "repository_id": 42}), &rule), None);
+
     let mismatch = compare(&json!({"repository": "acme/shop", "repository_id": "421"}), &rule).unwrap();
     assert_eq!(mismatch.to_string(), r#"repository_id is "421", but the rule requires "42""#);
     assert_eq!(
@@ -170,14 +180,14 @@ fn repository_that_took_a_freed_name_has_another_id() {
 }
 
 #[test]
-fn pull_request_target_matches_only_a_rule_that_names_it() {
+fn pull_request_target_requires_explicit_rule() {
     let token = json!({"repository_id": "42", "event_name": "pull_request_target"});
-    assert_eq!(compare(&token, &[("/repository_id", "42")]), Some(Mismatch::StrangersEvent));
+    assert_eq!(compare(&token, &[("/repository_id", "42")]), Some(Mismatch::UntrustedEvent));
     assert_eq!(compare(&token, &[("/repository_id", "42"), ("/event_name", "pull_request_target")]), None);
 }
 
 #[test]
-fn person_is_named_by_the_subject_and_matched_by_a_whole_group() {
+fn holder_is_the_subject_and_groups_match_exactly() {
     let token = json!({"sub": "u7", "email": "boss@example.com", "groups": ["dev", "ops-interns"]});
     assert_eq!(accept(Purpose::Login, &token).unwrap().describe_holder(), "u7");
     assert_eq!(compare(&token, &[("/groups", "dev")]), None);
@@ -185,7 +195,7 @@ fn person_is_named_by_the_subject_and_matched_by_a_whole_group() {
 }
 
 #[test]
-fn documents_lead_to_no_plain_http_elsewhere_and_no_weak_key() {
+fn insecure_urls_and_weak_keys_are_rejected() {
     for url in [URL, "http://127.0.0.1:9000/a", "http://[::1]:9000", "http://localhost:9000"] {
         assert_eq!(check_url("url", url), Ok(()), "{url}");
     }
@@ -199,11 +209,13 @@ fn documents_lead_to_no_plain_http_elsewhere_and_no_weak_key() {
     ] {
         assert!(check_url("url", url).is_err(), "{url}");
     }
+
     let read = |issuer: &str, keys: &str| {
         Discovery::read(URL, json!({"issuer": issuer, "jwks_uri": keys}).to_string().as_bytes()).err()
     };
     assert_eq!(read(URL, "http://127.0.0.1/keys"), Some(DocumentError::Url { name: "jwks_uri" }));
     assert!(matches!(read("https://other.example", URL), Some(DocumentError::OtherIssuer { .. })));
+
     let short = URL_SAFE_NO_PAD.encode([0xff; 128]);
     let weak = json!({"keys": [{"kty": "RSA", "n": short, "e": "AQAB"}, {"kty": "oct", "k": short}]});
     assert_eq!(read_keys(weak.to_string().as_bytes()), Err(DocumentError::KeyCount { count: 0 }));

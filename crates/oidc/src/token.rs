@@ -7,9 +7,9 @@ use serde_json::Value;
 use state::record::{Claims, IssuerKey, IssuerRecord, PublicKey, name_claim};
 use types::{ClusterId, IssuerName, PrincipalName, UnixMillis, escape_invisible};
 
-/// An issuer's clock may be ahead by this much. Nothing is added to an expiry.
+/// How far ahead an issuer's clock may be. Expiry times get no such leeway.
 const CLOCK_AHEAD_MAX: Duration = Duration::from_secs(60);
-/// Nobody can withdraw a pod's token, and Kubernetes grants a year on request.
+/// A pod's token cannot be revoked, and Kubernetes grants lifetimes of a year on request.
 const POD_TOKEN_AGE_MAX: Duration = Duration::from_secs(60 * 60);
 /// Messages and the audit log show this many bytes of a claim.
 const SHOWN_BYTES_MAX: usize = 255;
@@ -17,7 +17,7 @@ const SHOWN_BYTES_MAX: usize = 255;
 const NODE_NAME: &str = "/kubernetes.io/node/name";
 const NODE_UID: &str = "/kubernetes.io/node/uid";
 /// The audit log keeps these claims, if a token has them.
-const AUDITED: [&str; 16] = [
+const AUDITED_CLAIMS: [&str; 16] = [
     "/sub",
     "/oid",
     "/email",
@@ -35,7 +35,7 @@ const AUDITED: [&str; 16] = [
     NODE_NAME,
     NODE_UID,
 ];
-const MATCHED: [&str; 6] =
+const WORKLOAD_CLAIMS: [&str; 6] =
     ["/repository_id", "/repository_owner_id", "/project_id", "/namespace_id", "/ref_path", "/ref_protected"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -89,15 +89,15 @@ pub enum TokenError {
     LastsTooLong { lifetime: Duration },
 }
 
-/// A token whose signature is right. It may have expired, or be meant for somebody else.
+/// A token with a valid signature. It may still be expired, or meant for another audience.
 pub struct SignedToken {
     pub issuer: IssuerName,
-    /// People sign in at the issuer as this client.
+    /// The OAuth client id, if this is an SSO issuer.
     client_id: Option<String>,
     pub(crate) claims: Value,
 }
 
-/// A token that is good for one purpose now.
+/// A token that is currently valid for one purpose.
 pub struct ValidToken {
     token: SignedToken,
     pub(crate) purpose: Purpose,
@@ -114,25 +114,28 @@ pub struct Machine<'a> {
 
 impl SignedToken {
     pub fn verify(text: &str, issuers: &[(IssuerName, IssuerRecord)]) -> Result<Self, TokenError> {
-        // Nothing in here is believed yet. It only chooses the keys to try.
+        // The decoded data is not trusted yet. It only selects the keys to try.
         let TokenData { header, claims } =
             dangerous::insecure_decode::<Value>(text).map_err(|_| TokenError::Malformed)?;
         if !matches!(header.alg, Algorithm::RS256 | Algorithm::ES256) || header.crit.is_some() {
             return Err(TokenError::Malformed);
         }
+
         let url = read_text(&claims, "/iss")?;
         // Google documents both spellings.
         let url = if url == "accounts.google.com" { "https://accounts.google.com" } else { url };
         let mut candidates: Vec<_> = issuers.iter().filter(|(_, record)| record.settings.url == url).collect();
         if candidates.is_empty() {
-            return Err(TokenError::UnknownIssuer { url: show(url) });
+            return Err(TokenError::UnknownIssuer { url: sanitize(url) });
         }
-        // One server may be an issuer for pipelines, and another one for people.
+
+        // One server may be registered twice: as an issuer for pipelines, and for SSO.
         candidates.sort_by_key(|(_, record)| match record.settings.client_id.as_deref() {
             Some(client) if is_for_client(&claims, client) => 0,
             None => 1,
             Some(_) => 2,
         });
+
         let claimed_expiry = read_time(&claims, "exp").unwrap_or_default();
         let mut error = TokenError::UnknownKey {
             issuers: candidates.iter().map(|(name, _)| name.clone()).collect(),
@@ -141,7 +144,7 @@ impl SignedToken {
         for (issuer, record) in candidates {
             let keys = &record.published.keys;
             for key in keys.iter().filter(|key| header.kid.as_ref().map_or(keys.len() == 1, |id| *id == key.id)) {
-                if has_signed(key, header.alg, text) {
+                if is_signed_by(key, header.alg, text) {
                     return Ok(Self { issuer: issuer.clone(), client_id: record.settings.client_id.clone(), claims });
                 }
                 error = TokenError::Signature;
@@ -159,7 +162,7 @@ impl SignedToken {
         Purpose::ALL.into_iter().find(|purpose| purpose.audience(cluster) == audience)
     }
 
-    /// Accepts a token that a caller has shown.
+    /// Accepts a token presented by a caller.
     pub fn accept_for(self, purpose: Purpose, cluster: ClusterId, now: UnixMillis) -> Result<ValidToken, TokenError> {
         if self.client_id.is_some() {
             return Err(TokenError::OnlyForSignIn);
@@ -167,7 +170,7 @@ impl SignedToken {
         Ok(ValidToken { expires: self.check(purpose, cluster, now)?, token: self, purpose })
     }
 
-    /// Accepts the token that a provider has given for the code of a sign-in.
+    /// Accepts the token that a provider returned for a sign-in's authorization code.
     pub fn accept_sign_in(self, nonce: &str, cluster: ClusterId, now: UnixMillis) -> Result<ValidToken, TokenError> {
         if read_text(&self.claims, "/nonce")? != nonce {
             return Err(TokenError::Nonce);
@@ -181,8 +184,9 @@ impl SignedToken {
         let audience = self.claims.get("aud").ok_or(TokenError::Claim { name: "aud" })?;
         if self.purpose(cluster) != Some(purpose) {
             let wanted = self.client_id.clone().unwrap_or_else(|| purpose.audience(cluster));
-            return Err(TokenError::Audience { got: show(&audience.to_string()), wanted });
+            return Err(TokenError::Audience { got: sanitize(&audience.to_string()), wanted });
         }
+
         let expires = read_time(&self.claims, "exp")?.ok_or(TokenError::Claim { name: "exp" })?;
         let issued = read_time(&self.claims, "iat")?;
         if expires <= now {
@@ -191,6 +195,7 @@ impl SignedToken {
         if issued.max(read_time(&self.claims, "nbf")?).is_some_and(|begins| begins > now.plus(CLOCK_AHEAD_MAX)) {
             return Err(TokenError::NotYetValid);
         }
+
         if purpose != Purpose::Login {
             let lifetime = expires.since(issued.ok_or(TokenError::Claim { name: "iat" })?);
             if lifetime > POD_TOKEN_AGE_MAX {
@@ -211,53 +216,56 @@ impl SignedToken {
     /// Returns `pod/NAMESPACE/NAME` for the token of a Kubernetes pod.
     pub fn describe_pod(&self) -> Option<String> {
         let read = |pointer| read_text(&self.claims, pointer).ok();
-        Some(show(&format!("pod/{}/{}", read("/kubernetes.io/namespace")?, read("/kubernetes.io/pod/name")?)))
+        Some(sanitize(&format!("pod/{}/{}", read("/kubernetes.io/namespace")?, read("/kubernetes.io/pod/name")?)))
     }
 
     pub fn audited_claims(&self) -> Claims {
-        self.select_claims(&AUDITED)
+        self.select_claims(&AUDITED_CLAIMS)
     }
 
-    /// Adds the claims that rules for workloads usually match.
+    /// Returns the audited claims, plus those that workload rules usually match.
     pub fn matchable_claims(&self) -> Claims {
-        self.select_claims(&[&AUDITED[..], &MATCHED[..]].concat())
+        self.select_claims(&[&AUDITED_CLAIMS[..], &WORKLOAD_CLAIMS[..]].concat())
     }
 
     fn select_claims(&self, pointers: &[&'static str]) -> Claims {
         pointers
             .iter()
-            .filter_map(|&pointer| Some((pointer.to_owned(), show(read_text(&self.claims, pointer).ok()?))))
+            .filter_map(|&pointer| Some((pointer.to_owned(), sanitize(read_text(&self.claims, pointer).ok()?))))
             .collect()
     }
 
-    /// Names the holder: `acme/shop@refs/heads/main#4711` for a pipeline, and otherwise the subject. An e-mail address
-    /// identifies nobody.
+    /// Describes the holder: `acme/shop@refs/heads/main#4711` for a pipeline, and otherwise the subject. An e-mail
+    /// address is not a reliable identifier.
     pub fn describe_holder(&self) -> String {
         let read =
             |pointers: &[&'static str]| pointers.iter().find_map(|pointer| read_text(&self.claims, pointer).ok());
         match (read(&["/repository", "/project_path"]), read(&["/ref"]), read(&["/run_id", "/job_id"])) {
-            (Some(repository), Some(reference), Some(run)) => show(&format!("{repository}@{reference}#{run}")),
-            _ => show(read(&["/sub"]).unwrap_or_default()),
+            (Some(repository), Some(reference), Some(run)) => sanitize(&format!("{repository}@{reference}#{run}")),
+            _ => sanitize(read(&["/sub"]).unwrap_or_default()),
         }
     }
 
-    /// Returns a readable name for a person, and none for other holders.
+    /// Returns a readable name for an SSO user, and `None` for other holders.
     pub fn find_label(&self) -> Option<String> {
         self.client_id.as_ref()?;
-        // Entra ID has its own claim for this.
+
+        // `xms_edov` is Entra ID's equivalent of `email_verified`.
         let is_unverified = ["email_verified", "xms_edov"]
             .iter()
             .any(|name| self.claims[name] == false || self.claims[name] == "false");
         let read = |pointer| read_text(&self.claims, pointer).ok();
         let mark = if is_unverified && read("/email").is_some() { PrincipalName::UNVERIFIED } else { "" };
+
         let label = ["/email", "/preferred_username", "/name"].into_iter().find_map(read)?;
         Some(format!("{mark}{}", shorten(label, 100).replace(['(', ')', '/'], "_")))
     }
 
-    /// Shows the groups of a person, and returns none for other holders. Only a control node sees a person's token, so
-    /// nobody can test it.
+    /// Describes an SSO user's groups, and returns `None` for other holders. Only a control node sees an SSO token, so
+    /// operators cannot test it themselves.
     pub fn describe_groups(&self, bytes: usize) -> Option<String> {
         self.client_id.as_ref()?;
+
         let is_shown = |name: &str| {
             ["group", "role", "memberof", "realm_access"].iter().any(|word| name.to_lowercase().contains(word))
                 || ["hd", "email_verified", "oid", "tid"].contains(&name)
@@ -269,14 +277,11 @@ impl SignedToken {
             .filter(|(name, _)| is_shown(name))
             .map(|(name, value)| format!("{name}={value}"))
             .collect();
-        // Long claims share about this many `bytes`, so that a list of groups does not hide the roles.
-        let shown: Vec<_> = shown
-            .iter()
-            .take(16)
-            .map(|claim| {
-                shorten(claim, (bytes / shown.iter().filter(|claim| claim.len() > 100).count().max(1)).max(100))
-            })
-            .collect();
+
+        // Long claims share a budget of about `bytes`, so that a list of groups does not hide the roles.
+        let long_claims = shown.iter().filter(|claim| claim.len() > 100).count();
+        let bytes_per_claim = (bytes / long_claims.max(1)).max(100);
+        let shown: Vec<_> = shown.iter().take(16).map(|claim| shorten(claim, bytes_per_claim)).collect();
         Some(if shown.is_empty() { "no groups or roles".to_owned() } else { shown.join(" ") })
     }
 
@@ -290,21 +295,20 @@ impl ValidToken {
     /// Adds the claims that the token lacks. Returns false, and adds none, unless `userinfo` describes the same
     /// subject.
     pub fn add_userinfo(&mut self, userinfo: &[u8]) -> bool {
-        let (Ok(Value::Object(mut more)), Value::Object(claims)) =
-            (serde_json::from_slice(userinfo), &mut self.token.claims)
-        else {
-            return false;
-        };
+        let Ok(Value::Object(mut more)) = serde_json::from_slice(userinfo) else { return false };
+        let Value::Object(claims) = &mut self.token.claims else { return false };
         if more.get("sub") != claims.get("sub") {
             return false;
         }
-        // One address must not count as verified because the other is.
+
+        // `email_verified` from one source must not vouch for a different address from the other.
         if claims.contains_key("email") && claims.get("email") != more.get("email") {
             more.remove("email_verified");
         }
         if !claims.contains_key("email") {
             claims.remove("email_verified");
         }
+
         more.append(claims);
         *claims = more;
         true
@@ -318,12 +322,14 @@ impl Deref for ValidToken {
     }
 }
 
-fn has_signed(key: &IssuerKey, claimed: Algorithm, text: &str) -> bool {
+fn is_signed_by(key: &IssuerKey, claimed: Algorithm, text: &str) -> bool {
     let (algorithm, key) = match &key.public {
         PublicKey::Rs256 { n, e } => (Algorithm::RS256, DecodingKey::from_rsa_components(n, e)),
         PublicKey::Es256 { x, y } => (Algorithm::ES256, DecodingKey::from_ec_components(x, y)),
     };
-    let (Some((message, signature)), Ok(key)) = (text.rsplit_once('.'), key) else { return false };
+
+    let Some((message, signature)) = text.rsplit_once('.') else { return false };
+    let Ok(key) = key else { return false };
     algorithm == claimed && matches!(crypto::verify(signature, message.as_bytes(), &key, algorithm), Ok(true))
 }
 
@@ -339,7 +345,7 @@ fn read_text<'a>(claims: &'a Value, pointer: &'static str) -> Result<&'a str, To
     text.ok_or(TokenError::Claim { name: name_claim(pointer) })
 }
 
-/// Returns none unless there is exactly one audience.
+/// Returns `None` unless there is exactly one audience.
 fn read_audience(claims: &Value) -> Option<&str> {
     match claims.get("aud")? {
         Value::Array(all) if all.len() == 1 => all.first()?.as_str(),
@@ -347,16 +353,16 @@ fn read_audience(claims: &Value) -> Option<&str> {
     }
 }
 
-/// Tells if a person's token was made for this client. Some providers list further audiences, and then say in `azp` who
-/// has asked.
+/// Whether an SSO token was issued for this client. Some providers list additional audiences, and then name the
+/// requesting client in `azp`.
 fn is_for_client(claims: &Value, client: &str) -> bool {
     let is_client = |value: &Value| value.as_str() == Some(client);
     let is_listed = claims["aud"].as_array().is_some_and(|all| all.iter().any(is_client));
     read_audience(claims) == Some(client) || is_listed && claims.get("azp").is_none_or(is_client)
 }
 
-/// Makes a stranger's text safe for a terminal, and short.
-pub(crate) fn show(text: &str) -> String {
+/// Escapes and truncates untrusted text, so that it is safe for a terminal.
+pub(crate) fn sanitize(text: &str) -> String {
     shorten(text, SHOWN_BYTES_MAX)
 }
 
