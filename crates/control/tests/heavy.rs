@@ -18,12 +18,13 @@ use crate::{
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn heavy_events_far_apart_are_all_found_by_who_stops_at_an_empty_page() {
+async fn heavy_audit_paging_has_no_empty_page_between_distant_events() {
     const SECRETS: usize = 1000;
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let operator = node.operator();
     let store = with_store(&operator).await;
+
     let quota = v1::SetQuotaRequest { account: ACCOUNT.into(), secrets_max: Some(2000), ..Default::default() };
     operator.set_quota(quota).await.unwrap();
     let items = (0..SECRETS).map(|number| item(&format!("KEY{number:04}"), "v")).collect();
@@ -42,17 +43,19 @@ async fn heavy_events_far_apart_are_all_found_by_who_stops_at_an_empty_page() {
     for _ in 0..(4 << 20) / (SECRETS * 16) + 1 {
         assert!(log.try_propose(fixture.first_operator(), deletion.clone()).await.is_err(), "one of them is bound");
     }
+
     let last =
         CommandBody::CreateStore { account, store: types::StoreId::from_bytes([7; 16]), name: "last".parse().unwrap() };
     log.propose(fixture.first_operator(), last).await;
     log.close().await;
 
     let mut config = fixture.config();
-    // Without optimisation, a search through so many entries takes longer than the usual timeout.
+    // In a debug build, searching this many entries exceeds the default timeout.
     config.connections.request_timeout = crate::harness::TIMEOUT;
     let node = fixture.start_with(config).await;
     let rest = crate::http::Rest::operator(&fixture, &node);
     let account = format!("/accounts/{ACCOUNT}");
+
     let created = "action_type=create&resource_type=store&limit=1";
     for direction in ["desc", "asc"] {
         // Page through the events as Cloudflare's libraries do.
@@ -65,6 +68,7 @@ async fn heavy_events_far_apart_are_all_found_by_who_stops_at_an_empty_page() {
             if events.is_empty() {
                 break;
             }
+
             found.extend(events.iter().map(|event| event["id"].clone()));
             cursor = page.body["result_info"]["cursor"].as_str().unwrap().to_owned();
             if cursor.is_empty() {
@@ -73,6 +77,7 @@ async fn heavy_events_far_apart_are_all_found_by_who_stops_at_an_empty_page() {
         }
         assert_eq!(found.len(), 2, "{direction}: the first, and the last");
     }
+
     for page in 1..=3 {
         let events = rest.get(&format!("{account}/audit_logs?action.type=create&per_page=2&page={page}")).await;
         // Account, store, secrets, consumer, binding and the last store make three full pages.

@@ -10,12 +10,12 @@ use wire::{
 
 use crate::harness::{ACCOUNT, Fixture, create, item, rejected, set, until, with_store};
 
-fn ask(filter: v1::AuditFilter) -> v1::ListAuditRequest {
+fn list_request(filter: v1::AuditFilter) -> v1::ListAuditRequest {
     v1::ListAuditRequest { filter: Some(filter), ..Default::default() }
 }
 
 async fn sequences(client: &Client, filter: v1::AuditFilter) -> Vec<u64> {
-    client.list_audit(ask(filter)).await.unwrap().entries.iter().map(|entry| entry.sequence).collect()
+    client.list_audit(list_request(filter)).await.unwrap().entries.iter().map(|entry| entry.sequence).collect()
 }
 
 async fn token(client: &Client, name: &str, role: &str, account: &str, store: &str) -> v1::TokenReply {
@@ -32,7 +32,7 @@ async fn token(client: &Client, name: &str, role: &str, account: &str, store: &s
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn audit_log_is_listed_by_filters_in_pages_both_ways_and_never_holds_a_value() {
+async fn audit_log_is_filtered_and_paginated_and_holds_no_values() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let operator = node.operator();
@@ -50,16 +50,20 @@ async fn audit_log_is_listed_by_filters_in_pages_both_ways_and_never_holds_a_val
         "newest first, and the head is the newest"
     );
     assert_eq!((all.held_from, all.missing.len(), all.next_cursor.as_str()), (1, 0, ""));
-    assert!(all.entries.windows(2).all(|two| two[0].previous == two[1].hash), "they are one chain");
+    assert!(all.entries.windows(2).all(|pair| pair[0].previous == pair[1].hash), "they are one chain");
     assert!(!format!("{all:?}").contains("swordfish"));
 
-    // An entry says what was done, to which object, by whom, under which id, and how it ended.
+    // An entry records the action, target, principal, request id and outcome.
     let with = |change: fn(&mut v1::AuditFilter)| {
         let mut filter = v1::AuditFilter::default();
         change(&mut filter);
         filter
     };
-    let set = operator.list_audit(ask(with(|filter| filter.actions = vec!["set-value".into()]))).await.unwrap().entries;
+    let set = operator
+        .list_audit(list_request(with(|filter| filter.actions = vec!["set-value".into()])))
+        .await
+        .unwrap()
+        .entries;
     let [entry] = &set[..] else { panic!("{set:?}") };
     let target = entry.target.clone().unwrap();
     assert_eq!((target.store_id, target.value_modified, entry.outcome.as_str()), (store.id.clone(), true, "done"));
@@ -68,11 +72,16 @@ async fn audit_log_is_listed_by_filters_in_pages_both_ways_and_never_holds_a_val
         ("abababababababababababababababab", "first-operator")
     );
     assert!(entry.peer.starts_with("127.0.0.1:") && !entry.label.is_empty());
+
     let number = entry.sequence;
-    let denied =
-        operator.list_audit(ask(with(|filter| filter.outcome = "already-exists".into()))).await.unwrap().entries;
+    let denied = operator
+        .list_audit(list_request(with(|filter| filter.outcome = "already-exists".into())))
+        .await
+        .unwrap()
+        .entries;
     assert_eq!(denied.len(), 1);
     assert!(denied[0].message.contains("KEY"), "{}", denied[0].message);
+
     let names = |store: &str, secret: &str| v1::AuditFilter {
         account: ACCOUNT.into(),
         store: store.into(),
@@ -82,6 +91,7 @@ async fn audit_log_is_listed_by_filters_in_pages_both_ways_and_never_holds_a_val
     let of_key = sequences(&operator, names("default", "KEY")).await;
     assert_eq!(of_key[0], number);
     assert_eq!(sequences(&operator, names(&store.id, &target.secret_ids[0])).await, of_key, "by ids as by names");
+
     assert_eq!(sequences(&operator, with(|filter| filter.request_id = "ab".repeat(16))).await, [number]);
     assert_eq!(
         sequences(&operator, v1::AuditFilter { origin: entry.label.clone(), ..Default::default() }).await,
@@ -91,6 +101,7 @@ async fn audit_log_is_listed_by_filters_in_pages_both_ways_and_never_holds_a_val
     assert!(sequences(&operator, v1::AuditFilter { token_id, ..Default::default() }).await.contains(&number));
     assert!(sequences(&operator, with(|filter| filter.principal = "nobody".into())).await.is_empty());
     assert!(sequences(&operator, with(|filter| filter.principal = "system".into())).await.contains(&1));
+
     let since = sequences(&operator, v1::AuditFilter { since_ms: entry.time_ms, ..Default::default() }).await;
     let before = sequences(&operator, v1::AuditFilter { before_ms: entry.time_ms, ..Default::default() }).await;
     assert!(since.contains(&number) && !before.contains(&number));
@@ -115,6 +126,7 @@ async fn audit_log_is_listed_by_filters_in_pages_both_ways_and_never_holds_a_val
         }
     }
     assert_eq!(found, (1..=head.sequence).rev().collect::<Vec<_>>());
+
     let first = operator.list_audit(page("", false)).await.unwrap();
     let second = operator.list_audit(page(&first.next_cursor, false)).await.unwrap();
     let back = operator.list_audit(page(&second.next_cursor, true)).await.unwrap();
@@ -126,7 +138,7 @@ async fn audit_log_is_listed_by_filters_in_pages_both_ways_and_never_holds_a_val
         (with(|filter| filter.token_id = "x".into()), "token_id"),
         (with(|filter| filter.secret = "KEY".into()), "store"),
     ] {
-        let message = rejected(operator.list_audit(ask(filter)).await, ErrorKind::InvalidArgument);
+        let message = rejected(operator.list_audit(list_request(filter)).await, ErrorKind::InvalidArgument);
         assert!(message.contains(field), "{message}");
     }
     rejected(operator.list_audit(page("x", false)).await, ErrorKind::InvalidArgument);
@@ -134,7 +146,7 @@ async fn audit_log_is_listed_by_filters_in_pages_both_ways_and_never_holds_a_val
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn caller_sees_the_entries_of_its_own_reach_and_reads_them_by_one_role_only() {
+async fn audit_log_requires_super_administrator_and_respects_reach() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let operator = node.operator();
@@ -146,55 +158,59 @@ async fn caller_sees_the_entries_of_its_own_reach_and_reads_them_by_one_role_onl
     operator.create_secrets(create(vec![item("KEY", "v")])).await.unwrap();
 
     for role in ["admin", "deployer", "reporter"] {
-        let made = token(&operator, role, role, "", "").await;
+        let created = token(&operator, role, role, "", "").await;
         let message =
-            rejected(node.client(&made.token).list_audit(v1::ListAuditRequest::default()).await, ErrorKind::Denied);
+            rejected(node.client(&created.token).list_audit(v1::ListAuditRequest::default()).await, ErrorKind::Denied);
         assert!(message.contains("read the audit log"), "{message}");
     }
+
     let mut auditors = Vec::new();
     for name in [ACCOUNT, "other"] {
         auditors.push((name, token(&operator, "auditor", "super-administrator", name, "").await));
     }
     let all = operator.list_audit(v1::ListAuditRequest::default()).await.unwrap().entries;
-    let of = |name: &str| {
-        let account = all.iter().find(|entry| {
-            entry.action == "create-account"
-                && entry.target.as_ref().is_some_and(|it| it.account_id != other.account.as_ref().unwrap().id)
-        });
+
+    // Returns an account's id and the sequence numbers of its entries.
+    let account_entries = |name: &str| {
+        let other_id = &other.account.as_ref().unwrap().id;
         let id = if name == "other" {
-            other.account.as_ref().unwrap().id.clone()
+            other_id.clone()
         } else {
-            account.unwrap().target.clone().unwrap().account_id
+            let creation = all.iter().find(|entry| {
+                entry.action == "create-account"
+                    && entry.target.as_ref().is_some_and(|target| target.account_id != *other_id)
+            });
+            creation.unwrap().target.clone().unwrap().account_id
         };
-        (
-            id.clone(),
-            all.iter()
-                .filter(|entry| entry.target.as_ref().is_some_and(|it| it.account_id == id))
-                .map(|entry| entry.sequence)
-                .collect::<Vec<_>>(),
-        )
+
+        let entries = all.iter().filter(|entry| entry.target.as_ref().is_some_and(|target| target.account_id == id));
+        let sequences: Vec<_> = entries.map(|entry| entry.sequence).collect();
+        (id, sequences)
     };
-    for (name, made) in auditors {
-        let auditor = node.client(&made.token);
-        let (_, expected) = of(name);
+
+    for (name, created) in auditors {
+        let auditor = node.client(&created.token);
+        let (_, expected) = account_entries(name);
         assert!(expected.len() >= 3, "the token that reads is among them");
         assert_eq!(sequences(&auditor, v1::AuditFilter::default()).await, expected, "{name}");
+
         // An account outside of the caller's reach looks unknown by id and by name. Entries of tokens from there are
         // not shown.
-        let (beyond, _) = of(if name == "other" { ACCOUNT } else { "other" });
+        let (foreign_account, _) = account_entries(if name == "other" { ACCOUNT } else { "other" });
         rejected(
-            auditor.list_audit(ask(v1::AuditFilter { account: beyond, ..Default::default() })).await,
+            auditor.list_audit(list_request(v1::AuditFilter { account: foreign_account, ..Default::default() })).await,
             ErrorKind::NotFound,
         );
         assert!(
-            sequences(&auditor, v1::AuditFilter { token_id: made.token_id, ..Default::default() })
+            sequences(&auditor, v1::AuditFilter { token_id: created.token_id, ..Default::default() })
                 .await
                 .iter()
                 .all(|one| expected.contains(one))
         );
     }
-    let made = token(&operator, "auditor", "super-administrator", ACCOUNT, "default").await;
-    let seen = node.client(&made.token).list_audit(v1::ListAuditRequest::default()).await.unwrap().entries;
+
+    let created = token(&operator, "auditor", "super-administrator", ACCOUNT, "default").await;
+    let seen = node.client(&created.token).list_audit(v1::ListAuditRequest::default()).await.unwrap().entries;
     assert!(
         !seen.is_empty() && seen.iter().all(|entry| !entry.target.as_ref().unwrap().store_id.is_empty()),
         "of its store alone"
@@ -202,8 +218,20 @@ async fn caller_sees_the_entries_of_its_own_reach_and_reads_them_by_one_role_onl
     node.stop().await;
 }
 
+/// Formats an entry that has grants as `action grantee roles permission`.
+fn describe_grants(entry: v1::AuditEntry) -> Option<String> {
+    let target = entry.target.unwrap();
+    let roles: Vec<_> = target.grants.iter().map(|grant| grant.split(' ').next().unwrap().to_owned()).collect();
+    if roles.is_empty() {
+        return None;
+    }
+
+    let grantee = if target.member.is_empty() { target.token_name } else { target.member };
+    Some(format!("{} {} {} {}", entry.action, grantee.split(' ').next().unwrap(), roles.join("+"), target.permission))
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rights_that_were_given_and_taken_away_are_shown_and_found_by_the_account_that_they_are_in() {
+async fn grant_changes_are_audited_under_their_account() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let operator = node.operator();
@@ -212,12 +240,14 @@ async fn rights_that_were_given_and_taken_away_are_shown_and_found_by_the_accoun
     let auditor = token(&operator, "auditor", "super-administrator", ACCOUNT, "").await;
     let grant =
         |role: &str, account: &str| v1::TokenGrant { role: role.into(), account: account.into(), ..Default::default() };
+
     let ci = token(&operator, "ci", "admin", ACCOUNT, "").await;
     let rolled = operator
         .roll_token(v1::RollTokenRequest { token_id: ci.token_id.clone(), ..Default::default() })
         .await
         .unwrap();
     operator.revoke_token(v1::RevokeTokenRequest { token_id: rolled.token_id, ..Default::default() }).await.unwrap();
+
     let member = |account: &str, name: &str| Some(v1::MemberRef { account: account.into(), name: name.into() });
     let roles = vec![grant("admin", ACCOUNT), grant("deployer", ACCOUNT)];
     operator
@@ -231,26 +261,12 @@ async fn rights_that_were_given_and_taken_away_are_shown_and_found_by_the_accoun
         .unwrap();
     token(&operator, "elsewhere", "admin", "other", "").await;
 
-    // Oldest first: action, token name or member, roles, permission.
-    let told = async |client: &Client| {
+    // Oldest first.
+    let grant_history = async |client: &Client| {
         let filter = v1::AuditFilter { account: ACCOUNT.into(), ..Default::default() };
-        let mut entries = client.list_audit(ask(filter)).await.unwrap().entries;
+        let mut entries = client.list_audit(list_request(filter)).await.unwrap().entries;
         entries.reverse();
-        let one = |entry: v1::AuditEntry| {
-            let target = entry.target.unwrap();
-            let roles: Vec<_> = target.grants.iter().map(|grant| grant.split(' ').next().unwrap().to_owned()).collect();
-            let whom = if target.member.is_empty() { target.token_name } else { target.member };
-            (!roles.is_empty()).then(|| {
-                format!(
-                    "{} {} {} {}",
-                    entry.action,
-                    whom.split(' ').next().unwrap(),
-                    roles.join("+"),
-                    target.permission
-                )
-            })
-        };
-        entries.into_iter().filter_map(one).collect::<Vec<_>>()
+        entries.into_iter().filter_map(describe_grants).collect::<Vec<_>>()
     };
     let within = [
         "create-operator-token auditor super-administrator edit",
@@ -259,14 +275,15 @@ async fn rights_that_were_given_and_taken_away_are_shown_and_found_by_the_accoun
         "revoke-operator-token ci admin edit",
         "create-member ann admin+deployer ",
     ];
+
     // Only an auditor of the whole cluster sees grants that reach into another account.
-    assert_eq!(told(&node.client(&auditor.token)).await, within);
-    assert_eq!(told(&operator).await, [&within[..], &["create-member both reporter+reporter "]].concat());
+    assert_eq!(grant_history(&node.client(&auditor.token)).await, within);
+    assert_eq!(grant_history(&operator).await, [&within[..], &["create-member both reporter+reporter "]].concat());
     node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn export_has_every_entry_with_its_stored_bytes_and_says_when_it_leaves_any_out() {
+async fn export_includes_stored_bytes_and_flags_omissions() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let operator = node.operator();
@@ -274,6 +291,7 @@ async fn export_has_every_entry_with_its_stored_bytes_and_says_when_it_leaves_an
     for number in 0..20 {
         operator.create_secrets(create(vec![item(&format!("KEY{number}"), "swordfish")])).await.unwrap();
     }
+
     let parts = async |client: &Client, filter: v1::AuditFilter| {
         let mut stream = client.export_audit(v1::ExportAuditRequest { filter: Some(filter) }).await.unwrap();
         let mut parts = Vec::new();
@@ -282,9 +300,11 @@ async fn export_has_every_entry_with_its_stored_bytes_and_says_when_it_leaves_an
         }
         parts
     };
+
     let whole = parts(&operator, v1::AuditFilter::default()).await;
     let [Part::Begin(begin), entries @ .., Part::End(end)] = &whole[..] else { panic!("{whole:?}") };
     assert!(begin.whole && begin.cut.is_none() && begin.held_from == 1 && begin.signers.len() == 1, "{begin:?}");
+
     let mut previous = "0".repeat(64);
     for (part, sequence) in entries.iter().zip(1..) {
         let Part::Entry(entry) = part else { panic!("{part:?}") };
@@ -293,6 +313,7 @@ async fn export_has_every_entry_with_its_stored_bytes_and_says_when_it_leaves_an
         assert!(!entry.stored.windows(9).any(|bytes| bytes == b"swordfish"));
         previous.clone_from(&entry.hash);
     }
+
     let head = end.head.clone().unwrap();
     assert_eq!((head.sequence, head.hash, end.entries), (entries.len() as u64, previous, entries.len() as u64));
     assert_eq!(end.signature.len(), 128);
@@ -305,59 +326,65 @@ async fn export_has_every_entry_with_its_stored_bytes_and_says_when_it_leaves_an
     let some = parts(&operator, v1::AuditFilter { actions: vec!["create-secrets".into()], ..Default::default() }).await;
     let [Part::Begin(begin), entries @ .., Part::End(_)] = &some[..] else { panic!("{some:?}") };
     assert!(!begin.whole && entries.len() == 20);
-    let made = token(&operator, "auditor", "super-administrator", ACCOUNT, "").await;
-    let own = parts(&node.client(&made.token), v1::AuditFilter::default()).await;
+
+    let created = token(&operator, "auditor", "super-administrator", ACCOUNT, "").await;
+    let own = parts(&node.client(&created.token), v1::AuditFilter::default()).await;
     assert!(matches!(&own[0], Part::Begin(begin) if !begin.whole));
+
     let reporter = token(&operator, "reporter", "reporter", "", "").await;
     let denied = node.client(&reporter.token).export_audit(v1::ExportAuditRequest::default()).await;
     assert_eq!(denied.err().unwrap().kind(), ErrorKind::Denied);
     node.stop().await;
 }
 
-/// Creates an account as a mark, and returns its audit entry.
+/// Creates an account to mark a point in the log, and returns its audit entry.
 async fn mark(client: &Client, name: &str) -> v1::AuditEntry {
     client.create_account(v1::CreateAccountRequest { name: name.into(), ..Default::default() }).await.unwrap();
     let filter = v1::AuditFilter { actions: vec!["create-account".into()], ..Default::default() };
-    client.list_audit(ask(filter)).await.unwrap().entries.remove(0)
+    client.list_audit(list_request(filter)).await.unwrap().entries.remove(0)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn flood_of_bad_tokens_moves_the_log_by_nothing_but_time() {
+async fn flood_of_unknown_tokens_adds_no_log_entries() {
     const FLOOD: u64 = 500;
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let operator = node.operator();
     let known = token(&operator, "known", "reporter", "", "").await;
     let before = mark(&operator, "before").await;
+
     let mut outcomes = std::collections::BTreeSet::new();
     for _ in 0..FLOOD / 50 {
         let token = OperatorToken::generate(&OsEntropy).text().expose().to_owned();
-        let stranger = node.client(&token);
-        let calls = (0..50).map(|_| stranger.list_accounts(v1::ListAccountsRequest::default()));
+        let unauthenticated = node.client(&token);
+        let calls = (0..50).map(|_| unauthenticated.list_accounts(v1::ListAccountsRequest::default()));
         for outcome in futures::future::join_all(calls).await {
             outcomes.insert(outcome.unwrap_err().kind().name());
         }
     }
     assert!(outcomes.contains("unauthenticated"), "{outcomes:?}");
-    // A rejection of a known caller follows. When that is in the log, everything about the flood would be there too.
+
+    // Reject a known caller as a barrier: once that is audited, any entries about the flood would be too.
     rejected(
         node.client(&known.token)
             .create_account(v1::CreateAccountRequest { name: "x".into(), ..Default::default() })
             .await,
         ErrorKind::Denied,
     );
+
     let filter = v1::AuditFilter { outcome: "noted".into(), ..Default::default() };
-    let noted = until("the refusal is noted", || async {
-        let entries = operator.list_audit(ask(filter.clone())).await.unwrap().entries;
-        let whose = |row: &v1::AuditCall| {
+    let noted = until("the rejection is noted", || async {
+        let entries = operator.list_audit(list_request(filter.clone())).await.unwrap().entries;
+        let token_id_of = |row: &v1::AuditCall| {
             row.principal.as_ref().map(|principal| principal.token_id.clone()).unwrap_or_default()
         };
         let rejected = entries.iter().flat_map(|entry| &entry.calls).filter(|row| !row.refusal.is_empty());
-        let principals: Vec<_> = rejected.map(whose).collect();
+        let principals: Vec<_> = rejected.map(token_id_of).collect();
         assert!(principals.iter().all(|principal| *principal == known.token_id), "{principals:?}");
         (!principals.is_empty()).then_some(entries.len() as u64)
     })
     .await;
+
     let after = mark(&operator, "after").await;
     assert_eq!(after.sequence, before.sequence + 1 + noted, "the audit log has nothing of it");
     // Only ticks came in between, one a second.
@@ -368,14 +395,15 @@ async fn flood_of_bad_tokens_moves_the_log_by_nothing_but_time() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rejections_at_the_door_and_reads_of_known_principals_are_noted_together() {
+async fn rejections_and_reads_of_known_principals_are_summarised_in_notes() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let operator = node.operator();
     let store = with_store(&operator).await;
     operator.create_account(v1::CreateAccountRequest { name: "other".into(), ..Default::default() }).await.unwrap();
-    let made = token(&operator, "curious", "reporter", ACCOUNT, "").await;
-    let curious = node.client(&made.token);
+    let created = token(&operator, "curious", "reporter", ACCOUNT, "").await;
+    let curious = node.client(&created.token);
+
     for _ in 0..3 {
         curious
             .list_secrets(v1::ListSecretsRequest { store: crate::harness::store("default"), ..Default::default() })
@@ -390,9 +418,10 @@ async fn rejections_at_the_door_and_reads_of_known_principals_are_noted_together
         rejected(curious.create_secrets(create(vec![item("KEY", "swordfish")])).await, ErrorKind::Denied);
     }
     rejected(curious.show_account(v1::ShowAccountRequest { account: "other".into() }).await, ErrorKind::NotFound);
+
     let filter = v1::AuditFilter { principal: "curious".into(), outcome: "noted".into(), ..Default::default() };
     let rows = until("the calls are noted", || async {
-        let entries = operator.list_audit(ask(filter.clone())).await.unwrap().entries;
+        let entries = operator.list_audit(list_request(filter.clone())).await.unwrap().entries;
         assert!(
             entries.iter().all(|entry| entry.action == "note-calls" && entry.principal.as_ref().unwrap().node_id == 1)
         );
@@ -402,10 +431,12 @@ async fn rejections_at_the_door_and_reads_of_known_principals_are_noted_together
         (denied == 5 && read == 3 && rows.iter().any(|row| row.refusal == "not-found")).then_some(rows)
     })
     .await;
+
     let denied = rows.iter().find(|row| row.refusal == "denied").unwrap();
     assert_eq!((denied.call.as_str(), denied.store_id.as_str()), ("secrets.create", store.id.as_str()));
-    assert_eq!(denied.principal.as_ref().unwrap().token_id, made.token_id);
+    assert_eq!(denied.principal.as_ref().unwrap().token_id, created.token_id);
     assert!(denied.peer.starts_with("127.0.0.1:") && denied.first_ms <= denied.last_ms);
+
     let missed = rows.iter().find(|row| row.refusal == "not-found").unwrap();
     assert_eq!(
         (missed.call.as_str(), missed.account_id.as_str()),
@@ -416,23 +447,23 @@ async fn rejections_at_the_door_and_reads_of_known_principals_are_noted_together
 
     // An auditor of the account sees its rows, and an auditor of another account sees none of them.
     let auditor = token(&operator, "auditor", "super-administrator", ACCOUNT, "").await;
-    let seen = node.client(&auditor.token).list_audit(ask(filter.clone())).await.unwrap().entries;
+    let seen = node.client(&auditor.token).list_audit(list_request(filter.clone())).await.unwrap().entries;
     assert!(seen.iter().flat_map(|entry| &entry.calls).all(|row| !row.account_id.is_empty()) && !seen.is_empty());
     let elsewhere = token(&operator, "elsewhere", "super-administrator", "other", "").await;
-    assert!(node.client(&elsewhere.token).list_audit(ask(filter.clone())).await.unwrap().entries.is_empty());
+    assert!(node.client(&elsewhere.token).list_audit(list_request(filter.clone())).await.unwrap().entries.is_empty());
 
     let whole = operator
-        .list_audit(ask(v1::AuditFilter { actions: vec!["note-calls".into()], ..Default::default() }))
+        .list_audit(list_request(v1::AuditFilter { actions: vec!["note-calls".into()], ..Default::default() }))
         .await
         .unwrap();
     let mut notes = whole.entries;
     notes.reverse();
     assert!(
-        notes.windows(2).all(|two| two[1].note_number == two[0].note_number + 1),
+        notes.windows(2).all(|pair| pair[1].note_number == pair[0].note_number + 1),
         "the node's own notes have no gap"
     );
 
-    // Over REST, each row is an event. Its id has the row's place in the whole note, also where the caller sees only
+    // Over REST, each row is an event. Its id contains the row's index in the whole note, even if the caller sees only
     // some rows.
     let rest = crate::http::Rest::operator(&fixture, &node);
     let events = format!("/accounts/{}/logs/audit", store.account_id);
@@ -440,10 +471,11 @@ async fn rejections_at_the_door_and_reads_of_known_principals_are_noted_together
     let mut kinds = std::collections::BTreeMap::new();
     for event in all.result().as_array().unwrap() {
         let id = event["id"].as_str().unwrap();
-        let Some((sequence, place)) = id.split_once('.') else { continue };
+        let Some((sequence, index)) = id.split_once('.') else { continue };
         let note = notes.iter().find(|note| note.sequence.to_string() == sequence);
         let Some(note) = note else { continue };
-        let row = &note.calls[place.parse::<usize>().unwrap()];
+
+        let row = &note.calls[index.parse::<usize>().unwrap()];
         assert_eq!(event["resource"]["request"]["call"], row.call.as_str(), "{id}");
         let history = rest.get(&format!("{events}/{id}/history")).await;
         assert!(
@@ -457,11 +489,12 @@ async fn rejections_at_the_door_and_reads_of_known_principals_are_noted_together
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn audit_log_over_rest_has_the_shapes_of_both_forms() {
+async fn rest_audit_log_serves_v1_and_v2_formats() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let operator = node.operator();
     let store = with_store(&operator).await;
+
     operator.create_secrets(create(vec![item("KEY", "swordfish")])).await.unwrap();
     let request = v1::DuplicateSecretRequest {
         source: crate::harness::secret("KEY"),
@@ -472,6 +505,7 @@ async fn audit_log_over_rest_has_the_shapes_of_both_forms() {
     let copy = operator.duplicate_secret(request).await.unwrap().secret.unwrap();
     operator.set_value(set("COPY", "swordfish-2")).await.unwrap();
     rejected(operator.create_secrets(create(vec![item("KEY", "swordfish-3")])).await, ErrorKind::AlreadyExists);
+
     let rest = crate::http::Rest::operator(&fixture, &node);
     let account = format!("/accounts/{}", store.account_id);
     let v2 = format!("{account}/logs/audit?since=2020-01-01&before=2100-01-01T00:00:00Z");
@@ -479,8 +513,10 @@ async fn audit_log_over_rest_has_the_shapes_of_both_forms() {
     let all = rest.get(&v2).await;
     let events = all.result().as_array().unwrap().clone();
     assert!(!all.body.to_string().contains("swordfish"));
+
     let rejected = &events[0];
     assert_eq!((&rejected["action"]["result"], &rejected["action"]["type"]), (&"failure".into(), &"create".into()));
+
     let changed = &events[1];
     assert_eq!(changed["resource"]["id"], copy.id.as_str());
     assert_eq!(
@@ -496,6 +532,7 @@ async fn audit_log_over_rest_has_the_shapes_of_both_forms() {
         (&"secrets_store".into(), &"secret".into())
     );
     assert_eq!(changed["account"]["name"], ACCOUNT);
+
     let copied = &events[2];
     assert_eq!(copied["resource"]["request"]["duplicated_from_id"].as_str().map(str::len), Some(32));
     assert_eq!(copied["action"]["type"], "create");
@@ -514,9 +551,10 @@ async fn audit_log_over_rest_has_the_shapes_of_both_forms() {
         }
     }
     assert_eq!(paged, events);
-    let mut rising = rest.get(&format!("{v2}&direction=asc")).await.result().as_array().unwrap().clone();
-    rising.reverse();
-    assert_eq!(rising, events);
+
+    let mut ascending = rest.get(&format!("{v2}&direction=asc")).await.result().as_array().unwrap().clone();
+    ascending.reverse();
+    assert_eq!(ascending, events);
 
     let count = async |query: &str| rest.get(&format!("{v2}{query}")).await.result().as_array().unwrap().len();
     assert_eq!(count("&action_type=update").await, 1);
@@ -524,12 +562,15 @@ async fn audit_log_over_rest_has_the_shapes_of_both_forms() {
     assert_eq!(count("&actor_email.not=first-operator").await, 0);
     assert_eq!(count("&action_result=failure").await, 1);
     assert_eq!(count("&resource_product.not=secrets_store").await, 0);
+
     for wrong in ["?before=2100-01-01", "?since=2020-01-01", "?since=x&before=2100-01-01"] {
         assert_eq!(rest.get(&format!("{account}/logs/audit{wrong}")).await.error().0, 400, "{wrong}");
     }
+
     let history = rest.get(&format!("{account}/logs/audit/{}/history", changed["id"].as_str().unwrap())).await;
     assert_eq!(history.result().as_array().unwrap()[..], events[1..3], "of the copy");
     assert_eq!(rest.get(&format!("{account}/logs/audit/999999/history")).await.error().0, 404);
+
     let categories = rest.get(&format!("{account}/logs/audit/product_categories")).await;
     assert_eq!(categories.result()[0]["products"][0], "secrets_store");
 
@@ -547,6 +588,7 @@ async fn audit_log_over_rest_has_the_shapes_of_both_forms() {
         (&older[1]["id"], &older[1]["interface"], &older[1]["newValue"]),
         (&changed["id"], &"API".into(), &"".into())
     );
+
     assert_eq!(
         rest.get(&format!("{account}/audit_logs?page=50")).await.result(),
         &serde_json::json!([]),
@@ -558,12 +600,12 @@ async fn audit_log_over_rest_has_the_shapes_of_both_forms() {
         "however far"
     );
 
-    // Callers without the right to read the log are rejected, and so are those of another account.
+    // Callers without permission to read the log are denied, as are callers from another account.
     let reporter = token(&operator, "reporter", "reporter", ACCOUNT, "").await;
-    assert_eq!(rest.by(&reporter.token).get(&v2).await.error().0, 403);
+    assert_eq!(rest.with_token(&reporter.token).get(&v2).await.error().0, 403);
     let other =
         operator.create_account(v1::CreateAccountRequest { name: "other".into(), ..Default::default() }).await.unwrap();
     let elsewhere = token(&operator, "elsewhere", "super-administrator", &other.account.unwrap().id, "").await;
-    assert_eq!(rest.by(&elsewhere.token).get(&v2).await.error().0, 403);
+    assert_eq!(rest.with_token(&elsewhere.token).get(&v2).await.error().0, 403);
     node.stop().await;
 }

@@ -9,7 +9,7 @@ use crate::harness::{
 const DAY_MS: u64 = 86_400_000;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn browse_counts_all_that_match_and_shows_one_page_by_name() {
+async fn browse_returns_one_sorted_page_and_total_count() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let client = node.operator();
@@ -39,6 +39,7 @@ async fn browse_counts_all_that_match_and_shows_one_page_by_name() {
         let names: Vec<_> = page.secrets.iter().map(|secret| secret.name.as_str()).collect();
         assert_eq!(format!("{} of {}", names.join(" "), page.total), expected, "{request:?}");
     }
+
     rejected(client.browse_secrets(v1::BrowseSecretsRequest { take: 1001, ..all() }).await, ErrorKind::TooLarge);
     let due_and_deleted = v1::BrowseSecretsRequest { deleted: true, due_within_ms: Some(0), ..all() };
     rejected(client.browse_secrets(due_and_deleted).await, ErrorKind::InvalidArgument);
@@ -50,7 +51,7 @@ async fn browse_counts_all_that_match_and_shows_one_page_by_name() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn compare_and_allowed_stay_within_the_reach_of_the_caller() {
+async fn compare_and_list_allowed_respect_caller_reach() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let client = node.operator();
@@ -92,20 +93,25 @@ async fn compare_and_allowed_stay_within_the_reach_of_the_caller() {
     let narrow = node.client(&token);
     rejected(narrow.compare_stores(all).await, ErrorKind::NotFound);
 
-    let place = |account: &str, store: &str| v1::ListAllowedRequest { account: account.into(), store: store.into() };
-    for (caller, place, expected) in [
-        (&client, place(ACCOUNT, "other"), &["fleet.list", "members.allowed", "secrets.create", "tokens.create"][..]),
-        (&narrow, place("", ""), &["members.allowed", "secrets.create"]),
-        (&narrow, place(ACCOUNT, "default"), &["members.allowed", "secrets.create"]),
-        (&narrow, place(ACCOUNT, ""), &["members.allowed"]),
+    let location = |account: &str, store: &str| v1::ListAllowedRequest { account: account.into(), store: store.into() };
+    for (caller, location, expected) in [
+        (
+            &client,
+            location(ACCOUNT, "other"),
+            &["fleet.list", "members.allowed", "secrets.create", "tokens.create"][..],
+        ),
+        (&narrow, location("", ""), &["members.allowed", "secrets.create"]),
+        (&narrow, location(ACCOUNT, "default"), &["members.allowed", "secrets.create"]),
+        (&narrow, location(ACCOUNT, ""), &["members.allowed"]),
     ] {
-        let mut allowed = caller.list_allowed(place.clone()).await.unwrap().operations;
+        let mut allowed = caller.list_allowed(location.clone()).await.unwrap().operations;
         allowed.retain(|name| {
             ["fleet.list", "members.allowed", "secrets.create", "tokens.create"].contains(&name.as_str())
         });
-        assert_eq!(allowed, expected, "{place:?}");
+        assert_eq!(allowed, expected, "{location:?}");
     }
-    assert!(narrow.list_allowed(place(ACCOUNT, "")).await.unwrap().within.contains(&"secrets.create".to_owned()));
-    rejected(narrow.list_allowed(place(ACCOUNT, "other")).await, ErrorKind::NotFound);
+
+    assert!(narrow.list_allowed(location(ACCOUNT, "")).await.unwrap().within.contains(&"secrets.create".to_owned()));
+    rejected(narrow.list_allowed(location(ACCOUNT, "other")).await, ErrorKind::NotFound);
     node.stop().await;
 }

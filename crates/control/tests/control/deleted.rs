@@ -22,12 +22,12 @@ fn destroy(name: &str, version: u64) -> v1::DestroySecretRequest {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn deleted_secret_comes_back_with_its_id_versions_and_values_or_is_destroyed() {
+async fn deleted_secret_can_be_undeleted_or_destroyed() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let client = node.operator();
     let in_store = with_store(&client).await;
-    let made = client.create_secrets(create(vec![item("A", "one"), item("B", "other")])).await.unwrap().secrets;
+    let created = client.create_secrets(create(vec![item("A", "one"), item("B", "other")])).await.unwrap().secrets;
     client.set_value(set("A", "two")).await.unwrap();
     create_consumer(&client, "web").await;
     client.bind(bind("web", "KEY", "A")).await.unwrap();
@@ -35,7 +35,7 @@ async fn deleted_secret_comes_back_with_its_id_versions_and_values_or_is_destroy
     client.delete_secrets(delete(&["A"], true)).await.unwrap();
     rejected(show(&client, "A").await, ErrorKind::NotFound);
     let kept = deleted(&client).await;
-    assert_eq!((kept.len(), kept[0].id.as_str(), kept[0].name.as_str()), (1, made[0].id.as_str(), "A"));
+    assert_eq!((kept.len(), kept[0].id.as_str(), kept[0].name.as_str()), (1, created[0].id.as_str(), "A"));
     assert_eq!(kept[0].status(), v1::SecretStatus::Deleted);
     assert_eq!(kept[0].undelete_until_ms - kept[0].deleted_ms, 7 * 86_400_000);
     let quota = client.show_quota(v1::ShowQuotaRequest { account: ACCOUNT.into() }).await.unwrap();
@@ -46,8 +46,12 @@ async fn deleted_secret_comes_back_with_its_id_versions_and_values_or_is_destroy
         let reply = client.undelete_secret(request.clone()).await.unwrap();
         assert!(reply.receipt.is_some());
     }
-    let back = show(&client, "A").await.unwrap();
-    assert_eq!((back.id.as_str(), back.current_version, back.previous_version), (made[0].id.as_str(), 2, 1));
+
+    let restored = show(&client, "A").await.unwrap();
+    assert_eq!(
+        (restored.id.as_str(), restored.current_version, restored.previous_version),
+        (created[0].id.as_str(), 2, 1)
+    );
     let listed =
         client.list_bindings(v1::ListBindingsRequest { account: ACCOUNT.into(), ..Default::default() }).await.unwrap();
     assert!(listed.bindings.iter().all(|binding| !binding.target_deleted));
@@ -76,56 +80,60 @@ async fn deleted_secret_comes_back_with_its_id_versions_and_values_or_is_destroy
     rejected(client.undelete_secret(undelete(&both[0].id)).await, ErrorKind::AlreadyExists);
     node.stop().await;
 
-    // The restored value opens as it was sealed.
+    // The restored value still decrypts.
     let log = fixture.log().await;
     assert_eq!(log.value(&fixture, in_store.id.parse().unwrap(), "A", 2), b"two");
     log.close().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn deleted_store_comes_back_with_its_id_and_then_its_secrets_do() {
+async fn undeleted_store_keeps_its_id_and_restorable_secrets() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let client = node.operator();
-    let made = with_store(&client).await;
+    let created = with_store(&client).await;
     client.create_secrets(create(vec![item("A", "one"), item("B", "other")])).await.unwrap();
     create_consumer(&client, "web").await;
     client.bind(bind("web", "KEY", "B")).await.unwrap();
     client.delete_secrets(delete(&["A"], false)).await.unwrap();
 
-    let drop = |force| v1::DeleteStoreRequest { store: store("default"), force, request_id: "d".repeat(32) };
+    let deletion = |force| v1::DeleteStoreRequest { store: store("default"), force, request_id: "d".repeat(32) };
     rejected(
-        client.delete_store(v1::DeleteStoreRequest { request_id: String::new(), ..drop(false) }).await,
+        client.delete_store(v1::DeleteStoreRequest { request_id: String::new(), ..deletion(false) }).await,
         ErrorKind::Precondition,
     );
-    let kept = client.delete_store(drop(true)).await.unwrap().kept.unwrap();
+
+    let kept = client.delete_store(deletion(true)).await.unwrap().kept.unwrap();
     assert_eq!(
         (kept.id.as_str(), kept.deleted_secrets),
-        (made.id.as_str(), 2),
+        (created.id.as_str(), 2),
         "the one deleted before, and the live one"
     );
-    assert_eq!(client.delete_store(drop(true)).await.unwrap().kept, Some(kept.clone()), "a retry");
+    assert_eq!(client.delete_store(deletion(true)).await.unwrap().kept, Some(kept.clone()), "a retry");
     let listing = v1::ListDeletedStoresRequest { account: ACCOUNT.into(), page: None };
     assert_eq!(client.list_deleted_stores(listing.clone()).await.unwrap().stores, [kept]);
     rejected(client.undelete_secret(undelete("A")).await, ErrorKind::NotFound);
 
-    // Another store has taken the name. The old store can come back only under a new name.
+    // Another store has taken the name, so the old store can only be restored under a new one.
     let other = create_store(&client, "default").await;
-    let back = |store: Option<v1::StoreRef>, name: &str| v1::UndeleteStoreRequest {
+    let undelete_store = |store: Option<v1::StoreRef>, name: &str| v1::UndeleteStoreRequest {
         store,
         name: name.into(),
         ..Default::default()
     };
-    let message = rejected(client.undelete_store(back(store("default"), "")).await, ErrorKind::AlreadyExists);
+    let message = rejected(client.undelete_store(undelete_store(store("default"), "")).await, ErrorKind::AlreadyExists);
     assert!(message.contains("under a different name"), "{message}");
+
     client.delete_store(v1::DeleteStoreRequest { store: store(&other.id), ..Default::default() }).await.unwrap();
-    let request = v1::UndeleteStoreRequest { request_id: "e".repeat(32), ..back(store(&made.id), "again") };
+    let request =
+        v1::UndeleteStoreRequest { request_id: "e".repeat(32), ..undelete_store(store(&created.id), "again") };
     for _ in 0..2 {
         let found = client.undelete_store(request.clone()).await.unwrap().store.unwrap();
-        assert_eq!((found.id.as_str(), found.name.as_str()), (made.id.as_str(), "again"));
+        assert_eq!((found.id.as_str(), found.name.as_str()), (created.id.as_str(), "again"));
     }
     assert_eq!(client.list_deleted_stores(listing).await.unwrap().stores, []);
-    rejected(client.undelete_store(back(store("again"), "")).await, ErrorKind::NotFound);
+    rejected(client.undelete_store(undelete_store(store("again"), "")).await, ErrorKind::NotFound);
+
     for name in ["A", "B"] {
         let secret = secret(name).map(|secret| v1::SecretRef { store: "again".into(), ..secret });
         client.undelete_secret(v1::UndeleteSecretRequest { secret, ..Default::default() }).await.unwrap();
@@ -133,21 +141,22 @@ async fn deleted_store_comes_back_with_its_id_and_then_its_secrets_do() {
     let listed =
         client.list_bindings(v1::ListBindingsRequest { account: ACCOUNT.into(), ..Default::default() }).await.unwrap();
     assert!(!listed.bindings[0].target_deleted && listed.bindings[0].store_name == "again", "{listed:?}");
+
     let filter =
         v1::AuditFilter { actions: vec!["undelete-store".into()], outcome: "done".into(), ..Default::default() };
     let entries =
         client.list_audit(v1::ListAuditRequest { filter: Some(filter), ..Default::default() }).await.unwrap().entries;
     let stores: Vec<_> = entries.iter().map(|entry| entry.target.clone().unwrap().store_id).collect();
-    assert_eq!(stores, std::slice::from_ref(&made.id));
+    assert_eq!(stores, std::slice::from_ref(&created.id));
     node.stop().await;
 
     let log = fixture.log().await;
-    assert_eq!(log.value(&fixture, made.id.parse().unwrap(), "A", 1), b"one");
+    assert_eq!(log.value(&fixture, created.id.parse().unwrap(), "A", 1), b"one");
     log.close().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn preview_of_a_deletion_tells_what_it_then_destroys_for_good() {
+async fn delete_preview_counts_kept_and_displaced_secrets() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let client = node.operator();
@@ -156,26 +165,28 @@ async fn preview_of_a_deletion_tells_what_it_then_destroys_for_good() {
     client.delete_secrets(delete(&["A"], false)).await.unwrap();
     let quota = v1::SetQuotaRequest { account: ACCOUNT.into(), undelete_secrets_max: Some(2), ..Default::default() };
     client.set_quota(quota).await.unwrap();
+
     let preview = async |secrets: &[&str]| {
         let secrets = secrets.iter().map(ToString::to_string).collect();
-        let told = client.preview_delete(v1::PreviewDeleteRequest { store: store("default"), secrets }).await.unwrap();
-        (told.secrets, told.kept, told.displaced)
+        let reply = client.preview_delete(v1::PreviewDeleteRequest { store: store("default"), secrets }).await.unwrap();
+        (reply.secrets, reply.kept, reply.displaced)
     };
     assert_eq!(preview(&["B"]).await, (1, 1, 0));
     assert_eq!(preview(&["B", "C"]).await, (2, 2, 1));
     assert_eq!(preview(&[]).await, (3, 2, 1), "the whole store");
 
-    let drop = v1::DeleteStoreRequest { store: store("default"), force: true, ..Default::default() };
-    assert_eq!(client.delete_store(drop).await.unwrap().kept.unwrap().deleted_secrets, 2);
+    let deletion = v1::DeleteStoreRequest { store: store("default"), force: true, ..Default::default() };
+    assert_eq!(client.delete_store(deletion).await.unwrap().kept.unwrap().deleted_secrets, 2);
     node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn window_is_one_of_the_account_or_of_all_and_nothing_is_kept_without_one() {
+async fn undelete_window_is_set_cluster_wide_or_per_account() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let client = node.operator();
     with_store(&client).await;
+
     let all = v1::SetQuotaRequest {
         all_accounts: true,
         undelete_window_ms: Some(0),
@@ -188,9 +199,11 @@ async fn window_is_one_of_the_account_or_of_all_and_nothing_is_kept_without_one(
         ErrorKind::InvalidArgument,
     );
     rejected(client.set_quota(v1::SetQuotaRequest { secrets_max: Some(1), ..all }).await, ErrorKind::InvalidArgument);
+
     client.create_secrets(create(vec![item("A", "a"), item("B", "b")])).await.unwrap();
     client.delete_secrets(delete(&["A"], false)).await.unwrap();
     assert_eq!(deleted(&client).await, []);
+
     let own = v1::SetQuotaRequest {
         account: ACCOUNT.into(),
         undelete_window_ms: Some(60_000),

@@ -7,22 +7,23 @@ use std::time::Duration;
 
 use wire::{ErrorKind, v1};
 
-use self::support::{MINUTE, find_active_epoch, let_pass, register_edges, remove, share_one_epoch};
+use self::support::{MINUTE, advance_time, find_active_epoch, register_edges, remove, share_one_epoch};
 use crate::harness::{Cluster, rejected, until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn departures_share_one_epoch_that_the_leader_makes_within_an_hour_even_after_a_restart() {
-    // These are more edges than one command has envelopes for.
+async fn departures_share_one_epoch_within_an_hour_across_restart() {
+    // More edges than the envelopes that fit in one command.
     share_one_epoch(300).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn epoch_of_a_departure_does_not_put_off_the_scheduled_reseal() {
+async fn departure_epoch_does_not_postpone_scheduled_reseal() {
     let cluster = Cluster::new(1).await;
     register_edges(&cluster, 3).await;
     let node = cluster.start(1).await;
     node.ready().await;
     let client = node.operator();
+
     let kek_every_ms = Some(24 * 60 * 60_000);
     let reseal_after_rotation = Some(true);
     client
@@ -30,12 +31,13 @@ async fn epoch_of_a_departure_does_not_put_off_the_scheduled_reseal() {
         .await
         .unwrap();
     let read_rotation = async || client.key_status(v1::KeyStatusRequest::default()).await.unwrap().rotation.unwrap();
+
     until("edge-2 has its envelope", async || (find_active_epoch(&client).await.nodes == 3).then_some(())).await;
     remove(&client, "edge-2").await;
-    let_pass(&cluster, MINUTE * 60, Duration::ZERO);
+    advance_time(&cluster, MINUTE * 60, Duration::ZERO);
     until("the departure has its epoch", async || (find_active_epoch(&client).await.epoch == 2).then_some(())).await;
 
-    let_pass(&cluster, MINUTE * (23 * 60 + 1), MINUTE * 60);
+    advance_time(&cluster, MINUTE * (23 * 60 + 1), MINUTE * 60);
     let (job, next_ms) = until("the reseal begins", async || {
         let mut rotation = read_rotation().await;
         Some((rotation.reseals.pop()?, rotation.next_rotation_ms))
@@ -46,24 +48,28 @@ async fn epoch_of_a_departure_does_not_put_off_the_scheduled_reseal() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn edges_that_are_unseen_for_long_enough_are_removed_in_portions() {
+async fn unseen_edges_are_removed_in_batches() {
     let cluster = Cluster::new(1).await;
     register_edges(&cluster, 103).await;
     let node = cluster.start(1).await;
     node.ready().await;
     let client = node.operator();
-    let ask = |time: Duration, dry_run| {
+
+    let remove_unseen = |time: Duration, dry_run| {
         client.remove_unseen_nodes(v1::RemoveUnseenNodesRequest { unseen_for_ms: time.as_millis() as u64, dry_run })
     };
-    let count =
-        async |time, dry_run| ask(time, dry_run).await.map(|reply| (reply.nodes.len(), reply.remaining)).unwrap();
+    let count = async |time, dry_run| {
+        remove_unseen(time, dry_run).await.map(|reply| (reply.nodes.len(), reply.remaining)).unwrap()
+    };
 
-    rejected(ask(MINUTE, false).await, ErrorKind::InvalidArgument);
-    let_pass(&cluster, MINUTE * 20, Duration::ZERO);
+    rejected(remove_unseen(MINUTE, false).await, ErrorKind::InvalidArgument);
+
+    advance_time(&cluster, MINUTE * 20, Duration::ZERO);
     assert_eq!(count(MINUTE * 30, false).await, (0, 0));
     assert_eq!(count(MINUTE * 15, true).await, (100, 2));
     assert_eq!(count(MINUTE * 15, false).await, (100, 2));
     assert_eq!(count(MINUTE * 15, false).await, (2, 0));
+
     node.stop().await;
     assert_eq!(cluster.state().await.count_members().unwrap(), 1);
 }

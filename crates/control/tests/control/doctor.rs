@@ -12,7 +12,7 @@ use client::Client;
 use control::{Control, ControlOptions};
 use wire::v1::{self, FindingKind};
 
-use crate::harness::{Fixture, clock_behind, create_consumer, metrics, reaching, until, with_store, worker};
+use crate::harness::{Fixture, client_config, clock_behind, create_consumer, metrics, until, with_store, worker};
 
 const DAY_MS: u64 = 86_400_000;
 
@@ -27,7 +27,7 @@ async fn list_cases(client: &Client, kind: FindingKind) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn tokens_near_expiry_are_findings_and_the_last_administrator_is_a_fault() {
+async fn doctor_reports_expiring_tokens_and_last_admin_token() {
     let fixture = Fixture::new();
     let clock = clock_behind(Duration::from_millis(25 * DAY_MS));
     let node = fixture.node(
@@ -36,10 +36,12 @@ async fn tokens_near_expiry_are_findings_and_the_last_administrator_is_a_fault()
     let first = node.operator();
     with_store(&first).await;
     create_consumer(&first, "shop").await;
+
     let grants = vec![v1::TokenGrant { role: "super-administrator".into(), ..Default::default() }];
     let request =
         v1::CreateTokenRequest { name: "ana".into(), grants, expires_in_ms: 28 * DAY_MS, ..Default::default() };
     let token = first.create_token(request).await.unwrap().token.clone();
+
     for days in [2, 29, 90] {
         let request = v1::CreateConsumerTokenRequest {
             consumer: worker("shop"),
@@ -48,6 +50,7 @@ async fn tokens_near_expiry_are_findings_and_the_last_administrator_is_a_fault()
         };
         first.create_consumer_token(request).await.unwrap();
     }
+
     let request = v1::CreateJoinTokenRequest {
         role: v1::NodeRole::Edge.into(),
         uses: 9,
@@ -55,21 +58,25 @@ async fn tokens_near_expiry_are_findings_and_the_last_administrator_is_a_fault()
         ..Default::default()
     };
     first.create_join_token(request).await.unwrap();
+
     assert_eq!(list_cases(&first, FindingKind::TokenExpires).await, [""; 0]);
     node.stop().await;
 
     let node = fixture.start().await;
-    let left = Arc::new(AtomicU64::new(0));
-    let ana =
-        Client::new(reaching(&fixture.pki, [node.control.address().to_string()], &token).expiry_seen(left.clone()))
-            .unwrap();
+    let remaining_ms = Arc::new(AtomicU64::new(0));
+    let ana = Client::new(
+        client_config(&fixture.pki, [node.control.address().to_string()], &token).expiry_seen(remaining_ms.clone()),
+    )
+    .unwrap();
+
     let cases = list_cases(&ana, FindingKind::TokenExpires).await;
     assert!(
         cases.len() == 3
             && cases.iter().zip(["ana", "worker/shop", "join token"]).all(|(case, name)| case.contains(name)),
         "{cases:?}"
     );
-    assert_eq!(left.load(Ordering::Relaxed).div_ceil(DAY_MS), 3);
+    assert_eq!(remaining_ms.load(Ordering::Relaxed).div_ceil(DAY_MS), 3);
+
     assert_eq!(list_cases(&ana, FindingKind::AdminTokenExpires).await, [""; 0]);
     ana.revoke_token(v1::RevokeTokenRequest { token_id: "first-operator".into(), ..Default::default() }).await.unwrap();
     assert_eq!(list_cases(&ana, FindingKind::AdminTokenExpires).await.len(), 1);
@@ -77,7 +84,7 @@ async fn tokens_near_expiry_are_findings_and_the_last_administrator_is_a_fault()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn files_that_defeat_a_keeper_are_findings_and_retiring_the_root_key_replaces_the_kek() {
+async fn doctor_reports_leftover_secret_files_after_adding_keeper() {
     let fixture = Fixture::new();
     let mut config = fixture.config();
     let key = fixture.at("keeper.key");
@@ -89,8 +96,10 @@ async fn files_that_defeat_a_keeper_are_findings_and_retiring_the_root_key_repla
     config.keeper =
         vec![serde_json::from_value(serde_json::json!({"name": "f", "kind": "file", "path": key})).unwrap()];
     config.join.token_file = Some(join.clone());
+
     let node = fixture.start_with(config).await;
     let client = node.operator();
+
     until("three files to be found", async || {
         (list_cases(&client, FindingKind::SecretFileLeft).await.len() == 3).then_some(())
     })
@@ -102,6 +111,7 @@ async fn files_that_defeat_a_keeper_are_findings_and_retiring_the_root_key_repla
         (has_new && status.root.unwrap().root_key_epochs == 0).then_some(())
     })
     .await;
+
     for file in [fixture.at("root.key"), join, operator] {
         std::fs::remove_file(file).unwrap();
     }

@@ -22,12 +22,12 @@ use crate::harness::{
 };
 
 /// The keys of a new node.
-struct Newcomer {
+struct JoiningNode {
     key: NodeKey,
     envelope_key: NodeKeyPair,
 }
 
-impl Newcomer {
+impl JoiningNode {
     fn new() -> Self {
         Self { key: NodeKey::generate().unwrap(), envelope_key: NodeKeyPair::generate(&runtime::OsEntropy).unwrap() }
     }
@@ -118,7 +118,7 @@ impl Operator<'_> {
         let mut all = Vec::new();
         let mut token = String::new();
         loop {
-            // Read one entry a page.
+            // Read one entry per page.
             let page = Some(v1::Page { size: 1, token });
             let request = self.request(v1::ExposureRequest { node: node.to_owned(), page });
             let reply = self.client().exposure(request).await.unwrap().into_inner();
@@ -133,29 +133,32 @@ impl Operator<'_> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn node_joins_by_a_token_and_an_answer_that_was_lost_is_given_again() {
+async fn node_joins_with_token_and_retry_is_idempotent() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let operator = Operator(&node);
     let token = operator.edge_token().await;
     assert_eq!(token.cluster(), CLUSTER);
 
-    let newcomer = Newcomer::new();
-    let joined = newcomer.join(&node, &token, "edge-1").await.unwrap();
+    let joiner = JoiningNode::new();
+    let joined = joiner.join(&node, &token, "edge-1").await.unwrap();
     assert_eq!((joined.node, &*joined.name, joined.role()), (2, "edge-1", EnrolledRole::Edge));
     assert_eq!(joined.cluster, CLUSTER.as_bytes().to_vec());
-    let own = PeerCertificate::read(&joined.certificates[0]).unwrap();
-    assert_eq!((own.identity.node(), own.public_key), (Some(NodeId::new(2)), newcomer.key.public_key()));
-    assert!(own.names.iter().any(|name| name == "edge-1.example"), "{:?}", own.names);
+
+    let certificate = PeerCertificate::read(&joined.certificates[0]).unwrap();
+    assert_eq!((certificate.identity.node(), certificate.public_key), (Some(NodeId::new(2)), joiner.key.public_key()));
+    assert!(certificate.names.iter().any(|name| name == "edge-1.example"), "{:?}", certificate.names);
     assert_eq!(enrol::authority_fingerprint(&joined.certificates[1]), Some(token.ca()));
+
     let first = state::record::SignerSetRecord::decode(&joined.signer_set_encoded).unwrap();
     assert_eq!(first.hash(CLUSTER), token.signers());
     let control: Vec<_> = joined.control_nodes.iter().map(|node| (node.node, &*node.name)).collect();
     assert_eq!(control, [(CONTROL.get(), "control-1")]);
     assert!(!joined.control_nodes[0].address.is_empty());
 
-    let again = newcomer.join(&node, &token, "edge-1").await.unwrap();
+    let again = joiner.join(&node, &token, "edge-1").await.unwrap();
     assert_eq!(again.node, joined.node);
+
     let tokens = operator.tokens().await;
     assert_eq!((tokens.len(), tokens[0].uses_left, tokens[0].state()), (1, 0, v1::JoinTokenState::UsedUp));
     assert_eq!(tokens[0].node_ids, [2]);
@@ -166,16 +169,18 @@ async fn node_joins_by_a_token_and_an_answer_that_was_lost_is_given_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_token_that_is_not_good_is_rejected_alike() {
+async fn all_invalid_join_tokens_get_same_error() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let operator = Operator(&node);
+
     let used_up = operator.edge_token().await;
-    Newcomer::new().join(&node, &used_up, "edge-1").await.unwrap();
+    JoiningNode::new().join(&node, &used_up, "edge-1").await.unwrap();
     let (id, revoked) =
         operator.token(v1::CreateJoinTokenRequest { role: v1::NodeRole::Edge.into(), ..Default::default() }).await;
     let request = operator.request(v1::RevokeJoinTokenRequest { token_id: id, ..Default::default() });
     operator.client().revoke_join_token(request).await.unwrap();
+
     let brief =
         v1::CreateJoinTokenRequest { role: v1::NodeRole::Edge.into(), expires_in_ms: 300, ..Default::default() };
     let (_, expired) = operator.token(brief).await;
@@ -187,45 +192,50 @@ async fn every_token_that_is_not_good_is_rejected_alike() {
 
     let mut messages = Vec::new();
     for token in [&used_up, &revoked, &expired, &unknown] {
-        let rejection = Newcomer::new().join(&node, token, "edge-2").await.unwrap_err();
+        let rejection = JoiningNode::new().join(&node, token, "edge-2").await.unwrap_err();
         assert_eq!(rejection.kind, ErrorKind::Unauthenticated, "{rejection:?}");
         messages.push(rejection.message);
     }
     messages.dedup();
     assert_eq!(messages.len(), 1, "{messages:?}");
-    let short = internal::JoinRequest { token: vec![1; 5], ..Newcomer::new().request(&unknown, "edge-2") };
+
+    let short = internal::JoinRequest { token: vec![1; 5], ..JoiningNode::new().request(&unknown, "edge-2") };
     assert_eq!(join(&node, short).await.unwrap_err().message, messages[0]);
     assert_eq!(operator.nodes().await.len(), 2);
     node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn control_node_that_joins_signs_and_issues_and_holds_the_keys() {
+async fn joined_control_node_becomes_signer_and_receives_keys() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let operator = Operator(&node);
     let role = v1::NodeRole::Control.into();
     let (_, token) =
         operator.token(v1::CreateJoinTokenRequest { role, name: "control-2".to_owned(), ..Default::default() }).await;
-    let newcomer = Newcomer::new();
-    let rejection = newcomer.join(&node, &token, "whatever").await.unwrap_err();
+
+    let joiner = JoiningNode::new();
+    let rejection = joiner.join(&node, &token, "whatever").await.unwrap_err();
     assert!(rejection.kind == ErrorKind::InvalidArgument && rejection.message.contains("signing_key"), "{rejection:?}");
+
     let request = || internal::JoinRequest {
         signing_key: vec![7; 32],
         address: "control-2.example:7400".to_owned(),
-        ..newcomer.request(&token, "whatever")
+        ..joiner.request(&token, "whatever")
     };
-    // If the server has another role than the token, it learns so before the token is used up.
+
+    // A node whose role differs from the token's is rejected without using up the token.
     let rejection =
         join(&node, internal::JoinRequest { role: EnrolledRole::Edge.into(), ..request() }).await.unwrap_err();
     assert!(
         rejection.kind == ErrorKind::InvalidArgument && rejection.message.contains("has the role `edge`"),
         "{rejection:?}"
     );
+
     let joined = join(&node, request()).await.unwrap();
     assert_eq!((joined.node, &*joined.name, joined.role()), (2, "control-2", EnrolledRole::Control));
-    let own = PeerCertificate::read(&joined.certificates[0]).unwrap();
-    assert!(own.names.iter().any(|name| name == "control-2.example"), "{:?}", own.names);
+    let certificate = PeerCertificate::read(&joined.certificates[0]).unwrap();
+    assert!(certificate.names.iter().any(|name| name == "control-2.example"), "{:?}", certificate.names);
     node.stop().await;
 
     let log = fixture.log().await;
@@ -233,47 +243,50 @@ async fn control_node_that_joins_signs_and_issues_and_holds_the_keys() {
     let set = state.signer_set().unwrap().unwrap();
     assert_eq!((set.version, set.keys.len(), set.key_of(NodeId::new(2))), (2, 2, Some(&[7; 32])));
     feed::verify_successor(CLUSTER, &state.signer_set_by_version(1).unwrap().unwrap(), &set).unwrap();
+
     let authority = state.authority().unwrap().unwrap();
     let envelope = authority.envelope(state::EnvelopeHolder::Node(NodeId::new(2))).unwrap();
-    let key = seal::open_authority(CLUSTER, NodeId::new(2), &newcomer.envelope_key, &envelope.bytes).unwrap();
+    let key = seal::open_authority(CLUSTER, NodeId::new(2), &joiner.envelope_key, &envelope.bytes).unwrap();
     enrol::Issuer::open(&authority.certificate, key.expose()).unwrap();
+
     let domain = types::KeyDomain::global();
     let epoch = state.active_kek_epoch(&domain).unwrap().unwrap();
     let envelope = state.envelope(&domain, epoch.n, state::EnvelopeHolder::Node(NodeId::new(2))).unwrap().unwrap();
     let ring = seal::KeyRing::new(CLUSTER);
     let commitment = Hash::from_bytes(epoch.commitment);
-    ring.open_envelope(NodeId::new(2), &newcomer.envelope_key, &domain, epoch.n, &commitment, &envelope.bytes).unwrap();
+    ring.open_envelope(NodeId::new(2), &joiner.envelope_key, &domain, epoch.n, &commitment, &envelope.bytes).unwrap();
     log.close().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn certificate_is_renewed_for_the_registered_key_alone_and_not_after_a_revocation() {
+async fn renewal_requires_registered_key_and_unrevoked_node() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let operator = Operator(&node);
-    let newcomer = Newcomer::new();
-    let joined = newcomer.join(&node, &operator.edge_token().await, "edge-1").await.unwrap();
-    let channel = || node.channel(Some(&newcomer.files(&fixture, &joined.certificates)));
+    let joiner = JoiningNode::new();
+    let joined = joiner.join(&node, &operator.edge_token().await, "edge-1").await.unwrap();
+    let channel = || node.channel(Some(&joiner.files(&fixture, &joined.certificates)));
 
-    let renewed = renew(channel(), &newcomer.key).await.unwrap();
+    let renewed = renew(channel(), &joiner.key).await.unwrap();
     let fresh = PeerCertificate::read(&renewed.certificates[0]).unwrap();
-    assert_eq!((fresh.identity.node(), fresh.public_key), (Some(NodeId::new(2)), newcomer.key.public_key()));
+    assert_eq!((fresh.identity.node(), fresh.public_key), (Some(NodeId::new(2)), joiner.key.public_key()));
     assert_eq!(renewed.control_nodes.len(), 1);
     assert_eq!(operator.nodes().await[1].feature_level, 1, "what it said of itself is noted");
 
     let other = NodeKey::generate().unwrap();
     assert_eq!(renew(channel(), &other).await.unwrap_err().kind, ErrorKind::Denied, "another key");
     assert_eq!(renew(node.channel(None), &other).await.unwrap_err().kind, ErrorKind::Unauthenticated, "no certificate");
-    let stranger = node.channel(Some(&fixture.pki.node(NodeId::new(77)).unwrap()));
-    assert!(renew(stranger, &other).await.is_err(), "a certificate of the CA that the registry does not know");
+    let unregistered = node.channel(Some(&fixture.pki.node(NodeId::new(77)).unwrap()));
+    assert!(renew(unregistered, &other).await.is_err(), "a certificate of the CA that the registry does not know");
 
-    // A node that renews too often must wait, and does not hold up other nodes. This one has already asked twice above.
+    // Renewals are rate limited per node. This node has already sent two requests above.
     let mut responses = Vec::new();
     for _ in 0..19 {
-        responses.push(renew(channel(), &newcomer.key).await.map(drop).map_err(|error| error.kind));
+        responses.push(renew(channel(), &joiner.key).await.map(drop).map_err(|error| error.kind));
     }
     assert!(responses[..18].iter().all(Result::is_ok) && responses[18] == Err(ErrorKind::Busy), "{responses:?}");
-    let second = Newcomer::new();
+
+    let second = JoiningNode::new();
     let joined_too = second.join(&node, &operator.edge_token().await, "edge-2").await.unwrap();
     renew(node.channel(Some(&second.files(&fixture, &joined_too.certificates))), &second.key).await.unwrap();
 
@@ -285,14 +298,15 @@ async fn certificate_is_renewed_for_the_registered_key_alone_and_not_after_a_rev
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn revocation_replaces_the_keys_and_says_what_the_node_could_open() {
+async fn node_revocation_rotates_keys_and_lists_exposed_secrets() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let operator = Operator(&node);
     let client = node.operator();
     with_store(&client).await;
     client.create_secrets(create(vec![item("A", "a1"), item("B", "b1")])).await.unwrap();
-    Newcomer::new().join(&node, &operator.edge_token().await, "edge-1").await.unwrap();
+    JoiningNode::new().join(&node, &operator.edge_token().await, "edge-1").await.unwrap();
+
     let names = |exposed: Vec<v1::ExposedSecret>| -> Vec<(String, Vec<u64>, bool)> {
         let mut rows: Vec<_> =
             exposed.into_iter().map(|secret| (secret.secret_name, secret.versions, secret.current)).collect();
@@ -305,10 +319,12 @@ async fn revocation_replaces_the_keys_and_says_what_the_node_could_open() {
     operator.revoke("edge-1").await.unwrap();
     assert_eq!(operator.revoke("edge-1").await.unwrap_err().kind, ErrorKind::Precondition);
     assert_eq!(operator.revoke("edge-9").await.unwrap_err().kind, ErrorKind::NotFound);
+
     // New values are sealed under keys that the revoked node never had. This control node has them at once.
     client.set_value(set("A", "a2")).await.unwrap();
     client.create_secrets(create(vec![item("C", "c1")])).await.unwrap();
     assert_eq!(names(operator.exposure("2").await), [row("A", &[1], false), row("B", &[1], true)]);
+
     // Deleted secrets stay in the list, behind the others, because they could be restored with these values. Secrets
     // that were created after the revocation are not in the list, deleted or not.
     let deleted = async || -> Vec<(String, Vec<u64>, bool)> {
@@ -317,13 +333,16 @@ async fn revocation_replaces_the_keys_and_says_what_the_node_could_open() {
     };
     client.delete_secrets(delete(&["A", "C"], true)).await.unwrap();
     assert_eq!(deleted().await, [row("B", &[1], false), row("A", &[1], true)]);
+
     client.delete_secrets(delete(&["B"], true)).await.unwrap();
     let mut both = deleted().await;
     both.sort();
     assert_eq!(both, [row("A", &[1], true), row("B", &[1], true)]);
+
     client.destroy_secret(v1::DestroySecretRequest { secret: secret("A"), ..Default::default() }).await.unwrap();
     client.undelete_secret(v1::UndeleteSecretRequest { secret: secret("B"), ..Default::default() }).await.unwrap();
     assert_eq!(deleted().await, [row("B", &[1], false)]);
+
     let only = operator.revoke("control-1").await.unwrap_err();
     assert!(
         only.kind == ErrorKind::Precondition
@@ -345,6 +364,7 @@ async fn revocation_replaces_the_keys_and_says_what_the_node_could_open() {
         assert!(held.is_none(), "epoch {epoch}");
     }
     log.close().await;
+
     // After a restart the node opens both epochs, with or without the root key.
     let mut config = fixture.config();
     config.keys.root = fixture.at("no-root.key");
@@ -355,26 +375,27 @@ async fn revocation_replaces_the_keys_and_says_what_the_node_could_open() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn revoked_node_does_not_come_back_by_the_token_that_it_had_come_by() {
+async fn node_revocation_also_revokes_its_join_token() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let operator = Operator(&node);
-    let of_many = v1::CreateJoinTokenRequest { role: v1::NodeRole::Edge.into(), uses: 10, ..Default::default() };
-    let (id, token) = operator.token(of_many).await;
+    let multi_use = v1::CreateJoinTokenRequest { role: v1::NodeRole::Edge.into(), uses: 10, ..Default::default() };
+    let (id, token) = operator.token(multi_use).await;
     for name in ["edge-1", "edge-2"] {
-        Newcomer::new().join(&node, &token, name).await.unwrap();
+        JoiningNode::new().join(&node, &token, name).await.unwrap();
     }
     let other = operator.edge_token().await;
+
     assert_eq!(operator.revoke("edge-2").await.unwrap().join_tokens, [id]);
-    assert_eq!(Newcomer::new().join(&node, &token, "edge-2").await.unwrap_err().kind, ErrorKind::Unauthenticated);
-    Newcomer::new().join(&node, &other, "edge-3").await.unwrap();
+    assert_eq!(JoiningNode::new().join(&node, &token, "edge-2").await.unwrap_err().kind, ErrorKind::Unauthenticated);
+    JoiningNode::new().join(&node, &other, "edge-3").await.unwrap();
     node.stop().await;
 }
 
 /// Each revocation adds a key epoch, and only a limited number may be open. So nodes must close finished epochs by
 /// themselves.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn node_is_revoked_where_as_many_key_epochs_are_open_as_can_be() {
+async fn node_revocation_succeeds_at_open_epoch_limit() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let operator = Operator(&node);
@@ -382,7 +403,7 @@ async fn node_is_revoked_where_as_many_key_epochs_are_open_as_can_be() {
     with_store(&client).await;
     client.create_secrets(create(vec![item("OLD", "v1")])).await.unwrap();
     for name in ["edge-1", "edge-2"] {
-        Newcomer::new().join(&node, &operator.edge_token().await, name).await.unwrap();
+        JoiningNode::new().join(&node, &operator.edge_token().await, name).await.unwrap();
     }
     operator.revoke("edge-1").await.unwrap();
     node.stop().await;
@@ -407,10 +428,12 @@ async fn node_is_revoked_where_as_many_key_epochs_are_open_as_can_be() {
         }
     })
     .await;
+
     // The data key of `OLD` was made under the first epoch, which is destroyed by now.
     let copy = v1::DuplicateSecretRequest { source: secret("OLD"), name: "COPY".into(), ..Default::default() };
     node.operator().duplicate_secret(copy).await.unwrap();
     node.stop().await;
+
     let log = fixture.log().await;
     let first = log.state().kek_epoch(&domain, KekEpoch::new(1)).unwrap().unwrap();
     assert_eq!(first.state, KekState::Destroyed);
@@ -418,10 +441,11 @@ async fn node_is_revoked_where_as_many_key_epochs_are_open_as_can_be() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn holder_of_the_recovery_key_gets_in_when_no_token_does_and_nobody_else() {
+async fn recovery_key_creates_emergency_token() {
     let fixture = Fixture::new();
     let recovery = fixture.write_bootstrap([7; 32]);
     let node = fixture.start().await;
+
     let entropy = runtime::OsEntropy;
     let now = runtime::RealClock::new().wall();
     let token = seal::OperatorToken::generate(&entropy);
@@ -438,58 +462,62 @@ async fn holder_of_the_recovery_key_gets_in_when_no_token_does_and_nobody_else()
         signed_ms: statement.signed.get(),
         signature: key.sign(&statement.signing_bytes()).to_vec().into(),
     };
-    let stranger = node.client(token.text().expose());
-    rejected(stranger.who_am_i(v1::WhoAmIRequest {}).await, ErrorKind::Unauthenticated);
+
+    let client = node.client(token.text().expose());
+    rejected(client.who_am_i(v1::WhoAmIRequest {}).await, ErrorKind::Unauthenticated);
 
     let another = seal::RecoveryKey::generate(&entropy).unwrap();
-    let message = rejected(stranger.recover_access(request(&statement, &another)).await, ErrorKind::Unauthenticated);
+    let message = rejected(client.recover_access(request(&statement, &another)).await, ErrorKind::Unauthenticated);
     assert!(message.contains("not the recovery key of this cluster"), "{message}");
-    let old = state::AccessStatement { signed: UnixMillis::new(now.get() - 600_000), ..statement };
-    rejected(stranger.recover_access(request(&old, &recovery)).await, ErrorKind::Unauthenticated);
-    let long = state::AccessStatement { expires: now.plus(Duration::from_secs(30 * 86_400)), ..statement };
-    rejected(stranger.recover_access(request(&long, &recovery)).await, ErrorKind::InvalidArgument);
-    let changed = internal::RecoverRequest { token_hash: vec![1; 32].into(), ..request(&statement, &recovery) };
-    rejected(stranger.recover_access(changed).await, ErrorKind::Unauthenticated);
 
-    stranger.recover_access(request(&statement, &recovery)).await.unwrap();
-    assert_eq!(stranger.who_am_i(v1::WhoAmIRequest {}).await.unwrap().name, "recovery");
-    rejected(stranger.recover_access(request(&statement, &recovery)).await, ErrorKind::AlreadyExists);
-    let entries = stranger.list_audit(v1::ListAuditRequest::default()).await.unwrap().entries;
+    let old = state::AccessStatement { signed: UnixMillis::new(now.get() - 600_000), ..statement };
+    rejected(client.recover_access(request(&old, &recovery)).await, ErrorKind::Unauthenticated);
+    let long = state::AccessStatement { expires: now.plus(Duration::from_secs(30 * 86_400)), ..statement };
+    rejected(client.recover_access(request(&long, &recovery)).await, ErrorKind::InvalidArgument);
+    let changed = internal::RecoverRequest { token_hash: vec![1; 32].into(), ..request(&statement, &recovery) };
+    rejected(client.recover_access(changed).await, ErrorKind::Unauthenticated);
+
+    client.recover_access(request(&statement, &recovery)).await.unwrap();
+    assert_eq!(client.who_am_i(v1::WhoAmIRequest {}).await.unwrap().name, "recovery");
+    rejected(client.recover_access(request(&statement, &recovery)).await, ErrorKind::AlreadyExists);
+    let entries = client.list_audit(v1::ListAuditRequest::default()).await.unwrap().entries;
     assert!(entries.iter().any(|entry| entry.action == "recover-access"), "{entries:?}");
     node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn new_edge_takes_the_name_of_a_silent_one_only_if_it_asks_and_is_alike() {
+async fn edge_replaces_silent_edge_only_on_request_with_same_labels() {
     const LATER: Duration = Duration::from_secs(11 * 60);
     let cluster = Cluster::new(1).await;
     cluster.register_edges(&[2]).await;
     let node = cluster.start(1).await;
     node.ready().await;
     let operator = Operator(&node);
-    let newcomer = Newcomer::new();
+    let joiner = JoiningNode::new();
+
     let labels = [("zone".to_owned(), "other".to_owned())].into();
-    let (_, unlike) = operator
+    let (_, other_labels) = operator
         .token(v1::CreateJoinTokenRequest { role: v1::NodeRole::Edge.into(), labels, ..Default::default() })
         .await;
     let token = operator.edge_token().await;
     let try_join = async |token: &JoinToken, replace| {
-        let joined = join(&node, internal::JoinRequest { replace, ..newcomer.request(token, "edge-2") }).await;
+        let joined = join(&node, internal::JoinRequest { replace, ..joiner.request(token, "edge-2") }).await;
         joined.map(|reply| reply.node).map_err(|error| error.kind)
     };
 
     assert_eq!(try_join(&token, true).await, Err(ErrorKind::Busy));
+
     cluster.set_clock(1, LATER.as_millis() as i64);
-    cluster.let_pass(1, LATER);
+    cluster.advance_time(1, LATER);
     assert_eq!(try_join(&token, false).await, Err(ErrorKind::AlreadyExists));
-    assert_eq!(try_join(&unlike, true).await, Err(ErrorKind::AlreadyExists));
+    assert_eq!(try_join(&other_labels, true).await, Err(ErrorKind::AlreadyExists));
     assert_eq!(try_join(&token, true).await, Ok(3));
     assert_eq!(operator.nodes().await.iter().map(|node| node.left).collect::<Vec<_>>(), [false, true, false]);
     node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pod_takes_the_name_of_a_silent_edge_that_was_labelled() {
+async fn pod_replaces_silent_edge_despite_added_labels() {
     const LATER: Duration = Duration::from_secs(11 * 60);
     const URL: &str = "https://kubernetes.example";
     let cluster = Cluster::new(1).await;
@@ -497,32 +525,37 @@ async fn pod_takes_the_name_of_a_silent_edge_that_was_labelled() {
     let node = cluster.start(1).await;
     node.ready().await;
     let client = node.operator();
+
     let signer = LocalIssuer::es256("one").unwrap();
     let name = "pods".into();
     let url = URL.into();
     let preset = "kubernetes".into();
     let keys_json = signer.keys_json();
     client.create_issuer(v1::CreateIssuerRequest { name, url, preset, keys_json, ..Default::default() }).await.unwrap();
+
     let claims = vec![v1::Claim { name: "sub".into(), value: "edge".into() }];
     let gives = Some(v1::rule::Gives::Admission(v1::AdmissionRule::default()));
     let rule = Some(v1::Rule { issuer: "pods".into(), name: "edges".into(), claims, gives, ..Default::default() });
     client.create_rule(v1::CreateRuleRequest { rule, ..Default::default() }).await.unwrap();
+
     let labels = [("ring".to_owned(), "canary".to_owned())].into();
     client.label_node(v1::LabelNodeRequest { node: "edge-2".into(), set: labels, ..Default::default() }).await.unwrap();
 
     let now = runtime::RealClock::wall_millis() / 1000;
     let claims = json!({
-        "iss": URL, "sub": "edge", "aud": Purpose::Admission.audience(CLUSTER), "iat": now, "exp": now + 3600, "jti": "1",
+        "iss": URL, "sub": "edge", "aud": Purpose::Admission.audience(CLUSTER),
+        "iat": now, "exp": now + 3600, "jti": "1",
         "kubernetes.io": {"node": {"name": "edge.2", "uid": "new"}},
     });
     let unused = Operator(&node).edge_token().await;
     let pod_token = signer.sign(&claims).unwrap();
     let role = EnrolledRole::Edge.into();
     let request =
-        internal::JoinRequest { token: Vec::new(), pod_token, role, ..Newcomer::new().request(&unused, "any") };
+        internal::JoinRequest { token: Vec::new(), pod_token, role, ..JoiningNode::new().request(&unused, "any") };
+
     assert_eq!(join(&node, request.clone()).await.map(drop).map_err(|error| error.kind), Err(ErrorKind::Busy));
     cluster.set_clock(1, LATER.as_millis() as i64);
-    cluster.let_pass(1, LATER);
+    cluster.advance_time(1, LATER);
     assert_eq!(join(&node, request).await.unwrap().name, "edge-2");
     node.stop().await;
 }

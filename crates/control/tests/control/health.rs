@@ -10,6 +10,7 @@ async fn grpc_health_follows_readiness_in_both_directions() {
     let node = fixture.start().await;
     until("the node is ready", async || node.control.readiness().is_ready().then_some(())).await;
     let mut health = HealthClient::new(node.channel(None));
+
     for service in ["", "cinnabar.v1.Secrets"] {
         let request = HealthCheckRequest { service: service.into() };
         let mut watch = health.watch(request.clone()).await.unwrap().into_inner();
@@ -17,12 +18,14 @@ async fn grpc_health_follows_readiness_in_both_directions() {
             assert_eq!(health.check(request.clone()).await.unwrap().into_inner().status(), status);
             assert_eq!(watch.message().await.unwrap().unwrap().status(), status);
         };
+
         expect(ServingStatus::Serving).await;
         let check = node.control.readiness().check("test");
         expect(ServingStatus::NotServing).await;
         check.ready_with_limits("a warning");
         expect(ServingStatus::Serving).await;
     }
+
     assert_eq!(
         health.check(HealthCheckRequest { service: "other".into() }).await.unwrap_err().code(),
         tonic::Code::NotFound

@@ -62,12 +62,13 @@ pub(crate) struct Rest {
 impl Rest {
     /// The first operator, over HTTP/1.1.
     pub(crate) fn operator(fixture: &Fixture, node: &Node<'_>) -> Self {
-        Self::new(fixture, node, &[b"http/1.1"]).by(&fixture.first_token())
+        Self::new(fixture, node, &[b"http/1.1"]).with_token(&fixture.first_token())
     }
 
     pub(crate) fn new(fixture: &Fixture, node: &Node<'_>, protocols: &[&[u8]]) -> Self {
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from_pem_file(fixture.pki.ca()).unwrap()).unwrap();
+
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
         let mut config = config.with_root_certificates(roots).with_no_client_auth();
@@ -76,12 +77,12 @@ impl Rest {
     }
 
     /// The same client with another token.
-    pub(crate) fn by(&self, token: &str) -> Self {
+    pub(crate) fn with_token(&self, token: &str) -> Self {
         Self { address: self.address, tls: self.tls.clone(), host: self.host, token: Some(token.to_owned()) }
     }
 
     /// The same client without a token.
-    pub(crate) fn by_nobody(&self) -> Self {
+    pub(crate) fn without_token(&self) -> Self {
         Self { address: self.address, tls: self.tls.clone(), host: self.host, token: None }
     }
 
@@ -124,12 +125,13 @@ impl Rest {
         headers: &[(&str, &str)],
         body: &str,
     ) -> HttpResponse {
-        tokio::time::timeout(TIMEOUT, self.ask(method, path, headers, body)).await.unwrap()
+        tokio::time::timeout(TIMEOUT, self.round_trip(method, path, headers, body)).await.unwrap()
     }
 
-    async fn ask(&self, method: Method, path: &str, headers: &[(&str, &str)], body: &str) -> HttpResponse {
+    async fn round_trip(&self, method: Method, path: &str, headers: &[(&str, &str)], body: &str) -> HttpResponse {
         let stream = self.connect().await;
         let h2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
+
         let uri = if h2 { format!("https://{}{path}", self.host) } else { path.to_owned() };
         let mut request = Request::builder().method(method).uri(uri);
         if !h2 {
@@ -146,7 +148,8 @@ impl Rest {
             request = request.header(*name, *value);
         }
         let request = request.body(Full::new(Bytes::copy_from_slice(body.as_bytes()))).unwrap();
-        let response = if h2 {
+
+        let (head, body) = if h2 {
             let (mut send, connection) = http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await.unwrap();
             let connection = tokio::spawn(connection);
             let response = send.send_request(request).await.unwrap();
@@ -163,7 +166,7 @@ impl Rest {
             connection.abort();
             (head, body)
         };
-        let (head, body) = response;
+
         let text = String::from_utf8_lossy(&body);
         let body = serde_json::from_slice(&body)
             .unwrap_or_else(|error| panic!("{} {path}: no JSON ({error}): {text:?}", head.status));

@@ -51,7 +51,7 @@ struct Provider {
 }
 
 impl Provider {
-    /// The server ends with the runtime of its test.
+    /// The server stops with the runtime of its test.
     async fn start() -> Arc<Self> {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
@@ -63,12 +63,14 @@ impl Provider {
         let back = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("https://{}", front.local_addr().unwrap());
         let plain = back.local_addr().unwrap();
+
         let chain = vec![CertificateDer::from_pem_file(&files.cert).unwrap()];
         let key = PrivateKeyDer::from_pem_file(&files.key).unwrap();
         let config = ServerConfig::builder_with_provider(runtime::tls::provider())
             .with_safe_default_protocol_versions()
             .unwrap();
         let acceptor = TlsAcceptor::from(Arc::new(config.with_no_client_auth().with_single_cert(chain, key).unwrap()));
+
         tokio::spawn(async move {
             while let Ok((stream, _)) = front.accept().await {
                 let Ok(mut outer) = acceptor.accept(stream).await else { continue };
@@ -87,22 +89,25 @@ impl Provider {
             "authorization_endpoint": at("ask"),
             "token_endpoint": at("token")
         });
+
         let provider = Arc::new(Self { url, ..Self::default() });
         let for_keys = provider.clone();
         let for_codes = provider.clone();
         let routes = Router::new()
             .route("/.well-known/openid-configuration", get(move || async move { discovery.to_string() }))
-            .route("/keys", get(move |headers| for_keys.answer_keys(headers)))
-            .route("/token", post(move |form: String| async move { for_codes.answer_code(&form) }));
+            .route("/keys", get(move |headers| for_keys.serve_keys(headers)))
+            .route("/token", post(move |form: String| async move { for_codes.redeem_code(&form) }));
+
         tokio::spawn(async move { axum::serve(listener, routes).await });
         provider
     }
 
-    async fn answer_keys(self: Arc<Self>, headers: axum::http::HeaderMap) -> Result<String, StatusCode> {
-        // Kubernetes does this.
+    async fn serve_keys(self: Arc<Self>, headers: axum::http::HeaderMap) -> Result<String, StatusCode> {
+        // Kubernetes requires this media type.
         if !headers["accept"].to_str().unwrap().contains("application/jwk-set+json") {
             return Err(StatusCode::NOT_ACCEPTABLE);
         }
+
         let keys = self.keys.lock().clone();
         self.fetches.fetch_add(1, Ordering::SeqCst);
         match keys {
@@ -112,9 +117,9 @@ impl Provider {
         }
     }
 
-    fn answer_code(&self, form: &str) -> String {
-        let is_right = form.contains("&code=good&code_verifier=mine&");
-        let response = if is_right {
+    fn redeem_code(&self, form: &str) -> String {
+        let is_valid = form.contains("&code=good&code_verifier=mine&");
+        let response = if is_valid {
             json!({"id_token": self.id_token.lock().clone()})
         } else {
             json!({"error": "invalid_grant"})
@@ -133,19 +138,20 @@ impl Provider {
     }
 
     fn sign(&self, signer: &LocalIssuer, mut claims: Value) -> String {
-        (claims["iss"], claims["exp"]) = (json!(self.url), json!(RealClock::wall_millis() / 1000 + 3600));
+        claims["iss"] = json!(self.url);
+        claims["exp"] = json!(RealClock::wall_millis() / 1000 + 3600);
         signer.sign(&claims).unwrap()
     }
 
     fn sign_job(&self, signer: &LocalIssuer, repository_id: &str) -> String {
         let claims = json!({
-            "sub": "job", "aud": Purpose::Login.audience(CLUSTER), "repository": "acme/shop", "repository_id": repository_id,
-            "ref": "refs/heads/main", "run_id": "7",
+            "sub": "job", "aud": Purpose::Login.audience(CLUSTER),
+            "repository": "acme/shop", "repository_id": repository_id, "ref": "refs/heads/main", "run_id": "7",
         });
         self.sign(signer, claims)
     }
 
-    /// Adds this provider as the issuer `idp`, with a rule that gives a member if the claim is `42`.
+    /// Adds this provider as the issuer `idp`, with a rule that logs in as the member `ci` if `claim` is `42`.
     async fn register(&self, operator: &Client, issuer: v1::CreateIssuerRequest, claim: &str) {
         with_store(operator).await;
         let member = Some(v1::MemberRef { account: ACCOUNT.into(), name: "ci".into() });
@@ -154,10 +160,12 @@ impl Provider {
             .create_member(v1::CreateMemberRequest { member: member.clone(), roles, ..Default::default() })
             .await
             .unwrap();
+
         operator
             .create_issuer(v1::CreateIssuerRequest { name: "idp".into(), url: self.url.clone(), ..issuer })
             .await
             .unwrap();
+
         let gives = Some(v1::rule::Gives::Login(v1::LoginRule { member, ..Default::default() }));
         let claims = vec![v1::Claim { name: claim.into(), value: "42".into() }];
         let rule = Some(v1::Rule { issuer: "idp".into(), name: "main".into(), claims, gives, ..Default::default() });
@@ -174,20 +182,21 @@ async fn log_in(client: &Client, token: String) -> Result<v1::LoginReply, Client
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pipeline_logs_in_is_audited_and_follows_a_new_key_at_once() {
+async fn pipeline_login_is_audited_and_follows_key_rotation() {
     let fixture = Fixture::new();
     let provider = Provider::start().await;
     let node = fixture.start().await;
     let old = provider.change_key("old");
     let operator = node.operator();
-    let stranger = node.client("nobody");
+    let anonymous = node.client("nobody");
     provider.register(&operator, like_github(), "repository_id").await;
 
-    let login = log_in(&stranger, provider.sign_job(&old, "42")).await.unwrap();
+    let login = log_in(&anonymous, provider.sign_job(&old, "42")).await.unwrap();
     assert_eq!(
         node.client(&login.token).who_am_i(v1::WhoAmIRequest {}).await.unwrap().name,
         "ci/acme/shop@refs/heads/main#7"
     );
+
     let filter = Some(v1::AuditFilter { actions: vec!["login".into()], ..Default::default() });
     let entry =
         operator.list_audit(v1::ListAuditRequest { filter, ..Default::default() }).await.unwrap().entries.remove(0);
@@ -195,43 +204,44 @@ async fn pipeline_logs_in_is_audited_and_follows_a_new_key_at_once() {
     assert_eq!(entry.target.unwrap().claims, ["ref=refs/heads/main", "repository=acme/shop", "run_id=7", "sub=job"]);
 
     let foreign = provider.sign_job(&old, "9");
-    let told = rejected(log_in(&stranger, foreign.clone()).await, ErrorKind::Unauthenticated);
-    assert!(!told.contains("repository_id"), "{told}");
+    let message = rejected(log_in(&anonymous, foreign.clone()).await, ErrorKind::Unauthenticated);
+    assert!(!message.contains("repository_id"), "{message}");
     let tested = operator.test_token(v1::TestTokenRequest { token: foreign }).await.unwrap();
     assert_eq!(tested.rules[0].mismatch, r#"repository_id is "9", but the rule requires "42""#);
 
     let new = provider.change_key("new");
-    log_in(&stranger, provider.sign_job(&new, "42")).await.unwrap();
-    rejected(log_in(&stranger, provider.sign_job(&old, "42")).await, ErrorKind::Unauthenticated);
+    log_in(&anonymous, provider.sign_job(&new, "42")).await.unwrap();
+    rejected(log_in(&anonymous, provider.sign_job(&old, "42")).await, ErrorKind::Unauthenticated);
     assert_eq!(provider.count_fetches(), 2, "a second unknown key within a minute fetches nothing");
     node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn next_run_of_a_job_recognises_its_value_and_cannot_guess_that_of_another_writer() {
+async fn unchanged_value_is_detected_across_job_runs_but_not_across_writers() {
     let fixture = Fixture::new();
     let provider = Provider::start().await;
     let node = fixture.start().await;
     let signer = provider.change_key("only");
     let operator = node.operator();
-    let stranger = node.client("nobody");
+    let anonymous = node.client("nobody");
     provider.register(&operator, like_github(), "repository_id").await;
     operator.create_secrets(create(vec![item("A", "same")])).await.unwrap();
+
     for _ in 0..2 {
-        let login = log_in(&stranger, provider.sign_job(&signer, "42")).await.unwrap();
+        let login = log_in(&anonymous, provider.sign_job(&signer, "42")).await.unwrap();
         assert_eq!(node.client(&login.token).set_value(set("A", "same")).await.unwrap().version, 2);
     }
     node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn provider_that_is_down_or_slow_leaves_its_last_keys_in_force() {
+async fn last_known_keys_stay_valid_while_provider_is_down() {
     let fixture = Fixture::new();
     let provider = Provider::start().await;
     let node = fixture.start().await;
     let known = provider.change_key("known");
     let operator = node.operator();
-    let stranger = node.client("nobody");
+    let anonymous = node.client("nobody");
     provider.register(&operator, like_github(), "repository_id").await;
 
     *provider.keys.lock() = Keys::Failing;
@@ -240,20 +250,20 @@ async fn provider_that_is_down_or_slow_leaves_its_last_keys_in_force() {
     assert!(rejected(operator.create_issuer(again).await, ErrorKind::Precondition).contains("503"));
 
     *provider.keys.lock() = Keys::Stalled;
-    let with_unknown_key = log_in(&stranger, provider.sign_job(&LocalIssuer::es256("unknown").unwrap(), "42"));
+    let with_unknown_key = log_in(&anonymous, provider.sign_job(&LocalIssuer::es256("unknown").unwrap(), "42"));
     let meanwhile = async {
         until("the fetch has begun", async || (provider.count_fetches() == 3).then_some(())).await;
-        log_in(&stranger, provider.sign_job(&known, "42")).await
+        log_in(&anonymous, provider.sign_job(&known, "42")).await
     };
     let (rejection, login) = tokio::join!(with_unknown_key, meanwhile);
     rejected(rejection, ErrorKind::Unauthenticated);
     login.unwrap();
-    log_in(&stranger, provider.sign_job(&known, "42")).await.unwrap();
+    log_in(&anonymous, provider.sign_job(&known, "42")).await.unwrap();
     node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn node_follows_the_keys_without_being_asked_and_the_doctor_shows_a_failure() {
+async fn issuer_keys_refresh_in_background_and_doctor_reports_failure() {
     let cluster = Cluster::new(1).await;
     let provider = Provider::start().await;
     let node = cluster.start(1).await;
@@ -261,8 +271,9 @@ async fn node_follows_the_keys_without_being_asked_and_the_doctor_shows_a_failur
     let operator = node.operator();
     provider.change_key("old");
     provider.register(&operator, like_github(), "repository_id").await;
+
     provider.change_key("new");
-    cluster.let_pass(1, Duration::from_secs(60));
+    cluster.advance_time(1, Duration::from_secs(60));
     let has_new_key = async || {
         (operator.list_issuers(v1::ListIssuersRequest {}).await.ok()?.issuers[0].key_ids == ["new"]).then_some(())
     };
@@ -276,7 +287,7 @@ async fn node_follows_the_keys_without_being_asked_and_the_doctor_shows_a_failur
 
     // The new key is visible before its job has scheduled the next run, so one jump of the clock can come too early.
     let skip_to_next_fetch = async || {
-        cluster.let_pass(1, Duration::from_secs(60));
+        cluster.advance_time(1, Duration::from_secs(60));
         tokio::time::timeout(Duration::from_secs(10), until("the doctor warns", &find_failure)).await.ok()
     };
     assert!(until("a fetch fails", skip_to_next_fetch).await.cases[0].seen.contains("503"));
@@ -284,18 +295,19 @@ async fn node_follows_the_keys_without_being_asked_and_the_doctor_shows_a_failur
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn sign_in_ends_only_for_whoever_began_it() {
+async fn sign_in_requires_matching_verifier_and_nonce() {
     let fixture = Fixture::new();
     let provider = Provider::start().await;
     let node = fixture.start().await;
     let signer = provider.change_key("one");
-    let stranger = node.client("nobody");
+    let anonymous = node.client("nobody");
     provider
         .register(&node.operator(), v1::CreateIssuerRequest { client_id: "app".into(), ..Default::default() }, "groups")
         .await;
+
     let id_token = provider.sign(&signer, json!({"sub": "ana", "aud": "app", "groups": ["7", "42"], "nonce": "mine"}));
     provider.id_token.lock().clone_from(&id_token);
-    let end = |verifier: &str, nonce: &str| v1::LoginRequest {
+    let callback = |verifier: &str, nonce: &str| v1::LoginRequest {
         issuer: "idp".into(),
         code: "good".into(),
         code_verifier: verifier.into(),
@@ -303,23 +315,26 @@ async fn sign_in_ends_only_for_whoever_began_it() {
         nonce: nonce.into(),
         ..Default::default()
     };
-    rejected(stranger.login(end("other", "mine")).await, ErrorKind::Unauthenticated);
-    rejected(stranger.login(end("mine", "other")).await, ErrorKind::Unauthenticated);
-    rejected(log_in(&stranger, id_token).await, ErrorKind::Unauthenticated);
-    assert_eq!(stranger.login(end("mine", "mine")).await.unwrap().name, "ci/ana");
+
+    rejected(anonymous.login(callback("other", "mine")).await, ErrorKind::Unauthenticated);
+    rejected(anonymous.login(callback("mine", "other")).await, ErrorKind::Unauthenticated);
+    rejected(log_in(&anonymous, id_token).await, ErrorKind::Unauthenticated);
+    assert_eq!(anonymous.login(callback("mine", "mine")).await.unwrap().name, "ci/ana");
     node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn provider_behind_tls_is_believed_only_with_its_authority() {
+async fn tls_provider_is_trusted_only_with_its_ca() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let provider = Provider::start_behind_tls(&fixture.pki.node(EDGE).unwrap()).await;
     let operator = node.operator();
     let signer = provider.change_key("one");
+
     let without_authority = v1::CreateIssuerRequest { name: "idp".into(), url: provider.url.clone(), ..like_github() };
     rejected(operator.create_issuer(without_authority).await, ErrorKind::Precondition);
     assert_eq!(provider.count_fetches(), 0);
+
     let ca_pem = std::fs::read_to_string(fixture.pki.ca()).unwrap();
     provider.register(&operator, v1::CreateIssuerRequest { ca_pem, ..like_github() }, "repository_id").await;
     log_in(&node.client("nobody"), provider.sign_job(&signer, "42")).await.unwrap();
@@ -327,7 +342,7 @@ async fn provider_behind_tls_is_believed_only_with_its_authority() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn withdrawn_key_is_revoked_although_no_usable_one_follows() {
+async fn withdrawn_key_is_revoked_without_usable_replacement() {
     let cluster = Cluster::new(1).await;
     let provider = Provider::start().await;
     let node = cluster.start(1).await;
@@ -335,13 +350,15 @@ async fn withdrawn_key_is_revoked_although_no_usable_one_follows() {
     let operator = node.operator();
     let old = provider.change_key("old");
     provider.register(&operator, like_github(), "repository_id").await;
+
     *provider.keys.lock() = Keys::Served(json!({"keys": [{"kty": "EC", "crv": "P-384", "kid": "new"}]}).to_string());
-    cluster.let_pass(1, Duration::from_secs(60));
+    cluster.advance_time(1, Duration::from_secs(60));
     until("the doctor warns", async || {
         let findings = operator.diagnose(v1::DiagnoseRequest {}).await.ok()?.findings;
         findings.into_iter().find(|finding| finding.kind() == v1::FindingKind::IssuerFails)
     })
     .await;
+
     rejected(log_in(&node.client("nobody"), provider.sign_job(&old, "42")).await, ErrorKind::Unauthenticated);
     node.stop().await;
 }

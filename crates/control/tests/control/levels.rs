@@ -1,6 +1,6 @@
-//! Feature levels. A cluster begins at the highest level that its founder knows. A node that is held at a lower level
-//! acts like an older build. The level may rise when all nodes know the next one. The features of a level are tested
-//! beside the rest of their area.
+//! Feature levels. A cluster starts at the highest level that its first node supports. A node capped at a lower level
+//! acts like an older build. The level can be raised once all nodes support the next one. The features of each level
+//! are tested with the rest of their area.
 
 use client::Client;
 use control::{Control, ControlOptions};
@@ -15,7 +15,7 @@ const NEWEST: u32 = FEATURE_LEVEL_MAX.get();
 const OLDER: u32 = NEWEST - 1;
 
 /// Starts a node that supports only the older level, as an older build would.
-async fn start_held(config: ControlConfig) -> Result<Control, control::ControlError> {
+async fn start_older_build(config: ControlConfig) -> Result<Control, control::ControlError> {
     let options =
         ControlOptions { level_max: Some(FeatureLevel::new(OLDER)), ..ControlOptions::new(config, metrics()) };
     Control::start(options).await
@@ -34,11 +34,12 @@ fn quota(stores: Option<u64>, secrets: Option<u64>) -> v1::SetQuotaRequest {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn level_rises_when_all_know_it_and_nodes_that_do_not_stay_out() {
+async fn raising_level_requires_support_and_locks_out_older_builds() {
     let fixture = Fixture::new();
-    let node = fixture.node(start_held(fixture.config()).await.unwrap());
+    let node = fixture.node(start_older_build(fixture.config()).await.unwrap());
     let client = node.operator();
-    assert_eq!(levels(&client).await.in_force, OLDER, "the founder knows no more");
+    assert_eq!(levels(&client).await.in_force, OLDER, "the first node supports no higher level");
+
     let message = rejected(client.raise_level(raise(None)).await, ErrorKind::Level);
     assert!(
         message.contains(&format!("this control node supports feature levels up to {OLDER}, not {NEWEST}")),
@@ -46,7 +47,7 @@ async fn level_rises_when_all_know_it_and_nodes_that_do_not_stay_out() {
     );
     node.stop().await;
 
-    // The build is replaced. The node reports its new level, and then the level may rise once.
+    // Upgrade the node. Once it has reported its new level, the level can be raised once.
     let node = fixture.start().await;
     let client = node.operator();
     let mut shown = levels(&client).await;
@@ -55,27 +56,30 @@ async fn level_rises_when_all_know_it_and_nodes_that_do_not_stay_out() {
         shown = levels(&client).await;
     }
     assert_eq!((shown.in_force, shown.nodes.len(), shown.blockers), (OLDER, 1, vec![]));
+
     rejected(client.raise_level(raise(Some(OLDER))).await, ErrorKind::Precondition);
     let request = v1::RaiseLevelRequest { to: Some(NEWEST), request_id: "0".repeat(32) };
     assert_eq!(client.raise_level(request.clone()).await.unwrap().in_force, NEWEST);
     assert_eq!(client.raise_level(request).await.unwrap().in_force, NEWEST, "a retry");
+
     let message = rejected(client.raise_level(raise(None)).await, ErrorKind::Level);
     assert!(message.contains(&format!("up to {NEWEST}, not {}", NEWEST + 1)), "{message}");
     node.stop().await;
 
-    let error = start_held(fixture.config()).await.err().unwrap();
+    let error = start_older_build(fixture.config()).await.err().unwrap();
     let text = std::iter::successors(Some(&error as &dyn std::error::Error), |error| error.source());
     let text = text.map(ToString::to_string).collect::<Vec<_>>().join(": ");
     assert!(text.contains(&format!("this node supports up to {OLDER}: upgrade this node")), "{text}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn limits_of_a_quota_that_are_changed_at_the_same_time_all_last() {
+async fn concurrent_quota_changes_are_all_kept() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let client = node.operator();
     with_store(&client).await;
     assert_eq!(levels(&client).await.in_force, NEWEST, "a new cluster begins at the highest level");
+
     for round in 1..20_u64 {
         let (stores, secrets) =
             tokio::join!(client.set_quota(quota(Some(round), None)), client.set_quota(quota(None, Some(round))));
@@ -84,12 +88,13 @@ async fn limits_of_a_quota_that_are_changed_at_the_same_time_all_last() {
         let now = client.show_quota(v1::ShowQuotaRequest { account: ACCOUNT.into() }).await.unwrap();
         assert_eq!((now.stores_max, now.secrets_max), (round, round));
     }
+
     rejected(client.set_quota(quota(None, None)).await, ErrorKind::InvalidArgument);
     node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rejection_has_the_same_reason_at_every_level_and_the_audit_log_stores_it_since_level_8() {
+async fn rejection_reason_is_audited_from_level_8() {
     for (level, stored) in [(7, ""), (8, "store_not_empty")] {
         let fixture = Fixture::new();
         let options = ControlOptions {
@@ -100,6 +105,7 @@ async fn rejection_has_the_same_reason_at_every_level_and_the_audit_log_stores_i
         let client = node.operator();
         let name = with_store(&client).await.name;
         client.create_secrets(create(vec![item("DB", "value")])).await.unwrap();
+
         let request = v1::DeleteStoreRequest { store: store(&name), request_id: "1".repeat(32), ..Default::default() };
         for attempt in ["first", "remembered"] {
             let error = client.delete_store(request.clone()).await.unwrap_err().error;
@@ -109,6 +115,7 @@ async fn rejection_has_the_same_reason_at_every_level_and_the_audit_log_stores_i
                 "{level}, {attempt}"
             );
         }
+
         let entries = client.list_audit(v1::ListAuditRequest::default()).await.unwrap().entries;
         let entry = entries.iter().find(|entry| entry.action == "delete-store").unwrap();
         assert!(entry.reason == stored && entry.message.contains(&name), "{entry:?}");

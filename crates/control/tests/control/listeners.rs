@@ -16,8 +16,8 @@ use crate::harness::{
     with_store,
 };
 
-/// The path of every method of the public API, and also of the feed and of reflection. Only edges serve lookups, and
-/// logins are for strangers.
+/// The path of every method of the public API, the feed and reflection. Omits lookups, which only edges serve, and
+/// logins, which need no authentication.
 fn methods() -> Vec<PathAndQuery> {
     let schema = prost_types::FileDescriptorSet::decode(wire::DESCRIPTORS).unwrap();
     let services = schema.file.iter().flat_map(|file| file.service.iter().map(|service| (file.package(), service)));
@@ -29,6 +29,7 @@ fn methods() -> Vec<PathAndQuery> {
             .iter()
             .map(move |method| format!("/{package}.{}/{}", service.name(), method.name()).parse().unwrap())
     });
+
     let reflection = "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo".parse().unwrap();
     paths.chain([reflection]).collect()
 }
@@ -41,12 +42,13 @@ async fn call(channel: Channel, path: PathAndQuery, authorization: Option<&str>)
     if let Some(text) = authorization {
         request.metadata_mut().insert("authorization", MetadataValue::try_from(text).unwrap());
     }
+
     let codec = tonic_prost::ProstCodec::<(), ()>::default();
     let response = tokio::time::timeout(TIMEOUT, grpc.streaming(request, path.clone(), codec)).await;
     response.unwrap_or_else(|_| panic!("{path} waits for the body")).map(drop)
 }
 
-async fn who(channel: Channel, authorization: Option<&str>) -> Result<v1::WhoAmIReply, PublicError> {
+async fn who_am_i(channel: Channel, authorization: Option<&str>) -> Result<v1::WhoAmIReply, PublicError> {
     let mut request = Request::new(v1::WhoAmIRequest {});
     if let Some(text) = authorization {
         request.metadata_mut().insert("authorization", MetadataValue::try_from(text).unwrap());
@@ -60,25 +62,30 @@ fn unknown_token() -> String {
 }
 
 /// A certificate that the CA signed for this node's number, but for another key than the one in the registry.
-fn other_key(fixture: &Fixture, node: NodeId) -> runtime::config::TlsFiles {
+fn certificate_with_other_key(fixture: &Fixture, node: NodeId) -> runtime::config::TlsFiles {
     let files = fixture.pki.node(node).unwrap();
-    let registered = (std::fs::read(&files.cert).unwrap(), std::fs::read(&files.key).unwrap());
+    let registered_cert = std::fs::read(&files.cert).unwrap();
+    let registered_key = std::fs::read(&files.key).unwrap();
+
+    // Removing the files makes the test PKI issue a new pair.
     std::fs::remove_file(&files.cert).unwrap();
     std::fs::remove_file(&files.key).unwrap();
-    let made = fixture.pki.node(node).unwrap();
-    let other = runtime::config::TlsFiles { cert: fixture.at("other.pem"), key: fixture.at("other.key"), ca: made.ca };
+    let created = fixture.pki.node(node).unwrap();
+    let other =
+        runtime::config::TlsFiles { cert: fixture.at("other.pem"), key: fixture.at("other.key"), ca: created.ca };
     for (path, bytes) in
-        [(&other.cert, std::fs::read(&made.cert).unwrap()), (&other.key, std::fs::read(&made.key).unwrap())]
+        [(&other.cert, std::fs::read(&created.cert).unwrap()), (&other.key, std::fs::read(&created.key).unwrap())]
     {
         runtime::write_secret_file(path, &bytes).unwrap();
     }
-    runtime::write_secret_file(&files.cert, &registered.0).unwrap();
-    runtime::write_secret_file(&files.key, &registered.1).unwrap();
+
+    runtime::write_secret_file(&files.cert, &registered_cert).unwrap();
+    runtime::write_secret_file(&files.key, &registered_key).unwrap();
     other
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn stranger_is_turned_away_before_a_body_is_read() {
+async fn unauthenticated_call_is_rejected_before_body_is_read() {
     let fixture = Fixture::new();
     let mut config = fixture.config_with_edge();
     // Every method is called with every bad token from one address, so turn this limit off.
@@ -86,86 +93,99 @@ async fn stranger_is_turned_away_before_a_body_is_read() {
     let node = fixture.start_with(config).await;
     let methods = methods();
     assert!(methods.len() > 30, "{methods:?}");
-    let strangers = |text: Option<String>| (node.channel(None), text);
+
+    let without_certificate = |text: Option<String>| (node.channel(None), text);
     let consumer = seal::ConsumerToken::generate(&runtime::OsEntropy).text().expose().to_owned();
     let first = fixture.first_token();
-    let mut callers =
-        vec![strangers(None), strangers(Some("Bearer".into())), strangers(Some(format!("Basic {first}")))];
-    callers.push(strangers(Some(format!("Bearer {}", unknown_token()))));
-    callers.push(strangers(Some(format!("Bearer {consumer}"))));
-    callers.push(strangers(Some(format!("Bearer {}", &first[..first.len() - 1]))));
-    let edge_place = callers.len();
+    let mut callers = vec![
+        without_certificate(None),
+        without_certificate(Some("Bearer".into())),
+        without_certificate(Some(format!("Basic {first}"))),
+    ];
+    callers.push(without_certificate(Some(format!("Bearer {}", unknown_token()))));
+    callers.push(without_certificate(Some(format!("Bearer {consumer}"))));
+    callers.push(without_certificate(Some(format!("Bearer {}", &first[..first.len() - 1]))));
+
+    let edge_index = callers.len();
     callers.push((node.channel(Some(&fixture.pki.node(EDGE).unwrap())), None));
-    callers.push((node.channel(Some(&other_key(&fixture, CONTROL))), None));
+    callers.push((node.channel(Some(&certificate_with_other_key(&fixture, CONTROL))), None));
     // An invalid token is rejected, even if the connection has a good certificate.
     callers.push((node.channel(Some(&fixture.pki.node(CONTROL).unwrap())), Some("Bearer cbo_typo".into())));
-    for (place, (channel, text)) in callers.iter().enumerate() {
+
+    for (index, (channel, text)) in callers.iter().enumerate() {
         for path in &methods {
             // Only the edge may report the lookups that it served. `Subscribe` has a test of its own.
             let may_pass = path.path().ends_with("Feed/Subscribe")
-                || (place == edge_place && path.path().ends_with("Reads/Report"));
+                || (index == edge_index && path.path().ends_with("Reads/Report"));
             if may_pass {
                 continue;
             }
-            let status = call(channel.clone(), path.clone(), text.as_deref()).await.expect_err("must be refused");
-            assert_eq!(status.code(), Code::Unauthenticated, "caller {place} at {path}: {status:?}");
+            let status = call(channel.clone(), path.clone(), text.as_deref()).await.expect_err("must be rejected");
+            assert_eq!(status.code(), Code::Unauthenticated, "caller {index} at {path}: {status:?}");
             assert!(!format!("{status:?}").contains(&first[4..20]), "no token in an error");
         }
     }
-    let own = who(node.channel(Some(&fixture.pki.node(CONTROL).unwrap())), None).await.unwrap();
+
+    let own = who_am_i(node.channel(Some(&fixture.pki.node(CONTROL).unwrap())), None).await.unwrap();
     assert_eq!((&*own.name, own.kind()), ("node 1", v1::PrincipalKind::Node));
-    let operator = who(node.channel(None), Some(&format!("bearer {first}"))).await.unwrap();
+    let operator = who_am_i(node.channel(None), Some(&format!("bearer {first}"))).await.unwrap();
     assert_eq!((&*operator.name, operator.all_accounts), ("first-operator", true));
     node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn health_alone_is_open_and_reflection_answers_who_is_known() {
+async fn health_is_public_and_reflection_serves_authenticated_callers() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
+
     let health = "/grpc.health.v1.Health/Check".parse().unwrap();
     let mut grpc = Grpc::new(node.channel(None));
     grpc.ready().await.unwrap();
     let codec = tonic_prost::ProstCodec::<(), ()>::default();
     grpc.unary(Request::new(()), health, codec).await.expect("health is for everybody");
+
     let lookup = "/cinnabar.v1.Lookup/Get".parse().unwrap();
     let bearer = format!("Bearer {}", fixture.first_token());
     let status = call(node.channel(None), lookup, Some(&bearer)).await.expect_err("a control node serves no lookups");
     assert_eq!(status.code(), Code::Unimplemented);
+
     let reflection = "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo".parse().unwrap();
-    call(node.channel(None), reflection, Some(&bearer)).await.expect("a stream that answers what is asked");
+    call(node.channel(None), reflection, Some(&bearer)).await.expect("reflection accepts the stream");
     node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn feed_is_for_registered_nodes_by_their_key() {
+async fn feed_requires_registered_node_key() {
     let fixture = Fixture::new();
     let node = fixture.start_with(fixture.config_with_edge()).await;
     let path = methods().into_iter().find(|path| path.path().ends_with("Feed/Subscribe")).unwrap();
     let bearer = format!("Bearer {}", fixture.first_token());
     let unregistered = fixture.pki.node(NodeId::new(999)).unwrap();
+
     let cases = [
         (node.channel(None), None, Code::Unauthenticated),
         (node.channel(None), Some(&*bearer), Code::Unauthenticated),
         (node.channel(Some(&unregistered)), None, Code::PermissionDenied),
-        (node.channel(Some(&other_key(&fixture, EDGE))), None, Code::PermissionDenied),
+        (node.channel(Some(&certificate_with_other_key(&fixture, EDGE))), None, Code::PermissionDenied),
         (node.channel(Some(&fixture.pki.node(CONTROL).unwrap())), None, Code::PermissionDenied),
     ];
-    for (place, (channel, text, code)) in cases.into_iter().enumerate() {
-        let status = call(channel, path.clone(), text).await.expect_err("must be refused");
-        assert_eq!(status.code(), code, "case {place}: {status:?}");
+    for (index, (channel, text, code)) in cases.into_iter().enumerate() {
+        let status = call(channel, path.clone(), text).await.expect_err("must be rejected");
+        assert_eq!(status.code(), code, "case {index}: {status:?}");
     }
+
     call(node.channel(Some(&fixture.pki.node(EDGE).unwrap())), path, None).await.expect("the edge may subscribe");
     node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn roles_allow_what_they_say_and_nothing_outside_their_reach() {
+async fn roles_limit_operations_and_reach() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let client = node.operator();
     let mine = with_store(&client).await;
     create_store(&client, "other").await;
+
     let theirs =
         client.create_account(v1::CreateAccountRequest { name: "theirs".into(), ..Default::default() }).await.unwrap();
     let their_account = theirs.account.unwrap().id;
@@ -197,6 +217,7 @@ async fn roles_allow_what_they_say_and_nothing_outside_their_reach() {
     rejected(reporter.set_value(set("A", "x")).await, ErrorKind::Denied);
     rejected(reporter.create_secrets(create(vec![item("B", "b")])).await, ErrorKind::Denied);
     rejected(reporter.delete_secrets(crate::harness::delete(&["A"], true)).await, ErrorKind::Denied);
+
     admin.set_value(set("A", "x")).await.unwrap();
     crate::harness::create_consumer(&node.operator(), "web").await;
     rejected(admin.bind(crate::harness::bind("web", "DB", "A")).await, ErrorKind::Denied);
@@ -210,6 +231,7 @@ async fn roles_allow_what_they_say_and_nothing_outside_their_reach() {
         admin.set_quota(v1::SetQuotaRequest { account: ACCOUNT.into(), ..Default::default() }).await,
         ErrorKind::Denied,
     );
+
     narrow.set_value(set("A", "y")).await.unwrap();
     let stores =
         narrow.list_stores(v1::ListStoresRequest { account: ACCOUNT.into(), page: None }).await.unwrap().stores;
@@ -222,13 +244,13 @@ async fn roles_allow_what_they_say_and_nothing_outside_their_reach() {
         ErrorKind::Denied,
     );
 
-    foreign_is_as_unknown(&reporter, &their_account, &their_store, &their_secret).await;
-    foreign_is_as_unknown(&admin, &their_account, &their_store, &their_secret).await;
+    assert_foreign_looks_unknown(&reporter, &their_account, &their_store, &their_secret).await;
+    assert_foreign_looks_unknown(&admin, &their_account, &their_store, &their_secret).await;
     node.stop().await;
 }
 
-/// Objects of another account must give exactly the same errors as ids that nobody has.
-async fn foreign_is_as_unknown(client: &client::Client, account: &str, store: &str, secret: &str) {
+/// Objects of another account must give exactly the same errors as ids that do not exist.
+async fn assert_foreign_looks_unknown(client: &client::Client, account: &str, store: &str, secret: &str) {
     let nobody = "0123456789abcdef0123456789abcdef";
     let stores = async |account: &str, store: &str| {
         let store = Some(v1::StoreRef { account: account.to_owned(), store: store.to_owned() });
@@ -237,11 +259,13 @@ async fn foreign_is_as_unknown(client: &client::Client, account: &str, store: &s
     assert_eq!(stores("", store).await.replace(store, "ID"), stores("", nobody).await);
     assert_eq!(stores(account, store).await.replace(account, "ID"), stores(nobody, store).await);
     assert_eq!(stores("theirs", store).await.replace("theirs", "ID"), stores(nobody, store).await);
+
     let secrets = async |secret: &str| {
         let secret = Some(v1::SecretRef { secret: secret.to_owned(), ..Default::default() });
         rejected(client.show_secret(v1::ShowSecretRequest { secret }).await, ErrorKind::NotFound).replace(nobody, "ID")
     };
     assert_eq!(secrets(secret).await.replace(secret, "ID"), secrets(nobody).await);
+
     let deleting = async |store: &str| {
         let store = Some(v1::StoreRef { store: store.to_owned(), ..Default::default() });
         let request = v1::DeleteStoreRequest { store, force: true, request_id: String::new() };
@@ -250,13 +274,13 @@ async fn foreign_is_as_unknown(client: &client::Client, account: &str, store: &s
     assert_eq!(deleting(store).await.replace(store, "ID"), deleting(nobody).await);
 }
 
-async fn by_id_alone(node: &Node<'_>, id: &str) -> Result<v1::Secret, client::ClientError> {
+async fn show_by_id(node: &Node<'_>, id: &str) -> Result<v1::Secret, client::ClientError> {
     let secret = Some(v1::SecretRef { account: ACCOUNT.into(), secret: id.to_owned(), ..Default::default() });
     node.operator().show_secret(v1::ShowSecretRequest { secret }).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bare_id_is_never_taken_for_a_name() {
+async fn bare_id_is_never_resolved_as_name() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let client = node.operator();
@@ -267,23 +291,26 @@ async fn bare_id_is_never_taken_for_a_name() {
     let decoy = client.create_secrets(decoy).await.unwrap().secrets.remove(0);
     assert_eq!(decoy.name, real.id);
 
-    assert_eq!(by_id_alone(&node, &real.id).await.unwrap().name, "A");
+    assert_eq!(show_by_id(&node, &real.id).await.unwrap().name, "A");
     let named = Some(v1::SecretRef { account: ACCOUNT.into(), store: "decoys".into(), secret: real.id.clone() });
     assert_eq!(
         client.show_secret(v1::ShowSecretRequest { secret: named }).await.unwrap().id,
         decoy.id,
         "with its store it is a name"
     );
+
     // Within one store, an id wins over a name.
     client.create_secrets(create(vec![item(&decoy.id, "other")])).await.unwrap();
     let same = client.create_secrets(create(vec![item(&real.id, "same store")])).await.unwrap().secrets.remove(0);
     assert_eq!(show(&client, &real.id).await.unwrap().name, "A");
+
     client.delete_secrets(crate::harness::delete(&["A"], false)).await.unwrap();
-    rejected(by_id_alone(&node, &real.id).await, ErrorKind::NotFound);
+    rejected(show_by_id(&node, &real.id).await, ErrorKind::NotFound);
     let alone = Some(v1::SecretRef { account: ACCOUNT.into(), secret: real.id.clone(), ..Default::default() });
     let setting = v1::SetValueRequest { secret: alone, ..set("A", "stray") };
     rejected(client.set_value(setting).await, ErrorKind::NotFound);
-    let by_own_id = by_id_alone(&node, &same.id).await.unwrap();
+
+    let by_own_id = show_by_id(&node, &same.id).await.unwrap();
     assert_eq!((&by_own_id.name, by_own_id.current_version), (&real.id, 1));
     let nameless = Some(v1::SecretRef { account: ACCOUNT.into(), secret: "A".into(), ..Default::default() });
     rejected(client.show_secret(v1::ShowSecretRequest { secret: nameless }).await, ErrorKind::InvalidArgument);
@@ -295,7 +322,7 @@ async fn bare_id_is_never_taken_for_a_name() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn connection_for_node_calls_reaches_no_other_route_even_with_a_valid_token() {
+async fn node_call_connection_cannot_reach_other_routes() {
     use runtime::tls::{ClientTls, Expect};
     use tower::ServiceExt;
 
@@ -304,6 +331,7 @@ async fn connection_for_node_calls_reaches_no_other_route_even_with_a_valid_toke
     let tls =
         ClientTls::without_certificate(&fixture.pki.ca(), Expect::Host { cluster: None }).unwrap().for_node_calls();
     let channel = tls.channel(&node.control.address().into());
+
     for (path, status) in [
         ("/cinnabar.internal.v1.Enrol/Join", 200),
         ("/cinnabar.internal.v1.Enrol/Recover", 403),

@@ -1,4 +1,4 @@
-//! A control node that also answers lookups: the values it shows, their maximum age, and its errors.
+//! A control node that also serves lookups: the values it returns, their maximum age, and its errors.
 
 use std::{
     os::unix::fs::MetadataExt,
@@ -28,15 +28,15 @@ use crate::harness::{
     CLUSTER, CONTROL, Fixture, TIMEOUT, bind, create, create_consumer, item, metrics, set, until, with_store, worker,
 };
 
-/// A clock that a test can advance. When it is frozen, no sleep of a second ends, so the voter proposes no tick, as if
-/// it had no quorum.
-struct Warped {
+/// A clock that a test can advance. While it is frozen, one-second sleeps do not finish, so the voter proposes no tick,
+/// as if it had no quorum.
+struct TestClock {
     real: RealClock,
     ahead_ms: AtomicU64,
     frozen: AtomicBool,
 }
 
-impl Warped {
+impl TestClock {
     fn new() -> Arc<Self> {
         Arc::new(Self { real: RealClock::new(), ahead_ms: AtomicU64::new(0), frozen: AtomicBool::new(false) })
     }
@@ -50,9 +50,9 @@ impl Warped {
     }
 }
 
-struct Shared(Arc<Warped>);
+struct SharedClock(Arc<TestClock>);
 
-impl Clock for Shared {
+impl Clock for SharedClock {
     fn wall(&self) -> UnixMillis {
         self.0.real.wall().plus(self.0.ahead())
     }
@@ -62,12 +62,12 @@ impl Clock for Shared {
     }
 
     fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
-        let warped = self.0.clone();
+        let test_clock = self.0.clone();
         let slept = self.0.real.sleep(duration);
         Box::pin(async move {
             slept.await;
-            while duration == Duration::from_secs(1) && warped.frozen.load(Ordering::SeqCst) {
-                warped.real.sleep(Duration::from_millis(5)).await;
+            while duration == Duration::from_secs(1) && test_clock.frozen.load(Ordering::SeqCst) {
+                test_clock.real.sleep(Duration::from_millis(5)).await;
             }
         })
     }
@@ -98,7 +98,7 @@ fn get(binding: &str, token: Option<&str>) -> Request<v1::GetRequest> {
     request
 }
 
-fn fresh(
+fn with_freshness(
     mut request: Request<v1::GetRequest>,
     min_position: Option<Position>,
     max_age_ms: Option<u64>,
@@ -112,44 +112,48 @@ async fn read(channel: Channel, request: Request<v1::GetRequest>) -> Result<v1::
     found.map(tonic::Response::into_inner).map_err(|status| PublicError::from_status(&status).kind)
 }
 
-/// Repeats the lookup until it is answered. The node knows the age of its state only after the first tick.
-async fn answered(fixture: &Fixture, token: &str) -> v1::Found {
-    until("the lookup is answered", async || read(unix(fixture), get("DB", Some(token))).await.ok()).await
+/// Repeats the lookup until it succeeds. The node knows the age of its state only after the first tick.
+async fn until_served(fixture: &Fixture, token: &str) -> v1::Found {
+    until("the lookup succeeds", async || read(unix(fixture), get("DB", Some(token))).await.ok()).await
 }
 
 /// Lets the worker `web` read the secret `A` as `DB`. Returns the worker's token and the account's id.
-async fn furnished(client: &client::Client) -> (String, String) {
+async fn create_binding(client: &client::Client) -> (String, String) {
     with_store(client).await;
     client.create_secrets(create(vec![item("A", "one"), item("B", "two")])).await.unwrap();
     create_consumer(client, "web").await;
     client.bind(bind("web", "DB", "A")).await.unwrap();
+
     let token = v1::CreateConsumerTokenRequest { consumer: worker("web"), ..Default::default() };
     let account = client.list_accounts(v1::ListAccountsRequest::default()).await.unwrap().accounts.remove(0).id;
     (client.create_consumer_token(token).await.unwrap().token, account)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn control_node_serves_what_is_bound_rejects_the_rest_and_never_goes_back() {
+async fn control_node_serves_bound_secrets_monotonically_across_restart() {
     let fixture = Fixture::new();
     let node = fixture.start_with(config(&fixture)).await;
     let client = node.operator();
-    let (token, account) = furnished(&client).await;
-    answered(&fixture, &token).await;
+    let (token, account) = create_binding(&client).await;
+    until_served(&fixture, &token).await;
     let written: Position = client.set_value(set("A", "new")).await.unwrap().receipt.unwrap().position.unwrap().into();
 
-    let found = read(unix(&fixture), fresh(get("DB", Some(&token)), Some(written), Some(30_000))).await.unwrap();
+    let found =
+        read(unix(&fixture), with_freshness(get("DB", Some(&token)), Some(written), Some(30_000))).await.unwrap();
     assert_eq!((&found.value[..], found.version, &found.edge[..]), (&b"new"[..], 2, "control-1"));
     let shown: Position = found.position.unwrap().into();
     assert!(shown >= written && found.age_ms.is_some());
+
     let expect = Expect::Node { cluster: CLUSTER, node: CONTROL };
     let tls = ClientTls::without_certificate(&fixture.pki.ca(), expect).unwrap();
     let over_tls = tls.channel(&node.control.lookups().unwrap().into());
     assert_eq!(&read(over_tls.clone(), get("DB", Some(&token))).await.unwrap().value[..], b"new");
+
     assert_eq!(read(unix(&fixture), get("B", Some(&token))).await.unwrap_err(), ErrorKind::NotBound);
     assert_eq!(read(unix(&fixture), get("DB", None)).await.unwrap_err(), ErrorKind::Denied, "no rule for this uid");
     assert_eq!(read(over_tls, get("DB", None)).await.unwrap_err(), ErrorKind::Unauthenticated);
-    let operators = fixture.first_token();
-    assert_eq!(read(unix(&fixture), get("DB", Some(&operators))).await.unwrap_err(), ErrorKind::Unauthenticated);
+    let operator_token = fixture.first_token();
+    assert_eq!(read(unix(&fixture), get("DB", Some(&operator_token))).await.unwrap_err(), ErrorKind::Unauthenticated);
     node.stop().await;
 
     // Now a rule for the uid replaces the token. The new state is still shown after the restart.
@@ -161,63 +165,75 @@ async fn control_node_serves_what_is_bound_rejects_the_rest_and_never_goes_back(
         consumers: vec!["worker/web".parse().unwrap()],
     };
     let node = fixture.start_with(ControlConfig { peer: vec![rule], ..config(&fixture) }).await;
-    let again = fresh(get("DB", None), Some(shown), None);
+
+    let again = with_freshness(get("DB", None), Some(shown), None);
     let found = read(unix(&fixture), again).await.unwrap();
     assert!(Position::from(found.position.unwrap()) >= shown && &found.value[..] == b"new");
     let report = node.control.readiness().report();
     assert!(report.contains("lookups"), "{report}");
+
     node.stop().await;
     assert!(!fixture.at("control.sock").exists());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn control_node_without_ticks_grows_old_and_obeys_the_bounds_of_an_edge() {
+async fn control_node_without_ticks_enforces_staleness_limits() {
     let fixture = Fixture::new();
-    let warped = Warped::new();
-    let options =
-        ControlOptions { clock: Arc::new(Shared(warped.clone())), ..ControlOptions::new(config(&fixture), metrics()) };
+    let test_clock = TestClock::new();
+    let options = ControlOptions {
+        clock: Arc::new(SharedClock(test_clock.clone())),
+        ..ControlOptions::new(config(&fixture), metrics())
+    };
     let control = Control::start(options).await.unwrap();
     let node = fixture.node(control);
-    let (token, _) = furnished(&node.operator()).await;
-    answered(&fixture, &token).await;
-    let ask = |max_age_ms| read(unix(&fixture), fresh(get("DB", Some(&token)), None, max_age_ms));
+    let (token, _) = create_binding(&node.operator()).await;
+    until_served(&fixture, &token).await;
+    let look_up = |max_age_ms| read(unix(&fixture), with_freshness(get("DB", Some(&token)), None, max_age_ms));
 
-    warped.frozen.store(true, Ordering::SeqCst);
-    warped.advance(Duration::from_secs(100));
+    test_clock.frozen.store(true, Ordering::SeqCst);
+    test_clock.advance(Duration::from_secs(100));
     // A tick that was already on its way may still arrive.
     until("the age is past the bound", async || {
-        (ask(Some(50_000)).await == Err(ErrorKind::TooStale)).then(|| warped.advance(Duration::from_secs(60)))
+        if look_up(Some(50_000)).await != Err(ErrorKind::TooStale) {
+            return None;
+        }
+        test_clock.advance(Duration::from_secs(60));
+        Some(())
     })
     .await;
-    let found = ask(None).await.unwrap();
+    let found = look_up(None).await.unwrap();
     assert!(found.age_ms.unwrap() >= 60_000, "{found:?}");
-    warped.advance(Duration::from_secs(7 * 24 * 3600));
-    assert_eq!(ask(None).await.unwrap_err(), ErrorKind::TooStale, "past edge_offline_max nothing is served");
 
-    warped.frozen.store(false, Ordering::SeqCst);
-    let found = answered(&fixture, &token).await;
+    test_clock.advance(Duration::from_secs(7 * 24 * 3600));
+    assert_eq!(look_up(None).await.unwrap_err(), ErrorKind::TooStale, "past edge_offline_max nothing is served");
+
+    test_clock.frozen.store(false, Ordering::SeqCst);
+    let found = until_served(&fixture, &token).await;
     assert!(found.age_ms.unwrap() < 60_000, "{found:?}");
     node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn locked_control_node_says_unavailable_to_lookups() {
+async fn lookup_at_locked_control_node_is_unavailable() {
     let fixture = Fixture::new();
     let node = fixture.start_with(config(&fixture)).await;
-    let (token, _) = furnished(&node.operator()).await;
-    answered(&fixture, &token).await;
+    let (token, _) = create_binding(&node.operator()).await;
+    until_served(&fixture, &token).await;
     node.stop().await;
+
     FileRoot::create(&runtime::RealDisk, &runtime::OsEntropy, &fixture.at("other-root.key")).unwrap();
     let other = seal::NodeKeyPair::generate(&runtime::OsEntropy).unwrap().to_file_bytes();
     runtime::write_secret_file(&fixture.at("other-node.key"), &other).unwrap();
     let mut config = config(&fixture);
-    (config.keys.root, config.keys.node) = (fixture.at("other-root.key"), fixture.at("other-node.key"));
+    config.keys.root = fixture.at("other-root.key");
+    config.keys.node = fixture.at("other-node.key");
     let node = fixture.start_with(config).await;
-    let ended = until("it is neither too young nor too old to say", async || {
+
+    let final_error = until("it is neither too young nor too old to say", async || {
         let kind = read(unix(&fixture), get("DB", Some(&token))).await.unwrap_err();
         (!matches!(kind, ErrorKind::NotSynced | ErrorKind::TooStale)).then_some(kind)
     });
-    assert_eq!(ended.await, ErrorKind::Unavailable);
+    assert_eq!(final_error.await, ErrorKind::Unavailable);
     assert_eq!(
         read(unix(&fixture), get("NOPE", Some(&token))).await.unwrap_err(),
         ErrorKind::NotBound,

@@ -1,3 +1,5 @@
+//! Members, their roles and their tokens.
+
 use client::Client;
 use wire::{ErrorKind, v1};
 
@@ -11,12 +13,12 @@ fn member(account: &str, name: &str) -> Option<v1::MemberRef> {
     Some(v1::MemberRef { account: account.into(), name: name.into() })
 }
 
-async fn make(client: &Client, who: Option<v1::MemberRef>, roles: &[v1::TokenGrant]) -> v1::RoleMember {
+async fn add_member(client: &Client, who: Option<v1::MemberRef>, roles: &[v1::TokenGrant]) -> v1::RoleMember {
     let request = v1::CreateMemberRequest { member: who, roles: roles.to_vec(), ..Default::default() };
     client.create_member(request).await.unwrap().member.unwrap()
 }
 
-fn token_of(who: Option<v1::MemberRef>, permission: &str, reach: &[(&str, &str)]) -> v1::CreateTokenRequest {
+fn token_request(who: Option<v1::MemberRef>, permission: &str, reach: &[(&str, &str)]) -> v1::CreateTokenRequest {
     let reach = reach.iter().map(|(account, store)| v1::TokenReach {
         account: (*account).into(),
         store: (*store).into(),
@@ -25,9 +27,9 @@ fn token_of(who: Option<v1::MemberRef>, permission: &str, reach: &[(&str, &str)]
     v1::CreateTokenRequest { member: who, permission: permission.into(), reach: reach.collect(), ..Default::default() }
 }
 
-async fn holder(node: &Node<'_>, by: &Client, request: v1::CreateTokenRequest) -> (String, Client) {
-    let made = by.create_token(request).await.unwrap();
-    (made.token_id, node.client(&made.token))
+async fn client_with_new_token(node: &Node<'_>, by: &Client, request: v1::CreateTokenRequest) -> (String, Client) {
+    let created = by.create_token(request).await.unwrap();
+    (created.token_id, node.client(&created.token))
 }
 
 fn grant(who: Option<v1::MemberRef>, role: v1::TokenGrant) -> v1::GrantRoleRequest {
@@ -39,34 +41,40 @@ fn names(list: &v1::ListMembersReply) -> Vec<&str> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn roles_of_a_member_are_those_of_all_its_tokens_as_far_as_permission_and_reach_go() {
+async fn member_roles_apply_to_its_tokens_within_permission_and_reach() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let operator = node.operator();
     with_store(&operator).await;
     create_store(&operator, "side").await;
+
     let ann = member("", "ann@example.com");
-    let made = make(&operator, ann.clone(), &[role("reporter", ACCOUNT, "")]).await;
-    assert_eq!((made.account_id.as_str(), made.roles.len()), ("", 1));
-    let (_, edits) = holder(&node, &operator, token_of(ann.clone(), "edit", &[])).await;
-    let (_, reads) = holder(&node, &operator, token_of(ann.clone(), "read", &[])).await;
-    let (narrow, side) = holder(&node, &operator, token_of(ann.clone(), "", &[(ACCOUNT, "side")])).await;
+    let created = add_member(&operator, ann.clone(), &[role("reporter", ACCOUNT, "")]).await;
+    assert_eq!((created.account_id.as_str(), created.roles.len()), ("", 1));
+    let (_, edits) = client_with_new_token(&node, &operator, token_request(ann.clone(), "edit", &[])).await;
+    let (_, reads) = client_with_new_token(&node, &operator, token_request(ann.clone(), "read", &[])).await;
+    let (narrow, side) =
+        client_with_new_token(&node, &operator, token_request(ann.clone(), "", &[(ACCOUNT, "side")])).await;
     rejected(edits.create_secrets(create(vec![item("A", "a")])).await, ErrorKind::Denied);
 
     // The member gets another role. All its tokens have it at once, within their own limits.
     operator.grant_role(grant(ann.clone(), role("admin", ACCOUNT, ""))).await.unwrap();
     edits.create_secrets(create(vec![item("A", "a")])).await.unwrap();
+
     // A caller who may not bind learns that first, even if the secret also lacks the scope.
     edits.create_secrets(create(vec![v1::NewSecret { scopes: vec!["dex".into()], ..item("D", "d") }])).await.unwrap();
     let message = rejected(edits.bind(bind("web", "D", "D")).await, ErrorKind::Denied);
     assert!(message.contains("may not bind"), "{message}");
+
     let message = rejected(reads.create_secrets(create(vec![item("B", "b")])).await, ErrorKind::Denied);
     assert!(message.contains("this token is read-only, so it may not manage secrets"), "{message}");
     show(&reads, "A").await.unwrap();
+
     rejected(show(&side, "A").await, ErrorKind::NotFound);
     rejected(side.create_secrets(create(vec![item("B", "b")])).await, ErrorKind::NotFound);
     let in_side = v1::CreateSecretsRequest { store: crate::harness::store("side"), ..create(vec![item("B", "b")]) };
     side.create_secrets(in_side).await.unwrap();
+
     let who = reads.who_am_i(v1::WhoAmIRequest {}).await.unwrap();
     assert_eq!((who.name.as_str(), who.permission.as_str()), ("ann@example.com", "read"));
     assert_eq!((who.roles, who.account_ids.len()), (vec!["admin".to_owned(), "reporter".to_owned()], 1));
@@ -77,12 +85,13 @@ async fn roles_of_a_member_are_those_of_all_its_tokens_as_far_as_permission_and_
     assert_eq!((one.permission.as_str(), one.reach.len(), one.grants.len()), ("edit", 1, 2));
     assert!(one.grants.iter().all(|grant| !grant.store.is_empty()), "the roles are shown within the reach: {one:?}");
 
-    // Taking the role away takes it from all tokens.
+    // Revoking the role removes it from all tokens.
     let revoke =
         v1::RevokeRoleRequest { member: ann.clone(), role: Some(role("admin", ACCOUNT, "")), ..Default::default() };
     assert_eq!(operator.revoke_role(revoke.clone()).await.unwrap().member.unwrap().roles.len(), 1);
     rejected(operator.revoke_role(revoke).await, ErrorKind::NotFound);
     rejected(edits.create_secrets(create(vec![item("C", "c")])).await, ErrorKind::Denied);
+
     let gone =
         operator.delete_member(v1::DeleteMemberRequest { member: ann.clone(), ..Default::default() }).await.unwrap();
     assert_eq!(gone.tokens, 3);
@@ -94,43 +103,48 @@ async fn roles_of_a_member_are_those_of_all_its_tokens_as_far_as_permission_and_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn administrator_of_an_account_manages_and_sees_what_is_at_home_there() {
+async fn account_administrator_manages_only_own_members() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let operator = node.operator();
     with_store(&operator).await;
     operator.create_account(v1::CreateAccountRequest { name: "rival".into(), ..Default::default() }).await.unwrap();
+
     let boss = v1::CreateTokenRequest {
         name: "boss".into(),
         grants: vec![role("super-administrator", ACCOUNT, "")],
         ..Default::default()
     };
-    let (boss_id, boss) = holder(&node, &operator, boss).await;
-    let everywhere = make(&operator, member("", "everywhere"), &[role("super-administrator", "", "")]).await;
-    make(&operator, member("rival", "other"), &[role("admin", "", "")]).await;
+    let (boss_id, boss) = client_with_new_token(&node, &operator, boss).await;
+    let everywhere = add_member(&operator, member("", "everywhere"), &[role("super-administrator", "", "")]).await;
+    add_member(&operator, member("rival", "other"), &[role("admin", "", "")]).await;
 
-    // The request names no home account, so the only account is taken. A role without a scope is valid in this account.
-    let dev = make(&boss, member("", "dev"), &[role("admin", "", "")]).await;
+    // The request names no home account, so it defaults to the caller's only one. So does a role without a scope.
+    let dev = add_member(&boss, member("", "dev"), &[role("admin", "", "")]).await;
     assert_eq!(dev.account_id, dev.roles[0].account);
     assert!(!dev.account_id.is_empty() && everywhere.account_id.is_empty());
+
     let listed = boss.list_members(v1::ListMembersRequest::default()).await.unwrap();
     assert_eq!(names(&listed), ["dev"]);
     let all = operator.list_members(v1::ListMembersRequest::default()).await.unwrap();
     assert_eq!(all.members.len(), 3);
     assert_eq!(all.members[0].name, "everywhere", "of the cluster first");
-    for beyond in [member("rival", "other"), member("rival", "nobody")] {
-        rejected(boss.show_member(v1::ShowMemberRequest { member: beyond.clone() }).await, ErrorKind::NotFound);
-        rejected(boss.create_token(token_of(beyond, "edit", &[])).await, ErrorKind::NotFound);
+
+    for foreign in [member("rival", "other"), member("rival", "nobody")] {
+        rejected(boss.show_member(v1::ShowMemberRequest { member: foreign.clone() }).await, ErrorKind::NotFound);
+        rejected(boss.create_token(token_request(foreign, "edit", &[])).await, ErrorKind::NotFound);
     }
-    rejected(boss.create_token(token_of(member("", "everywhere"), "edit", &[])).await, ErrorKind::NotFound);
+    rejected(boss.create_token(token_request(member("", "everywhere"), "edit", &[])).await, ErrorKind::NotFound);
 
     // An administrator of an account can grant nothing outside of it.
-    for beyond in [role("super-administrator", "rival", ""), role("reporter", "nowhere", "")] {
-        rejected(boss.grant_role(grant(member("", "dev"), beyond)).await, ErrorKind::NotFound);
+    for foreign in [role("super-administrator", "rival", ""), role("reporter", "nowhere", "")] {
+        rejected(boss.grant_role(grant(member("", "dev"), foreign)).await, ErrorKind::NotFound);
     }
-    let (dev_token, dev) = holder(&node, &boss, token_of(member("", "dev"), "edit", &[])).await;
+
+    let (dev_token, dev) = client_with_new_token(&node, &boss, token_request(member("", "dev"), "edit", &[])).await;
     rejected(dev.grant_role(grant(member("", "dev"), role("super-administrator", "", ""))).await, ErrorKind::Denied);
     rejected(dev.list_tokens(v1::ListTokensRequest::default()).await, ErrorKind::Denied);
+
     let ids = |list: v1::ListTokensReply| {
         list.tokens.into_iter().map(|token| token.token_id).collect::<std::collections::BTreeSet<_>>()
     };
@@ -142,16 +156,18 @@ async fn administrator_of_an_account_manages_and_sees_what_is_at_home_there() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn token_is_rolled_once_whoever_repeats_the_request() {
+async fn retried_token_roll_is_applied_once() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let operator = node.operator();
     with_store(&operator).await;
-    make(&operator, member("", "ci"), &[role("admin", ACCOUNT, "")]).await;
-    let (id, old) = holder(&node, &operator, token_of(member("", "ci"), "edit", &[])).await;
+    add_member(&operator, member("", "ci"), &[role("admin", ACCOUNT, "")]).await;
+    let (id, old) = client_with_new_token(&node, &operator, token_request(member("", "ci"), "edit", &[])).await;
+
     let roll =
         |keep_id, grace_ms| v1::RollTokenRequest { token_id: id.clone(), keep_id, grace_ms, ..Default::default() };
     rejected(operator.roll_token(roll(true, 1000)).await, ErrorKind::InvalidArgument);
+
     // The new token gets another id, and the old one stays valid for a while.
     let next = operator.roll_token(roll(false, 3_600_000)).await.unwrap();
     assert_ne!(next.token_id, id);
@@ -159,12 +175,14 @@ async fn token_is_rolled_once_whoever_repeats_the_request() {
     for client in [&old, &new] {
         client.who_am_i(v1::WhoAmIRequest {}).await.unwrap();
     }
-    // The new token keeps the id, and the old one ends at once. Repeating the request shows no token.
+
+    // The new token keeps the id, and the old one is revoked immediately. A retry returns no token.
     let request = v1::RollTokenRequest { request_id: "b".repeat(32), ..roll(true, 0) };
     let kept = operator.roll_token(request.clone()).await.unwrap();
     assert_eq!(kept.token_id, id);
     rejected(old.who_am_i(v1::WhoAmIRequest {}).await, ErrorKind::Unauthenticated);
     node.client(&kept.token).who_am_i(v1::WhoAmIRequest {}).await.unwrap();
+
     let again = operator.roll_token(request).await.unwrap();
     assert_eq!((again.token_id, again.token), (id.clone(), String::new()));
     node.client(&kept.token).who_am_i(v1::WhoAmIRequest {}).await.unwrap();

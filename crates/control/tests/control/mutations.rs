@@ -1,5 +1,4 @@
-//! Shows that the tests of the API's rules can fail: each rule holds, and when it is switched off, its test must
-//! notice.
+//! Mutation tests of the API's rules: each check must pass with its rule enabled, and fail with the rule disabled.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -14,7 +13,7 @@ use crate::{
     http::Rest,
 };
 
-/// A token may make this many changes at once. Only the test of rates makes more.
+/// The write burst per token. Only the rate limit check exceeds it.
 const BURST: u32 = 100;
 
 async fn token(client: &Client, role: &str, store: &str, permission: &str) -> String {
@@ -37,10 +36,10 @@ async fn create_account(client: &Client, name: &str) -> String {
 }
 
 /// Tests one rule, with a name that was not used before. Fails if the rule does not hold.
-async fn hold(rule: Mutation, fixture: &Fixture, node: &Node<'_>, name: &str) {
+async fn check_rule(rule: Mutation, fixture: &Fixture, node: &Node<'_>, name: &str) {
     let operator = node.operator();
     match rule {
-        // A token for reading changes nothing, even if it has the role of an administrator.
+        // A read-only token cannot write, even with the admin role.
         Mutation::ReadPermissionIgnored => {
             operator.create_secrets(create(vec![item(name, "v")])).await.unwrap();
             let reader = node.client(&token(&operator, "admin", "", "read").await);
@@ -54,7 +53,7 @@ async fn hold(rule: Mutation, fixture: &Fixture, node: &Node<'_>, name: &str) {
             rejected(show(&narrow, name).await, ErrorKind::NotFound);
             rejected(narrow.set_value(set(name, "w")).await, ErrorKind::NotFound);
         }
-        // An account of others looks the same as one that does not exist.
+        // A foreign account looks the same as one that does not exist.
         Mutation::ForeignAccountShown => {
             let theirs = create_account(&operator, name).await;
             let admin = node.client(&token(&operator, "admin", "", "").await);
@@ -66,15 +65,16 @@ async fn hold(rule: Mutation, fixture: &Fixture, node: &Node<'_>, name: &str) {
             let account = create_account(&operator, name).await;
             let quota = v1::SetQuotaRequest { account: account.clone(), secrets_max: Some(1), ..Default::default() };
             operator.set_quota(quota).await.unwrap();
-            let made =
+            let created =
                 v1::CreateStoreRequest { account: account.clone(), name: "default".into(), ..Default::default() };
-            operator.create_store(made).await.unwrap();
+            operator.create_store(created).await.unwrap();
+
             let there = Some(v1::StoreRef { account, store: "default".into() });
             let one = |name| v1::CreateSecretsRequest { store: there.clone(), ..create(vec![item(name, "v")]) };
             operator.create_secrets(one("ONE")).await.unwrap();
             rejected(operator.create_secrets(one("TWO")).await, ErrorKind::QuotaExceeded);
         }
-        // A repeated request gets its first answer.
+        // A retry gets the first response.
         Mutation::RepetitionUnseen => {
             let rest = Rest::operator(fixture, node);
             let stores = format!("/accounts/{ACCOUNT}/secrets_store/stores");
@@ -83,7 +83,7 @@ async fn hold(rule: Mutation, fixture: &Fixture, node: &Node<'_>, name: &str) {
             let again = rest.send(Method::POST, &stores, &[("x-stainless-retry-count", "1")], &body).await;
             assert_eq!(first.result()["id"], again.result()["id"]);
         }
-        // A token that changes too often is told to wait.
+        // A token that writes too often is rate limited.
         Mutation::RateIgnored => {
             let busy = node.client(&token(&operator, "admin", "", "").await);
             let mut waits = 0;
@@ -104,10 +104,12 @@ async fn rejection_is_noted_over_a_restart() {
     let node = fixture.start().await;
     let operator = node.operator();
     with_store(&operator).await;
+
     let curious = node.client(&token(&operator, "reporter", "", "").await);
     rejected(curious.create_secrets(create(vec![item("KEY", "v")])).await, ErrorKind::Denied);
     curious.list_secrets(v1::ListSecretsRequest { store: store("default"), ..Default::default() }).await.unwrap();
     node.stop().await;
+
     let node = fixture.start().await;
     let operator = node.operator();
     let filter = v1::AuditFilter { principal: "tested".into(), outcome: "noted".into(), ..Default::default() };
@@ -122,18 +124,20 @@ async fn rejection_is_noted_over_a_restart() {
     node.stop().await;
 }
 
-// A deliberate bug is on in one thread only, so the nodes run in their test's thread.
+// A mutation is enabled in one thread only, so the nodes run in the test's thread.
 #[test]
-fn rule_of_the_api_that_is_left_out_is_caught_by_the_test_of_what_it_protects() {
+fn disabling_any_api_rule_fails_its_check() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let fixture = Fixture::new();
     let mut config = fixture.config();
-    (config.rates.writes_per_second, config.rates.writes_burst) = (1, BURST);
+    config.rates.writes_per_second = 1;
+    config.rates.writes_burst = BURST;
     let node = runtime.block_on(async {
         let node = fixture.start_with(config).await;
         with_store(&node.operator()).await;
         node
     });
+
     let rules = [
         Mutation::ReadPermissionIgnored,
         Mutation::ReachIgnored,
@@ -144,9 +148,9 @@ fn rule_of_the_api_that_is_left_out_is_caught_by_the_test_of_what_it_protects() 
     ];
     let mut survivors = Vec::new();
     for rule in rules {
-        let hold = |name: &str| runtime.block_on(hold(rule, &fixture, &node, name));
-        hold(&format!("{rule:?}-1"));
-        if catch_unwind(AssertUnwindSafe(|| with(rule, || hold(&format!("{rule:?}-2"))))).is_ok() {
+        let check = |name: &str| runtime.block_on(check_rule(rule, &fixture, &node, name));
+        check(&format!("{rule:?}-1"));
+        if catch_unwind(AssertUnwindSafe(|| with(rule, || check(&format!("{rule:?}-2"))))).is_ok() {
             survivors.push(rule);
         }
     }

@@ -11,7 +11,9 @@ use crate::harness::{
 /// Reads a list in pages of two. Each entry must come once, and only the last page may be short.
 macro_rules! all_pages {
     ($client:expr, $list:ident, $items:ident, $name:expr, $request:expr) => {{
-        let (mut seen, mut token, mut pages) = (Vec::new(), String::new(), 0);
+        let mut seen = Vec::new();
+        let mut token = String::new();
+        let mut pages = 0;
         loop {
             let reply = $client.$list($request(page(2, token))).await.unwrap();
             pages += 1;
@@ -22,6 +24,7 @@ macro_rules! all_pages {
                 break;
             }
         }
+
         assert!(pages > 1, "several pages");
         let distinct: BTreeSet<String> = seen.iter().cloned().collect();
         assert_eq!(distinct.len(), seen.len(), "each once: {seen:?}");
@@ -30,11 +33,12 @@ macro_rules! all_pages {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_list_goes_on_where_the_page_before_ended() {
+async fn paginated_lists_return_each_item_once() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let client = node.operator();
     with_store(&client).await;
+
     let names = |prefix: &str| (0..5).map(|n| format!("{prefix}{n}")).collect::<BTreeSet<_>>();
     for name in names("acc") {
         client.create_account(v1::CreateAccountRequest { name, ..Default::default() }).await.unwrap();
@@ -54,15 +58,20 @@ async fn every_list_goes_on_where_the_page_before_ended() {
     let request = |page| v1::ListAccountsRequest { page };
     let found = all_pages!(client, list_accounts, accounts, |one| one.name, request);
     assert_eq!(found, names("acc").into_iter().chain([ACCOUNT.to_owned()]).collect());
+
     let request = |page| v1::ListStoresRequest { account: ACCOUNT.into(), page };
     let found = all_pages!(client, list_stores, stores, |one| one.name, request);
     assert_eq!(found, names("store").into_iter().chain(["default".to_owned()]).collect());
+
     let request = |page| v1::ListSecretsRequest { store: store("default"), page, filter: None };
     assert_eq!(all_pages!(client, list_secrets, secrets, |one| one.name, request), names("S"));
+
     let request = |page| v1::ListConsumersRequest { account: ACCOUNT.into(), page };
     assert_eq!(all_pages!(client, list_consumers, consumers, |one| one.name, request), names("web"));
+
     let request = |page| v1::ListBindingsRequest { account: ACCOUNT.into(), consumer: worker("web0"), page };
     assert_eq!(all_pages!(client, list_bindings, bindings, |one| one.name, request), names("B"));
+
     let request = |page| v1::ListBindingsRequest { account: ACCOUNT.into(), consumer: None, page };
     let found =
         all_pages!(client, list_bindings, bindings, |one| format!("{} {}", one.consumer_name, one.name), request);
@@ -71,18 +80,19 @@ async fn every_list_goes_on_where_the_page_before_ended() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn page_token_that_no_page_gave_out_is_rejected() {
+async fn forged_page_token_is_rejected() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let client = node.operator();
     with_store(&client).await;
     create_store(&client, "other").await;
-    let there = |name: &str| v1::CreateSecretsRequest {
+    let create_in = |name: &str| v1::CreateSecretsRequest {
         store: store(name),
         ..create((0..3).map(|n| item(&format!("{name}{n}"), "v")).collect())
     };
-    client.create_secrets(there("default")).await.unwrap();
-    client.create_secrets(there("other")).await.unwrap();
+    client.create_secrets(create_in("default")).await.unwrap();
+    client.create_secrets(create_in("other")).await.unwrap();
+
     let secrets = async |name: &str, token: &str| {
         client
             .list_secrets(v1::ListSecretsRequest { store: store(name), page: page(1, token.to_owned()), filter: None })
@@ -90,6 +100,7 @@ async fn page_token_that_no_page_gave_out_is_rejected() {
     };
     let good = secrets("default", "").await.unwrap().next_page;
     assert!(secrets("default", &good).await.is_ok());
+
     for forged in [
         "zz",
         "0",
@@ -114,8 +125,9 @@ async fn page_token_that_no_page_gave_out_is_rejected() {
             ErrorKind::InvalidArgument,
         );
     }
-    // A page token of another list must not reveal anything of that list. It is rejected, or gives a page of the list
-    // that was asked for.
+
+    // A page token from another list must reveal nothing about that list. It is rejected, or returns a page of the
+    // requested list.
     let stores = client
         .list_stores(v1::ListStoresRequest { account: ACCOUNT.into(), page: page(1, String::new()) })
         .await

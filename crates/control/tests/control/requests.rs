@@ -1,4 +1,4 @@
-//! Request ids: a repeated request gets its first answer, even if its object is gone by now.
+//! Request ids: a retry gets the first response, even if its object has been deleted since.
 
 use wire::{ErrorKind, v1};
 
@@ -12,22 +12,26 @@ fn id(n: u8) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn retry_of_a_secrets_change_gets_the_first_answer_also_when_all_is_gone() {
+async fn retried_secret_writes_replay_response_after_deletion_and_restart() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let client = node.operator();
     with_store(&client).await;
+
     let creating = v1::CreateSecretsRequest { request_id: id(1), ..create(vec![item("A", "one"), item("B", "two")]) };
     let created = client.create_secrets(creating.clone()).await.unwrap();
     assert_eq!(client.create_secrets(creating.clone()).await.unwrap(), created);
+
     let setting = v1::SetValueRequest { request_id: id(2), expect_version: Some(1), ..set("A", "three") };
     let first = client.set_value(setting.clone()).await.unwrap();
     let again = client.set_value(setting.clone()).await.unwrap();
     assert_eq!((again.version, again.receipt), (2, first.receipt), "not a third version, and no failed expectation");
+
     let copying =
         v1::DuplicateSecretRequest { source: secret("A"), name: "C".into(), request_id: id(3), ..Default::default() };
     let copied = client.duplicate_secret(copying.clone()).await.unwrap();
     assert_eq!(client.duplicate_secret(copying.clone()).await.unwrap(), copied);
+
     let deleting = v1::DeleteSecretsRequest { request_id: id(4), ..delete(&["A", "B"], false) };
     let deleted = client.delete_secrets(deleting.clone()).await.unwrap();
     assert_eq!(client.delete_secrets(deleting.clone()).await.unwrap(), deleted, "what it names is gone");
@@ -37,16 +41,17 @@ async fn retry_of_a_secrets_change_gets_the_first_answer_also_when_all_is_gone()
     assert_eq!(
         (ids(&again), again.receipt),
         (ids(&created), created.receipt),
-        "the first answer, and nothing made again"
+        "the first response, and nothing made again"
     );
     assert!(again.secrets.iter().all(|secret| secret.status() == v1::SecretStatus::Deleted));
     rejected(show(&client, "A").await, ErrorKind::NotFound);
     assert_eq!(client.set_value(setting.clone()).await.unwrap().version, 2);
 
-    // The whole store is deleted. The responses stay, also over a restart.
+    // The stored responses survive the deletion of the store, and a restart.
     let dropping = v1::DeleteStoreRequest { store: store("default"), force: true, request_id: id(5) };
     let dropped = client.delete_store(dropping.clone()).await.unwrap();
     node.stop().await;
+
     let node = fixture.start().await;
     let client = node.operator();
     assert_eq!(client.delete_store(dropping).await.unwrap(), dropped);
@@ -59,13 +64,15 @@ async fn retry_of_a_secrets_change_gets_the_first_answer_also_when_all_is_gone()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn retry_of_other_changes_gets_the_first_answer() {
+async fn retried_account_store_and_consumer_writes_replay_response() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let client = node.operator();
+
     let account = v1::CreateAccountRequest { name: ACCOUNT.into(), id: String::new(), request_id: id(1) };
-    let made = client.create_account(account.clone()).await.unwrap();
-    assert_eq!(client.create_account(account).await.unwrap(), made);
+    let created = client.create_account(account.clone()).await.unwrap();
+    assert_eq!(client.create_account(account).await.unwrap(), created);
+
     let store = v1::CreateStoreRequest {
         account: ACCOUNT.into(),
         name: "default".into(),
@@ -74,13 +81,16 @@ async fn retry_of_other_changes_gets_the_first_answer() {
     };
     let stored = client.create_store(store.clone()).await.unwrap();
     assert_eq!(client.create_store(store).await.unwrap(), stored);
+
     client.create_secrets(create(vec![item("A", "a")])).await.unwrap();
     let consumer = v1::CreateConsumerRequest { consumer: worker("web"), request_id: id(3) };
     let consumed = client.create_consumer(consumer.clone()).await.unwrap();
     assert_eq!(client.create_consumer(consumer.clone()).await.unwrap(), consumed);
+
     let binding = v1::BindRequest { request_id: id(4), ..bind("web", "DB", "A") };
     let bound = client.bind(binding.clone()).await.unwrap();
     assert_eq!(client.bind(binding.clone()).await.unwrap(), bound);
+
     let unbinding = v1::UnbindRequest { consumer: worker("web"), name: "DB".into(), request_id: id(5) };
     let unbound = client.unbind(unbinding.clone()).await.unwrap();
     assert_eq!(client.unbind(unbinding.clone()).await.unwrap(), unbound, "the binding is gone");
@@ -88,6 +98,7 @@ async fn retry_of_other_changes_gets_the_first_answer() {
     assert_eq!(again.receipt, bound.receipt, "and not made again");
     let list = v1::ListBindingsRequest { account: ACCOUNT.into(), ..Default::default() };
     assert!(client.list_bindings(list).await.unwrap().bindings.is_empty());
+
     let quota =
         v1::SetQuotaRequest { account: ACCOUNT.into(), secrets_max: Some(9), request_id: id(6), ..Default::default() };
     let limited = client.set_quota(quota.clone()).await.unwrap();
@@ -121,22 +132,25 @@ fn token(consumer: &str, request_id: &str) -> v1::CreateConsumerTokenRequest {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn retry_of_a_token_creation_names_the_token_and_shows_none() {
+async fn retried_token_creation_returns_id_without_token() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let client = node.operator();
     with_store(&client).await;
     create_consumer(&client, "web").await;
+
     let first = client.create_consumer_token(token("web", &id(1))).await.unwrap();
     assert!(!first.token.is_empty());
     let again = client.create_consumer_token(token("web", &id(1))).await.unwrap();
     assert_eq!((&again.token_id, &*again.token, again.receipt), (&first.token_id, "", first.receipt));
     assert_eq!((again.expires_ms, first.expires_ms > 0), (first.expires_ms, true), "it ends when the stored one does");
+
     let joining =
         v1::CreateJoinTokenRequest { role: v1::NodeRole::Edge.into(), request_id: id(4), ..Default::default() };
     let joins = client.create_join_token(joining.clone()).await.unwrap();
     let again = client.create_join_token(joining).await.unwrap();
     assert_eq!((again.token_id, &*again.token, again.expires_ms), (joins.token_id, "", joins.expires_ms));
+
     let roll = v1::RollConsumerTokenRequest {
         consumer: worker("web"),
         token_id: first.token_id.clone(),
@@ -147,6 +161,7 @@ async fn retry_of_a_token_creation_names_the_token_and_shows_none() {
     assert!(!rolled.token.is_empty());
     let again = client.roll_consumer_token(roll).await.unwrap();
     assert_eq!((&again.token_id, &*again.token), (&rolled.token_id, ""));
+
     let revoke = v1::RevokeConsumerTokenRequest {
         consumer: worker("web"),
         token_id: rolled.token_id.clone(),
@@ -154,6 +169,7 @@ async fn retry_of_a_token_creation_names_the_token_and_shows_none() {
     };
     let revoked = client.revoke_consumer_token(revoke.clone()).await.unwrap();
     assert_eq!(client.revoke_consumer_token(revoke).await.unwrap(), revoked);
+
     client
         .delete_consumer(v1::DeleteConsumerRequest { consumer: worker("web"), request_id: String::new() })
         .await
@@ -161,7 +177,7 @@ async fn retry_of_a_token_creation_names_the_token_and_shows_none() {
     let again = client.create_consumer_token(token("web", &id(1))).await.unwrap();
     assert_eq!((&again.token_id, &*again.token), (&first.token_id, ""), "also when token and consumer are gone");
 
-    // Several equal requests arrive at once. One token is made, and it is shown at most once.
+    // Identical concurrent requests create one token, which is returned at most once.
     create_consumer(&client, "web").await;
     let racing = (0..8).map(|_| {
         let client = client.clone();
@@ -177,7 +193,7 @@ async fn retry_of_a_token_creation_names_the_token_and_shows_none() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn request_id_with_other_content_is_rejected_and_of_another_operator_is_another() {
+async fn request_id_is_bound_to_content_and_scoped_to_token() {
     let fixture = Fixture::new();
     fixture.start().await.stop().await;
     let [second] = fixture
@@ -186,15 +202,18 @@ async fn request_id_with_other_content_is_rejected_and_of_another_operator_is_an
     let node = fixture.start().await;
     let client = node.operator();
     with_store(&client).await;
+
     let creating =
         |name: &str, value: &str| v1::CreateSecretsRequest { request_id: id(1), ..create(vec![item(name, value)]) };
     client.create_secrets(creating("A", "one")).await.unwrap();
     rejected(client.create_secrets(creating("A", "two")).await, ErrorKind::RequestReused);
     rejected(client.create_secrets(creating("B", "one")).await, ErrorKind::RequestReused);
+
     // The id was used for another operation, though the message encodes to the same bytes.
     let store =
         v1::CreateStoreRequest { account: ACCOUNT.into(), name: "x".into(), request_id: id(1), ..Default::default() };
     rejected(client.create_store(store).await, ErrorKind::RequestReused);
+
     for value in ["two", "three"] {
         let setting = v1::SetValueRequest { request_id: id(2), ..set("A", value) };
         match value {
@@ -202,10 +221,12 @@ async fn request_id_with_other_content_is_rejected_and_of_another_operator_is_an
             _ => drop(rejected(client.set_value(setting).await, ErrorKind::RequestReused)),
         }
     }
+
     let malformed = v1::SetValueRequest { request_id: "short".into(), ..set("A", "x") };
     let message = rejected(client.set_value(malformed).await, ErrorKind::InvalidArgument);
     assert!(message.contains("request_id"), "{message}");
-    // Each token has request ids of its own, so they say nothing about the requests of another token.
+
+    // Request ids are scoped to a token, so they reveal nothing about another token's requests.
     let other = node.client(&second);
     other.create_secrets(creating("B", "two")).await.unwrap();
     create_store(&other, "more").await;

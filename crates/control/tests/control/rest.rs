@@ -10,7 +10,7 @@ use crate::{
 };
 
 #[tokio::test]
-async fn secret_over_rest_is_made_shown_and_listed_without_its_value() {
+async fn secret_is_created_shown_and_listed_without_value() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let store = with_store(&node.operator()).await;
@@ -26,19 +26,19 @@ async fn secret_over_rest_is_made_shown_and_listed_without_its_value() {
 
     let secrets = format!("{stores}/{}/secrets", store.id);
     let item = json!({"name": "KEY", "value": "s3cr3t", "scopes": ["workers", "ai-gateway"], "comment": "of the shop"});
-    let made = rest.post(&secrets, &json!([item])).await;
-    let secret = &made.result()[0];
+    let created = rest.post(&secrets, &json!([item])).await;
+    let secret = &created.result()[0];
     assert_eq!(secret["name"], "KEY");
     assert_eq!(secret["scopes"], json!(["ai_gateway", "workers"]), "sorted, under their names");
     assert_eq!(secret["store_id"], store.id.as_str());
     assert_eq!(secret["status"], "pending", "there is no edge");
     assert!(secret["created"].as_str().unwrap().ends_with('Z'));
-    assert!(made.header("cf-ray").is_some());
+    assert!(created.header("cf-ray").is_some());
 
     let shown = rest.get(&format!("{secrets}/{}", secret["id"].as_str().unwrap())).await;
     assert_eq!(shown.result(), secret);
     assert_eq!(rest.get(&secrets).await.result(), &json!([secret]));
-    for response in [made, shown] {
+    for response in [created, shown] {
         assert!(!response.body.to_string().contains("s3cr3t"));
     }
 
@@ -49,12 +49,13 @@ async fn secret_over_rest_is_made_shown_and_listed_without_its_value() {
 }
 
 #[tokio::test]
-async fn rest_answers_over_both_protocols_at_each_name_of_the_server_and_to_either_form_of_token() {
+async fn rest_accepts_each_http_version_host_name_and_auth_header() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let store = with_store(&node.operator()).await;
     let path = format!("/client/v4//accounts/{}//secrets_store/stores", store.account_id);
     let token = fixture.first_token();
+
     for protocols in [&[b"http/1.1".as_slice()][..], &[b"h2".as_slice(), b"http/1.1"], &[]] {
         for host in ["localhost", "127.0.0.1"] {
             let rest = Rest::new(&fixture, &node, protocols).at(host);
@@ -65,22 +66,23 @@ async fn rest_answers_over_both_protocols_at_each_name_of_the_server_and_to_eith
                 let response = rest.send_to(Method::GET, &path, &headers, "").await;
                 assert_eq!(response.result()[0]["name"], "default", "{protocols:?} {host}");
             }
-            let stranger = rest.send_to(Method::GET, &path, &[], "").await;
-            assert_eq!(stranger.error(), (401, 10000, "Authentication error"));
+
+            let unauthenticated = rest.send_to(Method::GET, &path, &[], "").await;
+            assert_eq!(unauthenticated.error(), (401, 10000, "Authentication error"));
         }
     }
     node.stop().await;
 }
 
 /// Creates the store `default`, and returns the paths of the stores and of its secrets.
-pub(crate) async fn begun(node: &crate::harness::Node<'_>) -> (String, String) {
+pub(crate) async fn set_up_store(node: &crate::harness::Node<'_>) -> (String, String) {
     let store = with_store(&node.operator()).await;
     let stores = format!("/accounts/{}/secrets_store/stores", store.account_id);
     let secrets = format!("{stores}/{}/secrets", store.id);
     (stores, secrets)
 }
 
-pub(crate) fn new(name: &str) -> Value {
+pub(crate) fn new_secret(name: &str) -> Value {
     json!({"name": name, "value": "v", "scopes": ["workers"]})
 }
 
@@ -89,7 +91,7 @@ pub(crate) fn names(response: &HttpResponse) -> Vec<&str> {
 }
 
 #[tokio::test]
-async fn first_store_comes_when_somebody_lists_who_may_make_it() {
+async fn listing_creates_default_store_if_caller_may() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let account = node
@@ -101,7 +103,8 @@ async fn first_store_comes_when_somebody_lists_who_may_make_it() {
     let rest = Rest::operator(&fixture, &node);
     let grants = vec![v1::TokenGrant { role: "reporter".into(), account: ACCOUNT.into(), ..Default::default() }];
     let token = v1::CreateTokenRequest { name: "reader".into(), grants, ..Default::default() };
-    let reader = rest.by(&node.operator().create_token(token).await.unwrap().token);
+    let reader = rest.with_token(&node.operator().create_token(token).await.unwrap().token);
+
     assert_eq!(reader.get(&stores).await.result(), &json!([]), "who only reads makes none");
     let first = rest.get(&stores).await;
     assert_eq!(names(&first), ["default_secrets_store"]);
@@ -122,7 +125,7 @@ async fn first_store_comes_when_somebody_lists_who_may_make_it() {
 }
 
 #[tokio::test]
-async fn account_that_may_have_no_store_is_listed_without_trying_to_make_one() {
+async fn listing_creates_no_default_store_at_zero_quota() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let client = node.operator();
@@ -132,40 +135,46 @@ async fn account_that_may_have_no_store_is_listed_without_trying_to_make_one() {
         .await
         .unwrap();
     let rest = Rest::operator(&fixture, &node);
+
     for _ in 0..3 {
         assert_eq!(rest.get(&format!("/accounts/{ACCOUNT}/secrets_store/stores")).await.result(), &json!([]));
         let listed = client.list_stores(v1::ListStoresRequest { account: ACCOUNT.into(), page: None }).await.unwrap();
         assert!(listed.stores.is_empty());
     }
+
     let tried = v1::AuditFilter { actions: vec!["create-store".into()], ..Default::default() };
     let tried =
         client.list_audit(v1::ListAuditRequest { filter: Some(tried), ..Default::default() }).await.unwrap().entries;
-    assert!(tried.is_empty(), "who looks leaves no refused command behind: {tried:?}");
+    assert!(tried.is_empty(), "listing proposes no command: {tried:?}");
     node.stop().await;
 }
 
 #[tokio::test]
-async fn stores_are_made_shown_and_deleted_in_both_forms() {
+async fn stores_are_created_shown_and_deleted() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
-    let (stores, secrets) = begun(&node).await;
+    let (stores, secrets) = set_up_store(&node).await;
     let rest = Rest::operator(&fixture, &node);
+
     let one = rest.post(&stores, &json!({"name": "one"})).await;
     assert_eq!(one.result()["name"], "one");
     let two = rest.post(&stores, &json!([{"name": "two"}])).await;
-    assert_eq!(names(&two), ["two"], "a list is answered with a list");
+    assert_eq!(names(&two), ["two"], "a list returns a list");
+
     assert_eq!(rest.post(&stores, &json!({"name": "one"})).await.error(), (409, 1003, "store_name_already_exists"));
     assert_eq!(rest.post(&stores, &json!({})).await.error(), (400, 1001, "store_name_empty"));
     assert_eq!(rest.post(&stores, &json!({"name": "a b"})).await.error(), (400, 1001, "store_name_invalid"));
+
     let shown = rest.get(&format!("{stores}/{}", one.result()["id"].as_str().unwrap())).await;
     assert_eq!(shown.result(), one.result());
     assert_eq!(rest.get(&format!("{stores}/one")).await.result(), one.result(), "by its name");
+
     let listed = rest.get(&format!("{stores}?order=created&direction=desc&per_page=2")).await;
     assert_eq!(names(&listed), ["two", "one"]);
     assert_eq!(listed.body["result_info"]["total_count"], 3);
     assert_eq!(rest.get(&format!("{stores}?page=3&per_page=2")).await.result(), &json!([]), "past the end");
 
-    rest.post(&secrets, &json!([new("KEY")])).await.result();
+    rest.post(&secrets, &json!([new_secret("KEY")])).await.result();
     assert_eq!(rest.delete(&format!("{stores}/default")).await.error(), (409, 1003, "store_not_empty"));
     assert!(rest.delete(&format!("{stores}/default?force=true")).await.result().is_null());
     assert_eq!(rest.get(&secrets).await.error(), (404, 1001, "store_not_found"));
@@ -177,12 +186,12 @@ async fn stores_are_made_shown_and_deleted_in_both_forms() {
 async fn secret_is_changed_duplicated_rolled_back_and_deleted() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
-    let (stores, secrets) = begun(&node).await;
+    let (stores, secrets) = set_up_store(&node).await;
     let rest = Rest::operator(&fixture, &node);
-    let made = rest.post(&secrets, &new("KEY")).await;
-    assert_eq!(made.result()["name"], "KEY", "an object is answered with an object");
-    assert_eq!(made.result().get("comment"), None);
-    let one = format!("{secrets}/{}", made.result()["id"].as_str().unwrap());
+    let created = rest.post(&secrets, &new_secret("KEY")).await;
+    assert_eq!(created.result()["name"], "KEY", "an object returns an object");
+    assert_eq!(created.result().get("comment"), None);
+    let one = format!("{secrets}/{}", created.result()["id"].as_str().unwrap());
 
     let nothing = rest.patch(&one, &json!({})).await;
     assert_eq!((&nothing.result()["version"], &nothing.result()["scopes"]), (&json!(1), &json!(["workers"])));
@@ -193,6 +202,7 @@ async fn secret_is_changed_duplicated_rolled_back_and_deleted() {
         (&shown["version"], &shown["scopes"], &shown["comment"]),
         (&json!(2), &json!(["access", "workers"]), &json!("c"))
     );
+
     assert_eq!(rest.patch(&one, &json!({"scopes": ["access", "workers"]})).await.result()["comment"], "c", "left out");
     assert_eq!(rest.patch(&one, &json!({"comment": ""})).await.result().get("comment"), None, "cleared");
     assert_eq!(rest.patch(&one, &json!({"comment": "d"})).await.result()["comment"], "d");
@@ -203,19 +213,22 @@ async fn secret_is_changed_duplicated_rolled_back_and_deleted() {
     rest.delete(&format!("{secrets}/SHUT")).await.result();
     let copy = rest.post(&format!("{one}/duplicate"), &json!({"name": "COPY"})).await;
     assert_eq!(copy.result()["scopes"], json!(["workers"]), "the store's");
+
     assert_eq!(rest.patch(&one, &json!({"scopes": []})).await.result()["scopes"], json!([]), "nowhere");
     assert_eq!(
         rest.patch(&one, &json!({"scopes": null})).await.result()["scopes"],
         json!(["workers"]),
         "the store's again"
     );
+
     for (name, scopes) in [("LEFT_OUT", json!({})), ("NULL", json!({"scopes": null}))] {
         let mut body = json!({"name": name, "value": "v"});
         body.as_object_mut().unwrap().extend(scopes.as_object().unwrap().clone());
-        let made = rest.post(&secrets, &body).await;
-        assert_eq!(made.result()["scopes"], json!(["workers"]), "{name}");
+        let created = rest.post(&secrets, &body).await;
+        assert_eq!(created.result()["scopes"], json!(["workers"]), "{name}");
         rest.delete(&format!("{secrets}/{name}")).await.result();
     }
+
     let copy =
         rest.post(&format!("{one}/duplicate"), &json!({"name": "COPY", "scopes": ["workers"], "comment": ""})).await;
     assert_eq!(copy.error(), (409, 1003, "secret_name_already_exists: COPY"));
@@ -236,15 +249,16 @@ async fn secret_is_changed_duplicated_rolled_back_and_deleted() {
 }
 
 #[tokio::test]
-async fn every_change_of_a_secret_says_where_it_can_be_awaited() {
+async fn every_secret_write_returns_receipt() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
-    let (_, secrets) = begun(&node).await;
+    let (_, secrets) = set_up_store(&node).await;
     let rest = Rest::operator(&fixture, &node);
     let one = format!("{secrets}/KEY");
+
     let steps = [
-        (Method::POST, secrets.clone(), json!([new("KEY")])),
-        (Method::POST, secrets.clone(), new("OTHER")),
+        (Method::POST, secrets.clone(), json!([new_secret("KEY")])),
+        (Method::POST, secrets.clone(), new_secret("OTHER")),
         (Method::PATCH, one.clone(), json!({"value": "w"})),
         (Method::PATCH, one.clone(), json!({"comment": "c"})),
         (Method::POST, format!("{one}/duplicate"), json!({"name": "COPY"})),
@@ -254,6 +268,7 @@ async fn every_change_of_a_secret_says_where_it_can_be_awaited() {
         (Method::POST, format!("{one}/destroy"), json!({"version": 2})),
         (Method::DELETE, secrets.clone(), json!({"ids": ["OTHER", "COPY"]})),
     ];
+
     let mut last = 0;
     for (method, path, body) in steps {
         let response = rest.send(method.clone(), &path, &[], &body.to_string()).await;
@@ -270,21 +285,24 @@ async fn every_change_of_a_secret_says_where_it_can_be_awaited() {
 }
 
 #[tokio::test]
-async fn value_is_set_only_over_the_version_that_is_expected() {
+async fn value_is_set_only_if_expected_version_matches() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
-    let (_, secrets) = begun(&node).await;
+    let (_, secrets) = set_up_store(&node).await;
     let rest = Rest::operator(&fixture, &node);
-    rest.post(&secrets, &new("KEY")).await.result();
+    rest.post(&secrets, &new_secret("KEY")).await.result();
     let one = format!("{secrets}/KEY");
+
     let set = async |value: &str, expect: u64, headers: &[(&str, &str)]| {
         let body = json!({"value": value, "expect_version": expect, "comment": value}).to_string();
         rest.send(Method::PATCH, &one, headers, &body).await
     };
     let first = &[("x-stainless-retry-count", "0")];
     let again = &[("x-stainless-retry-count", "1")];
+
     assert_eq!(set("two", 1, first).await.result()["version"], 2);
     assert_eq!(set("two", 1, again).await.result()["version"], 2, "a repetition is told what was done");
+
     let late = set("three", 1, first).await;
     assert_eq!((late.error().0, late.error().1), (409, 1003));
     assert!(late.error().2.contains("version 2 of KEY is current, not 1"), "{late:?}");
@@ -295,6 +313,7 @@ async fn value_is_set_only_over_the_version_that_is_expected() {
         (&json!(2), &json!("two")),
         "nothing of it was done"
     );
+
     let without = rest.patch(&one, &json!({"comment": "c", "expect_version": 2})).await;
     assert_eq!(without.error().0, 400, "it is not passed over");
     node.stop().await;
@@ -304,28 +323,32 @@ async fn value_is_set_only_over_the_version_that_is_expected() {
 async fn reminders_and_deleted_secrets_are_shown() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
-    let (stores, secrets) = begun(&node).await;
+    let (stores, secrets) = set_up_store(&node).await;
     let rest = Rest::operator(&fixture, &node);
-    rest.post(&secrets, &json!([new("KEY"), new("OTHER")])).await.result();
+    rest.post(&secrets, &json!([new_secret("KEY"), new_secret("OTHER")])).await.result();
     let one = format!("{secrets}/KEY");
-    let noted = json!({"expires": "1970-01-01T00:00:01Z", "rotate_every_ms": 86_400_000});
-    rest.patch(&one, &noted).await.result();
+
+    let reminder = json!({"expires": "1970-01-01T00:00:01Z", "rotate_every_ms": 86_400_000});
+    rest.patch(&one, &reminder).await.result();
     let shown = rest.get(&one).await.result().clone();
-    let noted = ["expires", "rotate_every_ms", "due", "overdue"].map(|field| shown[field].clone());
-    let ended = json!("1970-01-01T00:00:01.000Z");
-    assert_eq!(noted, [ended.clone(), json!(86_400_000), ended, json!(true)]);
+    let reminder = ["expires", "rotate_every_ms", "due", "overdue"].map(|field| shown[field].clone());
+    let expired = json!("1970-01-01T00:00:01.000Z");
+    assert_eq!(reminder, [expired.clone(), json!(86_400_000), expired, json!(true)]);
+
     let other = rest.get(&format!("{secrets}/OTHER")).await.result().clone();
     for field in ["expires", "rotate_every_ms", "due", "overdue", "undelete_until"] {
         assert_eq!(other.get(field), None, "what was not noted is left out: {field}");
     }
-    for together in [
+
+    for invalid in [
         json!({"value": "w", "expires": "2100-01-01"}),
         json!({"value": "w", "rotate_every_ms": 1}),
         json!({"expires": "soon"}),
     ] {
-        assert_eq!(rest.patch(&one, &together).await.error().0, 400, "{together}");
+        assert_eq!(rest.patch(&one, &invalid).await.error().0, 400, "{invalid}");
     }
     assert_eq!(rest.get(&one).await.result(), &shown, "nothing of it was done");
+
     let ahead = rest.patch(&format!("{secrets}/OTHER"), &json!({"expires": "2100-01-01"})).await;
     assert_eq!(
         (&ahead.result()["due"], &ahead.result()["overdue"]),
@@ -345,8 +368,9 @@ async fn reminders_and_deleted_secrets_are_shown() {
     assert_eq!((&gone["id"], &gone["status"]), (&shown["id"], &json!("deleted")));
     assert!(gone["undelete_until"].as_str() > gone["modified"].as_str(), "{gone}");
 
-    let back = rest.post(&format!("{one}/undelete"), &Value::Null).await;
-    assert_eq!((&back.result()["id"], &back.result()["expires"]), (&shown["id"], &shown["expires"]));
+    let restored = rest.post(&format!("{one}/undelete"), &Value::Null).await;
+    assert_eq!((&restored.result()["id"], &restored.result()["expires"]), (&shown["id"], &shown["expires"]));
+
     let other = format!("{secrets}/OTHER");
     rest.post(&format!("{other}/destroy"), &Value::Null).await.result();
     assert_eq!(rest.post(&format!("{other}/undelete"), &Value::Null).await.error(), (404, 1001, "secret_not_found"));
@@ -355,29 +379,33 @@ async fn reminders_and_deleted_secrets_are_shown() {
 }
 
 #[tokio::test]
-async fn secrets_are_made_and_deleted_all_or_none() {
+async fn batch_create_and_delete_are_atomic() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
-    let (_, secrets) = begun(&node).await;
+    let (_, secrets) = set_up_store(&node).await;
     let rest = Rest::operator(&fixture, &node);
-    let twice = rest.post(&secrets, &json!([new("A"), new("B"), new("A")])).await;
+
+    let twice = rest.post(&secrets, &json!([new_secret("A"), new_secret("B"), new_secret("A")])).await;
     assert_eq!(twice.error(), (409, 1003, "secret_name_already_exists: A"));
     assert_eq!(rest.get(&secrets).await.result(), &json!([]));
+
     let forms = |ids: &[&str]| {
         let objects: Vec<Value> = ids.iter().map(|id| json!({ "id": id })).collect();
         [json!({ "ids": ids }), json!({ "secret_ids": ids }), json!(ids), json!(objects)]
     };
-    for place in 0..4 {
-        let made = rest.post(&secrets, &json!([new("A"), new("B")])).await;
-        let ids: Vec<&str> = made.result().as_array().unwrap().iter().map(|one| one["id"].as_str().unwrap()).collect();
+    for form in 0..4 {
+        let created = rest.post(&secrets, &json!([new_secret("A"), new_secret("B")])).await;
+        let ids: Vec<&str> =
+            created.result().as_array().unwrap().iter().map(|one| one["id"].as_str().unwrap()).collect();
         let unknown = "0".repeat(32);
-        let missing = rest.send(Method::DELETE, &secrets, &[], &forms(&[ids[0], &unknown])[place].to_string()).await;
+        let missing = rest.send(Method::DELETE, &secrets, &[], &forms(&[ids[0], &unknown])[form].to_string()).await;
         assert_eq!(missing.error(), (404, 1001, "secret_not_found"));
-        let deleted = rest.send(Method::DELETE, &secrets, &[], &forms(&ids)[place].to_string()).await;
+        let deleted = rest.send(Method::DELETE, &secrets, &[], &forms(&ids)[form].to_string()).await;
         assert_eq!(deleted.status, 202);
         assert_eq!(rest.get(&secrets).await.result(), &json!([]));
     }
-    rest.post(&secrets, &json!([new("A")])).await.result();
+
+    rest.post(&secrets, &json!([new_secret("A")])).await.result();
     for body in ["", "{}", "null", r#"{"ids":"A"}"#, "{\"ids\":[\"A\"],\"ids\":[\"A\"]}"] {
         assert_eq!(
             rest.send(Method::DELETE, &secrets, &[], body).await.error(),
@@ -393,13 +421,14 @@ async fn secrets_are_made_and_deleted_all_or_none() {
 }
 
 #[tokio::test]
-async fn wrong_secret_is_rejected_by_the_word_that_clients_know() {
+async fn invalid_secret_gets_cloudflare_error_message() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
-    let (_, secrets) = begun(&node).await;
+    let (_, secrets) = set_up_store(&node).await;
     let rest = Rest::operator(&fixture, &node);
+
     let with = |field: &str, value: Value| {
-        let mut item = new("A");
+        let mut item = new_secret("A");
         item[field] = value;
         json!([item])
     };
@@ -412,14 +441,17 @@ async fn wrong_secret_is_rejected_by_the_word_that_clients_know() {
         (with("comment", json!("c".repeat(1025))), "secret_comment_invalid"),
         (json!("x"), "invalid_json_body"),
     ];
+
     for (body, word) in cases {
         let response = rest.post(&secrets, &body).await;
         assert_eq!(response.error(), (400, 1001, word));
         assert!(!response.body.to_string().contains("xxxx"), "no part of a value is shown");
     }
+
     rest.post(&secrets, &with("value", json!("é".repeat(32_768)))).await.result();
     let quota = format!("/accounts/{ACCOUNT}/secrets_store/quota");
     assert_eq!(rest.get(&quota).await.result()["secrets"], json!({"quota": 100, "usage": 1}));
+
     let set = v1::SetQuotaRequest {
         account: ACCOUNT.into(),
         secrets_max: Some(1),
@@ -427,7 +459,10 @@ async fn wrong_secret_is_rejected_by_the_word_that_clients_know() {
         ..Default::default()
     };
     node.operator().set_quota(set).await.unwrap();
-    assert_eq!(rest.post(&secrets, &json!([new("B")])).await.error(), (400, 1003, "maximum_secrets_exceeded: max 1"));
+    assert_eq!(
+        rest.post(&secrets, &json!([new_secret("B")])).await.error(),
+        (400, 1003, "maximum_secrets_exceeded: max 1")
+    );
     let stores = format!("/accounts/{ACCOUNT}/secrets_store/stores");
     assert_eq!(rest.post(&stores, &json!({"name": "x"})).await.error(), (400, 1003, "maximum_stores_exceeded"));
     node.stop().await;
@@ -437,8 +472,9 @@ async fn wrong_secret_is_rejected_by_the_word_that_clients_know() {
 async fn list_is_paged_sorted_searched_and_filtered() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
-    let (_, secrets) = begun(&node).await;
+    let (_, secrets) = set_up_store(&node).await;
     let rest = Rest::operator(&fixture, &node);
+
     let one = |name: &str, scopes: &[&str], comment: &str| {
         json!({
             "name": name,
@@ -456,6 +492,7 @@ async fn list_is_paged_sorted_searched_and_filtered() {
     for item in &all {
         rest.post(&secrets, &json!([item])).await.result();
     }
+
     let cases = [
         ("", &["KEY", "KEY_2", "alpha", "beta"][..], 4),
         ("?direction=desc", &["beta", "alpha", "KEY_2", "KEY"], 4),
@@ -486,13 +523,15 @@ async fn list_is_paged_sorted_searched_and_filtered() {
         assert_eq!(response.body["result_info"]["total_count"], total, "{query}");
         assert_eq!(response.body["result_info"]["count"], expected.len(), "{query}");
     }
-    // The node remembers the order of a list for the next page. A change must show all the same.
+
+    // The node caches the sort order between pages. A change must still be visible.
     let second = format!("{secrets}?order=comment&per_page=1&page=2");
     assert_eq!(names(&rest.get(&second).await), ["KEY_2"]);
     rest.patch(&format!("{secrets}/KEY_2"), &json!({"comment": "4"})).await.result();
     assert_eq!(names(&rest.get(&second).await), ["beta"]);
     rest.delete(&format!("{secrets}/beta")).await.result();
     assert_eq!(names(&rest.get(&second).await), ["KEY_2"]);
+
     for query in ["?order=value", "?direction=up", "?page=x", "?scopes=nowhere"] {
         assert_eq!(rest.get(&format!("{secrets}{query}")).await.error().0, 400, "{query}");
     }
@@ -500,23 +539,26 @@ async fn list_is_paged_sorted_searched_and_filtered() {
 }
 
 #[tokio::test]
-async fn caller_learns_who_it_is_and_which_accounts_it_sees() {
+async fn user_endpoints_return_identity_and_accounts() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let store = with_store(&node.operator()).await;
     let rest = Rest::operator(&fixture, &node);
+
     assert_eq!(rest.get("/user/tokens/verify").await.result()["status"], "active");
     assert!(rest.get("/user").await.result()["email"].is_string());
     assert_eq!(rest.get("/accounts").await.result()[0]["id"], store.account_id.as_str());
     assert_eq!(rest.get(&format!("/accounts/{}", store.account_id)).await.result()["name"], ACCOUNT);
     assert_eq!(rest.get(&format!("/accounts?name={ACCOUNT}")).await.body["result_info"]["total_count"], 1);
     assert_eq!(rest.get("/accounts?name=other").await.result(), &json!([]));
+
     let memberships = rest.get("/memberships?page=1").await;
     assert_eq!(memberships.result()[0]["account"]["id"], store.account_id.as_str());
     assert_eq!(memberships.result()[0]["roles"], json!(["super-administrator"]));
-    let unknown = rest.by(seal::OperatorToken::generate(&runtime::OsEntropy).text().expose());
+
+    let unknown = rest.with_token(seal::OperatorToken::generate(&runtime::OsEntropy).text().expose());
     assert_eq!(unknown.get("/user/tokens/verify").await.error(), (401, 1000, "Invalid API Token"));
-    for nobody in [rest.by_nobody(), rest.by("cbo_nonsense"), unknown] {
+    for nobody in [rest.without_token(), rest.with_token("cbo_nonsense"), unknown] {
         assert_eq!(nobody.get("/accounts").await.error(), (401, 10000, "Authentication error"));
     }
     node.stop().await;
@@ -527,21 +569,24 @@ async fn caller_learns_who_it_is_and_which_accounts_it_sees() {
 async fn missing_object_is_404_only_for_a_caller_who_would_see_it() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
-    let (stores, secrets) = begun(&node).await;
+    let (stores, secrets) = set_up_store(&node).await;
     let operator = node.operator();
     let rest = Rest::operator(&fixture, &node);
+
     let id = rest.post(&stores, &json!({"name": "other"})).await.result()["id"].as_str().unwrap().to_owned();
     let own = secrets.strip_suffix("/secrets").unwrap().rsplit('/').next().unwrap().to_owned();
     let grants =
         vec![v1::TokenGrant { role: "admin".into(), account: ACCOUNT.into(), store: own, ..Default::default() }];
     let limited = v1::CreateTokenRequest { name: "limited".into(), grants, ..Default::default() };
-    let limited = rest.by(&operator.create_token(limited).await.unwrap().token);
+    let limited = rest.with_token(&operator.create_token(limited).await.unwrap().token);
+
     let unknown = "e".repeat(32);
     for store in ["other", &id, "none", &unknown] {
         let denied = (403, 9109, "Unauthorized to access requested resource");
         assert_eq!(limited.get(&format!("{stores}/{store}")).await.error(), denied, "{store}");
         assert_eq!(limited.delete(&format!("{stores}/{store}/secrets/A")).await.error(), denied, "{store}");
     }
+
     assert_eq!(
         limited.get(&format!("{secrets}/NONE")).await.error(),
         (404, 1001, "secret_not_found"),
@@ -557,17 +602,19 @@ async fn missing_object_is_404_only_for_a_caller_who_would_see_it() {
 async fn name_and_store_of_a_secret_cannot_be_changed_but_may_be_sent() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
-    let (_, secrets) = begun(&node).await;
+    let (_, secrets) = set_up_store(&node).await;
     let rest = Rest::operator(&fixture, &node);
-    let made = rest.post(&secrets, &json!([new("A")])).await.result()[0].clone();
+    let created = rest.post(&secrets, &json!([new_secret("A")])).await.result()[0].clone();
     let one = format!("{secrets}/A");
+
     for (field, value) in [("name", "B"), ("store_id", "b")] {
         let rejected = rest.patch(&one, &json!({field: value, "comment": "new"})).await;
         assert_eq!(rejected.error().0, 400, "{field}");
         assert!(rejected.body.to_string().contains("cannot be changed"), "{rejected:?}");
     }
     assert!(rest.get(&one).await.result()["comment"].is_null(), "nothing was changed");
-    let mut whole = made;
+
+    let mut whole = created;
     whole["comment"] = json!("new");
     assert_eq!(rest.patch(&one, &whole).await.result()["comment"], "new", "a client may send back what it got");
     node.stop().await;
@@ -575,22 +622,24 @@ async fn name_and_store_of_a_secret_cannot_be_changed_but_may_be_sent() {
 
 /// Clients read a rejection only after they have sent the whole body.
 #[tokio::test]
-async fn body_that_is_too_large_is_read_on_and_rejected_with_413() {
+async fn oversized_body_is_drained_and_rejected_with_413() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
-    let (_, secrets) = begun(&node).await;
+    let (_, secrets) = set_up_store(&node).await;
     let rest = Rest::operator(&fixture, &node);
+
     let body = " ".repeat(wire::REQUEST_BYTES_MAX + (4 << 20));
     assert_eq!(rest.send(Method::POST, &secrets, &[], &body).await.error().0, 413);
     node.stop().await;
 }
 
 #[tokio::test]
-async fn unknown_path_method_and_account_are_told_in_the_envelope() {
+async fn routing_errors_use_json_envelope() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
-    let (stores, _) = begun(&node).await;
+    let (stores, _) = set_up_store(&node).await;
     let rest = Rest::operator(&fixture, &node);
+
     for path in [
         "/client/v4",
         "/client/v4/nothing",
@@ -602,54 +651,60 @@ async fn unknown_path_method_and_account_are_told_in_the_envelope() {
         assert_eq!((response.error().0, response.error().1), (404, 7003), "{path}");
         assert!(response.header("cf-ray").is_some());
     }
+
     assert_eq!(rest.send(Method::PUT, &stores, &[], "").await.error().0, 405);
     for account in ["0".repeat(32), "nobody".to_owned(), "%00".to_owned(), "a%2Fb".to_owned()] {
         let response = rest.get(&format!("/accounts/{account}/secrets_store/stores")).await;
         assert_ne!(response.error().0, 500, "{account}");
         assert_ne!(response.error().0, 401, "{account}");
     }
+
     assert_eq!(
-        rest.by_nobody().send_to(Method::GET, "/client/v4/openapi.json", &[], "").await.body["openapi"],
+        rest.without_token().send_to(Method::GET, "/client/v4/openapi.json", &[], "").await.body["openapi"],
         "3.1.0"
     );
+
     let labelled = rest.send(Method::GET, "/user", &[("cinnabar-request-id", "mine-1")], "").await;
     assert_eq!((labelled.header("cf-ray"), labelled.header("cinnabar-request-id")), (Some("mine-1"), Some("mine-1")));
     node.stop().await;
 }
 
 #[tokio::test]
-async fn request_that_comes_again_gets_its_first_answer_and_an_equal_one_is_another() {
+async fn retry_replays_response_but_identical_new_request_does_not() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
-    let (_, secrets) = begun(&node).await;
+    let (_, secrets) = set_up_store(&node).await;
     let rest = Rest::operator(&fixture, &node);
-    let body = json!([new("A")]).to_string();
+    let body = json!([new_secret("A")]).to_string();
     let send = |headers: &'static [(&'static str, &'static str)]| rest.send(Method::POST, &secrets, headers, &body);
     let first = &[("x-stainless-retry-count", "0")];
     let again = &[("x-stainless-retry-count", "1")];
-    let made = send(first).await;
-    let id = made.result()[0]["id"].clone();
-    assert_eq!(send(again).await.result()[0]["id"], id, "the first answer");
-    assert_eq!(send(first).await.error().0, 409, "an equal request is another");
+
+    let created = send(first).await;
+    let id = created.result()[0]["id"].clone();
+    assert_eq!(send(again).await.result()[0]["id"], id, "the first response");
+    assert_eq!(send(first).await.error().0, 409, "an identical request is not a retry");
     assert_eq!(send(&[]).await.error().0, 409);
+
     rest.delete(&format!("{secrets}/A")).await.result();
-    let anew = send(first).await;
-    assert_ne!(anew.result()[0]["id"], id);
-    assert_eq!(send(again).await.result()[0]["id"], anew.result()[0]["id"], "that of the last try");
-    // The secret is gone. So the node takes the repetition for a request whose first try never arrived, and creates the
-    // secret anew.
+    let recreated = send(first).await;
+    assert_ne!(recreated.result()[0]["id"], id);
+    assert_eq!(send(again).await.result()[0]["id"], recreated.result()[0]["id"], "that of the last try");
+
+    // The secret is gone, so the node assumes that the first attempt never arrived, and creates the secret again.
     rest.delete(&format!("{secrets}/A")).await.result();
-    assert_ne!(send(again).await.result()[0]["id"], anew.result()[0]["id"]);
+    assert_ne!(send(again).await.result()[0]["id"], recreated.result()[0]["id"]);
+
     // The first try of this request never arrived.
-    let other = json!([new("B")]).to_string();
+    let other = json!([new_secret("B")]).to_string();
     let lost = rest.send(Method::POST, &secrets, again, &other).await;
     assert_eq!(rest.send(Method::POST, &secrets, again, &other).await.result(), lost.result());
 
     let keyed: &[(&str, &str)] = &[("idempotency-key", "order 17")];
-    let body = json!([new("C")]).to_string();
-    let made = rest.send(Method::POST, &secrets, keyed, &body).await;
-    assert_eq!(rest.send(Method::POST, &secrets, keyed, &body).await.result(), made.result());
-    let other = rest.send(Method::POST, &secrets, keyed, &json!([new("D")]).to_string()).await;
+    let body = json!([new_secret("C")]).to_string();
+    let created = rest.send(Method::POST, &secrets, keyed, &body).await;
+    assert_eq!(rest.send(Method::POST, &secrets, keyed, &body).await.result(), created.result());
+    let other = rest.send(Method::POST, &secrets, keyed, &json!([new_secret("D")]).to_string()).await;
     assert_eq!(other.error().0, 409, "the key was used for something else");
 
     let secret = format!("{secrets}/C");
@@ -658,8 +713,8 @@ async fn request_that_comes_again_gets_its_first_answer_and_an_equal_one_is_anot
     let set = rest.send(Method::PATCH, &secret, keyed, &value("two")).await;
     rest.send(Method::PATCH, &secret, &[], &value("three")).await.result();
     let again = rest.send(Method::PATCH, &secret, keyed, &value("two")).await;
-    let told = |response: &HttpResponse| ["version", "tag"].map(|field| response.result()[field].clone());
-    assert_eq!(told(&again), told(&set), "and not the value that somebody has set since");
+    let version_and_tag = |response: &HttpResponse| ["version", "tag"].map(|field| response.result()[field].clone());
+    assert_eq!(version_and_tag(&again), version_and_tag(&set), "and not the value that somebody has set since");
     assert_eq!(rest.get(&secret).await.result()["version"], 3);
     node.stop().await;
 }

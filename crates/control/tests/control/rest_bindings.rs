@@ -1,23 +1,26 @@
+//! Bindings over REST.
+
 use serde_json::json;
 use wire::v1;
 
 use crate::{
     harness::{ACCOUNT, Fixture, create_consumer},
     http::Rest,
-    rest::{begun, names, new},
+    rest::{names, new_secret, set_up_store},
 };
 
-/// The node finds the bindings in another way for a caller who sees the whole account. The pages must look the same.
+/// The node uses a different code path for a caller that sees the whole account. Both must paginate the same way.
 #[tokio::test]
-async fn bindings_of_an_account_come_in_pages_of_what_the_caller_may_see() {
+async fn binding_pages_contain_only_visible_bindings() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
-    let (stores, secrets) = begun(&node).await;
+    let (stores, secrets) = set_up_store(&node).await;
     let operator = node.operator();
     let rest = Rest::operator(&fixture, &node);
-    rest.post(&secrets, &json!([new("KEY")])).await.result();
+
+    rest.post(&secrets, &json!([new_secret("KEY")])).await.result();
     rest.post(&stores, &json!({"name": "other"})).await.result();
-    rest.post(&format!("{stores}/other/secrets"), &json!([new("KEY")])).await.result();
+    rest.post(&format!("{stores}/other/secrets"), &json!([new_secret("KEY")])).await.result();
     let bindings = format!("/accounts/{ACCOUNT}/secrets_store/bindings");
     for (consumer, name, store) in [("a", "ONE", "default"), ("a", "TWO", "other"), ("b", "THREE", "default")] {
         if name != "TWO" {
@@ -28,11 +31,13 @@ async fn bindings_of_an_account_come_in_pages_of_what_the_caller_may_see() {
             .await
             .result();
     }
+
     let own = secrets.strip_suffix("/secrets").unwrap().rsplit('/').next().unwrap().to_owned();
     let grants =
         vec![v1::TokenGrant { role: "admin".into(), account: ACCOUNT.into(), store: own, ..Default::default() }];
     let limited = v1::CreateTokenRequest { name: "limited".into(), grants, ..Default::default() };
-    let limited = rest.by(&operator.create_token(limited).await.unwrap().token);
+    let limited = rest.with_token(&operator.create_token(limited).await.unwrap().token);
+
     for (rest, expected) in [(&rest, &["ONE", "TWO", "THREE"][..]), (&limited, &["ONE", "THREE"])] {
         for page in 1..=4 {
             let response = rest.get(&format!("{bindings}?per_page=1&page={page}")).await;
@@ -44,15 +49,15 @@ async fn bindings_of_an_account_come_in_pages_of_what_the_caller_may_see() {
 }
 
 #[tokio::test]
-async fn binding_over_rest_is_made_once_listed_and_ended() {
+async fn binding_is_created_idempotently_listed_and_deleted() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
-    let (_, secrets) = begun(&node).await;
+    let (_, secrets) = set_up_store(&node).await;
     create_consumer(&node.operator(), "shop").await;
     let rest = Rest::operator(&fixture, &node);
-    rest.post(&secrets, &json!([new("KEY"), new("NEXT"), {"name": "OTHER", "value": "v", "scopes": ["dex"]}]))
-        .await
-        .result();
+    let dex_only = json!({"name": "OTHER", "value": "v", "scopes": ["dex"]});
+    rest.post(&secrets, &json!([new_secret("KEY"), new_secret("NEXT"), dex_only])).await.result();
+
     let bindings = format!("/accounts/{ACCOUNT}/secrets_store/bindings");
     let bind = |secret: &str| {
         json!({
@@ -62,22 +67,27 @@ async fn binding_over_rest_is_made_once_listed_and_ended() {
             "secret_name": secret
         })
     };
+
     let denied = (400, 10021, "secrets store binding authorization failed, check permissions and secret scopes");
     assert_eq!(rest.post(&bindings, &bind("OTHER")).await.error(), denied, "its scopes leave workers out");
     assert_eq!(rest.post(&bindings, &bind("NONE")).await.error(), denied);
-    let made = rest.post(&bindings, &bind("KEY")).await;
-    assert_eq!(made.result()["secret_name"], "KEY");
-    assert_eq!(rest.post(&bindings, &bind("KEY")).await.result(), made.result(), "it is bound so already");
+
+    let created = rest.post(&bindings, &bind("KEY")).await;
+    assert_eq!(created.result()["secret_name"], "KEY");
+    assert_eq!(rest.post(&bindings, &bind("KEY")).await.result(), created.result(), "it is bound so already");
     let twice = rest.post(&bindings, &bind("NEXT")).await;
     assert_eq!((twice.error().0, twice.error().1), (409, 10021));
     assert!(twice.error().2.contains("API_KEY"), "{twice:?}");
+
     for query in ["", "?consumer=worker/shop"] {
-        assert_eq!(rest.get(&format!("{bindings}{query}")).await.result(), &json!([made.result()]), "{query}");
+        assert_eq!(rest.get(&format!("{bindings}{query}")).await.result(), &json!([created.result()]), "{query}");
     }
+
     assert_eq!(rest.delete(&format!("{secrets}/KEY")).await.error(), (409, 1003, "secret_in_use"));
     rest.delete(&format!("{bindings}/worker/shop/API_KEY")).await.result();
     assert_eq!(rest.get(&bindings).await.result(), &json!([]));
     rest.delete(&format!("{secrets}/KEY")).await.result();
+
     let stores = format!("/accounts/{ACCOUNT}/secrets_store/stores");
     rest.post(&stores, &json!({"name": "empty"})).await.result();
     let whole = json!({"consumer": {"kind": "worker", "name": "shop"}, "name": "ALL", "store_id": "empty"});

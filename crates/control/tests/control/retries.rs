@@ -20,7 +20,8 @@ use crate::{
 
 macro_rules! list_methods {
     ($($_service:ident $_module:ident $_server:ident $_client:path {
-        $($_doc:literal $retry:ident $method:ident = $_rpc:ident $_function:ident $_operation:ident($_request:ty) -> $_reply:ty;)*
+        $($_doc:literal $retry:ident $method:ident =
+            $_rpc:ident $_function:ident $_operation:ident($_request:ty) -> $_reply:ty;)*
     } streams $_streams:tt)*) => {
         const METHODS: &[(&str, &str)] = &[$($((stringify!($retry), stringify!($method)),)*)*];
     };
@@ -51,6 +52,7 @@ fn pick_fields(response: &impl std::fmt::Debug) -> Vec<String> {
     let names = ["id", "secret_id", "token_id", "node_id", "version_id", "version", "number", "newest", "tag"];
     let is_compared =
         |line: &&str| line.split_once(':').is_some_and(|(name, _)| names.contains(&name) || name.ends_with("_version"));
+
     let text = format!("{response:#?}");
     let receipt = text.lines().skip_while(|line| !line.contains("receipt:")).find(|line| line.contains("revision:"));
     text.lines().map(str::trim).filter(is_compared).chain(receipt).map(str::to_owned).collect()
@@ -68,9 +70,11 @@ macro_rules! send {
         send!($client, $sent, $method, v1::$request { $($field: $value.into(),)* ..Default::default() })
     };
     ($client:ident, $sent:ident, $method:ident, $request:expr) => {{
-        let (method, mut request) = (stringify!($method), $request);
+        let method = stringify!($method);
+        let mut request = $request;
         request.request_id = format!("{:032x}", $sent.len() + 1);
         let first = Box::pin($client.$method(request.clone())).await.expect(method);
+
         let retry = move |client: Client| -> LocalBoxFuture<'static, _> {
             let request = request.clone();
             Box::pin(async move { pick_fields(&client.$method(request).await.expect(method)) })
@@ -80,7 +84,7 @@ macro_rules! send {
     }};
 }
 
-/// A map is encoded in another order each time that it is decoded.
+/// A map's order changes each time it is decoded. Enough entries make that visible when it is encoded again.
 fn many_labels() -> HashMap<String, String> {
     (0..6).map(|number| (format!("key{number}"), "value".to_owned())).collect()
 }
@@ -89,6 +93,7 @@ async fn change_secrets(client: &Client, sent: &mut Vec<Sent>) {
     send!(client, sent, create_store, CreateStoreRequest { account: ACCOUNT, name: "default" });
     send!(client, sent, edit_store, EditStoreRequest { store: store("default"), scopes: ["workers".to_owned()] });
     send!(client, sent, move_store, MoveStoreRequest { store: store("default"), domain: "global" });
+
     send!(client, sent, create_secrets, create(vec![item("A", "1"), item("B", "1")]));
     send!(client, sent, set_value, set("A", "2"));
     assert_eq!(send!(client, sent, set_value, set("A", "2")).version, 2);
@@ -96,6 +101,7 @@ async fn change_secrets(client: &Client, sent: &mut Vec<Sent>) {
     send!(client, sent, change_secret, change("A", v1::secret_edit::Edit::Comment("changed".into())));
     send!(client, sent, set_value, SetValueRequest { secret: secret("A"), value: "3", stage: v1::Stage::Candidate });
     send!(client, sent, move_pointer, MovePointerRequest { secret: secret("A"), r#move: v1::PointerMove::Promote });
+
     send!(client, sent, duplicate_secret, DuplicateSecretRequest { source: secret("A"), name: "COPY" });
     send!(
         client,
@@ -103,6 +109,7 @@ async fn change_secrets(client: &Client, sent: &mut Vec<Sent>) {
         copy_secrets,
         CopySecretsRequest { source: store("default"), target: "default", secrets: ["A".to_owned()], name: "ACROSS" }
     );
+
     let write =
         v1::SetValuesRequest { store: store("default"), create: vec![item("PORT", "80")], ..Default::default() };
     send!(client, sent, set_variables, SetVariablesRequest { write: write, plain: ["PORT".to_owned()] });
@@ -113,6 +120,7 @@ async fn change_secrets(client: &Client, sent: &mut Vec<Sent>) {
         delete_as_previewed,
         DeleteAsPreviewedRequest { store: store("default"), secrets: ["PORT".to_owned()] }
     );
+
     let values =
         ["A", "COPY"].map(|name| v1::NewValue { secret: name.into(), value: "4".into(), ..Default::default() });
     send!(
@@ -121,10 +129,12 @@ async fn change_secrets(client: &Client, sent: &mut Vec<Sent>) {
         set_values,
         SetValuesRequest { store: store("default"), values: values, create: [item("C", "1")] }
     );
+
     send!(client, sent, destroy_secret, DestroySecretRequest { secret: secret("A"), version: 2_u64 });
     send!(client, sent, delete_secrets, delete(&["B"], false));
     send!(client, sent, undelete_secret, UndeleteSecretRequest { secret: secret("B") });
     send!(client, sent, set_value, set("B", "2"));
+
     let plan = v1::RolloutPlan { stages: vec!["50%".into()], soak_ms: 3_600_000, ..Default::default() };
     send!(client, sent, set_default_plan, SetDefaultPlanRequest { store: store("default"), plan: plan });
     send!(client, sent, set_value, set("C", "staged"));
@@ -137,6 +147,7 @@ async fn change_access(client: &Client, sent: &mut Vec<Sent>) {
     send!(client, sent, create_consumer, CreateConsumerRequest { consumer: worker("app") });
     send!(client, sent, bind, bind("app", "KEY", "A"));
     send!(client, sent, unbind, UnbindRequest { consumer: worker("app"), name: "KEY" });
+
     let id =
         send!(client, sent, create_consumer_token, CreateConsumerTokenRequest { consumer: worker("app") }).token_id;
     let id =
@@ -144,6 +155,7 @@ async fn change_access(client: &Client, sent: &mut Vec<Sent>) {
             .token_id;
     send!(client, sent, revoke_consumer_token, RevokeConsumerTokenRequest { consumer: worker("app"), token_id: id });
     send!(client, sent, delete_consumer, DeleteConsumerRequest { consumer: worker("app") });
+
     let ann = || v1::MemberRef { account: ACCOUNT.into(), name: "ann".into() };
     let role = |role: &str| v1::TokenGrant { role: role.into(), account: ACCOUNT.into(), ..Default::default() };
     send!(client, sent, create_member, CreateMemberRequest { member: ann(), roles: [role("reporter")] });
@@ -153,9 +165,11 @@ async fn change_access(client: &Client, sent: &mut Vec<Sent>) {
     send!(client, sent, delete_consumer, DeleteConsumerRequest { consumer: worker("dev") });
     send!(client, sent, grant_role, GrantRoleRequest { member: ann(), role: role("deployer") });
     send!(client, sent, revoke_role, RevokeRoleRequest { member: ann(), role: role("deployer") });
+
     send!(client, sent, create_token, CreateTokenRequest { name: "job", grants: [role("reporter")] });
     send!(client, sent, roll_token, RollTokenRequest { token_id: "job" });
     send!(client, sent, revoke_token, RevokeTokenRequest { token_id: "job" });
+
     let keys = oidc::LocalIssuer::es256("key").unwrap().keys_json();
     send!(
         client,
@@ -164,6 +178,7 @@ async fn change_access(client: &Client, sent: &mut Vec<Sent>) {
         CreateIssuerRequest { name: "idp", url: "https://idp.invalid", keys_json: keys }
     );
     send!(client, sent, edit_issuer, EditIssuerRequest { name: "idp", identifying_claims: "sub".to_owned() });
+
     let claims = vec![v1::Claim { name: "sub".into(), value: "job".into() }];
     let gives = Some(v1::rule::Gives::Login(v1::LoginRule { member: Some(ann()), ..Default::default() }));
     let rule = v1::Rule { issuer: "idp".into(), name: "main".into(), claims, gives, ..Default::default() };
@@ -190,6 +205,7 @@ async fn change_workers(client: &Client, sent: &mut Vec<Sent>) {
             ..Default::default()
         }
     };
+
     send!(client, sent, edit_worker_limits, EditWorkerLimitsRequest { account: ACCOUNT, versions: 50 });
     let version_id = send!(client, sent, upload_worker, UploadWorkerRequest { worker: web(), script: script("1") })
         .version
@@ -209,6 +225,7 @@ async fn change_workers(client: &Client, sent: &mut Vec<Sent>) {
         add_worker_binding,
         AddWorkerBindingRequest { worker: web(), name: "KEY", secret: secret("ACROSS") }
     );
+
     retry_all(client, sent).await;
     send!(client, sent, delete_worker, DeleteWorkerRequest { worker: web() });
 }
@@ -216,6 +233,7 @@ async fn change_workers(client: &Client, sent: &mut Vec<Sent>) {
 async fn change_cluster(client: &Client, sent: &mut Vec<Sent>) {
     send!(client, sent, edit_account, EditAccountRequest { account: ACCOUNT, default_domain: "global".to_owned() });
     send!(client, sent, set_quota, SetQuotaRequest { account: ACCOUNT, secrets_max: 50 });
+
     let id = send!(
         client,
         sent,
@@ -224,10 +242,12 @@ async fn change_cluster(client: &Client, sent: &mut Vec<Sent>) {
     )
     .token_id;
     send!(client, sent, revoke_join_token, RevokeJoinTokenRequest { token_id: id });
+
     send!(client, sent, rotate_node_keys, RotateNodeKeysRequest { node: "edge-8" });
     send!(client, sent, label_node, LabelNodeRequest { node: "edge-8", set: many_labels() });
     send!(client, sent, revoke_node, RevokeNodeRequest { node: "edge-8" });
     send!(client, sent, remove_node, RemoveNodeRequest { node: "edge-9" });
+
     send!(client, sent, create_domain, CreateDomainRequest { name: "eu" });
     send!(client, sent, change_key_settings, ChangeKeySettingsRequest { reseal_after_rotation: false });
     send!(client, sent, reseal, ResealRequest {});
@@ -243,24 +263,27 @@ async fn register_edge(cluster: &Cluster, id: u64, name: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn retry_of_every_change_matches_the_first_response_after_writes_deletion_and_recreation() {
+async fn retry_of_every_write_matches_first_response() {
     let cluster = Cluster::new(1).await;
     let sent = &mut Vec::new();
     cluster.register_edges(&[8, 9]).await;
     let node = cluster.start(1).await;
     let client = &cluster.client(&[1]);
     send!(client, sent, create_account, CreateAccountRequest { name: ACCOUNT });
+
     // The second round uses the names of the first for new objects.
-    for backup in ["first", "second"] {
+    for restored_name in ["first", "second"] {
         change_secrets(client, sent).await;
         change_access(client, sent).await;
         change_workers(client, sent).await;
+
         let delete = v1::DeleteStoreRequest { store: store("default"), force: true, ..Default::default() };
         let id = client.delete_store(delete).await.unwrap().kept.unwrap().id;
-        send!(client, sent, undelete_store, UndeleteStoreRequest { store: store(&id), name: backup });
-        send!(client, sent, delete_store, DeleteStoreRequest { store: store(backup) });
+        send!(client, sent, undelete_store, UndeleteStoreRequest { store: store(&id), name: restored_name });
+        send!(client, sent, delete_store, DeleteStoreRequest { store: store(restored_name) });
         retry_all(client, sent).await;
     }
+
     change_cluster(client, sent).await;
     node.stop().await;
     register_edge(&cluster, 10, "edge-8").await;
@@ -274,11 +297,12 @@ async fn retry_of_every_change_matches_the_first_response_after_writes_deletion_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn retry_at_level_8_names_no_later_version_and_no_later_secret() {
+async fn retry_at_level_8_returns_no_later_version_or_secret() {
     let cluster = Cluster::at_level(1, FeatureLevel::new(8)).await;
     let _node = cluster.start(1).await;
     let client = cluster.client(&[1]);
     with_store(&client).await;
+
     let first = v1::CreateSecretsRequest { request_id: "1".repeat(32), ..create(vec![item("A", "mine")]) };
     let same = v1::SetValueRequest { request_id: "2".repeat(32), ..set("A", "mine") };
     for _ in 0..2 {
@@ -288,6 +312,7 @@ async fn retry_at_level_8_names_no_later_version_and_no_later_secret() {
         crate::harness::pause().await;
         client.set_value(set("A", "theirs")).await.unwrap();
     }
+
     client.delete_secrets(delete(&["A"], false)).await.unwrap();
     client.create_secrets(create(vec![item("A", "new")])).await.unwrap();
     assert_eq!(client.set_value(same).await.unwrap().secret, None);
@@ -300,6 +325,7 @@ async fn retry_over_rest_matches_the_first_response() {
     let client = node.operator();
     let rest = Rest::operator(&fixture, &node);
     let secrets = format!("/accounts/{}/secrets_store/stores/default/secrets", with_store(&client).await.account_id);
+
     let changes = [
         (Method::POST, "", json!({"name": "A", "value": "1"})),
         (Method::PATCH, "/A", json!({"name": "A", "value": "2", "expect_version": 1})),
@@ -316,14 +342,17 @@ async fn retry_over_rest_matches_the_first_response() {
         }
         responses
     };
+
     let first = send_all().await;
     client.set_value(set("A", "theirs")).await.unwrap();
     assert_eq!(send_all().await, first);
+
     client
         .delete_store(v1::DeleteStoreRequest { store: store("default"), force: true, ..Default::default() })
         .await
         .unwrap();
     assert_eq!(send_all().await, first);
+
     create_store(&client, "default").await;
     client.create_secrets(create(vec![item("A", "new")])).await.unwrap();
     assert_eq!(send_all().await, first);

@@ -29,49 +29,53 @@ async fn wait_for(client: &Client, stage: u32, state: RolloutState) -> v1::Rollo
 
 /// Reports as an edge does. The control node may not have applied the stage yet, so this is repeated until the rollout
 /// has moved on.
-async fn report_until_taken(cluster: &Cluster, at: u64, edges: &[u64], trial: internal::TrialReport) {
+async fn report_until_applied(cluster: &Cluster, at: u64, edges: &[u64], health: internal::TrialReport) {
     let client = cluster.client(&[at]);
     let secret_id: types::SecretId = show(&client, "A").await.unwrap().id.parse().unwrap();
-    let state = if trial.healthy { state::ReaderState::Proven } else { state::ReaderState::Following } as u32;
+    let state = if health.healthy { state::ReaderState::Proven } else { state::ReaderState::Following } as u32;
     let readers = vec![internal::ReaderEvidence {
         secret_id: secret_id.as_bytes().to_vec().into(),
         consumer: "worker/web".into(),
         state,
     }];
     let rollouts = vec![internal::RolloutEvidence {
-        rollout: trial.rollout,
-        stage: trial.stage,
+        rollout: health.rollout,
+        stage: health.stage,
         soaked: true,
         partial: false,
         readers,
     }];
     let usage = internal::UsageReport { evidence: Some(internal::EvidenceReport { rollouts }), ..Default::default() };
+
     until("the reports take effect", async || {
         for edge in edges {
             UsageClient::new(cluster.channel(*edge, at)).report(usage.clone()).await.ok()?;
-            let report = internal::TrialsReport { trials: vec![trial.clone()] };
+            let report = internal::TrialsReport { trials: vec![health.clone()] };
             ReadsClient::new(cluster.channel(*edge, at)).report_trials(report).await.ok()?;
         }
+
         let shown = client.show_rollout(v1::ShowRolloutRequest { secret: secret("A"), id: None }).await.ok()?;
-        (shown.stage != trial.stage || shown.ended_ms > 0).then_some(())
+        (shown.stage != health.stage || shown.ended_ms > 0).then_some(())
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rollout_waits_for_reports_goes_on_under_another_leader_and_is_taken_back_on_a_failure() {
+async fn rollout_advances_on_reports_survives_failover_and_reverts_on_failure() {
     let cluster = Cluster::new(3).await;
     cluster.register_edges(&[101, 102]).await;
-    let mut nodes = cluster.three().await;
+    let mut nodes = cluster.start_three_voters().await;
     let client = cluster.client(&[2, 3]);
     let account: AccountId = with_store(&client).await.account_id.parse().unwrap();
     client.create_secrets(create(vec![item("A", "one")])).await.unwrap();
+
     let labels = [("canary".to_owned(), "true".to_owned())].into();
     client
         .label_node(v1::LabelNodeRequest { node: "edge-101".into(), set: labels, ..Default::default() })
         .await
         .unwrap();
-    let trial = |id: v1::Position, stage| internal::TrialReport {
+
+    let health = |id: v1::Position, stage| internal::TrialReport {
         account_id: account.as_bytes().to_vec().into(),
         rollout: Some(types::Position::from(id).into()),
         stage,
@@ -86,12 +90,14 @@ async fn rollout_waits_for_reports_goes_on_under_another_leader_and_is_taken_bac
     };
     rejected(client.set_value(staged(&["half"])).await, ErrorKind::InvalidArgument);
     rejected(client.set_value(v1::SetValueRequest { stage: 0, ..staged(&["50%"]) }).await, ErrorKind::InvalidArgument);
+
     let reply = client.set_value(staged(&["canary=true", "100%"])).await.unwrap();
     assert_eq!((reply.version, reply.secret.unwrap().current_version), (2, 1));
     assert!(wait_for(&client, 1, RolloutState::Waiting).await.reason.contains("edge-101"));
-    report_until_taken(&cluster, 2, &[101], trial(reply.rollout.unwrap(), 1)).await;
+    report_until_applied(&cluster, 2, &[101], health(reply.rollout.unwrap(), 1)).await;
+
     nodes.remove(0).stop().await;
-    report_until_taken(&cluster, 3, &[101, 102], trial(reply.rollout.unwrap(), 2)).await;
+    report_until_applied(&cluster, 3, &[101, 102], health(reply.rollout.unwrap(), 2)).await;
     wait_for(&client, 2, RolloutState::Promoted).await;
 
     // REST sends its writes like this one, without a plan.
@@ -106,9 +112,10 @@ async fn rollout_waits_for_reports_goes_on_under_another_leader_and_is_taken_bac
     let id = client.set_value(set("A", "wrong")).await.unwrap().rollout.unwrap();
     let failure =
         Some(internal::TrialFailure { consumer_kind: 0, consumer_name: "web".into(), reason: "exit code 3".into() });
-    report_until_taken(&cluster, 2, &[102], internal::TrialReport { healthy: false, failure, ..trial(id, 1) }).await;
+    report_until_applied(&cluster, 2, &[102], internal::TrialReport { healthy: false, failure, ..health(id, 1) }).await;
     let reason = wait_for(&client, 1, RolloutState::Failed).await.reason;
     assert!(reason.ends_with("web failed at edge-102: exit code 3"), "{reason}");
+
     let filter = Some(v1::AuditFilter { actions: vec!["step-rollout".into()], ..Default::default() });
     until("the audit log has the reason", async || {
         let entries = client
@@ -123,6 +130,7 @@ async fn rollout_waits_for_reports_goes_on_under_another_leader_and_is_taken_bac
     let abort =
         || v1::SteerRolloutRequest { secret: secret("A"), action: RolloutAction::Abort.into(), ..Default::default() };
     rejected(client.steer_rollout(abort()).await, ErrorKind::Precondition);
+
     let first = client.set_value(set("A", "doubtful")).await.unwrap();
     let expecting = |version, value| v1::SetValueRequest { expect_version: Some(version), ..set("A", value) };
     rejected(client.set_value(expecting(2, "of a second writer")).await, ErrorKind::Precondition);
@@ -134,6 +142,7 @@ async fn rollout_waits_for_reports_goes_on_under_another_leader_and_is_taken_bac
         "a repeated write leaves its rollout alone"
     );
     assert_eq!(client.steer_rollout(abort()).await.unwrap().rollout.unwrap().state(), RolloutState::Aborted);
+
     client.set_value(set("A", "doubtful")).await.unwrap();
     let same = client
         .set_value(v1::SetValueRequest { plan: Some(v1::RolloutPlan::default()), ..set("A", "two") })
@@ -144,6 +153,7 @@ async fn rollout_waits_for_reports_goes_on_under_another_leader_and_is_taken_bac
         (2, 0),
         "the old value overtakes, too"
     );
+
     let listed = client
         .list_rollouts(v1::ListRolloutsRequest { account: ACCOUNT.into(), only_running: false })
         .await
@@ -151,6 +161,7 @@ async fn rollout_waits_for_reports_goes_on_under_another_leader_and_is_taken_bac
         .rollouts;
     let states: Vec<_> = listed.iter().map(v1::Rollout::state).collect();
     assert_eq!(states, [RolloutState::Overtaken, RolloutState::Aborted, RolloutState::Failed, RolloutState::Promoted]);
+
     for node in nodes {
         node.stop().await;
     }

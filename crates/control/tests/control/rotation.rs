@@ -1,5 +1,4 @@
-//! The leader's work on keys at one node: what a reseal covers, what it leaves, what stays exposed, and what happens by
-//! itself.
+//! Key rotation on a single node: what a reseal covers and skips, what stays exposed, and scheduled rotation.
 
 use std::time::Duration;
 
@@ -26,7 +25,7 @@ async fn list_epochs(client: &Client) -> Vec<(u32, EpochState, u64)> {
         .collect()
 }
 
-/// Returns the number of values that were sealed again, and of those that could not be opened.
+/// Runs a reseal. Returns the numbers of resealed and of unreadable values.
 async fn reseal(client: &Client) -> (u64, u64) {
     client.reseal(v1::ResealRequest::default()).await.unwrap();
     let ended = async || read_status(client).await.rotation.unwrap().reseals.pop().filter(|job| job.ended_ms > 0);
@@ -35,11 +34,12 @@ async fn reseal(client: &Client) -> (u64, u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn reseal_covers_old_versions_deleted_secrets_and_more_bytes_than_one_step_takes() {
+async fn reseal_covers_old_versions_and_deleted_secrets_in_several_steps() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let client = node.operator();
     let store = with_store(&client).await.id.parse().unwrap();
+
     client.create_secrets(create(vec![item("LARGE", vec![1; 65_536]), item("GONE", "deleted")])).await.unwrap();
     for version in 2..=20 {
         client.set_value(set("LARGE", vec![version; 65_536])).await.unwrap();
@@ -47,6 +47,7 @@ async fn reseal_covers_old_versions_deleted_secrets_and_more_bytes_than_one_step
     client.delete_secrets(delete(&["GONE"], false)).await.unwrap();
     let quota = v1::SetQuotaRequest { account: "acme".into(), value_bytes_max: Some(100), ..Default::default() };
     client.set_quota(quota).await.unwrap();
+
     let list_versions =
         async || client.list_versions(v1::ListVersionsRequest { secret: secret("LARGE") }).await.unwrap();
     let before = list_versions().await;
@@ -54,6 +55,7 @@ async fn reseal_covers_old_versions_deleted_secrets_and_more_bytes_than_one_step
     assert_eq!(reseal(&client).await, (21, 0), "a lower quota does not stop a reseal");
     assert_eq!(list_epochs(&client).await, [(1, EpochState::Active, 1)]);
     assert_eq!(list_versions().await, before);
+
     client.undelete_secret(v1::UndeleteSecretRequest { secret: secret("GONE"), ..Default::default() }).await.unwrap();
     assert_eq!(
         client.set_value(set("GONE", "deleted")).await.unwrap().version,
@@ -79,6 +81,7 @@ async fn reseal_counts_a_corrupt_value_and_keeps_it_with_its_data_key() {
     let log = fixture.log().await;
     let (id, record) = log.state().secret_by_name(store, &"A".parse().unwrap()).unwrap().unwrap();
     let good = log.state().value(id, record.versions[0].value_id).unwrap().unwrap();
+
     // The seal binds a value to its id, so this one does not open.
     let sealed = SealedValue::from_bytes(good.sealed.as_bytes().to_vec()).unwrap();
     let value =
@@ -112,18 +115,21 @@ async fn exposure_follows_the_plaintext_through_copies_and_reseals() {
     let client = node.operator();
     with_store(&client).await;
     client.create_secrets(create(vec![item("KNOWN", "one"), item("REPLACED", "one")])).await.unwrap();
+
     let revoked = client.revoke_node(v1::RevokeNodeRequest { node: "101".into(), ..Default::default() }).await.unwrap();
     let revoked_ms = revoked.node.unwrap().revoked_ms;
     until("the millisecond of the revocation is over", async || {
         (read_status(&client).await.now_ms > revoked_ms).then_some(())
     })
     .await;
+
     client.set_value(set("REPLACED", "two")).await.unwrap();
     for (source, name) in [("KNOWN", "COPY"), ("COPY", "COPY_OF_COPY"), ("REPLACED", "CLEAN")] {
         let request = v1::DuplicateSecretRequest { source: secret(source), name: name.into(), ..Default::default() };
         client.duplicate_secret(request).await.unwrap();
     }
     client.delete_secrets(delete(&["COPY"], false)).await.unwrap();
+
     let list_exposed = async || {
         let reply = client.node_exposure(v1::ExposureRequest { node: "101".into(), page: None }).await.unwrap();
         let mut listed: Vec<_> =
@@ -140,20 +146,22 @@ async fn exposure_follows_the_plaintext_through_copies_and_reseals() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn kek_rotates_by_itself_and_a_day_later_the_old_keys_are_gone() {
+async fn kek_rotates_on_schedule_and_old_keys_are_destroyed_a_day_later() {
     const DAY: Duration = Duration::from_secs(24 * 60 * 60);
     let cluster = Cluster::new(1).await;
     let node = cluster.start(1).await;
     node.ready().await;
     let client = node.operator();
-    let let_pass = |days: u32, in_all: u32| {
-        cluster.set_clock(1, (DAY * in_all).as_millis() as i64 + i64::from(in_all) * 60_000);
-        cluster.let_pass(1, DAY * days);
+
+    let advance_time = |days: u32, total_days: u32| {
+        cluster.set_clock(1, (DAY * total_days).as_millis() as i64 + i64::from(total_days) * 60_000);
+        cluster.advance_time(1, DAY * days);
     };
     let until_epochs = async |wanted: &[(u32, EpochState, u64)]| {
         until(&format!("the epochs are {wanted:?}"), async || (list_epochs(&client).await == wanted).then_some(()))
             .await;
     };
+
     with_store(&client).await;
     client.create_secrets(create(vec![item("A", "one")])).await.unwrap();
     let status = read_status(&client).await;
@@ -164,23 +172,26 @@ async fn kek_rotates_by_itself_and_a_day_later_the_old_keys_are_gone() {
     let every = v1::ChangeKeySettingsRequest { kek_every_ms: Some(2 * DAY.as_millis() as u64), ..Default::default() };
     client.change_key_settings(every).await.unwrap();
 
-    let_pass(1, 1);
+    advance_time(1, 1);
     client.set_value(set("A", "two")).await.unwrap();
     assert_eq!(list_epochs(&client).await, [(1, EpochState::Active, 2)], "a data key lasts a day");
-    let_pass(1, 2);
+
+    advance_time(1, 2);
     until_epochs(&[(1, EpochState::Retired, 0), (2, EpochState::Active, 2)]).await;
+
     let destroy = v1::DestroySecretRequest { secret: secret("A"), version: 1, ..Default::default() };
     client.destroy_secret(destroy).await.unwrap();
-    let_pass(1, 3);
+    advance_time(1, 3);
     until_epochs(&[(2, EpochState::Active, 1)]).await;
     node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn command_above_the_feature_level_never_reaches_the_log_where_it_would_stop_an_older_node() {
+async fn command_above_feature_level_is_rejected_before_proposal() {
     let cluster = Cluster::at_level(1, FeatureLevel::new(7)).await;
     let node = cluster.start(1).await;
     node.ready().await;
+
     let message = rejected(node.operator().rotate_kek(v1::RotateKekRequest::default()).await, ErrorKind::Level);
     assert!(message.contains("requires feature level 8"), "{message}");
     rejected(node.operator().reseal(v1::ResealRequest::default()).await, ErrorKind::Level);

@@ -1,4 +1,4 @@
-//! Lists search for secrets, and show names beside ids.
+//! Searching lists of secrets, and the names that lists show beside ids.
 
 use wire::{ErrorKind, v1};
 
@@ -9,7 +9,7 @@ fn names(reply: &v1::ListSecretsReply) -> Vec<&str> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn search_fills_its_pages_and_says_that_it_was_applied() {
+async fn search_fills_pages_and_echoes_filter() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let client = node.operator();
@@ -26,6 +26,7 @@ async fn search_fills_its_pages_and_says_that_it_was_applied() {
     let first = client.list_secrets(request(String::new())).await.unwrap();
     let second = client.list_secrets(request(first.next_page.clone())).await.unwrap();
     assert_eq!((names(&first), names(&second), second.next_page.as_str()), (vec!["B_SHOP", "D"], vec!["E_SHOP"], ""));
+
     let deleted = v1::ListDeletedSecretsRequest { store: store("default"), page: None, filter: filter.clone() };
     let deleted = client.list_deleted_secrets(deleted).await.unwrap();
     assert_eq!((names(&deleted), &deleted.filter, &first.filter), (vec!["F_SHOP"], &filter, &filter));
@@ -39,7 +40,7 @@ async fn search_fills_its_pages_and_says_that_it_was_applied() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn list_of_tokens_names_only_what_the_caller_sees() {
+async fn token_list_shows_only_names_visible_to_caller() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let client = node.operator();
@@ -49,6 +50,7 @@ async fn list_of_tokens_names_only_what_the_caller_sees() {
         .create_store(v1::CreateStoreRequest { account: "hidden".into(), name: "theirs".into(), ..Default::default() })
         .await
         .unwrap();
+
     let grants =
         vec![v1::TokenGrant { role: "super-administrator".into(), account: ACCOUNT.into(), ..Default::default() }];
     let boss = v1::CreateTokenRequest { name: "boss".into(), grants, ..Default::default() };

@@ -1,4 +1,4 @@
-//! Snapshots for operators: saved over the public API or by schedule, and read with the node's key.
+//! Backups: saved over the public API or on a schedule, and opened with the node's key.
 
 use std::time::Duration;
 
@@ -17,6 +17,7 @@ use crate::harness::{Fixture, create, item, rejected, until, with_store};
 async fn save(client: &client::Client) -> (v1::SnapshotBegin, Vec<u8>) {
     let mut parts = client.save_snapshot().await.unwrap();
     let Some(Part::Begin(begin)) = parts.next().await.unwrap() else { panic!("the beginning comes first") };
+
     let mut bytes = Vec::new();
     loop {
         match parts.next().await.unwrap() {
@@ -37,18 +38,21 @@ fn open(fixture: &Fixture, bytes: &[u8]) -> OpenedBackup {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn snapshot_saved_holds_all_that_was_acknowledged_and_no_name_in_the_clear() {
+async fn backup_is_complete_and_encrypted() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let client = node.operator();
     with_store(&client).await;
+
     // These values fill several chunks.
     let items = (0..20).map(|number| item(&format!("HIDDEN-NAME-{number}"), vec![b'v'; 30_000])).collect();
     let receipt = client.create_secrets(create(items)).await.unwrap().receipt.unwrap();
+
     let (begin, bytes) = save(&client).await;
     assert!(begin.bytes_about.abs_diff(bytes.len() as u64) < 1000, "{} is about {}", begin.bytes_about, bytes.len());
     assert!(!bytes.windows(11).any(|window| window == b"HIDDEN-NAME"));
     assert!(backup::check(&bytes[..]).unwrap().chunks > 1);
+
     let opened = open(&fixture, &bytes);
     assert_eq!((opened.contents.accounts, opened.contents.stores, opened.contents.secrets), (1, 1, 20));
     assert!(opened.checked.header.position >= receipt.position.unwrap().into());
@@ -57,36 +61,41 @@ async fn snapshot_saved_holds_all_that_was_acknowledged_and_no_name_in_the_clear
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn snapshot_counts_as_the_last_backup_only_when_it_is_confirmed() {
+async fn backup_counts_as_saved_only_once_confirmed() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let client = node.operator();
     let is_counted = async || client.status(v1::ShowStatusRequest {}).await.unwrap().archives.unwrap().saved_ms != 0;
+
     let mut parts = client.save_snapshot_to_confirm().await.unwrap();
     let index = loop {
         if let Part::End(end) = parts.next().await.unwrap().unwrap() {
             break end.index;
         }
     };
+
     let rejection = client.confirm_snapshot(v1::ConfirmSnapshotRequest { index: u64::MAX }).await.unwrap_err();
     assert_eq!(rejection.kind(), ErrorKind::InvalidArgument);
     assert!(!is_counted().await);
+
     client.confirm_snapshot(v1::ConfirmSnapshotRequest { index }).await.unwrap();
     assert!(is_counted().await);
     node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn snapshot_is_cut_when_its_token_is_revoked_or_its_holder_loses_the_role() {
+async fn backup_stream_aborts_when_token_or_role_is_revoked() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let operator = node.operator();
     with_store(&operator).await;
-    // This is far more than the stream holds at a time.
+
+    // Far more data than the stream buffers.
     for batch in 0..8 {
         let items = (0..10).map(|number| item(&format!("S-{batch}-{number}"), vec![b'v'; 60_000])).collect();
         operator.create_secrets(create(items)).await.unwrap();
     }
+
     let role = |role: &str| v1::TokenGrant { role: role.to_owned(), ..Default::default() };
     let member = Some(v1::MemberRef { name: "backup".to_owned(), ..Default::default() });
     let roles = vec![role("super-administrator"), role("reporter")];
@@ -94,14 +103,16 @@ async fn snapshot_is_cut_when_its_token_is_revoked_or_its_holder_loses_the_role(
         .create_member(v1::CreateMemberRequest { member: member.clone(), roles, ..Default::default() })
         .await
         .unwrap();
+
     for expected in [ErrorKind::Unauthenticated, ErrorKind::Denied] {
         let request = v1::CreateTokenRequest { member: member.clone(), ..Default::default() };
-        let made = operator.create_token(request).await.unwrap();
-        let mut parts = node.client(&made.token).save_snapshot().await.unwrap();
+        let created = operator.create_token(request).await.unwrap();
+        let mut parts = node.client(&created.token).save_snapshot().await.unwrap();
         assert!(matches!(parts.next().await.unwrap(), Some(Part::Begin(_))));
+
         if expected == ErrorKind::Unauthenticated {
             operator
-                .revoke_token(v1::RevokeTokenRequest { token_id: made.token_id, ..Default::default() })
+                .revoke_token(v1::RevokeTokenRequest { token_id: created.token_id, ..Default::default() })
                 .await
                 .unwrap();
         } else {
@@ -111,6 +122,7 @@ async fn snapshot_is_cut_when_its_token_is_revoked_or_its_holder_loses_the_role(
                 .await
                 .unwrap();
         }
+
         let end = loop {
             match parts.next().await {
                 Ok(Some(Part::Data(_))) => {}
@@ -119,12 +131,13 @@ async fn snapshot_is_cut_when_its_token_is_revoked_or_its_holder_loses_the_role(
         };
         rejected(end, expected);
     }
+
     save(&operator).await;
     node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn snapshot_is_for_super_administrators_of_the_cluster() {
+async fn backup_requires_cluster_super_administrator() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     with_store(&node.operator()).await;
@@ -139,14 +152,16 @@ async fn snapshot_is_for_super_administrators_of_the_cluster() {
         .parse()
         .unwrap();
     node.stop().await;
-    let of = |role, scope| vec![Grant { role, scope }];
+
+    let grant_of = |role, scope| vec![Grant { role, scope }];
     let [admin, own_account, cluster] = fixture
         .operators([
-            of(Role::Admin, GrantScope::Cluster),
-            of(Role::SuperAdministrator, GrantScope::Account(account)),
-            of(Role::SuperAdministrator, GrantScope::Cluster),
+            grant_of(Role::Admin, GrantScope::Cluster),
+            grant_of(Role::SuperAdministrator, GrantScope::Account(account)),
+            grant_of(Role::SuperAdministrator, GrantScope::Cluster),
         ])
         .await;
+
     let node = fixture.start().await;
     for token in [admin, own_account] {
         let rejection = node.client(&token).save_snapshot().await.map(drop);
@@ -157,17 +172,19 @@ async fn snapshot_is_for_super_administrators_of_the_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn snapshots_by_schedule_are_whole_and_kept_to_their_number() {
+async fn scheduled_backups_are_valid_and_pruned() {
     let fixture = Fixture::new();
     let mut config = fixture.config();
     let dir = fixture.at("backups");
     config.snapshots =
         SnapshotsConfig { folder: dir.clone(), every: DurationOrNever::after(Duration::from_secs(1)), keep: 2 };
-    // A backup from a wrong clock must neither stop the schedule nor count for `keep`.
+
+    // A backup dated in the future must neither stop the schedule nor count towards `keep`.
     let future = "cinnabar-21000101T000000Z-1.1.cbsnap";
     std::fs::create_dir(&dir).unwrap();
     std::fs::write(dir.join(future), b"").unwrap();
     let node = fixture.start_with(config).await;
+
     let names = || {
         let entries = std::fs::read_dir(&dir).into_iter().flatten();
         let mut names: Vec<String> = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
@@ -181,6 +198,7 @@ async fn snapshots_by_schedule_are_whole_and_kept_to_their_number() {
     })
     .await;
     node.stop().await;
+
     let kept = names();
     assert!((2..=3).contains(&kept.len()), "{kept:?}");
     for name in kept {
@@ -191,19 +209,22 @@ async fn snapshots_by_schedule_are_whole_and_kept_to_their_number() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn snapshot_cut_off_by_a_stopping_node_is_an_error_and_no_end() {
+async fn backup_interrupted_by_shutdown_returns_error() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let client = node.operator();
     with_store(&client).await;
-    // This is more than fits into the connection's windows.
+
+    // More data than the connection's flow control windows hold.
     for batch in 0..2 {
         let items = (0..50).map(|number| item(&format!("S-{batch}-{number}"), vec![b'v'; 60_000])).collect();
         client.create_secrets(create(items)).await.unwrap();
     }
+
     let mut parts = client.save_snapshot().await.unwrap();
     parts.next().await.unwrap();
     node.stop().await;
+
     let rejection = loop {
         match parts.next().await {
             Ok(Some(Part::Data(_))) => {}

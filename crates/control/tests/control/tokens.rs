@@ -5,7 +5,7 @@ use wire::{ErrorKind, v1};
 
 use crate::harness::{ACCOUNT, Fixture, rejected, with_store};
 
-async fn make(client: &Client, name: &str, role: &str, account: &str) -> v1::TokenReply {
+async fn new_token(client: &Client, name: &str, role: &str, account: &str) -> v1::TokenReply {
     let grant = v1::TokenGrant { role: role.to_owned(), account: account.to_owned(), ..Default::default() };
     client
         .create_token(v1::CreateTokenRequest { name: name.to_owned(), grants: vec![grant], ..Default::default() })
@@ -18,17 +18,19 @@ fn revoke(token: &str) -> v1::RevokeTokenRequest {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn token_is_revoked_by_name_where_only_one_has_it() {
+async fn token_is_revoked_by_name_only_if_unambiguous() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let operator = node.operator();
     with_store(&operator).await;
-    let first = make(&operator, "ci", "reporter", ACCOUNT).await;
-    let second = make(&operator, "ci", "reporter", ACCOUNT).await;
+    let first = new_token(&operator, "ci", "reporter", ACCOUNT).await;
+    let second = new_token(&operator, "ci", "reporter", ACCOUNT).await;
+
     let ambiguous = rejected(operator.revoke_token(revoke("ci")).await, ErrorKind::Precondition);
     assert!(ambiguous.contains(&first.token_id) && ambiguous.contains(&second.token_id), "{ambiguous}");
     operator.revoke_token(revoke(&first.token_id)).await.unwrap();
-    // Repeating the request gives the first answer, though no token has the name by then.
+
+    // A retry gets the first response, although no token has the name by then.
     let request = v1::RevokeTokenRequest { request_id: "a".repeat(32), ..revoke("ci") };
     for _ in 0..2 {
         operator.revoke_token(request.clone()).await.unwrap();
@@ -36,6 +38,7 @@ async fn token_is_revoked_by_name_where_only_one_has_it() {
     rejected(node.client(&second.token).who_am_i(v1::WhoAmIRequest {}).await, ErrorKind::Unauthenticated);
     let unknown = rejected(operator.revoke_token(revoke("ci")).await, ErrorKind::NotFound);
     assert!(unknown.contains("no token has this id or name"), "{unknown}");
+
     // Somebody may paste the token itself. The error must not repeat it.
     let pasted = operator.revoke_token(revoke(&second.token)).await.unwrap_err();
     assert!(
@@ -44,8 +47,8 @@ async fn token_is_revoked_by_name_where_only_one_has_it() {
     );
 
     // A token outside of the caller's reach looks unknown, by name and by id.
-    let beyond = make(&operator, "beyond", "super-administrator", "").await;
-    let within = make(&operator, "within", "admin", ACCOUNT).await;
+    let beyond = new_token(&operator, "beyond", "super-administrator", "").await;
+    let within = new_token(&operator, "within", "admin", ACCOUNT).await;
     let admin = node.client(&within.token);
     rejected(admin.revoke_token(revoke("beyond")).await, ErrorKind::NotFound);
     rejected(admin.revoke_token(revoke(&beyond.token_id)).await, ErrorKind::NotFound);
@@ -53,7 +56,7 @@ async fn token_is_revoked_by_name_where_only_one_has_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn call_of_who_may_not_make_it_leaves_nothing_in_the_replicated_log() {
+async fn unauthorized_token_change_is_not_proposed() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let operator = node.operator();
@@ -66,15 +69,17 @@ async fn call_of_who_may_not_make_it_leaves_nothing_in_the_replicated_log() {
         ..Default::default()
     };
     let reader = node.client(&operator.create_token(request).await.unwrap().token);
-    let foreign = make(&operator, "foreign", "super-administrator", "").await;
+    let foreign = new_token(&operator, "foreign", "super-administrator", "").await;
+
     let mut responses = Vec::new();
     for token in ["0123456789abcdef0123456789abcdef", &foreign.token_id] {
-        let said = rejected(reader.revoke_token(revoke(token)).await, ErrorKind::NotFound);
+        let message = rejected(reader.revoke_token(revoke(token)).await, ErrorKind::NotFound);
         let roll = v1::RollTokenRequest { token_id: token.to_owned(), ..Default::default() };
-        assert_eq!(rejected(reader.roll_token(roll).await, ErrorKind::NotFound), said);
-        responses.push(said.replace(token, "ID"));
+        assert_eq!(rejected(reader.roll_token(roll).await, ErrorKind::NotFound), message);
+        responses.push(message.replace(token, "ID"));
     }
     assert_eq!(responses[0], responses[1], "a foreign token is as unknown as none");
+
     let filter = v1::AuditFilter { principal: "reader".into(), outcome: "refused".into(), ..Default::default() };
     let entries =
         operator.list_audit(v1::ListAuditRequest { filter: Some(filter), ..Default::default() }).await.unwrap().entries;

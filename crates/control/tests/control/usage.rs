@@ -1,4 +1,4 @@
-//! These tests ask who can read a secret, and whom a change would cut off.
+//! Which consumers can read a secret, and which would lose access through a change.
 
 use client::Client;
 use wire::{
@@ -19,10 +19,12 @@ async fn bind_consumers(client: &Client) {
         .create_secrets(create(vec![item("OWN", "v"), v1::NewSecret { scopes: Vec::new(), ..item("FOLLOWS", "v") }]))
         .await
         .unwrap();
+
     create_consumer(client, "web").await;
     for name in ["OWN", "FOLLOWS"] {
         client.bind(bind("web", name, name)).await.unwrap();
     }
+
     for (kind, name) in [(v1::ConsumerKind::Worker, "all"), (v1::ConsumerKind::Container, "job")] {
         let consumer = Some(v1::ConsumerRef { account: ACCOUNT.into(), kind: kind.into(), name: name.into() });
         client
@@ -40,7 +42,7 @@ fn describe(lost: &v1::LostAccess) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn usage_and_previews_follow_bindings_and_scopes_for_those_who_see_the_store() {
+async fn usage_and_previews_follow_bindings_and_scopes() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let client = node.operator();
@@ -72,6 +74,7 @@ async fn usage_and_previews_follow_bindings_and_scopes_for_those_who_see_the_sto
     ] {
         assert_eq!(describe(&client.preview_secret_change(preview("OWN", edit)).await.unwrap()), lost);
     }
+
     let of_store = v1::PreviewStoreEditRequest { store: store("default"), scopes: vec!["containers".into()] };
     assert_eq!(describe(&client.preview_store_edit(of_store.clone()).await.unwrap()), ["all FOLLOWS", "web FOLLOWS"]);
 
@@ -100,11 +103,12 @@ async fn usage_and_previews_follow_bindings_and_scopes_for_those_who_see_the_sto
         store: "other".into(),
         ..Default::default()
     }];
-    let made = client
+    let created = client
         .create_token(v1::CreateTokenRequest { name: "other".into(), grants, ..Default::default() })
         .await
         .unwrap();
-    let other = node.client(&made.token);
+    let other = node.client(&created.token);
+
     rejected(other.list_usage(v1::ListUsageRequest { secret: secret("OWN"), page: None }).await, ErrorKind::NotFound);
     rejected(
         other.preview_secret_change(preview("OWN", Edit::RemoveScopes(scope_list(&["dex"])))).await,
@@ -122,6 +126,7 @@ async fn preview_counts_more_bindings_than_it_names() {
     bind_consumers(&client).await;
     let following = (0..30).map(|number| v1::NewSecret { scopes: Vec::new(), ..item(&format!("S{number}"), "v") });
     client.create_secrets(create(following.collect())).await.unwrap();
+
     let lost = client
         .preview_store_edit(v1::PreviewStoreEditRequest { store: store("default"), scopes: Vec::new() })
         .await

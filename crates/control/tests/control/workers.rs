@@ -1,5 +1,5 @@
-//! Deploys over REST: at the same time, sent again, rejected, and below level 8. Also the files of scripts at control
-//! nodes. `tests/tests/clients` deploys with the real wrangler.
+//! Worker deploys over REST: concurrent, retried, rejected, and below level 8. Also the script files on control nodes.
+//! `tests/tests/clients` deploys with the real wrangler.
 
 use control::{Control, ControlOptions};
 use hyper::Method;
@@ -44,7 +44,7 @@ async fn send_upload(
 }
 
 #[tokio::test]
-async fn deploy_with_an_idempotency_key_is_made_once_and_never_undoes_a_later_one() {
+async fn retried_deploy_does_not_undo_later_deploy() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let worker = format!("/accounts/{}/workers/scripts/web", with_store(&node.operator()).await.account_id);
@@ -72,9 +72,9 @@ async fn deploy_with_an_idempotency_key_is_made_once_and_never_undoes_a_later_on
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn script_that_a_node_lacks_is_fetched_also_while_nothing_is_written() {
+async fn missing_script_is_fetched_while_cluster_is_idle() {
     let cluster = Cluster::new(3).await;
-    let nodes = cluster.three().await;
+    let nodes = cluster.start_three_voters().await;
     let worker = format!("/accounts/{}/workers/scripts/web", with_store(&cluster.client(&[1, 2, 3])).await.account_id);
     let script = "export default {}";
     deploy(&Rest::operator(cluster.fixture(1), &nodes[0]), &worker, "key", script).await.result();
@@ -90,7 +90,8 @@ async fn script_that_a_node_lacks_is_fetched_also_while_nothing_is_written() {
 
 /// Uploads a script with this metadata, and deploys it.
 async fn upload(rest: &Rest, worker: &str, mut metadata: Value, script: &str) -> HttpResponse {
-    (metadata["main_module"], metadata["compatibility_date"]) = ("index.js".into(), "2025-09-01".into());
+    metadata["main_module"] = "index.js".into();
+    metadata["compatibility_date"] = "2025-09-01".into();
     send_upload(rest, worker, &metadata, script, &[]).await
 }
 
@@ -104,9 +105,9 @@ async fn list_secrets(rest: &Rest, worker: &str) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn secrets_that_are_set_at_once_at_all_nodes_are_all_deployed() {
+async fn concurrent_worker_secret_writes_are_all_deployed() {
     let cluster = Cluster::new(3).await;
-    let nodes = cluster.three().await;
+    let nodes = cluster.start_three_voters().await;
     let worker = format!("/accounts/{}/workers/scripts/web", with_store(&cluster.client(&[1, 2, 3])).await.account_id);
     let rests: Vec<_> = nodes.iter().map(|node| Rest::operator(cluster.fixture(1), node)).collect();
     upload(&rests[0], &worker, json!({}), "export default {}").await.result();
@@ -121,6 +122,7 @@ async fn secrets_that_are_set_at_once_at_all_nodes_are_all_deployed() {
     for response in futures::future::join_all(puts).await {
         response.result();
     }
+
     assert_eq!(list_secrets(&rests[1], &worker).await, names);
     let versions = rests[2].get(&format!("{worker}/versions")).await.result()["items"].clone();
     let deployments = rests[2].get(&format!("{worker}/deployments")).await.result()["deployments"].clone();
@@ -132,18 +134,20 @@ async fn secrets_that_are_set_at_once_at_all_nodes_are_all_deployed() {
         versions,
         "the same value adds no version"
     );
+
     let page = rests[0].get(&format!("{worker}/versions?page=2&per_page=1")).await;
     assert_eq!(page.result()["items"], json!([versions[1]]));
     assert_eq!(rests[0].get(&format!("{worker}/versions?page=2")).await.result()["items"], json!([]));
 }
 
 #[tokio::test]
-async fn rejections_have_the_codes_that_wrangler_knows_and_write_nothing() {
+async fn rejections_use_wrangler_error_codes_and_write_nothing() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let account = format!("/accounts/{}", with_store(&node.operator()).await.account_id);
     let rest = Rest::operator(&fixture, &node);
     let worker = format!("{account}/workers/scripts/web");
+
     let text = json!({"name": "MODE", "type": "plain_text", "text": "on"});
     upload(&rest, &worker, json!({"bindings": [text]}), "first").await.result();
     let first = rest.get(&format!("{worker}/versions")).await.result()["items"][0]["id"].clone();
@@ -152,6 +156,7 @@ async fn rejections_have_the_codes_that_wrangler_knows_and_write_nothing() {
 
     assert_eq!(put_secret(&rest, &worker, "MODE", "v").await.error().1, 10053);
     assert_eq!(rest.delete(&format!("{worker}/secrets/MODE")).await.error().1, 10056);
+
     let inherited = ["X", "Y"].map(|name| json!({"name": name, "type": "inherit"}));
     let errors = upload(&rest, &worker, json!({"bindings": inherited}), "refused").await.body["errors"].clone();
     assert!(
@@ -159,15 +164,17 @@ async fn rejections_have_the_codes_that_wrangler_knows_and_write_nothing() {
             && errors[1]["message"].as_str().unwrap().starts_with("inherit binding 'Y' is invalid"),
         "{errors}"
     );
+
     let own = json!({"name": "NEW", "type": "secret_text", "text": "v"});
-    for (other, words) in [
+    for (other, expected) in [
         (json!({"name": "KV", "type": "kv_namespace"}), "cinnabar worker config"),
         (json!({"name": "S", "type": "service", "service": "api", "environment": "staging"}), "`environment`"),
         (json!({"name": "S", "type": "secrets_store_secret", "store_id": "none", "secret_name": "X"}), "the binding S"),
     ] {
         let rejected = upload(&rest, &worker, json!({"bindings": [own, other]}), "refused").await;
-        assert!(rejected.error().2.contains(words), "{rejected:?}");
+        assert!(rejected.error().2.contains(expected), "{rejected:?}");
     }
+
     let limits = v1::EditWorkerLimitsRequest { account: ACCOUNT.into(), version_bytes: Some(5), ..Default::default() };
     node.operator().edit_worker_limits(limits).await.unwrap();
     assert_eq!(upload(&rest, &worker, json!({"bindings": [own]}), "too long").await.error().0, 413);
@@ -184,13 +191,13 @@ async fn rejections_have_the_codes_that_wrangler_knows_and_write_nothing() {
     );
 
     let deployments = format!("{worker}/deployments");
-    let back = json!({"versions": [{"version_id": first, "percentage": 100}]});
-    let changed = rest.post(&deployments, &back).await;
+    let rollback = json!({"versions": [{"version_id": first, "percentage": 100}]});
+    let changed = rest.post(&deployments, &rollback).await;
     assert!(
         changed.error().1 == 10220 && changed.error().2.ends_with("The following secrets have changed: KEY"),
         "{changed:?}"
     );
-    rest.post(&format!("{deployments}?force=true"), &back).await.result();
+    rest.post(&format!("{deployments}?force=true"), &rollback).await.result();
     assert_eq!(put_secret(&rest, &worker, "KEY", "v").await.error().1, 10215);
 
     let secret =
@@ -220,11 +227,11 @@ async fn rejections_have_the_codes_that_wrangler_knows_and_write_nothing() {
 }
 
 #[tokio::test]
-async fn worker_of_level_7_keeps_its_secrets_before_and_after_the_level_rises() {
+async fn level_7_worker_keeps_secrets_after_level_is_raised() {
     let fixture = Fixture::new();
-    let held =
+    let options =
         ControlOptions { level_max: Some(FeatureLevel::new(7)), ..ControlOptions::new(fixture.config(), metrics()) };
-    let node = fixture.node(Control::start(held).await.unwrap());
+    let node = fixture.node(Control::start(options).await.unwrap());
     node.ready().await;
     let account = format!("/accounts/{}", with_store(&node.operator()).await.account_id);
     let rest = Rest::operator(&fixture, &node);
@@ -232,15 +239,17 @@ async fn worker_of_level_7_keeps_its_secrets_before_and_after_the_level_rises() 
     let count_secrets = async |rest: &Rest| {
         rest.get(&format!("{account}/secrets_store/quota")).await.result()["secrets"]["usage"].clone()
     };
+
     for script in ["one", "two", "one"] {
         upload(&rest, &worker, json!({}), script).await.result();
     }
     put_secret(&rest, &worker, "$KEY", "v").await.result();
     upload(&rest, &worker, json!({}), "three").await.result();
     assert_eq!((list_secrets(&rest, &worker).await, count_secrets(&rest).await), (vec!["$KEY".to_owned()], 1.into()));
+
     let subdomain = format!("{worker}/subdomain");
     let off = json!({"enabled": false});
-    assert_eq!(rest.post(&subdomain, &off).await.result()["enabled"], true, "the answer tells the truth");
+    assert_eq!(rest.post(&subdomain, &off).await.result()["enabled"], true, "the response shows the actual setting");
     node.stop().await;
 
     let node = fixture.start().await;
@@ -250,13 +259,14 @@ async fn worker_of_level_7_keeps_its_secrets_before_and_after_the_level_rises() 
     assert_eq!((list_secrets(&rest, &worker).await, count_secrets(&rest).await), (vec!["$KEY".to_owned()], 0.into()));
     assert_eq!(rest.get(&subdomain).await.result()["enabled"], true);
     assert_eq!(rest.post(&subdomain, &off).await.result()["enabled"], false);
+
     rest.delete(&worker).await.result();
     assert_eq!(rest.get(&format!("{account}/secrets_store/stores/worker-secrets/secrets")).await.result(), &json!([]));
     node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn write_to_the_store_that_would_not_reach_the_worker_is_rejected() {
+async fn direct_write_to_per_worker_secret_is_rejected() {
     for level in [FeatureLevel::new(8), state::FEATURE_LEVEL_MAX] {
         let cluster = Cluster::at_level(1, level).await;
         let node = cluster.start(1).await;
@@ -295,18 +305,21 @@ async fn write_to_the_store_that_would_not_reach_the_worker_is_rejected() {
             client.set_values(v1::SetValuesRequest { store: store(), values, ..Default::default() }).await.unwrap_err(),
             client.move_pointer(revert).await.unwrap_err(),
         ];
+
         let delete =
             v1::DeleteSecretsRequest { store: store(), secrets: vec![own.into()], force: true, ..Default::default() };
         client.delete_secrets(delete).await.unwrap();
         errors.push(client.create_secrets(create(own)).await.unwrap_err());
         let copy = v1::DuplicateSecretRequest { source: secret("ordinary"), name: own.into(), ..Default::default() };
         errors.push(client.duplicate_secret(copy).await.unwrap_err());
+
         for client::ClientError { error, .. } in errors {
             assert_eq!(
                 (&*error.reason, error.argument("worker"), error.argument("binding")),
                 ("own_secret_pinned", Some("web"), Some("KEY"))
             );
         }
+
         let staged = client
             .set_default_plan(v1::SetDefaultPlanRequest { store: store(), plan: plan(), ..Default::default() })
             .await;
@@ -316,7 +329,7 @@ async fn write_to_the_store_that_would_not_reach_the_worker_is_rejected() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn stolen_own_secret_counts_as_exposed_until_no_version_runs_with_it() {
+async fn per_worker_secret_stays_exposed_while_a_version_uses_it() {
     let cluster = Cluster::new(1).await;
     cluster.register_edges(&[8, 9]).await;
     let node = cluster.start(1).await;
@@ -324,6 +337,7 @@ async fn stolen_own_secret_counts_as_exposed_until_no_version_runs_with_it() {
     let rest = Rest::operator(cluster.fixture(1), &node);
     let account = with_store(&client).await.account_id;
     let worker = format!("/accounts/{account}/workers/scripts/web");
+
     let deploy =
         async |code| upload(&rest, &worker, json!({}), code).await.result()["etag"].as_str().unwrap().to_owned();
     let report = async |states: &[(&str, WorkerRunState)]| {
@@ -335,6 +349,7 @@ async fn stolen_own_secret_counts_as_exposed_until_no_version_runs_with_it() {
         let report = RunnerReport { accounts: vec![account.clone()], versions: rows.collect(), ..Default::default() };
         RunnersClient::new(cluster.channel(8, 1)).report(report).await.unwrap();
     };
+
     let expect = async |is_exposed: bool, findings: &[&str]| {
         let exposed =
             client.node_exposure(v1::ExposureRequest { node: "edge-9".into(), page: None }).await.unwrap().secrets;
@@ -345,6 +360,7 @@ async fn stolen_own_secret_counts_as_exposed_until_no_version_runs_with_it() {
             findings
         );
     };
+
     deploy("first").await;
     put_secret(&rest, &worker, "KEY", "stolen").await.result();
     let old = deploy("good").await;

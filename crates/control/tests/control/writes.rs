@@ -10,7 +10,7 @@ use crate::harness::{
     until, with_store, worker,
 };
 
-fn moved(name: &str, to: PointerMove, version: u64) -> v1::MovePointerRequest {
+fn move_request(name: &str, to: PointerMove, version: u64) -> v1::MovePointerRequest {
     v1::MovePointerRequest { secret: secret(name), r#move: to.into(), version, request_id: String::new() }
 }
 
@@ -19,7 +19,7 @@ fn pointers(secret: &v1::Secret) -> (u64, u64, u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn batch_of_secrets_is_created_whole_or_not_at_all() {
+async fn secret_batch_is_created_atomically() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let client = node.operator();
@@ -38,6 +38,7 @@ async fn batch_of_secrets_is_created_whole_or_not_at_all() {
     );
     assert!(message.contains('A'), "{message}");
     rejected(show(&client, "C").await, ErrorKind::NotFound);
+
     rejected(client.create_secrets(create(vec![item("D", "d"), item("D", "d")])).await, ErrorKind::AlreadyExists);
     rejected(client.create_secrets(create(Vec::new())).await, ErrorKind::InvalidArgument);
     let long = item("L", vec![0; types::VALUE_BYTES_MAX + 1]);
@@ -55,13 +56,14 @@ async fn batch_of_secrets_is_created_whole_or_not_at_all() {
     let mut names: Vec<_> = listed.secrets.into_iter().map(|secret| secret.name).collect();
     names.sort();
     assert_eq!(names, ["A", "B"]);
+
     let next = client.create_secrets(create(vec![item("C", "c")])).await.unwrap().receipt.unwrap().position.unwrap();
     assert!(next.revision > receipt.revision, "positions grow");
     node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn value_set_with_an_expectation_that_fails_changes_nothing() {
+async fn set_value_with_wrong_expected_version_changes_nothing() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let client = node.operator();
@@ -70,6 +72,7 @@ async fn value_set_with_an_expectation_that_fails_changes_nothing() {
 
     let reply = client.set_value(v1::SetValueRequest { expect_version: Some(1), ..set("A", "two") }).await.unwrap();
     assert_eq!((reply.version, pointers(&reply.secret.unwrap())), (2, (2, 1, 0)));
+
     rejected(
         client.set_value(v1::SetValueRequest { expect_version: Some(1), ..set("A", "three") }).await,
         ErrorKind::Precondition,
@@ -96,19 +99,22 @@ async fn pointers_move_without_a_new_value() {
     client.create_secrets(create(vec![item("A", "one")])).await.unwrap();
     let shown = async |request| pointers(&client.move_pointer(request).await.unwrap().secret.unwrap());
 
-    rejected(client.move_pointer(moved("A", PointerMove::Promote, 0)).await, ErrorKind::Precondition);
-    rejected(client.move_pointer(moved("A", PointerMove::Revert, 0)).await, ErrorKind::Precondition);
-    rejected(client.move_pointer(moved("A", PointerMove::Unspecified, 0)).await, ErrorKind::InvalidArgument);
+    rejected(client.move_pointer(move_request("A", PointerMove::Promote, 0)).await, ErrorKind::Precondition);
+    rejected(client.move_pointer(move_request("A", PointerMove::Revert, 0)).await, ErrorKind::Precondition);
+    rejected(client.move_pointer(move_request("A", PointerMove::Unspecified, 0)).await, ErrorKind::InvalidArgument);
+
     let staged =
         client.set_value(v1::SetValueRequest { stage: Stage::Candidate.into(), ..set("A", "two") }).await.unwrap();
     assert_eq!((staged.version, pointers(&staged.secret.unwrap())), (2, (1, 0, 2)));
-    assert_eq!(shown(moved("A", PointerMove::Promote, 0)).await, (2, 1, 0));
-    assert_eq!(shown(moved("A", PointerMove::Revert, 0)).await, (1, 2, 0));
+    assert_eq!(shown(move_request("A", PointerMove::Promote, 0)).await, (2, 1, 0));
+    assert_eq!(shown(move_request("A", PointerMove::Revert, 0)).await, (1, 2, 0));
+
     client.set_value(set("A", "three")).await.unwrap();
-    assert_eq!(shown(moved("A", PointerMove::Rollback, 2)).await, (2, 3, 0));
-    rejected(client.move_pointer(moved("A", PointerMove::Rollback, 99)).await, ErrorKind::NotFound);
+    assert_eq!(shown(move_request("A", PointerMove::Rollback, 2)).await, (2, 3, 0));
+    rejected(client.move_pointer(move_request("A", PointerMove::Rollback, 99)).await, ErrorKind::NotFound);
+
     client.set_value(v1::SetValueRequest { stage: Stage::Candidate.into(), ..set("A", "four") }).await.unwrap();
-    assert_eq!(shown(moved("A", PointerMove::DropCandidate, 0)).await, (2, 3, 0));
+    assert_eq!(shown(move_request("A", PointerMove::DropCandidate, 0)).await, (2, 3, 0));
 
     let versions = client.list_versions(v1::ListVersionsRequest { secret: secret("A") }).await.unwrap().versions;
     let flags: Vec<_> = versions.iter().map(|one| (one.version, one.current, one.previous, one.candidate)).collect();
@@ -122,12 +128,13 @@ async fn pointers_move_without_a_new_value() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn value_that_is_set_again_makes_no_version_unless_that_would_tell_a_guesser_something() {
+async fn unchanged_value_adds_no_version_unless_that_confirms_a_guess() {
     let fixture = Fixture::new();
     fixture.start().await.stop().await;
     // These tokens may write, but not read.
     let writes = state::Grant { role: state::Role::Admin, scope: state::GrantScope::Cluster };
     let [one, other] = fixture.operators([vec![writes], vec![writes]]).await;
+
     let node = fixture.start().await;
     let reader = node.operator();
     let one = node.client(&one);
@@ -153,10 +160,12 @@ async fn value_that_is_set_again_makes_no_version_unless_that_would_tell_a_guess
     );
     let shown = show(&reader, "A").await.unwrap();
     assert_eq!((pointers(&shown), &*shown.comment), ((4, 3, 0), "again"), "a rollback finds what was before");
+
     rejected(
         one.set_value(v1::SetValueRequest { expect_version: Some(1), ..set("A", "two") }).await,
         ErrorKind::Precondition,
     );
+
     let copy = v1::DuplicateSecretRequest { source: secret("A"), name: "B".into(), ..Default::default() };
     one.duplicate_secret(copy).await.unwrap();
     assert_eq!(version(&one, set("B", "two")).await, 2, "whoever copies a value may not know it");
@@ -164,7 +173,7 @@ async fn value_that_is_set_again_makes_no_version_unless_that_would_tell_a_guess
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn edit_changes_what_it_names_and_no_value() {
+async fn edit_changes_only_given_fields() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let client = node.operator();
@@ -178,11 +187,13 @@ async fn edit_changes_what_it_names_and_no_value() {
         (&*edited.comment, &edited.scopes[..], edited.current_version),
         ("for the web", &["workers".to_owned()][..], 1)
     );
+
     let scopes = Some(v1::ScopeList { scopes: vec!["workers".into(), "dex".into()] });
     let edited =
         client.edit_secret(v1::EditSecretRequest { secret: secret("A"), scopes, ..Default::default() }).await.unwrap();
     let edited = edited.secret.unwrap();
     assert_eq!((&*edited.comment, edited.scopes.len(), edited.current_version), ("for the web", 2, 1));
+
     let scopes = async |names: &[&str]| {
         let scopes = Some(v1::ScopeList { scopes: names.iter().map(|&name| name.to_owned()).collect() });
         let edited =
@@ -191,6 +202,7 @@ async fn edit_changes_what_it_names_and_no_value() {
     };
     assert_eq!(scopes(&[]).await, (vec![], false), "nowhere");
     assert_eq!(scopes(&["store"]).await, (vec!["workers".to_owned()], true));
+
     let edit = v1::EditStoreRequest { store: store("default"), scopes: vec!["dex".into()], ..Default::default() };
     assert_eq!(client.edit_store(edit).await.unwrap().store.unwrap().scopes, ["dex"]);
     assert_eq!(show(&client, "A").await.unwrap().scopes, ["dex"], "it follows its store");
@@ -198,7 +210,7 @@ async fn edit_changes_what_it_names_and_no_value() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn duplicate_holds_the_value_under_its_own_name_and_seal() {
+async fn duplicate_is_independent_and_encrypted_separately() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let client = node.operator();
@@ -216,6 +228,7 @@ async fn duplicate_holds_the_value_under_its_own_name_and_seal() {
     assert_eq!((&*copy.name, &*copy.comment, &copy.scopes[..]), ("B", "copy", &["workers".to_owned()][..]));
     assert_eq!(pointers(&copy), (1, 0, 0));
     rejected(client.duplicate_secret(request).await, ErrorKind::AlreadyExists);
+
     // A copy is independent. Changes of the source do not affect it.
     client.set_value(set("A", "three")).await.unwrap();
     node.stop().await;
@@ -224,6 +237,7 @@ async fn duplicate_holds_the_value_under_its_own_name_and_seal() {
     let id = default.id.parse().unwrap();
     let state = log.state();
     assert_eq!(log.value(&fixture, id, "B", 1), b"two");
+
     let sealed = |name: &str, at: usize| {
         let (secret, record) = state.secret_by_name(id, &name.parse().unwrap()).unwrap().unwrap();
         state.value(secret, record.versions[at].value_id).unwrap().unwrap().sealed
@@ -233,18 +247,20 @@ async fn duplicate_holds_the_value_under_its_own_name_and_seal() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bound_secret_is_deleted_only_by_force_and_its_binding_says_so() {
+async fn deleting_bound_secret_requires_force_and_marks_binding() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let client = node.operator();
     with_store(&client).await;
     client.create_secrets(create(vec![item("A", "a"), item("B", "b")])).await.unwrap();
     create_consumer(&client, "web").await;
+
     let bound = client.bind(bind("web", "DB", "A")).await.unwrap().binding.unwrap();
     assert_eq!(
         (&*bound.name, &*bound.secret_name, &*bound.store_name, bound.target_deleted),
         ("DB", "A", "default", false)
     );
+
     // Binding the same secret twice gives one binding. The name cannot be bound to another secret.
     client.bind(bind("web", "DB", "A")).await.unwrap();
     rejected(client.bind(bind("web", "DB", "B")).await, ErrorKind::AlreadyExists);
@@ -254,12 +270,14 @@ async fn bound_secret_is_deleted_only_by_force_and_its_binding_says_so() {
     assert!(show(&client, "B").await.is_ok(), "nothing was deleted");
     rejected(client.delete_secrets(delete(&["B", "NONE"], false)).await, ErrorKind::NotFound);
     rejected(client.delete_secrets(delete(&[], false)).await, ErrorKind::InvalidArgument);
+
     client.delete_secrets(delete(&["B"], false)).await.unwrap();
     client.delete_secrets(delete(&["A"], true)).await.unwrap();
     rejected(show(&client, "A").await, ErrorKind::NotFound);
     let list = v1::ListBindingsRequest { account: ACCOUNT.into(), consumer: worker("web"), page: None };
     let bindings = client.list_bindings(list).await.unwrap().bindings;
     assert!(matches!(&bindings[..], [one] if one.target_deleted), "{bindings:?}");
+
     // The name is free again.
     client.create_secrets(create(vec![item("A", "new")])).await.unwrap();
     let unbind = v1::UnbindRequest { consumer: worker("web"), name: "DB".into(), request_id: String::new() };
@@ -283,6 +301,7 @@ async fn deleted_store_is_gone_at_once_and_emptied_in_the_background() {
     let request = |force| v1::DeleteStoreRequest { store: store("default"), force, request_id: String::new() };
     let message = rejected(client.delete_store(request(false)).await, ErrorKind::Precondition);
     assert!(message.contains("not empty"), "{message}");
+
     client.delete_store(request(true)).await.unwrap();
     rejected(client.show_store(v1::ShowStoreRequest { store: store("default") }).await, ErrorKind::NotFound);
     rejected(show(&client, "S1").await, ErrorKind::NotFound);
@@ -291,6 +310,7 @@ async fn deleted_store_is_gone_at_once_and_emptied_in_the_background() {
         client.list_stores(v1::ListStoresRequest { account: ACCOUNT.into(), page: None }).await.unwrap().stores;
     assert!(matches!(&stores[..], [one] if one.name == "other"), "{stores:?}");
     until("the store was emptied", async || (quota().await.secrets == 0).then_some(())).await;
+
     // The name is free even while the old store is being emptied.
     create_store(&client, "default").await;
     client.create_secrets(create(vec![item("S1", "new")])).await.unwrap();
@@ -302,36 +322,42 @@ async fn deleted_store_is_gone_at_once_and_emptied_in_the_background() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn quota_bounds_what_is_created_and_keeps_what_is_not_named() {
+async fn quota_is_enforced_and_partial_update_keeps_other_limits() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let client = node.operator();
     with_store(&client).await;
+
     let set_quota = v1::SetQuotaRequest { account: ACCOUNT.into(), secrets_max: Some(2), ..Default::default() };
     let quota = client.set_quota(set_quota).await.unwrap().quota.unwrap();
     assert_eq!((quota.secrets_max, quota.stores), (2, 1));
     assert!(quota.stores_max > 2, "what is not named stays: {quota:?}");
+
     rejected(
         client.create_secrets(create(vec![item("A", ""), item("B", ""), item("C", "")])).await,
         ErrorKind::QuotaExceeded,
     );
     client.create_secrets(create(vec![item("A", ""), item("B", "")])).await.unwrap();
     rejected(client.create_secrets(create(vec![item("C", "")])).await, ErrorKind::QuotaExceeded);
+
     let wide = v1::SetQuotaRequest { account: ACCOUNT.into(), stores_max: Some(1 << 32), ..Default::default() };
     rejected(client.set_quota(wide).await, ErrorKind::InvalidArgument);
     node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn consumer_tokens_are_made_rolled_and_revoked() {
+async fn consumer_tokens_are_created_rolled_and_revoked() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let client = node.operator();
     with_store(&client).await;
     create_consumer(&client, "web").await;
-    let make = v1::CreateConsumerTokenRequest { consumer: worker("web"), lifetime_ms: 0, request_id: String::new() };
-    let first = client.create_consumer_token(make.clone()).await.unwrap();
+
+    let creation =
+        v1::CreateConsumerTokenRequest { consumer: worker("web"), lifetime_ms: 0, request_id: String::new() };
+    let first = client.create_consumer_token(creation.clone()).await.unwrap();
     assert!(seal::ConsumerToken::parse(&first.token).is_ok() && first.expires_ms == 0);
+
     let roll = v1::RollConsumerTokenRequest {
         consumer: worker("web"),
         token_id: first.token_id.clone(),
@@ -341,6 +367,7 @@ async fn consumer_tokens_are_made_rolled_and_revoked() {
     };
     let second = client.roll_consumer_token(roll).await.unwrap();
     assert!(second.token_id != first.token_id && second.token != first.token && second.expires_ms > 0);
+
     let list = async || {
         let request = v1::ListConsumerTokensRequest { consumer: worker("web") };
         let tokens = client.list_consumer_tokens(request).await.unwrap().tokens;
@@ -350,16 +377,21 @@ async fn consumer_tokens_are_made_rolled_and_revoked() {
             .collect::<std::collections::BTreeMap<_, _>>()
     };
     assert_eq!(list().await, [(first.token_id.clone(), true), (second.token_id.clone(), true)].into());
+
     let revoke =
         v1::RevokeConsumerTokenRequest { consumer: worker("web"), token_id: first.token_id, request_id: String::new() };
     client.revoke_consumer_token(revoke).await.unwrap();
     assert_eq!(list().await, [(second.token_id, true)].into());
+
     rejected(
-        client.create_consumer_token(v1::CreateConsumerTokenRequest { lifetime_ms: u64::MAX, ..make.clone() }).await,
+        client
+            .create_consumer_token(v1::CreateConsumerTokenRequest { lifetime_ms: u64::MAX, ..creation.clone() })
+            .await,
         ErrorKind::InvalidArgument,
     );
-    let gone = v1::DeleteConsumerRequest { consumer: worker("web"), request_id: String::new() };
-    client.delete_consumer(gone).await.unwrap();
-    rejected(client.create_consumer_token(make).await, ErrorKind::NotFound);
+
+    let deletion = v1::DeleteConsumerRequest { consumer: worker("web"), request_id: String::new() };
+    client.delete_consumer(deletion).await.unwrap();
+    rejected(client.create_consumer_token(creation).await, ErrorKind::NotFound);
     node.stop().await;
 }

@@ -30,15 +30,15 @@ use tonic::transport::Channel;
 use types::{FeatureLevel, NodeId, Position, UnixMillis};
 use wire::v1;
 
-use super::{CLUSTER, Fixture, Node, TIMEOUT, metrics, node::reaching, pause};
+use super::{CLUSTER, Fixture, Node, TIMEOUT, metrics, node::client_config, pause};
 
-/// The files of all nodes, and the faults that a test has set for each. Nodes count from 1.
+/// The files of all nodes, and the faults injected into each. Nodes are numbered from 1.
 pub(crate) struct Cluster {
     members: Vec<Member>,
     /// The number of log entries between two snapshot files.
     snapshot_entries: AtomicU64,
-    /// Write the addresses of the other nodes into the configuration (`[voters] moved`).
-    tells_addresses: AtomicBool,
+    /// Whether each node's configuration lists the addresses of the others (`[voters] moved`).
+    configures_peer_addresses: AtomicBool,
     level_max: FeatureLevel,
 }
 
@@ -46,53 +46,55 @@ struct Member {
     fixture: Fixture,
     address: Mutex<SocketAddr>,
     clock: Arc<NodeClock>,
-    brake: Arc<Brake>,
+    apply_gate: Arc<ApplyGate>,
 }
 
-/// Stops a node at its next change set. The node still receives the log and hears its leader, but applies nothing more.
+/// Pauses a node at its next change set. The node still receives log entries and heartbeats, but applies nothing more.
 #[derive(Default)]
-struct Brake {
-    on: Mutex<bool>,
+struct ApplyGate {
+    paused: Mutex<bool>,
     released: Condvar,
 }
 
-impl control::ControlObserver for Brake {
+impl control::ControlObserver for ApplyGate {
     fn applied(&self, _: Position) {
-        let on = self.on.lock().unwrap();
-        if *on {
-            tokio::task::block_in_place(|| drop(self.released.wait_while(on, |on| *on).unwrap()));
+        let paused = self.paused.lock().unwrap();
+        if *paused {
+            tokio::task::block_in_place(|| drop(self.released.wait_while(paused, |paused| *paused).unwrap()));
         }
     }
 }
 
-/// This machine's clock, for one node. A test can set its wall clock wrong, and can let extra time pass on its
-/// monotonic clock.
+/// One node's view of the system clock. A test can skew its wall clock and advance its monotonic clock.
 struct NodeClock {
     real: RealClock,
     ahead_ms: AtomicI64,
-    passed_ms: AtomicU64,
+    advanced_ms: AtomicU64,
 }
 
 impl NodeClock {
     fn new() -> Self {
-        Self { real: RealClock::new(), ahead_ms: AtomicI64::new(0), passed_ms: AtomicU64::new(0) }
+        Self { real: RealClock::new(), ahead_ms: AtomicI64::new(0), advanced_ms: AtomicU64::new(0) }
     }
 }
 
-struct Shared(Arc<NodeClock>);
+struct SharedClock(Arc<NodeClock>);
 
 /// Returns a clock that is this far behind the machine's.
 pub(crate) fn clock_behind(by: Duration) -> Arc<dyn Clock> {
-    Arc::new(Shared(Arc::new(NodeClock { ahead_ms: AtomicI64::new(-(by.as_millis() as i64)), ..NodeClock::new() })))
+    Arc::new(SharedClock(Arc::new(NodeClock {
+        ahead_ms: AtomicI64::new(-(by.as_millis() as i64)),
+        ..NodeClock::new()
+    })))
 }
 
-impl Clock for Shared {
+impl Clock for SharedClock {
     fn wall(&self) -> UnixMillis {
         UnixMillis::new(self.0.real.wall().get().saturating_add_signed(self.0.ahead_ms.load(Ordering::Relaxed)))
     }
 
     fn monotonic(&self) -> Duration {
-        self.0.real.monotonic() + Duration::from_millis(self.0.passed_ms.load(Ordering::Relaxed))
+        self.0.real.monotonic() + Duration::from_millis(self.0.advanced_ms.load(Ordering::Relaxed))
     }
 
     fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
@@ -106,28 +108,30 @@ impl Cluster {
         Self::at_level(nodes, state::FEATURE_LEVEL_MAX).await
     }
 
-    /// Does the same with nodes that support feature levels up to `level_max`.
+    /// Like [`Self::new`], with nodes that support feature levels up to `level_max`.
     pub(crate) async fn at_level(nodes: u64, level_max: FeatureLevel) -> Self {
-        // Hold all ports open together, so that the system gives different ones.
-        let held: Vec<_> = (0..nodes).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
-        let addresses: Vec<_> = held.iter().map(|listener| listener.local_addr().unwrap()).collect();
-        drop(held);
-        let mut grounds = vec![Fixture::new()];
+        // Keep all listeners open at once, so that the ports are distinct.
+        let listeners: Vec<_> = (0..nodes).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
+        let addresses: Vec<_> = listeners.iter().map(|listener| listener.local_addr().unwrap()).collect();
+        drop(listeners);
+
+        let mut fixtures = vec![Fixture::new()];
         for node in 2..=nodes {
-            grounds.push(grounds[0].beside(NodeId::new(node), &addresses[0].to_string()));
+            fixtures.push(fixtures[0].joined_peer(NodeId::new(node), &addresses[0].to_string()));
         }
         let member = |(fixture, address)| Member {
             fixture,
             address: Mutex::new(address),
             clock: Arc::new(NodeClock::new()),
-            brake: Arc::default(),
+            apply_gate: Arc::default(),
         };
         let cluster = Self {
-            members: grounds.into_iter().zip(addresses).map(member).collect(),
+            members: fixtures.into_iter().zip(addresses).map(member).collect(),
             snapshot_entries: AtomicU64::new(100_000),
-            tells_addresses: AtomicBool::new(false),
+            configures_peer_addresses: AtomicBool::new(false),
             level_max,
         };
+
         let first = cluster.start(1).await;
         first.ready().await;
         first.stop().await;
@@ -142,6 +146,7 @@ impl Cluster {
         for node in nodes {
             log.propose(self.fixture(1).first_operator(), CommandBody::RegisterNode { node }).await;
         }
+
         let members = self
             .members
             .iter()
@@ -151,14 +156,15 @@ impl Cluster {
         let mut set = SignerSetRecord { version, threshold: 1, keys: members.collect(), signatures: Vec::new() };
         let signature = feed::sign_signer_set(&self.fixture(1).signing_key(), NodeId::new(1), CLUSTER, &set);
         set.signatures.push(signature);
+
         let SignerSetRecord { version, threshold, keys, signatures } = set;
         let set = NewSignerSet { version, threshold, keys, signatures };
         log.propose(self.fixture(1).first_operator(), CommandBody::SetSignerSet { set }).await;
         log.close().await;
     }
 
-    /// Lets all control nodes sign the feed again, even removed ones. Node 1 must be stopped and the only voter.
-    pub(crate) async fn let_all_sign(&self) {
+    /// Makes all control nodes signers again, even removed ones. Node 1 must be stopped and the only voter.
+    pub(crate) async fn restore_signers(&self) {
         self.join(Vec::new()).await;
     }
 
@@ -218,26 +224,26 @@ impl Cluster {
     }
 
     /// Adds `time` to a node's monotonic clock, and leaves its wall clock as it is.
-    pub(crate) fn let_pass(&self, node: u64, time: Duration) {
-        self.member(node).clock.passed_ms.fetch_add(time.as_millis() as u64, Ordering::Relaxed);
+    pub(crate) fn advance_time(&self, node: u64, time: Duration) {
+        self.member(node).clock.advanced_ms.fetch_add(time.as_millis() as u64, Ordering::Relaxed);
     }
 
-    /// Holds a node back ([`Brake`]), or lets it continue.
-    pub(crate) fn hold_back(&self, node: u64, on: bool) {
-        let brake = &self.member(node).brake;
-        *brake.on.lock().unwrap() = on;
-        brake.released.notify_all();
+    /// Pauses or resumes a node's state machine ([`ApplyGate`]).
+    pub(crate) fn pause_apply(&self, node: u64, paused: bool) {
+        let apply_gate = &self.member(node).apply_gate;
+        *apply_gate.paused.lock().unwrap() = paused;
+        apply_gate.released.notify_all();
     }
 
     /// Gives a stopped node another port, and returns its old address.
-    pub(crate) fn move_away(&self, node: u64) -> String {
+    pub(crate) fn change_address(&self, node: u64) -> String {
         let other = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         std::mem::replace(&mut *self.member(node).address.lock().unwrap(), other).to_string()
     }
 
-    /// Chooses if nodes that start later have the addresses of the others in their configuration.
-    pub(crate) fn tell_addresses(&self, on: bool) {
-        self.tells_addresses.store(on, Ordering::Relaxed);
+    /// Sets whether nodes that start later have the addresses of the others in their configuration.
+    pub(crate) fn configure_peer_addresses(&self, enabled: bool) {
+        self.configures_peer_addresses.store(enabled, Ordering::Relaxed);
     }
 
     /// The state of node 1, which must be stopped.
@@ -258,7 +264,8 @@ impl Cluster {
         config.listen.grpc = self.address(node);
         config.listen.advertise = None;
         config.limits.snapshot_entries = self.snapshot_entries.load(Ordering::Relaxed);
-        if self.tells_addresses.load(Ordering::Relaxed) {
+
+        if self.configures_peer_addresses.load(Ordering::Relaxed) {
             let others = (1..=self.members.len() as u64).filter(|other| *other != node);
             config.voters.moved = others
                 .map(|other| {
@@ -273,36 +280,39 @@ impl Cluster {
     pub(crate) async fn start(&self, node: u64) -> Node<'_> {
         let threads = Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         let member = self.member(node);
-        let clock = Arc::new(Shared(member.clock.clone()));
-        let observer: Option<Arc<dyn control::ControlObserver>> = Some(member.brake.clone());
+        let clock = Arc::new(SharedClock(member.clock.clone()));
+        let observer: Option<Arc<dyn control::ControlObserver>> = Some(member.apply_gate.clone());
         let options = ControlOptions {
             level_max: Some(self.level_max),
             clock,
             observer,
             ..ControlOptions::new(self.config(node), metrics())
         };
+
         let control = threads.spawn(Control::start(options)).await.unwrap().unwrap();
         Node::new(control, &member.fixture, Some(threads))
     }
 
     /// Starts nodes 1 to 3, and returns when all of them are voters.
-    pub(crate) async fn three(&self) -> Vec<Node<'_>> {
+    pub(crate) async fn start_three_voters(&self) -> Vec<Node<'_>> {
         let mut nodes = Vec::new();
         for node in 1..=3 {
             nodes.push(self.start(node).await);
         }
+
         nodes[0].ready().await;
         let operator = self.client(&[1]);
         for node in [2, 3] {
-            self.grow(&operator, node).await;
+            self.add_voter(&operator, node).await;
         }
+
         for node in &nodes {
             node.ready().await;
         }
         nodes
     }
 
-    pub(crate) async fn grow(&self, operator: &Client, node: u64) {
+    pub(crate) async fn add_voter(&self, operator: &Client, node: u64) {
         let name = format!("control-{node}");
         operator.cluster_add(v1::ClusterAddRequest { node: name.clone(), address: String::new() }).await.unwrap();
         operator.cluster_promote(v1::ClusterPromoteRequest { node: name }).await.unwrap();
@@ -316,17 +326,17 @@ impl Cluster {
     /// A client with this token that tries these nodes in turn.
     pub(crate) fn client_with(&self, nodes: &[u64], token: &str) -> Client {
         let addresses = nodes.iter().map(|node| self.address(*node).to_string());
-        Client::new(reaching(&self.fixture(1).pki, addresses, token)).unwrap()
+        Client::new(client_config(&self.fixture(1).pki, addresses, token)).unwrap()
     }
 
-    /// A client of the first operator that asks one node and does not retry.
-    pub(crate) fn once(&self, node: u64) -> Client {
-        self.once_with(node, &self.fixture(1).first_token())
+    /// A client of the first operator that calls one node and does not retry.
+    pub(crate) fn client_without_retries(&self, node: u64) -> Client {
+        self.token_client_without_retries(node, &self.fixture(1).first_token())
     }
 
-    /// A client with this token that asks one node and does not retry.
-    pub(crate) fn once_with(&self, node: u64, token: &str) -> Client {
-        Client::new(reaching(&self.fixture(1).pki, [self.address(node).to_string()], token).retries(Retries::NONE))
+    /// A client with this token that calls one node and does not retry.
+    pub(crate) fn token_client_without_retries(&self, node: u64, token: &str) -> Client {
+        Client::new(client_config(&self.fixture(1).pki, [self.address(node).to_string()], token).retries(Retries::NONE))
             .unwrap()
     }
 
@@ -336,8 +346,8 @@ impl Cluster {
         tls.channel(&self.address(node).into())
     }
 
-    /// Serves something else in place of a stopped node, with its certificate and at its port.
-    pub(crate) async fn stand_in<S>(&self, node: u64, service: S) -> StandIn
+    /// Runs `service` with the certificate and port of a stopped node.
+    pub(crate) async fn serve_fake<S>(&self, node: u64, service: S) -> FakeNode
     where
         S: tower::Service<
                 http::Request<tonic::body::Body>,
@@ -353,12 +363,13 @@ impl Cluster {
             loop {
                 match tokio::net::TcpListener::bind(at).await {
                     Ok(listener) => return listener,
-                    // A killed node frees its port only when its threads have ended.
+                    // A killed node frees its port only once its threads have exited.
                     Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => pause().await,
                     Err(error) => panic!("{error}"),
                 }
             }
         };
+
         let threads = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let serving = threads.spawn(async move {
             let listener = tokio::time::timeout(TIMEOUT, bind).await.expect("the port is given back");
@@ -367,14 +378,14 @@ impl Cluster {
             tokio::spawn(tonic::transport::Server::builder().add_service(service).serve_with_incoming(incoming));
         });
         serving.await.unwrap();
-        StandIn(Some(threads))
+        FakeNode(Some(threads))
     }
 }
 
-/// A server in place of a node. When it is dropped, its connections end like those of a killed node.
-pub(crate) struct StandIn(Option<Runtime>);
+/// A server that replaces a node. Dropping it closes its connections as if the node had been killed.
+pub(crate) struct FakeNode(Option<Runtime>);
 
-impl Drop for StandIn {
+impl Drop for FakeNode {
     fn drop(&mut self) {
         if let Some(threads) = self.0.take() {
             threads.shutdown_background();
@@ -382,7 +393,7 @@ impl Drop for StandIn {
     }
 }
 
-/// The number of the leader, as the asked node sees it.
+/// The leader's node id, as seen by the node that responds.
 pub(crate) async fn leader(operator: &Client) -> u64 {
     super::until("a leader is known", async || {
         let members = operator.cluster_members(v1::ClusterMembersRequest {}).await.unwrap().members;

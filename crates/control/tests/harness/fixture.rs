@@ -36,41 +36,45 @@ pub(crate) const EDGE: NodeId = NodeId::new(101);
 pub(crate) struct Fixture {
     /// Several nodes may share this directory. It is removed with the last of them.
     dir: Arc<TempDir>,
-    own: PathBuf,
+    node_dir: PathBuf,
     pub(crate) pki: TestPki,
     node: NodeId,
 }
 
 impl Fixture {
-    /// Makes files with which node 1 bootstraps a cluster when it starts.
+    /// Creates the files with which node 1 bootstraps a cluster when it starts.
     pub(crate) fn new() -> Self {
         let dir = Arc::new(tempfile::tempdir().unwrap());
         let pki = TestPki::ensure(&dir.path().join("pki"), CLUSTER, RealClock::new().wall()).unwrap();
-        let own = dir.path().to_owned();
-        let fixture = Self { dir, own, pki, node: CONTROL };
+        let node_dir = dir.path().to_owned();
+        let fixture = Self { dir, node_dir, pki, node: CONTROL };
+
         FileRoot::create(&RealDisk, &OsEntropy, &fixture.at("root.key")).unwrap();
-        fixture.make_keys();
+        fixture.generate_keys();
+
         let token = OperatorToken::generate(&OsEntropy);
         runtime::write_secret_file(&fixture.at("operator.token"), token.text().expose().as_bytes()).unwrap();
         fixture.write_bootstrap(token.hash());
         fixture
     }
 
-    /// Makes the files of another node of this cluster. That node knows the address of this one, as after joining.
-    pub(crate) fn beside(&self, node: NodeId, address: &str) -> Self {
-        let own = self.dir.path().join(format!("node-{node}"));
-        let fixture = Self { dir: self.dir.clone(), own, pki: self.pki.clone(), node };
+    /// Creates the files of another node of this cluster, as after joining through this node at `address`.
+    pub(crate) fn joined_peer(&self, node: NodeId, address: &str) -> Self {
+        let node_dir = self.dir.path().join(format!("node-{node}"));
+        let fixture = Self { dir: self.dir.clone(), node_dir, pki: self.pki.clone(), node };
+
         std::fs::create_dir_all(fixture.data().join("identity")).unwrap();
         runtime::write_secret_file(&fixture.at("root.key"), &runtime::read_secret_file(&self.at("root.key")).unwrap())
             .unwrap();
-        fixture.make_keys();
+        fixture.generate_keys();
+
         let first =
             Peer { node: self.node, address: address.to_owned(), public_key: self.certificate(self.node).public_key };
         Peers(vec![first]).write(&fixture.data().join("identity/peers")).unwrap();
         fixture
     }
 
-    fn make_keys(&self) {
+    fn generate_keys(&self) {
         runtime::write_secret_file(&self.at("signing.key"), &SigningKey::generate(&OsEntropy).to_file_bytes()).unwrap();
         runtime::write_secret_file(&self.at("node.key"), &NodeKeyPair::generate(&OsEntropy).unwrap().to_file_bytes())
             .unwrap();
@@ -85,6 +89,7 @@ impl Fixture {
         let recovery = key.public();
         let recovery =
             RecoveryKeys { signing: recovery.signing, envelope: recovery.opening.encode(), first_set: Vec::new() };
+
         let bootstrap =
             BootstrapData { cluster: CLUSTER, operator_token, authority_certificate, authority_key, recovery };
         runtime::write_secret_file(&self.data().join("founding"), &bootstrap.encode().unwrap()).unwrap();
@@ -101,7 +106,7 @@ impl Fixture {
     }
 
     pub(crate) fn at(&self, name: &str) -> PathBuf {
-        self.own.join(name)
+        self.node_dir.join(name)
     }
 
     pub(crate) fn data(&self) -> PathBuf {
@@ -126,14 +131,17 @@ impl Fixture {
         config.node.name = format!("control-{}", self.node).parse().unwrap();
         config.node.data_dir = self.data();
         config.node.cluster = Some(CLUSTER);
+
         config.listen.grpc = "127.0.0.1:0".parse().unwrap();
-        // Others reach the node at this address, so it stays the same at each start.
+        // The advertised address must stay the same across restarts.
         config.listen.advertise = Some("control-1.example:7400".parse().unwrap());
         config.listen.health = "127.0.0.1:0".parse().unwrap();
+
         config.tls = self.pki.node(self.node).unwrap();
         config.keys.root = self.at("root.key");
         config.keys.signing = self.at("signing.key");
         config.keys.node = self.at("node.key");
+
         // All nodes are in one process, so a short time without heartbeats already means that the leader is gone.
         config.voters.heartbeat = Duration::from_millis(150);
         // Each new segment is filled with zeros, so keep it small.
@@ -146,6 +154,7 @@ impl Fixture {
         if !public.exists() {
             std::fs::write(&public, NodeKeyPair::generate(&OsEntropy).unwrap().public().encode()).unwrap();
         }
+
         let certificate = self.pki.node(EDGE).unwrap().cert;
         let name = "edge-1".parse().unwrap();
         let row = Registered { id: EDGE, name, role: RegisteredRole::Edge, certificate, envelope_key: Some(public) };
@@ -206,15 +215,17 @@ impl Fixture {
     }
 
     /// Bootstraps the cluster as a node does, but with other settings, because the configuration cannot change them.
-    pub(crate) async fn found_with(&self, settings: SettingsRecord) {
+    pub(crate) async fn bootstrap_with(&self, settings: SettingsRecord) {
         let root = FileRoot::open(&RealDisk, &self.at("root.key")).unwrap();
         let domain = KeyDomain::global();
         let epoch = KekEpoch::new(1);
         let name = KekName { cluster: CLUSTER, domain: &domain, epoch };
         let kek = Kek::generate(&OsEntropy);
         let wrapped = root.wrap_kek(&OsEntropy, &name, &kek).unwrap().as_bytes().to_vec();
+
         let token = OperatorToken::generate(&OsEntropy);
         runtime::write_secret_file(&self.at("operator.token"), token.text().expose().as_bytes()).unwrap();
+
         let init = InitCluster {
             cluster: CLUSTER,
             settings,
@@ -239,12 +250,13 @@ impl Fixture {
             authority: AuthorityRecord { certificate: vec![1], envelopes: Vec::new() },
             recovery: None,
         };
+
         let log = self.log().await;
         log.propose(Principal::System, CommandBody::InitCluster(Box::new(init))).await;
         log.close().await;
     }
 
-    /// Makes operators' tokens with any grants, as the first operator. The node must be stopped.
+    /// Creates one operator token per list of grants, as the first operator. The node must be stopped.
     pub(crate) async fn operators<const N: usize>(&self, grants: [Vec<Grant>; N]) -> [String; N] {
         let log = self.log().await;
         let tokens = grants.each_ref().map(|_| OperatorToken::generate(&OsEntropy));
@@ -258,6 +270,7 @@ impl Fixture {
             )
             .await;
         }
+
         log.close().await;
         tokens.map(|token| token.text().expose().to_owned())
     }

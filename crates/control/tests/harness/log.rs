@@ -54,11 +54,13 @@ impl Log {
         let epoch = state.active_kek_epoch(&domain).unwrap().unwrap();
         let envelope = state.envelope(&domain, epoch.n, EnvelopeHolder::Root(root.root_key_id())).unwrap().unwrap();
         ring.unlock_kek(&root, &domain, epoch.n, &Hash::from_bytes(epoch.commitment), &envelope.bytes).unwrap();
+
         let (id, record) = state.secret_by_name(store, &secret.parse().unwrap()).unwrap().unwrap();
         let entry = record.versions.iter().find(|entry| entry.version == Version::new(version)).unwrap();
         let value = state.value(id, entry.value_id).unwrap().unwrap();
         let dek = state.dek(record.account, value.dek).unwrap().unwrap();
         let wrap = dek.wrap(&domain).unwrap();
+
         let context = ValueContext {
             account: record.account,
             store,

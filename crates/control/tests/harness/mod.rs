@@ -20,7 +20,7 @@ pub(crate) use self::{
     cluster::{Cluster, clock_behind, leader},
     fixture::{CLUSTER, CONTROL, EDGE, Fixture, files},
     log::Log,
-    node::{Node, reaching},
+    node::{Node, client_config},
 };
 
 /// The account that the tests work in.
@@ -104,24 +104,24 @@ pub(crate) async fn create_consumer(client: &Client, name: &str) {
         .unwrap();
 }
 
-/// The message of an error, which must be of this kind.
+/// Asserts that `result` is an error of this kind, and returns its message.
 #[track_caller]
 pub(crate) fn rejected<T: fmt::Debug>(result: Result<T, ClientError>, kind: ErrorKind) -> String {
-    let error = result.expect_err("must be refused");
+    let error = result.expect_err("must be rejected");
     assert_eq!(error.kind(), kind, "{}", error.error);
     error.error.message
 }
 
-/// Waits a moment before the next look, because the nodes under test need the processor.
+/// Sleeps briefly between polls, to leave CPU time to the nodes under test.
 pub(crate) async fn pause() {
     RealClock::new().sleep(Duration::from_millis(5)).await;
 }
 
-/// Repeats a question until there is a response.
-pub(crate) async fn until<T>(what: &str, mut ask: impl AsyncFnMut() -> Option<T>) -> T {
+/// Polls until `poll` returns a value. Panics after [`TIMEOUT`].
+pub(crate) async fn until<T>(what: &str, mut poll: impl AsyncFnMut() -> Option<T>) -> T {
     let search = async {
         loop {
-            if let Some(found) = ask().await {
+            if let Some(found) = poll().await {
                 return found;
             }
             pause().await;

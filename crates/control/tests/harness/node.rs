@@ -35,14 +35,14 @@ impl<'a> Node<'a> {
     }
 
     pub(crate) fn client(&self, token: &str) -> Client {
-        let config = reaching(&self.fixture.pki, [self.control.address().to_string()], token);
+        let config = client_config(&self.fixture.pki, [self.control.address().to_string()], token);
         Client::new(config.retries(Retries::NONE)).unwrap()
     }
 
     /// A channel without a token, and with or without a certificate.
-    pub(crate) fn channel(&self, own: Option<&TlsFiles>) -> Channel {
+    pub(crate) fn channel(&self, identity: Option<&TlsFiles>) -> Channel {
         let expect = Expect::Node { cluster: CLUSTER, node: CONTROL };
-        let tls = match own {
+        let tls = match identity {
             Some(files) => ClientTls::load(files, expect).unwrap(),
             None => ClientTls::without_certificate(&self.fixture.pki.ca(), expect).unwrap(),
         };
@@ -57,8 +57,7 @@ impl<'a> Node<'a> {
         assert!(self.control.shutdown(TIMEOUT).await, "everything ends in time");
     }
 
-    /// Drops the node's tasks in the middle of their work and closes its sockets. It hands nothing over and tells
-    /// nobody.
+    /// Simulates a crash: drops the node's tasks and closes its sockets, without a handover or notice to its peers.
     pub(crate) fn kill(self) {
         assert!(self.threads.is_some(), "only a node on threads of its own can be killed");
     }
@@ -72,7 +71,7 @@ impl Drop for Node<'_> {
     }
 }
 
-pub(crate) fn reaching(pki: &TestPki, addresses: impl IntoIterator<Item = String>, token: &str) -> Config {
+pub(crate) fn client_config(pki: &TestPki, addresses: impl IntoIterator<Item = String>, token: &str) -> Config {
     let ca_pem = std::fs::read_to_string(pki.ca()).unwrap();
     let config = Config::tls(addresses, Tls { ca_pem, ..Tls::default() });
     config.token(Token::new(token.to_owned()).unwrap()).timeout(TIMEOUT)

@@ -17,7 +17,7 @@ const ALLOCATIONS_MAX: usize = 445;
 const BYTES_MAX: usize = 90_000;
 
 #[tokio::test]
-async fn write_at_the_leader_allocates_little() {
+async fn write_at_leader_stays_within_allocation_budget() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let client = node.operator();
@@ -33,10 +33,11 @@ async fn write_at_the_leader_allocates_little() {
         let request = set(names[usize::from(number) / 20], vec![number; 100]);
         let region = Region::new(ALLOCATOR);
         client.set_value(request).await.unwrap();
-        let made = region.change();
-        allocations = allocations.min(made.allocations + made.reallocations);
-        bytes = bytes.min(made.bytes_allocated);
+        let stats = region.change();
+        allocations = allocations.min(stats.allocations + stats.reallocations);
+        bytes = bytes.min(stats.bytes_allocated);
     }
+
     println!("a write takes {allocations} allocations with {bytes} bytes");
     assert!(allocations <= ALLOCATIONS_MAX && bytes <= BYTES_MAX);
 }

@@ -1,4 +1,4 @@
-//! Tests the limits on changes by one token and on unknown tokens from one address.
+//! Rate limits: writes per token, and failed logins per address.
 
 use std::time::Duration;
 
@@ -14,44 +14,48 @@ fn unknown() -> String {
 }
 
 /// The current value of a counter, or 0 if it does not exist yet.
-fn counted(name: &str) -> u64 {
+fn counter_value(name: &str) -> u64 {
     let text = metrics().render();
     text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok()).unwrap_or_default()
 }
 
-/// The time that the caller is told to wait.
+/// Asserts that the call was rate limited, and returns the suggested delay.
 #[track_caller]
-fn told_to_wait<T: std::fmt::Debug>(result: Result<T, ClientError>) -> Duration {
-    let error = result.expect_err("must be refused");
+fn retry_after<T: std::fmt::Debug>(result: Result<T, ClientError>) -> Duration {
+    let error = result.expect_err("must be rejected");
     assert_eq!(error.kind(), ErrorKind::Busy, "{}", error.error);
-    error.error.retry_after.expect("a refusal says when to ask again")
+    error.error.retry_after.expect("the error has a retry delay")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn token_that_changes_too_much_is_told_to_wait_and_the_others_are_not() {
+async fn write_rate_limit_is_per_token() {
     let fixture = Fixture::new();
     let mut config = fixture.config();
-    (config.rates.writes_per_second, config.rates.writes_burst) = (1, 6);
+    config.rates.writes_per_second = 1;
+    config.rates.writes_burst = 6;
     let node = fixture.start_with(config).await;
     let operator = node.operator();
     with_store(&operator).await;
+
     let grant = v1::TokenGrant { role: "admin".into(), account: ACCOUNT.into(), ..Default::default() };
     let request = v1::CreateTokenRequest { name: "ci".into(), grants: vec![grant], ..Default::default() };
     let other = node.client(&operator.create_token(request).await.unwrap().token);
 
-    // Changes that are rejected for another reason count too, because they made work.
+    // Writes that are rejected for another reason count too, because they cost work.
     let wait = loop {
         match operator.set_value(set("NONE", "x")).await {
             Err(error) if error.kind() == ErrorKind::NotFound => {}
-            other => break told_to_wait(other),
+            other => break retry_after(other),
         }
     };
     assert!(wait <= Duration::from_millis(1001), "{wait:?}");
-    assert!(counted("cinnabar_control_rate_limited_total{limit=\"writes\"}") > 0);
+    assert!(counter_value("cinnabar_control_rate_limited_total{limit=\"writes\"}") > 0);
     rejected(other.set_value(set("NONE", "x")).await, ErrorKind::NotFound);
+
     // Reads are not limited.
     operator.who_am_i(v1::WhoAmIRequest {}).await.unwrap();
-    // A caller who waits as long as told succeeds.
+
+    // A caller that waits for the suggested delay succeeds.
     until("a change by who has waited", async || {
         match operator
             .create_store(v1::CreateStoreRequest { account: ACCOUNT.into(), name: "late".into(), ..Default::default() })
@@ -59,7 +63,7 @@ async fn token_that_changes_too_much_is_told_to_wait_and_the_others_are_not() {
         {
             Ok(_) => Some(()),
             Err(error) => {
-                RealClock::new().sleep(told_to_wait::<()>(Err(error))).await;
+                RealClock::new().sleep(retry_after::<()>(Err(error))).await;
                 None
             }
         }
@@ -69,7 +73,7 @@ async fn token_that_changes_too_much_is_told_to_wait_and_the_others_are_not() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn address_that_shows_unknown_tokens_is_told_to_wait_and_a_good_token_from_there_is_not() {
+async fn failed_login_limit_spares_valid_tokens_from_same_address() {
     const LOGINS: u32 = 6;
     let fixture = Fixture::new();
     let mut config = fixture.config();
@@ -83,26 +87,28 @@ async fn address_that_shows_unknown_tokens_is_told_to_wait_and_a_good_token_from
     let mut waits = Vec::new();
     for round in 0..10 * LOGINS {
         // Some tokens are unknown, and some do not even look like tokens.
-        let stranger = if round % 3 == 0 { node.client("cbo_typo") } else { bad.clone() };
-        match stranger.who_am_i(v1::WhoAmIRequest {}).await {
+        let unauthenticated = if round % 3 == 0 { node.client("cbo_typo") } else { bad.clone() };
+        match unauthenticated.who_am_i(v1::WhoAmIRequest {}).await {
             Err(error) if error.kind() == ErrorKind::Unauthenticated => {
                 assert!(waits.is_empty() || round < 2 * LOGINS, "{round}")
             }
-            other => waits.push(told_to_wait(other)),
+            other => waits.push(retry_after(other)),
         }
         good.who_am_i(v1::WhoAmIRequest {}).await.unwrap();
     }
+
     assert!(waits.len() as u32 >= 7 * LOGINS, "{}", waits.len());
     let longest = Duration::from_secs(60) / LOGINS + Duration::from_secs(1);
     assert!(waits.iter().all(|wait| *wait <= longest), "{:?}", waits.iter().max());
-    assert!(counted("cinnabar_control_rate_limited_total{limit=\"failed_logins\"}") >= u64::from(7 * LOGINS));
-    // None of this went into the log. Only ticks do, and they do not move the position.
+    assert!(counter_value("cinnabar_control_rate_limited_total{limit=\"failed_logins\"}") >= u64::from(7 * LOGINS));
+
+    // Failed logins are not written to the log. Ticks are, but they do not advance the position.
     assert_eq!(operator.status(v1::ShowStatusRequest {}).await.unwrap().position, before);
     node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn token_that_has_expired_is_met_as_one_that_never_was() {
+async fn expired_token_is_treated_as_unknown() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let operator = node.operator();
@@ -111,19 +117,22 @@ async fn token_that_has_expired_is_met_as_one_that_never_was() {
     let request =
         v1::CreateTokenRequest { name: "short".into(), grants: vec![grant], expires_in_ms: 1500, ..Default::default() };
     let short = node.client(&operator.create_token(request).await.unwrap().token);
+
     // A call that is under way when its token expires is rejected, but does not count as a failed login. Only calls
     // that begin later count.
     until("the token to expire", async || short.who_am_i(v1::WhoAmIRequest {}).await.is_err().then_some(())).await;
-    let before = counted("cinnabar_control_failed_logins_total");
+    let before = counter_value("cinnabar_control_failed_logins_total");
     assert!(before <= 1, "{before}");
+
     let expired = rejected(short.who_am_i(v1::WhoAmIRequest {}).await, ErrorKind::Unauthenticated);
     assert_eq!(
-        counted("cinnabar_control_failed_logins_total"),
+        counter_value("cinnabar_control_failed_logins_total"),
         before + 1,
         "an expired token is looked up as an unknown one is"
     );
+
     let unknown = rejected(node.client(&unknown()).who_am_i(v1::WhoAmIRequest {}).await, ErrorKind::Unauthenticated);
     assert_eq!(expired, unknown);
-    assert_eq!(counted("cinnabar_control_failed_logins_total"), before + 2);
+    assert_eq!(counter_value("cinnabar_control_failed_logins_total"), before + 2);
     node.stop().await;
 }

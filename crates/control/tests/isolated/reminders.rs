@@ -5,20 +5,23 @@ use wire::v1;
 use crate::harness::{Fixture, create, item, metrics, secret, set, store, until, with_store};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn reminder_is_shown_and_counted_and_nothing_more() {
+async fn overdue_secret_is_reported_but_stays_writable() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let client = node.operator();
     with_store(&client).await;
+
     let reminder = Some(v1::Reminder { expires_ms: 1, rotate_every_ms: 86_400_000 });
     let create = v1::CreateSecretsRequest { reminder, ..create(vec![item("A", "a"), item("B", "b")]) };
-    let made = client.create_secrets(create).await.unwrap().secrets;
-    assert!(made.iter().all(|secret| secret.overdue && secret.due_ms == 1 && secret.rotate_every_ms == 86_400_000));
+    let created = client.create_secrets(create).await.unwrap().secrets;
+    assert!(created.iter().all(|secret| secret.overdue && secret.due_ms == 1 && secret.rotate_every_ms == 86_400_000));
+
     client.set_value(set("A", "still set")).await.unwrap();
     let edit = v1::EditSecretRequest { secret: secret("A"), expires_ms: Some(0), ..Default::default() };
     let edited = client.edit_secret(edit).await.unwrap().secret.unwrap();
     assert_eq!((edited.expires_ms, edited.overdue), (0, false));
     assert!(edited.due_ms > edited.created_ms);
+
     let listed = client
         .list_secrets(v1::ListSecretsRequest { store: store("default"), ..Default::default() })
         .await

@@ -20,17 +20,19 @@ async fn export(client: &Client, since_ms: u64) -> Vec<v1::AuditEntry> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn export_is_complete_at_a_voter_that_was_away_and_at_one_that_joined_later() {
+async fn export_is_complete_at_nodes_with_audit_gaps() {
     let cluster = Cluster::new(4).await;
     cluster.snapshots_every(30);
-    let mut nodes = cluster.three().await;
+    let mut nodes = cluster.start_three_voters().await;
     let others = cluster.client(&[1, 2]);
     with_store(&others).await;
     create_secret(&cluster.client(&[3]), "A").await;
+
     let gap = until("node 3 catches up from a snapshot", async || {
         nodes.pop().unwrap().stop().await;
         let edit = async |nth: u32| drop(others.edit_secret(comment("A", &nth.to_string())).await.unwrap());
         futures::stream::iter(0..150).for_each_concurrent(8, edit).await;
+
         nodes.push(cluster.start(3).await);
         nodes[2].ready().await;
         others.edit_secret(comment("A", "back")).await.unwrap();
@@ -43,8 +45,9 @@ async fn export_is_complete_at_a_voter_that_was_away_and_at_one_that_joined_late
             .pop()
     })
     .await;
+
     nodes.push(cluster.start(4).await);
-    cluster.grow(&others, 4).await;
+    cluster.add_voter(&others, 4).await;
     nodes[3].ready().await;
 
     let whole = export(&others, 0).await;

@@ -38,20 +38,21 @@ async fn removals(operator: &Client) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn signers_are_the_members_whoever_is_asked_for_a_removal_and_whoever_hangs_up() {
+async fn signer_set_follows_member_removals() {
     let cluster = Cluster::new(3).await;
-    let mut nodes = cluster.three().await;
+    let mut nodes = cluster.start_three_voters().await;
     let operator = cluster.client(&[1, 2]);
-    let led = operator.cluster_transfer(transfer(2)).await.unwrap().member.unwrap();
-    assert_eq!(led.node_id, 2);
+    let new_leader = operator.cluster_transfer(transfer(2)).await.unwrap().member.unwrap();
+    assert_eq!(new_leader.node_id, 2);
     assert_eq!(leader(&cluster.client(&[1])).await, 2);
 
-    // A follower is asked for its own removal.
+    // A follower receives the request for its own removal.
     let removed = cluster.client(&[3]).cluster_remove(removal(3)).await.unwrap().member.unwrap();
     assert_eq!((removed.node_id, removed.role()), (3, v1::MemberRole::Unspecified));
-    // If the response to the node was lost, it hands the same removal over again.
+
+    // If the follower misses the response, it forwards the same removal again.
     let token = seal::OperatorToken::parse(&cluster.fixture(1).first_token()).unwrap().hash().to_vec();
-    let again = internal::HandOverRequest {
+    let retry = internal::HandOverRequest {
         cluster: CLUSTER.as_bytes().to_vec(),
         from: 3,
         to: 1,
@@ -63,13 +64,14 @@ async fn signers_are_the_members_whoever_is_asked_for_a_removal_and_whoever_hang
         within_ms: 10_000,
         first_try: false,
     };
-    let outcome = PeersClient::new(cluster.channel(3, 1)).hand_over(again).await.unwrap().into_inner().outcome;
+    let outcome = PeersClient::new(cluster.channel(3, 1)).hand_over(retry).await.unwrap().into_inner().outcome;
     assert!(matches!(outcome, Some(internal::hand_over_reply::Outcome::Reply(_))), "{outcome:?}");
-    cluster.grow(&operator, 3).await;
-    // Somebody asks for the removal again, and hangs up as soon as the change has begun.
+    cluster.add_voter(&operator, 3).await;
+
+    // A caller requests the removal again, and disconnects as soon as the change has begun.
     let before = removals(&operator).await;
-    let asks = cluster.client(&[1]);
-    let asking = tokio::spawn(async move { asks.cluster_remove(removal(3)).await });
+    let caller = cluster.client(&[1]);
+    let pending_removal = tokio::spawn(async move { caller.cluster_remove(removal(3)).await });
     until("the removal is begun", async || {
         let entries = operator.list_audit(v1::ListAuditRequest::default()).await.unwrap().entries;
         let newest =
@@ -77,22 +79,24 @@ async fn signers_are_the_members_whoever_is_asked_for_a_removal_and_whoever_hang
         newest.membership.starts_with("remove").then_some(())
     })
     .await;
-    asking.abort();
+    pending_removal.abort();
     until_removed(&operator, before).await;
 
     let revoke = |node: &str| v1::RevokeNodeRequest { node: node.into(), ..Default::default() };
     let message = rejected(operator.revoke_node(revoke("control-2")).await, ErrorKind::Precondition);
     assert!(message.contains("control-2 is still a member"), "{message}");
 
-    // The leader is asked for its own removal. The last voter cannot be removed.
+    // The leader receives the request for its own removal. The last voter cannot be removed.
     let removed = cluster.client(&[2]).cluster_remove(removal(2)).await.unwrap().member.unwrap();
     assert_eq!((removed.node_id, removed.role()), (2, v1::MemberRole::Unspecified));
     let last = cluster.client(&[1]);
     let message = rejected(last.cluster_remove(removal(1)).await, ErrorKind::Precondition);
     assert!(message.contains("is the last voter"), "{message}");
+
     last.revoke_node(revoke("control-3")).await.unwrap();
     let add = v1::ClusterAddRequest { node: "control-3".into(), address: String::new() };
     rejected(last.cluster_add(add).await, ErrorKind::Precondition);
+
     while let Some(node) = nodes.pop() {
         node.stop().await;
     }
@@ -100,8 +104,7 @@ async fn signers_are_the_members_whoever_is_asked_for_a_removal_and_whoever_hang
     let state = cluster.state().await;
     let set = |version| state.signer_set_by_version(version).unwrap().unwrap();
     let nodes = |version| set(version).keys.iter().map(|member| member.node.get()).collect::<Vec<_>>();
-    // Node 3 was removed, added again and removed for good, and then node 2 was removed. The revocation found nothing
-    // to change.
+    // Node 3 was removed, added and removed again, and then node 2 was removed. The revocation changed nothing.
     assert_eq!([1, 2, 3, 4, 5, 6].map(nodes), [vec![1], vec![1, 2, 3], vec![1, 2], vec![1, 2, 3], vec![1, 2], vec![1]]);
     assert_eq!(state.settings().unwrap().unwrap().signer_set, 6);
     for version in 1..6 {
@@ -110,11 +113,12 @@ async fn signers_are_the_members_whoever_is_asked_for_a_removal_and_whoever_hang
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn changes_of_the_membership_are_audited_before_and_after_with_who_asked_and_finished_when_asked_again() {
+async fn membership_changes_are_audited_and_resumable() {
     let cluster = Cluster::new(3).await;
     let [first, second] = [cluster.start(1).await, cluster.start(2).await];
     first.ready().await;
-    // A node that was not added says so, and serves nobody.
+
+    // A node that has not been added reports that it is not ready, and serves no requests.
     let text = "cinnabar cluster add control-2 --address";
     until(text, async || second.control.readiness().report().contains(text).then_some(())).await;
     rejected(cluster.client(&[2]).cluster_members(v1::ClusterMembersRequest {}).await, ErrorKind::Unavailable);
@@ -123,8 +127,9 @@ async fn changes_of_the_membership_are_audited_before_and_after_with_who_asked_a
         health.check(HealthCheckRequest::default()).await.unwrap().into_inner().status() == ServingStatus::Serving
     };
     assert!(!serves().await);
+
     let operator = cluster.client(&[1]);
-    cluster.grow(&operator, 2).await;
+    cluster.add_voter(&operator, 2).await;
     second.ready().await;
     until("it says that it serves", async || serves().await.then_some(())).await;
     let members = cluster.client(&[2]).cluster_members(v1::ClusterMembersRequest {}).await.unwrap().members;
@@ -142,6 +147,7 @@ async fn changes_of_the_membership_are_audited_before_and_after_with_who_asked_a
     let log = AuditLog::open(Arc::new(RealDisk), AuditOptions::new(cluster.fixture(1).data().join("audit"))).unwrap();
     let stored = log.read(0..u64::MAX, usize::MAX).unwrap();
     drop(log);
+
     assert!(
         stored
             .windows(2)
@@ -151,7 +157,9 @@ async fn changes_of_the_membership_are_audited_before_and_after_with_who_asked_a
         stored.last().map(|(sequence, entry)| (*sequence, AuditEntry::hash_of(entry))),
         Some((head.sequence, head.hash))
     );
-    let told: Vec<_> = stored.iter().filter_map(|(_, entry)| told(&AuditEntry::decode(entry).unwrap())).collect();
+
+    let changes: Vec<_> =
+        stored.iter().filter_map(|(_, entry)| membership_change(&AuditEntry::decode(entry).unwrap())).collect();
     let expected = [
         (2, "add", "done"),
         (2, "promote", "done"),
@@ -159,13 +167,15 @@ async fn changes_of_the_membership_are_audited_before_and_after_with_who_asked_a
         (3, "promote", "failed"),
         (2, "remove", "done"),
     ];
-    let expected: Vec<_> =
-        expected.into_iter().flat_map(|(node, change, end)| [(node, change, "asked"), (node, change, end)]).collect();
-    assert_eq!(told, expected);
+    let expected: Vec<_> = expected
+        .into_iter()
+        .flat_map(|(node, change, result)| [(node, change, "asked"), (node, change, result)])
+        .collect();
+    assert_eq!(changes, expected);
 
-    // The node that was asked has died halfway: node 2 is out of the log, but still a signer. The same command finishes
-    // the removal.
-    cluster.let_all_sign().await;
+    // Simulate a crash halfway through a removal: node 2 is no longer a member, but still a signer. Repeating the
+    // command completes the removal.
+    cluster.restore_signers().await;
     let left = cluster.start(1).await;
     left.ready().await;
     operator.cluster_remove(removal(2)).await.unwrap();
@@ -176,10 +186,11 @@ async fn changes_of_the_membership_are_audited_before_and_after_with_who_asked_a
 }
 
 /// Reads a change of the membership from an audit entry: the node, the change and its phase.
-fn told(entry: &AuditEntry) -> Option<(u64, &'static str, &'static str)> {
+fn membership_change(entry: &AuditEntry) -> Option<(u64, &'static str, &'static str)> {
     let (change, phase) = entry.target.member.clone()?;
     assert!(matches!(&entry.principal, AuditPrincipal::Operator { name, .. } if name.to_string() == "first-operator"));
     assert!(matches!(entry.outcome, AuditOutcome::Done { .. }) && !entry.origin.peer.is_empty());
+
     let phase = match phase {
         ChangePhase::Asked => "asked",
         ChangePhase::Done => "done",
@@ -204,26 +215,29 @@ fn told(entry: &AuditEntry) -> Option<(u64, &'static str, &'static str)> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn cluster_whose_nodes_all_have_new_addresses_finds_itself_again_by_what_each_is_told() {
+async fn cluster_recovers_from_configured_addresses_after_all_nodes_move() {
     let cluster = Cluster::new(3).await;
-    for node in cluster.three().await {
+    for node in cluster.start_three_voters().await {
         node.stop().await;
     }
     for node in 1..=3 {
-        cluster.move_away(node);
+        cluster.change_address(node);
     }
-    for told in [true, false] {
-        cluster.tell_addresses(told);
+
+    for configured in [true, false] {
+        cluster.configure_peer_addresses(configured);
         let nodes = [cluster.start(1).await, cluster.start(2).await, cluster.start(3).await];
         for node in &nodes {
             node.ready().await;
         }
+
         let now = [1, 2, 3].map(|node| cluster.address(node).to_string());
         until("the log holds where all are", async || {
             let members = cluster.client(&[1]).cluster_members(v1::ClusterMembersRequest {}).await.ok()?.members;
             members.iter().map(|member| &member.address).eq(&now).then_some(())
         })
         .await;
+
         for node in nodes {
             node.stop().await;
         }

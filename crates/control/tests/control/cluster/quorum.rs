@@ -1,4 +1,4 @@
-//! A control node without a quorum: which leader it names, which questions it still answers, and for how long.
+//! A control node without a quorum: which leader it reports, which requests it still serves, and for how long.
 
 use std::time::Duration;
 
@@ -14,24 +14,24 @@ use super::{comment, create_secret};
 use crate::harness::{Cluster, Node, files, leader, rejected, until, with_store};
 
 /// Half of the time that a call waits for a leader.
-const AT_ONCE: Duration = Duration::from_secs(15);
+const PROMPT_RESPONSE_MAX: Duration = Duration::from_secs(15);
 /// Longer than an election takes, and shorter than the lease, which is a minute.
-const A_WHILE: Duration = Duration::from_secs(30);
+const HALF_LEASE: Duration = Duration::from_secs(30);
 
-/// The leader's name, from every answer of a node that contains one.
-async fn named(operator: &Client) -> Vec<String> {
-    let mut named = vec![operator.status(v1::ShowStatusRequest {}).await.unwrap().leader];
+/// Collects the leader's name from every response that contains one.
+async fn reported_leaders(operator: &Client) -> Vec<String> {
+    let mut names = vec![operator.status(v1::ShowStatusRequest {}).await.unwrap().leader];
     let members = operator.cluster_members(v1::ClusterMembersRequest {}).await.unwrap().members;
-    named.extend(members.into_iter().filter(|member| member.leader).map(|member| member.name));
+    names.extend(members.into_iter().filter(|member| member.leader).map(|member| member.name));
     let fleet = operator.list_fleet(v1::ListFleetRequest::default()).await.unwrap().nodes;
-    named.extend(fleet.into_iter().filter(|node| node.connected_to == "leader").map(|node| node.node_name));
-    named.retain(|name| !name.is_empty());
-    named
+    names.extend(fleet.into_iter().filter(|node| node.connected_to == "leader").map(|node| node.node_name));
+    names.retain(|name| !name.is_empty());
+    names
 }
 
-/// Asks a node four questions that it answers from its own view. Each `None` stands for a response.
+/// Sends four queries that a node serves from its local view. Returns each one's error, or `None` on success.
 pub(super) async fn own_view(operator: &Client) -> Vec<Option<(ErrorKind, String)>> {
-    let told = |error: client::ClientError| (error.kind(), error.error.message);
+    let describe = |error: client::ClientError| (error.kind(), error.error.message);
     let (status, members, cluster, fleet) = tokio::join!(
         operator.status(v1::ShowStatusRequest {}),
         operator.cluster_members(v1::ClusterMembersRequest {}),
@@ -39,14 +39,14 @@ pub(super) async fn own_view(operator: &Client) -> Vec<Option<(ErrorKind, String
         operator.list_fleet(v1::ListFleetRequest::default()),
     );
     vec![
-        status.map_err(told).err(),
-        members.map_err(told).err(),
-        cluster.map_err(told).err(),
-        fleet.map_err(told).err(),
+        status.map_err(describe).err(),
+        members.map_err(describe).err(),
+        cluster.map_err(describe).err(),
+        fleet.map_err(describe).err(),
     ]
 }
 
-/// Creates a token that may read its account, but may not ask for the members of the cluster.
+/// Creates a token that may read its account, but may not list the members of the cluster.
 async fn reporter(operator: &Client, name: &str) -> String {
     let grant = v1::TokenGrant { role: "reporter".into(), ..Default::default() };
     operator
@@ -61,13 +61,13 @@ async fn reporter(operator: &Client, name: &str) -> String {
 async fn until_noted(cluster: &Cluster, node: u64, principal: &str) {
     let dir = cluster.fixture(node).data().join("notes");
     let holds = |(_, content): &(_, Vec<u8>)| content.windows(principal.len()).any(|part| part == principal.as_bytes());
-    until("the refusal is on the disk", async || files(&dir).iter().any(holds).then_some(())).await;
+    until("the rejection is on the disk", async || files(&dir).iter().any(holds).then_some(())).await;
 }
 
 /// Waits until the audit log counts exactly one rejected call by a token's holder.
 async fn until_audited(operator: &Client, principal: &str, call: &str) {
     let filter = v1::AuditFilter { principal: principal.into(), outcome: "noted".into(), ..Default::default() };
-    until("the audit log has the refusals", async || {
+    until("the audit log has the rejections", async || {
         let request = v1::ListAuditRequest { filter: Some(filter.clone()), ..Default::default() };
         let rows = operator.list_audit(request).await.ok()?.entries.into_iter().flat_map(|entry| entry.calls);
         let found: u64 = rows.filter(|row| row.call == call && row.refusal == "denied").map(|row| row.count).sum();
@@ -85,74 +85,94 @@ async fn until_reported(node: &Node<'_>, text: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn node_without_a_quorum_names_no_leader_and_answers_from_its_own_view_until_its_lease_is_over() {
+async fn node_without_quorum_serves_local_view_until_lease_expires() {
     let cluster = Cluster::new(4).await;
-    let mut nodes: Vec<Option<Node<'_>>> = cluster.three().await.into_iter().map(Some).collect();
+    let mut nodes: Vec<Option<Node<'_>>> = cluster.start_three_voters().await.into_iter().map(Some).collect();
     with_store(&cluster.client(&[1])).await;
     create_secret(&cluster.client(&[1]), "A").await;
+
     // Two of three nodes are killed and come back. The node that is left was the leader in the first round, and a
     // follower in the second. Each round has its own token, because a note of the first round may still be on the same
     // disk in the second.
     let rounds = [(true, "first-nosy"), (false, "second-nosy")];
     for (as_leader, name) in rounds {
-        let nosy = reporter(&cluster.client(&[1, 2, 3]), name).await;
-        let leads = leader(&cluster.client(&[1, 2, 3])).await;
-        let left = if as_leader { leads } else { leads % 3 + 1 };
-        let operator = cluster.once(left);
-        let node = nodes[left as usize - 1].take().unwrap();
-        until_ready(&node).await;
-        let with = operator.cluster_status(v1::ClusterStatusRequest {}).await.unwrap();
-        assert!(with.leaderless_ms.is_none() && with.members.iter().any(|row| row.progress.is_some()), "{with:?}");
-        nodes.iter_mut().filter_map(Option::take).for_each(Node::kill);
+        let reporter_token = reporter(&cluster.client(&[1, 2, 3]), name).await;
+        let leader_id = leader(&cluster.client(&[1, 2, 3])).await;
+        let survivor = if as_leader { leader_id } else { leader_id % 3 + 1 };
+        let operator = cluster.client_without_retries(survivor);
+        let node = nodes[survivor as usize - 1].take().unwrap();
 
-        // The node answers within the caller's deadline and says what it knows: nothing was proposed. On a busy machine
-        // the deadline may pass first, and then the test asks again.
-        let mut edits = SecretsClient::new(cluster.channel(9, left));
+        until_ready(&node).await;
+        let with_quorum = operator.cluster_status(v1::ClusterStatusRequest {}).await.unwrap();
+        assert!(
+            with_quorum.leaderless_ms.is_none() && with_quorum.members.iter().any(|row| row.progress.is_some()),
+            "{with_quorum:?}"
+        );
+        for other in nodes.iter_mut().filter_map(Option::take) {
+            other.kill();
+        }
+
+        // The node responds within the caller's deadline that nothing was proposed. On a busy machine the deadline may
+        // pass first, so the test retries.
+        let mut edits = SecretsClient::new(cluster.channel(9, survivor));
         until("the node's own words", async || {
-            let mut hasty = tonic::Request::new(comment("A", "x"));
-            hasty.metadata_mut().insert("grpc-timeout", "3S".parse().unwrap());
-            hasty
+            let mut request = tonic::Request::new(comment("A", "x"));
+            request.metadata_mut().insert("grpc-timeout", "3S".parse().unwrap());
+            request
                 .metadata_mut()
                 .insert("authorization", format!("Bearer {}", cluster.fixture(1).first_token()).parse().unwrap());
-            let error = PublicError::from_status(&edits.edit(hasty).await.unwrap_err());
+
+            let error = PublicError::from_status(&edits.edit(request).await.unwrap_err());
             let is_own = matches!(error.kind, ErrorKind::Unavailable | ErrorKind::DeadlineExceeded)
                 && !error.request_id.is_empty();
             (is_own && !error.message.starts_with("no response")).then_some(())
         })
         .await;
 
-        rejected(cluster.once_with(left, &nosy).cluster_members(v1::ClusterMembersRequest {}).await, ErrorKind::Denied);
-
-        cluster.let_pass(left, A_WHILE);
-        until_reported(&node, "[-] majority not ready: no leader with a quorum for ").await;
-        assert!(!node.control.readiness().is_ready());
-        assert_eq!(named(&operator).await, Vec::<String>::new());
-        let clock = RealClock::new();
-        let without = operator.cluster_status(v1::ClusterStatusRequest {}).await.unwrap();
-        assert!(clock.monotonic() < AT_ONCE, "{:?}", clock.monotonic());
-        assert!(without.leaderless_ms.is_some_and(|ms| u128::from(ms) >= A_WHILE.as_millis()), "{without:?}");
-        let rows: Vec<_> = without.members.iter().map(|row| (row.member.as_ref().unwrap(), row.progress)).collect();
-        assert!(
-            rows.len() == 3 && rows.iter().all(|(member, progress)| !member.leader && progress.is_none()),
-            "{without:?}"
+        rejected(
+            cluster
+                .token_client_without_retries(survivor, &reporter_token)
+                .cluster_members(v1::ClusterMembersRequest {})
+                .await,
+            ErrorKind::Denied,
         );
 
-        // The node would not hear of a revocation. So after its lease it accepts no token.
-        cluster.let_pass(left, A_WHILE * 2);
+        cluster.advance_time(survivor, HALF_LEASE);
+        until_reported(&node, "[-] majority not ready: no leader with a quorum for ").await;
+        assert!(!node.control.readiness().is_ready());
+        assert_eq!(reported_leaders(&operator).await, Vec::<String>::new());
+
+        let clock = RealClock::new();
+        let without_quorum = operator.cluster_status(v1::ClusterStatusRequest {}).await.unwrap();
+        assert!(clock.monotonic() < PROMPT_RESPONSE_MAX, "{:?}", clock.monotonic());
+        assert!(
+            without_quorum.leaderless_ms.is_some_and(|ms| u128::from(ms) >= HALF_LEASE.as_millis()),
+            "{without_quorum:?}"
+        );
+        let rows: Vec<_> =
+            without_quorum.members.iter().map(|row| (row.member.as_ref().unwrap(), row.progress)).collect();
+        assert!(
+            rows.len() == 3 && rows.iter().all(|(member, progress)| !member.leader && progress.is_none()),
+            "{without_quorum:?}"
+        );
+
+        // The node would miss a revocation, so it accepts no token once its lease has expired.
+        cluster.advance_time(survivor, HALF_LEASE * 2);
         for response in own_view(&operator).await {
             let (kind, message) = response.expect("a token that may be revoked is believed");
             assert_eq!(kind, ErrorKind::Unavailable, "{message}");
             assert!(message.contains("try another control node") && message.contains("/readyz"), "{message}");
         }
+
         let missing = (1..=3)
-            .filter(|other| *other != left)
+            .filter(|other| *other != survivor)
             .map(|other| format!("control-{other}"))
             .collect::<Vec<_>>()
             .join(", ");
         until_reported(&node, &format!("; unreachable from this node: {missing}")).await;
 
         // The rejections must survive a kill.
-        until_noted(&cluster, left, name).await;
+        until_noted(&cluster, survivor, name).await;
         node.kill();
         for node in 1..=3 {
             nodes[node as usize - 1] = Some(cluster.start(node).await);
@@ -162,26 +182,32 @@ async fn node_without_a_quorum_names_no_leader_and_answers_from_its_own_view_unt
         }
         assert_eq!(own_view(&operator).await, vec![None; 4]);
     }
+
     for (_, name) in rounds {
         until_audited(&cluster.client(&[1, 2, 3]), name, "cluster.members").await;
     }
 
-    // Two of four are no quorum either, though the follower still hears the leader.
+    // Two of four are not a quorum either, although the follower still receives the leader's heartbeats.
     nodes.push(Some(cluster.start(4).await));
     let operator = cluster.client(&[1]);
     if leader(&operator).await != 1 {
         // The new node knows only the address of node 1.
         operator.cluster_transfer(v1::ClusterTransferRequest { node: "control-1".into() }).await.unwrap();
     }
-    cluster.grow(&operator, 4).await;
-    let leads = leader(&operator).await;
-    let left = leads % 4 + 1;
-    assert_eq!(own_view(&cluster.once(left)).await, vec![None; 4]);
+    cluster.add_voter(&operator, 4).await;
+
+    let leader_id = leader(&operator).await;
+    let survivor = leader_id % 4 + 1;
+    assert_eq!(own_view(&cluster.client_without_retries(survivor)).await, vec![None; 4]);
+
     for (number, node) in (1..).zip(&mut nodes) {
-        if number != leads && number != left {
+        if number != leader_id && number != survivor {
             node.take().unwrap().kill();
         }
     }
-    assert_eq!(own_view(&cluster.once(left)).await, vec![None; 4]);
-    nodes.into_iter().flatten().for_each(Node::kill);
+    assert_eq!(own_view(&cluster.client_without_retries(survivor)).await, vec![None; 4]);
+
+    for node in nodes.into_iter().flatten() {
+        node.kill();
+    }
 }

@@ -37,6 +37,7 @@ impl Edge {
             ..Default::default()
         };
         send(&up, Message::Hello(hello)).await;
+
         let stream =
             FeedClient::new(cluster.channel(edge, node)).max_decoding_message_size(wire::FEED_MESSAGE_BYTES_MAX);
         let mut frames = { stream }.subscribe(ReceiverStream::new(messages)).await.unwrap().into_inner();
@@ -66,9 +67,10 @@ async fn send(up: &mpsc::Sender<internal::SubscribeUp>, message: Message) {
 }
 
 /// Writes a secret and waits until every node has applied it. Returns its position and the chain hash there.
-async fn written(all: &[Client], name: &str) -> (Position, Hash) {
+async fn write_and_replicate(all: &[Client], name: &str) -> (Position, Hash) {
     let receipt = all[0].create_secrets(create(vec![item(name, "value")])).await.unwrap().receipt.unwrap();
     let position = Position::from(receipt.position.unwrap());
+
     let mut hash = None;
     for client in all {
         let status = until("the node has applied it", async || {
@@ -94,13 +96,13 @@ async fn fleet(client: &Client) -> Vec<v1::FleetNode> {
     client.list_fleet(v1::ListFleetRequest::default()).await.unwrap().nodes
 }
 
-/// Stands in for node 3 when its link to node 1 is cut. Node 2 still hears that its edge holds `held`.
-struct HeardByTwo {
+/// A fake node 3 that is partitioned from node 1. It still reports to node 2 that its edge holds `held`.
+struct PartitionedPeer {
     held: Position,
 }
 
 #[tonic::async_trait]
-impl internal::peers_server::Peers for HeardByTwo {
+impl internal::peers_server::Peers for PartitionedPeer {
     type WatermarksStream = BoxStream<'static, Result<internal::WatermarksReply, Status>>;
 
     async fn watermarks(
@@ -110,16 +112,17 @@ impl internal::peers_server::Peers for HeardByTwo {
         if request.get_ref().from != 2 {
             return Err(Status::unavailable("the link is cut"));
         }
+
         let durable =
             Some(internal::FeedPosition { generation: self.held.generation.get(), revision: self.held.revision.get() });
         let row =
             internal::Watermark { node: EDGES[1], durable, connected: true, feature_level: 1, ..Default::default() };
-        let told = internal::WatermarksReply { rows: vec![row], standing: Some(internal::ControlStanding::default()) };
-        let again = futures::stream::unfold(told.clone(), |told| async {
+        let reply = internal::WatermarksReply { rows: vec![row], standing: Some(internal::ControlStanding::default()) };
+        let repeats = futures::stream::unfold(reply.clone(), |reply| async {
             RealClock::new().sleep(Duration::from_millis(500)).await;
-            Some((Ok(told.clone()), told))
+            Some((Ok(reply.clone()), reply))
         });
-        Ok(Response::new(Box::pin(tokio_stream::once(Ok(told)).chain(again))))
+        Ok(Response::new(Box::pin(tokio_stream::once(Ok(reply)).chain(repeats))))
     }
 
     async fn hand_over(
@@ -149,12 +152,13 @@ async fn until_connected(client: &Client, edge: u64, control: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn receipt_is_the_same_at_every_node_wherever_edges_are_and_whichever_control_node_is_silent() {
+async fn receipts_agree_across_nodes_despite_crashes_and_partitions() {
     let cluster = Cluster::new(3).await;
     cluster.register_edges(&EDGES).await;
-    let mut nodes = cluster.three().await;
+    let mut nodes = cluster.start_three_voters().await;
     let all = [1, 2, 3].map(|node| cluster.client(&[node]));
     with_store(&all[0]).await;
+
     for row in fleet(&all[1]).await.iter().filter(|row| row.role() == v1::NodeRole::Edge) {
         assert_eq!(
             (row.seen_ms, row.durable, row.certificate_ends_ms, &row.connected_to[..]),
@@ -163,7 +167,7 @@ async fn receipt_is_the_same_at_every_node_wherever_edges_are_and_whichever_cont
         );
     }
 
-    let (first, hash) = written(&all, "FIRST").await;
+    let (first, hash) = write_and_replicate(&all, "FIRST").await;
     let one = Edge::subscribe(&cluster, EDGES[0], 1).await;
     let two = Edge::subscribe(&cluster, EDGES[1], 3).await;
     one.acknowledge(first, hash).await;
@@ -174,8 +178,8 @@ async fn receipt_is_the_same_at_every_node_wherever_edges_are_and_whichever_cont
         assert_eq!(status(client, "FIRST").await, v1::SecretStatus::Active);
     }
 
-    // One edge stays behind. It is connected to another node than the one that is asked first.
-    let (second, hash) = written(&all, "SECOND").await;
+    // One edge lags. It is not connected to the node that is queried first.
+    let (second, hash) = write_and_replicate(&all, "SECOND").await;
     one.acknowledge(second, hash).await;
     for client in &all {
         let reached = until("the news of the other edge has come", async || {
@@ -183,6 +187,7 @@ async fn receipt_is_the_same_at_every_node_wherever_edges_are_and_whichever_cont
         });
         assert_eq!(reached.await, (1, 2, vec!["edge-102".to_owned()]));
         assert_eq!(status(client, "SECOND").await, v1::SecretStatus::Pending);
+
         let rows = fleet(client).await;
         let row = |id: u64| rows.iter().find(|row| row.node_id == id).unwrap();
         assert_eq!((&row(101).connected_to[..], &row(102).connected_to[..]), ("control-1", "control-3"));
@@ -192,6 +197,7 @@ async fn receipt_is_the_same_at_every_node_wherever_edges_are_and_whichever_cont
         );
         assert!(row(101).certificate_ends_ms > 0 && row(102).certificate_ends_ms > 0 && row(102).seen_ms > 0);
         assert_eq!(rows.iter().filter(|row| row.connected_to == "leader").count(), 1);
+
         let controls = async || {
             let rows = fleet(client).await;
             let mut rows = rows.iter().filter(|row| row.role() == v1::NodeRole::Control);
@@ -203,15 +209,17 @@ async fn receipt_is_the_same_at_every_node_wherever_edges_are_and_whichever_cont
     // The edge's control node dies. The edge was seen a moment ago, so it still counts as behind until it connects
     // elsewhere.
     nodes.pop().unwrap().kill();
-    let left = &all[..2];
-    until_connected(&left[0], EDGES[1], "").await;
-    let (third, hash) = written(left, "THIRD").await;
+    let survivors = &all[..2];
+    until_connected(&survivors[0], EDGES[1], "").await;
+
+    let (third, hash) = write_and_replicate(survivors, "THIRD").await;
     one.acknowledge(third, hash).await;
-    until("the one that is connected has it", async || (live(&left[0], third).await.0 == 1).then_some(())).await;
-    assert_eq!(live(&left[0], third).await, (1, 2, vec!["edge-102".to_owned()]));
+    until("the one that is connected has it", async || (live(&survivors[0], third).await.0 == 1).then_some(())).await;
+    assert_eq!(live(&survivors[0], third).await, (1, 2, vec!["edge-102".to_owned()]));
+
     let two = Edge::subscribe(&cluster, EDGES[1], 2).await;
     two.acknowledge(third, hash).await;
-    for client in left {
+    for client in survivors {
         let reply = client.wait_live(third, TIMEOUT).await.unwrap();
         assert_eq!((reply.edges_live, reply.edges_known), (2, 2), "it is one edge, as before");
         until_connected(client, EDGES[1], "control-2").await;
@@ -232,14 +240,14 @@ async fn receipt_is_the_same_at_every_node_wherever_edges_are_and_whichever_cont
         .await;
     }
 
-    // Now only the link between nodes 3 and 1 is cut. Then the edge at node 3 loses its disk and starts again, and only
-    // node 2 hears of it.
+    // Partition node 3 from node 1 only. The edge at node 3 then loses its disk and restarts, which only node 2 learns.
     nodes.pop().unwrap().kill();
-    let fake = cluster.stand_in(3, PeersServer::new(HeardByTwo { held: second })).await;
+    let fake = cluster.serve_fake(3, PeersServer::new(PartitionedPeer { held: second })).await;
     let at_two = async || {
         Some(all[1].wait_live(third, Duration::ZERO).await.unwrap()).filter(|reply| reply.behind == ["edge-102"])
     };
     assert_eq!(until("node 2 hears it", at_two).await.controls_unheard, 0);
+
     let at_one = async || {
         Some(all[0].wait_live(third, Duration::ZERO).await.unwrap()).filter(|reply| reply.controls_unheard > 0)
     };
@@ -250,11 +258,12 @@ async fn receipt_is_the_same_at_every_node_wherever_edges_are_and_whichever_cont
     let waits = all[0].wait_live(third, Duration::from_secs(1)).await.unwrap();
     assert!(!waits.is_everywhere() && waits.unheard == ["control-3"], "{waits:?}");
 
-    // When no node hears node 3, it delays no receipt, and a caller who is waiting gets a response.
+    // Once no node can reach node 3, it delays no receipt, and a waiting caller gets its response.
     let waiting = all[0].wait_live(third, TIMEOUT);
     let (waited, ()) = tokio::join!(waiting, async { drop(fake) });
     assert!(waited.unwrap().is_everywhere());
     assert_eq!(status(&all[0], "THIRD").await, v1::SecretStatus::Active);
+
     for node in nodes {
         node.stop().await;
     }

@@ -11,21 +11,22 @@ use super::create_secret;
 use crate::harness::{Cluster, change, rejected, scope_list, show, with_store};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn scopes_that_are_edited_at_the_same_time_all_last() {
-    edit_at_the_same_time(FEATURE_LEVEL_MAX).await;
+async fn concurrent_scope_edits_are_all_kept() {
+    check_concurrent_edits(FEATURE_LEVEL_MAX).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn scopes_that_are_edited_at_the_same_time_all_last_before_the_log_has_lists_of_edits() {
-    edit_at_the_same_time(FeatureLevel::new(CommandKind::ChangeSecret.level().get() - 1)).await;
+async fn concurrent_scope_edits_are_all_kept_at_older_feature_level() {
+    check_concurrent_edits(FeatureLevel::new(CommandKind::ChangeSecret.level().get() - 1)).await;
 }
 
-async fn edit_at_the_same_time(level: FeatureLevel) {
+async fn check_concurrent_edits(level: FeatureLevel) {
     let cluster = Cluster::at_level(3, level).await;
-    let _nodes = cluster.three().await;
+    let _nodes = cluster.start_three_voters().await;
     let [one, two, three] = [1, 2, 3].map(|node| cluster.client(&[node]));
     with_store(&one).await;
     create_secret(&one, "A").await;
+
     for _ in 0..10 {
         one.change_secret(change("A", Edit::Scopes(scope_list(&["workers", "containers"])))).await.unwrap();
         tokio::try_join!(
@@ -37,14 +38,14 @@ async fn edit_at_the_same_time(level: FeatureLevel) {
         assert_eq!(show(&one, "A").await.unwrap().scopes, ["access", "dex", "workers"]);
     }
 
-    // A retry gets the first answer, although the scope is gone by then. A new request is rejected.
+    // A retry gets the first response, although the scope is gone by then. A new request is rejected.
     let remove = change("A", Edit::RemoveScopes(scope_list(&["dex"])));
     for client in [&two, &three, &one] {
         client.change_secret(v1::ChangeSecretRequest { request_id: "1".repeat(32), ..remove.clone() }).await.unwrap();
     }
     rejected(two.change_secret(remove).await, ErrorKind::InvalidArgument);
 
-    // An edit from a newer client arrives empty. The edits beside it must not be made.
+    // An unknown edit from a newer client decodes as empty. The request's other edits must not be applied.
     let mut newer = change("A", Edit::Comment("half".into()));
     newer.edits.push(v1::SecretEdit::default());
     rejected(two.change_secret(newer).await, ErrorKind::InvalidArgument);

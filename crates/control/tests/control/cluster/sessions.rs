@@ -15,7 +15,7 @@ fn with_bearer<M>(credential: &str, message: M) -> Request<M> {
     request
 }
 
-async fn ask_code(routes: &Router, credential: &str) -> Result<v1::SignInCode, Code> {
+async fn request_code(routes: &Router, credential: &str) -> Result<v1::SignInCode, Code> {
     let response =
         SessionsClient::new(routes.clone()).create_code(with_bearer(credential, v1::CreateSignInCodeRequest {})).await;
     response.map(tonic::Response::into_inner).map_err(|status| status.code())
@@ -26,56 +26,66 @@ async fn sign_in(routes: &Router, code: &str) -> Result<String, Code> {
     response.map(|started| started.into_inner().session).map_err(|status| status.code())
 }
 
-async fn ask_name(routes: &Router, credential: &str) -> Result<String, Code> {
+async fn principal_name(routes: &Router, credential: &str) -> Result<String, Code> {
     let response = StatusClient::new(routes.clone()).who_am_i(with_bearer(credential, v1::WhoAmIRequest {})).await;
     response.map(|me| me.into_inner().name).map_err(|status| status.code())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn session_works_at_every_dashboard_and_nowhere_else_until_it_or_its_token_ends() {
+async fn session_is_valid_only_at_dashboards_until_sign_out_or_revocation() {
     let cluster = Cluster::new(3).await;
-    let nodes = cluster.three().await;
+    let nodes = cluster.start_three_voters().await;
     let routes: Vec<_> = nodes.iter().map(|node| node.control.open_to_dashboard("https://secrets.example")).collect();
     let operator = cluster.client(&[1, 2, 3]);
     with_store(&operator).await;
+
     let grants = vec![v1::TokenGrant { role: "super-administrator".to_owned(), ..Default::default() }];
-    let made = operator
+    let created = operator
         .create_token(v1::CreateTokenRequest { name: "ann".to_owned(), grants, ..Default::default() })
         .await
         .unwrap();
-    let api = cluster.client_with(&[2], &made.token);
+    let api = cluster.client_with(&[2], &created.token);
 
     let code = api.create_sign_in_code(v1::CreateSignInCodeRequest {}).await.unwrap();
     assert_eq!(code.url, format!("https://secrets.example/sign-in#{}", code.code));
     rejected(api.start_session(v1::StartSessionRequest { code: code.code.clone() }).await, ErrorKind::Precondition);
+
     let session = sign_in(&routes[2], &code.code).await.unwrap();
-    for at in &routes {
-        assert_eq!(ask_name(at, &session).await.as_deref(), Ok("ann"));
-        assert_eq!(sign_in(at, &code.code).await, Err(Code::Unauthenticated));
+    for dashboard in &routes {
+        assert_eq!(principal_name(dashboard, &session).await.as_deref(), Ok("ann"));
+        assert_eq!(sign_in(dashboard, &code.code).await, Err(Code::Unauthenticated));
     }
+
     let write = |name: &str| with_bearer(&session, create(vec![item(name, "value")]));
     SecretsClient::new(routes[1].clone()).create(write("A")).await.unwrap();
-    assert_eq!(ask_code(&routes[0], &session).await.unwrap_err(), Code::PermissionDenied);
-    rejected(cluster.once_with(1, &session).who_am_i(v1::WhoAmIRequest {}).await, ErrorKind::Unauthenticated);
+    assert_eq!(request_code(&routes[0], &session).await.unwrap_err(), Code::PermissionDenied);
+    rejected(
+        cluster.token_client_without_retries(1, &session).who_am_i(v1::WhoAmIRequest {}).await,
+        ErrorKind::Unauthenticated,
+    );
 
     SessionsClient::new(routes[0].clone()).end(with_bearer(&session, v1::EndSessionRequest {})).await.unwrap();
-    for at in &routes {
-        assert_eq!(SecretsClient::new(at.clone()).create(write("B")).await.unwrap_err().code(), Code::Unauthenticated);
+    for dashboard in &routes {
+        assert_eq!(
+            SecretsClient::new(dashboard.clone()).create(write("B")).await.unwrap_err().code(),
+            Code::Unauthenticated
+        );
     }
 
     // This is how a pasted token signs in.
-    let session = sign_in(&routes[0], &ask_code(&routes[0], &made.token).await.unwrap().code).await.unwrap();
-    operator.revoke_token(v1::RevokeTokenRequest { token_id: made.token_id, ..Default::default() }).await.unwrap();
-    for at in &routes {
-        assert_eq!(ask_name(at, &session).await, Err(Code::Unauthenticated));
+    let session = sign_in(&routes[0], &request_code(&routes[0], &created.token).await.unwrap().code).await.unwrap();
+    operator.revoke_token(v1::RevokeTokenRequest { token_id: created.token_id, ..Default::default() }).await.unwrap();
+    for dashboard in &routes {
+        assert_eq!(principal_name(dashboard, &session).await, Err(Code::Unauthenticated));
     }
 
-    // Unknown codes count like unknown tokens.
+    // Unknown codes count as failed logins.
     let mut responses = Vec::new();
     while responses.len() < 10_000 && responses.last() != Some(&Code::ResourceExhausted) {
         responses.push(sign_in(&routes[0], "no code").await.unwrap_err());
     }
     assert_eq!((responses[0], responses.last()), (Code::Unauthenticated, Some(&Code::ResourceExhausted)));
+
     drop(routes);
     for node in nodes {
         node.stop().await;

@@ -16,11 +16,12 @@ use crate::{
 };
 
 #[tokio::test(flavor = "multi_thread")]
-async fn writes_go_on_through_every_node_while_one_is_away_moves_or_is_killed_as_leader() {
+async fn writes_continue_through_node_outage_move_and_failover() {
     let cluster = Cluster::new(3).await;
     cluster.snapshots_every(30);
-    let mut nodes = cluster.three().await;
+    let mut nodes = cluster.start_three_voters().await;
     with_store(&cluster.client(&[1])).await;
+
     for node in 1..=3 {
         let operator = cluster.client(&[node]);
         create_secret(&operator, &format!("FROM_{node}")).await;
@@ -42,20 +43,22 @@ async fn writes_go_on_through_every_node_while_one_is_away_moves_or_is_killed_as
         edited.unwrap();
     }
     create_secret(&others, "MISSED").await;
-    let before = cluster.move_away(3);
+
+    let before = cluster.change_address(3);
     nodes.push(cluster.start(3).await);
     nodes[2].ready().await;
     let there = cluster.client(&[3]);
     assert!(holds(&there, "MISSED").await);
     create_secret(&there, "MOVED").await;
+
     let known = there.cluster_members(v1::ClusterMembersRequest {}).await.unwrap();
     let address = known.members.iter().find(|member| member.node_id == 3).map(|member| member.address.clone()).unwrap();
     assert_ne!(address, before, "the members know where it is now");
 
-    let led = leader(&there).await;
-    let left: Vec<u64> = (1..=3).filter(|node| *node != led).collect();
-    nodes.remove(led as usize - 1).kill();
-    create_secret(&cluster.client(&left), "AFTER").await;
+    let old_leader = leader(&there).await;
+    let survivors: Vec<u64> = (1..=3).filter(|node| *node != old_leader).collect();
+    nodes.remove(old_leader as usize - 1).kill();
+    create_secret(&cluster.client(&survivors), "AFTER").await;
 
     // All nodes stop and start again. None of them may wait forever for a leader that is gone.
     for node in nodes {
@@ -68,60 +71,71 @@ async fn writes_go_on_through_every_node_while_one_is_away_moves_or_is_killed_as
     for node in &nodes {
         node.ready().await;
     }
-    assert!(holds(&cluster.client(&[led]), "AFTER").await);
+    assert!(holds(&cluster.client(&[old_leader]), "AFTER").await);
+
     for node in nodes {
         node.stop().await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn values_written_at_a_locked_node_are_sealed_by_one_that_has_the_keys() {
+async fn locked_node_forwards_writes_to_unlocked_node() {
     let cluster = Cluster::new(3).await;
     cluster.register_edges(&[9]).await;
     cluster.fixture(2).lock();
     cluster.fixture(3).lock();
-    let mut nodes = cluster.three().await;
+    let mut nodes = cluster.start_three_voters().await;
     with_store(&cluster.client(&[1])).await;
-    let there = cluster.once(2);
-    assert!(!there.status(v1::ShowStatusRequest {}).await.unwrap().unlocked);
+    let at_locked = cluster.client_without_retries(2);
+    assert!(!at_locked.status(v1::ShowStatusRequest {}).await.unwrap().unlocked);
 
-    let made = create_secret(&there, "A").await;
-    assert_eq!((made.name.as_str(), made.current_version), ("A", 1));
-    assert!(holds(&there, "A").await, "who wrote here reads it here");
+    let created = create_secret(&at_locked, "A").await;
+    assert_eq!((created.name.as_str(), created.current_version), ("A", 1));
+    assert!(holds(&at_locked, "A").await, "who wrote here reads it here");
+
     let filter = v1::AuditFilter { actions: vec!["create-secrets".into()], ..Default::default() };
-    let audited =
-        there.list_audit(v1::ListAuditRequest { filter: Some(filter), ..Default::default() }).await.unwrap().entries;
+    let audited = at_locked
+        .list_audit(v1::ListAuditRequest { filter: Some(filter), ..Default::default() })
+        .await
+        .unwrap()
+        .entries;
     let peer = audited[0].peer.strip_suffix(" via node:2").expect("the audit log names the node between");
     assert!(peer.starts_with("127.0.0.1:") && !peer.contains(' '), "{peer}");
-    // A repeated request is recognised by its id, whichever node is asked.
+
+    // Every node recognises a retry by its request id.
     let change = |value: &str| v1::SetValueRequest { request_id: format!("{:032x}", 7), ..set("A", value) };
-    assert_eq!(there.set_value(change("second")).await.unwrap().version, 2);
+    assert_eq!(at_locked.set_value(change("second")).await.unwrap().version, 2);
     for node in [2, 3, 1] {
-        let again = cluster.once(node).set_value(change("second")).await.unwrap();
+        let again = cluster.client_without_retries(node).set_value(change("second")).await.unwrap();
         assert_eq!(again.version, 2, "at node {node}");
     }
-    rejected(cluster.once(3).set_value(change("another")).await, ErrorKind::RequestReused);
+    rejected(cluster.client_without_retries(3).set_value(change("another")).await, ErrorKind::RequestReused);
+
     let copy = v1::DuplicateSecretRequest { source: secret("A"), name: "COPY".into(), ..Default::default() };
-    assert_eq!(cluster.once(3).duplicate_secret(copy).await.unwrap().secret.unwrap().name, "COPY");
+    assert_eq!(cluster.client_without_retries(3).duplicate_secret(copy).await.unwrap().secret.unwrap().name, "COPY");
+
     // The other node's error is passed on unchanged. An unknown token gets no further than this node.
-    rejected(there.create_secrets(create(vec![item("A", "again")])).await, ErrorKind::AlreadyExists);
+    rejected(at_locked.create_secrets(create(vec![item("A", "again")])).await, ErrorKind::AlreadyExists);
     let unknown = seal::OperatorToken::generate(&runtime::OsEntropy);
-    let stranger = cluster.client_with(&[2], unknown.text().expose());
-    rejected(stranger.create_secrets(create(vec![item("B", "b")])).await, ErrorKind::Unauthenticated);
+    let unauthenticated = cluster.client_with(&[2], unknown.text().expose());
+    rejected(unauthenticated.create_secrets(create(vec![item("B", "b")])).await, ErrorKind::Unauthenticated);
+
     let reader = v1::TokenGrant { role: "reporter".into(), ..Default::default() };
     let token = v1::CreateTokenRequest { name: "reader".into(), grants: vec![reader], ..Default::default() };
     let token = cluster.client(&[1]).create_token(token).await.unwrap().token;
     rejected(cluster.client_with(&[2], &token).create_secrets(create(vec![item("B", "b")])).await, ErrorKind::Denied);
+
     // The node that rejects a request notes that for the audit log.
     let filter = v1::AuditFilter { principal: "reader".into(), outcome: "denied".into(), ..Default::default() };
-    let noted = until("the refusal is noted", async || {
+    let noted = until("the rejection is noted", async || {
         let request = v1::ListAuditRequest { filter: Some(filter.clone()), ..Default::default() };
-        there.list_audit(request).await.unwrap().entries.into_iter().flat_map(|entry| entry.calls).next()
+        at_locked.list_audit(request).await.unwrap().entries.into_iter().flat_map(|entry| entry.calls).next()
     })
     .await;
     assert_eq!((noted.call.as_str(), noted.count), ("secrets.create", 1));
     assert!(noted.peer.ends_with(" via node:2"), "{}", noted.peer);
-    // If two equal requests arrive for the first time, one of them is rejected, however close they are.
+
+    // Of two identical first attempts, one is rejected, even if they are concurrent.
     let rest = Rest::operator(cluster.fixture(1), &nodes[1]);
     let secrets = format!("/accounts/{ACCOUNT}/secrets_store/stores/default/secrets");
     for round in 0..8 {
@@ -130,18 +144,20 @@ async fn values_written_at_a_locked_node_are_sealed_by_one_that_has_the_keys() {
         let (one, other) = tokio::join!(first(), first());
         assert_eq!([one, other].iter().filter(|status| status.is_success()).count(), 1, "{one} and {other}");
     }
-    // Only a control node may hand a write over.
+
+    // Only a control node may forward a write.
     let request =
         internal::HandOverRequest { cluster: CLUSTER.as_bytes().to_vec(), from: 9, to: 1, ..Default::default() };
     let edges = PeersClient::new(cluster.channel(9, 1)).hand_over(request).await.unwrap_err();
     assert_eq!(wire::PublicError::from_status(&edges).kind, ErrorKind::Denied, "{edges:?}");
 
-    // The node with the keys is gone. The other two are a quorum, and say what is missing.
+    // The only unlocked node stops. The other two form a quorum, and their error names the cause.
     nodes.remove(0).stop().await;
     leader(&cluster.client(&[2, 3])).await;
-    let message = rejected(there.create_secrets(create(vec![item("B", "b")])).await, ErrorKind::Locked);
+    let message = rejected(at_locked.create_secrets(create(vec![item("B", "b")])).await, ErrorKind::Locked);
     assert!(message.contains("cannot reach an unlocked control node"), "{message}");
-    there.edit_secret(comment("A", "needs no key")).await.unwrap();
+    at_locked.edit_secret(comment("A", "needs no key")).await.unwrap();
+
     for node in nodes {
         node.stop().await;
     }

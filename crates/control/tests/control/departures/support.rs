@@ -32,14 +32,15 @@ pub(crate) async fn register_edges(cluster: &Cluster, last: u64) {
         };
         log.propose(cluster.fixture(1).first_operator(), CommandBody::RegisterNode { node })
     };
+
     stream::iter(2..=last).for_each_concurrent(64, register).await;
     log.close().await;
 }
 
-/// Sets both clocks forward by `time`, after `before` has passed in the same way.
-pub(crate) fn let_pass(cluster: &Cluster, time: Duration, before: Duration) {
-    cluster.set_clock(1, (before + time).as_millis() as i64);
-    cluster.let_pass(1, time);
+/// Advances the wall and monotonic clocks by `time`. `already_advanced` is the sum of all earlier calls.
+pub(crate) fn advance_time(cluster: &Cluster, time: Duration, already_advanced: Duration) {
+    cluster.set_clock(1, (already_advanced + time).as_millis() as i64);
+    cluster.advance_time(1, time);
 }
 
 pub(crate) async fn remove(client: &Client, node: &str) -> v1::RemoveNodeReply {
@@ -67,22 +68,28 @@ pub(crate) async fn share_one_epoch(last: u64) {
     let client = cluster.client(&[1]);
     with_store(&client).await;
     client.create_secrets(create(vec![item("BEFORE", "one")])).await.unwrap();
+
+    // Wait until every node has an envelope for the first epoch.
     let clock = RealClock::new();
     while u64::from(find_active_epoch(&client).await.nodes) < last {
         assert!(clock.monotonic() < MINUTE * 9, "the first envelopes are overdue");
         clock.sleep(Duration::from_millis(last / 10)).await;
     }
+
+    // Two departures share one due time, and start no epoch yet.
     let due_ms = remove(&client, "edge-2").await.new_keys_ms;
     assert_eq!(remove(&client, "edge-3").await.new_keys_ms, due_ms);
     client.create_secrets(create(vec![item("MEANWHILE", "two")])).await.unwrap();
     assert_eq!(find_active_epoch(&client).await.epoch, 1);
     node.stop().await;
 
+    // After a restart, the leader still creates the epoch when it is due. Writes continue meanwhile.
     let node = cluster.start(1).await;
     node.ready().await;
     let client = cluster.client(&[1]);
     let clock = RealClock::new();
-    let_pass(&cluster, MINUTE * 51, Duration::ZERO);
+    advance_time(&cluster, MINUTE * 51, Duration::ZERO);
+
     let mut slowest_write = Duration::ZERO;
     let mut writes = 0_u32;
     while find_active_epoch(&client).await.epoch == 1 {
@@ -93,16 +100,18 @@ pub(crate) async fn share_one_epoch(last: u64) {
         slowest_write = slowest_write.max(clock.monotonic() - began);
         clock.sleep(Duration::from_millis(last / 10)).await;
     }
+
     println!(
         "{last} nodes: the epoch took {:?}, and the slowest of {writes} writes {slowest_write:?}",
         clock.monotonic()
     );
-    let_pass(&cluster, MINUTE, MINUTE * 51);
+
+    advance_time(&cluster, MINUTE, MINUTE * 51);
     client.create_secrets(create(vec![item("AFTER", "three")])).await.unwrap();
     assert_eq!(list_exposed(&client, "edge-3").await, ["BEFORE", "MEANWHILE"]);
 
     // A day later the registry no longer lists the two, but they can still be looked up and revoked.
-    let_pass(&cluster, MINUTE * 24 * 60, MINUTE * 52);
+    advance_time(&cluster, MINUTE * 24 * 60, MINUTE * 52);
     let list_former =
         async || client.list_nodes(v1::ListNodesRequest { page: None, former: true }).await.unwrap().nodes;
     until("both are former nodes", async || (list_former().await.len() == 2).then_some(())).await;

@@ -1,4 +1,4 @@
-//! Sign-in at stand-ins with the documented behaviour of Google and Entra ID.
+//! Sign-in at fake providers with the documented behaviour of Google and Entra ID.
 
 use axum::http::HeaderMap;
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -17,8 +17,8 @@ struct Vendor {
 }
 
 impl Vendor {
-    /// Both vendors demand a secret despite PKCE, and have no scope `groups`. Each stand-in takes the secret in only
-    /// one of the listed ways.
+    /// Both vendors require a client secret despite PKCE, and have no `groups` scope. Each fake accepts the secret by
+    /// only one of the methods that it advertises.
     async fn register(operator: Client, takes_basic: bool) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
@@ -29,24 +29,29 @@ impl Vendor {
             "userinfo_endpoint": at("userinfo"), "scopes_supported": ["openid", "email", "profile"],
             "token_endpoint_auth_methods_supported": ["client_secret_post", "client_secret_basic"],
         });
+
         let vendor = Self {
             operator,
             provider: Arc::new(Provider { url: url.clone(), ..Default::default() }),
             signer,
             userinfo: Arc::default(),
         };
+
         let provider = vendor.provider.clone();
         let userinfo = vendor.userinfo.clone();
         let redeem = async move |headers: HeaderMap, form: String| {
             let basic = format!("Basic {}", BASE64_STANDARD.encode(format!("app:{ENCODED}")));
-            if headers.get("authorization").map_or(!takes_basic && form.ends_with(ENCODED), |sent| {
-                takes_basic && *sent == basic && !form.contains("client_id")
-            }) {
+            let is_authenticated = match headers.get("authorization") {
+                Some(sent) => takes_basic && *sent == basic && !form.contains("client_id"),
+                None => !takes_basic && form.ends_with(ENCODED),
+            };
+            if is_authenticated {
                 return (
                     StatusCode::OK,
                     json!({"id_token": *provider.id_token.lock(), "access_token": "access"}).to_string(),
                 );
             }
+
             (
                 StatusCode::UNAUTHORIZED,
                 json!({
@@ -56,20 +61,18 @@ impl Vendor {
                 .to_string(),
             )
         };
-        let describe = async move |headers: HeaderMap| {
-            userinfo
-                .lock()
-                .as_ref()
-                .filter(|_| headers["authorization"] == "Bearer access")
-                .map(Value::to_string)
-                .ok_or(StatusCode::UNAUTHORIZED)
+        let describe = async move |headers: HeaderMap| match userinfo.lock().as_ref() {
+            Some(claims) if headers["authorization"] == "Bearer access" => Ok(claims.to_string()),
+            _ => Err(StatusCode::UNAUTHORIZED),
         };
+
         let routes = Router::new()
             .route("/.well-known/openid-configuration", get(discovery.to_string()))
             .route("/keys", get(vendor.signer.keys_json()))
             .route("/token", post(redeem))
             .route("/userinfo", get(describe));
         tokio::spawn(async move { axum::serve(listener, routes).await });
+
         let create = Some(v1::CreateIssuerRequest {
             url,
             client_id: "app".into(),
@@ -101,6 +104,7 @@ impl Vendor {
             .create_member(v1::CreateMemberRequest { member: member.clone(), roles, ..Default::default() })
             .await
             .unwrap();
+
         let claims = claims.iter().map(|&(name, value)| v1::Claim { name: name.into(), value: value.into() }).collect();
         let gives = Some(v1::rule::Gives::Login(v1::LoginRule { member, ..Default::default() }));
         let rule = Some(v1::Rule { issuer: "idp".into(), name: role.into(), claims, gives, ..Default::default() });
@@ -108,8 +112,10 @@ impl Vendor {
     }
 
     async fn sign_in(&self, mut claims: Value) -> Result<v1::LoginReply, String> {
-        (claims["aud"], claims["nonce"]) = (json!("app"), json!("mine"));
+        claims["aud"] = json!("app");
+        claims["nonce"] = json!("mine");
         *self.provider.id_token.lock() = self.provider.sign(&self.signer, claims);
+
         let [issuer, code, code_verifier, redirect_uri, nonce] =
             ["idp", "good", "mine", "http://localhost:8250/callback", "mine"].map(String::from);
         self.operator
@@ -126,7 +132,7 @@ impl Vendor {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn google_admits_by_domain_and_verified_address_and_one_call_revokes_a_person() {
+async fn google_sign_in_matches_domain_and_verified_email() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let google = Vendor::register(node.operator(), true).await;
@@ -135,10 +141,12 @@ async fn google_admits_by_domain_and_verified_address_and_one_call_revokes_a_per
     let sign_in = async |sub: &str, email: &str| {
         google.sign_in(json!({"sub": sub, "email": email, "email_verified": true, "hd": "acme.example"})).await.unwrap()
     };
+
     let ana = sign_in("1", "ana@acme.example").await;
     let renamed = sign_in("1", "a@acme.example").await;
     let bob = sign_in("2", "bob@acme.example").await;
     assert_eq!([&ana.name, &google.list_roles(&ana).await], ["ana@acme.example(admin/1)", "admin reporter"]);
+
     let revoked = google
         .operator
         .revoke_logins(v1::RevokeLoginsRequest { user: "Ana@acme.example".into(), ..Default::default() })
@@ -155,6 +163,7 @@ async fn google_admits_by_domain_and_verified_address_and_one_call_revokes_a_per
         .revoke_logins(v1::RevokeLoginsRequest { user: "cy@acme.example".into(), ..Default::default() })
         .await
         .unwrap();
+
     *google.userinfo.lock() = Some(json!({"sub": "4", "email": "ana@acme.example"}));
     let mixed = google.sign_in(json!({"sub": "4", "email_verified": true, "hd": "acme.example"})).await.unwrap();
     assert_eq!(google.list_roles(&mixed).await, "reporter");
@@ -174,6 +183,7 @@ async fn google_admits_by_domain_and_verified_address_and_one_call_revokes_a_per
         [google.list_roles(&joined).await, google.list_roles(&sign_in("1", "ana@acme.example").await).await],
         ["unauthenticated", "admin"]
     );
+
     google.edit(v1::EditIssuerRequest { client_secret: "mistyped".into(), ..Default::default() }).await;
     let error = google.sign_in(json!({"sub": "1"})).await.unwrap_err();
     assert!(error.contains("client id or secret") && !error.contains("mistyped"), "{error}");
@@ -182,10 +192,11 @@ async fn google_admits_by_domain_and_verified_address_and_one_call_revokes_a_per
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn login_with_rules_of_two_accounts_is_listed_and_revoked_by_either_and_reveals_neither_to_the_other() {
+async fn multi_account_login_is_revocable_by_each_account_without_revealing_others() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let vendor = Vendor::register(node.operator(), true).await;
+
     let mut administrators = Vec::new();
     for (name, role) in [("bank", Some("admin")), ("club", Some("reporter")), ("farm", None)] {
         vendor
@@ -196,6 +207,7 @@ async fn login_with_rules_of_two_accounts_is_listed_and_revoked_by_either_and_re
         if let Some(role) = role {
             vendor.add_rule_in(name, role, &[("groups", "ops")]).await;
         }
+
         let grants =
             vec![v1::TokenGrant { role: "super-administrator".into(), account: name.into(), ..Default::default() }];
         let created = vendor
@@ -204,6 +216,7 @@ async fn login_with_rules_of_two_accounts_is_listed_and_revoked_by_either_and_re
             .await;
         administrators.push((role, vendor.operator.token(client::Token::new(created.unwrap().token).unwrap())));
     }
+
     for (role, administrator) in administrators {
         let login = vendor.sign_in(json!({"sub": "bob", "groups": ["ops"]})).await.unwrap();
         let tokens = administrator.list_tokens(Default::default()).await.unwrap().tokens;
@@ -213,12 +226,14 @@ async fn login_with_rules_of_two_accounts_is_listed_and_revoked_by_either_and_re
             role.map(|role| (role, 1))
         );
         assert_eq!(login.name, "several/bob");
+
         if role != Some("admin") {
             let rolled = administrator
                 .roll_token(v1::RollTokenRequest { token_id: login.token_id.clone(), ..Default::default() })
                 .await;
             assert_eq!(rolled.unwrap_err().error.message, format!("no token {}", login.token_id));
         }
+
         let revoked = administrator
             .revoke_token(v1::RevokeTokenRequest { token_id: login.token_id.clone(), ..Default::default() })
             .await;
@@ -228,6 +243,7 @@ async fn login_with_rules_of_two_accounts_is_listed_and_revoked_by_either_and_re
             "{role:?}"
         );
     }
+
     let revoked =
         vendor.operator.revoke_logins(v1::RevokeLoginsRequest { user: "bob".into(), ..Default::default() }).await;
     assert_eq!(revoked.unwrap().count, 1);
@@ -235,12 +251,13 @@ async fn login_with_rules_of_two_accounts_is_listed_and_revoked_by_either_and_re
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn entra_admits_without_userinfo_explains_an_overage_and_ignores_another_subject() {
+async fn entra_sign_in_handles_userinfo_failures_and_group_overage() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let entra = Vendor::register(node.operator(), false).await;
     entra.add_rule("admin", &[("oid", "7"), ("tid", "8")]).await;
     entra.add_rule("deployer", &[("groups", "ops")]).await;
+
     let ana = entra
         .sign_in(
             json!({"sub": "AAA", "oid": "7", "tid": "8", "groups": ["ops"], "preferred_username": "ana@acme.example"}),
@@ -251,6 +268,7 @@ async fn entra_admits_without_userinfo_explains_an_overage_and_ignores_another_s
         ana.name.starts_with("ana@") && ana.warning.contains("401") && entra.list_roles(&ana).await == "admin deployer",
         "{ana:?}"
     );
+
     assert!(
         entra
             .sign_in(json!({"sub": "BBB", "_claim_names": {"groups": "src1"}}))
@@ -266,8 +284,10 @@ async fn entra_admits_without_userinfo_explains_an_overage_and_ignores_another_s
     entra.sign_in(json!({"sub": "BBB"})).await.unwrap();
     entra.sign_in(json!({"sub": "BBB", "groups": []})).await.unwrap_err();
     assert!(entra.sign_in(json!({"sub": "CCC"})).await.unwrap_err().contains("another subject"));
+
     entra.edit(v1::EditIssuerRequest { userinfo: Some(false), ..Default::default() }).await;
     assert!(entra.sign_in(json!({"sub": "BBB"})).await.unwrap_err().contains("userinfo is turned off"));
+
     entra
         .operator
         .delete_rule(v1::DeleteRuleRequest { issuer: "idp".into(), name: "deployer".into(), ..Default::default() })

@@ -1,5 +1,5 @@
-//! Secrets that change together. The golden script `values_together` of the crate `state` has the rules; these tests
-//! have the call.
+//! The `SetValues` call, which changes several secrets atomically. The golden script `values_together` in `state` tests
+//! its rules.
 
 use client::Client;
 use wire::{ErrorKind, v1};
@@ -20,7 +20,7 @@ async fn versions_after(client: &Client, request: v1::SetValuesRequest) -> Vec<u
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn values_and_new_secrets_make_one_change_with_one_entry_however_often_it_is_sent() {
+async fn set_values_is_atomic_and_idempotent() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let client = node.operator();
@@ -37,6 +37,7 @@ async fn values_and_new_secrets_make_one_change_with_one_entry_however_often_it_
         (&*first.secrets[1].name, first.secrets[1].current_version, &*first.created[0].name),
         ("KEY", 2, "CHAIN")
     );
+
     let filter = v1::AuditFilter { actions: vec!["set-values".into()], ..Default::default() };
     let entries =
         client.list_audit(v1::ListAuditRequest { filter: Some(filter), ..Default::default() }).await.unwrap().entries;
@@ -47,6 +48,7 @@ async fn values_and_new_secrets_make_one_change_with_one_entry_however_often_it_
         [3, 2],
         "the key is the same"
     );
+
     let mut stale = pair.clone();
     stale.values[1].expect_version = Some(1);
     rejected(client.set_values(stale).await, ErrorKind::Precondition);
@@ -65,13 +67,13 @@ async fn values_and_new_secrets_make_one_change_with_one_entry_however_often_it_
     assert_eq!(
         show(&client, "CERT").await.unwrap().current_version,
         3,
-        "neither a refusal nor the retry has changed it"
+        "neither a rejection nor the retry has changed it"
     );
     node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn writer_who_may_not_read_cannot_guess_values_by_setting_several() {
+async fn set_values_does_not_confirm_guesses_to_write_only_token() {
     let fixture = Fixture::new();
     fixture.start().await.stop().await;
     let [token] =

@@ -1,4 +1,4 @@
-//! Tests how a node is bootstrapped, restarts, gets the wrong root key, and ends.
+//! A node's lifecycle: bootstrap, restart, starting with the wrong root key, and shutdown.
 
 use std::time::Duration;
 
@@ -21,38 +21,44 @@ async fn status(client: &client::Client) -> v1::NodeStatus {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn restarted_node_is_the_same_cluster_with_the_same_data() {
+async fn restart_preserves_cluster_and_data() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     assert!(node.control.readiness().is_ready(), "{}", node.control.readiness().report());
+
     let client = node.operator();
     with_store(&client).await;
     let before = client.create_secrets(create(vec![item("A", "one")])).await.unwrap().secrets.remove(0);
     let token = fixture.first_token();
-    let was = status(&client).await;
+    let old_status = status(&client).await;
     node.stop().await;
 
     let node = fixture.start().await;
     assert_eq!(fixture.first_token(), token);
     let client = node.operator();
-    let is = status(&client).await;
-    assert_eq!((&is.cluster_id, &is.position, &is.chain_hash), (&was.cluster_id, &was.position, &was.chain_hash));
-    assert_eq!((is.cluster_id, is.unlocked, is.problems.len()), (CLUSTER.to_string(), true, 0));
+    let new_status = status(&client).await;
+    assert_eq!(
+        (&new_status.cluster_id, &new_status.position, &new_status.chain_hash),
+        (&old_status.cluster_id, &old_status.position, &old_status.chain_hash)
+    );
+    assert_eq!((new_status.cluster_id, new_status.unlocked, new_status.problems.len()), (CLUSTER.to_string(), true, 0));
     assert_eq!(show(&client, "A").await.unwrap().id, before.id);
     assert_eq!(client.set_value(set("A", "two")).await.unwrap().version, 2);
     node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn empty_data_without_a_bootstrap_bootstraps_no_second_cluster() {
+async fn empty_data_dir_does_not_bootstrap_second_cluster() {
     let fixture = Fixture::new();
     fixture.start().await.stop().await;
     std::fs::rename(fixture.data(), fixture.at("unmounted")).unwrap();
+
     for _ in 0..2 {
         let rejection = fixture.try_start(fixture.config()).await.err().expect("must not start");
         let text = types::with_causes(&rejection);
         assert!(text.contains("is empty") && text.contains("restore") && text.contains("cluster init"), "{text}");
     }
+
     // The disk is mounted again.
     std::fs::remove_dir_all(fixture.data()).unwrap();
     std::fs::rename(fixture.at("unmounted"), fixture.data()).unwrap();
@@ -62,12 +68,13 @@ async fn empty_data_without_a_bootstrap_bootstraps_no_second_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bootstrap_leaves_nothing_of_the_authoritys_key_also_after_a_crash() {
+async fn bootstrap_file_is_removed_even_after_crash() {
     let fixture = Fixture::new();
     let file = fixture.data().join("founding");
     assert!(file.exists());
     fixture.start().await.stop().await;
     assert!(!file.exists());
+
     // The node crashed after it had written the log and before it removed the file. Now the file has no effect, and is
     // removed.
     let other = seal::OperatorToken::generate(&runtime::OsEntropy);
@@ -80,16 +87,18 @@ async fn bootstrap_leaves_nothing_of_the_authoritys_key_also_after_a_crash() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn data_of_another_cluster_and_a_directory_in_use_are_rejected() {
+async fn start_rejects_locked_data_dir_and_mismatched_certificate() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
-    assert!(fixture.try_start(fixture.config()).await.is_err(), "another process has the folder");
+    assert!(fixture.try_start(fixture.config()).await.is_err(), "another process has locked the directory");
     node.stop().await;
+
     let other = Fixture::new();
     let mut config = fixture.config();
     config.node.id = Some(types::NodeId::new(7));
     config.listen.health = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let health = config.listen.health;
+
     let text = types::with_causes(&fixture.try_start(config).await.err().expect("the certificate is node 1's"));
     assert!(text.contains("node/1") && text.contains("node/7"), "{text}");
     until("the port of the node that did not start is free", async || std::net::TcpListener::bind(health).ok()).await;
@@ -97,7 +106,7 @@ async fn data_of_another_cluster_and_a_directory_in_use_are_rejected() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn node_with_another_root_key_serves_metadata_and_says_that_it_is_locked() {
+async fn node_with_wrong_keys_is_locked_but_serves_metadata() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let client = node.operator();
@@ -112,31 +121,39 @@ async fn node_with_another_root_key_serves_metadata_and_says_that_it_is_locked()
     let other = seal::NodeKeyPair::generate(&runtime::OsEntropy).unwrap().to_file_bytes();
     runtime::write_secret_file(&fixture.at("other-node.key"), &other).unwrap();
     config.keys.node = fixture.at("other-node.key");
+
     let node = fixture.start_with(config).await;
     assert!(!node.control.readiness().is_ready());
     let report = node.control.readiness().report();
     assert!(report.contains("[-] keys unlocked") && report.contains("locked"), "{report}");
+
     let client = node.operator();
-    let is = status(&client).await;
-    assert!(!is.unlocked && is.problems.iter().any(|problem| problem.contains("locked")), "{is:?}");
+    let new_status = status(&client).await;
+    assert!(
+        !new_status.unlocked && new_status.problems.iter().any(|problem| problem.contains("locked")),
+        "{new_status:?}"
+    );
     assert_eq!(show(&client, "A").await.unwrap().current_version, 1);
+
     rejected(client.create_secrets(create(vec![item("B", "b")])).await, ErrorKind::Locked);
     rejected(client.set_value(set("A", "two")).await, ErrorKind::Locked);
     let copy =
         v1::DuplicateSecretRequest { source: crate::harness::secret("A"), name: "C".into(), ..Default::default() };
     rejected(client.duplicate_secret(copy).await, ErrorKind::Locked);
+
     // A change without a value needs no key. The client gives each change a request id, and a locked node recognises
     // retries by it.
     let request =
         |id: &str| v1::CreateConsumerRequest { consumer: crate::harness::worker("locked"), request_id: id.repeat(32) };
-    let made = client.create_consumer(request("a")).await.unwrap();
-    assert_eq!(client.create_consumer(request("a")).await.unwrap(), made);
+    let created = client.create_consumer(request("a")).await.unwrap();
+    assert_eq!(client.create_consumer(request("a")).await.unwrap(), created);
     rejected(client.create_consumer(request("b")).await, ErrorKind::AlreadyExists);
     let other = v1::CreateConsumerRequest { consumer: crate::harness::worker("other"), request_id: "a".repeat(32) };
     rejected(client.create_consumer(other).await, ErrorKind::RequestReused);
+
     // Only a node with the keys can compare a repeated request that has a value.
-    let valued = v1::SetValueRequest { request_id: "a".repeat(32), ..set("A", "two") };
-    rejected(client.set_value(valued).await, ErrorKind::Locked);
+    let with_value = v1::SetValueRequest { request_id: "a".repeat(32), ..set("A", "two") };
+    rejected(client.set_value(with_value).await, ErrorKind::Locked);
     node.stop().await;
 
     // One of two keys is enough: the root key, or the node's own key, because the KEK is sealed for that one too.
@@ -145,6 +162,7 @@ async fn node_with_another_root_key_serves_metadata_and_says_that_it_is_locked()
     let node = fixture.start_with(config).await;
     assert!(node.control.readiness().is_ready(), "{}", node.control.readiness().report());
     node.stop().await;
+
     let mut config = fixture.config();
     config.keys.node = fixture.at("other-node.key");
     let node = fixture.start_with(config).await;
@@ -153,25 +171,27 @@ async fn node_with_another_root_key_serves_metadata_and_says_that_it_is_locked()
     assert_eq!(client.set_value(set("A", "two")).await.unwrap().version, 2);
     assert_eq!(
         client.create_consumer(request("a")).await.unwrap(),
-        made,
+        created,
         "the retry of a request that a locked node took"
     );
     node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn data_key_is_replaced_when_its_uses_are_spent() {
+async fn data_key_is_replaced_at_usage_limit() {
     let fixture = Fixture::new();
-    fixture.found_with(SettingsRecord { dek_uses_max: 3, ..SettingsRecord::defaults(CLUSTER) }).await;
+    fixture.bootstrap_with(SettingsRecord { dek_uses_max: 3, ..SettingsRecord::defaults(CLUSTER) }).await;
     let node = fixture.start().await;
     let client = node.operator();
     let store = with_store(&client).await;
     client.create_secrets(create(vec![item("A", "a1"), item("B", "b1")])).await.unwrap();
-    // These two do not fit into the uses that the first key has left. Then follow single writes, and many at once.
+
+    // These two exceed the first key's remaining uses. Sequential and concurrent writes follow.
     client.create_secrets(create(vec![item("C", "c1"), item("D", "d1")])).await.unwrap();
     for version in 2..=8 {
         assert_eq!(client.set_value(set("A", format!("a{version}"))).await.unwrap().version, version);
     }
+
     let racing = (0..6).map(|n| {
         let client = client.clone();
         tokio::spawn(async move { client.create_secrets(create(vec![item(&format!("R{n}"), format!("r{n}"))])).await })
@@ -195,6 +215,7 @@ async fn data_key_is_replaced_when_its_uses_are_spent() {
     for version in 1..=8 {
         assert_eq!(log.value(&fixture, id, "A", version), format!("a{version}").as_bytes());
     }
+
     let mut uses = std::collections::BTreeMap::<_, u64>::new();
     for (secret, record) in state.secrets(id, None, 1000).unwrap().items {
         for entry in record.versions {
@@ -217,7 +238,7 @@ async fn wait_live(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nothing_is_live_where_no_edge_is_known_or_none_has_spoken() {
+async fn write_is_not_live_until_an_edge_reports() {
     for with_edge in [false, true] {
         let fixture = Fixture::new();
         let node = fixture.start_with(if with_edge { fixture.config_with_edge() } else { fixture.config() }).await;
@@ -225,7 +246,8 @@ async fn nothing_is_live_where_no_edge_is_known_or_none_has_spoken() {
         with_store(&client).await;
         let receipt = client.create_secrets(create(vec![item("A", "a")])).await.unwrap().receipt.unwrap();
         let position = receipt.position.unwrap();
-        // A wait of 0 ms answers at once. A wait of 50 ms ends in time, though no edge reports anything.
+
+        // A 0 ms wait returns immediately. A 50 ms wait returns on time, although no edge reports anything.
         for deadline in [0, 50] {
             let response = tokio::time::timeout(TIMEOUT / 4, wait_live(&node, position, deadline))
                 .await
@@ -234,6 +256,7 @@ async fn nothing_is_live_where_no_edge_is_known_or_none_has_spoken() {
             assert_eq!((reply.edges_live, reply.edges_known), (0, u32::from(with_edge)));
             assert_eq!(reply.behind.len(), usize::from(with_edge), "{:?}", reply.behind);
         }
+
         assert_eq!(show(&client, "A").await.unwrap().status(), v1::SecretStatus::Pending);
         let future = v1::Position { revision: position.revision + 1000, ..position };
         assert_eq!(wait_live(&node, future, 0).await.unwrap_err().kind, ErrorKind::InvalidArgument);
@@ -242,7 +265,7 @@ async fn nothing_is_live_where_no_edge_is_known_or_none_has_spoken() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn shutdown_cuts_waiting_calls_and_streams_within_its_deadline() {
+async fn shutdown_aborts_waiting_calls_and_streams_within_deadline() {
     let fixture = Fixture::new();
     let node = fixture.start_with(fixture.config_with_edge()).await;
     let client = node.operator();
@@ -273,17 +296,19 @@ async fn shutdown_cuts_waiting_calls_and_streams_within_its_deadline() {
     })
     .await;
 
-    let cut = async {
+    let wait_during_shutdown = async {
         let waiting = wait_live(&node, position, 60_000);
-        let ending = async {
+        let stopping = async {
             // The wait has begun once the node has counted the call. A read that is sent after it shows that.
             status(&client).await;
             node.control.shutdown(Duration::from_secs(20)).await
         };
-        tokio::join!(waiting, ending)
+        tokio::join!(waiting, stopping)
     };
-    let (waited, ended) = tokio::time::timeout(Duration::from_secs(30), cut).await.expect("within the deadline");
-    assert!(ended, "everything ended in time");
+    let (waited, stopped) =
+        tokio::time::timeout(Duration::from_secs(30), wait_during_shutdown).await.expect("within the deadline");
+
+    assert!(stopped, "everything ended in time");
     assert_eq!(waited.unwrap_err().kind, ErrorKind::Unavailable);
     while let Ok(Some(_)) = frames.message().await {}
     while let Ok(Some(_)) = watched.message().await {}
@@ -291,16 +316,17 @@ async fn shutdown_cuts_waiting_calls_and_streams_within_its_deadline() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn values_and_tokens_are_in_no_error_and_no_file() {
-    let marked = "XyzzyPlughMarkedValue";
+async fn values_and_tokens_never_appear_in_errors_or_files() {
+    let canary = "XyzzyPlughMarkedValue";
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let client = node.operator();
     with_store(&client).await;
     create_consumer(&client, "web").await;
-    client.create_secrets(create(vec![item("A", marked)])).await.unwrap();
+    client.create_secrets(create(vec![item("A", canary)])).await.unwrap();
+
     client
-        .set_value(v1::SetValueRequest { request_id: "1".repeat(32), ..set("A", format!("2{marked}")) })
+        .set_value(v1::SetValueRequest { request_id: "1".repeat(32), ..set("A", format!("2{canary}")) })
         .await
         .unwrap();
     let copy =
@@ -311,47 +337,51 @@ async fn values_and_tokens_are_in_no_error_and_no_file() {
     let token = client.create_consumer_token(token).await.unwrap().token;
 
     let mut errors = Vec::new();
-    let mut seen = |error: client::ClientError| errors.push(format!("{error:?} {}", types::with_causes(&error)));
-    let long = marked.repeat(types::VALUE_BYTES_MAX / marked.len() + 1);
+    let mut record = |error: client::ClientError| errors.push(format!("{error:?} {}", types::with_causes(&error)));
+    let long = canary.repeat(types::VALUE_BYTES_MAX / canary.len() + 1);
     for items in [
-        vec![item("A", marked)],
-        vec![item("", marked)],
+        vec![item("A", canary)],
+        vec![item("", canary)],
         vec![item("D", long.clone())],
-        vec![item("D", marked), item("D", marked)],
-        vec![v1::NewSecret { scopes: vec!["nowhere".into()], ..item("D", marked) }],
+        vec![item("D", canary), item("D", canary)],
+        vec![v1::NewSecret { scopes: vec!["nowhere".into()], ..item("D", canary) }],
     ] {
-        seen(client.create_secrets(create(items)).await.unwrap_err());
+        record(client.create_secrets(create(items)).await.unwrap_err());
     }
+
     for request in [
-        set("NONE", marked),
+        set("NONE", canary),
         set("A", long),
-        v1::SetValueRequest { expect_version: Some(77), ..set("A", marked) },
-        v1::SetValueRequest { request_id: "1".repeat(32), ..set("A", marked) },
-        v1::SetValueRequest { request_id: "no id".into(), ..set("A", marked) },
-        v1::SetValueRequest { stage: 9, ..set("A", marked) },
-        v1::SetValueRequest { secret: None, ..set("A", marked) },
+        v1::SetValueRequest { expect_version: Some(77), ..set("A", canary) },
+        v1::SetValueRequest { request_id: "1".repeat(32), ..set("A", canary) },
+        v1::SetValueRequest { request_id: "no id".into(), ..set("A", canary) },
+        v1::SetValueRequest { stage: 9, ..set("A", canary) },
+        v1::SetValueRequest { secret: None, ..set("A", canary) },
     ] {
-        seen(client.set_value(request).await.unwrap_err());
+        record(client.set_value(request).await.unwrap_err());
     }
-    seen(client.bind(bind("none", "DB", "A")).await.unwrap_err());
-    // An error must not repeat a token either, even if the token is wrong or was given in place of something else.
+    record(client.bind(bind("none", "DB", "A")).await.unwrap_err());
+
+    // An error must not repeat a token either, even an invalid one or one passed in the wrong field.
     let wrong = seal::OperatorToken::generate(&runtime::OsEntropy).text().expose().to_owned();
-    seen(node.client(&wrong).status(v1::ShowStatusRequest {}).await.unwrap_err());
-    seen(node.client(&token).status(v1::ShowStatusRequest {}).await.unwrap_err());
+    record(node.client(&wrong).status(v1::ShowStatusRequest {}).await.unwrap_err());
+    record(node.client(&token).status(v1::ShowStatusRequest {}).await.unwrap_err());
     let misplaced =
         v1::RevokeConsumerTokenRequest { consumer: worker("web"), token_id: token.clone(), request_id: String::new() };
-    seen(client.revoke_consumer_token(misplaced).await.unwrap_err());
+    record(client.revoke_consumer_token(misplaced).await.unwrap_err());
+
     let first = fixture.first_token();
     assert!(!format!("{client:?}").contains(&first));
     node.stop().await;
 
-    let needles = [marked, &wrong, &token, &first].map(str::as_bytes);
+    let needles = [canary, &wrong, &token, &first].map(str::as_bytes);
     for text in &errors {
         assert!(
-            !text.contains(marked) && [&wrong, &token, &first].iter().all(|token| !text.contains(&token[4..])),
+            !text.contains(canary) && [&wrong, &token, &first].iter().all(|token| !text.contains(&token[4..])),
             "{text}"
         );
     }
+
     let files = files(&fixture.data());
     assert!(
         files.iter().any(|(path, bytes)| path.starts_with(fixture.data().join("raft")) && bytes.len() > 1000),
@@ -364,7 +394,7 @@ async fn values_and_tokens_are_in_no_error_and_no_file() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn data_of_a_higher_feature_level_is_rejected_as_too_new() {
+async fn start_rejects_data_from_higher_feature_level() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let file = fixture.data().join("level");
@@ -374,6 +404,7 @@ async fn data_of_a_higher_feature_level_is_rejected_as_too_new() {
     })
     .await;
     node.stop().await;
+
     runtime::write_checked_file(&file, b"999\n").unwrap();
     assert!(matches!(fixture.try_start(fixture.config()).await, Err(control::ControlError::TooOld { .. })));
 }
