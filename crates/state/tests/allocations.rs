@@ -1,5 +1,5 @@
-//! Holds what a write allocates, and the memory that a secret takes. The allocator counts for the whole process, so
-//! this file has one test.
+//! Bounds the allocations per write and the memory per secret. The allocator counts for the whole process, so this file
+//! has only one test.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 #[allow(dead_code, reason = "the other tests need more of it")]
@@ -38,6 +38,7 @@ fn bootstrap_cluster() -> Fixture {
     init.settings.feature_level = FEATURE_LEVEL_MAX;
     init.settings.quota = Quota { secrets: u32::MAX, ..Quota::default() };
     fixture.apply(Principal::System, None, CommandBody::InitCluster(Box::new(init))).result.unwrap();
+
     for body in [
         CommandBody::CreateAccount { account: account("a"), name: "a".parse().unwrap() },
         CommandBody::CreateStore { account: account("a"), store: store("s"), name: "s".parse().unwrap() },
@@ -85,13 +86,15 @@ fn count<T>(work: impl FnOnce() -> T) -> (T, Stats) {
     (result, region.change())
 }
 
-/// Counts one write at a control node, and its change set at an edge. Readers hold the state before it, so each path
-/// has to be copied.
+/// Measures one write at a control node, and its change set at an edge. Readers still hold the previous state, so each
+/// changed path in the tree has to be copied.
 fn count_write(fixture: &mut Fixture, secret: u128) -> [Stats; 2] {
     let command = set_value(fixture, secret);
     let _held = (fixture.state.clone(), fixture.follower.clone());
+
     let index = LogIndex::new(fixture.state.applied_index().get() + 1);
     let (applied, at_control) = count(|| fixture.state.apply(index, &command).unwrap());
+
     let sent = applied.change_set.unwrap().encoded().clone();
     let (_, at_edge) = count(|| {
         fixture.follower.accept(&ChangeSet::decode(sent).unwrap()).unwrap();
@@ -101,30 +104,33 @@ fn count_write(fixture: &mut Fixture, secret: u128) -> [Stats; 2] {
 }
 
 #[test]
-fn write_allocates_little_and_secret_takes_little_memory() {
+fn write_allocations_and_memory_per_secret_stay_within_budget() {
     let mut fixture = bootstrap_cluster();
     for first in (0..SECRETS).step_by(1000) {
         let body = create_secrets(&mut fixture, first..first + 1000);
         fixture.root(body).result.unwrap();
     }
+
     let (_loaded, stats) = count(|| State::from_records(fixture.state.records()).unwrap());
-    let for_each_secret = (stats.bytes_allocated - stats.bytes_deallocated) / SECRETS as usize;
-    // It has four records: name, metadata, value and authors. A large state needs less, because more records share each
-    // bucket.
-    assert!(for_each_secret <= 1250, "a secret takes {for_each_secret} bytes");
+    let bytes_per_secret = (stats.bytes_allocated - stats.bytes_deallocated) / SECRETS as usize;
+    // A secret has four records: name, metadata, value and authors. In a large state it needs less memory, because more
+    // records share each bucket.
+    assert!(bytes_per_secret <= 1250, "a secret takes {bytes_per_secret} bytes");
 
     // Each measured write also drops the oldest version.
     for _ in 0..VERSIONS_MAX {
         count_write(&mut fixture, 0);
     }
     let writes: Vec<_> = (0..WRITES).map(|_| count_write(&mut fixture, 0)).collect();
+
     let average = |node: usize| {
         let calls: usize = writes.iter().map(|stats| stats[node].allocations + stats[node].reallocations).sum();
         (calls / WRITES, writes.iter().map(|stats| stats[node].bytes_allocated).sum::<usize>() / WRITES)
     };
     let at_control = average(0);
     let at_edge = average(1);
-    println!("a secret takes {for_each_secret} bytes, `apply` {at_control:?} and an edge {at_edge:?}");
+
+    println!("a secret takes {bytes_per_secret} bytes, `apply` {at_control:?} and an edge {at_edge:?}");
     assert!(at_control.0 <= 110 && at_control.1 <= 24_500, "allocations and bytes of `apply`: {at_control:?}");
     assert!(at_edge.0 <= 42 && at_edge.1 <= 8000, "allocations and bytes at an edge: {at_edge:?}");
 }

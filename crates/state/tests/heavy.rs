@@ -13,7 +13,7 @@ mod issuers;
 use crate::{churn::join_and_leave, issuers::expire_logins};
 
 #[test]
-fn heavy_departures_of_more_edges_than_level_7_could_register() {
+fn heavy_edge_churn_exceeds_level_7_registry_limit() {
     join_and_leave(750);
 }
 

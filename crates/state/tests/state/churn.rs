@@ -1,4 +1,4 @@
-//! A fleet that changes for days: the registry has no end, and what every edge holds does not grow.
+//! Days of fleet churn: the registry never fills up, and the replica at each edge does not grow.
 
 mod support;
 
@@ -11,13 +11,13 @@ use self::support::{Cluster, LEADER, join_and_leave, new_edge};
 use crate::fixture::{envelope, operator};
 
 #[test]
-fn edges_join_and_leave_for_two_weeks_and_the_copy_of_an_edge_does_not_grow() {
+fn edge_churn_does_not_grow_replica() {
     join_and_leave(75);
 }
 
 #[test]
-fn list_of_nodes_keeps_the_revoked_ones_that_the_registry_has_dropped() {
-    let mut cluster = Cluster::found();
+fn node_list_includes_revoked_nodes_after_unlisting() {
+    let mut cluster = Cluster::bootstrap();
     for number in 3..=12 {
         cluster.apply(LEADER, CommandBody::RegisterNode { node: new_edge(number, &format!("edge-{number}")) }).unwrap();
     }
@@ -27,9 +27,11 @@ fn list_of_nodes_keeps_the_revoked_ones_that_the_registry_has_dropped() {
             .unwrap();
     }
     cluster.apply(LEADER, CommandBody::LeaveCluster { node: NodeId::new(9) }).unwrap();
+
     cluster.now = cluster.now.plus(Duration::from_secs(86_400));
     cluster.apply(LEADER, CommandBody::UnlistNodes { nodes: cluster.state.list_node_ids(None) }).unwrap();
     assert_eq!(cluster.count(Keyspace::Node), 5);
+
     for size in 1..=12 {
         let all: Vec<_> =
             read_all_pages(|after| cluster.state.nodes_with_all_revoked(after, size)).map(Result::unwrap).collect();
@@ -44,15 +46,17 @@ fn list_of_nodes_keeps_the_revoked_ones_that_the_registry_has_dropped() {
 
 #[test]
 fn envelopes_of_a_large_fleet_are_destroyed_in_steps() {
-    let mut cluster = Cluster::found();
+    let mut cluster = Cluster::bootstrap();
     let domain = KeyDomain::global();
     let numbers = 3..3 + ENVELOPES_MAX as u64;
     for number in numbers.clone() {
         cluster.apply(LEADER, CommandBody::RegisterNode { node: new_edge(number, &format!("edge-{number}")) }).unwrap();
     }
     cluster.step_epoch(1, KekStep::AddEnvelopes { envelopes: numbers.map(envelope).collect() });
+
     cluster.replace_epoch(1);
     assert!(cluster.state.has_envelopes(&domain, KekEpoch::new(1)));
+
     cluster.step_epoch(1, KekStep::Destroy);
     assert!(!cluster.state.has_envelopes(&domain, KekEpoch::new(1)));
 }

@@ -20,24 +20,26 @@ fn create(fixture: &mut Fixture, member: &MemberRef, number: usize) -> Result<()
     fixture.root(body).result.map(drop).map_err(|rejection| rejection.kind)
 }
 
-/// Gives a member as many tokens as it may have, and one more after they have expired.
-fn one_more(level: u32) -> Result<(), RejectionKind> {
+/// Fills a member's token quota, lets the tokens expire, and tries to create one more.
+fn create_after_expiry(level: u32) -> Result<(), RejectionKind> {
     let mut fixture = Fixture::empty();
     let mut init = init();
     init.settings.feature_level = FeatureLevel::new(level);
     fixture.apply(state::Principal::System, None, CommandBody::InitCluster(Box::new(init))).result.unwrap();
+
     let member = MemberRef { account: None, name: "ci".parse().unwrap() };
     fixture.root(CommandBody::CreateMember { member: member.clone(), grants: Vec::new() }).result.unwrap();
     for number in 0..TOKENS_PER_MEMBER_MAX {
         create(&mut fixture, &member, number).unwrap();
     }
     assert_eq!(create(&mut fixture, &member, 1000), Err(RejectionKind::QuotaExceeded));
+
     fixture.clock += 120_000;
     create(&mut fixture, &member, 1001)
 }
 
 #[test]
-fn expired_tokens_of_a_member_make_room_since_level_7() {
-    assert_eq!(one_more(6), Err(RejectionKind::QuotaExceeded));
-    assert_eq!(one_more(7), Ok(()));
+fn expired_tokens_free_member_quota_from_level_7() {
+    assert_eq!(create_after_expiry(6), Err(RejectionKind::QuotaExceeded));
+    assert_eq!(create_after_expiry(7), Ok(()));
 }

@@ -155,7 +155,7 @@ impl Fixture {
         }
     }
 
-    /// A world whose cluster has been bootstrapped.
+    /// A bootstrapped cluster.
     pub(crate) fn new() -> Self {
         let mut fixture = Self::empty();
         fixture.apply(Principal::System, None, CommandBody::InitCluster(Box::new(init()))).result.unwrap();
@@ -171,7 +171,7 @@ impl Fixture {
     }
 
     /// Applies a command of the first control node.
-    pub(crate) fn own(&mut self, body: CommandBody) -> Applied {
+    pub(crate) fn apply_as_node(&mut self, body: CommandBody) -> Applied {
         self.apply(Principal::Node { node: NodeId::new(1) }, None, body)
     }
 
@@ -205,12 +205,13 @@ impl Fixture {
         let index = LogIndex::new(self.log.len() as u64 + 1);
         let applied = self.state.apply(index, &command).unwrap();
         self.log.push(command);
+
         if let Some(set) = &applied.change_set {
             let sent = ChangeSet::decode(set.encoded().clone()).unwrap();
             self.follower.accept(&sent).unwrap();
             self.sets.push(set.clone());
         }
-        self.agree();
+        self.assert_follower_matches();
         applied
     }
 
@@ -219,7 +220,7 @@ impl Fixture {
     }
 
     /// Checks that the follower has the same records as the propagated part of the leader's state.
-    pub(crate) fn agree(&self) {
+    pub(crate) fn assert_follower_matches(&self) {
         let leader = self.state.propagated();
         assert_eq!(leader.head(), self.follower.head());
         assert_eq!(leader.state_root(), self.follower.state_root());

@@ -63,7 +63,7 @@ prop_compose! {
     fn key()(
         keyspace in prop::sample::select(Keyspace::ALL),
         (one, two) in (bytes16(), bytes16()),
-        hash in any::<[u8; 16]>().prop_map(|half| std::array::from_fn(|place| half[place / 2])),
+        hash in any::<[u8; 16]>().prop_map(|half| std::array::from_fn(|offset| half[offset / 2])),
         name in name(),
         domain in "[a-b-]{1,3}",
         consumer in consumer(),
@@ -72,13 +72,19 @@ prop_compose! {
         owner in owner(),
         target in bound_to(),
     ) -> TypedKey {
-        let (account, store, secret) = (AccountId::from_bytes(one), StoreId::from_bytes(one), SecretId::from_bytes(two));
-        let (dek, token, domain, epoch) = (DekId::from_bytes(two), TokenId::from_bytes(two), KeyDomain::new(domain).unwrap(), KekEpoch::new(small));
+        let account = AccountId::from_bytes(one);
+        let store = StoreId::from_bytes(one);
+        let secret = SecretId::from_bytes(two);
+        let dek = DekId::from_bytes(two);
+        let token = TokenId::from_bytes(two);
+        let domain = KeyDomain::new(domain).unwrap();
+        let epoch = KekEpoch::new(small);
         let rollout = Position::new(types::Generation::new(small % 3), types::Revision::new(large));
         let home = (small % 4 > 0).then_some(account);
         let member = MemberRef { account: home, name: PrincipalName::new(format!("{name}@a")).unwrap() };
         let rule = state::RuleRef { issuer: name.parse().unwrap(), name: domain.as_str().parse().unwrap() };
         let binding = || BindingName::new(name.replace('-', "_")).unwrap();
+
         match keyspace {
             Keyspace::Settings => TypedKey::Settings,
             Keyspace::SignerSet => TypedKey::SignerSet { version: small },
@@ -117,8 +123,11 @@ prop_compose! {
             Keyspace::AccountDomain => TypedKey::AccountDomain { account },
             Keyspace::CurrentDeks => TypedKey::CurrentDeks { account, domain },
             Keyspace::JoinTokenDomains => TypedKey::JoinTokenDomains { token },
-            Keyspace::RootRotation => TypedKey::RootRotation, Keyspace::TimeReset => TypedKey::TimeReset, Keyspace::TokenRolled => TypedKey::TokenRolled { token },
-            Keyspace::KeysRequested => TypedKey::KeysRequested { node: NodeId::new(large) }, Keyspace::ReplacedKeys => TypedKey::ReplacedKeys { node: NodeId::new(large) },
+            Keyspace::RootRotation => TypedKey::RootRotation,
+            Keyspace::TimeReset => TypedKey::TimeReset,
+            Keyspace::TokenRolled => TypedKey::TokenRolled { token },
+            Keyspace::KeysRequested => TypedKey::KeysRequested { node: NodeId::new(large) },
+            Keyspace::ReplacedKeys => TypedKey::ReplacedKeys { node: NodeId::new(large) },
             Keyspace::KeySettings => TypedKey::KeySettings,
             Keyspace::KekRotation => TypedKey::KekRotation,
             Keyspace::Reseal => TypedKey::Reseal { store: Some(store) },
@@ -174,18 +183,24 @@ prop_compose! {
             Keyspace::Limits => TypedKey::Limits { account: home },
             Keyspace::Holdings => TypedKey::Holdings { account: home },
             Keyspace::Deleted => TypedKey::Deleted { store, secret },
-            Keyspace::DeletedValue => TypedKey::DeletedValue { secret: SecretId::from_bytes(one), value: ValueId::from_bytes(two) },
+            Keyspace::DeletedValue => {
+                TypedKey::DeletedValue { secret: SecretId::from_bytes(one), value: ValueId::from_bytes(two) }
+            }
             Keyspace::DeletedUntil => TypedKey::DeletedUntil { until: UnixMillis::new(large), store, secret },
             Keyspace::DeletedOf => TypedKey::DeletedOf { account, index: LogIndex::new(large), store, secret },
             Keyspace::Reminder => TypedKey::Reminder { store, secret },
-            Keyspace::Due => TypedKey::Due { at: UnixMillis::new(large), kind: ReminderKind::ALL[usize::from(small % 2 == 0)], store, secret },
+            Keyspace::Due => {
+                let kind = ReminderKind::ALL[usize::from(small % 2 == 0)];
+                TypedKey::Due { at: UnixMillis::new(large), kind, store, secret }
+            }
             Keyspace::DeletedStore => TypedKey::DeletedStore { account, store: StoreId::from_bytes(two) },
             Keyspace::DeletedStoreScopes => TypedKey::DeletedStoreScopes { store },
             Keyspace::Readers => TypedKey::Readers { store, secret },
             Keyspace::ReadersSince => TypedKey::ReadersSince,
             Keyspace::Worker => TypedKey::Worker { account, worker: "shop".parse().unwrap() },
             Keyspace::WorkerVersion => {
-                TypedKey::WorkerVersion { account, worker: "shop".parse().unwrap(), version: WorkerVersionId::from_bytes(two) }
+                let version = WorkerVersionId::from_bytes(two);
+                TypedKey::WorkerVersion { account, worker: "shop".parse().unwrap(), version }
             }
             Keyspace::WorkerServing => TypedKey::WorkerServing { account, worker: "shop".parse().unwrap() },
             Keyspace::WorkerUsage => TypedKey::WorkerUsage { account, worker: "shop".parse().unwrap() },
@@ -197,7 +212,12 @@ prop_compose! {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 2000, failure_persistence: None, rng_seed: proptest::test_runner::RngSeed::Fixed(7), ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig {
+        cases: 2000,
+        failure_persistence: None,
+        rng_seed: proptest::test_runner::RngSeed::Fixed(7),
+        ..ProptestConfig::default()
+    })]
 
     #[test]
     fn key_bytes_round_trip(key in key()) {
@@ -208,12 +228,15 @@ proptest! {
     }
 
     #[test]
-    fn key_bytes_order_as_the_typed_keys_do(one in key(), other in key()) {
+    fn key_encoding_preserves_order(one in key(), other in key()) {
         prop_assert_eq!(one.encode().cmp(&other.encode()), one.cmp(&other));
     }
 
     #[test]
-    fn key_that_decodes_encodes_to_the_same_bytes(mut bytes in prop::collection::vec(any::<u8>(), 0..80), keyspace in prop::sample::select(Keyspace::ALL)) {
+    fn key_encoding_is_canonical(
+        mut bytes in prop::collection::vec(any::<u8>(), 0..80),
+        keyspace in prop::sample::select(Keyspace::ALL)
+    ) {
         if let Some(first) = bytes.first_mut() {
             *first = keyspace.number();
         }
@@ -224,7 +247,7 @@ proptest! {
     }
 
     #[test]
-    fn bytes_of_any_kind_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
+    fn decoders_never_panic_on_arbitrary_bytes(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
         let _ = Command::decode(&bytes);
         let _ = ChangeSet::decode(Bytes::from(bytes.clone()));
         let _ = SecretRecord::decode(&bytes);
@@ -234,27 +257,30 @@ proptest! {
 }
 
 #[test]
-fn command_cut_off_or_with_more_is_rejected() {
+fn truncated_or_padded_command_is_rejected() {
     let fixture = Fixture::new();
     let bytes = fixture.log[0].encode();
     assert_eq!(Command::decode(&bytes).unwrap(), fixture.log[0]);
+
     for length in 0..bytes.len() {
         assert!(matches!(Command::decode(&bytes[..length]), Err(CommandError::Format(_))), "{length}");
     }
+
     let mut longer = bytes.to_vec();
     longer.push(0);
     assert!(Command::decode(&longer).is_err());
 }
 
 #[test]
-fn command_of_a_newer_level_kind_or_format_is_told_apart() {
+fn newer_command_level_kind_and_format_have_distinct_errors() {
     let fixture = Fixture::new();
     let bytes = fixture.command(Principal::System, None, CommandBody::Tick).encode();
-    let with = |place: usize, byte: u8| {
+    let with = |offset: usize, byte: u8| {
         let mut bytes = bytes.to_vec();
-        bytes[place] = byte;
+        bytes[offset] = byte;
         Command::decode(&bytes).unwrap_err()
     };
+
     assert_eq!(with(4, 99), CommandError::Level { got: FeatureLevel::new(99) });
     assert_eq!(with(6, 200), CommandError::Kind { number: 200 });
     assert_eq!(
@@ -275,7 +301,7 @@ fn command_of_a_newer_level_kind_or_format_is_told_apart() {
 }
 
 #[test]
-fn command_longer_than_allowed_is_rejected() {
+fn oversized_command_is_rejected() {
     let bytes = vec![1; state::limits::CHANGE_SET_BYTES_MAX + 1];
     assert!(matches!(Command::decode(&bytes), Err(CommandError::TooLarge { .. })));
 }
@@ -285,40 +311,44 @@ fn command_shows_kind_and_length_only() {
     let fixture = Fixture::new();
     let command = &fixture.log[0];
     assert_eq!(command.to_string(), format!("init-cluster ({} bytes)", command.encode().len()));
+
     let debug = format!("{command:?}{:?}", command.body);
     assert!(!debug.contains("114, 111, 111, 116"), "the hash of the token: {debug}");
     assert!(debug.contains("init-cluster") || debug.contains("InitCluster"));
 }
 
 #[test]
-fn key_bytes_of_every_length_are_kept_and_order_as_bytes_do() {
+fn keys_of_any_length_keep_bytes_and_order() {
     let keys: Vec<Key> = (0..200_usize).map(|length| Key::from_bytes(vec![7; length])).collect();
     for (length, key) in keys.iter().enumerate() {
         assert_eq!(key.as_bytes(), vec![7; length]);
         assert_eq!(key.clone(), *key);
     }
+
     assert!(keys.is_sorted(), "a prefix comes first, wherever the bytes lie");
     assert!(Key::from_bytes([7; 60]) < Key::from_bytes([8; 5]) && Key::from_bytes([6; 5]) < Key::from_bytes([7; 60]));
 }
 
 #[test]
-fn change_set_bytes_round_trip_and_share_their_memory() {
+fn change_set_round_trips_without_copying() {
     let fixture = Fixture::new();
     let set = &fixture.sets[0];
     let read = ChangeSet::decode(set.encoded().clone()).unwrap();
     assert_eq!(&read, set.as_ref());
+
     let start = set.encoded().as_ptr() as usize;
     let end = set.encoded().as_ptr() as usize + set.encoded().len();
     for value in read.changes.iter().filter_map(|change| change.value.as_ref()) {
         assert!((start..end).contains(&(value.as_ptr() as usize)));
     }
+
     for length in 0..set.encoded().len() {
         assert!(ChangeSet::decode(set.encoded().slice(..length)).is_err(), "{length}");
     }
 }
 
 #[test]
-fn change_set_says_what_is_wrong_with_its_bytes() {
+fn change_set_decode_error_names_the_corruption() {
     let key = TypedKey::Settings.encode();
     let set = ChangeSet::new(
         ChainId::new(0),
@@ -327,11 +357,12 @@ fn change_set_says_what_is_wrong_with_its_bytes() {
         Hash::ZERO,
         vec![Change { key, value: None }],
     );
-    let with = |place: usize, byte: u8| {
+    let with = |offset: usize, byte: u8| {
         let mut bytes = set.encoded().to_vec();
-        bytes[place] = byte;
+        bytes[offset] = byte;
         ChangeSet::decode(bytes.into()).unwrap_err().to_string()
     };
+
     assert_eq!(with(0, 2), "change set has format 2, but this build supports up to 1; a newer Cinnabar wrote it");
     assert_eq!(with(128, 7), "change set of 129 bytes is corrupt at byte 129: kind of change");
     assert_eq!(with(90, 255), "change set has a number of changes of 16711681, at most 4096 are allowed");
@@ -339,9 +370,10 @@ fn change_set_says_what_is_wrong_with_its_bytes() {
 }
 
 #[test]
-fn edits_of_a_secret_keep_their_stored_bytes() {
+fn secret_edit_encoding_is_stable() {
     use state::SecretEdit;
     use types::{Comment, ScopeSet};
+
     let edits = [
         SecretEdit::SetScopes(ScopeSet::WORKERS.into()),
         SecretEdit::AddScopes(ScopeSet::WORKERS),

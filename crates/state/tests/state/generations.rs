@@ -12,7 +12,7 @@ use crate::fixture::{Fixture, account, count_session_records, hash, new_node, op
 const NEW: NodeId = NodeId::new(9);
 
 pub(crate) fn signature(bytes: &[u8]) -> [u8; 64] {
-    std::array::from_fn(|place| bytes[place % bytes.len()])
+    std::array::from_fn(|offset| bytes[offset % bytes.len()])
 }
 
 fn fixture() -> Fixture {
@@ -24,7 +24,7 @@ fn fixture() -> Fixture {
     fixture
 }
 
-pub(crate) fn beginning() -> GenerationPlan {
+pub(crate) fn generation_plan() -> GenerationPlan {
     let envelope = TypedKey::Envelope {
         domain: KeyDomain::global(),
         epoch: KekEpoch::new(1),
@@ -47,10 +47,12 @@ fn at(generation: u32, revision: u64) -> Position {
 }
 
 #[test]
-fn generation_begins_above_what_edges_hold_and_keeps_its_statement() {
+fn new_generation_starts_above_edges_and_stores_its_statement() {
     let fixture = fixture();
-    let begun = begin_generation(&fixture.state, &beginning(), signature).unwrap();
-    // The beginning is audited like any other change. Its entry follows the restored head, and becomes the new head.
+    let begun = begin_generation(&fixture.state, &generation_plan(), signature).unwrap();
+
+    // The new generation is audited like any other change. Its entry follows the restored head, and becomes the new
+    // head.
     let before = fixture.state.audit_head().unwrap();
     let after = begun.state.audit_head().unwrap();
     assert_eq!((begun.audit.sequence, begun.audit.previous), (before.sequence + 1, before.hash));
@@ -59,6 +61,7 @@ fn generation_begins_above_what_edges_hold_and_keeps_its_statement() {
         (&begun.audit.principal, begun.audit.action),
         (&AuditPrincipal::RecoveryKey, CommandKind::BeginGeneration)
     );
+
     let state = &begun.state;
     let statement = begun.signed.statement;
     assert_eq!((statement.begins, statement.restored), (at(2, 71), fixture.state.position()));
@@ -67,14 +70,17 @@ fn generation_begins_above_what_edges_hold_and_keeps_its_statement() {
         (fixture.state.chain_hash(), begun.state.settings().unwrap().unwrap().cluster)
     );
     assert_eq!(begun.signed.signature, signature(&statement.signing_bytes()));
+
     assert_eq!(state.position(), at(2, 72));
     let kept = state.generation_record(Generation::new(2)).unwrap().unwrap();
     assert_eq!(SignedGeneration::decode(&kept.signed), Ok(begun.signed));
+
     let set = state.signer_set_by_version(2).unwrap().unwrap();
     assert_eq!((set.hash(statement.cluster), set.version), (statement.signer_set_hash, statement.signer_set));
     assert_eq!(state.settings().unwrap().unwrap().signer_set, 2);
     assert_eq!(state.first_signer_set().unwrap().map(|set| set.version), Some(2), "who joins now pins this one");
     assert_eq!(fixture.state.first_signer_set().unwrap().map(|set| set.version), Some(1));
+
     // A removed node is revoked, and cannot open anything that is sealed from now on.
     assert_eq!(state.settings().unwrap().unwrap().dek_era, 1);
     assert_eq!(state.node(NodeId::new(1)).unwrap().unwrap().revoked, Some(UnixMillis::new(5000)));
@@ -82,6 +88,7 @@ fn generation_begins_above_what_edges_hold_and_keeps_its_statement() {
     let envelope = |node| state.envelope(&KeyDomain::global(), KekEpoch::new(1), EnvelopeHolder::Node(node)).unwrap();
     assert!(envelope(NEW).is_some() && envelope(NodeId::new(2)).is_some() && envelope(NodeId::new(1)).is_none());
     assert_eq!(state.account(account("main")).unwrap(), fixture.state.account(account("main")).unwrap());
+
     // Both change sets continue the chain of the restored state. The signed statement covers the first one.
     let [first, second] = &begun.sets;
     assert_eq!(
@@ -92,20 +99,22 @@ fn generation_begins_above_what_edges_hold_and_keeps_its_statement() {
 }
 
 #[test]
-fn generation_is_loaded_from_its_records_and_goes_on_by_commands() {
+fn new_generation_reloads_from_records_and_accepts_commands() {
     let mut fixture = fixture();
-    let begun = begin_generation(&fixture.state, &beginning(), signature).unwrap();
+    let begun = begin_generation(&fixture.state, &generation_plan(), signature).unwrap();
     let loaded = State::from_records(begun.state.records()).unwrap();
     assert_eq!((loaded.head(), loaded.state_root()), (begun.state.head(), begun.state.state_root()));
     assert_eq!((loaded.applied_index(), loaded.last_time()), (fixture.state.applied_index(), UnixMillis::new(5000)));
+
     fixture.follower = loaded.propagated().clone();
     fixture.state = loaded;
     let body = CommandBody::CreateAccount { account: account("other"), name: "other".parse().unwrap() };
     let applied = fixture.apply(operator("root"), None, body);
     assert_eq!(applied.result.unwrap().position, at(2, 73));
+
     let twice = begin_generation(
         &fixture.state,
-        &GenerationPlan { nodes: Vec::new(), remove: Vec::new(), ..beginning() },
+        &GenerationPlan { nodes: Vec::new(), remove: Vec::new(), ..generation_plan() },
         signature,
     )
     .unwrap();
@@ -113,40 +122,55 @@ fn generation_is_loaded_from_its_records_and_goes_on_by_commands() {
 }
 
 #[test]
-fn generation_that_cannot_begin_says_why() {
+fn invalid_generation_plan_is_rejected_with_cause() {
     let fixture = fixture();
     type Change = fn(&mut GenerationPlan);
     type Expected = fn(&GenerationError) -> bool;
     let cases: [(&str, Change, Expected); 9] = [
-        ("no signers", |b| b.signers.clear(), |e| matches!(e, GenerationError::Signers(_))),
-        ("a threshold nobody reaches", |b| b.threshold = 2, |e| matches!(e, GenerationError::Signers(_))),
+        ("no signers", |plan| plan.signers.clear(), |e| matches!(e, GenerationError::Signers(_))),
+        ("a threshold nobody reaches", |plan| plan.threshold = 2, |e| matches!(e, GenerationError::Signers(_))),
         (
             "a signer that is removed",
-            |b| b.signers[0].node = NodeId::new(1),
+            |plan| plan.signers[0].node = NodeId::new(1),
             |e| matches!(e, GenerationError::Signers(_)),
         ),
-        ("an edge as signer", |b| b.signers[0].node = NodeId::new(2), |e| matches!(e, GenerationError::Signers(_))),
-        ("a node that is there", |b| b.nodes[0].id = NodeId::new(2), |e| matches!(e, GenerationError::Nodes(_))),
-        ("a node that is not there", |b| b.remove = vec![NodeId::new(77)], |e| matches!(e, GenerationError::Nodes(_))),
+        (
+            "an edge as signer",
+            |plan| plan.signers[0].node = NodeId::new(2),
+            |e| matches!(e, GenerationError::Signers(_)),
+        ),
+        ("a node that is there", |plan| plan.nodes[0].id = NodeId::new(2), |e| matches!(e, GenerationError::Nodes(_))),
+        (
+            "a node that is not there",
+            |plan| plan.remove = vec![NodeId::new(77)],
+            |e| matches!(e, GenerationError::Nodes(_)),
+        ),
         (
             "a record that is not the restorer's",
-            |b| b.writes.push(Write { key: TypedKey::Settings.encode(), value: None }),
+            |plan| plan.writes.push(Write { key: TypedKey::Settings.encode(), value: None }),
             |e| matches!(e, GenerationError::Record(_)),
         ),
         (
             "a key that is none",
-            |b| b.writes.push(Write { key: Key::from_bytes([Keyspace::Totals.number(), 1]), value: None }),
+            |plan| plan.writes.push(Write { key: Key::from_bytes([Keyspace::Totals.number(), 1]), value: None }),
             |e| matches!(e, GenerationError::Record(_)),
         ),
-        ("no revision left", |b| b.above = Revision::new(u64::MAX), |e| matches!(e, GenerationError::Exhausted(_))),
+        (
+            "no revision left",
+            |plan| plan.above = Revision::new(u64::MAX),
+            |e| matches!(e, GenerationError::Exhausted(_)),
+        ),
     ];
+
     for (case, change, expected) in cases {
-        let mut beginning = beginning();
-        change(&mut beginning);
-        let error = begin_generation(&fixture.state, &beginning, signature).unwrap_err();
+        let mut plan = generation_plan();
+        change(&mut plan);
+        let error = begin_generation(&fixture.state, &plan, signature).unwrap_err();
         assert!(expected(&error), "{case}: {error}");
     }
-    assert_eq!(begin_generation(&State::empty(), &beginning(), signature).unwrap_err(), GenerationError::Empty);
+
+    assert_eq!(begin_generation(&State::empty(), &generation_plan(), signature).unwrap_err(), GenerationError::Empty);
+
     let key = TypedKey::Recovery.encode();
     let records: Vec<_> = fixture.state.records().filter(|(other, _)| *other != key).collect();
     // Without this record the state root does not match the head, so the records cannot be loaded.
@@ -155,36 +179,41 @@ fn generation_that_cannot_begin_says_why() {
 }
 
 #[test]
-fn statement_of_a_generation_round_trips_and_no_byte_of_it_can_be_changed_unseen() {
-    let signed = begin_generation(&fixture().state, &beginning(), signature).unwrap().signed;
+fn generation_statement_round_trips_and_signs_every_byte() {
+    let signed = begin_generation(&fixture().state, &generation_plan(), signature).unwrap().signed;
     let bytes = signed.encode();
     assert_eq!(bytes.len(), 242);
     assert_eq!(SignedGeneration::decode(&bytes), Ok(signed));
+
     let signed_bytes = signed.statement.signing_bytes();
-    for place in 2..178 {
+    for offset in 2..178 {
         let mut other = bytes.to_vec();
-        other[place] ^= 1;
+        other[offset] ^= 1;
         let other = SignedGeneration::decode(&other).unwrap();
-        assert_ne!(other.statement.signing_bytes(), signed_bytes, "byte {place}");
+        assert_ne!(other.statement.signing_bytes(), signed_bytes, "byte {offset}");
     }
+
     for length in 0..bytes.len() {
         assert_eq!(SignedGeneration::decode(&bytes[..length]), Err(StatementError::Length { bytes: length }));
     }
+
     let mut other = bytes.to_vec();
     other[1] = 1;
     assert_eq!(SignedGeneration::decode(&other), Err(StatementError::Type { got: 1, expected: 4 }));
 }
 
 #[test]
-fn generation_has_no_sessions_and_no_codes() {
+fn new_generation_drops_sessions_and_sign_in_codes() {
     let mut fixture = Fixture::empty();
     let mut init = crate::fixture::init();
     init.settings.feature_level = state::FEATURE_LEVEL_MAX;
     fixture.apply(state::Principal::System, None, CommandBody::InitCluster(Box::new(init))).result.unwrap();
+
     for code in ["spent", "open"] {
         fixture.root(CommandBody::CreateSignInCode { code: hash(code) }).result.unwrap();
     }
     fixture.root(CommandBody::StartSession { code: hash("spent"), session: hash("session") }).result.unwrap();
-    let begun = begin_generation(&fixture.state, &beginning(), signature).unwrap();
+
+    let begun = begin_generation(&fixture.state, &generation_plan(), signature).unwrap();
     assert_eq!([&fixture.state, &begun.state].map(count_session_records), [6, 0]);
 }

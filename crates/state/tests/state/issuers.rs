@@ -1,4 +1,4 @@
-//! Rules, and the life of the logins and admissions that they give.
+//! Issuer rules, and the lifecycle of the logins and admissions that they grant.
 
 mod people;
 mod read_grants;
@@ -11,10 +11,10 @@ use state::{
 };
 use types::{KeyDomain, NodeId, UnixMillis};
 
-use self::support::{LEADER, LIFETIME_MS, expire_logins, give_logins, make_login, match_rule, member, name_rule, shop};
+use self::support::{LEADER, LIFETIME_MS, expire_logins, login_result, make_login, match_rule, member, rule_ref, shop};
 use crate::{
     fixture::{Fixture, hash, new_node, operator, token},
-    generations::{beginning, signature},
+    generations::{generation_plan, signature},
 };
 
 #[test]
@@ -30,13 +30,13 @@ fn rule_on_names_or_addresses_alone_is_rejected() {
         (Preset::Generic, "/email"),
         (Preset::Generic, "/hasgroups"),
     ] {
-        assert_eq!(fixture.add_rule(preset, claim, give_logins(1, 1)), "rule_too_wide", "{claim}");
+        assert_eq!(fixture.add_rule(preset, claim, login_result(1, 1)), "rule_too_wide", "{claim}");
     }
-    assert_eq!(fixture.add_rule(Preset::Generic, "/https:~1~1example.com~1groups", give_logins(1, 1)), "done");
+    assert_eq!(fixture.add_rule(Preset::Generic, "/https:~1~1example.com~1groups", login_result(1, 1)), "done");
 }
 
 #[test]
-fn replaced_issuer_keeps_its_use_and_takes_no_keys_of_another_with_its_url() {
+fn issuer_replacement_rejects_duplicate_keys_and_changed_purpose() {
     let mut fixture = Fixture::with_issuers();
     let mut put = |issuer: &str, key: &str, client_id: Option<&str>| {
         let url = "https://kubernetes.default".to_owned();
@@ -56,44 +56,50 @@ fn replaced_issuer_keeps_its_use_and_takes_no_keys_of_another_with_its_url() {
             CommandBody::PutIssuer { issuer: issuer.parse().unwrap(), settings, published, replace: true },
         )
     };
+
     assert_eq!([put("prod", "one", None), put("stage", "two", None), put("prod", "one", None)], ["done"; 3]);
     assert_eq!([put("third", "two", None), put("prod", "two", None)], ["issuer_has_twin"; 2]);
     assert_eq!(put("prod", "one", Some("people")), "issuer_differs");
 }
 
 #[test]
-fn edges_hold_only_rules_for_lookups_and_those_end_with_their_consumer() {
+fn only_lookup_rules_replicate_and_are_deleted_with_consumer() {
     let mut fixture = Fixture::with_issuers();
     let count = |fixture: &Fixture| {
         fixture.follower.records().filter(|(key, _)| key.keyspace() == Some(Keyspace::LookupRule)).count()
     };
-    assert_eq!(fixture.add_rule(Preset::Github, "/repository_id", give_logins(1, 1)), "done");
+
+    assert_eq!(fixture.add_rule(Preset::Github, "/repository_id", login_result(1, 1)), "done");
     assert_eq!(fixture.add_rule(Preset::Kubernetes, "/sub", RuleResult::Consumer(shop())), "done");
     assert_eq!(count(&fixture), 1);
+
     let edition = fixture.follower.issuers_edition().unwrap();
     fixture.root(CommandBody::DeleteConsumer { consumer: shop() }).result.unwrap();
-    assert_eq!((count(&fixture), fixture.state.rule(&name_rule(Preset::Kubernetes))), (0, Ok(None)));
+    assert_eq!((count(&fixture), fixture.state.rule(&rule_ref(Preset::Kubernetes))), (0, Ok(None)));
     assert_ne!(fixture.follower.issuers_edition().unwrap(), edition);
 }
 
 #[test]
-fn logins_keep_to_the_rate_and_the_cap_of_their_rule() {
+fn logins_respect_rate_and_count_limits_of_rule() {
     let mut fixture = Fixture::with_issuers();
-    fixture.add_rule(Preset::Github, "/repository_id", give_logins(3, 2));
+    fixture.add_rule(Preset::Github, "/repository_id", login_result(3, 2));
     assert_eq!(["a", "b", "c"].map(|name| fixture.log_in(name)), ["done", "done", "logins_too_fast"]);
+
     fixture.clock += 60_000;
     assert_eq!(["c", "d"].map(|name| fixture.log_in(name)), ["done", "too_many_logins"]);
+
     fixture.root(CommandBody::RevokeOperatorToken { token: token("a") }).result.unwrap();
     assert_eq!(fixture.log_in("d"), "done");
     assert_eq!(fixture.state.totals().unwrap().operator_tokens, 1);
 }
 
 #[test]
-fn login_makes_no_token_that_outlives_it_and_replaces_no_administrator() {
+fn login_cannot_create_access_that_outlives_it() {
     let mut fixture = Fixture::with_issuers();
-    fixture.add_rule(Preset::Github, "/repository_id", give_logins(1, 1));
+    fixture.add_rule(Preset::Github, "/repository_id", login_result(1, 1));
     fixture.log_in("job");
-    let end = UnixMillis::new(fixture.clock + LIFETIME_MS);
+
+    let login_expiry = UnixMillis::new(fixture.clock + LIFETIME_MS);
     let token_id = token("new");
     let hash = hash("new");
     let for_shop = |expires| CommandBody::CreateConsumerToken { consumer: shop(), token: token_id, hash, expires };
@@ -105,23 +111,32 @@ fn login_makes_no_token_that_outlives_it_and_replaces_no_administrator() {
         expires: None,
         old_until: None,
     };
-    let let_join = |role| CommandBody::CreateJoinToken {
+    let join_token = |role| CommandBody::CreateJoinToken {
         hash,
-        token: NewJoinToken { id: token_id, role, name: None, labels: Default::default(), uses: 1, expires: end },
+        token: NewJoinToken {
+            id: token_id,
+            role,
+            name: None,
+            labels: Default::default(),
+            uses: 1,
+            expires: login_expiry,
+        },
     };
-    let rule = name_rule(Preset::Generic);
+
+    let rule = rule_ref(Preset::Generic);
     let claims = [("/sub".to_owned(), "me".to_owned())].into();
     let IssuerRecord { settings, published, .. } = fixture.state.issuer(&rule.issuer).unwrap().unwrap();
     let replace_keys =
         CommandBody::PutIssuer { issuer: rule.issuer.clone(), settings: Box::new(settings), published, replace: true };
+
     for (body, outcome) in [
         (replace_keys, "login_makes_no_rule"),
-        (CommandBody::CreateRule { rule, claims, result: give_logins(1, 1) }, "login_makes_no_rule"),
-        (let_join(NodeRole::Control), "login_admits_no_control_node"),
-        (let_join(NodeRole::Edge), "done"),
+        (CommandBody::CreateRule { rule, claims, result: login_result(1, 1) }, "login_makes_no_rule"),
+        (join_token(NodeRole::Control), "login_admits_no_control_node"),
+        (join_token(NodeRole::Edge), "done"),
         (for_shop(None), "token_outlives_login"),
-        (for_shop(Some(UnixMillis::new(end.get() + 1))), "token_outlives_login"),
-        (for_shop(Some(end)), "done"),
+        (for_shop(Some(UnixMillis::new(login_expiry.get() + 1))), "token_outlives_login"),
+        (for_shop(Some(login_expiry)), "done"),
         (
             CommandBody::CreateToken {
                 token: token_id,
@@ -129,7 +144,7 @@ fn login_makes_no_token_that_outlives_it_and_replaces_no_administrator() {
                 holder,
                 permission: Permission::Edit,
                 reach: Vec::new(),
-                expires: Some(end),
+                expires: Some(login_expiry),
             },
             "login_makes_no_token",
         ),
@@ -142,19 +157,21 @@ fn login_makes_no_token_that_outlives_it_and_replaces_no_administrator() {
 }
 
 #[test]
-fn login_ends_with_its_rule_its_member_or_a_restore() {
+fn login_is_revoked_by_rule_deletion_member_deletion_or_restore() {
     let mut fixture = Fixture::with_issuers();
-    fixture.add_rule(Preset::Github, "/repository_id", give_logins(1, 1));
+    fixture.add_rule(Preset::Github, "/repository_id", login_result(1, 1));
     fixture.log_in("old");
     let late = make_login(&fixture.state, "late");
-    fixture.root(CommandBody::DeleteRule { rule: name_rule(Preset::Github) }).result.unwrap();
-    fixture.add_rule(Preset::Github, "/repository_id", give_logins(1, 1));
+
+    fixture.root(CommandBody::DeleteRule { rule: rule_ref(Preset::Github) }).result.unwrap();
+    fixture.add_rule(Preset::Github, "/repository_id", login_result(1, 1));
     assert_eq!([fixture.attempt(LEADER, late), fixture.log_in("new")], ["no_rule", "done"]);
     assert_eq!((fixture.knows_login("old"), fixture.knows_login("new")), (false, true));
 
-    let restored = begin_generation(&fixture.state, &beginning(), signature).unwrap().state;
+    let restored = begin_generation(&fixture.state, &generation_plan(), signature).unwrap().state;
     assert_eq!(restored.operator(hash("new")), Ok(None));
-    assert!(restored.rule(&name_rule(Preset::Github)).unwrap().is_some());
+    assert!(restored.rule(&rule_ref(Preset::Github)).unwrap().is_some());
+
     fixture.root(CommandBody::DeleteMember { member: member() }).result.unwrap();
     assert!(!fixture.knows_login("new"));
 }
@@ -165,7 +182,7 @@ fn expired_logins_leave_nothing_behind() {
 }
 
 #[test]
-fn pod_token_admits_one_edge_and_a_revoked_machine_none() {
+fn pod_token_is_single_use_and_rejected_for_revoked_machine() {
     let mut fixture = Fixture::with_issuers();
     fixture.add_rule(Preset::Kubernetes, "/sub", RuleResult::Edge([KeyDomain::global()].into()));
     let matched = match_rule(&fixture.state, Preset::Kubernetes);
@@ -177,11 +194,14 @@ fn pod_token_admits_one_edge_and_a_revoked_machine_none() {
         let admission = Box::new(Admission { matched: matched.clone(), machine: hash(machine), expires });
         fixture.attempt(LEADER, CommandBody::AdmitEdge { admission, enrol })
     };
+
     assert_eq!(admit(&mut fixture, 3, "uid-a", "one"), "done");
-    assert_eq!(admit(&mut fixture, 3, "uid-a", "one"), "done", "the edge has missed its answer");
+    assert_eq!(admit(&mut fixture, 3, "uid-a", "one"), "done", "the edge has missed the response");
     assert_eq!(admit(&mut fixture, 4, "uid-a", "one"), "pod_token_spent");
+
     fixture.root(CommandBody::RemoveNode { node: NodeId::new(3) }).result.unwrap();
     assert_eq!(admit(&mut fixture, 4, "uid-a", "two"), "done");
+
     fixture
         .root(CommandBody::RevokeNode { node: NodeId::new(4), epochs: Vec::new(), signer_set: None })
         .result

@@ -5,7 +5,6 @@
 mod churn;
 mod expired_tokens;
 mod fixture;
-mod fixtures;
 mod formats;
 mod generations;
 mod issuers;
@@ -15,4 +14,5 @@ mod properties;
 mod rejected;
 mod rollouts;
 mod scripts;
+mod stored_logs;
 mod time_reset;

@@ -7,12 +7,12 @@ use types::mutation::{Mutation, with};
 
 use super::{
     fixture::{Fixture, account},
-    rejected::{accept_rejects_each_kind_of_forgery_by_name_and_whole, apply_out_of_order_halts},
+    rejected::{accept_rejects_forged_change_sets_atomically, apply_out_of_order_halts},
     scripts::{data_keys, requests, roles, secrets_and_versions},
 };
 
 /// Revisions have no gaps, and a follower accepts each change set.
-fn accounts_are_made_at_one_revision_each() {
+fn each_write_takes_one_revision() {
     let mut fixture = Fixture::new();
     for number in 0..40 {
         let before = fixture.state.position();
@@ -23,21 +23,24 @@ fn accounts_are_made_at_one_revision_each() {
 }
 
 #[test]
-fn mutation_of_the_judge_is_caught_by_the_test_of_what_it_breaks() {
+fn each_apply_mutation_is_caught_by_a_test() {
     if std::env::var_os("UPDATE_GOLDENFILES").is_some() {
         // This would write the effects of the deliberate bugs into the scripts.
         return;
     }
-    accounts_are_made_at_one_revision_each();
+
+    each_write_takes_one_revision();
+
     let table: [(Mutation, fn()); 7] = [
         (Mutation::AppliedTwice, apply_out_of_order_halts),
-        (Mutation::RevisionReused, accounts_are_made_at_one_revision_each),
+        (Mutation::RevisionReused, each_write_takes_one_revision),
         (Mutation::StaleGrantAccepted, roles),
         (Mutation::RequestForgotten, requests),
         (Mutation::ExpectationIgnored, secrets_and_versions),
         (Mutation::GraceEndless, data_keys),
-        (Mutation::ChainUnchecked, accept_rejects_each_kind_of_forgery_by_name_and_whole),
+        (Mutation::ChainUnchecked, accept_rejects_forged_change_sets_atomically),
     ];
+
     let survives = |(mutation, test): &(Mutation, fn())| catch_unwind(|| with(*mutation, *test)).is_ok();
     let survivors: Vec<Mutation> = table.iter().filter(|row| survives(row)).map(|(mutation, _)| *mutation).collect();
     assert_eq!(survivors, [], "not caught");

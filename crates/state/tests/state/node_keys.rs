@@ -14,7 +14,8 @@ const EDGE: NodeId = NodeId::new(2);
 fn replace(
     fixture: &mut Fixture,
     node: NodeId,
-    (old, new): (u8, u8),
+    old: u8,
+    new: u8,
     signer_set: Option<NewSignerSet>,
 ) -> Result<(), RejectionKind> {
     let body = CommandBody::ReplaceNodeKeys {
@@ -24,25 +25,27 @@ fn replace(
         envelope_key: vec![new; 32],
         signer_set,
     };
-    fixture.own(body).result.map(drop).map_err(|rejection| rejection.kind)
+    fixture.apply_as_node(body).result.map(drop).map_err(|rejection| rejection.kind)
 }
 
 fn replace_both() -> Fixture {
     let mut fixture = Fixture::bootstrapped_at(9);
     fixture.root(CommandBody::RequestNodeKeys { node: EDGE }).result.unwrap();
-    replace(&mut fixture, EDGE, (2, 20), None).unwrap();
-    fixture.own(CommandBody::NoteOldNodeKey { node: EDGE }).result.unwrap();
+    replace(&mut fixture, EDGE, 2, 20, None).unwrap();
+    fixture.apply_as_node(CommandBody::NoteOldNodeKey { node: EDGE }).result.unwrap();
+
     let signatures = vec![SetSignature { signer: CONTROL, signature: vec![0; 64] }];
     let set =
         NewSignerSet { version: 2, threshold: 1, keys: vec![MemberKey { node: CONTROL, key: [10; 32] }], signatures };
-    replace(&mut fixture, CONTROL, (1, 10), Some(set)).unwrap();
+    replace(&mut fixture, CONTROL, 1, 10, Some(set)).unwrap();
     fixture
 }
 
 #[test]
-fn replacement_rotates_past_an_epoch_in_flight_and_leaves_the_ca_to_the_operator() {
+fn node_key_replacement_rotates_past_pending_epoch_but_keeps_ca() {
     let mut fixture = replace_both();
     fixture.root(CommandBody::RotateKek { domains: Vec::new(), reseal: false }).result.unwrap();
+
     assert_eq!(fixture.state.kek_rotation().unwrap().unwrap().replaces, [(KeyDomain::global(), KekEpoch::new(2))]);
     assert_eq!(fixture.follower.key_request(EDGE).unwrap(), None);
     assert_eq!(
@@ -53,16 +56,19 @@ fn replacement_rotates_past_an_epoch_in_flight_and_leaves_the_ca_to_the_operator
 }
 
 #[test]
-fn replacement_needs_the_current_key_and_an_unused_one_and_keeps_the_alert() {
+fn node_key_replacement_requires_current_key_and_unused_new_key() {
     let mut fixture = replace_both();
-    assert_eq!(replace(&mut fixture, EDGE, (2, 21), None), Err(RejectionKind::Precondition));
+    assert_eq!(replace(&mut fixture, EDGE, 2, 21, None), Err(RejectionKind::Precondition));
     for used in [2, 10] {
-        assert_eq!(replace(&mut fixture, EDGE, (20, used), None), Err(RejectionKind::AlreadyExists));
+        assert_eq!(replace(&mut fixture, EDGE, 20, used, None), Err(RejectionKind::AlreadyExists));
     }
-    assert_eq!(replace(&mut fixture, CONTROL, (10, 11), None), Err(RejectionKind::InvalidArgument));
-    replace(&mut fixture, EDGE, (20, 21), None).unwrap();
+    assert_eq!(replace(&mut fixture, CONTROL, 10, 11, None), Err(RejectionKind::InvalidArgument));
+
+    replace(&mut fixture, EDGE, 20, 21, None).unwrap();
     assert!(fixture.state.replaced_keys(EDGE).unwrap().unwrap().old_key_seen.is_some());
+
     fixture.root(CommandBody::RemoveNode { node: EDGE }).result.unwrap();
-    assert_eq!(replace(&mut fixture, EDGE, (21, 22), None), Err(RejectionKind::Precondition));
-    assert!(replace(&mut Fixture::bootstrapped_at(8), EDGE, (2, 20), None).is_err());
+    assert_eq!(replace(&mut fixture, EDGE, 21, 22, None), Err(RejectionKind::Precondition));
+
+    assert!(replace(&mut Fixture::bootstrapped_at(8), EDGE, 2, 20, None).is_err());
 }

@@ -47,7 +47,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 fn body(fixture: &mut Fixture, step: Step) -> CommandBody {
     let Step { kind, a, b, c, .. } = step;
     let owner = account(["acme", "rival"][usize::from(a % 8 == 0)]);
-    let shelf = store(["main", "side", "other"][usize::from(b % 3)]);
+    let store_id = store(["main", "side", "other"][usize::from(b % 3)]);
     let names = ["A", "B", "C", "D", "E"];
     let one = names[usize::from(c % 5)];
     let two = names[usize::from(a % 5)];
@@ -56,36 +56,37 @@ fn body(fixture: &mut Fixture, step: Step) -> CommandBody {
     let key = fixture.current_dek(owner).unwrap_or(dek("first"));
     let key = if c % 16 == 0 { dek(&format!("k{}", a % 4)) } else { key };
     let value = sealed(fixture.value_id(), key, usize::from(a) * 8);
+
     match kind % 34 {
         0 => CommandBody::CreateAccount { account: owner, name: "x".parse().unwrap() },
         1 | 2 => CommandBody::CreateStore {
             account: owner,
-            store: shelf,
+            store: store_id,
             name: ["main", "side", "other"][usize::from(b % 3)].parse().unwrap(),
         },
-        3 => CommandBody::DeleteStore { account: owner, store: shelf, force: c % 2 == 0 },
+        3 => CommandBody::DeleteStore { account: owner, store: store_id, force: c % 2 == 0 },
         30 => {
             let name = (a % 2 == 0).then(|| ["main", "side", "other"][usize::from(c % 3)].parse().unwrap());
-            CommandBody::UndeleteStore { account: owner, store: shelf, name }
+            CommandBody::UndeleteStore { account: owner, store: store_id, name }
         }
         31 => {
             let scopes = scopes(["workers", "containers", ""][usize::from(a % 3)]).within(types::ScopeSet::default());
-            CommandBody::EditStore { account: owner, store: shelf, scopes }
+            CommandBody::EditStore { account: owner, store: store_id, scopes }
         }
         4..=7 => {
-            let brings = fixture.current_dek(owner).is_none() || c % 8 == 0;
-            let brought =
+            let has_new_dek = fixture.current_dek(owner).is_none() || c % 8 == 0;
+            let next_dek =
                 new_dek(dek(&format!("n{}", fixture.log.len())), KekEpoch::new(1), fixture.current_dek(owner));
-            let value = if brings { sealed(fixture.value_id(), brought.id, 16) } else { value };
+            let value = if has_new_dek { sealed(fixture.value_id(), next_dek.id, 16) } else { value };
             CommandBody::CreateSecrets {
                 account: owner,
-                store: shelf,
+                store: store_id,
                 items: vec![new_secret(
                     one,
                     ["workers", "workers,access", "containers", "store"][usize::from(a % 4)],
                     value,
                 )],
-                new_dek: brings.then_some(brought),
+                new_dek: has_new_dek.then_some(next_dek),
             }
         }
         10 if b % 2 == 0 => {
@@ -96,11 +97,11 @@ fn body(fixture: &mut Fixture, step: Step) -> CommandBody {
                 .then(|| new_secret(two, "workers", sealed(fixture.value_id(), key, 16)))
                 .into_iter()
                 .collect();
-            CommandBody::SetValues { account: owner, store: shelf, values, create, new_dek: None }
+            CommandBody::SetValues { account: owner, store: store_id, values, create, new_dek: None }
         }
         8..=10 => CommandBody::SetValue {
             account: owner,
-            store: shelf,
+            store: store_id,
             secret: secret(one),
             value,
             expect: (a % 4 == 0).then_some(Version::new(u64::from(b % 4))),
@@ -111,20 +112,20 @@ fn body(fixture: &mut Fixture, step: Step) -> CommandBody {
         },
         11 => CommandBody::EditSecret {
             account: owner,
-            store: shelf,
+            store: store_id,
             secret: secret(one),
             scopes: Some(scopes(["workers", "access", "", "store"][usize::from(a % 4)])),
             comment: Some(Comment::new("comment").unwrap()),
         },
         12 => CommandBody::DeleteSecrets {
             account: owner,
-            store: shelf,
+            store: store_id,
             secrets: vec![secret(one), secret(two)],
             force: a % 2 == 0,
         },
         13 => CommandBody::DuplicateSecret {
             account: owner,
-            store: shelf,
+            store: store_id,
             source: secret(one),
             source_version: Version::new(u64::from(a % 4)),
             item: new_secret(two, "workers", value),
@@ -137,7 +138,7 @@ fn body(fixture: &mut Fixture, step: Step) -> CommandBody {
                 2 => PointerMove::Revert,
                 _ => PointerMove::DropCandidate,
             };
-            CommandBody::MovePointer { account: owner, store: shelf, secret: secret(one), to, expect: None }
+            CommandBody::MovePointer { account: owner, store: store_id, secret: secret(one), to, expect: None }
         }
         16 => CommandBody::CreateConsumer { consumer },
         17 => CommandBody::DeleteConsumer { consumer },
@@ -146,8 +147,8 @@ fn body(fixture: &mut Fixture, step: Step) -> CommandBody {
         20 | 21 => CommandBody::Bind {
             consumer,
             name: two.parse().unwrap(),
-            store: shelf,
-            target: if c % 4 == 0 { BoundTo::Store(shelf) } else { BoundTo::Secret(secret(one)) },
+            store: store_id,
+            target: if c % 4 == 0 { BoundTo::Store(store_id) } else { BoundTo::Secret(secret(one)) },
             replace: a % 2 == 0,
         },
         22 => CommandBody::Unbind { consumer, name: two.parse().unwrap() },
@@ -167,16 +168,16 @@ fn body(fixture: &mut Fixture, step: Step) -> CommandBody {
             };
             CommandBody::KekEpoch { domain: KeyDomain::global(), epoch: KekEpoch::new(1 + u32::from(b % 3)), step }
         }
-        25 | 26 => CommandBody::Undelete { account: owner, store: shelf, secret: secret(one) },
+        25 | 26 => CommandBody::Undelete { account: owner, store: store_id, secret: secret(one) },
         27 => CommandBody::Destroy {
             account: owner,
-            store: shelf,
+            store: store_id,
             secret: secret(one),
             version: (a % 2 == 0).then_some(Version::new(u64::from(b % 4))),
         },
         28 => CommandBody::EditWithReminder {
             account: owner,
-            store: shelf,
+            store: store_id,
             secret: secret(one),
             scopes: None,
             comment: None,
@@ -196,7 +197,7 @@ fn body(fixture: &mut Fixture, step: Step) -> CommandBody {
         }
         32 => {
             let read = |name: &str| ReportedRead {
-                store: shelf,
+                store: store_id,
                 secret: secret(name),
                 kind: consumer.kind,
                 name: consumer.name.clone(),
@@ -222,18 +223,22 @@ fn run(steps: &[Step]) -> Fixture {
             grace: true,
         });
     }
+
     // Half of the logs rise to the newest level first.
-    for level in (2..=FEATURE_LEVEL_MAX.get()).map(FeatureLevel::new).filter(|_| steps.len().is_multiple_of(2)) {
+    let last_level = if steps.len().is_multiple_of(2) { FEATURE_LEVEL_MAX.get() } else { 1 };
+    for level in (2..=last_level).map(FeatureLevel::new) {
         let node = NodeId::new(1);
         let feature_level = level;
         fixture.apply(Principal::Node { node }, None, CommandBody::UpdateNode { node, address: None, feature_level });
         fixture.root(CommandBody::RaiseFeatureLevel { to: level }).result.unwrap();
     }
+
     for step in steps {
         fixture.clock += u64::from(step.wait);
         // Leaders change, and the next one's clock may be behind.
         let ahead = fixture.clock;
         fixture.clock -= u64::from(step.c).min(fixture.clock);
+
         let body = body(&mut fixture, *step);
         let housekeeping = matches!(body, CommandBody::Tick | CommandBody::Step { .. } | CommandBody::NoteReads { .. });
         let principal = if housekeeping { Principal::Node { node: NodeId::new(1) } } else { operator("root") };
@@ -251,7 +256,7 @@ fn replay(log: &[Command]) -> (State, Vec<state::Applied>) {
     (state, applied)
 }
 
-fn same(one: &State, other: &State) {
+fn assert_same_state(one: &State, other: &State) {
     assert!(one.records().eq(other.records()), "records differ");
     assert_eq!(one.head(), other.head());
     assert_eq!(one.state_root(), other.state_root());
@@ -259,7 +264,7 @@ fn same(one: &State, other: &State) {
 }
 
 /// Checks that the parts of a state agree: pointers, names, counts and reverse indexes.
-fn is_sound(state: &State) {
+fn assert_consistent(state: &State) {
     let mut secrets = BTreeMap::new();
     let mut bindings = 0;
     let mut bound_by = 0;
@@ -270,6 +275,7 @@ fn is_sound(state: &State) {
     let mut copies = 0;
     let mut indexed = 0;
     let mut reminders = 0;
+
     for (key, bytes) in state.records() {
         match key.decode().unwrap() {
             TypedKey::Secret { store, secret } => {
@@ -283,6 +289,7 @@ fn is_sound(state: &State) {
                     let value = state.value(secret, entry.value_id).unwrap().expect("a version has no value");
                     assert!(state.dek(record.account, value.dek).unwrap().is_some(), "a value has no data key");
                 }
+
                 values += record.versions.len();
                 if !record.deleting {
                     assert_eq!(state.secret_id(store, &record.name).unwrap(), Some(secret));
@@ -368,6 +375,7 @@ fn is_sound(state: &State) {
             _ => {}
         }
     }
+
     assert!(uses.is_empty(), "data keys that no epoch counts");
     assert_eq!(bindings, bound_by);
     assert_eq!(values, 0, "values that no version names");
@@ -376,6 +384,7 @@ fn is_sound(state: &State) {
         (0, 0, 0),
         "copies, and what finds them and reminders by time, belong together"
     );
+
     for owner in ["acme", "rival"].map(account) {
         let usage = state.usage(owner).unwrap();
         assert_eq!(usage.secrets, secrets.get(&owner).copied().unwrap_or(0));
@@ -387,14 +396,20 @@ fn is_sound(state: &State) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 48, failure_persistence: None, rng_seed: proptest::test_runner::RngSeed::Fixed(7), ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig {
+        cases: 48,
+        failure_persistence: None,
+        rng_seed: proptest::test_runner::RngSeed::Fixed(7),
+        ..ProptestConfig::default()
+    })]
 
     #[test]
-    fn log_equal_gives_equal_state_hashes_and_replies(steps in steps()) {
+    fn log_replay_is_deterministic(steps in steps()) {
         let fixture = run(&steps);
         let (state, applied) = replay(&fixture.log);
-        same(&state, &fixture.state);
-        is_sound(&state);
+        assert_same_state(&state, &fixture.state);
+        assert_consistent(&state);
+
         // Each change set equals the one of the first run, byte for byte, and revisions have no gaps.
         let sets: Vec<_> = applied.iter().filter_map(|applied| applied.change_set.clone()).collect();
         prop_assert_eq!(sets.len(), fixture.sets.len());
@@ -402,6 +417,7 @@ proptest! {
             prop_assert_eq!(one.encoded(), other.encoded());
             prop_assert_eq!(one.position().revision.get(), revision);
         }
+
         // Audit entries form one chain that ends at the head.
         let mut previous = types::Hash::ZERO;
         for entry in applied.iter().filter_map(|applied| applied.audit.as_ref()) {
@@ -412,27 +428,31 @@ proptest! {
     }
 
     #[test]
-    fn state_of_its_records_is_itself(steps in steps()) {
+    fn state_round_trips_through_records(steps in steps()) {
         let fixture = run(&steps);
-        same(&State::from_records(fixture.state.records()).unwrap(), &fixture.state);
+        assert_same_state(&State::from_records(fixture.state.records()).unwrap(), &fixture.state);
+
         // The state depends neither on the order of the records nor on their history.
         let mut records: Vec<_> = fixture.state.records().collect();
         records.reverse();
-        same(&State::from_records(records).unwrap(), &fixture.state);
-        let of_records = Propagated::from_records(fixture.follower.head(), fixture.follower.records().map(|(k, v)| (k.clone(), v.bytes(k).unwrap())));
+        assert_same_state(&State::from_records(records).unwrap(), &fixture.state);
+
+        let records = fixture.follower.records().map(|(key, value)| (key.clone(), value.bytes(key).unwrap()));
+        let of_records = Propagated::from_records(fixture.follower.head(), records);
         prop_assert_eq!(of_records.state_root(), fixture.follower.state_root());
     }
 
     #[test]
-    fn state_goes_on_from_its_records_as_if_it_had_never_stopped(steps in steps(), cut in any::<prop::sample::Index>()) {
+    fn state_reloaded_mid_log_reaches_same_result(steps in steps(), cut in any::<prop::sample::Index>()) {
         let fixture = run(&steps);
         let cut = cut.index(fixture.log.len());
         let (before, _) = replay(&fixture.log[..cut]);
+
         let mut state = State::from_records(before.records()).unwrap();
         for (command, index) in fixture.log.iter().zip(1..).skip(cut) {
             state.apply(LogIndex::new(index), command).unwrap();
         }
-        same(&state, &fixture.state);
+        assert_same_state(&state, &fixture.state);
     }
 
     #[test]
@@ -441,6 +461,7 @@ proptest! {
         let state = fixture.state.propagated();
         let hashes = state.bucket_hashes();
         prop_assert_eq!(state_root_of_buckets(&hashes), Some(state.state_root()));
+
         let mut seen = 0;
         for bucket in 0..state::BUCKETS {
             let records: Vec<_> = state.bucket_records(bucket..bucket + 1).collect();
@@ -452,7 +473,11 @@ proptest! {
     }
 
     #[test]
-    fn set_with_a_changed_byte_is_rejected_and_leaves_no_trace(steps in steps(), at in any::<prop::sample::Index>(), bit in 0..8_u8) {
+    fn change_set_with_flipped_bit_is_rejected_atomically(
+        steps in steps(),
+        at in any::<prop::sample::Index>(),
+        bit in 0..8_u8
+    ) {
         let fixture = run(&steps);
         let last = fixture.sets.last().unwrap();
         let mut follower = Propagated::empty();
@@ -460,15 +485,18 @@ proptest! {
             follower.accept(set).unwrap();
         }
         let before = follower.clone();
+
         let mut bytes = last.encoded().to_vec();
         let at = at.index(bytes.len());
         bytes[at] ^= 1 << bit;
         if let Ok(forged) = ChangeSet::decode(bytes.into()) {
             prop_assert!(follower.accept(&forged).is_err(), "byte {} of {:?}", at, last);
         }
+
         prop_assert_eq!(follower.head(), before.head());
         prop_assert_eq!(follower.state_root(), before.state_root());
         prop_assert!(follower.records().eq(before.records()));
+
         follower.accept(last).unwrap();
         let cluster = ClusterId::from_bytes(id("cluster"));
         let statement: BatchStatement = follower.batch_statement(cluster);
@@ -483,11 +511,13 @@ fn clone_does_not_see_later_changes() {
     fixture.root(CommandBody::CreateAccount { account: account("acme"), name: "x".parse().unwrap() });
     let before = fixture.state.clone();
     let records: Vec<(Key, _)> = before.records().collect();
+
     fixture.root(CommandBody::CreateStore {
         account: account("acme"),
         store: store("main"),
         name: "main".parse().unwrap(),
     });
+
     assert!(before.records().eq(records));
     assert_ne!(before.state_root(), fixture.state.state_root());
     assert_eq!(before.next_job(), None::<JobId>);

@@ -23,27 +23,30 @@ const LEADER: Principal = Principal::Node { node: NodeId::new(1) };
 const SOAK_MS: u64 = 5000;
 const PAIR: [&str; 2] = ["CERT", "KEY"];
 
-fn found() -> Fixture {
-    found_at(types::FeatureLevel::new(8))
+fn bootstrap() -> Fixture {
+    bootstrap_at(types::FeatureLevel::new(8))
 }
 
-fn found_at(level: types::FeatureLevel) -> Fixture {
+fn bootstrap_at(level: types::FeatureLevel) -> Fixture {
     let mut fixture = Fixture::empty();
     let mut init = init();
     init.settings.feature_level = level;
     fixture.apply(Principal::System, None, CommandBody::InitCluster(Box::new(init))).result.unwrap();
+
     for edge in 3..=11 {
         fixture
             .root(CommandBody::RegisterNode { node: new_node(edge, &format!("edge-{edge}"), NodeRole::Edge) })
             .result
             .unwrap();
     }
+
     let account = account("acme");
     let store = store("main");
     let set = [("canary".to_owned(), "true".to_owned())].into();
     fixture.root(CommandBody::LabelNode { node: NodeId::new(2), set, remove: Vec::new() }).result.unwrap();
     fixture.root(CommandBody::CreateAccount { account, name: "acme".parse().unwrap() }).result.unwrap();
     fixture.root(CommandBody::CreateStore { account, store, name: "main".parse().unwrap() }).result.unwrap();
+
     let items = PAIR.map(|name| new_secret(name, "workers", seal(&mut fixture))).into();
     let new_dek = Some(new_dek(dek("first"), KekEpoch::new(1), None));
     fixture.root(CommandBody::CreateSecrets { account, store, items, new_dek }).result.unwrap();
@@ -150,19 +153,22 @@ fn read_end(fixture: &Fixture, rollout: Position) -> RolloutEnd {
 }
 
 #[test]
-fn rollout_moves_on_only_when_every_edge_has_reported_and_a_new_one_is_healthy() {
-    let mut fixture = found();
+fn rollout_advances_only_when_all_edges_report_and_new_edge_is_healthy() {
+    let mut fixture = bootstrap();
     let id = start(&mut fixture, &PAIR, plan(&[canary(), share(50)]));
     assert_eq!(PAIR.map(|name| list_reached(&fixture, name)), [vec![2], vec![2]]);
+
     report(&mut fixture, id, 1, &[3], &HealthOutcome::Healthy);
     assert_eq!(
         soak(&mut fixture, id),
         RolloutStep::Silent(vec!["edge-1".parse().unwrap()]),
         "an edge outside the stage has no say"
     );
+
     report(&mut fixture, id, 1, &[2], &HealthOutcome::Unread);
     assert_eq!(soak(&mut fixture, id), RolloutStep::Unread);
     assert!(step(&mut fixture, id).result.is_err());
+
     report(&mut fixture, id, 1, &[2], &HealthOutcome::Healthy);
     step(&mut fixture, id).result.unwrap();
 
@@ -171,6 +177,7 @@ fn rollout_moves_on_only_when_every_edge_has_reported_and_a_new_one_is_healthy()
         reached == list_reached(&fixture, "KEY") && reached[0] == 2 && (5..=6).contains(&reached.len()),
         "{reached:?}"
     );
+
     report(&mut fixture, id, 2, &reached[1..], &HealthOutcome::Unread);
     report(&mut fixture, id, 1, &[2], &HealthOutcome::Healthy);
     assert_eq!(
@@ -178,11 +185,14 @@ fn rollout_moves_on_only_when_every_edge_has_reported_and_a_new_one_is_healthy()
         RolloutStep::Silent(vec!["edge-1".parse().unwrap()]),
         "the canary may have failed since"
     );
+
     report(&mut fixture, id, 2, &[2], &HealthOutcome::Healthy);
     assert_eq!(soak(&mut fixture, id), RolloutStep::Unread, "the canary does not speak for the new edges");
+
     report(&mut fixture, id, 2, &reached[1..2], &HealthOutcome::Healthy);
     fixture.root(steer(id, RolloutAction::Pause)).result.unwrap();
     assert_eq!(soak(&mut fixture, id), RolloutStep::Paused);
+
     fixture.root(steer(id, RolloutAction::Resume)).result.unwrap();
     step(&mut fixture, id).result.unwrap();
     assert_eq!(
@@ -192,13 +202,15 @@ fn rollout_moves_on_only_when_every_edge_has_reported_and_a_new_one_is_healthy()
 }
 
 #[test]
-fn enough_failures_drop_all_candidates_and_the_audit_entry_says_why() {
-    let mut fixture = found();
+fn failure_threshold_drops_all_candidates_and_audits_cause() {
+    let mut fixture = bootstrap();
     let id = start(&mut fixture, &PAIR, RolloutPlan { failures: 2, ..plan(&[share(100)]) });
     fixture.root(steer(id, RolloutAction::Pause)).result.unwrap();
+
     report(&mut fixture, id, 1, &[4, 4], &failure());
     report(&mut fixture, id, 1, &[4], &HealthOutcome::Healthy);
     assert_eq!(soak(&mut fixture, id), RolloutStep::Paused, "an edge counts once");
+
     report(&mut fixture, id, 1, &[5], &failure());
     let entry = step(&mut fixture, id).audit.unwrap();
 
@@ -214,8 +226,8 @@ fn enough_failures_drop_all_candidates_and_the_audit_entry_says_why() {
 }
 
 #[test]
-fn stage_that_has_failed_at_all_its_edges_ends_a_plan_that_allows_more_failures() {
-    let mut fixture = found();
+fn failure_on_all_stage_edges_fails_rollout_below_threshold() {
+    let mut fixture = bootstrap();
     let id = start(&mut fixture, &PAIR, RolloutPlan { failures: 2, ..plan(&[canary(), share(50)]) });
     fixture.root(steer(id, RolloutAction::Pause)).result.unwrap();
     report(&mut fixture, id, 1, &[2], &failure());
@@ -224,12 +236,13 @@ fn stage_that_has_failed_at_all_its_edges_ends_a_plan_that_allows_more_failures(
 }
 
 #[test]
-fn share_has_exactly_its_edges_which_stay_and_differ_between_secrets() {
-    let mut fixture = found();
+fn percentage_selection_is_exact_stable_and_per_secret() {
+    let mut fixture = bootstrap();
     let mut choose = |name: &str, percent: u8| -> BTreeSet<u64> {
         start(&mut fixture, &[name], plan(&[share(percent)]));
         list_reached(&fixture, name).into_iter().collect()
     };
+
     let few = choose("CERT", 1);
     let half = choose("CERT", 50);
     assert_eq!((few.len(), half.len(), few.is_subset(&half)), (1, 5, true));
@@ -238,19 +251,22 @@ fn share_has_exactly_its_edges_which_stay_and_differ_between_secrets() {
 }
 
 #[test]
-fn share_whose_edges_have_left_takes_others_and_a_plan_may_allow_silence() {
-    let mut fixture = found();
+fn percentage_stage_reselects_departed_edges_and_may_allow_silence() {
+    let mut fixture = bootstrap();
     let id = start(&mut fixture, &PAIR, RolloutPlan { silent_edges: 1, ..plan(&[share(10), share(30)]) });
+
     let node = NodeId::new(list_reached(&fixture, "CERT")[0]);
     fixture.root(CommandBody::RemoveNode { node }).result.unwrap();
     assert_eq!(soak(&mut fixture, id), RolloutStep::ChooseAgain);
     step(&mut fixture, id).result.unwrap();
+
     let other = list_reached(&fixture, "CERT");
     assert_eq!(
         (other.len(), soak(&mut fixture, id)),
         (1, RolloutStep::Unread),
         "silence may be allowed, but it is not health"
     );
+
     report(&mut fixture, id, 1, &other, &HealthOutcome::Healthy);
     step(&mut fixture, id).result.unwrap();
     let added: Vec<u64> = list_reached(&fixture, "CERT").into_iter().filter(|edge| !other.contains(edge)).collect();
@@ -266,11 +282,12 @@ fn change_of_one_secret_overtakes_the_whole_rollout() {
     let pointer = |to| CommandBody::MovePointer { account, store, secret, to, expect: None };
     let note = String::new;
     let overtake = |make_body: &dyn Fn(&mut Fixture) -> CommandBody| {
-        let mut fixture = found();
+        let mut fixture = bootstrap();
         let id = start(&mut fixture, &PAIR, plan(&[canary()]));
         report(&mut fixture, id, 1, &[2], &HealthOutcome::Unread);
         let body = make_body(&mut fixture);
         fixture.root(body).result.unwrap();
+
         (
             read_end(&fixture, id),
             fixture
@@ -280,6 +297,7 @@ fn change_of_one_secret_overtakes_the_whole_rollout() {
                 .map(|_| read_versions(&fixture, "KEY")),
         )
     };
+
     let dropped = Some((1, 1));
     let promoted = Some((2, 2));
     assert_eq!(
@@ -297,6 +315,7 @@ fn change_of_one_secret_overtakes_the_whole_rollout() {
     );
     assert_eq!(overtake(&|_| pointer(PointerMove::DropCandidate)), (RolloutEnd::Aborted { note: note() }, dropped));
     assert_eq!(overtake(&|_| pointer(PointerMove::Promote)), (RolloutEnd::Promoted { note: note() }, promoted));
+
     let version = Some(Version::new(2));
     assert_eq!(overtake(&|_| CommandBody::Destroy { account, store, secret, version }), (RolloutEnd::Deleted, dropped));
     let delete = CommandBody::DeleteSecrets { account, store, secrets: vec![secret], force: true };
@@ -315,6 +334,7 @@ fn change_of_one_secret_overtakes_the_whole_rollout() {
         CommandBody::SetValues { account, store, values: vec![same], create: Vec::new(), new_dek: None }
     };
     assert_eq!(overtake(&write_same_value), (RolloutEnd::Replaced, dropped));
+
     let move_store = |fixture: &mut Fixture| {
         let epoch = NewEpoch {
             domain: "eu".parse().unwrap(),
@@ -330,7 +350,7 @@ fn change_of_one_secret_overtakes_the_whole_rollout() {
 
 #[test]
 fn conditional_write_replaces_a_rollout_only_if_it_expects_its_version() {
-    let mut fixture = found();
+    let mut fixture = bootstrap();
     let mut write = |same_as: Option<u64>, expect: u64, plan: RolloutPlan| {
         let same_as = same_as.map(Version::new);
         let expect = Some(Version::new(expect));
@@ -352,16 +372,20 @@ fn conditional_write_replaces_a_rollout_only_if_it_expects_its_version() {
             new_dek: None,
             plan,
         });
+
         let staged = fixture.follower.staged(secret("CERT")).unwrap().map(|staged| staged.version.get());
         (applied.result.err().map(|rejection| rejection.reason().unwrap().0), staged)
     };
+
     let in_stages = || plan(&[canary()]);
     let at_once = RolloutPlan::default;
     let rejected = (Some("staged_version_not_expected".to_owned()), Some(2));
+
     assert_eq!(write(None, 1, in_stages()), (None, Some(2)));
     assert_eq!(write(None, 1, in_stages()), rejected);
     assert_eq!(write(None, 1, at_once()), rejected);
     assert_eq!(write(Some(1), 1, at_once()), rejected, "the old value would replace the candidate, too");
+
     for expect in [1, 2] {
         assert_eq!(write(Some(2), expect, in_stages()), (None, Some(2)), "a repeated write replaces nothing");
     }
@@ -372,34 +396,38 @@ fn conditional_write_replaces_a_rollout_only_if_it_expects_its_version() {
 
 #[test]
 fn largest_deletion_has_room_to_end_all_rollouts_of_a_store() {
-    let mut fixture = found_at(FEATURE_LEVEL_MAX);
+    let mut fixture = bootstrap_at(FEATURE_LEVEL_MAX);
     let account = account("acme");
     let store = store("main");
     fixture
         .root(CommandBody::EditQuota { account, stores: None, secrets: Some(2000), value_bytes: None })
         .result
         .unwrap();
+
     let names: Vec<String> = (1..ITEMS_MAX + STAGED_PER_STORE_MAX).map(|number| format!("S{number}")).collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
     for part in names.chunks(ITEMS_MAX) {
         let items = part.iter().map(|name| new_secret(name, "workers", seal(&mut fixture))).collect();
         fixture.root(CommandBody::CreateSecrets { account, store, items, new_dek: None }).result.unwrap();
     }
+
     let id = start(&mut fixture, &names[ITEMS_MAX - 1..], plan(&[canary()]));
     let one_more = make_write(&mut fixture, &["CERT"], plan(&[canary()]));
     assert_eq!(fixture.root(one_more).result.unwrap_err().reason().unwrap().0, "too_many_staged");
+
     let secrets = names[..ITEMS_MAX].iter().map(|name| secret(name)).collect();
     fixture.root(CommandBody::DeleteSecrets { account, store, secrets, force: true }).result.unwrap();
     assert_eq!(read_end(&fixture, id), RolloutEnd::Deleted);
 }
 
 #[test]
-fn default_plan_stages_plain_writes_but_neither_urgent_ones_nor_bare_candidates() {
-    let mut fixture = found();
+fn default_plan_skips_urgent_writes_and_bare_candidates() {
+    let mut fixture = bootstrap();
     let account = account("acme");
     let store = store("main");
     let secret = secret("CERT");
     fixture.root(CommandBody::SetDefaultPlan { account, store, plan: plan(&[canary()]) }).result.unwrap();
+
     let set = |fixture: &mut Fixture, stage| {
         let value = seal(fixture);
         let body = CommandBody::SetValue {
@@ -415,18 +443,21 @@ fn default_plan_stages_plain_writes_but_neither_urgent_ones_nor_bare_candidates(
         };
         fixture.root(body).result.unwrap().body
     };
+
     assert!(matches!(set(&mut fixture, Stage::Current), ReplyBody::RolloutStarted { .. }));
     assert_eq!((list_reached(&fixture, "CERT"), read_versions(&fixture, "CERT")), (vec![2], (1, 2)));
+
     set(&mut fixture, Stage::Candidate);
     assert_eq!((list_reached(&fixture, "CERT"), read_versions(&fixture, "CERT")), (Vec::new(), (1, 2)));
+
     start(&mut fixture, &["CERT"], RolloutPlan::default());
     assert_eq!(read_versions(&fixture, "CERT").0, 4);
 }
 
 #[test]
-fn rollout_that_is_taken_back_outdates_only_a_backup_that_has_it() {
+fn aborted_rollout_outdates_only_backup_that_contains_it() {
     for is_saved in [false, true] {
-        let mut fixture = found();
+        let mut fixture = bootstrap();
         let id = start(&mut fixture, &PAIR, plan(&[canary()]));
         if is_saved {
             fixture
@@ -434,39 +465,44 @@ fn rollout_that_is_taken_back_outdates_only_a_backup_that_has_it() {
                 .result
                 .unwrap();
         }
+
         fixture.root(steer(id, RolloutAction::Abort)).result.unwrap();
         assert_eq!(fixture.state.last_outdating().unwrap().is_some(), is_saved);
     }
 }
 
 #[test]
-fn account_forgets_the_rollouts_that_have_ended_first() {
-    let mut fixture = found();
+fn oldest_finished_rollouts_are_pruned_first() {
+    let mut fixture = bootstrap();
     let long = start(&mut fixture, &["KEY"], plan(&[canary()]));
     let short: Vec<_> = (0..=ENDED_ROLLOUTS_KEPT).map(|_| start(&mut fixture, &["CERT"], plan(&[canary()]))).collect();
+
     for id in [long, short[ENDED_ROLLOUTS_KEPT]] {
         fixture.clock += 1;
         fixture.root(steer(id, RolloutAction::Promote)).result.unwrap();
     }
+
     let kept = fixture.state.list_rollouts(account("acme"));
     assert_eq!((kept.len(), kept.contains(&long), kept.contains(&short[1])), (ENDED_ROLLOUTS_KEPT, true, false));
 }
 
 #[test]
 fn deleted_secret_is_kept_without_the_candidate_of_its_rollout() {
-    let mut fixture = found();
+    let mut fixture = bootstrap();
     start(&mut fixture, &PAIR, plan(&[canary()]));
+
     let account = account("acme");
     let store = store("main");
     let secrets = vec![secret("CERT")];
     fixture.root(CommandBody::DeleteSecrets { account, store, secrets, force: true }).result.unwrap();
+
     let kept = fixture.state.deleted_secret(store, secret("CERT")).unwrap().unwrap().secret;
     assert_eq!((kept.candidate, kept.versions.len()), (None, 1));
 }
 
 #[test]
 fn bad_plan_is_rejected() {
-    let mut fixture = found();
+    let mut fixture = bootstrap();
     let unknown = PlanStage::Label { key: "canary".into(), value: "yes".into() };
     for (bad, reason) in [
         (plan(&[share(50), share(10)]), "shares_not_rising"),

@@ -1,5 +1,5 @@
-//! Golden scripts: commands and their results. To write the expected output anew, set `UPDATE_GOLDENFILES=1` and review
-//! the difference.
+//! Golden scripts: commands and their results. To regenerate the expected output, set `UPDATE_GOLDENFILES=1` and review
+//! the diff.
 //!
 //! A prefix names the principal (`alice:`, `node1:`, `system:`). Without a prefix it is `root`. `wait 5m` moves the
 //! clock. `request=ID/CONTENT` gives a command a request id. The output is the reply or the rejection. The tag
@@ -9,7 +9,7 @@
 mod arguments;
 mod domains;
 mod entries;
-mod looks;
+mod queries;
 mod rotation;
 mod values;
 mod workers;
@@ -30,7 +30,7 @@ use self::{
     arguments::{
         Args, create_token_with, duration, enrol, grant, grants, holder, member, role, rotate_authority, signer_set,
     },
-    entries::shown_entry,
+    entries::format_entry,
 };
 use super::fixture::{
     Fixture, account, dek, envelope, hash, id, init, new_dek, new_node, new_secret, operator, request, scopes, sealed,
@@ -103,7 +103,7 @@ impl Script {
         Self { fixture: Fixture::empty(), names: BTreeMap::new() }
     }
 
-    /// The command that a line stands for.
+    /// Parses a script line into a command.
     fn body(&mut self, line: &Line, args: &mut Args<'_>) -> Result<CommandBody, Failure> {
         let now = self.fixture.clock;
         Ok(match line.name.as_str() {
@@ -125,11 +125,11 @@ impl Script {
                 CommandBody::CreateStore { account, store, name: name.parse()? }
             }
             "delete-store" => {
-                let (account, store) = args.at()?;
+                let (account, store) = args.account_and_store()?;
                 CommandBody::DeleteStore { account, store, force: args.flag("force") }
             }
             "undelete-store" => {
-                let (account, store) = args.at()?;
+                let (account, store) = args.account_and_store()?;
                 CommandBody::UndeleteStore {
                     account,
                     store,
@@ -142,11 +142,11 @@ impl Script {
                 let quota = match (secrets, args.number("stores")?, args.number("bytes")?) {
                     (None, None, None) => None,
                     (secrets, stores, bytes) => {
-                        let own = Quota::default();
+                        let default = Quota::default();
                         Some(Quota {
-                            secrets: secrets.map_or(own.secrets, |n| n as u32),
-                            stores: stores.map_or(own.stores, |n| n as u32),
-                            value_bytes: bytes.map_or(own.value_bytes, |n| n as u32),
+                            secrets: secrets.map_or(default.secrets, |n| n as u32),
+                            stores: stores.map_or(default.stores, |n| n as u32),
+                            value_bytes: bytes.map_or(default.value_bytes, |n| n as u32),
                         })
                     }
                 };
@@ -165,20 +165,20 @@ impl Script {
             "set-value" => self.set_value(args)?,
             "set-values" => self.set_values(args)?,
             "edit-secret" => {
-                let (account, store) = args.at()?;
+                let (account, store) = args.account_and_store()?;
                 let secret = secret(&args.next()?);
                 let scopes = args.key("scopes").map(|names| scopes(&names));
                 let comment = args.key("comment").map(Comment::new).transpose()?;
                 CommandBody::EditSecret { account, store, secret, scopes, comment }
             }
             "change-secret" => {
-                let (account, store) = args.at()?;
+                let (account, store) = args.account_and_store()?;
                 let secret = secret(&args.next()?);
                 let edits = args.rest().iter().map(|text| arguments::secret_edit(text)).collect::<Result<_, _>>()?;
                 CommandBody::ChangeSecret { account, store, secret, edits }
             }
             "delete-secrets" => {
-                let (account, store) = args.at()?;
+                let (account, store) = args.account_and_store()?;
                 let force = args.flag("force");
                 let many = args.number("filled")?.unwrap_or(0);
                 let mut secrets: Vec<_> = args.rest().iter().map(|name| secret(name)).collect();
@@ -186,7 +186,7 @@ impl Script {
                 CommandBody::DeleteSecrets { account, store, secrets, force }
             }
             "duplicate-secret" => {
-                let (account, store) = args.at()?;
+                let (account, store) = args.account_and_store()?;
                 let source = secret(&args.next()?);
                 let source_version = args.version("version")?.unwrap_or(Version::new(1));
                 let value = self.value(account, args)?;
@@ -194,7 +194,7 @@ impl Script {
                 CommandBody::DuplicateSecret { account, store, source, source_version, item, new_dek: None }
             }
             "move-pointer" => {
-                let (account, store) = args.at()?;
+                let (account, store) = args.account_and_store()?;
                 let secret = secret(&args.next()?);
                 let verb = args.next()?;
                 let to = match verb.as_str() {
@@ -207,7 +207,7 @@ impl Script {
                 CommandBody::MovePointer { account, store, secret, to, expect: args.version("expect")? }
             }
             "reseal" => {
-                let (account, store) = args.at()?;
+                let (account, store) = args.account_and_store()?;
                 let secret = secret(&args.next()?);
                 let version = args.version("version")?.unwrap_or(Version::new(1));
                 let record = self.fixture.state.secret_even_deleting(store, secret)?.ok_or("no such secret")?;
@@ -453,12 +453,12 @@ impl Script {
                 CommandBody::EditLimits { account, edit }
             }
             "undelete" => {
-                let (account, store) = args.at()?;
+                let (account, store) = args.account_and_store()?;
                 let secret = secret(&args.next()?);
                 CommandBody::Undelete { account, store, secret }
             }
             "destroy" => {
-                let (account, store) = args.at()?;
+                let (account, store) = args.account_and_store()?;
                 let secret = secret(&args.next()?);
                 CommandBody::Destroy { account, store, secret, version: args.version("version")? }
             }
@@ -476,24 +476,25 @@ impl Script {
                 }
             }
             "edit-reminded" => {
-                let (account, store) = args.at()?;
+                let (account, store) = args.account_and_store()?;
                 let secret = secret(&args.next()?);
-                let never = |args: &mut Args<'_>, key: &str, now| -> Result<Option<Option<UnixMillis>>, Failure> {
-                    match args.key(key).as_deref() {
-                        None => Ok(None),
-                        Some("never") => Ok(Some(None)),
-                        Some(text) => Ok(Some(Some(UnixMillis::new(now + duration(text)?)))),
-                    }
-                };
-                let expires = never(args, "expires", now)?;
-                let rotate_every_ms = never(args, "rotate", 0)?.map(|every| every.map(UnixMillis::get));
+                let time_or_never =
+                    |args: &mut Args<'_>, key: &str, now| -> Result<Option<Option<UnixMillis>>, Failure> {
+                        match args.key(key).as_deref() {
+                            None => Ok(None),
+                            Some("never") => Ok(Some(None)),
+                            Some(text) => Ok(Some(Some(UnixMillis::new(now + duration(text)?)))),
+                        }
+                    };
+                let expires = time_or_never(args, "expires", now)?;
+                let rotate_every_ms = time_or_never(args, "rotate", 0)?.map(|every| every.map(UnixMillis::get));
                 let comment = args.key("comment").map(Comment::new).transpose()?;
                 let reminder = ReminderEdit { expires, rotate_every_ms };
                 CommandBody::EditWithReminder { account, store, secret, scopes: None, comment, reminder }
             }
             "revoke-token" => CommandBody::RevokeOperatorToken { token: token(&args.next()?) },
             "edit-store" => {
-                let (account, store) = args.at()?;
+                let (account, store) = args.account_and_store()?;
                 CommandBody::EditStore {
                     account,
                     store,
@@ -526,27 +527,28 @@ impl Script {
 
     /// Parses `create-secrets ACCOUNT STORE NAME... [scopes=] [dek=] [new-dek=] [bytes=]`.
     fn create_secrets(&mut self, args: &mut Args<'_>) -> Result<CommandBody, Failure> {
-        let (account, store) = args.at()?;
+        let (account, store) = args.account_and_store()?;
         let scopes = args.key("scopes").unwrap_or("workers".into());
         let replaces =
             args.key("replaces").map_or(self.fixture.current_dek(account), |name| (name != "none").then(|| dek(&name)));
-        let brought = args.key("new-dek").map(|name| new_dek(dek(&name), KekEpoch::new(1), replaces));
+        let next_dek = args.key("new-dek").map(|name| new_dek(dek(&name), KekEpoch::new(1), replaces));
         let first = self.value(account, args)?;
+
         let mut items = Vec::new();
         for name in args.rest() {
             let mut value = first.clone();
             value.value_id = self.fixture.value_id();
-            if let Some(brought) = &brought {
-                value.dek = brought.id;
+            if let Some(next_dek) = &next_dek {
+                value.dek = next_dek.id;
             }
             items.push(new_secret(&name, &scopes, value));
         }
-        Ok(CommandBody::CreateSecrets { account, store, items, new_dek: brought })
+        Ok(CommandBody::CreateSecrets { account, store, items, new_dek: next_dek })
     }
 
     /// Parses `fill ACCOUNT STORE COUNT`, which creates COUNT secrets with one command.
     fn fill(&mut self, args: &mut Args<'_>) -> Result<CommandBody, Failure> {
-        let (account, store) = args.at()?;
+        let (account, store) = args.account_and_store()?;
         let count = args.parse::<usize>()?;
         let mut items = Vec::new();
         for number in 0..count {
@@ -557,7 +559,7 @@ impl Script {
     }
 
     fn set_value(&mut self, args: &mut Args<'_>) -> Result<CommandBody, Failure> {
-        let (account, store) = args.at()?;
+        let (account, store) = args.account_and_store()?;
         let secret = secret(&args.next()?);
         let stage = if args.flag("candidate") { Stage::Candidate } else { Stage::Current };
         Ok(CommandBody::SetValue {
@@ -590,26 +592,28 @@ impl Script {
             Ok(reply) => writeln!(text, "{} {:?}", reply.position, reply.body)?,
             Err(rejection) => writeln!(text, "{}: {rejection}", rejection.kind)?,
         }
+
         if line.tags.contains("changes") {
             for change in applied.change_set.iter().flat_map(|set| &set.changes) {
                 writeln!(text, "  {change:?}")?;
             }
         }
         if line.tags.contains("audit") {
-            writeln!(text, "  {}", applied.audit.as_ref().map_or("no entry".into(), shown_entry))?;
+            writeln!(text, "  {}", applied.audit.as_ref().map_or("no entry".into(), format_entry))?;
         }
         Ok(text)
     }
 
     /// Replaces ids by names.
-    fn named(&self, mut text: String) -> String {
+    fn replace_ids(&self, mut text: String) -> String {
         for (hex, name) in &self.names {
             text = text.replace(hex, name);
         }
         text
     }
 
-    fn learn(&mut self, line: &Line) {
+    /// Remembers the id that each word of the line would get, for [`Self::replace_ids`].
+    fn record_names(&mut self, line: &Line) {
         let words = line.args.iter().flat_map(|argument| argument.value.split(['/', ',']));
         let prefix = line.prefix.iter().map(String::as_str);
         for word in words.chain(prefix).chain(["root", "cluster"]).filter(|word| (1..=16).contains(&word.len())) {
@@ -621,16 +625,19 @@ impl Script {
 
 impl Runner for Script {
     fn run(&mut self, line: &Line) -> Result<String, Failure> {
-        self.learn(line);
+        self.record_names(line);
         let mut args = Args(line.consume_args());
+
         if line.name == "wait" {
             self.fixture.clock += duration(&args.next()?)?;
             return Ok(String::new());
         }
-        if let Some(shown) = self.look(line, &mut args)? {
+
+        if let Some(shown) = self.run_query(line, &mut args)? {
             args.0.reject_rest()?;
-            return Ok(self.named(shown));
+            return Ok(self.replace_ids(shown));
         }
+
         let key = |text: String| -> RequestKey {
             let (id, content) = text.split_once('/').unwrap_or((&text, ""));
             request(id, content)
@@ -645,20 +652,22 @@ impl Runner for Script {
                 self.fixture.apply(Self::principal(line)?, request, body);
             }
         }
+
         let domain = args.key("in");
         let mut body = self.body(line, &mut args)?;
         if let Some(domain) = domain {
             body = self.put_into_domain(body, &domain)?;
         }
         args.0.reject_rest()?;
+
         let applied = self.fixture.apply(Self::principal(line)?, request, body);
         let shown = self.show(line, &applied)?;
-        Ok(self.named(shown))
+        Ok(self.replace_ids(shown))
     }
 }
 
 #[test]
-fn format_error_says_what_a_newer_build_wrote() {
+fn format_error_reports_newer_format() {
     let error = state::record::StoreRecord::decode(&[9]).unwrap_err();
     assert_eq!(error, FormatError::Newer { what: "a store record", got: 9, known: 1 });
     assert_eq!(

@@ -1,4 +1,4 @@
-//! Log time moves back by a command, and only by that.
+//! Log time moves backwards only through the `ResetTime` command.
 
 use state::{CommandBody, Grant, GrantScope, Role, State, record::NodeRole};
 use types::{NodeId, UnixMillis};
@@ -9,7 +9,7 @@ use crate::fixture::{
 
 const DAY: u64 = 86_400_000;
 const NOW: UnixMillis = UnixMillis::new(10 * DAY);
-const WRONG: u64 = 400 * DAY;
+const SKEWED_MS: u64 = 400 * DAY;
 const RESET: CommandBody = CommandBody::ResetTime { to: NOW };
 
 fn create_token(fixture: &mut Fixture, name: &str, days: u64) {
@@ -49,10 +49,12 @@ fn run_ahead() -> Fixture {
         create_token(&mut fixture, name, days);
     }
     roll(&mut fixture, "rolled-before", 30);
-    fixture.clock = WRONG;
+
+    fixture.clock = SKEWED_MS;
     roll(&mut fixture, "rolled-since", 2);
     create_token(&mut fixture, "made-since", 3);
     fixture.root(CommandBody::RevokeOperatorToken { token: token("revoked") }).result.unwrap();
+
     let account = account("shop");
     let store = store("web");
     fixture.root(CommandBody::CreateAccount { account, name: "shop".parse().unwrap() }).result.unwrap();
@@ -71,14 +73,16 @@ fn run_ahead() -> Fixture {
 }
 
 #[test]
-fn reset_restores_only_tokens_that_the_wrong_time_expired() {
+fn time_reset_restores_only_tokens_expired_by_clock_skew() {
     let mut fixture = run_ahead();
     for name in ["expired", "revoked", "rolled-before"] {
         assert!(fixture.apply(operator(name), None, RESET).result.is_err(), "{name}");
-        assert_eq!(fixture.state.last_time().get(), WRONG);
+        assert_eq!(fixture.state.last_time().get(), SKEWED_MS);
     }
+
     let applied = fixture.apply(operator("ana"), None, RESET);
     assert_eq!((applied.result.unwrap().time, applied.audit.unwrap().time), (NOW, NOW));
+
     let days_left = |name| {
         fixture
             .state
@@ -90,23 +94,25 @@ fn reset_restores_only_tokens_that_the_wrong_time_expired() {
         ["ana", "expired", "revoked", "rolled-before", "rolled-since", "made-since"].map(days_left),
         [80, 0, 0, 0, 2, 3]
     );
+
     let written = fixture.state.secret(store("web"), secret("DB")).unwrap().unwrap();
     assert_eq!(written.versions[0].created, NOW, "a later revocation must count this value as exposed");
 }
 
 #[test]
-fn stamp_from_before_a_reset_and_a_retried_reset_leave_time_alone() {
+fn stale_stamp_and_retried_reset_do_not_move_time() {
     let mut fixture = run_ahead();
     let id = Some(request("one", "reset"));
     let first = fixture.apply(operator("root"), id, RESET).result.unwrap();
-    assert_eq!(fixture.own(CommandBody::Tick).result.unwrap().time, NOW);
+    assert_eq!(fixture.apply_as_node(CommandBody::Tick).result.unwrap().time, NOW);
+
     fixture.clock = State::make_stamp(1, NOW).get() + 5000;
     assert_eq!(fixture.apply(operator("root"), id, RESET).result.unwrap(), first);
     assert_eq!(fixture.state.last_time().get(), NOW.get() + 5000);
 }
 
 #[test]
-fn more_future_records_than_fit_into_one_command_are_all_corrected() {
+fn time_reset_corrects_large_state_in_several_commands() {
     let fixture = run_ahead();
     let mut state = fixture.state.clone();
     let mut index = fixture.log.len() as u64;
@@ -115,6 +121,7 @@ fn more_future_records_than_fit_into_one_command_are_all_corrected() {
         state.apply(types::LogIndex::new(index), &fixture.command(principal, None, body)).unwrap().result.unwrap();
         state.time_reset().unwrap().is_some_and(|reset| reset.is_complete)
     };
+
     for number in 3..2200_u64 {
         let node = state::NewNode {
             public_key: number.to_be_bytes().into(),
@@ -122,6 +129,7 @@ fn more_future_records_than_fit_into_one_command_are_all_corrected() {
         };
         apply(operator("root"), CommandBody::RegisterNode { node });
     }
+
     assert!(!apply(operator("root"), RESET));
     assert!(apply(state::Principal::Node { node: NodeId::new(1) }, CommandBody::ContinueTimeReset));
     assert!(state.each_node().all(|node| node.unwrap().1.created <= NOW));

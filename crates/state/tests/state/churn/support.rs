@@ -21,7 +21,7 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    pub(crate) fn found() -> Self {
+    pub(crate) fn bootstrap() -> Self {
         let mut cluster = Self { state: State::empty(), now: UnixMillis::new(1000) };
         let mut init = init();
         init.settings.feature_level = FEATURE_LEVEL_MAX;
@@ -75,28 +75,31 @@ fn enrol(node: NewNode, epoch: u32) -> CommandBody {
     }))
 }
 
-pub(crate) fn join_and_leave(a_day: u32) {
+pub(crate) fn join_and_leave(edges_per_day: u32) {
     const DAYS: u32 = 14;
 
-    let mut cluster = Cluster::found();
+    let mut cluster = Cluster::bootstrap();
     let labels = new_edge(3, "any").labels;
     let expires = cluster.now.plus(Duration::from_secs(29 * 86_400));
     let fleet = NewJoinToken { id: token("fleet"), role: NodeRole::Edge, name: None, labels, uses: 100_000, expires };
     cluster.apply(operator("root"), CommandBody::CreateJoinToken { token: fleet, hash: hash("fleet") }).unwrap();
+
     let mut numbers = 3..;
     for day in 1..=DAYS {
-        for number in numbers.by_ref().take(a_day as usize) {
+        for number in numbers.by_ref().take(edges_per_day as usize) {
             cluster.apply(LEADER, enrol(new_edge(number, "scaled"), day)).unwrap();
             cluster.apply(LEADER, CommandBody::LeaveCluster { node: NodeId::new(number) }).unwrap();
         }
+
         cluster.replace_epoch(day);
         cluster.now = cluster.now.plus(Duration::from_secs(86_400));
         cluster.apply(LEADER, CommandBody::UnlistNodes { nodes: cluster.state.list_node_ids(None) }).unwrap();
-        // The two founders stay, and so does the node with the highest id.
+
+        // The two bootstrap nodes stay, and so does the node with the highest id.
         assert_eq!(cluster.count(Keyspace::Node), 3);
         assert!(cluster.count(Keyspace::KekEpoch) <= DESTROYED_EPOCHS_KEPT + 1);
     }
-    assert_eq!(cluster.state.totals().unwrap().nodes, 2 + DAYS * a_day);
+    assert_eq!(cluster.state.totals().unwrap().nodes, 2 + DAYS * edges_per_day);
     assert_eq!(cluster.state.count_members().unwrap(), 2);
 
     let first = new_edge(3, "scaled");
@@ -107,6 +110,7 @@ pub(crate) fn join_and_leave(a_day: u32) {
         "its revocation would end the token"
     );
     assert_eq!(cluster.state.domains_held_until(first.id).unwrap()[&KeyDomain::global()], Some(UnixMillis::new(1000)));
+
     let with_old_key = NewNode { id: NodeId::new(numbers.start), ..first };
     let rejection = cluster.apply(LEADER, enrol(with_old_key, DAYS + 1)).unwrap_err();
     assert_eq!(rejection.reason().unwrap().0, "node_key_taken");

@@ -24,22 +24,27 @@ impl Fixture {
             .filter_map(|claim| claim.split_once('='))
             .map(|(name, value)| (format!("/{name}"), value.to_owned()))
             .collect();
-        self.attempt(operator("root"), CommandBody::CreateRule { rule, claims, result: give_logins(9, 9) })
+        self.attempt(operator("root"), CommandBody::CreateRule { rule, claims, result: login_result(9, 9) })
     }
 }
 
 #[test]
-fn upgrade_and_replacement_give_an_existing_issuer_no_more_roles_or_claims() {
+fn existing_issuer_gains_no_options_from_upgrade_or_replacement() {
     let mut fixture = Fixture::bootstrapped_at(8);
     fixture.put_issuer("old", Preset::Generic, Some("app"));
     assert_eq!(
         [fixture.try_claims("old", "memberOf=ops"), fixture.try_claims("old", "sub=1 ref=v*")],
         ["rule_too_wide", "claims_malformed"]
     );
+
     for node in [1, 2].map(NodeId::new) {
-        fixture.own(CommandBody::UpdateNode { node, address: None, feature_level: FEATURE_LEVEL_MAX }).result.unwrap();
+        fixture
+            .apply_as_node(CommandBody::UpdateNode { node, address: None, feature_level: FEATURE_LEVEL_MAX })
+            .result
+            .unwrap();
     }
     fixture.root(CommandBody::RaiseFeatureLevel { to: state::Modifier::LEVEL }).result.unwrap();
+
     for (name, is_new) in [("old", false), ("new", true)] {
         assert_eq!(fixture.put_issuer(name, Preset::Generic, Some("app")), "done");
         assert_eq!(
@@ -56,6 +61,7 @@ fn rule_needs_an_exact_claim_that_callers_cannot_choose() {
     fixture.put_issuer("buildkite", Preset::Generic, None);
     let edits = vec![IssuerEdit::IdentifyingClaims(vec!["/pipeline_id".to_owned()])];
     fixture.root(CommandBody::EditIssuer { issuer: "buildkite".parse().unwrap(), edits }).result.unwrap();
+
     for (issuer, claims, expected) in [
         ("generic", "project_id=20 ref_path=main", "rule_needs_preset"),
         ("generic", "sub=project_path:acme/shop", "rule_needs_preset"),
@@ -76,9 +82,11 @@ fn rule_needs_an_exact_claim_that_callers_cannot_choose() {
     ] {
         assert_eq!(fixture.try_claims(issuer, claims), expected, "{issuer}: {claims}");
     }
+
     let replaced = ["generic", "buildkite", "github"].map(|name| fixture.put_issuer(name, Preset::Gitlab, None));
     assert_eq!(replaced, ["done", "rule_lacks_preset_claim", "issuer_differs"]);
-    let rule = RuleRef { issuer: "people".parse().unwrap(), ..name_rule(Preset::Generic) };
+
+    let rule = RuleRef { issuer: "people".parse().unwrap(), ..rule_ref(Preset::Generic) };
     let claims = [("/sub".to_owned(), "1".to_owned())].into();
     assert_eq!(
         fixture

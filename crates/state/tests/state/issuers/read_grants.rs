@@ -1,4 +1,4 @@
-//! A login reads as a consumer only under a grant, and only as long as both last.
+//! A login can read as a consumer only with a read grant, and only while both the login and the grant are valid.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ impl Fixture {
     fn with_login() -> Self {
         let mut fixture = Self::with_issuers();
         assert_eq!(
-            [fixture.add_rule(Preset::Github, "/repository_id", give_logins(100, 100)), fixture.log_in("ann")],
+            [fixture.add_rule(Preset::Github, "/repository_id", login_result(100, 100)), fixture.log_in("ann")],
             ["done"; 2]
         );
         fixture
@@ -34,6 +34,7 @@ fn read_token_needs_a_login_and_a_grant_whatever_the_role() {
     let mut fixture = Fixture::with_login();
     assert_eq!(fixture.exchange("ann", "read"), "read_not_granted");
     assert_eq!(fixture.attempt(operator("ann"), grant(None)), "grant_outlives_login");
+
     fixture.root(grant(None)).result.unwrap();
     assert_eq!([fixture.exchange("root", "read"), fixture.exchange("ann", "read")], ["read_needs_login", "done"]);
 }
@@ -42,17 +43,21 @@ fn read_token_needs_a_login_and_a_grant_whatever_the_role() {
 fn read_token_expires_with_its_login_or_grant() {
     for is_grant_shorter in [false, true] {
         let mut fixture = Fixture::with_login();
-        let of_grant = is_grant_shorter.then(|| fixture.state.last_time().plus(Duration::from_secs(60)));
-        fixture.root(grant(of_grant)).result.unwrap();
+        let grant_expiry = is_grant_shorter.then(|| fixture.state.last_time().plus(Duration::from_secs(60)));
+        fixture.root(grant(grant_expiry)).result.unwrap();
         assert_eq!(fixture.exchange("ann", "read"), "done");
-        let of_login = fixture.state.operator(hash("ann")).unwrap().unwrap().token.expires;
-        assert_eq!(fixture.follower.read_token(hash("read")).unwrap().unwrap().token.expires, of_grant.or(of_login));
+
+        let login_expiry = fixture.state.operator(hash("ann")).unwrap().unwrap().token.expires;
+        assert_eq!(
+            fixture.follower.read_token(hash("read")).unwrap().unwrap().token.expires,
+            grant_expiry.or(login_expiry)
+        );
     }
 }
 
 #[test]
 fn read_token_is_deleted_by_every_revocation_and_by_a_restore() {
-    let rule = name_rule(Preset::Github);
+    let rule = rule_ref(Preset::Github);
     for (revocation, grants_left) in [
         (CommandBody::RevokeReadGrant { consumer: shop(), member: member() }, 0),
         (CommandBody::DeleteConsumer { consumer: shop() }, 0),
@@ -64,12 +69,14 @@ fn read_token_is_deleted_by_every_revocation_and_by_a_restore() {
         let mut fixture = Fixture::with_login();
         fixture.root(grant(None)).result.unwrap();
         fixture.exchange("ann", "read");
-        fixture.root(CommandBody::DeleteIssuer { issuer: name_rule(Preset::Gitlab).issuer }).result.unwrap();
+        fixture.root(CommandBody::DeleteIssuer { issuer: rule_ref(Preset::Gitlab).issuer }).result.unwrap();
         assert_eq!(fixture.count_read_tokens_at_edge(), 1);
+
         assert_eq!(
-            begin_generation(&fixture.state, &beginning(), signature).unwrap().state.read_token(hash("read")),
+            begin_generation(&fixture.state, &generation_plan(), signature).unwrap().state.read_token(hash("read")),
             Ok(None)
         );
+
         fixture.root(revocation.clone()).result.unwrap();
         assert_eq!(
             (fixture.count_read_tokens_at_edge(), fixture.state.list_read_grants(None).len()),
@@ -80,16 +87,19 @@ fn read_token_is_deleted_by_every_revocation_and_by_a_restore() {
 }
 
 #[test]
-fn read_tokens_stay_within_their_limits_without_rejecting_anybody() {
+fn read_token_limits_evict_instead_of_rejecting() {
     let mut fixture = Fixture::with_login();
     fixture.root(grant(None)).result.unwrap();
+
     for logins in 1..=16 {
         let login = format!("dev{logins}");
         fixture.log_in(&login);
-        (0..=READ_TOKENS_PER_LOGIN_MAX)
-            .for_each(|run| assert_eq!(fixture.exchange(&login, &format!("{login}-{run}")), "done"));
+        for run in 0..=READ_TOKENS_PER_LOGIN_MAX {
+            assert_eq!(fixture.exchange(&login, &format!("{login}-{run}")), "done");
+        }
         assert_eq!(fixture.count_read_tokens_at_edge(), READ_TOKENS_MAX.min(logins * READ_TOKENS_PER_LOGIN_MAX));
     }
+
     fixture.root(CommandBody::DeleteConsumer { consumer: shop() }).result.unwrap();
     assert_eq!(fixture.count_read_tokens_at_edge(), 0);
 }

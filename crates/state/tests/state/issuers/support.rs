@@ -21,16 +21,16 @@ pub(crate) fn shop() -> ConsumerRef {
     ConsumerRef::parse(account("acme"), "container/shop").unwrap()
 }
 
-pub(crate) fn name_rule(preset: Preset) -> RuleRef {
+pub(crate) fn rule_ref(preset: Preset) -> RuleRef {
     RuleRef { issuer: preset.name().parse().unwrap(), name: "main".parse().unwrap() }
 }
 
-pub(crate) fn give_logins(logins_max: u32, logins_per_minute: u32) -> RuleResult {
+pub(crate) fn login_result(logins_max: u32, logins_per_minute: u32) -> RuleResult {
     RuleResult::Login(LoginTerms { member: member(), lifetime_ms: LIFETIME_MS, logins_max, logins_per_minute })
 }
 
 pub(crate) fn match_rule(state: &State, preset: Preset) -> RuleMatch {
-    let rule = name_rule(preset);
+    let rule = rule_ref(preset);
     RuleMatch {
         made: state.rule(&rule).unwrap().unwrap().made,
         rule,
@@ -50,12 +50,13 @@ pub(crate) fn make_login(state: &State, name: &str) -> CommandBody {
 }
 
 impl Fixture {
-    /// Has an issuer of each preset, a consumer, and a member who may do everything.
+    /// A cluster with one issuer per preset, a consumer, and a super-administrator member.
     pub(crate) fn with_issuers() -> Self {
         let mut fixture = Self::empty();
         let mut init = init();
         init.settings.feature_level = FEATURE_LEVEL_MAX;
         fixture.apply(Principal::System, None, CommandBody::InitCluster(Box::new(init))).result.unwrap();
+
         fixture
             .root(CommandBody::CreateAccount { account: account("acme"), name: "acme".parse().unwrap() })
             .result
@@ -63,6 +64,7 @@ impl Fixture {
         fixture.root(CommandBody::CreateConsumer { consumer: shop() }).result.unwrap();
         let grants = vec![Grant { role: Role::SuperAdministrator, scope: GrantScope::Cluster }];
         fixture.root(CommandBody::CreateMember { member: member(), grants }).result.unwrap();
+
         for preset in Preset::ALL {
             let url = format!("https://{}.example", preset.name());
             let settings = Box::new(IssuerSettings {
@@ -75,14 +77,14 @@ impl Fixture {
             });
             let published = IssuerKeys { keys: Vec::new(), endpoints: None };
             fixture
-                .root(CommandBody::PutIssuer { issuer: name_rule(preset).issuer, settings, published, replace: false })
+                .root(CommandBody::PutIssuer { issuer: rule_ref(preset).issuer, settings, published, replace: false })
                 .result
                 .unwrap();
         }
         fixture
     }
 
-    /// Returns the name of the reason, or `done`.
+    /// Applies a command. Returns the name of the rejection's reason, or `done`.
     pub(crate) fn attempt(&mut self, principal: Principal, body: CommandBody) -> String {
         let applied = self.apply(principal, None, body);
         if let Some(entry) = applied.audit {
@@ -93,7 +95,7 @@ impl Fixture {
 
     pub(crate) fn add_rule(&mut self, preset: Preset, claim: &str, result: RuleResult) -> String {
         let claims = [(claim.to_owned(), "42".to_owned())].into();
-        self.attempt(operator("root"), CommandBody::CreateRule { rule: name_rule(preset), claims, result })
+        self.attempt(operator("root"), CommandBody::CreateRule { rule: rule_ref(preset), claims, result })
     }
 
     pub(crate) fn log_in(&mut self, name: &str) -> String {
@@ -108,13 +110,14 @@ impl Fixture {
 
 pub(crate) fn expire_logins(logins: usize) {
     let mut fixture = Fixture::with_issuers();
-    fixture.add_rule(Preset::Github, "/repository_id", give_logins(LOGINS_MAX, LOGINS_MAX));
+    fixture.add_rule(Preset::Github, "/repository_id", login_result(LOGINS_MAX, LOGINS_MAX));
     let list_records = |state: &State| -> Vec<_> {
         state
             .records()
             .filter(|(key, _)| !matches!(key.keyspace(), Some(Keyspace::Head | Keyspace::AuditHead)))
             .collect()
     };
+
     let mut state = fixture.state.clone();
     let tick = fixture.command(LEADER, None, CommandBody::Tick);
     let apply = |state: &mut State, ms: u64, body| {
@@ -122,6 +125,7 @@ pub(crate) fn expire_logins(logins: usize) {
         let stamp = UnixMillis::new(fixture.clock + ms);
         state.apply(index, &Command { stamp, body, ..tick.clone() }).unwrap().result.unwrap();
     };
+
     for number in 0..logins {
         let login = make_login(&state, &format!("job{number}"));
         apply(&mut state, 0, login);
@@ -129,6 +133,7 @@ pub(crate) fn expire_logins(logins: usize) {
     for _ in 0..logins.div_ceil(LOGINS_SWEPT_MAX) {
         apply(&mut state, LIFETIME_MS, CommandBody::Tick);
     }
+
     assert_eq!(list_records(&state), list_records(&fixture.state));
     assert_eq!(state.audit_head().unwrap().sequence, fixture.state.audit_head().unwrap().sequence + logins as u64);
 }

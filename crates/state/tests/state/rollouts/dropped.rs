@@ -25,15 +25,18 @@ fn delete_and_undelete(fixture: &mut Fixture, name: &str) {
 }
 
 #[test]
-fn retry_restarts_the_group_without_the_secrets_that_were_written_since() {
-    let mut fixture = found_at(FEATURE_LEVEL_MAX);
+fn retry_restarts_group_except_secrets_written_since() {
+    let mut fixture = bootstrap_at(FEATURE_LEVEL_MAX);
     start(&mut fixture, &PAIR, plan(&[canary()]));
     delete_and_undelete(&mut fixture, "KEY");
     assert!(PAIR.iter().all(|name| fixture.follower.dropped(secret(name), Version::new(2)).unwrap().is_some()));
+
     retry(&mut fixture, "CERT").unwrap();
     assert_eq!(PAIR.map(|name| list_reached(&fixture, name)), [vec![2], vec![2]]);
+
     start(&mut fixture, &["KEY"], plan(&[]));
     assert_eq!(retry(&mut fixture, "KEY"), None);
+
     let id = retry(&mut fixture, "CERT").unwrap();
     fixture.root(steer(id, RolloutAction::Promote)).result.unwrap();
     assert_eq!(PAIR.map(|name| read_versions(&fixture, name)), [(2, 2), (3, 3)]);
@@ -41,18 +44,20 @@ fn retry_restarts_the_group_without_the_secrets_that_were_written_since() {
 
 #[test]
 fn purge_destroys_expired_candidates_but_not_one_that_became_current() {
-    let mut fixture = found_at(FEATURE_LEVEL_MAX);
+    let mut fixture = bootstrap_at(FEATURE_LEVEL_MAX);
     let id = start(&mut fixture, &PAIR, plan(&[canary()]));
     fixture.root(steer(id, RolloutAction::Abort)).result.unwrap();
     let account = account("acme");
     let store = store("main");
     let to = PointerMove::Rollback { to: Version::new(2) };
     fixture.root(CommandBody::MovePointer { account, store, secret: secret("KEY"), to, expect: None }).result.unwrap();
+
     for versions in [2, 1] {
         fixture.clock += fixture.state.limits(account).unwrap().undelete_window_ms * 2 / 3;
         fixture.apply(LEADER, None, CommandBody::PurgeCandidates).result.unwrap();
         assert_eq!(PAIR.map(|name| read_versions(&fixture, name)), [(1, versions), (2, 2)]);
     }
+
     assert_eq!(
         fixture
             .state
@@ -64,16 +69,21 @@ fn purge_destroys_expired_candidates_but_not_one_that_became_current() {
 }
 
 #[test]
-fn dropped_candidates_push_out_only_each_other() {
-    let mut fixture = found_at(FEATURE_LEVEL_MAX);
-    (0..3).for_each(|_| _ = start(&mut fixture, &["KEY"], plan(&[])));
-    (0..100).for_each(|_| _ = start(&mut fixture, &["KEY"], plan(&[canary()])));
+fn dropped_candidates_evict_only_each_other() {
+    let mut fixture = bootstrap_at(FEATURE_LEVEL_MAX);
+    for _ in 0..3 {
+        start(&mut fixture, &["KEY"], plan(&[]));
+    }
+
+    for _ in 0..100 {
+        start(&mut fixture, &["KEY"], plan(&[canary()]));
+    }
     assert_eq!(read_versions(&fixture, "KEY"), (4, 4 + DROPPED_MAX + 1));
 }
 
 #[test]
 fn exempt_secret_skips_the_default_plan_but_follows_an_explicit_one() {
-    let mut fixture = found_at(FEATURE_LEVEL_MAX);
+    let mut fixture = bootstrap_at(FEATURE_LEVEL_MAX);
     let account = account("acme");
     let store = store("main");
     fixture.root(CommandBody::SetDefaultPlan { account, store, plan: plan(&[canary()]) }).result.unwrap();
@@ -87,11 +97,13 @@ fn exempt_secret_skips_the_default_plan_but_follows_an_explicit_one() {
         .result
         .unwrap();
     delete_and_undelete(&mut fixture, "KEY");
+
     let CommandBody::SetValuesByPlan { values, .. } = make_write(&mut fixture, &PAIR, plan(&[])) else {
         unreachable!()
     };
     fixture.root(CommandBody::SetValues { account, store, values, create: Vec::new(), new_dek: None }).result.unwrap();
     assert_eq!(PAIR.map(|name| read_versions(&fixture, name)), [(1, 2), (2, 2)]);
+
     start(&mut fixture, &["KEY"], plan(&[canary()]));
     assert_eq!(list_reached(&fixture, "KEY"), [2]);
 }

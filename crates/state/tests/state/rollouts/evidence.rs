@@ -20,7 +20,7 @@ struct RolloutFixture {
 
 impl RolloutFixture {
     fn start(names: &[&str], plan: RolloutPlan) -> Self {
-        let mut fixture = found_at(FEATURE_LEVEL_MAX);
+        let mut fixture = bootstrap_at(FEATURE_LEVEL_MAX);
         let consumer = ConsumerRef::parse(account("acme"), "worker/web").unwrap();
         fixture.root(CommandBody::CreateConsumer { consumer: consumer.clone() }).result.unwrap();
         let name = "main".parse().unwrap();
@@ -29,6 +29,7 @@ impl RolloutFixture {
             .root(CommandBody::Bind { consumer, name, store: store("main"), target, replace: false })
             .result
             .unwrap();
+
         Self { id: start(&mut fixture, names, plan), fixture, readers: BTreeMap::new(), dead: Vec::new() }
     }
 
@@ -36,15 +37,17 @@ impl RolloutFixture {
         self.readers.extend(edges.iter().map(|edge| ((*edge, name, "worker/web"), state)));
     }
 
-    /// Lets the soak time pass.
-    fn judge(&mut self) -> Judgement {
+    /// Lets the soak time pass, and evaluates the rollout on the reports of all live edges.
+    fn evaluate(&mut self) -> Judgement {
         self.fixture.clock += SOAK_MS;
         let record = self.fixture.state.rollout(account("acme"), self.id).unwrap().unwrap();
+
         let mut reports =
             vec![EdgeEvidence { stage: record.reach.stage(), has_soaked: true, ..EdgeEvidence::default() }; 12];
         for ((edge, name, consumer), state) in &self.readers {
             reports[*edge as usize].readers.entry(secret(name)).or_default().insert((*consumer).to_owned(), *state);
         }
+
         let edges = (0..)
             .zip(&reports)
             .filter(|(edge, _)| !self.dead.contains(edge))
@@ -56,7 +59,7 @@ impl RolloutFixture {
     }
 
     fn decide(&mut self) -> Result<CommandBody, Obstacle> {
-        let judgement = self.judge();
+        let judgement = self.evaluate();
         let record = self.fixture.state.rollout(account("acme"), self.id).unwrap().unwrap();
         judgement.next.clone().map(|_| judgement.into_command(account("acme"), self.id, &record).unwrap())
     }
@@ -80,53 +83,63 @@ fn percentages_are_drawn_from_live_edges_with_readers() {
     test.set(&[5, 6, 7, 8], "KEY", Following);
     test.dead = vec![8];
     assert_eq!(test.step(), Ok(Advance), "the canary has no reader");
+
     let first = test.select();
     assert!(matches!(first[..], [5..=7]) && list_reached(&test.fixture, "KEY") == [2, first[0]]);
     assert!(matches!(test.step(), Err(Obstacle::Reader(.., Following))));
+
     test.set(&first, "KEY", Proven);
     assert_eq!([test.step(), test.step()], [Ok(Advance), Ok(Advance)], "20% of three edges adds none");
+
     let second = test.select();
     assert!(matches!(second[..], [5..=7]) && second != first);
     test.set(&second, "KEY", Unconfirmed);
     assert!(matches!(test.step(), Err(Obstacle::Reader(.., Unconfirmed))), "a reader that vanishes is not replaced");
+
     test.set(&second, "KEY", Proven);
     assert_eq!((test.step(), read_end(&test.fixture, test.id)), (Ok(Advance), RolloutEnd::Completed));
 }
 
 #[test]
-fn each_secret_needs_its_own_evidence_unless_it_is_known_to_be_unused() {
+fn each_secret_needs_evidence_unless_known_unused() {
     let mut test = RolloutFixture::start(&PAIR, plan(&[canary()]));
     assert!(matches!(test.step(), Err(Obstacle::NoReader(..))), "nothing is promoted without any evidence");
+
     test.set(&[2], "CERT", Proven);
     test.set(&[8], "KEY", Following);
-    let Judgement { next, warning, untried, .. } = test.judge();
+    let Judgement { next, warning, untried, .. } = test.evaluate();
     assert_eq!(
         [next.err(), warning],
         [(); 2].map(|()| Some(Obstacle::OutsidePlan(secret("KEY"), "worker/web".into())))
     );
     assert_eq!(untried, [(secret("KEY"), ["worker/web".to_owned()].into())].into());
+
     test.dead = vec![8];
     assert_eq!(test.step(), Err(Obstacle::NoReader(secret("KEY"), vec!["edge-8".parse().unwrap()])));
-    (test.dead, _) = (Vec::new(), test.readers.pop_last());
+
+    test.dead.clear();
+    test.readers.pop_last();
     assert_eq!(test.step(), Ok(Advance));
 }
 
 #[test]
-fn holder_that_never_rereads_is_waited_for_only_if_there_is_no_better_reader() {
+fn passive_holder_blocks_stage_only_without_better_reader() {
     let mut test = RolloutFixture::start(&["KEY"], plan(&[canary(), share(10)]));
     test.set(&[2, 3, 4, 5], "KEY", Holding);
-    assert!(matches!(test.step(), Err(Obstacle::Reader(.., Holding))) && test.judge().warning.is_some());
+    assert!(matches!(test.step(), Err(Obstacle::Reader(.., Holding))) && test.evaluate().warning.is_some());
+
     test.set(&[9], "KEY", Following);
     assert_eq!((test.step(), test.select()), (Ok(Advance), vec![9]));
 }
 
 #[test]
-fn selected_edge_that_dies_is_replaced_only_if_the_plan_allows_silence() {
+fn dead_selected_edge_is_replaced_only_if_silence_is_allowed() {
     for silent_edges in [0, 1] {
         let mut test = RolloutFixture::start(&["KEY"], RolloutPlan { silent_edges, ..plan(&[share(25)]) });
         test.set(&[3, 4, 5], "KEY", Following);
         test.dead = (1..=11).collect();
         assert!(matches!(test.step(), Err(Obstacle::Silent(_))), "no stage passes without any report");
+
         test.dead.clear();
         test.dead = test.select();
         assert!(matches!((silent_edges, test.step()), (0, Err(Obstacle::Silent(_))) | (1, Ok(Select(_)))));
@@ -134,12 +147,13 @@ fn selected_edge_that_dies_is_replaced_only_if_the_plan_allows_silence() {
 }
 
 #[test]
-fn failure_is_tolerated_only_while_its_consumer_can_succeed_on_another_edge() {
+fn failure_is_tolerated_only_if_consumer_can_succeed_elsewhere() {
     for (other, decision) in [("worker/web", Advance), ("worker/other", RollBack)] {
         let mut test = RolloutFixture::start(&["KEY"], RolloutPlan { failures: 2, ..plan(&[share(100)]) });
         test.readers = [((3, "KEY", "worker/web"), Proven), ((4, "KEY", other), Proven)].into();
         test.select();
         let outdated = test.decide().unwrap();
+
         report(&mut test.fixture, test.id, 1, &[3], &failure());
         assert!(test.fixture.apply(LEADER, None, outdated).result.is_err());
         assert_eq!((list_reached(&test.fixture, "KEY"), test.step()), (vec![4], Ok(decision)));
@@ -147,37 +161,40 @@ fn failure_is_tolerated_only_while_its_consumer_can_succeed_on_another_edge() {
 }
 
 #[test]
-fn rollout_keeps_the_rules_of_the_level_at_which_it_began() {
-    let mut fixture = found();
+fn rollout_keeps_rules_of_its_starting_level() {
+    let mut fixture = bootstrap();
     let id = start(&mut fixture, &PAIR, plan(&[canary(), share(100)]));
     for node in (1..=11).map(NodeId::new) {
         fixture.root(CommandBody::UpdateNode { node, address: None, feature_level: FEATURE_LEVEL_MAX }).result.unwrap();
     }
     fixture.root(CommandBody::RaiseFeatureLevel { to: types::FeatureLevel::new(9) }).result.unwrap();
+
     let step_after_one_read = |fixture: &mut Fixture, id| {
         report(fixture, id, 1, &[2], &HealthOutcome::Healthy);
         fixture.clock += SOAK_MS;
         step(fixture, id).result.is_ok()
     };
     assert!(step_after_one_read(&mut fixture, id) && list_reached(&fixture, "KEY").len() == 10);
+
     let id = start(&mut fixture, &PAIR, plan(&[canary()]));
     assert!(!step_after_one_read(&mut fixture, id));
 }
 
 #[test]
-fn each_following_consumer_must_try_the_value_before_the_promotion() {
+fn promotion_requires_evidence_from_each_following_consumer() {
     let start = |stages: &[PlanStage]| {
         let mut test = RolloutFixture::start(&["KEY"], plan(stages));
         test.readers = [((2, "KEY", "worker/web"), Proven), ((4, "KEY", "worker/pay"), Following)].into();
         test
     };
     assert_eq!(start(&[canary()]).step(), Err(Obstacle::OutsidePlan(secret("KEY"), "worker/pay".into())));
+
     let mut test = start(&[canary(), share(10), share(50)]);
     assert_eq!((test.step(), test.step(), test.select()), (Ok(Advance), Ok(Advance), vec![4]));
 }
 
 #[test]
-fn single_read_on_the_canary_does_not_stand_in_for_the_service() {
+fn single_canary_read_is_not_enough_evidence() {
     let mut test = RolloutFixture::start(&["KEY"], plan(&[canary(), share(10)]));
     test.set(&[2], "KEY", ProvenOnce);
     test.set(&[4], "KEY", Following);

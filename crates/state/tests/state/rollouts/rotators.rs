@@ -27,7 +27,7 @@ struct Model {
 impl Model {
     fn new(seed: u64) -> Self {
         let mut model = Self {
-            fixture: found_at(FEATURE_LEVEL_MAX),
+            fixture: bootstrap_at(FEATURE_LEVEL_MAX),
             seed,
             database: ["owner".to_owned()].into(),
             named_users: BTreeMap::new(),
@@ -51,6 +51,7 @@ impl Model {
         let user = format!("user-{}", self.named_users.len());
         let values: Vec<_> = self.read_record().secrets.into_iter().map(|id| (id, seal(&mut self.fixture))).collect();
         self.named_users.extend(values.iter().map(|(_, value)| (value.value_id, user.clone())));
+
         // The last step is what a rotator sends when the response to `Publish` is lost.
         vec![
             Action::Send(RotatorStep::Begin { user: user.clone() }),
@@ -65,6 +66,7 @@ impl Model {
         let unknown =
             self.database.iter().filter(|name| users.iter().all(|user| user.name != **name)).cloned().collect();
         let mut actions = vec![Action::Send(RotatorStep::Survey(UserSurvey { unknown, ..Default::default() }))];
+
         for user in users {
             match (user.state, user.old_since) {
                 (UserState::Retired, _) => actions
@@ -90,12 +92,26 @@ impl Model {
                     .result
                     .is_ok();
             }
-            Action::Create(user) => _ = self.database.insert(user),
-            Action::Revoke(user) => self.succeeded.extend(self.database.remove(&user).then_some("revoke")),
+            Action::Create(user) => {
+                self.database.insert(user);
+            }
+            Action::Revoke(user) => {
+                if self.database.remove(&user) {
+                    self.succeeded.insert("revoke");
+                }
+            }
         }
         true
     }
 
+    /// Performs every step of one rotation, whether or not the previous step succeeded.
+    fn run_rotation(&mut self) {
+        for action in self.plan_rotation() {
+            self.perform(action);
+        }
+    }
+
+    /// Applies one random operator command.
     fn operate(&mut self) {
         let account = account("acme");
         let store = store("main");
@@ -104,6 +120,7 @@ impl Model {
             self.fixture.state.secret(store, secret).unwrap().unwrap().newest.get().saturating_sub(self.pick(4) as u64),
         );
         let point = |to| CommandBody::MovePointer { account, store, secret, to, expect: None };
+
         let (name, body) = match self.pick(14) {
             0 => ("rollback", point(PointerMove::Rollback { to: version })),
             1 => ("revert", point(PointerMove::Revert)),
@@ -123,7 +140,10 @@ impl Model {
             }
             _ => ("rotate", change(RotatorChange::Rotate { is_leaked: self.pick(8) == 0 })),
         };
-        self.succeeded.extend(self.fixture.root(body).result.is_ok().then_some(name));
+
+        if self.fixture.root(body).result.is_ok() {
+            self.succeeded.insert(name);
+        }
     }
 
     /// Returns the users that the current value and the candidate name.
@@ -160,12 +180,15 @@ fn no_current_or_candidate_value_ever_names_a_revoked_user() {
                     }
                 }
             }
+
             let served = model.list_served("CERT");
             assert!(
                 served == model.list_served("KEY") && served.iter().all(|user| model.database.contains(user)),
                 "seed {seed}, step {step}"
             );
         }
+
+        // After a leak, one rotation and two cleanups must revoke every old user.
         model.fixture.root(change(RotatorChange::Rotate { is_leaked: true })).result.unwrap();
         for round in 0..3 {
             for action in if round == 0 { model.plan_rotation() } else { model.plan_cleanup() } {
@@ -176,6 +199,7 @@ fn no_current_or_candidate_value_ever_names_a_revoked_user() {
         assert_eq!(model.list_served("KEY"), Vec::from_iter(model.database), "seed {seed} leaves a usable old user");
         succeeded.extend(model.succeeded);
     }
+
     assert_eq!(
         Vec::from_iter(succeeded),
         ["drop", "plan", "promote", "retire", "retry", "revert", "revoke", "rollback", "rotate"]
@@ -183,11 +207,11 @@ fn no_current_or_candidate_value_ever_names_a_revoked_user() {
 }
 
 #[test]
-fn eight_waiting_users_stop_every_rotation_but_that_after_a_leak() {
+fn eight_pending_users_block_rotation_unless_leaked() {
     let mut model = Model::new(0);
     for (is_leaked, users) in (2..=9).chain([9]).map(|users| (false, users)).chain([(true, 9)]) {
         model.fixture.root(change(RotatorChange::Rotate { is_leaked }));
-        model.plan_rotation().into_iter().for_each(|action| _ = model.perform(action));
+        model.run_rotation();
         assert_eq!(
             model.read_record().users.iter().filter(|user| user.state == UserState::Issued).count(),
             if is_leaked { 1 } else { users }
@@ -205,12 +229,11 @@ fn departure_marks_the_users_that_the_node_may_have_served() {
         )
     };
     assert_eq!(remove(&mut model, 3), ["edge-3"]);
+
     model.fixture.root(change(RotatorChange::Rotate { is_leaked: false })).result.unwrap();
-    model
-        .plan_rotation()
-        .into_iter()
-        .chain([Action::Send(RotatorStep::Survey(UserSurvey::default()))])
-        .for_each(|action| _ = model.perform(action));
+    model.run_rotation();
+    model.perform(Action::Send(RotatorStep::Survey(UserSurvey::default())));
+
     model.fixture.clock += 1000;
     model.fixture.root(CommandBody::RegisterNode { node: new_node(12, "late", NodeRole::Edge) }).result.unwrap();
     assert_eq!(remove(&mut model, 12), ["edge-3", "late"]);
@@ -232,12 +255,14 @@ fn user_of_another_group_cannot_be_retired_as_unmanaged() {
             model.fixture.root(CommandBody::ChangeRotator { account, store, secret, change }).result.unwrap();
         }
     }
-    model.plan_rotation().into_iter().for_each(|action| _ = model.perform(action));
+
+    model.run_rotation();
     for secret in PAIR.map(secret) {
         let step =
             RotatorStep::Survey(UserSurvey { unknown: vec!["user-0".into(), "owner".into()], ..Default::default() });
         model.fixture.root(CommandBody::StepRotator { account, store, secret, step }).result.unwrap();
     }
+
     for (name, user) in [("CERT", "user-0"), ("KEY", "owner")] {
         let change = RotatorChange::Retire { user: user.into() };
         let rejection = model

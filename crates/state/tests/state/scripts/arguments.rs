@@ -60,7 +60,7 @@ impl Args<'_> {
         Ok(account(&self.next()?))
     }
 
-    pub(super) fn at(&mut self) -> Result<(AccountId, StoreId), Failure> {
+    pub(super) fn account_and_store(&mut self) -> Result<(AccountId, StoreId), Failure> {
         Ok((self.account()?, store(&self.next()?)))
     }
 
@@ -114,6 +114,7 @@ pub(super) fn create_token_with(args: &mut Args<'_>, now: u64) -> Result<Command
     let permission = Permission::from_name(&args.next()?).ok_or("unknown permission")?;
     let reach = args.key("reach").unwrap_or_default();
     let expires = args.time("expires", now)?;
+
     let holder = match args.key("member") {
         Some(text) => TokenHolder::Member(member(&text)?),
         None => TokenHolder::Own { name: name.parse()?, grants: grants(&args.rest())? },
@@ -167,6 +168,7 @@ pub(super) fn rotate_authority(args: &mut Args<'_>) -> Result<CommandBody, Failu
         .filter(|name| !name.is_empty())
         .map(recipient)
         .collect::<Result<_, _>>()?;
+
     let keep_ms = args.time("keep", 0)?.map_or(0, UnixMillis::get);
     let drop_after_ms = args.time("within", 0)?.map(UnixMillis::get);
     let authority = AuthorityRecord { certificate: vec![number as u8; 60], envelopes };
@@ -180,11 +182,13 @@ pub(super) fn enrol(args: &mut Args<'_>) -> Result<CommandBody, Failure> {
     let number = args.parse::<u64>()?;
     let name = args.next()?;
     let role = role(&args.next()?);
+
     let mut node = new_node(number, &name, role);
     node.labels = args.key("zone").map(|zone| ("zone".to_owned(), zone)).into_iter().collect();
     if let Some(key) = args.number("key")? {
         node.public_key = vec![key as u8; 44];
     }
+
     let epochs = args.key("epochs").unwrap_or_default();
     let envelope = |epoch: &str| {
         Ok(NodeEnvelope {
@@ -193,6 +197,7 @@ pub(super) fn enrol(args: &mut Args<'_>) -> Result<CommandBody, Failure> {
             envelope: EnvelopeRecord { bytes: vec![1; 40] },
         })
     };
+
     Ok(CommandBody::EnrolNode(Box::new(EnrolNode {
         token,
         node,
@@ -215,13 +220,14 @@ pub(super) fn upload_worker(args: &mut Args<'_>) -> Result<CommandBody, Failure>
     let worker = args.parse()?;
     let version = args.next()?;
     let bytes = args.number("bytes")?.unwrap_or(100);
-    let place = |text: &str| -> Result<(StoreId, SecretId, SecretName), Failure> {
+    let parse_secret = |text: &str| -> Result<(StoreId, SecretId, SecretName), Failure> {
         let (in_store, name) = text.split_once('/').ok_or("a secret is STORE/SECRET")?;
         Ok((store(in_store), secret(name), name.parse()?))
     };
+
     let mut bindings = Vec::new();
     if let Some(text) = args.key("own") {
-        let (store, secret, _) = place(&text)?;
+        let (store, secret, _) = parse_secret(&text)?;
         bindings.push(WorkerBinding {
             name: "OWN".into(),
             target: WorkerTarget::OwnSecret { store, secret, version: Version::new(1) },
@@ -229,9 +235,10 @@ pub(super) fn upload_worker(args: &mut Args<'_>) -> Result<CommandBody, Failure>
     }
     for text in args.rest() {
         let (name, text) = text.split_once(':').ok_or("a binding is NAME:STORE/SECRET")?;
-        let (store, secret, named) = place(text)?;
+        let (store, secret, named) = parse_secret(text)?;
         bindings.push(WorkerBinding { name: name.into(), target: WorkerTarget::Secret { store, secret, name: named } });
     }
+
     let module = WorkerModule {
         name: "index.js".into(),
         kind: ModuleKind::EsModule,

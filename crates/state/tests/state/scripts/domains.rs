@@ -22,17 +22,19 @@ pub(super) fn parse_body(name: &str, args: &mut Args<'_>) -> Result<CommandBody,
             edits: vec![AccountEdit::DefaultDomain(args.parse()?)],
         },
         _ => {
-            let (account, store) = args.at()?;
+            let (account, store) = args.account_and_store()?;
             CommandBody::MoveStore { account, store, domain: args.parse()? }
         }
     })
 }
 
 impl Script {
-    /// `names` may have several domains between commas: for a join token, a revocation, and the wraps of a data key.
+    /// Rewrites `body` to use the domain in `names`. Join tokens, revocations and data keys take a comma-separated
+    /// list.
     pub(super) fn put_into_domain(&self, mut body: CommandBody, names: &str) -> Result<CommandBody, Failure> {
         let domains = names.split(',').map(str::parse).collect::<Result<Vec<KeyDomain>, _>>()?;
         let domain = domains[0].clone();
+
         match &mut body {
             CommandBody::CreateStore { account, store, name } => {
                 return Ok(CommandBody::CreateStoreInDomain {
@@ -47,7 +49,9 @@ impl Script {
                 return Ok(CommandBody::CreateJoinTokenForDomains { token: token.clone(), hash: *hash, domains });
             }
             CommandBody::EnrolNode(enrol) => {
-                enrol.envelopes.iter_mut().for_each(|envelope| envelope.domain = domain.clone())
+                for envelope in &mut enrol.envelopes {
+                    envelope.domain = domain.clone();
+                }
             }
             CommandBody::KekEpoch { domain: named, .. } => *named = domain,
             CommandBody::RevokeNode { epochs, .. } => {
@@ -56,7 +60,9 @@ impl Script {
             CommandBody::MintDek { account, dek, .. } => self.wrap_in(*account, dek, &domains)?,
             CommandBody::SetValue { account, value, .. } => self.seal_in(*account, value, &domain)?,
             CommandBody::CreateSecrets { account, items, .. } => {
-                items.iter_mut().try_for_each(|item| self.seal_in(*account, &mut item.value, &domain))?;
+                for item in items {
+                    self.seal_in(*account, &mut item.value, &domain)?;
+                }
             }
             CommandBody::ChangeWorker { account, upload, .. } => {
                 for binding in &mut upload.bindings {

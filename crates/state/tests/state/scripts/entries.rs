@@ -3,7 +3,7 @@
 use state::{AuditEntry, AuditOutcome, AuditRights, AuditTarget, Grant};
 
 /// Shows an audit entry on one line, and leaves out empty fields.
-pub(super) fn shown_entry(entry: &AuditEntry) -> String {
+pub(super) fn format_entry(entry: &AuditEntry) -> String {
     let detail = entry.detail.clone().unwrap_or_default();
     let AuditTarget {
         account,
@@ -17,6 +17,7 @@ pub(super) fn shown_entry(entry: &AuditEntry) -> String {
         token,
         member,
     } = &entry.target;
+
     let mut text = format!(
         "#{} after {} {} by {:?}",
         entry.sequence,
@@ -24,6 +25,7 @@ pub(super) fn shown_entry(entry: &AuditEntry) -> String {
         entry.action,
         entry.principal
     );
+
     let parts = [
         ("account", account.map(|id| id.to_string())),
         ("store", store.map(|id| id.to_string())),
@@ -40,12 +42,15 @@ pub(super) fn shown_entry(entry: &AuditEntry) -> String {
         ("role", detail.grant.map(|grant| format!("{}/{:?}", grant.role.name(), grant.scope))),
         ("replaces", detail.replaced.map(|id| id.to_string())),
         ("version", detail.version.map(|version| version.to_string())),
-        ("rights", detail.rights.as_ref().map(rights_of)),
+        ("rights", detail.rights.as_ref().map(format_permissions)),
         ("domains", (!detail.domains.is_empty()).then(|| format!("{:?}", detail.domains))),
     ];
     for (name, part) in parts {
-        part.into_iter().for_each(|part| text += &format!(" {name}={part}"));
+        if let Some(part) = part {
+            text += &format!(" {name}={part}");
+        }
     }
+
     let outcome = match &entry.outcome {
         AuditOutcome::Done { position } => format!("done at {position}"),
         AuditOutcome::Noted { position, .. } => format!("noted at {position}"),
@@ -54,7 +59,7 @@ pub(super) fn shown_entry(entry: &AuditEntry) -> String {
     format!("{text}: {outcome}, from {}", entry.origin.peer)
 }
 
-fn rights_of(rights: &AuditRights) -> String {
+fn format_permissions(rights: &AuditRights) -> String {
     let grant = |grant: &Grant| format!("{}/{:?}", grant.role.name(), grant.scope);
     let mut parts: Vec<_> = rights.grants.iter().map(grant).collect();
     parts.extend(rights.permission.map(|permission| format!("to {}", permission.name())));

@@ -1,4 +1,4 @@
-//! Parses the commands that rotate keys and seal values again, and shows their records.
+//! Parses the key rotation and reseal commands, and shows their records.
 
 use state::{CommandBody, KeyEdit, ResealCursor, ResealStep, ResealedValue};
 use types::LogIndex;
@@ -11,8 +11,11 @@ impl Script {
     pub(super) fn rotation_body(&mut self, args: &mut Args<'_>) -> Result<CommandBody, Failure> {
         Ok(match args.next()?.as_str() {
             "settings" => {
-                let every =
-                    args.key("every").map(|text| (text != "never").then(|| duration(&text)).transpose()).transpose()?;
+                let every = match args.key("every").as_deref() {
+                    None => None,
+                    Some("never") => Some(None),
+                    Some(text) => Some(Some(duration(text)?)),
+                };
                 let reseal = args.key("reseal").map(|text| KeyEdit::ResealAfterRotation(text == "yes"));
                 CommandBody::ChangeKeySettings {
                     edits: every.map(KeyEdit::KekEvery).into_iter().chain(reseal).collect(),
@@ -31,25 +34,26 @@ impl Script {
         })
     }
 
-    /// The place of the job for all values. `id=` names another job.
+    /// The cursor of the cluster-wide reseal job. `id=` overrides the job's id.
     fn reseal_cursor(&self, args: &mut Args<'_>) -> Result<ResealCursor, Failure> {
         let (_, job) = self.fixture.state.reseals()?.into_iter().next().ok_or("no reseal")?;
         Ok(ResealCursor { job: None, id: args.number("id")?.map_or(job.id, LogIndex::new), cursor: job.cursor })
     }
 
-    /// Parses `keys step ACCOUNT STORE SECRET from=DEK to=DEK [bytes=] [id=]`, which seals all values of one secret
-    /// again.
+    /// Parses `keys step ACCOUNT STORE SECRET from=DEK to=DEK [bytes=] [id=]`, which reseals all values of one secret.
     fn reseal_step(&self, args: &mut Args<'_>) -> Result<CommandBody, Failure> {
-        let (account, store) = args.at()?;
+        let (account, store) = args.account_and_store()?;
         let id = secret(&args.next()?);
         let [replaces, to] = ["from", "to"].map(|key| dek(&args.key(key).unwrap_or_default()));
         let bytes = args.number("bytes")?.unwrap_or(8) as usize;
+
         let kept = self.list_kept(store)?.into_iter().find(|kept| kept.id == id).ok_or("no such secret")?;
         let values = kept
             .values
             .keys()
             .map(|value| ResealedValue { secret: id, replaces, value: sealed(*value, to, bytes) })
             .collect();
+
         let from = self.reseal_cursor(args)?;
         let last_done = Some(id);
         let step = ResealStep {
@@ -84,11 +88,13 @@ impl Script {
             lines.push(format!("{} under {}\n", kept.record.name, deks.join(" ")));
         }
         lines.sort();
+
         let mut deks = 0;
         for epoch in state.all_kek_epochs(None, 100)?.items {
             deks += state.epoch_uses(&epoch.domain, epoch.n)?;
         }
         lines.push(format!("{deks} data keys\n"));
+
         lines.extend(
             state
                 .kek_rotation()?

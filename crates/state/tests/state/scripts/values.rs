@@ -11,7 +11,7 @@ impl Script {
     /// [comment=]`. `expect-NAME=VERSION` and `same-NAME=VERSION` are about one secret. `filled` names the secrets that
     /// `fill` has made.
     pub(super) fn set_values(&mut self, args: &mut Args<'_>) -> Result<CommandBody, Failure> {
-        let (account, store) = args.at()?;
+        let (account, store) = args.account_and_store()?;
         let current = self.fixture.current_dek(account);
         let new_dek = args.key("new-dek").map(|name| new_dek(dek(&name), KekEpoch::new(1), current));
         let key = args
@@ -40,6 +40,7 @@ impl Script {
                 comment: comment.clone(),
             });
         }
+
         let names = args.key("create");
         let create =
             names.iter().flat_map(|names| names.split(',')).map(|name| new_secret(name, "workers", seal())).collect();

@@ -23,6 +23,7 @@ impl Script {
         if name == "upload-worker" {
             return upload_worker(args);
         }
+
         let account = args.account()?;
         if name == "limit-workers" {
             let edit = WorkerLimitsEdit {
@@ -37,6 +38,7 @@ impl Script {
                 None => CommandBody::EditWorkerLimits { account, edit },
             });
         }
+
         let worker: WorkerName = args.parse()?;
         Ok(match name {
             "change-worker" => CommandBody::ChangeWorker {
@@ -94,6 +96,7 @@ impl Script {
             version = format!("n{}", self.fixture.state.worker(account, worker)?.map_or(0, |record| record.newest + 1));
             self.names.insert(worker_version(&version).to_string(), version.clone());
         }
+
         let bytes = args.number("bytes")?.unwrap_or(100);
         let code = args.key("code").map(|code| WorkerCode {
             main_module: "index.js".into(),
@@ -106,6 +109,7 @@ impl Script {
             compatibility_date: "2025-09-01".into(),
             compatibility_flags: Vec::new(),
         });
+
         let types = split_list(args, "keep").unwrap_or_default();
         let is_kept = |kind: &BindingKind| {
             code.is_none() || *kind == BindingKind::OwnSecret || types.iter().any(|name| name == kind.name())
@@ -113,6 +117,7 @@ impl Script {
         let keep = BindingKind::ALL.into_iter().filter(is_kept).collect();
         let deploy = args.key("deploy").is_none().then(|| DeploymentId::from_bytes(id(&version)));
         let removed_secrets = split_list(args, "remove").unwrap_or_default();
+
         let mut bindings = Vec::new();
         for text in args.rest() {
             let (name, target) = text.split_once(':').ok_or("a binding is NAME:TARGET")?;
@@ -130,15 +135,16 @@ impl Script {
                         value,
                     }
                 }
-                (_, Some((place, named))) => BindingSource::Target(WorkerTarget::Secret {
-                    store: store(place),
-                    secret: secret(named),
-                    name: named.parse()?,
+                (_, Some((store_name, secret_name))) => BindingSource::Target(WorkerTarget::Secret {
+                    store: store(store_name),
+                    secret: secret(secret_name),
+                    name: secret_name.parse()?,
                 }),
                 _ => return Err("unknown target".into()),
             };
             bindings.push(NewBinding { name: name.into(), source });
         }
+
         let version = worker_version(&version);
         let annotations = BTreeMap::new();
         Ok(WorkerUpload {
@@ -161,12 +167,14 @@ impl Script {
         let worker = args.parse()?;
         let record = state.worker(account, &worker)?.ok_or("no such worker")?;
         let (newest, version) = state.newest_worker_version(account, &worker)?.ok_or("no version")?;
+
         let bindings = version.content.bindings.iter().map(|binding| match binding.target.own_value() {
             Some((_, _, value)) => {
                 format!("{}={}{value}", binding.name, if binding.target.is_hidden() { "hidden" } else { "own" })
             }
             None => format!("{}={}", binding.name, binding.target.kind().name()),
         });
+
         let serving = state.worker_serving(account, &worker, &record)?;
         let mut replaced: Vec<_> = serving
             .replaced
@@ -176,6 +184,7 @@ impl Script {
         if replaced.len() > 6 {
             replaced.splice(2..replaced.len() - 2, [format!("({} more)", replaced.len() - 4)]);
         }
+
         let deployed: Vec<_> = record.deployed().map(|version| version.to_string()).collect();
         Ok(format!(
             "newest {newest}: {}\ndeployed [{}] replaced [{}] private={} routes={:?}",

@@ -1,13 +1,13 @@
-//! Stored logs, with the responses and hashes that they must always give.
+//! Stored logs, with the responses and hashes that replaying them must always produce.
 //!
 //! | log | contents |
 //! |---|---|
 //! | `founded-at-4` | a cluster as the first release bootstraps it, with every kind of command that its log can hold |
-//! | `level-1` to `level-4` | clusters of the first release, begun at level 1 (with `CINNABAR_LEVEL_MAX`), that rise to that level |
-//! | `level-5` to `level-8` | clusters that begin one level lower and rise to that level, with each command that is new there |
-//! | `level-8-workers` | the commands of the script `worker_changes`: workers of level 7 rise to level 8, and change there |
-//! | `level-8-issuers`, `level-8-rollouts` | each command about these |
-//! | `level-9-*` | each command and modifier that is new at level 9; `level-9-upgrade` rises to it during a rollout |
+//! | `level-1` to `level-4` | first-release clusters, raised to that level from level 1 (`CINNABAR_LEVEL_MAX`) |
+//! | `level-5` to `level-8` | clusters raised to that level from the one below, with each command that is new there |
+//! | `level-8-workers` | the script `worker_changes`: workers created at level 7 and changed at level 8 |
+//! | `level-8-issuers`, `level-8-rollouts` | each issuer command and each rollout command |
+//! | `level-9-*` | each command and modifier that is new at level 9; `level-9-upgrade` upgrades during a rollout |
 //!
 //! Never regenerate the files of a released level. For a new level, add another log and its results. [`encode`] and
 //! [`outcome`] make them from the commands of a cluster that rises to this level.
@@ -39,7 +39,7 @@ fn decode(mut bytes: &[u8]) -> Vec<Command> {
     log
 }
 
-/// Every answer that the log gives, and the hashes at the end.
+/// Replays the log, and formats every response and the final hashes.
 fn outcome(log: &[Command]) -> String {
     let mut state = State::empty();
     let mut text = String::new();
@@ -55,11 +55,13 @@ fn outcome(log: &[Command]) -> String {
         };
         writeln!(text, "{index} {} {result}", command.body.kind()).unwrap();
     }
+
     let records = state.records().fold(Hash::ZERO, |hash, (key, value)| {
         let change = state::Change { key, value: Some(value) };
         let both: Vec<u8> = hash.as_bytes().iter().chain(change.leaf().as_bytes()).copied().collect();
         state::AuditEntry::hash_of(&both)
     });
+
     writeln!(text, "position {}", state.position()).unwrap();
     writeln!(text, "chain {}", state.chain_hash()).unwrap();
     writeln!(text, "root {}", state.state_root()).unwrap();
@@ -69,15 +71,17 @@ fn outcome(log: &[Command]) -> String {
 }
 
 #[test]
-fn stored_logs_keep_their_answers_and_hashes() {
+fn stored_logs_replay_to_same_responses_and_hashes() {
     let files = std::fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures"))
         .unwrap()
         .map(|entry| entry.unwrap().path());
+
     // No command has the kind `SetVariables`, which only the audit log uses.
     let mut missing: Vec<_> = CommandKind::ALL
         .iter()
         .filter(|kind| kind.level() == LAST_RELEASED && **kind != CommandKind::SetVariables)
         .collect();
+
     for file in files.filter(|file| file.extension().is_some_and(|extension| extension == "log")) {
         let stored = std::fs::read(&file).unwrap();
         let commands = decode(&stored);
@@ -86,6 +90,7 @@ fn stored_logs_keep_their_answers_and_hashes() {
         assert!(encode(&commands) == stored, "{file:?}");
         missing.retain(|kind| commands.iter().all(|command| command.body.kind() != **kind));
     }
+
     assert!(
         missing.is_empty(),
         "no stored log has {missing:?}; a new command needs a feature level above {LAST_RELEASED}"

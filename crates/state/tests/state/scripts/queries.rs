@@ -1,4 +1,4 @@
-//! The lines of a script that only show something.
+//! Script lines that query the state without changing it.
 
 use std::fmt::Write as _;
 
@@ -10,8 +10,8 @@ use super::{Args, Failure, Script, holder};
 use crate::fixture::{account, count_session_records, dek, hash, secret, store};
 
 impl Script {
-    /// Runs a line that only shows something. Returns `None` for any other line.
-    pub(super) fn look(&self, line: &Line, args: &mut Args<'_>) -> Result<Option<String>, Failure> {
+    /// Runs a query line. Returns `None` if the line is not a query.
+    pub(super) fn run_query(&self, line: &Line, args: &mut Args<'_>) -> Result<Option<String>, Failure> {
         let state = &self.fixture.state;
         Ok(Some(match line.name.as_str() {
             "secret" => match state.secret(store(&args.next()?), secret(&args.next()?))? {
@@ -24,10 +24,12 @@ impl Script {
                         }
                         _ => format!("{versions:?}"),
                     };
+
                     let mut scopes: Vec<_> = state.scopes_of(&record)?.iter().map(|scope| scope.name()).collect();
                     if record.scopes == SecretScopes::OfStore {
                         scopes.push("(of its store)");
                     }
+
                     let optional = |version: Option<Version>| version.map_or("-".into(), |version| version.to_string());
                     format!(
                         "{} scopes={} comment={:?} versions={kept} current={} previous={} candidate={} created={} \
@@ -75,6 +77,7 @@ impl Script {
                 let account = args.account()?;
                 let worker = args.parse()?;
                 let Some(record) = state.worker(account, &worker)? else { return Ok(Some("none".into())) };
+
                 let mut text = format!("newest={} tags={:?} routes={:?}", record.newest, record.tags, record.routes);
                 for deployment in &record.deployments {
                     let shares =
@@ -87,6 +90,7 @@ impl Script {
                         shares.collect::<Vec<_>>().join(" ")
                     )?;
                 }
+
                 let mut versions = state.worker_versions(account, &worker)?;
                 versions.sort_by_key(|(_, record)| record.number);
                 let versions: Vec<_> = versions.iter().map(|(id, record)| format!("{}={id}", record.number)).collect();
