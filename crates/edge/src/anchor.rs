@@ -1,9 +1,7 @@
-//! The anchor is what an edge believes before it has heard anything: a signer set of the generation in which it joined,
-//! pinned by its hash.
+//! Loads an edge's trust anchor: a signer set of the generation in which the edge joined, pinned by its hash.
 //!
-//! The edge reads it from the file `keys.signers`, which has one of these forms. All of them come from a control node.
-//! When a node joins by itself, it writes the file with `runtime::write_checked_file`, which puts a checksum before the
-//! content.
+//! The anchor comes from a control node, and is stored in the file `keys.signers` in one of the formats below. A node
+//! that enrols itself writes the file with `runtime::write_checked_file`, which prepends a checksum.
 //!
 //! ```text
 //! 64 hex digits                         the set's hash, as a join token carries it
@@ -27,6 +25,7 @@ pub fn load_anchor(path: &Path, cluster: ClusterId) -> Result<Anchor, EdgeError>
     if let Some(anchor) = std::str::from_utf8(&bytes).ok().and_then(parse_hex) {
         return Ok(anchor);
     }
+
     let set = SignerSetRecord::decode(&bytes)
         .map_err(|error| EdgeError::Signers { path: path.to_owned(), detail: error.to_string() })?;
     Ok(Anchor::from_signer_set(cluster, &set))
@@ -49,33 +48,38 @@ mod tests {
     use super::*;
 
     #[test]
-    fn anchor_is_the_same_from_the_record_and_from_its_hash() {
+    fn anchor_loads_from_record_or_hash() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("signers");
         let cluster = ClusterId::from_bytes([1; 16]);
         let keys = vec![MemberKey { node: NodeId::new(1), key: [2; 32] }];
         let set = SignerSetRecord { version: 1, threshold: 1, keys, signatures: Vec::new() };
+
         fs::write(&path, set.encode()).unwrap();
         let anchor = load_anchor(&path, cluster).unwrap();
         assert_eq!(anchor, Anchor::from_signer_set(cluster, &set));
+
         fs::write(&path, format!("{}\n", anchor.first_signer_set)).unwrap();
         assert_eq!(load_anchor(&path, cluster).unwrap(), anchor);
+
         let recovery = Hash::from_bytes([7; 32]);
         fs::write(&path, format!("{} {recovery}\n", anchor.first_signer_set)).unwrap();
         assert_eq!(load_anchor(&path, cluster).unwrap(), Anchor { recovery: Some([7; 32]), ..anchor });
     }
 
     #[test]
-    fn anchor_of_no_set_is_rejected_by_the_file_name() {
+    fn invalid_anchor_error_names_the_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("signers");
         let cluster = ClusterId::from_bytes([1; 16]);
-        let half = format!("{} {}", Hash::from_bytes([7; 32]), "77".repeat(31));
-        for bytes in [&b""[..], b"nonsense", half.as_bytes()] {
+        let truncated = format!("{} {}", Hash::from_bytes([7; 32]), "77".repeat(31));
+
+        for bytes in [&b""[..], b"nonsense", truncated.as_bytes()] {
             fs::write(&path, bytes).unwrap();
             let error = load_anchor(&path, cluster).unwrap_err().to_string();
             assert!(error.contains("keys.signers") && error.contains(path.to_str().unwrap()), "{error}");
         }
+
         assert!(load_anchor(&dir.path().join("absent"), cluster).is_err());
     }
 }

@@ -26,10 +26,10 @@ use seams::{Dial, DialError, Link, LinkClosed, RecvHalf};
 use types::NodeId;
 use wire::internal::{RefusedKind, SubscribeDown, SubscribeUp, subscribe_down::Message};
 
-/// Connecting and the handshake take two round trips, so this is enough for the other side of the earth. It doubles
-/// whenever a server has missed it, because many edges that come at once may keep a healthy server busy for longer.
+/// Connecting and the TLS handshake take two round trips, so this is enough at any distance. It doubles after each
+/// timeout, because a burst of connecting edges can keep a healthy server busy for longer.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
-/// The doubled time ends here. An edge with only one upstream waits this long from the start.
+/// The cap on the doubled timeout. An edge with only one upstream always uses this value.
 const CONNECT_TIMEOUT_MAX: Duration = Duration::from_secs(5);
 
 /// The addresses at which an edge reaches the control plane. Clones share what the feed has learned about them.
@@ -41,14 +41,14 @@ struct UpstreamList {
     addresses: Mutex<Vec<HostPort>>,
     configured: usize,
     relays: usize,
-    /// The number of the upstream that sent the last checkpoint.
-    working: AtomicUsize,
-    /// Set to true when an upstream does not accept this edge's certificate.
-    doubted: Arc<AtomicBool>,
+    /// The index of the upstream that sent the last checkpoint.
+    active: AtomicUsize,
+    /// Set when an upstream rejects this edge's certificate.
+    certificate_rejected: Arc<AtomicBool>,
     probe: Probe,
 }
 
-/// Says whether calls get through the relays.
+/// Tracks whether calls reach a control node through the relays.
 #[derive(Default)]
 pub(crate) struct Probe {
     /// Set when a stream opens or a call fails.
@@ -60,14 +60,14 @@ pub(crate) struct Probe {
 impl Upstreams {
     /// Takes relays in order of preference, and control nodes.
     pub fn new(relays: Vec<HostPort>, endpoints: Vec<HostPort>) -> Self {
-        let count = relays.len();
+        let relay_count = relays.len();
         let addresses = [relays, endpoints].concat();
         Self(Arc::new(UpstreamList {
             configured: addresses.len(),
             addresses: Mutex::new(addresses),
-            relays: count,
-            working: AtomicUsize::new(0),
-            doubted: Arc::default(),
+            relays: relay_count,
+            active: AtomicUsize::new(0),
+            certificate_rejected: Arc::default(),
             probe: Probe::default(),
         }))
     }
@@ -82,12 +82,12 @@ impl Upstreams {
         }
     }
 
-    /// Lists the addresses for a call to a control node. The upstream whose feed works comes first. A relay passes the
-    /// call on.
+    /// Lists the addresses to try for a call to a control node, starting with the active upstream. Relays tunnel the
+    /// call.
     pub(crate) fn list_for_calls(&self) -> Vec<HostPort> {
         let mut addresses = self.0.addresses.lock().clone();
-        if let Some(until_working) = addresses.get_mut(..=self.0.working.load(Ordering::Relaxed)) {
-            until_working.rotate_right(1);
+        if let Some(up_to_active) = addresses.get_mut(..=self.0.active.load(Ordering::Relaxed)) {
+            up_to_active.rotate_right(1);
         }
         addresses
     }
@@ -96,8 +96,8 @@ impl Upstreams {
         &self.0.probe
     }
 
-    pub(crate) fn doubted(&self) -> Arc<AtomicBool> {
-        Arc::clone(&self.0.doubted)
+    pub(crate) fn certificate_rejected(&self) -> Arc<AtomicBool> {
+        Arc::clone(&self.0.certificate_rejected)
     }
 }
 
@@ -106,7 +106,7 @@ pub struct FeedDial {
     upstreams: Upstreams,
     control_tls: ClientTls,
     relay_tls: ClientTls,
-    /// For each upstream, the number of attempts in a row that took too long.
+    /// The number of consecutive connect timeouts, by upstream.
     timeouts: Mutex<BTreeMap<usize, u32>>,
 }
 
@@ -121,18 +121,26 @@ impl FeedDial {
         let Some(to) = &address else {
             return Err(DialError { peer: "nobody".to_owned(), source: "no such upstream is configured".into() });
         };
+
         let stream =
             self.connect(peer, to).await.map_err(|error| DialError { peer: to.to_string(), source: error.into() })?;
         let session = stream.get_ref().1;
         let server =
             session.peer_certificates().and_then(|chain| PeerCertificate::read(chain.first()?).ok()?.identity.node());
+
+        // Use the transport that ALPN negotiated.
         let link = if session.alpn_protocol() == Some(ALPN_FEED) {
             feed::subscribe_in_frames(stream, to.to_string(), Arc::new(RealClock::new()))
         } else {
             grpc::subscribe(stream, to)
         };
         Ok(Link {
-            receiver: Box::new(Watched { receiver: link.receiver, upstreams: self.upstreams.clone(), peer, server }),
+            receiver: Box::new(UpstreamReceiver {
+                receiver: link.receiver,
+                upstreams: self.upstreams.clone(),
+                peer,
+                server,
+            }),
             ..link
         })
     }
@@ -145,12 +153,13 @@ impl FeedDial {
         } else {
             (CONNECT_TIMEOUT * (1 << timeouts)).min(CONNECT_TIMEOUT_MAX)
         };
+
         let connected = tls.connect_for_feed(to, limit).await;
-        self.timeouts
-            .lock()
-            .insert(peer, if matches!(connected, Err(ConnectError::Timeout { .. })) { timeouts + 1 } else { 0 });
-        // An edge of an older release names a relay's port as a control node's. It must keep its feed when it is
-        // upgraded.
+        let timed_out = matches!(connected, Err(ConnectError::Timeout { .. }));
+        self.timeouts.lock().insert(peer, if timed_out { timeouts + 1 } else { 0 });
+
+        // A configuration from an older release lists relays as control nodes. Fall back to the relay's tunnel, so that
+        // replication survives the upgrade.
         if peer >= self.relays()
             && matches!(connected, Err(ConnectError::Handshake { .. }))
             && let Ok(tunnel) = tls.connect(to).await
@@ -162,6 +171,7 @@ impl FeedDial {
             );
             return Ok(tunnel);
         }
+
         connected
     }
 }
@@ -180,8 +190,8 @@ impl Dial<SubscribeUp, SubscribeDown> for FeedDial {
     }
 }
 
-/// Notes what the messages of a stream say about its upstream.
-struct Watched {
+/// Wraps a stream to check the server's identity and record its status in [`Upstreams`].
+struct UpstreamReceiver {
     receiver: Box<dyn RecvHalf<SubscribeDown>>,
     upstreams: Upstreams,
     peer: usize,
@@ -189,7 +199,7 @@ struct Watched {
     server: Option<NodeId>,
 }
 
-impl RecvHalf<SubscribeDown> for Watched {
+impl RecvHalf<SubscribeDown> for UpstreamReceiver {
     fn count_received_bytes(&self) -> u64 {
         self.receiver.count_received_bytes()
     }
@@ -197,8 +207,9 @@ impl RecvHalf<SubscribeDown> for Watched {
     fn recv(&mut self) -> BoxFuture<'_, Result<SubscribeDown, LinkClosed>> {
         Box::pin(async move {
             let received = self.receiver.recv().await?;
+
             match &received.message {
-                // The edge signs this number as its place in the tree.
+                // The edge will sign this id as its parent in the relay tree, so the id must match the certificate.
                 Some(Message::Welcome(welcome)) if self.server != Some(NodeId::new(welcome.node)) => {
                     return Err(LinkClosed {
                         reason: format!(
@@ -208,14 +219,15 @@ impl RecvHalf<SubscribeDown> for Watched {
                     });
                 }
                 Some(Message::Welcome(_)) => self.upstreams.probe().is_wanted.store(true, Ordering::Relaxed),
-                Some(Message::Checkpoint(_)) => self.upstreams.0.working.store(self.peer, Ordering::Relaxed),
+                Some(Message::Checkpoint(_)) => self.upstreams.0.active.store(self.peer, Ordering::Relaxed),
                 Some(Message::Refused(rejected))
                     if matches!(rejected.kind(), RefusedKind::Expired | RefusedKind::NotRegistered) =>
                 {
-                    self.upstreams.0.doubted.store(true, Ordering::Relaxed);
+                    self.upstreams.0.certificate_rejected.store(true, Ordering::Relaxed);
                 }
                 _ => {}
             }
+
             Ok(received)
         })
     }

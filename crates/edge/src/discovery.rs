@@ -1,5 +1,5 @@
 //! Adds the cluster's current control nodes to the configured ones, so that growing or replacing the control plane
-//! needs no edit here.
+//! needs no configuration change on edges.
 //!
 //! The addresses come from the signed state. They only say where to dial: each server is still checked against the
 //! registry.
@@ -20,10 +20,11 @@ struct Discovery {
     saved: Peers,
 }
 
-/// `told` is the list from joining or the last renewal. It is used only until there is a replica.
-pub(crate) fn start(jobs: &Jobs, serving: Arc<Serving>, upstreams: Upstreams, told: &Peers, file: PathBuf) {
+/// `initial` is the list received at enrolment or the last renewal. It is used only until there is a replica.
+pub(crate) fn start(jobs: &Jobs, serving: Arc<Serving>, upstreams: Upstreams, initial: &Peers, file: PathBuf) {
     let saved = Peers::read_discovered(&file);
-    upstreams.set_discovered(saved.addresses().chain(told.addresses()));
+    upstreams.set_discovered(saved.addresses().chain(initial.addresses()));
+
     let job = Job { writes_files: true, ..Job::new("discover_control_nodes", Duration::from_secs(1)) };
     jobs.start(job, Discovery { serving, upstreams, file, saved }, |discovery| step(discovery.refresh()));
 }
@@ -34,6 +35,7 @@ impl Discovery {
         let current = list_control_nodes(&served.state)?;
         let file = self.file.clone();
         self.upstreams.set_discovered(current.addresses());
+
         if current != self.saved {
             self.saved = tokio::task::spawn_blocking(move || current.write(&file).map(|()| current)).await??;
         }
@@ -41,14 +43,16 @@ impl Discovery {
     }
 }
 
-/// The signer set omits removed nodes, and saves a scan of the whole registry.
+/// Iterates over the signer set, which omits removed nodes and avoids a scan of the whole registry.
 fn list_control_nodes(state: &Propagated) -> Result<Peers, RecordError> {
     let mut peers = Vec::new();
     for node in state.signer_set()?.into_iter().flat_map(|set| set.keys).map(|signer| signer.node) {
-        let record = state.node(node)?.filter(|record| record.is_active_control());
-        peers.extend(
-            record.and_then(|record| Some(Peer { node, address: record.address?, public_key: record.public_key })),
-        );
+        if let Some(record) = state.node(node)?
+            && record.is_active_control()
+            && let Some(address) = record.address
+        {
+            peers.push(Peer { node, address, public_key: record.public_key });
+        }
     }
     Ok(Peers(peers))
 }

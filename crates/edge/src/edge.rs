@@ -33,11 +33,11 @@ use crate::{
     keys::EdgeKeys,
     probe::probe_tunnel,
     publish::StatePublisher,
-    relay::{self, RelayPort},
+    relay::{self, RelayListener},
     reporter::{Reporter, reads, rollout_health, runners::RunnerReports, unknown_keys},
     revoked::RevocationFlag,
     status::{self, Checks, StatusService, StatusSource},
-    upstream::Upstream,
+    upstream::UpstreamVerifier,
     workers::Workers,
 };
 
@@ -56,14 +56,15 @@ pub struct Addresses {
     pub relay: Option<SocketAddr>,
 }
 
-/// A running edge. If it is dropped, its tasks go on until the runtime ends. [`Edge::shutdown`] ends them in order.
+/// A running edge. Dropping it leaves its tasks running until the runtime stops; [`Edge::shutdown`] stops them
+/// gracefully.
 pub struct Edge {
     addresses: Addresses,
     lookup: Arc<Lookup>,
     checks: Arc<Checks>,
     source: Arc<StatusSource>,
     rules: Rules,
-    shut_out: CancellationToken,
+    revoked: CancellationToken,
     access_log: Option<Arc<AccessLog>>,
     tasks: TokioSpawn,
     _lock: runtime::DataLock,
@@ -86,11 +87,15 @@ impl Edge {
         let EdgeOptions { config, keys, clock, entropy, disk, metrics, observer, level_max, passed } = options;
         let level_max = level_max
             .map_or_else(|| runtime::feature_level_max(FEATURE_LEVEL_MAX), |level| Ok(level.min(FEATURE_LEVEL_MAX)))?;
+
+        // Lock the data directory.
         let data = &config.node.data_dir;
         disk.create_dir_all(data).map_err(EdgeError::disk("create the directory (node.data_dir)", data))?;
         let owner =
             std::fs::metadata(data).map_err(EdgeError::disk("inspect the directory (node.data_dir)", data))?.uid();
         let lock = runtime::DataLock::acquire(data)?;
+
+        // Load this node's keys, identity and trust anchor.
         let node_keys = match keys {
             Some(keys) => keys,
             None => Box::pin(KeyStore::edge(&config).open()).await?,
@@ -104,14 +109,16 @@ impl Edge {
         let anchor = load_anchor(&config.keys.signers, cluster)?;
         let pair = NodeKeyPair::from_file_bytes(node_keys.get(KeyName::Envelope)?.expose())
             .map_err(|source| EdgeError::NodeKey { path: node_keys.path(KeyName::Envelope), source })?;
+
+        // Reserve disk space and bind the sockets. No connection is accepted yet.
         runtime::prepare_room(data);
         let listen = &config.listen;
         let rules = Rules::new(&config.peer, &config.unit);
-        let callers_wait = !passed.is_empty();
+        let is_socket_activated = !passed.is_empty();
         let listeners = Listeners::bind(list_listeners(&config), passed, rules.clone()).await?;
         let (health_listener, health) = bind_tcp("listen.health", listen.health).await?;
         let (relay_listener, relay_address) = match &config.relay {
-            Some(wanted) => Some(bind_tcp("relay.listen", wanted.listen).await?),
+            Some(relay_config) => Some(bind_tcp("relay.listen", relay_config.listen).await?),
             None => None,
         }
         .unzip();
@@ -125,40 +132,49 @@ impl Edge {
         let ring = Arc::new(KeyRing::with_cache(cluster, config.limits.deks_cached_max));
         let serving = Arc::new(
             Serving::new(Arc::clone(&clock), Arc::clone(&ring)).for_edge(node).only_relaying(config.only_relays()),
+            // Set up TLS to other nodes. Upstreams are verified against the registry in the served state.
         );
-        let load_client = |judge: fn(ClusterId, Arc<Serving>, Peers) -> Upstream| {
+        let load_client = |new_verifier: fn(ClusterId, Arc<Serving>, Peers) -> UpstreamVerifier| {
             ClientTls::load(
                 &identity,
-                Expect::AcceptedBy(Arc::new(judge(cluster, Arc::clone(&serving), peers.clone()))),
+                Expect::AcceptedBy(Arc::new(new_verifier(cluster, Arc::clone(&serving), peers.clone()))),
             )
             .map(ClientTls::for_node_calls)
         };
-        let client_tls = load_client(Upstream::control)?;
-        let relay_tls = load_client(Upstream::relay)?;
-        let renewing_tls = load_client(Upstream::renewal)?;
+        let client_tls = load_client(UpstreamVerifier::control)?;
+        let relay_tls = load_client(UpstreamVerifier::relay)?;
+        let renewing_tls = load_client(UpstreamVerifier::renewal)?;
         let port_tls =
             config.relay.as_ref().map(|_| ServerTls::load(&identity, ClientCertificates::Required)).transpose()?;
+
         let upstreams = Upstreams::new(config.control.relays.clone(), config.control.endpoints.clone());
-        let relay =
-            config.relay.as_ref().map(|wanted| relay::open(wanted, (cluster, node), data.join("feed"), &clock, &disk));
+        let relay = config
+            .relay
+            .as_ref()
+            .map(|relay_config| relay::open(relay_config, cluster, node, data.join("feed"), &clock, &disk));
+
         let lookup = Arc::new(Lookup::new(Arc::clone(&serving), &config.node.name));
         let keys = Arc::new(EdgeKeys::open(node, pair, ring, Arc::clone(&disk), data.join("keks"))?);
         if config.only_relays() {
             keys.forget();
         }
+
+        // Apply a recorded revocation before any state is published.
         let revocation_flag = Arc::new(RevocationFlag::new(Arc::clone(&disk), data));
-        let shut_out = CancellationToken::new();
+        let revoked = CancellationToken::new();
         let publisher = StatePublisher {
             node,
             serving,
             keys: Arc::clone(&keys),
             revocation_flag: Arc::clone(&revocation_flag),
-            shut_out: shut_out.clone(),
+            revoked: revoked.clone(),
             observer,
         };
         if revocation_flag.is_set()? {
             publisher.revoke_node("an earlier run recorded the revocation");
         }
+
+        // Set up status and readiness.
         let tasks = TokioSpawn::new(Handle::current(), CancellationToken::new());
         let readiness = Readiness::new();
         let checks = Arc::new(Checks::new(&readiness, config.only_relays()));
@@ -179,22 +195,29 @@ impl Edge {
             only_relays: config.only_relays(),
         });
 
+        // Start certificate renewal.
         let mut users =
-            list_certificate_users([Some(&server_tls), port_tls.as_ref()], [&client_tls, &relay_tls, &renewing_tls]);
-        let reloading = Arc::clone(&signer);
-        users.push(Box::new(move |identity| reloading.reload(identity)));
-        let shared = (Arc::clone(lookup.serving()), upstreams.clone(), readiness.clone(), shut_out.clone());
-        let replacement = KeyReplacement { keys: node_keys.clone(), holder: Box::new(publisher.clone()) };
-        let renewal = renewal(
+            list_reloaders([Some(&server_tls), port_tls.as_ref()], [&client_tls, &relay_tls, &renewing_tls]);
+        let signer_to_reload = Arc::clone(&signer);
+        users.push(Box::new(move |identity| signer_to_reload.reload(identity)));
+        let renewal = build_renewal(
             &config,
-            identity,
-            replacement,
-            (users, renewing_tls),
-            shared,
-            Arc::clone(&clock),
-            Arc::clone(&entropy),
+            RenewalParts {
+                identity,
+                replacement: KeyReplacement { keys: node_keys.clone(), holder: Box::new(publisher.clone()) },
+                users,
+                tls: renewing_tls,
+                serving: Arc::clone(lookup.serving()),
+                upstreams: upstreams.clone(),
+                readiness: readiness.clone(),
+                revoked: revoked.clone(),
+                clock: Arc::clone(&clock),
+                entropy: Arc::clone(&entropy),
+            },
         );
         tasks.spawn("renew", Box::pin(renewal.run(tasks.token().child_token())));
+
+        // Start keeper maintenance.
         let (reports, keepers) = watch::channel(KeeperReport::default());
         let serving = Arc::clone(lookup.serving());
         let upkeep = KeyUpkeep::new(UpkeepParts {
@@ -208,9 +231,11 @@ impl Edge {
             publish: Box::new(move |report| drop(reports.send_replace(report))),
         });
         tasks.spawn("look after keepers", upkeep.run(tasks.token().child_token()));
+
+        // Start monitoring background jobs and the machine.
         let jobs = Jobs::new(config.node.name.to_string(), tasks.clone(), Arc::clone(&clock), Arc::clone(&entropy));
         jobs.watch_for_hangs(readiness.clone());
-        let machine = ConditionWatch {
+        let condition_watch = ConditionWatch {
             jobs: jobs.clone(),
             source: Arc::clone(&source),
             data: data.clone(),
@@ -218,10 +243,14 @@ impl Edge {
             upstreams: upstreams.clone(),
             tls: server_tls.clone(),
         };
-        let (conditions, condition) = watch::channel(machine.measure());
-        tasks.spawn("watch the machine", Box::pin(Arc::new(machine).run(conditions, tasks.token().child_token())));
+        let (conditions, condition) = watch::channel(condition_watch.measure());
+        tasks.spawn(
+            "watch the machine",
+            Box::pin(Arc::new(condition_watch).run(conditions, tasks.token().child_token())),
+        );
+
         let script_files = ScriptFiles::new(Arc::clone(&disk), data.join("scripts"));
-        let following = FollowerTask {
+        let follower_task = FollowerTask {
             core: CoreOptions { level_max, ..core_options(&config, cluster, anchor, data.join("feed")) },
             options: FollowerOptions { level: level_max, ..follower_options(&config, cluster, node) },
             clock: Arc::clone(&clock),
@@ -247,7 +276,9 @@ impl Edge {
                 Box::pin(tasks.token().child_token().run_until_cancelled_owned(probing).map(drop)),
             );
         }
-        let follower = following.open().await?;
+
+        // Recover the replica from disk, then start the jobs that read it.
+        let follower = follower_task.open().await?;
         if config.control.may_discover() {
             crate::discovery::start(
                 &jobs,
@@ -258,13 +289,16 @@ impl Edge {
             );
         }
         let access_log = start_reports(&config, &lookup, &jobs, &reporter, entropy);
-        if let (Some(wanted), Some(listener), Some(tls), Some(relay)) = (&config.relay, relay_listener, port_tls, relay)
+
+        // Start relaying and replicating.
+        if let (Some(relay_config), Some(listener), Some(tls), Some(relay)) =
+            (&config.relay, relay_listener, port_tls, relay)
         {
             let limits = AcceptLimits { entrance: listeners.entrance(), ..AcceptLimits::from(&config.connections) };
             let serving = Arc::clone(lookup.serving());
             let upstreams = upstreams.clone();
-            let RelayConfig { tunnels_max, nodes_only, .. } = *wanted;
-            let port = RelayPort {
+            let RelayConfig { tunnels_max, nodes_only, .. } = *relay_config;
+            let port = RelayListener {
                 listener,
                 tls: tls.with_feed(),
                 limits,
@@ -276,8 +310,9 @@ impl Edge {
             };
             tasks.spawn("relay", Box::pin(port.serve(tasks.token().child_token())));
         }
-        tasks.spawn("follow", Box::pin(following.run(follower, tasks.token().child_token())));
+        tasks.spawn("follow", Box::pin(follower_task.run(follower, tasks.token().child_token())));
 
+        // Build the services for local clients.
         let workers = Workers {
             reports: RunnerReports::start(&jobs, reporter),
             serving: Arc::clone(lookup.serving()),
@@ -287,8 +322,9 @@ impl Edge {
             tls: client_tls,
             stop: tasks.token().child_token(),
         };
-        let offer = make_offer(&config, &rules, &lookup, &source, readiness.clone(), &tasks)
+        let services = build_services(&config, &rules, &lookup, &source, readiness.clone(), &tasks)
             .with_http(Arc::new(workers).router());
+
         let probes = health::serve(health_listener, readiness, metrics, tasks.token().child_token());
         tasks.spawn(
             "health",
@@ -299,11 +335,14 @@ impl Edge {
             "status",
             Box::pin(status::watch(Arc::clone(&source), Arc::clone(&checks), tasks.token().child_token())),
         );
-        if callers_wait {
-            status::wait_until_answering(&source).await;
+
+        // Accept clients. With socket activation they are already queued, so wait briefly until lookups can succeed.
+        if is_socket_activated {
+            status::wait_until_serving(&source).await;
         }
-        listeners.open(offer, &config.connections, server_tls, &tasks, &clock);
-        let edge = Self { addresses, lookup, checks, source, rules, shut_out, access_log, tasks, _lock: lock };
+        listeners.open(services, &config.connections, server_tls, &tasks, &clock);
+
+        let edge = Self { addresses, lookup, checks, source, rules, revoked, access_log, tasks, _lock: lock };
         let status = edge.status();
         tracing::info!(
             node = %config.node.name,
@@ -317,7 +356,7 @@ impl Edge {
         Ok(edge)
     }
 
-    /// Returns the addresses. If the configuration says port 0, they have the port that the system chose.
+    /// Returns the bound addresses. A configured port 0 is replaced by the port that the system chose.
     pub fn addresses(&self) -> &Addresses {
         &self.addresses
     }
@@ -327,7 +366,7 @@ impl Edge {
         self.lookup.serving()
     }
 
-    /// Returns the lookup path, to measure it inside the process.
+    /// Returns the lookup path, for in-process benchmarks.
     pub fn lookup(&self) -> &Arc<Lookup> {
         &self.lookup
     }
@@ -341,15 +380,16 @@ impl Edge {
         self.source.read_status()
     }
 
-    /// Completes once the control plane has said that this node was revoked or removed.
+    /// Completes once the control plane reports that this node was revoked or removed.
     pub async fn wait_until_shut_out(&self) {
-        self.shut_out.cancelled().await;
+        self.revoked.cancelled().await;
     }
 
-    /// Rejects new work, lets open calls end, and closes all files. It drops whatever still runs at `deadline`.
+    /// Rejects new work, waits for calls in flight, and closes all files. Tasks still running at `deadline` are
+    /// dropped.
     ///
     /// # Errors
-    /// [`Undrained`], which names what was dropped. The state on disk is good in any case.
+    /// [`Undrained`], which names the dropped tasks. The state on disk is consistent either way.
     pub async fn shutdown(self, deadline: Duration) -> Result<(), Undrained> {
         self.checks.begin_draining();
         let drained = self.tasks.drain(deadline).await;
@@ -371,46 +411,57 @@ fn start_reports(
     if config.only_relays() {
         return None;
     }
+
     let serving = lookup.serving();
     let served_until = serving.served_state().map(|served| served.state.head().time);
     let log = AccessLog::start(&config.access_log, (&config.node, "edge"), serving.clone(), served_until, jobs);
-    if let Some(every) = config.control.reads_every.duration() {
-        reads::start(jobs, reporter.clone(), lookup.clone(), every);
+
+    if let Some(interval) = config.control.reads_every.duration() {
+        reads::start(jobs, reporter.clone(), lookup.clone(), interval);
     }
     unknown_keys::start(jobs, reporter.clone(), serving.clone());
     rollout_health::start(jobs, reporter.clone(), serving.clone(), entropy);
     Some(log)
 }
 
-/// Lists everything that must load a renewed certificate.
-fn list_certificate_users(servers: [Option<&ServerTls>; 2], clients: [&ClientTls; 3]) -> Vec<Reload> {
+/// Returns a callback for each TLS configuration that must load a renewed certificate.
+fn list_reloaders(servers: [Option<&ServerTls>; 2], clients: [&ClientTls; 3]) -> Vec<Reload> {
     let servers =
         servers.into_iter().flatten().cloned().map(|tls| -> Reload { Box::new(move |identity| tls.reload(identity)) });
     let clients = clients.into_iter().cloned().map(|tls| -> Reload { Box::new(move |identity| tls.reload(identity)) });
     servers.chain(clients).collect()
 }
 
-/// Makes the task that renews the certificate.
-fn renewal(
-    config: &EdgeConfig,
+struct RenewalParts {
     identity: TlsIdentity,
     replacement: KeyReplacement,
-    (users, tls): (Vec<Reload>, ClientTls),
-    (serving, upstreams, readiness, shut_out): (Arc<Serving>, Upstreams, Readiness, CancellationToken),
+    users: Vec<Reload>,
+    tls: ClientTls,
+    serving: Arc<Serving>,
+    upstreams: Upstreams,
+    readiness: Readiness,
+    revoked: CancellationToken,
     clock: Arc<dyn seams::Clock>,
     entropy: Arc<dyn seams::Entropy>,
-) -> Renewal {
-    let doubted = upstreams.doubted();
+}
+
+/// Builds the task that renews this node's certificate.
+fn build_renewal(config: &EdgeConfig, parts: RenewalParts) -> Renewal {
+    let RenewalParts { identity, replacement, users, tls, serving, upstreams, readiness, revoked, clock, entropy } =
+        parts;
+    let doubted = upstreams.certificate_rejected();
     let layout = Layout::edge(config);
     let wall_clock = Arc::clone(&clock);
-    // This answer has no signature. It counts only once the certificate has expired, because the feed can then no
-    // longer send its proof.
+
+    // A "revoked" response to a renewal is unsigned. Trust it only once the certificate has expired, because the feed
+    // can then no longer deliver the signed proof.
     let on_revoked = move || {
         if layout.certificate().is_ok_and(|own| own.is_expired(wall_clock.wall())) {
-            shut_out.cancel();
+            revoked.cancel();
         }
     };
     let source = Remote::new(move || upstreams.list_for_calls(), tls, Arc::clone(&clock)).notifying(on_revoked);
+
     Renewal {
         layout: Layout::edge(config),
         identity,
@@ -439,8 +490,8 @@ fn list_listeners(config: &EdgeConfig) -> ListenAddresses<'_> {
     }
 }
 
-/// Makes the services for lookups, and adds the status service.
-fn make_offer(
+/// Builds the lookup services, the local view and the status service.
+fn build_services(
     config: &EdgeConfig,
     rules: &Rules,
     lookup: &Arc<Lookup>,
@@ -454,12 +505,13 @@ fn make_offer(
         pipelined_max: config.limits.lookups_pipelined_max,
         request_timeout: config.connections.request_timeout,
     };
+
     let lookup = Arc::clone(lookup);
     let name = config.node.name.clone();
-    let offer = Offer::lookups(lookup, authenticator.clone(), name, limits, readiness, tasks.token().child_token());
-    let offer = offer.with_http(crate::local_view::router(Arc::clone(source), authenticator.clone()));
+    let services = Offer::lookups(lookup, authenticator.clone(), name, limits, readiness, tasks.token().child_token());
+    let services = services.with_http(crate::local_view::router(Arc::clone(source), authenticator.clone()));
     let status = StatusServer::new(StatusService { source: Arc::clone(source), authenticator });
-    offer.with_grpc(|routes| routes.add_service(status.max_decoding_message_size(STATUS_REQUEST_BYTES_MAX)))
+    services.with_grpc(|routes| routes.add_service(status.max_decoding_message_size(STATUS_REQUEST_BYTES_MAX)))
 }
 
 /// Takes the cluster and the node id from the certificate. If the configuration names them too, they must be the same.
@@ -470,14 +522,15 @@ fn own_identity(config: &EdgeConfig, tls: &ServerTls) -> Result<(ClusterId, Node
         PeerIdentity::Node { cluster, node } if node == wanted => cluster,
         _ => return Err(EdgeError::Certificate { path: config.tls.cert.clone(), node: wanted }),
     };
+
     match config.node.cluster {
         Some(configured) if configured != cluster => Err(EdgeError::OtherCluster { configured, certified: cluster }),
         _ => Ok((cluster, wanted)),
     }
 }
 
-/// A node that is meant to have no keys must not run with the identity of an edge, for which the control plane seals
-/// keys.
+/// Checks the certificate's role against `relay.only`. A node that should hold no keys must not run with an edge's
+/// identity, because the control plane wraps KEKs for edges.
 fn check_role(config: &EdgeConfig, tls: &ServerTls) -> Result<(), EdgeError> {
     match (tls.own_certificate().role, config.only_relays()) {
         (Some(CertifiedRole::Relay), false) => Err(EdgeError::JoinedAsRelay),
@@ -490,8 +543,7 @@ fn core_options(config: &EdgeConfig, cluster: ClusterId, anchor: feed::Anchor, d
     let limits = &config.limits;
     CoreOptions {
         segment_bytes: limits.log_segment_bytes.bytes(),
-        // Two snapshot files are kept, and the log is cut below the older one. So the log grows to about twice this
-        // size.
+        // Two snapshot files are kept, and the log is truncated at the older one, so it grows to about twice this size.
         snapshot_every_bytes: (limits.log_bytes_max.bytes() / 2).max(limits.log_segment_bytes.bytes()),
         index_bytes_max: limits.index_bytes_max.bytes(),
         unsigned_bytes_max: usize::try_from(limits.received_bytes_max.bytes()).unwrap_or(usize::MAX),
@@ -500,14 +552,14 @@ fn core_options(config: &EdgeConfig, cluster: ClusterId, anchor: feed::Anchor, d
 }
 
 fn follower_options(config: &EdgeConfig, cluster: ClusterId, node: NodeId) -> FollowerOptions {
-    let usual = FollowerOptions::new(cluster, node);
+    let defaults = FollowerOptions::new(cluster, node);
     FollowerOptions {
         backoff_min: config.control.reconnect_min,
         backoff_max: config.control.reconnect_max,
         quiet_max: config.control.silence_max,
         // The follower never waits longer than this, so it must not be shorter than what is configured.
-        silence_max: usual.silence_max.max(config.control.silence_max),
-        ..usual
+        silence_max: defaults.silence_max.max(config.control.silence_max),
+        ..defaults
     }
 }
 
@@ -516,7 +568,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn silence_that_is_configured_is_never_cut_short() {
+    fn configured_silence_max_is_never_reduced() {
         for (configured, longest) in [(3, 10), (60, 60)] {
             let mut config = EdgeConfig::default();
             config.control.silence_max = Duration::from_secs(configured);

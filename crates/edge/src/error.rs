@@ -1,4 +1,4 @@
-//! The errors that stop the start of an edge.
+//! Startup errors.
 
 use std::{io, path::PathBuf};
 
@@ -7,7 +7,7 @@ use runtime::tls::TlsError;
 use seal::SealError;
 use types::{ClusterId, NodeId};
 
-/// An error that stops the start of an edge. Later failures do not end the edge; [`crate::EdgeStatus`] shows them.
+/// An error that prevents an edge from starting. Later failures are not fatal; [`crate::EdgeStatus`] reports them.
 #[derive(Debug, thiserror::Error)]
 pub enum EdgeError {
     /// The certificate, its key or the CA cannot be used.
@@ -16,7 +16,7 @@ pub enum EdgeError {
     /// The files from joining the cluster cannot be used.
     #[error("edge: cannot use this node's identity")]
     Identity(#[from] enrol::EnrolError),
-    /// The environment variable for the feature level has a level that does not exist.
+    /// The environment specifies a feature level that does not exist.
     #[error("edge: invalid feature level in the environment")]
     Level(#[from] runtime::LevelMaxError),
     #[error(

@@ -1,9 +1,9 @@
-//! Keeps a follower running, and opens it again after its disk has failed.
+//! Keeps a follower running, and reopens it after a disk failure.
 //!
-//! The follower itself reconnects when a stream ends. But if its log or disk fails, nobody knows what is durable, so
-//! the follower ends. This module opens it again after a pause, which grows with each failure. So an edge with a full
-//! disk tries again until there is room. Readers keep the last published state meanwhile. While the disk fails or
-//! hangs, a standby follows in memory, so that revocations still take effect.
+//! The follower reconnects by itself when a stream closes. But if its log or disk fails, it cannot know what is
+//! durable, so it exits. This module reopens it with exponential backoff, so an edge with a full disk retries until
+//! there is space. Meanwhile, readers keep the last published state. While the disk fails or hangs, a standby follows
+//! in memory, so that revocations still take effect.
 
 use std::{convert::Infallible, future::pending, sync::Arc, time::Duration};
 
@@ -21,14 +21,14 @@ use crate::{publish::StatePublisher, table::SledTables};
 
 /// The first pause after the disk has failed. It doubles with each failure.
 const REOPEN_MIN: Duration = Duration::from_secs(1);
-/// The longest pause. An edge follows again at most a minute after its disk has room.
+/// The longest pause. Replication resumes at most a minute after the disk has free space.
 const REOPEN_MAX: Duration = Duration::from_secs(60);
 
 pub(crate) const DISK_STALLED_AFTER: Duration = Duration::from_secs(3);
 const CONDITION_INTERVAL: Duration = Duration::from_secs(5);
 const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Everything that is needed to open a follower, again and again.
+/// Everything needed to open and reopen a follower.
 pub(crate) struct FollowerTask {
     pub(crate) core: CoreOptions,
     pub(crate) options: FollowerOptions,
@@ -51,7 +51,7 @@ pub(crate) struct FollowerTask {
 }
 
 impl FollowerTask {
-    /// Recovers from disk. The state that the disk can prove is published before this returns.
+    /// Recovers from disk, and publishes the newest verifiable state before returning.
     ///
     /// # Errors
     /// [`FeedError`] if the disk fails, or if a newer Cinnabar wrote the directory.
@@ -60,6 +60,7 @@ impl FollowerTask {
         let parts = self.build_core_parts(Arc::clone(&self.publisher.keys) as _);
         let opened = tokio::task::spawn_blocking(move || FollowerCore::open(options, parts)).await;
         let mut core = opened.map_err(|_| FeedError::Lost)??;
+
         if let Some(relay) = &self.relay {
             core.feed_relay(Arc::clone(relay));
         }
@@ -104,14 +105,16 @@ impl FollowerTask {
     /// Follows until `stop` is cancelled. If an upstream proves that this node was revoked, the edge stops serving.
     pub(crate) async fn run(self, first: Follower, stop: CancellationToken) {
         let mut follower = first;
-        // Only a durable write resets these pauses. Opening the follower only reads, which does not prove that the disk
-        // can be written.
-        let mut pauses = Backoff::new(REOPEN_MIN, REOPEN_MAX);
-        while let Err(error) = Box::pin(self.run_follower(follower, &mut pauses, &stop)).await {
+        // Only a durable write resets the backoff. Opening the follower only reads, so it does not prove that the disk
+        // is writable.
+        let mut backoff = Backoff::new(REOPEN_MIN, REOPEN_MAX);
+        let add_reason = |condition: NodeCondition| NodeCondition { cannot_store: true, ..condition };
+
+        while let Err(error) = Box::pin(self.run_follower(follower, &mut backoff, &stop)).await {
             let reopened = tokio::select! {
                 biased;
-                reopened = self.reopen(error, &mut pauses, &stop) => reopened,
-                never = self.run_standby(|condition| NodeCondition { cannot_store: true, ..condition }) => match never {},
+                reopened = self.reopen(error, &mut backoff, &stop) => reopened,
+                never = self.run_standby(add_reason) => match never {},
             };
             let Some(reopened) = reopened else { return };
             follower = reopened;
@@ -119,10 +122,10 @@ impl FollowerTask {
     }
 
     /// Returns `None` if `stop` is cancelled first.
-    async fn reopen(&self, mut error: FeedError, pauses: &mut Backoff, stop: &CancellationToken) -> Option<Follower> {
+    async fn reopen(&self, mut error: FeedError, backoff: &mut Backoff, stop: &CancellationToken) -> Option<Follower> {
         loop {
             let chain = types::with_causes(&error);
-            let pause = pauses.next_pause();
+            let pause = backoff.next_pause();
             metrics::counter!("cinnabar_edge_follower_failures_total", "node" => self.options.node.to_string())
                 .increment(1);
             tracing::error!(
@@ -141,6 +144,7 @@ impl FollowerTask {
     }
 
     async fn run_standby_during_stalls(&self) -> Infallible {
+        let add_reason = |condition: NodeCondition| NodeCondition { disk_stalled: true, ..condition };
         let wait_until_stalled = async |is_stalled: bool| {
             while (self.handoff.disk.blocked_for() >= DISK_STALLED_AFTER) != is_stalled {
                 sleep_to_beat(&*self.clock, DISK_CHECK_INTERVAL).await;
@@ -152,15 +156,15 @@ impl FollowerTask {
             tokio::select! {
                 biased;
                 () = wait_until_stalled(false) => {}
-                never = self.run_standby(|condition| NodeCondition { disk_stalled: true, ..condition }) => match never {},
+                never = self.run_standby(add_reason) => match never {},
             }
         }
     }
 
-    /// Follows in memory until this future is dropped. `add_fault` adds the reason to each report of the node's
+    /// Follows in memory until this future is dropped. `add_reason` adds the reason to each report of the node's
     /// condition.
-    async fn run_standby(&self, add_fault: fn(NodeCondition) -> NodeCondition) -> Infallible {
-        let read_condition = || add_fault(self.condition.borrow().clone());
+    async fn run_standby(&self, add_reason: fn(NodeCondition) -> NodeCondition) -> Infallible {
+        let read_condition = || add_reason(self.condition.borrow().clone());
         let (reports, condition) = watch::channel(read_condition());
         let report_changes = async {
             loop {
@@ -178,7 +182,7 @@ impl FollowerTask {
             return pending().await;
         };
 
-        let revoked = self.until_revoked(standby.revocation());
+        let revoked = self.wait_for_revocation(standby.revocation());
         tokio::select! {
             biased;
             () = revoked => {}
@@ -196,29 +200,32 @@ impl FollowerTask {
     async fn run_follower(
         &self,
         follower: Follower,
-        pauses: &mut Backoff,
+        backoff: &mut Backoff,
         stop: &CancellationToken,
     ) -> Result<(), FeedError> {
         let status = follower.status();
         let durable = status.borrow().durable;
-        let revoked = self.until_revoked(follower.revocation());
+
+        let revoked = self.wait_for_revocation(follower.revocation());
         let mut running = std::pin::pin!(run_on_own_thread(follower, stop.clone()));
-        let ended = tokio::select! {
+        let result = tokio::select! {
             biased;
             () = revoked => running.await,
-            ended = &mut running => ended,
+            result = &mut running => result,
             never = self.run_standby_during_stalls() => match never {},
         };
+
         if status.borrow().durable > durable {
-            pauses.reset();
+            backoff.reset();
         }
-        ended
+        result
     }
 
-    /// Completes when an upstream has proved that this node was revoked, and the edge has recorded that on its disk.
-    /// The chain says it too, but a revoked node is cut off before it can read that (P7).
-    async fn until_revoked(&self, proved: CancellationToken) {
+    /// Completes when an upstream has proved that this node was revoked, and the edge has recorded that on disk. The
+    /// chain also contains the revocation, but a revoked node is disconnected before it can read that far (P7).
+    async fn wait_for_revocation(&self, proved: CancellationToken) {
         proved.cancelled().await;
+
         loop {
             let publisher = Arc::clone(&self.publisher);
             let recorded =
@@ -231,20 +238,21 @@ impl FollowerTask {
     }
 }
 
-/// Gives the follower a thread with an event loop of its own, which also watches its sockets. So a change wakes one
-/// thread, once, and no lookup or stream of a relay waits for its sync. Dropping this future drops the follower, as it
-/// would drop a task.
+/// Runs the follower on a dedicated thread, with its own event loop for its sockets. A change therefore wakes one
+/// thread once, and lookups and relay streams never wait for its fsync. Dropping this future drops the follower.
 async fn run_on_own_thread(follower: Follower, stop: CancellationToken) -> Result<(), FeedError> {
     let dropped = CancellationToken::new();
     let _guard = dropped.clone().drop_guard();
+
     let thread = tokio::task::spawn_blocking(move || {
-        let events = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let events =
-            events.map_err(|source| FeedError::Disk { operation: "opening the follower's event loop", source })?;
-        let ended = events.block_on(dropped.run_until_cancelled(Box::pin(follower.run(stop))));
-        // A lookup of a host's name may still hang.
-        events.shutdown_background();
-        ended.unwrap_or(Err(FeedError::Lost))
+        let event_loop = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let event_loop =
+            event_loop.map_err(|source| FeedError::Disk { operation: "opening the follower's event loop", source })?;
+
+        let result = event_loop.block_on(dropped.run_until_cancelled(Box::pin(follower.run(stop))));
+        // Do not wait for a DNS lookup that may be hanging.
+        event_loop.shutdown_background();
+        result.unwrap_or(Err(FeedError::Lost))
     });
     thread.await.unwrap_or(Err(FeedError::Lost))
 }
@@ -255,18 +263,18 @@ pub(crate) enum FollowerHealth {
     #[default]
     Opening,
     Running(watch::Receiver<FollowerStatus>),
-    /// The follower ended with this error, and was not opened again yet.
+    /// The follower exited with this error and has not been reopened yet.
     Failed(String),
 }
 
 impl FollowerHealth {
-    /// Describes how far the snapshot has come for which the edge waits, if it waits for one.
+    /// Describes the progress of the snapshot download, if one is pending.
     pub(crate) fn progress(&self) -> Option<String> {
         let Self::Running(status) = self else { return None };
         status.borrow().progress.as_ref().map(ToString::to_string)
     }
 
-    /// Describes why no changes arrive, if that is so.
+    /// Describes why replication is not running, if it is not.
     pub(crate) fn problem(&self) -> Option<String> {
         match self {
             Self::Opening => None,

@@ -1,23 +1,23 @@
 //! The key encryption keys (KEKs) of an edge, one for each epoch. They come in envelopes that only this node's key can
 //! open.
 //!
-//! The published state has a commitment for each epoch. The edge uses a key only if it matches that commitment. An
-//! envelope may come before the state does, and then waits in memory. After a match, the envelope is written to a file
-//! unchanged. So the edge can open values after a restart without the control plane. When the chain says that an epoch
-//! is destroyed, the edge drops its key and deletes its file, even if that file could never be read.
+//! The published state has a commitment for each epoch, and the edge uses a key only if it matches. An envelope that
+//! arrives before its commitment waits in memory. Once verified, the envelope is written to disk unchanged, so that the
+//! edge can decrypt values after a restart without the control plane. When the chain marks an epoch as destroyed, the
+//! edge drops its key and deletes its file, even if that file was unreadable.
 //!
 //! ```text
-//! keks/DOMAIN-EPOCH.envelope   the HPKE envelope as it came; its first bytes name its format
+//! keks/DOMAIN-EPOCH.envelope   the HPKE envelope as received; its first bytes identify its format
 //! ```
 //!
 //! **Invariants**
-//! 1. No file has a key in the clear, because only the node's key opens an envelope.
-//! 2. A key that does not match the chain is dropped and logged. The key that matched stays.
+//! 1. No key is stored unencrypted: only the node's key opens an envelope.
+//! 2. A key that does not match the chain is dropped and logged. It never replaces a verified key.
 //!
 //! **Concurrency**: one short mutex, which the publisher and the stream's task share. Opening an envelope takes about
 //! 0.1 ms and happens once per epoch.
 //!
-//! **Failure**: if a file cannot be written, that is logged and tried again at the next state. The key works meanwhile.
+//! **Failure**: a failed write is logged, and retried at the next published state. The key is usable meanwhile.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -40,7 +40,7 @@ use wire::internal as proto;
 
 use crate::EdgeError;
 
-/// This many envelopes can wait for the state that announces their epoch. A key ring holds as many epochs.
+/// The limit on envelopes waiting for their epoch to be announced. It equals the key ring's capacity.
 const WAITING_MAX: usize = 64;
 /// A larger file is not read. Real envelopes are far smaller.
 const ENVELOPE_BYTES_MAX: u64 = 16 << 10;
@@ -66,26 +66,25 @@ struct Inner {
     waiting: BTreeMap<EpochName, Bytes>,
     /// The epochs in the published state.
     announced: Vec<KekEpochRecord>,
-    /// The key domains that this edge does not hold. It never gets their epochs, and does not miss them.
+    /// The key domains that this edge does not hold. It never receives their epochs, which do not count as missing.
     foreign: DomainSet,
-    /// Epochs whose envelope is in a file.
-    filed: BTreeSet<EpochName>,
-    /// Envelopes that have matched but are not in a file yet.
-    unfiled: BTreeMap<EpochName, Bytes>,
-    /// This is true if the key ring may still have keys of destroyed epochs.
+    /// Epochs whose envelope is on disk.
+    persisted: BTreeSet<EpochName>,
+    /// Verified envelopes that are not on disk yet.
+    unpersisted: BTreeMap<EpochName, Bytes>,
+    /// Whether the key ring may still hold keys of destroyed epochs.
     has_destroyed: bool,
     /// Destroyed epochs whose files may still exist.
-    unremoved: BTreeSet<EpochName>,
-    /// This is true if the node was revoked, or only relays. It then accepts no envelopes.
+    pending_removal: BTreeSet<EpochName>,
+    /// Set if the node was revoked, or only relays. It then accepts no envelopes.
     forgotten: bool,
 }
 
 impl EdgeKeys {
-    /// Reads the envelopes from disk. They are opened when the first state says which keys they must contain.
+    /// Reads the envelopes from disk. They are opened once the first state provides their commitments.
     ///
     /// # Errors
-    /// [`EdgeError::Disk`] if the directory cannot be made or listed. An envelope that cannot be read is logged and
-    /// left out.
+    /// [`EdgeError::Disk`] if the directory cannot be created or listed. An unreadable envelope is logged and skipped.
     pub(crate) fn open(
         node: NodeId,
         pair: NodeKeyPair,
@@ -94,10 +93,11 @@ impl EdgeKeys {
         dir: PathBuf,
     ) -> Result<Self, EdgeError> {
         disk.create_dir_all(&dir).map_err(EdgeError::disk("create the directory", &dir))?;
+
         let mut inner = Inner::default();
         for name in disk.list(&dir).map_err(EdgeError::disk("list", &dir))? {
             if name.ends_with(".new") {
-                // A crash came before the file got its name. The control plane sends the envelope again.
+                // The process crashed before the rename. The control plane resends the envelope.
                 if let Err(error) = remove(&*disk, &dir.join(&name)) {
                     tracing::warn!(
                         file = name,
@@ -107,11 +107,12 @@ impl EdgeKeys {
                 }
                 continue;
             }
+
             let Some(epoch) = parse_name(&name) else { continue };
             match read_envelope(&*disk, &dir.join(&name)) {
                 Ok(bytes) => {
                     inner.waiting.insert(epoch.clone(), bytes);
-                    inner.filed.insert(epoch);
+                    inner.persisted.insert(epoch);
                 }
                 Err(error) => {
                     tracing::warn!(
@@ -122,6 +123,7 @@ impl EdgeKeys {
                 }
             }
         }
+
         Ok(Self {
             node,
             pair: Mutex::new(pair),
@@ -143,10 +145,12 @@ impl EdgeKeys {
                 return;
             }
         };
+
         let mut inner = self.lock();
         if inner.forgotten {
             return;
         }
+
         inner.foreign = state.foreign_domains(self.node).unwrap_or_default();
         if inner.announced != announced {
             inner.announced = announced;
@@ -157,23 +161,25 @@ impl EdgeKeys {
             }
             self.open_waiting(&mut inner);
         }
+
         self.write_envelopes(&mut inner);
     }
 
-    /// Drops the keys and files of destroyed epochs. Call it when nobody reads an older state any more.
+    /// Drops the keys and files of destroyed epochs. Call it once readers no longer use an older state.
     pub(crate) fn drop_old_keys(&self) {
         let mut inner = self.lock();
         if std::mem::take(&mut inner.has_destroyed) {
             self.drop_destroyed(&mut inner);
         }
+
         // If new envelopes could not be written, keep the old files too. Otherwise the edge might have neither after a
         // restart.
-        if inner.unfiled.is_empty() {
+        if inner.unpersisted.is_empty() {
             self.remove_destroyed(&mut inner);
         }
     }
 
-    /// Drops all keys and envelopes for ever, because this node is revoked or only relays.
+    /// Permanently drops all keys and envelopes from memory, because this node is revoked or only relays.
     pub(crate) fn forget(&self) {
         let mut inner = self.lock();
         *inner = Inner {
@@ -193,6 +199,7 @@ impl EdgeKeys {
             ours.try_for_each(|name| remove(&*self.disk, &self.dir.join(name)))?;
             self.disk.sync_dir(&self.dir)
         });
+
         if let Err(error) = &removed {
             tracing::error!(%error, "cannot remove this revoked node's wrapped KEKs; retrying");
         }
@@ -222,29 +229,33 @@ impl EdgeKeys {
     }
 
     fn drop_destroyed(&self, inner: &mut Inner) {
-        // The state has no records of epochs that were destroyed long ago, so look at what this edge holds, too.
+        // The state has no records of epochs that were destroyed long ago, so also check the epochs that this edge
+        // holds.
         let mut destroyed: BTreeSet<_> =
             inner.announced.iter().map(|record| (record.domain.clone(), record.n)).collect();
         destroyed.extend(self.ring.epochs().into_iter().chain(inner.waiting.keys().cloned()));
         destroyed.retain(|(domain, epoch)| KekEpochRecord::is_destroyed_among(&inner.announced, domain, *epoch));
+
         for epoch in destroyed {
             inner.waiting.remove(&epoch);
-            inner.unfiled.remove(&epoch);
+            inner.unpersisted.remove(&epoch);
             if self.ring.remove_kek(&epoch.0, epoch.1) {
                 tracing::info!(domain = %epoch.0, epoch = %epoch.1, "KEK epoch destroyed: its key was dropped");
             }
-            inner.filed.remove(&epoch);
-            // Try to remove the file in any case. If it could not be read, `filed` does not know it.
-            inner.unremoved.insert(epoch);
+
+            inner.persisted.remove(&epoch);
+            // Always try to remove the file, because an unreadable one is not listed in `persisted`.
+            inner.pending_removal.insert(epoch);
         }
     }
 
-    /// Removes the files of destroyed epochs. A failure is tried again at the next state.
+    /// Removes the files of destroyed epochs. Failures are retried at the next published state.
     fn remove_destroyed(&self, inner: &mut Inner) {
-        if inner.unremoved.is_empty() {
+        if inner.pending_removal.is_empty() {
             return;
         }
-        for epoch in std::mem::take(&mut inner.unremoved) {
+
+        for epoch in std::mem::take(&mut inner.pending_removal) {
             let path = self.path(&epoch);
             let removed =
                 remove(&*self.disk, &path).and_then(|()| remove(&*self.disk, &path.with_extension("envelope.new")));
@@ -255,9 +266,10 @@ impl EdgeKeys {
                     %error,
                     "cannot remove the wrapped KEK of a destroyed epoch; retrying"
                 );
-                inner.unremoved.insert(epoch);
+                inner.pending_removal.insert(epoch);
             }
         }
+
         if let Err(error) = self.disk.sync_dir(&self.dir) {
             tracing::warn!(
                 %error,
@@ -274,6 +286,7 @@ impl EdgeKeys {
                 continue;
             }
             let Some(envelope) = inner.waiting.remove(&epoch) else { continue };
+
             let name = KekName { cluster: self.ring.cluster(), domain: &record.domain, epoch: record.n };
             let opened = open_envelope(&name, self.node, &self.pair.lock(), &envelope).and_then(|kek| {
                 self.ring.install_kek(&record.domain, record.n, &Hash::from_bytes(record.commitment), kek)
@@ -281,12 +294,12 @@ impl EdgeKeys {
             match opened {
                 Ok(()) => {
                     tracing::info!(domain = %record.domain, epoch = %record.n, "KEK epoch unlocked");
-                    if !inner.filed.contains(&epoch) {
-                        inner.unfiled.insert(epoch, envelope);
+                    if !inner.persisted.contains(&epoch) {
+                        inner.unpersisted.insert(epoch, envelope);
                     }
                 }
                 Err(error) => {
-                    inner.filed.remove(&epoch);
+                    inner.persisted.remove(&epoch);
                     metrics::counter!("cinnabar_edge_envelopes_refused_total", "node" => self.node.to_string())
                         .increment(1);
                     tracing::error!(domain = %record.domain, epoch = %record.n, %error, "rejected a wrapped KEK");
@@ -295,9 +308,9 @@ impl EdgeKeys {
         }
     }
 
-    /// Writes matched envelopes to disk. A failure is tried again at the next state.
+    /// Writes verified envelopes to disk. Failures are retried at the next published state.
     fn write_envelopes(&self, inner: &mut Inner) {
-        while let Some((epoch, envelope)) = inner.unfiled.pop_first() {
+        while let Some((epoch, envelope)) = inner.unpersisted.pop_first() {
             if let Err(error) = self.disk.replace(&self.path(&epoch), &envelope) {
                 tracing::warn!(
                     domain = %epoch.0,
@@ -306,10 +319,10 @@ impl EdgeKeys {
                     "cannot write a wrapped KEK to disk; until this is fixed, the edge needs the control plane to \
                      decrypt secrets after a restart"
                 );
-                inner.unfiled.insert(epoch, envelope);
+                inner.unpersisted.insert(epoch, envelope);
                 return;
             }
-            inner.filed.insert(epoch);
+            inner.persisted.insert(epoch);
         }
     }
 
@@ -328,6 +341,7 @@ impl KeyReceiver for EdgeKeys {
         if inner.forgotten {
             return;
         }
+
         for envelope in envelopes {
             let Ok(domain) = KeyDomain::new(envelope.domain) else {
                 tracing::warn!("ignored a wrapped KEK for an invalid key domain");
@@ -337,8 +351,10 @@ impl KeyReceiver for EdgeKeys {
             if self.ring.has_epoch(&epoch.0, epoch.1) {
                 continue;
             }
+
             if inner.waiting.len() >= WAITING_MAX && !inner.waiting.contains_key(&epoch) {
-                // A relay may have sent envelopes for epochs that will never exist. They must not keep real ones out.
+                // A relay may have sent envelopes for epochs that will never exist. Evict one, so they cannot block
+                // real ones.
                 let is_announced = |name: &EpochName| {
                     inner.announced.iter().any(|record| record.domain == name.0 && record.n == name.1)
                 };
@@ -350,10 +366,12 @@ impl KeyReceiver for EdgeKeys {
                 );
                 inner.waiting.remove(&unknown);
             }
+
             // This envelope may replace one that did not open, so its file must be written again.
-            inner.filed.remove(&epoch);
+            inner.persisted.remove(&epoch);
             inner.waiting.insert(epoch, envelope.envelope);
         }
+
         self.open_waiting(&mut inner);
         // The next state may be hours away, and a restart without the control plane needs the envelope.
         self.write_envelopes(&mut inner);
@@ -397,6 +415,7 @@ fn read_envelope(disk: &dyn Disk, path: &Path) -> io::Result<Bytes> {
             "it has {len} bytes; the limit for a wrapped KEK is {ENVELOPE_BYTES_MAX}"
         )));
     }
+
     let mut bytes = vec![0; len as usize];
     file.read_exact_at(&mut bytes, 0)?;
     Ok(bytes.into())

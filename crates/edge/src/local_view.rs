@@ -12,24 +12,27 @@ use wire::local::LocalView;
 use crate::status::StatusSource;
 
 pub(crate) fn router(source: Arc<StatusSource>, authenticator: Authenticator) -> Router {
-    let respond = move |request: Request| {
-        request
-            .extensions()
-            .get()
-            .and_then(Peer::uid)
-            .filter(|uid| [0, source.owner].contains(uid))
-            .ok_or(StatusCode::FORBIDDEN)?;
-        let consumer = request.uri().query().and_then(|query| query.parse().ok()).ok_or(StatusCode::BAD_REQUEST)?;
-        let view = source
-            .lookup
-            .serving()
-            .served_state()
-            .map(|served| read_view(&source, &served.state, &consumer, authenticator.edition()))
-            .transpose();
-        let view = view.inspect_err(|error| tracing::error!(%error, "cannot list the accounts"));
-        view.ok().and_then(|view| serde_json::to_string(&view).ok()).ok_or(StatusCode::INTERNAL_SERVER_ERROR)
-    };
-    Router::new().route(LocalView::PATH, get(move |request| std::future::ready(respond(request))))
+    let handler = move |request: Request| std::future::ready(respond(&source, &authenticator, &request));
+    Router::new().route(LocalView::PATH, get(handler))
+}
+
+fn respond(source: &StatusSource, authenticator: &Authenticator, request: &Request) -> Result<String, StatusCode> {
+    let uid = request.extensions().get().and_then(Peer::uid);
+    if uid != Some(0) && uid != Some(source.owner) {
+        return Err(StatusCode::FORBIDDEN);
+    }
+    let consumer: ConsumerPattern =
+        request.uri().query().and_then(|query| query.parse().ok()).ok_or(StatusCode::BAD_REQUEST)?;
+
+    let served = source.lookup.serving().served_state();
+    let view = served.map(|served| read_view(source, &served.state, &consumer, authenticator.edition()));
+    match view.transpose() {
+        Ok(view) => serde_json::to_string(&view).map_err(|_| StatusCode::INTERNAL_SERVER_ERROR),
+        Err(error) => {
+            tracing::error!(%error, "cannot list the accounts");
+            Err(StatusCode::INTERNAL_SERVER_ERROR)
+        }
+    }
 }
 
 fn read_view(
@@ -42,8 +45,10 @@ fn read_view(
     let mut obstacles = Vec::new();
     for row in state::read_all_pages(|after| state.accounts(after, PAGE_MAX, |_| true)) {
         let (account, record) = row?;
-        obstacles
-            .extend(source.lookup.serving().is_revoked().then(|| (account, "it was removed or revoked".to_owned())));
+        if source.lookup.serving().is_revoked() {
+            obstacles.push((account, "it was removed or revoked".to_owned()));
+        }
+
         if let ConsumerPattern::One(kind, name) = consumer {
             let consumer = ConsumerRef { account, kind: *kind, name: name.clone() };
             if state.consumer(&consumer)?.is_none() {
@@ -53,10 +58,11 @@ fn read_view(
         }
         accounts.push((account, record.name.to_string()));
     }
+
     Ok(LocalView { accounts, obstacles, position: state.position(), rules_edition })
 }
 
-/// An edge learns a store's key domain only from its values, so this looks at one value of each bound store.
+/// An edge learns a store's key domain only from its values, so this checks one value of each bound store.
 fn explain_missing_domain(
     state: &Propagated,
     node: NodeId,
@@ -65,9 +71,11 @@ fn explain_missing_domain(
     let foreign = state.foreign_domains(node)?;
     for (_, binding) in state.bindings(consumer, None, PAGE_MAX, |_| true)?.items {
         let Some((id, secret)) = state.secrets(binding.target.store(), None, 1)?.items.pop() else { continue };
-        let value =
-            secret.version(secret.current).map(|entry| state.value_inline(id, entry.value_id)).transpose()?.flatten();
-        if let Some(value) = value.filter(|value| foreign.contains(&value.domain)) {
+        let Some(entry) = secret.version(secret.current) else { continue };
+
+        if let Some(value) = state.value_inline(id, entry.value_id)?
+            && foreign.contains(&value.domain)
+        {
             return Ok(Some(format!(
                 "it does not hold the key domain {}; see `cinnabar key domain --help`",
                 value.domain

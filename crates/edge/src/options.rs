@@ -7,8 +7,8 @@ use runtime::{config::EdgeConfig, listen::PassedSockets, telemetry::Metrics};
 use seams::{Clock, Disk, Entropy};
 use types::{FeatureLevel, Position};
 
-/// Is told about positions as they pass through the edge, to measure propagation. The calls come from the threads that
-/// do the work, so they must return at once.
+/// Observes positions as they pass through the edge, to measure propagation. The methods run on the replication
+/// threads, so they must not block.
 pub trait EdgeObserver: Send + Sync + 'static {
     /// Everything up to `position` is verified in memory. It is not durable yet, and lookups do not see it.
     fn verified(&self, position: Position);
@@ -17,16 +17,15 @@ pub trait EdgeObserver: Send + Sync + 'static {
     fn readable(&self, position: Position);
 }
 
-/// The configuration of an edge, and its connections to the machine. Logging, the recorder of metrics and signals
-/// belong to the process, so `main` sets them up.
+/// An edge's configuration and its interfaces to the machine. Logging, the metrics recorder and signal handlers are
+/// process-wide, so `main` sets them up.
 pub struct EdgeOptions {
-    /// The configuration, already checked. If it says port 0, the system chooses a port, and [`crate::Edge::addresses`]
-    /// returns it.
+    /// The validated configuration. For port 0, the system chooses a port, which [`crate::Edge::addresses`] returns.
     pub config: EdgeConfig,
-    /// The node's private keys. Without them, the start makes one attempt to open them.
+    /// The node's private keys. If `None`, startup tries once to open them.
     pub keys: Option<NodeKeys>,
     pub clock: Arc<dyn Clock>,
-    /// The randomness for waits.
+    /// The source of randomness for jitter.
     pub entropy: Arc<dyn Entropy>,
     /// The disk for the log, snapshot files and envelopes. The table opens its own files.
     pub disk: Arc<dyn Disk>,

@@ -25,16 +25,20 @@ pub(crate) async fn probe_tunnel(source: Arc<StatusSource>, reporter: Reporter, 
     let probe = reporter.upstreams.probe();
     let mut due = Duration::ZERO;
     let mut failures = 0;
+
     loop {
         sleep_to_beat(&**clock, POLL_INTERVAL).await;
+
         // Without a feed, the whole control plane may be down.
         if !source.read_status().has_recent_checkpoint() {
-            (due, failures) = (Duration::ZERO, 0);
+            due = Duration::ZERO;
+            failures = 0;
         } else if probe.is_wanted.swap(false, Ordering::Relaxed) || clock.monotonic() >= due {
             failures = if rollout_health::send_all(&reporter, &[]).await.is_ok() { 0 } else { failures + 1 };
             let pause = if failures == 0 { PROBE_INTERVAL } else { RETRY.pause_after(failures.min(8) - 1) };
             due = clock.monotonic() + jitter_between(pause / 2, pause, entropy.number());
         }
+
         probe.is_failing.store(failures >= 2, Ordering::Relaxed);
     }
 }

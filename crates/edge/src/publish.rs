@@ -1,4 +1,4 @@
-//! Connects the feed with the lookups. Each verified and durable state goes to the keys first, and then to the readers.
+//! Connects replication to lookups. Each verified and durable state goes first to the key ring, and then to readers.
 
 use std::sync::Arc;
 
@@ -17,13 +17,13 @@ pub(crate) struct StatePublisher {
     pub(crate) serving: Arc<Serving>,
     pub(crate) keys: Arc<EdgeKeys>,
     pub(crate) revocation_flag: Arc<RevocationFlag>,
-    pub(crate) shut_out: CancellationToken,
+    pub(crate) revoked: CancellationToken,
     pub(crate) observer: Option<Arc<dyn EdgeObserver>>,
 }
 
 impl StatePublisher {
-    /// Stops serving for ever: drops the keys, removes their envelopes, and marks the data directory, so that a restart
-    /// changes nothing. Returns false if the disk has not recorded all of that; the caller should then try again.
+    /// Permanently stops serving: drops the keys, deletes their envelopes, and marks the data directory so that the
+    /// revocation survives a restart. Returns false if a disk operation failed; the caller should then retry.
     pub(crate) fn revoke_node(&self, by: &'static str) -> bool {
         if !self.serving.is_revoked() {
             tracing::error!(
@@ -33,9 +33,11 @@ impl StatePublisher {
                 "this node has been revoked: stopping lookups and dropping its keys"
             );
         }
-        // These two come first, because all that follows may wait for the disk.
+
+        // Stop lookups first, because the remaining steps may block on the disk.
         self.serving.keys().lock();
         self.serving.revoke();
+
         self.keys.forget();
         let erased = self.keys.erase();
         let flagged = self.revocation_flag.set();
@@ -45,7 +47,8 @@ impl StatePublisher {
                 "cannot write the revocation marker, which prevents serving after a restart; retrying"
             );
         }
-        self.shut_out.cancel();
+
+        self.revoked.cancel();
         erased && flagged.is_ok()
     }
 }
@@ -62,8 +65,10 @@ impl enrol::KeyHolder for StatePublisher {
 
 impl Publish for StatePublisher {
     fn publish(&self, served: Arc<ServedState>) {
-        // Give the state to the keys first, so that they can open values of an epoch that it announces.
+        // Unlock new KEK epochs first, because values in this state may need them.
         self.keys.follow(&served.state);
+
+        // Stop serving if this state revokes the node.
         match served.state.node(self.node) {
             Ok(Some(record)) if record.revoked.is_some() => {
                 // The result does not matter: this state is on disk, so the next start finds the revocation again.
@@ -72,10 +77,14 @@ impl Publish for StatePublisher {
             Ok(_) => {}
             Err(error) => tracing::error!(%error, "cannot read this node's record: the replica is corrupt"),
         }
+
+        // Make the state visible to lookups.
         let position = served.state.position();
         self.serving.publish(served);
-        // Drop destroyed keys last, because readers needed them for the state before.
+
+        // Drop destroyed keys last, because readers of the previous state needed them.
         self.keys.drop_old_keys();
+
         if let Some(observer) = &self.observer {
             observer.readable(position);
         }
@@ -91,11 +100,11 @@ impl Publish for StatePublisher {
         }
     }
 
-    fn checkpoint(&self, seen: VerifiedCheckpoint) {
+    fn checkpoint(&self, verified: VerifiedCheckpoint) {
         let clock = &**self.serving.clock();
-        self.serving.record_checkpoint(match seen.restored_wall {
-            None => Checkpoint::received(seen.time, clock),
-            Some(wall) => Checkpoint::restored(seen.time, wall, seen.passed, clock),
+        self.serving.record_checkpoint(match verified.restored_wall {
+            None => Checkpoint::received(verified.time, clock),
+            Some(wall) => Checkpoint::restored(verified.time, wall, verified.passed, clock),
         });
     }
 }

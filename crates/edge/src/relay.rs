@@ -1,8 +1,8 @@
-//! The relay's port: it passes the feed on to other nodes, and their calls on to the control plane.
+//! The relay listener. It forwards the feed to downstream nodes, and tunnels their calls to the control plane.
 //!
-//! `runtime` sorts the connections and runs the tunnels. This file checks the certificate of each subscriber, and gives
-//! its stream to [`feed::Relay`], which asks the registry. A stream ends with its certificate, as it does at a control
-//! node.
+//! `runtime` classifies the connections and runs the tunnels. This module checks each subscriber's certificate and
+//! passes its stream to [`feed::Relay`], which checks the registry. As on a control node, a stream closes when its
+//! certificate expires.
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
@@ -24,15 +24,15 @@ use wire::internal::RefusedKind;
 
 use crate::Upstreams;
 
-/// The port looks this often whether this node was revoked.
 const REVOCATION_POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// When the port closes, its streams and tunnels end at once, and a handshake within a second.
+/// When the listener closes, streams and tunnels stop immediately, and handshakes within a second.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Makes the part that keeps the feed for subscribers. `dir` is the follower's.
+/// Creates the relay that buffers the feed for subscribers. `dir` is the follower's directory.
 pub(crate) fn open(
     config: &RelayConfig,
-    (cluster, node): (ClusterId, NodeId),
+    cluster: ClusterId,
+    node: NodeId,
     dir: PathBuf,
     clock: &Arc<dyn Clock>,
     disk: &Arc<dyn Disk>,
@@ -40,6 +40,7 @@ pub(crate) fn open(
     let mut options = RelayOptions::new(cluster, node, dir);
     options.stream.subscribers_max = config.subscribers_max;
     options.stream.window.bytes_max = usize::try_from(config.window_bytes.bytes()).unwrap_or(usize::MAX);
+
     let relay = Relay::open(
         options,
         RelayParts { clock: Arc::clone(clock), offload: Arc::new(Handle::current()), disk: Arc::clone(disk) },
@@ -48,7 +49,7 @@ pub(crate) fn open(
     relay
 }
 
-pub(crate) struct RelayPort {
+pub(crate) struct RelayListener {
     pub(crate) listener: TcpListener,
     pub(crate) tls: ServerTls,
     pub(crate) limits: AcceptLimits,
@@ -59,8 +60,8 @@ pub(crate) struct RelayPort {
     pub(crate) upstreams: Upstreams,
 }
 
-impl RelayPort {
-    /// Serves until `stop` is cancelled, or this node is revoked. It cancels `stop` itself then.
+impl RelayListener {
+    /// Serves until `stop` is cancelled. If this node is revoked, it cancels `stop` itself.
     pub(crate) async fn serve(self, stop: CancellationToken) {
         let tasks = TokioSpawn::new(Handle::current(), stop);
         let Self { listener, tls, limits, tunnels_max, nodes_only, relay, serving, upstreams } = self;
@@ -68,6 +69,7 @@ impl RelayPort {
         let tunnels =
             Tunnels { max: tunnels_max, nodes_only, list_upstreams: Box::new(move || upstreams.list_for_calls()) };
         let mut subscribers = accept_at_relay(listener, tls, limits, tunnels, &tasks);
+
         let accepting = async {
             while let Some(connection) = subscribers.next().await {
                 let stop = tasks.token().child_token();
@@ -84,6 +86,7 @@ impl RelayPort {
             () = wait_for_revocation(&serving) => tracing::warn!("this relay has been revoked; closing its listener"),
             () = accepting => {}
         }
+
         drop(subscribers);
         if let Err(error) = tasks.drain(CLOSE_TIMEOUT).await {
             tracing::warn!(%error, "timed out closing the relay listener");
@@ -101,18 +104,18 @@ async fn serve_connection(connection: TlsConnection, relay: Arc<Relay>, serving:
     let peer = connection.peer().clone();
     let clock = serving.clock();
     let server = FrameServer::new(connection, Arc::new(RealClock::new()));
+
     let Some((node, certificate)) =
         peer.certificate().and_then(|certificate| Some((certificate.identity.node()?, certificate)))
     else {
         return server.reject(RefusedKind::NotRegistered, "replication requires a node certificate".to_owned()).await;
     };
-    // Nobody can renew during a control plane outage, so certificates age only with this relay's copy, for as long as
-    // that may be served.
-    let now = || {
-        serving
-            .checkpoint_time()
-            .filter(|_| serving.fresh_enough())
-            .map_or(clock.wall(), |signed| signed.min(clock.wall()))
+
+    // Certificates cannot be renewed during a control plane outage. So expiry is checked against the replica's last
+    // checkpoint, for as long as the replica is fresh enough to serve.
+    let now = || match serving.checkpoint_time() {
+        Some(signed) if serving.fresh_enough() => signed.min(clock.wall()),
+        _ => clock.wall(),
     };
     if certificate.is_expired(now()) {
         let message =
@@ -120,14 +123,16 @@ async fn serve_connection(connection: TlsConnection, relay: Arc<Relay>, serving:
         return server.reject(RefusedKind::Expired, message.to_owned()).await;
     }
     peer.keep_slot();
+
     // The registry has a previous key of the node during its key replacement, and after a restore of an older backup.
     let registered = serving.served_state().and_then(|served| Some(served.state.node(node).ok()??.public_key));
     let public_key =
         registered.filter(|key| certificate.continues(key)).unwrap_or_else(|| certificate.public_key.clone());
     let session = Session { public_key: Some(public_key), ..Session::new(node) };
+
     tokio::select! {
         biased;
-        // A subscriber that has renewed its certificate goes on with a new stream.
+        // A subscriber that has renewed its certificate continues on a new stream.
         () = sleep_until(&**clock, now, certificate.not_after) => {
             tracing::info!(%node, "closed a replication stream: the subscriber's certificate has expired");
         }

@@ -1,6 +1,6 @@
 //! Sends an edge's reports to the control plane. Each kind of report is a background job in a module below.
 //!
-//! A call has TLS from here to a control node, also through relays, so a relay can neither read nor change a report.
+//! Calls use end-to-end TLS to a control node, so a relay can neither read nor change a report.
 
 pub(crate) mod reads;
 pub(crate) mod rollout_health;
@@ -23,8 +23,8 @@ use crate::Upstreams;
 const DEADLINE: Duration = Duration::from_secs(5);
 const SLOW_LINK_BYTES_PER_SECOND: u64 = 4096;
 
-/// The connection that took a job's last report. Only frequent reports keep it, because it occupies a tunnel at each
-/// relay.
+/// The connection that delivered a job's last report. Only jobs that report often keep it, because it occupies a tunnel
+/// at each relay.
 pub(crate) type Connection = Option<(HostPort, Channel)>;
 
 #[derive(Clone)]
@@ -52,10 +52,13 @@ impl Reporter {
         F: Future<Output = Result<R, Status>>,
     {
         let deadline = DEADLINE + Duration::from_secs(report.encoded_len() as u64 / SLOW_LINK_BYTES_PER_SECOND);
+
         let mut endpoints = self.upstreams.list_for_calls();
-        // The same server comes last. It may be frozen, or the connection may only have outlived its certificate.
+        // Redial the cached connection's server last. It may be frozen, or the connection may only have outlived its
+        // certificate.
         endpoints.sort_by_key(|endpoint| connection.as_ref().is_some_and(|(kept, _)| kept == endpoint));
         let mut endpoints = endpoints.into_iter();
+
         let mut error = "no control node is configured".to_owned();
         while let Some((to, channel)) =
             connection.take().or_else(|| endpoints.next().map(|to| (to.clone(), self.tls.channel(&to))))
@@ -73,7 +76,10 @@ impl Reporter {
     }
 }
 
-/// A control node of an earlier release has no use for the report, which is no failure.
+/// Treats `Unimplemented` as success, because a control node of an earlier release has no use for the report.
 fn ignore_unimplemented<R>(sent: Result<R, Status>) -> Result<(), Status> {
-    sent.map(drop).or_else(|status| if status.code() == Code::Unimplemented { Ok(()) } else { Err(status) })
+    match sent {
+        Err(status) if status.code() != Code::Unimplemented => Err(status),
+        _ => Ok(()),
+    }
 }

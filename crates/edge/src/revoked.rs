@@ -19,8 +19,8 @@ const FILE: &str = "revoked";
 const TEXT: &[u8] =
     b"The control plane has revoked this edge, with a signature that this edge verified. It serves nothing while this file is here.\n";
 
-/// Tells if an entry of the data directory belongs to the edge's copy of the state, its envelopes or its flag. An edge
-/// that joins again begins without these.
+/// Whether an entry of the data directory belongs to the replica, the envelopes or the revocation flag. An edge that
+/// rejoins starts without these.
 pub fn is_part_of_copy(name: &str) -> bool {
     // A table that was found corrupt is set aside under a longer name.
     matches!(name, "feed" | "keks" | "scripts" | "table" | "values" | FILE) || name.starts_with("table.")
@@ -59,7 +59,7 @@ impl RevocationFlag {
     pub(crate) fn set(&self) -> io::Result<()> {
         match self.disk.open(&self.path(), OpenMode::CreateNew) {
             Ok(file) => {
-                // The name is enough, so it does no harm if the disk has no room for the text.
+                // Only the file's existence matters, so ignore a full disk here.
                 let _ = file.write_all_at(TEXT, 0).and_then(|()| file.sync_data());
             }
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
@@ -68,7 +68,7 @@ impl RevocationFlag {
         self.disk.sync_dir(&self.dir)
     }
 
-    /// Tells an operator how to get a working node again.
+    /// Returns recovery instructions for the operator.
     pub(crate) fn remedy(&self) -> String {
         format!(
             "an edge that joined with a pod token tries to rejoin automatically. Otherwise, run `cinnabar node \
@@ -86,11 +86,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn flag_survives_a_crash_and_setting_it_twice_is_fine() {
+    fn flag_is_idempotent_and_survives_crash() {
         let disk = SimDisk::new();
         disk.create_dir_all(Path::new("data")).unwrap();
         let flag = RevocationFlag::new(Arc::new(disk.clone()), Path::new("data"));
         assert!(!flag.is_set().unwrap());
+
         flag.set().unwrap();
         flag.set().unwrap();
         disk.crash(&SimEntropy::new(1));
@@ -98,12 +99,14 @@ mod tests {
     }
 
     #[test]
-    fn flag_that_is_found_is_durable() {
+    fn reading_unsynced_flag_makes_it_durable() {
         let disk = SimDisk::new();
         let flag = RevocationFlag::new(Arc::new(disk.clone()), Path::new("data"));
+
         // This is the flag of a process that died before it synced the directory.
         disk.open(Path::new("data/revoked"), OpenMode::CreateNew).unwrap();
         assert!(flag.is_set().unwrap());
+
         disk.crash_losing(&SimEntropy::new(1), Loss::Suffix);
         assert!(flag.is_set().unwrap());
     }

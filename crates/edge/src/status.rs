@@ -30,12 +30,12 @@ use crate::{
 /// Readiness and gauges are updated this often, which is as often as checkpoints come.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A starting edge that lacks a good copy lets callers wait this long for one. After that they get errors that say what
+/// How long a starting edge holds callers while it has no usable replica. After that, they get errors that explain what
 /// is missing.
-const RESPONSIVE_TIMEOUT: Duration = Duration::from_secs(5);
-const RESPONSIVE_POLL_INTERVAL: Duration = Duration::from_millis(20);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(5);
+const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// If this node's clock is further behind, it is wrong.
+/// A clock that is further behind than this is reported as a problem.
 const CLOCK_BEHIND_MAX: Duration = Duration::from_secs(2);
 
 /// Checkpoints come every second, and a failover takes less than this.
@@ -49,29 +49,28 @@ const DISK_STALLED: &str =
 pub struct EdgeStatus {
     /// The position that readers see, or none before the first state.
     pub position: Option<Position>,
-    /// The age of the copy in milliseconds, or none if it is not known.
+    /// The replica's age in milliseconds, if known.
     pub age_ms: Option<u64>,
-    /// This is true if lookups are answered, unless they demand a younger copy. The edge must have a state no older
-    /// than `edge_offline_max`, and must not be revoked.
+    /// Whether lookups are served, unless they require a fresher replica. The edge must have a state no older than
+    /// `edge_offline_max`, and must not be revoked.
     pub serving: bool,
-    /// This is true if a stream to the control plane is open.
+    /// Whether a stream to the control plane is open.
     pub connected: bool,
-    /// This is true if new changes can be stored. It is false from a failure of the disk until the follower was opened
-    /// again.
-    pub keeping: bool,
+    /// Whether new changes can be stored. False after a disk failure, until the follower is reopened.
+    pub can_store: bool,
     /// True if a write to the disk takes seconds, or has not returned.
     pub disk_stalled: bool,
-    /// The wall clock is this far behind a time that has surely passed.
+    /// How far the wall clock is behind a time that is known to have passed.
     pub clock_behind: Duration,
-    /// This is true if the edge has the keys of all KEK epochs in use. A node that only relays needs none.
+    /// Whether the edge has the keys of all KEK epochs in use. A node that only relays needs none.
     pub unlocked: bool,
-    /// The place in the queue for a snapshot, or the part of it that has come.
+    /// The queue position or download progress of a pending snapshot.
     pub progress: Option<String>,
-    /// The reason why callers were turned away within the last minute, if any were.
-    pub crowded: Option<&'static str>,
-    /// This is true if nobody can reach the UNIX socket.
-    pub lost: bool,
-    /// The problems in plain words, or nothing if all is well.
+    /// Why connections were rejected within the last minute, if any were.
+    pub recent_rejections: Option<&'static str>,
+    /// Whether the UNIX socket is unreachable.
+    pub socket_lost: bool,
+    /// Human-readable problems. Empty if the edge is healthy.
     pub problems: Vec<String>,
 }
 
@@ -104,15 +103,18 @@ impl StatusSource {
         let missing = self.keys.peek_missing();
         let synced = serving.position().is_some();
         let follower = self.follower.borrow();
+
         let mut problems = Vec::from_iter(follower.problem());
         let connected = matches!(*follower, FollowerHealth::Running(_)) && problems.is_empty();
         if serving.is_revoked() {
             problems.push(format!("this node has been revoked: {}", self.revocation_flag.remedy()));
         }
+
         let disk_stalled = self.disk.peak_latency() >= DISK_STALLED_AFTER;
         if disk_stalled {
             problems.push(DISK_STALLED.to_owned());
         }
+
         let clock_behind = serving.clock_behind();
         if clock_behind > CLOCK_BEHIND_MAX {
             problems.push("this node's clock is behind: set the clock with `chronyc makestep`".to_owned());
@@ -122,25 +124,30 @@ impl StatusSource {
                 "the replica is too stale to serve: the control plane has been unreachable for too long".to_owned(),
             );
         }
-        let crowded = self.entrance.describe_recent_rejections();
-        problems.extend(crowded.map(str::to_owned));
+
+        let recent_rejections = self.entrance.describe_recent_rejections();
+        problems.extend(recent_rejections.map(str::to_owned));
+
         // A revoked edge has dropped its keys on purpose.
-        problems.extend(missing.iter().filter(|_| !serving.is_revoked()).map(|(domain, epoch)| {
-            format!(
-                "this edge lacks KEK epoch {epoch} of key domain {domain} and cannot decrypt that epoch's secrets: \
-             connect it to an unlocked control node"
-            )
-        }));
+        if !serving.is_revoked() {
+            for (domain, epoch) in &missing {
+                problems.push(format!(
+                    "this edge lacks KEK epoch {epoch} of key domain {domain} and cannot decrypt that epoch's secrets: \
+                     connect it to an unlocked control node"
+                ));
+            }
+        }
+
         EdgeStatus {
             position: serving.position(),
             age_ms: serving.age().millis(),
             serving: serving.fresh_enough() && !serving.is_revoked(),
             connected,
-            keeping: !matches!(*follower, FollowerHealth::Failed(_)),
+            can_store: !matches!(*follower, FollowerHealth::Failed(_)),
             disk_stalled,
             clock_behind,
-            crowded,
-            lost: self.entrance.is_lost(),
+            recent_rejections,
+            socket_lost: self.entrance.is_lost(),
             unlocked: self.only_relays || synced && missing.is_empty() && !serving.keys().is_locked(),
             progress: follower.progress(),
             problems,
@@ -156,7 +163,7 @@ pub(crate) struct Checks {
     /// A node that only relays has no such check.
     unlocked: Option<Check>,
     accepting: Check,
-    /// This is true once the edge is shutting down.
+    /// Set once the edge is shutting down.
     draining: AtomicBool,
 }
 
@@ -164,6 +171,7 @@ impl Checks {
     pub(crate) fn new(readiness: &Readiness, only_relays: bool) -> Self {
         let accepting = readiness.check("accepting");
         accepting.ready();
+
         Self {
             synced: readiness.check("synced"),
             fresh: readiness.check("fresh"),
@@ -181,9 +189,12 @@ impl Checks {
     }
 
     fn update(&self, status: &EdgeStatus) {
-        let set = |check: &Check, good: bool, reason: &str| if good { check.ready() } else { check.not_ready(reason) };
+        let set = |check: &Check, is_ready: bool, reason: &str| {
+            if is_ready { check.ready() } else { check.not_ready(reason) }
+        };
         let progress = status.progress.as_ref().map(|progress| format!(": {progress}")).unwrap_or_default();
         set(&self.synced, status.position.is_some(), &format!("initial sync is not complete{progress}"));
+
         if status.serving && status.clock_behind > CLOCK_BEHIND_MAX {
             let behind = roughly(status.clock_behind);
             self.fresh.ready_with_limits(format!(
@@ -200,20 +211,23 @@ impl Checks {
         } else {
             set(&self.fresh, status.serving, "the replica is stale, or this node is revoked");
         }
-        match status.crowded {
+
+        match status.recent_rejections {
             _ if self.draining.load(Ordering::Relaxed) => {}
-            _ if status.lost => {
+            _ if status.socket_lost => {
                 self.accepting.not_ready("a UNIX socket file is missing and cannot be recreated: see the log")
             }
             Some(why) => self.accepting.ready_with_limits(why),
             None => self.accepting.ready(),
         }
+
         if let Some(unlocked) = &self.unlocked {
             set(unlocked, status.unlocked, "a required key epoch is missing");
         }
-        // An edge that cannot follow, or cannot store anything, still serves its copy. So it stays ready while the copy
-        // is young enough.
-        match (status.keeping, status.connected) {
+
+        // An edge that cannot replicate or store changes still serves its replica, so it stays ready while that is
+        // fresh.
+        match (status.can_store, status.connected) {
             (false, _) => {
                 self.following.ready_with_limits("new changes cannot be stored on this edge's disk: see the log")
             }
@@ -224,13 +238,14 @@ impl Checks {
     }
 }
 
-/// Updates readiness and gauges until `cancel` is cancelled. It logs each problem that lasts for two looks, and logs
-/// when all are over. So a healthy start logs none.
+/// Updates readiness and gauges until `cancel` is cancelled. It logs each problem that persists for two polls, so a
+/// healthy startup logs none, and logs again when all are resolved.
 pub(crate) async fn watch(source: Arc<StatusSource>, checks: Arc<Checks>, cancel: CancellationToken) {
     let clock = Arc::clone(source.lookup.serving().clock());
     let mut positions = source.lookup.serving().watch_position();
     let mut logged = Vec::new();
-    let mut before = Vec::new();
+    let mut previous = Vec::new();
+
     loop {
         let status = source.read_status();
         checks.update(&status);
@@ -239,47 +254,52 @@ pub(crate) async fn watch(source: Arc<StatusSource>, checks: Arc<Checks>, cancel
             metrics::gauge!("cinnabar_relay_subscribers", "node" => source.name.to_string())
                 .set(relay.subscribers() as f64);
         }
+
         let lasting: Vec<String> =
-            status.problems.iter().filter(|problem| before.contains(*problem)).cloned().collect();
+            status.problems.iter().filter(|problem| previous.contains(*problem)).cloned().collect();
         for problem in lasting.iter().filter(|problem| !logged.contains(*problem)) {
             tracing::warn!(node = %source.name, problem, "problem");
         }
         if status.problems.is_empty() && !logged.is_empty() {
             tracing::info!(node = %source.name, "all problems resolved");
         }
-        (logged, before) = (lasting, status.problems);
+        logged = lasting;
+        previous = status.problems;
+
         tokio::select! {
             biased;
             () = cancel.cancelled() => return,
             () = sleep_to_beat(&*clock, WATCH_INTERVAL) => {}
-            // The first state makes the edge ready at once, without waiting for the interval. That is too soon for a
-            // second look.
-            Ok(()) = positions.changed(), if status.position.is_none() => before.retain(|problem| logged.contains(problem)),
+            // The first state makes the edge ready immediately. This early wakeup does not count as a second poll.
+            Ok(()) = positions.changed(), if status.position.is_none() => {
+                previous.retain(|problem| logged.contains(problem));
+            }
         }
     }
 }
 
-/// Waits until the edge has a copy that it may serve, and its keys. It waits for at most [`RESPONSIVE_TIMEOUT`], and
-/// not if it is revoked.
-pub(crate) async fn wait_until_answering(source: &StatusSource) {
+/// Waits up to [`STARTUP_TIMEOUT`] until the edge has a usable replica and its keys. Returns early if it is revoked.
+pub(crate) async fn wait_until_serving(source: &StatusSource) {
     let serving = source.lookup.serving();
     let clock = source.lookup.serving().clock();
-    let end = clock.monotonic().saturating_add(RESPONSIVE_TIMEOUT);
+    let deadline = clock.monotonic().saturating_add(STARTUP_TIMEOUT);
+
     loop {
         let status = source.read_status();
-        if status.serving && status.unlocked || serving.is_revoked() || clock.monotonic() >= end {
+        if status.serving && status.unlocked || serving.is_revoked() || clock.monotonic() >= deadline {
             return;
         }
-        clock.sleep(RESPONSIVE_POLL_INTERVAL).await;
+        clock.sleep(STARTUP_POLL_INTERVAL).await;
     }
 }
 
 fn set_gauges(node: &NodeName, status: &EdgeStatus) {
     let gauge = |name: &'static str, value: f64| metrics::gauge!(name, "node" => node.to_string()).set(value);
     let flag = |name, value| gauge(name, f64::from(u8::from(value)));
+
     flag("cinnabar_edge_serving", status.serving);
     flag("cinnabar_edge_connected", status.connected);
-    flag("cinnabar_edge_keeping", status.keeping && !status.disk_stalled);
+    flag("cinnabar_edge_keeping", status.can_store && !status.disk_stalled);
     flag("cinnabar_edge_unlocked", status.unlocked);
     gauge("cinnabar_edge_problems", status.problems.len() as f64);
     gauge("cinnabar_edge_revision", status.position.map_or(0.0, |position| position.revision.get() as f64));
@@ -300,6 +320,7 @@ impl StatusService {
         if node || owner {
             return Ok(());
         }
+
         let caller = Credential::from_request(request).verify_caller(&self.authenticator, None)?;
         self.source.lookup.whoami(&caller).map(|_| ())
     }
@@ -309,9 +330,11 @@ impl StatusService {
 impl v1::status_server::Status for StatusService {
     async fn show(&self, request: Request<v1::ShowStatusRequest>) -> Result<Response<v1::NodeStatus>, Status> {
         self.check_caller(&request).map_err(|error| error.public())?;
+
         let status = self.source.read_status();
         let served = self.source.lookup.serving().served_state();
         let settings = served.as_ref().and_then(|served| served.state.settings().ok().flatten());
+
         Ok(Response::new(v1::NodeStatus {
             cluster_id: self.source.cluster.to_string(),
             node_id: self.source.node.get(),
@@ -334,6 +357,7 @@ impl v1::status_server::Status for StatusService {
             .verify_caller(&self.authenticator, None)
             .and_then(|caller| self.source.lookup.whoami(&caller));
         let (consumer, expires) = who.map_err(|error| error.public())?;
+
         Ok(Response::new(v1::WhoAmIReply {
             name: consumer.to_string(),
             kind: v1::PrincipalKind::Consumer.into(),

@@ -1,5 +1,5 @@
-//! The place of the follower's table on disk: a directory for sled, and a directory with one file per large value. It
-//! is never the only copy of the data.
+//! The on-disk layout of the follower's table: a directory for sled, and a directory with one file per large value. The
+//! table is never the only copy of the data.
 
 use std::{
     path::{Path, PathBuf},
@@ -11,7 +11,7 @@ use seams::{Disk, Table, TableError};
 use storage::{SledOptions, SplitTable, ValueFiles, open_anew, open_or_set_aside, table::Visit};
 
 /// Opens the table in `data/table` and `data/values`. If the table is corrupt, or the process died twice while opening
-/// it, the files move to `data/table.damaged-N` for a person to look at. An empty table takes their place.
+/// it, the files move to `data/table.damaged-N` for inspection, and an empty table replaces them.
 pub(crate) struct SledTables {
     dir: PathBuf,
     options: SledOptions,
@@ -30,8 +30,8 @@ impl SledTables {
 
 impl feed::Tables for SledTables {
     fn open(&mut self, visit: &mut Visit<'_>) -> Result<OpenTable, TableError> {
-        // This reads the whole table. It finds damage, and it counts the live bytes, which decide if the directory is
-        // copied to save space.
+        // This scans the whole table, to detect corruption and to count the live bytes that decide whether to compact
+        // it.
         let opened = open_or_set_aside(&self.dir, self.options.clone(), Some(&self.values), visit)?;
         let table = Box::new(SplitTable::new(Box::new(opened.table), self.values.clone()));
         Ok(OpenTable { table, corruption: opened.set_aside.map(|aside| aside.cause) })
@@ -55,7 +55,7 @@ mod tests {
     }
 
     #[test]
-    fn table_of_little_in_a_large_file_is_copied_to_save_space() {
+    fn sparse_table_is_compacted() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("table");
         let mut tables = SledTables::new(Arc::new(runtime::RealDisk), dir.path(), 1 << 20);
@@ -63,16 +63,18 @@ mod tests {
         let inode = || std::os::unix::fs::MetadataExt::ino(&std::fs::metadata(&path).unwrap());
         let mut table = open(&mut tables);
         let before = inode();
+
         let mut batch = TableBatch::default();
         batch.put([1], *b"value");
         table.write(&batch).unwrap();
         table.flush().unwrap();
-        assert_ne!(inode(), before, "the copy has taken its place");
+
+        assert_ne!(inode(), before, "the compacted copy replaces the table");
         assert_eq!(table.get(&[1]).unwrap().as_deref(), Some(&b"value"[..]));
     }
 
     #[test]
-    fn table_with_a_large_value_among_its_records_is_set_aside() {
+    fn table_with_inline_large_value_is_set_aside() {
         let dir = tempfile::tempdir().unwrap();
         let mut batch = TableBatch::default();
         batch.put([feed::LARGE_VALUE_KEY, 0xab, 0xcd], *b"large");
@@ -80,28 +82,32 @@ mod tests {
         sled.write(&batch).unwrap();
         sled.flush().unwrap();
         drop(sled);
+
         let opened =
             SledTables::new(Arc::new(runtime::RealDisk), dir.path(), 1 << 20).open(&mut |_, _| Ok(())).unwrap();
         assert!(opened.corruption.is_some_and(|corruption| corruption.to_string().contains("open")));
     }
 
     #[test]
-    fn table_in_whose_opening_the_process_died_twice_is_set_aside() {
+    fn table_is_set_aside_after_two_crashes_while_opening() {
         let dir = tempfile::tempdir().unwrap();
         let mut tables = SledTables::new(Arc::new(runtime::RealDisk), dir.path(), 1 << 20);
         let value_key = [feed::LARGE_VALUE_KEY, 0xab, 0xcd];
         let mut batch = TableBatch::default();
         batch.put([1], *b"value");
         batch.put(value_key, *b"large");
+
         let mut table = open(&mut tables);
         table.write(&batch).unwrap();
         table.flush().unwrap();
         drop(table);
         assert!(dir.path().join("values/ab/abcd").exists());
+
         std::fs::write(dir.path().join("table.opening"), b"xx").unwrap();
         let table = open(&mut tables);
         assert_eq!((table.get(&[1]).unwrap(), table.get(&value_key).unwrap()), (None, None));
         assert!(dir.path().join("table.damaged-1/values/ab/abcd").exists());
+
         // The follower calls `reset` when a table has failed in use.
         drop(table);
         let mut table = tables.reset().unwrap();

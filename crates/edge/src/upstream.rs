@@ -1,14 +1,13 @@
-//! Decides which servers this edge believes, by its own copy of the node registry. Any node may relay the feed, because
+//! Decides which servers this edge trusts, using its replica of the node registry. Any node may relay the feed, because
 //! the feed is signed. All other calls go only to control nodes.
 //!
-//! Before the first sync, the edge has no copy. It then accepts the control nodes that it was told about when it
-//! joined. Later it ignores that list, because a single malicious control node could have put servers on it that no
-//! registry knows.
+//! Before the first sync there is no replica, so the edge accepts the control nodes listed when it joined. Afterwards
+//! it ignores that list, because a single malicious control node could have added unregistered servers to it.
 //!
-//! If the registry does not have a server, the server may be newer than the edge's copy. The edge accepts it if the CA
-//! has certified it as a control node, or for a relay as any node. Otherwise an edge that was off while all control
-//! nodes were replaced could never follow again. The risk is small, because the edge believes only data that the signer
-//! set has signed.
+//! A server that is missing from the registry may be newer than the replica. The edge accepts it if the CA has
+//! certified it as a control node or, for a relay, as any node. Otherwise an edge that was offline while all control
+//! nodes were replaced could never replicate again. The risk is small, because the edge accepts only data signed by the
+//! signer set.
 
 use std::sync::Arc;
 
@@ -23,76 +22,76 @@ use types::{ClusterId, NodeId};
 
 const RELAY_ADVICE: &str = "If it is a relay, add its `relay.listen` address to `control.relays`";
 
-/// Judges a server by the newest copy of the registry.
-pub(crate) struct Upstream {
+/// Verifies a server against the latest replica of the registry.
+pub(crate) struct UpstreamVerifier {
     cluster: ClusterId,
     serving: Arc<Serving>,
     peers: Peers,
-    /// If this is true, a known control node may have an expired certificate. The edge needs that to renew its own
-    /// certificate after the whole cluster was off for long.
-    expired: bool,
-    /// If this is true, the server may have any role.
-    relaying: bool,
+    /// Accepts a known control node whose certificate has expired, so that the edge can renew its own certificate after
+    /// the whole cluster was offline for a long time.
+    allow_expired: bool,
+    allow_any_role: bool,
 }
 
-impl Upstream {
-    /// Judges the servers that the edge takes for control nodes.
+impl UpstreamVerifier {
+    /// Verifies control nodes.
     pub(crate) fn control(cluster: ClusterId, serving: Arc<Serving>, peers: Peers) -> Self {
-        Self { cluster, serving, peers, expired: false, relaying: false }
+        Self { cluster, serving, peers, allow_expired: false, allow_any_role: false }
     }
 
-    /// Judges the servers that may relay the feed.
+    /// Verifies servers that relay the feed.
     pub(crate) fn relay(cluster: ClusterId, serving: Arc<Serving>, peers: Peers) -> Self {
-        Self { relaying: true, ..Self::control(cluster, serving, peers) }
+        Self { allow_any_role: true, ..Self::control(cluster, serving, peers) }
     }
 
-    /// Judges the servers that may renew this edge's certificate.
+    /// Verifies servers that renew this edge's certificate.
     pub(crate) fn renewal(cluster: ClusterId, serving: Arc<Serving>, peers: Peers) -> Self {
-        Self { expired: true, ..Self::control(cluster, serving, peers) }
+        Self { allow_expired: true, ..Self::control(cluster, serving, peers) }
     }
 }
 
-impl ServerCheck for Upstream {
+impl ServerCheck for UpstreamVerifier {
     fn check_server(&self, server: &PeerCertificate, expired: bool) -> Result<(), String> {
         let node = match server.identity.node() {
             Some(node) if server.identity.cluster() == self.cluster => node,
             Some(_) => return Err(format!("the server belongs to cluster {}", server.identity.cluster())),
             None => return Err("the server presented a consumer certificate".to_owned()),
         };
+
         let served = self.serving.served_state();
         if !server.may_control() && served.as_ref().is_some_and(|served| is_former(&served.state, node)) {
             return Err(format!("the server is node {node}, which was revoked or has left"));
         }
-        let (record, told) = match served.map(|served| served.state.node(node)) {
+
+        let (record, initial_peer) = match served.map(|served| served.state.node(node)) {
             Some(Ok(record)) => (record, None),
             Some(Err(_)) => return Err(format!("cannot read this edge's record of node {node}")),
             None => (None, self.peers.find(node)),
         };
-        self.check_certificate(node, server, record.as_ref(), told, expired)
+        self.check_certificate(node, server, record.as_ref(), initial_peer, expired)
     }
 }
 
-/// The registry drops a revoked relay after a day, and its certificate may last longer. But the node with the highest
-/// id always stays, so a lower id without a record is not that of a new node.
+/// Whether `node` was removed from the registry. A revoked relay is removed after a day, and its certificate may last
+/// longer. The node with the highest id is never removed, so a lower id without a record cannot be a new node.
 fn is_former(state: &Propagated, node: NodeId) -> bool {
     let has_later =
         || state.nodes(Some(&TypedKey::Node { node }.encode()), 1).is_ok_and(|later| !later.items.is_empty());
     matches!(state.node(node), Ok(None)) && has_later()
 }
 
-impl Upstream {
-    /// Judges a certificate by the node's record in the registry, or by what the edge was told about the node when it
-    /// joined.
+impl UpstreamVerifier {
+    /// Checks a certificate against the node's registry record, or against the peer list from enrolment.
     fn check_certificate(
         &self,
         node: NodeId,
         server: &PeerCertificate,
         record: Option<&NodeRecord>,
-        told: Option<&Peer>,
+        initial_peer: Option<&Peer>,
         expired: bool,
     ) -> Result<(), String> {
-        let known_key = match (record, told) {
-            (Some(record), _) if record.role != NodeRole::Control && !self.relaying => {
+        let known_key = match (record, initial_peer) {
+            (Some(record), _) if record.role != NodeRole::Control && !self.allow_any_role => {
                 return Err(format!("the server is node {node}, which is not a control node. {RELAY_ADVICE}"));
             }
             (Some(record), _) if record.revoked.is_some() => {
@@ -102,18 +101,20 @@ impl Upstream {
             (None, Some(peer)) => Some(&peer.public_key),
             (None, None) => None,
         };
-        if !server.may_control() && !self.relaying {
+
+        if !server.may_control() && !self.allow_any_role {
             return Err(format!(
                 "the server is node {node}, but its certificate is not for a control node. {RELAY_ADVICE}"
             ));
         }
+
         match known_key {
             Some(key) if !server.continues(key) => Err(format!(
                 "the server's key is not the one registered for node {node}. If the control plane was restored \
                  twice, restore it again with --supersede. If it is a new cluster, empty this edge's data \
                  directory and rejoin"
             )),
-            Some(_) if expired && !self.expired => Err(format!(
+            Some(_) if expired && !self.allow_expired => Err(format!(
                 "the certificate of node {node} has expired, or its CA is not trusted. If this lasts more than a \
                  few minutes, compare both nodes' clocks with `chronyc tracking`"
             )),
@@ -140,7 +141,7 @@ mod tests {
     const CLUSTER: ClusterId = ClusterId::from_bytes([1; 16]);
     const KEY: &[u8] = b"the registered key";
 
-    fn upstream(told: &[(u64, &[u8])], expired: bool) -> Upstream {
+    fn upstream(initial_peers: &[(u64, &[u8])], renewing: bool) -> UpstreamVerifier {
         let serving =
             Arc::new(Serving::new(Arc::new(ManualClock::default()), Arc::new(KeyRing::with_cache(CLUSTER, 1))));
         let peer = |(node, key): &(u64, &[u8])| Peer {
@@ -148,8 +149,12 @@ mod tests {
             address: "c:1".into(),
             public_key: key.to_vec(),
         };
-        let peers = Peers(told.iter().map(peer).collect());
-        if expired { Upstream::renewal(CLUSTER, serving, peers) } else { Upstream::control(CLUSTER, serving, peers) }
+        let peers = Peers(initial_peers.iter().map(peer).collect());
+        if renewing {
+            UpstreamVerifier::renewal(CLUSTER, serving, peers)
+        } else {
+            UpstreamVerifier::control(CLUSTER, serving, peers)
+        }
     }
 
     fn certificate(identity: PeerIdentity) -> PeerCertificate {
@@ -184,9 +189,9 @@ mod tests {
     }
 
     #[test]
-    fn upstream_is_judged_by_the_registry_and_an_expired_one_only_renews() {
-        let judged = |record: Option<NodeRecord>, told: &[(u64, &[u8])], expired, renewing| {
-            let upstream = upstream(told, renewing);
+    fn server_certificate_is_checked_against_registry() {
+        let verify = |record: Option<NodeRecord>, initial_peers: &[(u64, &[u8])], expired, renewing| {
+            let upstream = upstream(initial_peers, renewing);
             let server = node(CLUSTER, 7);
             upstream.check_certificate(
                 NodeId::new(7),
@@ -196,8 +201,8 @@ mod tests {
                 expired,
             )
         };
-        let relayed = |record: Option<NodeRecord>| {
-            Upstream { relaying: true, ..upstream(&[], false) }.check_certificate(
+        let verify_relay = |record: Option<NodeRecord>| {
+            UpstreamVerifier { allow_any_role: true, ..upstream(&[], false) }.check_certificate(
                 NodeId::new(7),
                 &node(CLUSTER, 7),
                 record.as_ref(),
@@ -206,35 +211,37 @@ mod tests {
             )
         };
         let control = || Some(record(NodeRole::Control, KEY, false));
+
         let cases = [
-            ("a control node", judged(control(), &[], false, false), ""),
-            ("an edge", judged(Some(record(NodeRole::Edge, KEY, false)), &[], false, false), "not a control node"),
+            ("a control node", verify(control(), &[], false, false), ""),
+            ("an edge", verify(Some(record(NodeRole::Edge, KEY, false)), &[], false, false), "not a control node"),
             (
                 "an edge, told of as a control node",
-                judged(Some(record(NodeRole::Edge, KEY, false)), &[(7, KEY)], false, false),
+                verify(Some(record(NodeRole::Edge, KEY, false)), &[(7, KEY)], false, false),
                 "not a control node",
             ),
-            ("a revoked one", judged(Some(record(NodeRole::Control, KEY, true)), &[(7, KEY)], false, true), "revoked"),
+            ("a revoked one", verify(Some(record(NodeRole::Control, KEY, true)), &[(7, KEY)], false, true), "revoked"),
             (
                 "another key",
-                judged(Some(record(NodeRole::Control, b"other", false)), &[(7, KEY)], false, false),
+                verify(Some(record(NodeRole::Control, b"other", false)), &[(7, KEY)], false, false),
                 "not the one registered",
             ),
-            ("expired, for the feed", judged(control(), &[], true, false), "has expired"),
-            ("expired, for renewing", judged(control(), &[], true, true), ""),
-            ("an edge that relays", relayed(Some(record(NodeRole::Edge, KEY, false))), ""),
-            ("a revoked relay", relayed(Some(record(NodeRole::Relay, KEY, true))), "revoked"),
+            ("expired, for the feed", verify(control(), &[], true, false), "has expired"),
+            ("expired, for renewing", verify(control(), &[], true, true), ""),
+            ("an edge that relays", verify_relay(Some(record(NodeRole::Edge, KEY, false))), ""),
+            ("a revoked relay", verify_relay(Some(record(NodeRole::Relay, KEY, true))), "revoked"),
             (
                 "a relay with another key",
-                relayed(Some(record(NodeRole::Relay, b"other", false))),
+                verify_relay(Some(record(NodeRole::Relay, b"other", false))),
                 "not the one registered",
             ),
-            ("told of", judged(None, &[(7, KEY)], false, false), ""),
-            ("told of, expired, for renewing", judged(None, &[(7, KEY)], true, true), ""),
-            ("told of with another key", judged(None, &[(7, b"other")], false, true), "not the one registered"),
-            ("newer than the copy", judged(None, &[(8, KEY)], false, false), ""),
-            ("newer than the copy, expired", judged(None, &[], true, true), "not in this edge's registry yet"),
+            ("told of", verify(None, &[(7, KEY)], false, false), ""),
+            ("told of, expired, for renewing", verify(None, &[(7, KEY)], true, true), ""),
+            ("told of with another key", verify(None, &[(7, b"other")], false, true), "not the one registered"),
+            ("newer than the copy", verify(None, &[(8, KEY)], false, false), ""),
+            ("newer than the copy, expired", verify(None, &[], true, true), "not in this edge's registry yet"),
         ];
+
         for (what, verdict, expected) in cases {
             match verdict {
                 Ok(()) => assert_eq!(expected, "", "{what} was let through"),
@@ -244,20 +251,22 @@ mod tests {
     }
 
     #[test]
-    fn node_without_a_record_is_a_former_one_unless_its_id_is_above_all_others() {
+    fn unlisted_node_below_highest_id_is_former() {
         let listed = (TypedKey::Node { node: NodeId::new(7) }.encode(), record(NodeRole::Edge, KEY, false).encode());
         let state = Propagated::from_records(state::ChainHead::default(), [listed]);
         assert_eq!([6, 7, 8].map(|node| is_former(&state, NodeId::new(node))), [true, false, false]);
     }
 
     #[test]
-    fn upstream_of_another_cluster_or_without_a_node_is_rejected() {
-        let judge = upstream(&[], false);
-        let other = judge.check_server(&node(ClusterId::from_bytes([2; 16]), 7), false).unwrap_err();
+    fn foreign_cluster_and_consumer_certificates_are_rejected() {
+        let verifier = upstream(&[], false);
+        let other = verifier.check_server(&node(ClusterId::from_bytes([2; 16]), 7), false).unwrap_err();
         assert!(other.contains("belongs to cluster 0202"), "{other}");
+
         let consumer = types::ConsumerRef::parse(types::AccountId::from_bytes([9; 16]), "worker/web").unwrap();
-        let consumer =
-            judge.check_server(&certificate(PeerIdentity::Consumer { cluster: CLUSTER, consumer }), false).unwrap_err();
+        let consumer = verifier
+            .check_server(&certificate(PeerIdentity::Consumer { cluster: CLUSTER, consumer }), false)
+            .unwrap_err();
         assert!(consumer.contains("a consumer certificate"), "{consumer}");
     }
 }

@@ -1,13 +1,13 @@
-//! Tells `cinnabar worker run`, on the same machine, what to run, and gives it the scripts.
+//! Serves the deployment plan and scripts to `cinnabar worker run` on the same machine.
 //!
-//! | path | answer |
+//! | path | response |
 //! |---|---|
-//! | `/v1/workers` | the [`Plan`]: all workers of the accounts whose workers the caller may read as |
+//! | `/v1/workers` | the [`Plan`]: all Workers of the accounts that the caller may run |
 //! | `/v1/workers/modules/HASH` | the bytes of a module that this plan names |
-//! | `/v1/workers/report` (POST) | none: the [`Report`] goes on to the control plane |
+//! | `/v1/workers/report` (POST) | none: the [`Report`] is forwarded to the control plane |
 //!
-//! The plan follows from the signed state alone, so it is there after a restart without the control plane. So are the
-//! modules that were fetched before: this edge keeps them on its disk, and checks each against the hash in the state.
+//! The plan is derived from the signed state alone, so it is available after a restart without the control plane. So
+//! are previously fetched modules, which the edge caches on disk and checks against the hashes in the state.
 
 use std::{collections::BTreeSet, io, sync::Arc, time::Duration};
 
@@ -41,7 +41,7 @@ use crate::reporter::runners::RunnerReports;
 
 /// The longest time that a response may wait for a change.
 const WAIT_MAX: Duration = Duration::from_secs(25);
-/// Changes that come together are looked at together.
+/// Coalesces a burst of changes into one plan.
 const DEBOUNCE: Duration = Duration::from_millis(20);
 const REPORT_BYTES_MAX: usize = 3 << 20;
 
@@ -59,9 +59,9 @@ pub(crate) struct Workers {
 impl Workers {
     pub(crate) fn router(self: Arc<Self>) -> Router {
         Router::new()
-            .route("/v1/workers", get(plan))
-            .route("/v1/workers/modules/{hash}", get(module))
-            .route("/v1/workers/report", post(report))
+            .route("/v1/workers", get(get_plan))
+            .route("/v1/workers/modules/{hash}", get(get_module))
+            .route("/v1/workers/report", post(post_report))
             .with_state(self)
     }
 
@@ -71,6 +71,7 @@ impl Workers {
         let uid = uid.ok_or_else(|| {
             PublicError::new(ErrorKind::Unauthenticated, "Workers must run on the edge's machine: use its UNIX socket")
         })?;
+
         let accounts = self.authenticator.accounts_of_workers(uid);
         if accounts.is_empty() {
             let message = format!(
@@ -100,6 +101,7 @@ impl Workers {
                 "this edge has been disconnected from the control plane for longer than `edge_offline_max`",
             ));
         }
+
         let unstored = self.serving.unstored_state();
         let newest = unstored.as_ref().unwrap_or(&served.state);
         let accounts = accounts
@@ -112,26 +114,28 @@ impl Workers {
 
     /// Returns the bytes of a module, from the disk or from a control node.
     async fn load_module(&self, hash: Hash) -> Result<Bytes, PublicError> {
-        if let Some(content) = self.files.run(move |files| files.get(hash)).await.map_err(unusable)? {
+        if let Some(content) = self.files.run(move |files| files.get(hash)).await.map_err(scripts_unavailable)? {
             return Ok(content.into());
         }
+
         let mut reason = "no control node is configured".to_owned();
         for endpoint in &self.upstreams.list_for_calls() {
             match self.fetch(endpoint, hash).await {
                 Ok(content) => {
-                    // A new file is the moment to remove those that no version names any more.
-                    let kept = content.clone();
-                    let mut named = self.served()?.state.worker_scripts().map_err(corrupt)?;
-                    named.insert(hash);
+                    // Cache the module, and remove those that no version references any more.
+                    let to_store = content.clone();
+                    let mut referenced = self.served()?.state.worker_scripts().map_err(corrupt)?;
+                    referenced.insert(hash);
                     self.files
-                        .run(move |files| files.put(&kept).and_then(|_| files.keep_only(&named)))
+                        .run(move |files| files.put(&to_store).and_then(|_| files.keep_only(&referenced)))
                         .await
-                        .map_err(unusable)?;
+                        .map_err(scripts_unavailable)?;
                     return Ok(content);
                 }
                 Err(error) => reason = error.message,
             }
         }
+
         Err(PublicError::new(
             ErrorKind::Unavailable,
             format!("cannot fetch this module from any control node: {reason}"),
@@ -139,10 +143,11 @@ impl Workers {
     }
 
     async fn fetch(&self, endpoint: &HostPort, hash: Hash) -> Result<Bytes, PublicError> {
-        let most = usize::try_from(WORKER_VERSION_BYTES_MAX).unwrap_or(usize::MAX).saturating_add(4096);
-        let mut client = ScriptsClient::new(self.tls.channel(endpoint)).max_decoding_message_size(most);
+        let bytes_max = usize::try_from(WORKER_VERSION_BYTES_MAX).unwrap_or(usize::MAX).saturating_add(4096);
+        let mut client = ScriptsClient::new(self.tls.channel(endpoint)).max_decoding_message_size(bytes_max);
         let response = client.fetch(FetchScriptRequest { hash: Bytes::copy_from_slice(hash.as_bytes()) }).await;
         let content = response.map_err(|status| PublicError::from_status(&status))?.into_inner().content;
+
         if hash_of_script(&content) == hash {
             return Ok(content);
         }
@@ -151,7 +156,7 @@ impl Workers {
 }
 
 /// `ScriptFiles::run` has logged the cause already.
-fn unusable(_: io::Error) -> PublicError {
+fn scripts_unavailable(_: io::Error) -> PublicError {
     PublicError::new(ErrorKind::Unavailable, "this edge cannot access its scripts directory: see its log")
 }
 
@@ -160,7 +165,7 @@ fn corrupt(error: RecordError) -> PublicError {
     PublicError::new(ErrorKind::Unavailable, "this edge cannot read which Workers to run: see its log")
 }
 
-/// An error as JSON, in the form that lookups have.
+/// An error in the JSON format that lookups use.
 struct JsonError(PublicError);
 
 impl From<PublicError> for JsonError {
@@ -175,16 +180,18 @@ impl IntoResponse for JsonError {
     }
 }
 
-/// Answers with the plan. A caller who has it already, and says how long to wait, gets the next one as soon as there is
-/// one.
-async fn plan(State(workers): State<Arc<Workers>>, request: Request) -> Result<Response, JsonError> {
+/// Returns the plan. With a matching `If-None-Match` and `wait`, it long-polls until the plan changes.
+async fn get_plan(State(workers): State<Arc<Workers>>, request: Request) -> Result<Response, JsonError> {
     let peer = request.extensions().get::<Peer>().cloned();
     let mut rules = workers.authenticator.watch_rules();
     let known = request.headers().get(header::IF_NONE_MATCH).cloned();
     let wait = parse_wait(request.uri().query().unwrap_or_default())?;
+
     let clock = workers.serving.clock();
-    let end = clock.monotonic().saturating_add(wait);
+    let deadline = clock.monotonic().saturating_add(wait);
     let mut positions = workers.serving.watch_position();
+    let shutting_down = || PublicError::new(ErrorKind::Unavailable, "this edge is shutting down");
+
     loop {
         positions.borrow_and_update();
         let accounts = workers.allowed_accounts(peer.as_ref())?;
@@ -194,24 +201,26 @@ async fn plan(State(workers): State<Arc<Workers>>, request: Request) -> Result<R
         if !is_known {
             return Ok(reply_with_etag(&tag, StatusCode::OK, json));
         }
-        let left = end.saturating_sub(clock.monotonic());
-        if left.is_zero() {
+
+        let remaining = deadline.saturating_sub(clock.monotonic());
+        if remaining.is_zero() {
             return Ok(reply_with_etag(&tag, StatusCode::NOT_MODIFIED, Vec::new()));
         }
+
         tokio::select! {
             biased;
-            () = workers.stop.cancelled() => return Err(PublicError::new(ErrorKind::Unavailable, "this edge is shutting down").into()),
+            () = workers.stop.cancelled() => return Err(shutting_down().into()),
             changed = positions.changed() => match changed {
                 Ok(()) => clock.sleep(DEBOUNCE).await,
-                Err(_) => return Err(PublicError::new(ErrorKind::Unavailable, "this edge is shutting down").into()),
+                Err(_) => return Err(shutting_down().into()),
             },
             Ok(()) = rules.changed() => {}
-            () = clock.sleep(left) => {}
+            () = clock.sleep(remaining) => {}
         }
     }
 }
 
-/// Reads `wait=20s`.
+/// Parses a query such as `wait=20s`.
 fn parse_wait(query: &str) -> Result<Duration, PublicError> {
     let wait = query.split('&').find_map(|pair| pair.strip_prefix("wait=")).map(humantime::parse_duration);
     let invalid = |_| PublicError::new(ErrorKind::InvalidArgument, "`wait` is not a duration: use a value such as 20s");
@@ -224,14 +233,15 @@ fn reply_with_etag(tag: &str, status: StatusCode, body: Vec<u8>) -> Response {
     (status, headers, Body::from(body)).into_response()
 }
 
-/// Answers with the bytes of a module.
-async fn module(
+/// Returns a module's bytes, if the caller's plan references it.
+async fn get_module(
     State(workers): State<Arc<Workers>>,
     Path(hash): Path<String>,
     request: Request,
 ) -> Result<Response, JsonError> {
     let accounts = workers.allowed_accounts(request.extensions().get())?;
     let plan = workers.current_plan(&accounts)?;
+
     let unknown =
         || PublicError::new(ErrorKind::NotFound, "this module does not belong to any Worker that you may run");
     let mut modules = plan
@@ -243,20 +253,23 @@ async fn module(
     if !modules.any(|module| module.hash == hash) {
         return Err(unknown().into());
     }
+
     let content = workers.load_module(hash.parse().map_err(|_| unknown())?).await?;
     Ok(([(header::CONTENT_TYPE, "application/octet-stream")], Body::from(content)).into_response())
 }
 
-/// Takes a runner's report. It counts only for the accounts whose workers the caller may run.
-async fn report(State(workers): State<Arc<Workers>>, request: Request) -> Result<StatusCode, JsonError> {
+/// Queues a runner's report, keeping only the accounts whose Workers the caller may run.
+async fn post_report(State(workers): State<Arc<Workers>>, request: Request) -> Result<StatusCode, JsonError> {
     let accounts: Vec<String> =
         workers.allowed_accounts(request.extensions().get())?.iter().map(AccountId::to_string).collect();
     let user = request.extensions().get::<Peer>().and_then(Peer::uid).unwrap_or_default();
+
     let body = axum::body::to_bytes(request.into_body(), REPORT_BYTES_MAX).await.ok();
     let report = body.and_then(|body| serde_json::from_slice::<Report>(&body).ok());
     let report = report.ok_or_else(|| {
         PublicError::new(ErrorKind::InvalidArgument, "the request body is too large or is not a valid runner report")
     })?;
+
     let rows = report.versions.into_iter().filter(|row| accounts.contains(&row.account)).map(|row| {
         let (state, reason) = match row.state {
             VersionState::Starting => (WorkerRunState::Starting, String::new()),
@@ -269,7 +282,7 @@ async fn report(State(workers): State<Arc<Workers>>, request: Request) -> Result
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// `newest` may be ahead of `state` if the disk has failed. It only takes Workers and secrets away.
+/// `newest` may be ahead of `state` if the disk has failed. It can only remove Workers and secrets from the plan.
 fn account_plan(state: &Propagated, newest: &Propagated, account: AccountId) -> Result<AccountPlan, RecordError> {
     let mut workers = Vec::new();
     for (name, record) in state.workers(account)? {
@@ -280,7 +293,7 @@ fn account_plan(state: &Propagated, newest: &Propagated, account: AccountId) -> 
     Ok(AccountPlan { id: account.to_string(), workers })
 }
 
-/// Returns none if it was never deployed.
+/// Returns `None` if the Worker was never deployed.
 fn worker_plan(
     state: &Propagated,
     newest: &Propagated,
@@ -289,7 +302,8 @@ fn worker_plan(
     record: &WorkerRecord,
 ) -> Result<Option<WorkerPlan>, RecordError> {
     let Some(deployment) = record.deployments.first() else { return Ok(None) };
-    let bound = bound_by_hand(state, account, name)?;
+    let bound = manual_bindings(state, account, name)?;
+
     let mut versions = Vec::new();
     let serving = state.worker_serving(account, name, record)?;
     for version in record.deployed().chain(serving.replaced.iter().map(|replaced| replaced.version)) {
@@ -304,6 +318,7 @@ fn worker_plan(
             )?);
         }
     }
+
     let shares = deployment
         .shares
         .iter()
@@ -317,9 +332,9 @@ fn worker_plan(
     }))
 }
 
-/// Lists what `cinnabar bind worker/NAME` has bound. Every version finds it in `env`, unless it has something else of
-/// that name.
-fn bound_by_hand(state: &Propagated, account: AccountId, name: &WorkerName) -> Result<Vec<BindingPlan>, RecordError> {
+/// Lists the bindings created by `cinnabar bind worker/NAME`. Every version gets them in `env`, unless it has its own
+/// binding of the same name.
+fn manual_bindings(state: &Propagated, account: AccountId, name: &WorkerName) -> Result<Vec<BindingPlan>, RecordError> {
     let consumer = ConsumerRef::worker(account, name);
     let mut bound = Vec::new();
     for binding in state::read_all_pages(|after| state.bindings(&consumer, after, PAGE_MAX, |_| true)) {
@@ -337,7 +352,7 @@ fn bound_by_hand(state: &Propagated, account: AccountId, name: &WorkerName) -> R
     Ok(bound)
 }
 
-/// Returns the path under which this edge answers with the value of a binding.
+/// Returns the path at which this edge serves a binding's value.
 fn secret_path(consumer: &ConsumerRef, binding: &str) -> String {
     format!("/v1/accounts/{}/consumers/{}/{}/secrets/{binding}", consumer.account, consumer.kind, consumer.name)
 }
@@ -347,7 +362,9 @@ fn can_read(
     state: &Propagated,
     consumer: &ConsumerRef,
     name: &str,
-    (store, secret, version): (StoreId, SecretId, Version),
+    store: StoreId,
+    secret: SecretId,
+    version: Version,
 ) -> Result<bool, RecordError> {
     let (Ok(name), Some(record)) = (name.parse(), state.secret(store, secret)?) else { return Ok(false) };
     let is_allowed = state.binding(consumer, &name)?.is_some() && state.scopes_of(&record)?.admits(consumer.kind);
@@ -372,9 +389,8 @@ fn version_plan(
                 BindingPlan::Secret { name, store_id: store.to_string(), secret_name: secret_name.to_string(), path }
             }
             WorkerTarget::OwnSecret { store, secret, version } => {
-                let target = (*store, *secret, *version);
-                let withdrawn =
-                    !can_read(state, consumer, &name, target)? || !can_read(newest, consumer, &name, target)?;
+                let is_readable_in = |state: &Propagated| can_read(state, consumer, &name, *store, *secret, *version);
+                let withdrawn = !is_readable_in(state)? || !is_readable_in(newest)?;
                 BindingPlan::OwnSecret { name, path: format!("{path}?version={version}"), withdrawn }
             }
             WorkerTarget::HiddenSecret { .. } => continue,
@@ -398,9 +414,12 @@ fn version_plan(
             }
         });
     }
+
+    // The version's own bindings take precedence over manual ones.
     bindings.extend(
         bound.iter().filter(|bound| content.bindings.iter().all(|binding| binding.name != bound.name())).cloned(),
     );
+
     let module = |module: &state::record::WorkerModule| ModulePlan {
         name: module.name.clone(),
         kind: module.kind.name().to_owned(),

@@ -1,4 +1,4 @@
-//! The feed at a control node of an older release: tonic's `Subscribe` call as a [`Link`].
+//! Adapts tonic's `Subscribe` call to a [`Link`], for control nodes of an older release.
 //!
 //! Both directions are bounded. Outgoing messages wait in a channel of [`OUT_MAX`], and incoming ones in HTTP/2's
 //! window.
@@ -17,17 +17,18 @@ use wire::{
     internal::{Refused, RefusedKind, SubscribeDown, SubscribeUp, feed_client::FeedClient, subscribe_down::Message},
 };
 
-/// This many outgoing messages can wait: a hello and some acknowledgements. Only the last acknowledgement matters.
+/// The capacity of the outgoing queue, which holds a hello and acknowledgements. Only the last acknowledgement matters.
 const OUT_MAX: usize = 16;
 
-/// The edge does not call a control node again for this long, if that node said that the edge is revoked.
+/// The delay before redialling a control node that reported this edge as revoked.
 const REVOKED_RETRY_MS: u64 = 60_000;
 
 pub(super) fn subscribe(stream: ClientTlsStream, to: &HostPort) -> Link<SubscribeUp, SubscribeDown> {
     let mut client = FeedClient::new(channel_over(stream, to)).max_decoding_message_size(FEED_MESSAGE_BYTES_MAX);
     let (sender, outgoing) = mpsc::channel(OUT_MAX);
-    // The server may answer only after the first message, and the caller sends that after this function has returned.
-    // So the first receive waits for the call and the response.
+
+    // The server may not respond until it has the first message, which the caller sends after this function returns. So
+    // the call is awaited by the first receive.
     let opening = async move { client.subscribe(ReceiverStream::new(outgoing)).await.map(Response::into_inner) };
     Link { sender: Box::new(Up(sender)), receiver: Box::new(Down::Opening(Box::pin(opening))), peer: to.to_string() }
 }
@@ -47,20 +48,22 @@ impl SendHalf<SubscribeUp> for Up {
 enum Down {
     Opening(BoxFuture<'static, Result<Streaming<SubscribeDown>, Status>>),
     Open(Box<Streaming<SubscribeDown>>),
-    Ended,
+    Closed,
 }
 
 impl Down {
-    /// Ends the stream after a gRPC status. A control node of the first release reports a revocation by status, without
-    /// a proof. The follower then asks another control node.
-    fn end(&mut self, status: &Status) -> Result<SubscribeDown, LinkClosed> {
-        *self = Self::Ended;
+    /// Closes the stream after a gRPC error. A control node of the first release reports a revocation as a status,
+    /// without proof, and the follower then tries another control node.
+    fn close(&mut self, status: &Status) -> Result<SubscribeDown, LinkClosed> {
+        *self = Self::Closed;
+
         let error = PublicError::from_status(status);
         let (kind, retry_after_ms) = match error.kind {
             ErrorKind::Revoked => (RefusedKind::Revoked, REVOKED_RETRY_MS),
             ErrorKind::Unauthenticated => (RefusedKind::Expired, 0),
             _ => return Err(LinkClosed { reason: types::and_causes(error.to_string(), status) }),
         };
+
         let rejected = Refused { kind: kind.into(), message: error.message, retry_after_ms, ..Refused::default() };
         Ok(SubscribeDown { message: Some(Message::Refused(rejected)) })
     }
@@ -73,14 +76,14 @@ impl RecvHalf<SubscribeDown> for Down {
                 match self {
                     Self::Opening(opening) => match opening.await {
                         Ok(stream) => *self = Self::Open(Box::new(stream)),
-                        Err(status) => return self.end(&status),
+                        Err(status) => return self.close(&status),
                     },
                     Self::Open(stream) => match stream.message().await {
                         Ok(Some(message)) => return Ok(message),
-                        Ok(None) => *self = Self::Ended,
-                        Err(status) => return self.end(&status),
+                        Ok(None) => *self = Self::Closed,
+                        Err(status) => return self.close(&status),
                     },
-                    Self::Ended => return Err(LinkClosed { reason: "the server closed the stream".to_owned() }),
+                    Self::Closed => return Err(LinkClosed { reason: "the server closed the stream".to_owned() }),
                 }
             }
         })

@@ -8,7 +8,7 @@ use super::*;
 const CLUSTER: ClusterId = ClusterId::from_bytes([1; 16]);
 const NODE: NodeId = NodeId::new(7);
 
-/// A node with its disk. It also makes the epochs that the control plane would send.
+/// A node with its disk. It also generates the epochs that the control plane would send.
 struct Node {
     entropy: SimEntropy,
     disk: SimDisk,
@@ -30,13 +30,13 @@ impl Node {
         NodeKeyPair::from_file_bytes(&self.seed).unwrap()
     }
 
-    /// Starts the process again on the same disk.
+    /// Simulates a process start on the same disk.
     fn start(&self) -> EdgeKeys {
         let ring = Arc::new(KeyRing::new(CLUSTER));
         EdgeKeys::open(NODE, self.pair(), ring, Arc::new(self.disk.clone()), PathBuf::from("keks")).unwrap()
     }
 
-    /// Makes a new epoch: its envelope, and its record in the chain.
+    /// Generates an epoch, and returns its envelope and its record in the chain.
     fn epoch(&self, n: u32, state: KekState) -> (proto::Envelope, KekEpochRecord) {
         let kek = Kek::generate(&self.entropy);
         let domain = domain();
@@ -44,6 +44,7 @@ impl Node {
         let name = KekName { cluster: CLUSTER, domain: &domain, epoch: n };
         let announced = *commitment(&name, &kek).unwrap().as_bytes();
         let envelope = seal_envelope(&self.entropy, &name, NODE, self.pair().public(), &kek).unwrap();
+
         let sent = proto::Envelope { domain: domain.to_string(), epoch: n.get(), envelope: envelope.into() };
         (sent, KekEpochRecord { domain, n, commitment: announced, state, created: UnixMillis::new(1) })
     }
@@ -59,12 +60,14 @@ fn chain(epochs: &[&KekEpochRecord]) -> Propagated {
 }
 
 #[test]
-fn envelope_is_used_only_when_the_chain_has_announced_its_key() {
+fn envelope_is_unused_until_epoch_is_announced() {
     let node = Node::new();
     let (envelope, record) = node.epoch(1, KekState::Active);
     let keys = node.start();
+
     keys.received(vec![envelope]);
     assert!(keys.ring.is_locked() && node.files().is_empty(), "nothing proves it yet");
+
     keys.follow(&chain(&[&record]));
     assert!(keys.ring.has_epoch(&record.domain, record.n));
     assert_eq!(node.files(), ["global-eu-1.envelope"]);
@@ -73,51 +76,56 @@ fn envelope_is_used_only_when_the_chain_has_announced_its_key() {
 }
 
 #[test]
-fn envelope_that_came_after_the_announcement_is_used_and_kept_at_once() {
+fn envelope_for_announced_epoch_is_opened_and_persisted_immediately() {
     let node = Node::new();
     let (envelope, record) = node.epoch(1, KekState::Active);
     let keys = node.start();
     keys.follow(&chain(&[&record]));
     assert_eq!(keys.missing(), [(domain(), KekEpoch::new(1))]);
+
     keys.received(vec![envelope]);
     assert!(keys.ring.has_epoch(&record.domain, record.n));
     assert_eq!(node.files(), ["global-eu-1.envelope"]);
 }
 
 #[test]
-fn envelope_kept_opens_after_a_restart_without_the_control_plane() {
+fn persisted_envelope_opens_after_restart() {
     let node = Node::new();
     let (envelope, record) = node.epoch(1, KekState::Active);
     let keys = node.start();
     keys.received(vec![envelope]);
     keys.follow(&chain(&[&record]));
+
     drop(keys);
     node.disk.crash(&node.entropy);
     let keys = node.start();
     assert!(keys.ring.is_locked());
+
     keys.follow(&chain(&[&record]));
     assert!(keys.ring.has_epoch(&record.domain, record.n));
 }
 
 #[test]
-fn envelope_of_another_key_is_rejected_and_a_good_one_takes_its_place() {
+fn invalid_envelope_is_rejected_without_blocking_valid_one() {
     let node = Node::new();
     let (good, record) = node.epoch(1, KekState::Active);
     let (forged, _) = node.epoch(1, KekState::Active);
     let keys = node.start();
     keys.follow(&chain(&[&record]));
+
     let garbage = proto::Envelope { envelope: Bytes::from_static(b"garbage"), ..good.clone() };
-    let nowhere = proto::Envelope { domain: "NOT A DOMAIN".into(), ..good.clone() };
-    for bad in [forged, garbage, nowhere] {
+    let invalid_domain = proto::Envelope { domain: "NOT A DOMAIN".into(), ..good.clone() };
+    for bad in [forged, garbage, invalid_domain] {
         keys.received(vec![bad]);
         assert!(keys.ring.is_locked());
     }
+
     keys.received(vec![good]);
     assert!(keys.ring.has_epoch(&record.domain, record.n));
 }
 
 #[test]
-fn destroyed_epoch_is_dropped_from_the_ring_and_the_disk() {
+fn destroyed_epoch_is_removed_from_ring_and_disk() {
     let node = Node::new();
     let (first, record) = node.epoch(1, KekState::Retired);
     let (second, active) = node.epoch(2, KekState::Active);
@@ -125,9 +133,11 @@ fn destroyed_epoch_is_dropped_from_the_ring_and_the_disk() {
     keys.received(vec![first, second]);
     keys.follow(&chain(&[&record, &active]));
     assert_eq!(node.files(), ["global-eu-1.envelope", "global-eu-2.envelope"]);
+
     let destroyed = KekEpochRecord { state: KekState::Destroyed, ..record };
     keys.follow(&chain(&[&destroyed, &active]));
     assert!(keys.ring.has_epoch(&destroyed.domain, destroyed.n), "the state before is still read");
+
     keys.drop_old_keys();
     assert_eq!(keys.ring.epochs(), [(domain(), KekEpoch::new(2))]);
     assert_eq!(node.files(), ["global-eu-2.envelope"]);
@@ -139,13 +149,14 @@ fn destroyed_epoch_is_dropped_from_the_ring_and_the_disk() {
 }
 
 #[test]
-fn destroyed_epoch_leaves_no_file_even_of_one_that_could_not_be_read_or_was_replaced() {
+fn destroyed_epoch_files_are_removed_even_if_unreadable() {
     let node = Node::new();
     let put = |name: &str, bytes: &[u8]| {
         let file = node.disk.open(&Path::new("keks").join(name), OpenMode::CreateNew).unwrap();
         file.write_all_at(bytes, 0).unwrap();
         file.sync_data().unwrap();
     };
+
     let (first, record) = node.epoch(1, KekState::Retired);
     let (second, other) = node.epoch(2, KekState::Retired);
     node.disk.create_dir_all(Path::new("keks")).unwrap();
@@ -153,8 +164,10 @@ fn destroyed_epoch_leaves_no_file_even_of_one_that_could_not_be_read_or_was_repl
     put("global-eu-2.envelope", b"damaged");
     put("global-eu-2.new", &second.envelope);
     put("global-eu-9.new", &first.envelope);
+
     let keys = node.start();
     assert_eq!(node.files(), ["global-eu-1.envelope", "global-eu-2.envelope"], "what a crash left is swept");
+
     // The second envelope does not open, so the edge drops it and forgets its file.
     keys.follow(&chain(&[&record, &other]));
     let destroyed = [record, other].map(|record| KekEpochRecord { state: KekState::Destroyed, ..record });
@@ -164,15 +177,17 @@ fn destroyed_epoch_leaves_no_file_even_of_one_that_could_not_be_read_or_was_repl
 }
 
 #[test]
-fn forgotten_keys_leave_no_file_and_take_no_envelope_any_more() {
+fn forgotten_keys_are_erased_and_new_envelopes_ignored() {
     let node = Node::new();
     let (first, record) = node.epoch(1, KekState::Retired);
     let (second, active) = node.epoch(2, KekState::Active);
     let keys = node.start();
     keys.received(vec![first]);
     keys.follow(&chain(&[&record]));
+
     keys.forget();
     assert!(keys.ring.is_locked() && keys.erase());
+
     keys.received(vec![second]);
     keys.follow(&chain(&[&record, &active]));
     assert!(keys.ring.is_locked());
@@ -180,7 +195,7 @@ fn forgotten_keys_leave_no_file_and_take_no_envelope_any_more() {
 }
 
 #[test]
-fn envelopes_that_wait_are_bounded() {
+fn waiting_envelopes_are_bounded() {
     let node = Node::new();
     let keys = node.start();
     let (envelope, _) = node.epoch(1, KekState::Active);

@@ -14,14 +14,18 @@ use super::Reporter;
 /// One call has at most this many rows.
 const REPORTED_MAX: usize = 1000;
 
-pub(crate) fn start(jobs: &Jobs, reporter: Reporter, lookup: Arc<Lookup>, every: Duration) {
+pub(crate) fn start(jobs: &Jobs, reporter: Reporter, lookup: Arc<Lookup>, interval: Duration) {
     // A long pause would keep `job_failing` raised after an outage has ended.
-    let backoff = Backoff::new(Duration::from_secs(10), every.min(Duration::from_secs(60)));
+    let backoff = Backoff::new(Duration::from_secs(10), interval.min(Duration::from_secs(60)));
+
     let job = Job { backoff, ..Job::new("report_holders", Duration::from_secs(1)) };
-    jobs.start(job, (reporter.clone(), HolderReports::new(lookup.serving().clone(), every)), |(reporter, reports)| {
-        step(reports.send_if_due(|report| reporter.send_usage(report)))
-    });
-    let job = Job { backoff, ..Job::new("report_reads", every) };
+    jobs.start(
+        job,
+        (reporter.clone(), HolderReports::new(lookup.serving().clone(), interval)),
+        |(reporter, reports)| step(reports.send_if_due(|report| reporter.send_usage(report))),
+    );
+
+    let job = Job { backoff, ..Job::new("report_reads", interval) };
     jobs.start(job, (reporter, lookup, Vec::new()), |(reporter, lookup, waiting)| {
         step(send_all(reporter, lookup, waiting))
     });
@@ -29,6 +33,7 @@ pub(crate) fn start(jobs: &Jobs, reporter: Reporter, lookup: Arc<Lookup>, every:
 
 async fn send_all(reporter: &Reporter, lookup: &Arc<Lookup>, waiting: &mut Vec<SecretReader>) -> Result<(), String> {
     lookup.queue_readers(waiting).await;
+
     let mut connection = None;
     while !waiting.is_empty() {
         let report = ReadsReport { reads: waiting.iter().take(REPORTED_MAX).map(encode_read).collect() };

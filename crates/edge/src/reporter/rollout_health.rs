@@ -1,5 +1,5 @@
-//! Reports the health of rollouts at this edge. Reports are repeated while their rollout runs: the control node that
-//! took one may have been behind, and a restore forgets them.
+//! Reports the health of rollouts at this edge. Reports are repeated while their rollout runs, because the control node
+//! that received one may have been behind, and a restore discards them.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -17,12 +17,12 @@ use wire::internal::{self, reads_client::ReadsClient};
 use super::Reporter;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// An edge looks less often while it sees no rollout, or no control node answers.
+/// Used while there is no rollout, or no control node responds.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The pauses before the same reports are sent again. They grow, because each costs a control node a handshake.
+/// The backoff for repeating unchanged reports. Each repeat costs a control node a handshake.
 const REPEAT: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(60));
-/// The longest pause after a report that no control node took. A failure is sent again at the next look.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
+/// The longest pause after an undelivered report. A report of a failed rollout is retried at the next poll instead.
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(10);
 
 struct HealthJob {
     reporter: Reporter,
@@ -31,7 +31,7 @@ struct HealthJob {
     started: UnixMillis,
     sent: RolloutReports,
     repeat_at: Duration,
-    pauses: Backoff,
+    backoff: Backoff,
     is_failing: bool,
 }
 
@@ -41,6 +41,7 @@ pub(crate) fn start(jobs: &Jobs, reporter: Reporter, serving: Arc<Serving>, entr
         backoff: Backoff::new(IDLE_POLL_INTERVAL, IDLE_POLL_INTERVAL),
         ..Job::new("report_rollout_health", IDLE_POLL_INTERVAL)
     };
+
     let state = HealthJob {
         started: reporter.clock.wall(),
         reporter,
@@ -48,7 +49,7 @@ pub(crate) fn start(jobs: &Jobs, reporter: Reporter, serving: Arc<Serving>, entr
         entropy,
         sent: RolloutReports::default(),
         repeat_at: Duration::ZERO,
-        pauses: REPEAT,
+        backoff: REPEAT,
         is_failing: false,
     };
     jobs.start(job, state, |state| step(state.send_if_due()));
@@ -56,34 +57,47 @@ pub(crate) fn start(jobs: &Jobs, reporter: Reporter, serving: Arc<Serving>, entr
 
 impl HealthJob {
     async fn send_if_due(&mut self) -> JobResult {
+        // Evaluate the rollouts.
         let serving = self.serving.clone();
-        let clock = &self.reporter.clock;
         let due = tokio::task::spawn_blocking(move || serving.judge_rollouts()).await??;
         let is_empty = due == RolloutReports::default();
         let success = if self.serving.has_rollouts() { Outcome::RunAgainIn(POLL_INTERVAL) } else { Outcome::Done };
-        if is_empty || (due == self.sent && clock.monotonic() < self.repeat_at) {
+
+        // Skip the call unless a report has changed or is due to be repeated.
+        if is_empty || (due == self.sent && self.reporter.clock.monotonic() < self.repeat_at) {
             return Ok(if self.is_failing && !is_empty { Outcome::Skipped } else { success });
         }
+
+        // Send the reports. Request a tunnel probe if delivery has started or stopped failing.
         let interval = self.serving.report_interval().unwrap_or_default();
         let result = self.send(&due, interval).await;
-        let has_changed = std::mem::replace(&mut self.is_failing, result.is_err()) != result.is_err();
+        let has_changed = self.is_failing != result.is_err();
+        self.is_failing = result.is_err();
         self.reporter.upstreams.probe().is_wanted.fetch_or(has_changed, Ordering::Relaxed);
+
+        // Schedule the repeat. It needs jitter, because all edges of a stage finish soaking at the same time.
         if has_changed || due != self.sent {
-            self.pauses.reset();
+            self.backoff.reset();
         }
-        let pause = match self.is_failing {
-            true if due.health.iter().any(|report| matches!(report.outcome, HealthOutcome::Failed { .. })) => {
-                Duration::ZERO
-            }
-            true => self.pauses.next_pause().min(RETRY_TIMEOUT),
-            false if due.evidence.is_empty() => self.pauses.next_pause(),
-            // Evidence expires, so that an edge that has died is noticed.
-            false => interval,
-        };
-        // All edges of a stage end their soak at the same time.
-        (self.sent, self.repeat_at) =
-            (due, clock.monotonic() + jitter_between(pause / 2, pause, self.entropy.number()));
-        Ok(result.map(|()| success)?)
+        let pause = self.next_pause(&due, interval);
+        self.repeat_at = self.reporter.clock.monotonic() + jitter_between(pause / 2, pause, self.entropy.number());
+        self.sent = due;
+
+        result?;
+        Ok(success)
+    }
+
+    /// Returns how long to wait before sending `reports` again.
+    fn next_pause(&mut self, reports: &RolloutReports, evidence_interval: Duration) -> Duration {
+        if self.is_failing {
+            let is_urgent = reports.health.iter().any(|report| matches!(report.outcome, HealthOutcome::Failed { .. }));
+            if is_urgent { Duration::ZERO } else { self.backoff.next_pause().min(RETRY_PAUSE_MAX) }
+        } else if reports.evidence.is_empty() {
+            self.backoff.next_pause()
+        } else {
+            // Evidence must be refreshed. It expires so that the control plane notices a dead edge.
+            evidence_interval
+        }
     }
 
     async fn send(&self, due: &RolloutReports, interval: Duration) -> Result<(), String> {
@@ -93,7 +107,9 @@ impl HealthJob {
         if due.evidence.is_empty() {
             return Ok(());
         }
-        let evidence = Some(internal::EvidenceReport { rollouts: due.evidence.iter().map(encode_evidence).collect() });
+
+        let rollouts = due.evidence.iter().map(|(rollout, evidence)| encode_evidence(*rollout, evidence)).collect();
+        let evidence = Some(internal::EvidenceReport { rollouts });
         let started_ms = self.started.get();
         let uptime_ms = to_millis(self.reporter.clock.monotonic());
         let interval_ms = to_millis(interval);
@@ -103,7 +119,7 @@ impl HealthJob {
     }
 }
 
-/// Without reports, this sends an empty message, which changes nothing.
+/// Sends `reports` in chunks. If there are none, it sends one empty message, which has no effect and serves as a probe.
 pub(crate) async fn send_all(reporter: &Reporter, reports: &[HealthReport]) -> Result<(), String> {
     let mut connection = None;
     for part in reports.chunks(HEALTH_REPORTS_MAX).chain(reports.is_empty().then_some(reports)) {
@@ -126,6 +142,7 @@ fn encode_report(report: &HealthReport) -> internal::TrialReport {
         }),
         HealthOutcome::Unread | HealthOutcome::Healthy => None,
     };
+
     internal::TrialReport {
         account_id: Bytes::copy_from_slice(report.account.as_bytes()),
         rollout: Some(report.rollout.into()),
@@ -135,7 +152,7 @@ fn encode_report(report: &HealthReport) -> internal::TrialReport {
     }
 }
 
-fn encode_evidence((rollout, evidence): (&Position, &EdgeEvidence)) -> internal::RolloutEvidence {
+fn encode_evidence(rollout: Position, evidence: &EdgeEvidence) -> internal::RolloutEvidence {
     let mut readers = Vec::new();
     for (secret, states) in &evidence.readers {
         let secret_id = Bytes::copy_from_slice(secret.as_bytes());
@@ -145,6 +162,7 @@ fn encode_evidence((rollout, evidence): (&Position, &EdgeEvidence)) -> internal:
             state: *state as u32,
         }));
     }
+
     let EdgeEvidence { stage, has_soaked: soaked, is_partial: partial, .. } = *evidence;
-    internal::RolloutEvidence { rollout: Some((*rollout).into()), stage, soaked, partial, readers }
+    internal::RolloutEvidence { rollout: Some(rollout.into()), stage, soaked, partial, readers }
 }

@@ -1,5 +1,5 @@
-//! Passes the reports of runners on to the control plane. Only the last report of each runner matters, and runners
-//! repeat theirs every few seconds. So a report that no control node takes is dropped.
+//! Forwards runner reports to the control plane. Only a runner's latest report matters, and runners repeat theirs every
+//! few seconds, so an undelivered report is dropped.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -11,10 +11,10 @@ use wire::internal::{RunnerReport, runners_client::RunnersClient};
 
 use super::{Connection, Reporter};
 
-/// A run waits this long for a report. Runners repeat theirs sooner.
+/// How long each run of the job waits for a report. Runners report more often than this.
 const IDLE_AFTER: Duration = Duration::from_secs(15);
 
-/// The reports that wait to be sent, by the user of their runner.
+/// The pending reports, keyed by the runner's uid.
 #[derive(Default)]
 pub(crate) struct RunnerReports {
     waiting: Mutex<BTreeMap<u32, RunnerReport>>,
@@ -39,6 +39,7 @@ impl RunnerReports {
     async fn send_all(&self, reporter: &Reporter, connection: &mut Connection) -> JobResult {
         timeout(&*reporter.clock, IDLE_AFTER, self.added.notified()).await;
         let waiting = std::mem::take(&mut *self.waiting.lock());
+
         let mut result = Ok(Outcome::Done);
         for report in waiting.into_values() {
             let sent = reporter

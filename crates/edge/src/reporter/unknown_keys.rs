@@ -1,5 +1,5 @@
-//! Asks the control plane to fetch an issuer's keys when a client sends a token with an unknown one. The keys arrive by
-//! replication.
+//! Requests a refresh of an issuer's keys when a client sends a token signed with an unknown key. The control plane
+//! fetches the keys, and they arrive by replication.
 
 use std::{sync::Arc, time::Duration};
 
@@ -23,6 +23,7 @@ async fn send_if_due(reporter: &Reporter, serving: &Serving) -> JobResult {
     if issuers.is_empty() {
         return Ok(Outcome::Done);
     }
+
     let call =
         |channel, report| async { ignore_unimplemented(UsageClient::new(channel).report_unknown_keys(report).await) };
     reporter.send(&mut None, UnknownKeysReport { issuers }, call).await?;

@@ -1,4 +1,4 @@
-//! A control plane in one process: `apply` judges its commands, and it publishes the changes over real TLS.
+//! An in-process control plane. It runs commands through `apply`, and publishes the changes over real TLS.
 
 use std::{
     collections::BTreeMap,
@@ -74,9 +74,9 @@ pub(crate) struct TestCluster {
     ring: KeyRing,
     dek: Option<MintedDek>,
     publisher: Arc<Publisher>,
-    /// Answer subscriptions with the status "revoked" but without any proof, as control nodes of the first release do.
+    /// Rejects subscriptions with the status "revoked" but no proof, as control nodes of the first release do.
     pub(crate) rejecting: Arc<AtomicBool>,
-    /// Hand out no envelopes, as if the edge had none yet.
+    /// Sends no envelopes, as if none existed for the edge yet.
     pub(crate) withholding: Arc<AtomicBool>,
     tls: ServerTls,
     address: SocketAddr,
@@ -86,18 +86,21 @@ pub(crate) struct TestCluster {
     pub(crate) token: ConsumerToken,
 }
 
-/// Hands every subscriber the envelope that was made for the edge. Only the edge's key opens it.
-struct Envelopes(Vec<u8>, Arc<AtomicBool>);
+/// Sends every subscriber the edge's envelope, which only the edge's key opens.
+struct Envelopes {
+    envelope: Vec<u8>,
+    withholding: Arc<AtomicBool>,
+}
 
 impl Handover for Envelopes {
     fn envelopes(&self, _state: &State, _node: NodeId) -> Result<Vec<proto::Envelope>, state::RecordError> {
-        if self.1.load(std::sync::atomic::Ordering::Acquire) {
+        if self.withholding.load(Ordering::Acquire) {
             return Ok(Vec::new());
         }
         Ok(vec![proto::Envelope {
             domain: domain().to_string(),
             epoch: epoch().get(),
-            envelope: self.0.clone().into(),
+            envelope: self.envelope.clone().into(),
         }])
     }
 }
@@ -106,16 +109,16 @@ impl TestCluster {
     /// Starts with one account, one store and the consumer `worker/web` with its token. One edge is registered.
     pub(crate) async fn start() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let at = |name: &str| dir.path().join(name);
+        let path_of = |name: &str| dir.path().join(name);
         let clock: Arc<dyn Clock> = Arc::new(RealClock::new());
-        let pki = TestPki::ensure(&at("pki"), CLUSTER, clock.wall()).unwrap();
+        let pki = TestPki::ensure(&path_of("pki"), CLUSTER, clock.wall()).unwrap();
         let tls = ServerTls::load(&pki.node(CONTROL).unwrap(), ClientCertificates::Required).unwrap();
 
         let ring = KeyRing::new(CLUSTER);
         let kek = Kek::generate(&OsEntropy);
         let announced = commitment(&KekName { cluster: CLUSTER, domain: &domain(), epoch: epoch() }, &kek).unwrap();
         ring.install_kek(&domain(), epoch(), &announced, kek).unwrap();
-        let node_key = enrol::envelope_key(&at("node.key"), &OsEntropy).unwrap();
+        let node_key = enrol::envelope_key(&path_of("node.key"), &OsEntropy).unwrap();
         let envelope = ring.seal_envelope(&OsEntropy, &domain(), epoch(), EDGE, node_key.public()).unwrap();
 
         let signing = SigningKey::generate(&OsEntropy);
@@ -152,14 +155,17 @@ impl TestCluster {
                 first_set: Vec::new(),
             }),
         };
+
         let withholding = Arc::default();
         let parts = publisher_parts(&clock, &envelope, &withholding);
         let publisher = Publisher::new(PublisherOptions::new(CLUSTER, CONTROL), signing, parts, &State::empty());
+
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         drop(listener);
+
         let token = ConsumerToken::generate(&OsEntropy);
-        let mut plane = Self {
+        let mut cluster = Self {
             dir,
             clock,
             state: State::empty(),
@@ -176,21 +182,24 @@ impl TestCluster {
             secrets: BTreeMap::new(),
             token,
         };
-        plane.commit(CommandBody::InitCluster(Box::new(init)));
-        let first = plane.state.signer_set().unwrap().unwrap();
+
+        cluster.commit(CommandBody::InitCluster(Box::new(init)));
+        let first = cluster.state.signer_set().unwrap().unwrap();
         std::fs::write(
-            plane.dir.path().join("signers"),
+            cluster.dir.path().join("signers"),
             Anchor::from_signer_set(CLUSTER, &first).first_signer_set.to_string(),
         )
         .unwrap();
-        plane.commit(CommandBody::CreateAccount { account: ACCOUNT, name: "Acme".parse().unwrap() });
-        plane.commit(CommandBody::CreateStore { account: ACCOUNT, store: STORE, name: "default".parse().unwrap() });
-        plane.commit(CommandBody::CreateConsumer { consumer: consumer() });
+
+        cluster.commit(CommandBody::CreateAccount { account: ACCOUNT, name: "Acme".parse().unwrap() });
+        cluster.commit(CommandBody::CreateStore { account: ACCOUNT, store: STORE, name: "default".parse().unwrap() });
+        cluster.commit(CommandBody::CreateConsumer { consumer: consumer() });
         let token = TokenId::from_bytes([2; 16]);
-        let hash = plane.token.hash();
-        plane.commit(CommandBody::CreateConsumerToken { consumer: consumer(), token, hash, expires: None });
-        plane.serve().await;
-        plane
+        let hash = cluster.token.hash();
+        cluster.commit(CommandBody::CreateConsumerToken { consumer: consumer(), token, hash, expires: None });
+
+        cluster.serve().await;
+        cluster
     }
 
     pub(crate) fn commit(&mut self, body: CommandBody) -> Position {
@@ -203,6 +212,7 @@ impl TestCluster {
         let stamp = self.clock.wall();
         let command =
             Command { level, principal, stamp, request: None, origin: Origin::default(), modifiers: Vec::new(), body };
+
         self.index += 1;
         let applied = self.state.apply(LogIndex::new(self.index), &command).unwrap();
         let reply = applied.result.unwrap();
@@ -227,6 +237,7 @@ impl TestCluster {
             modifiers: Vec::new(),
             body: CommandBody::Tick,
         };
+
         self.index += 1;
         self.state.apply(LogIndex::new(self.index), &command).unwrap().result.unwrap();
         self.publisher.ticked(&self.state, self.state.last_time());
@@ -242,11 +253,13 @@ impl TestCluster {
             new_dek = Some(NewDek { id: minted.id, wraps, replaces: None });
             self.dek = Some(minted);
         }
+
         let known = self.secrets.get(name).copied();
         let id = known.unwrap_or_else(|| SecretId::from_bytes(OsEntropy.id()));
-        let name_of: SecretName = name.parse().unwrap();
-        let value = self.seal(id, &name_of, value);
+        let secret_name: SecretName = name.parse().unwrap();
+        let value = self.seal(id, &secret_name, value);
         self.secrets.insert(name.to_owned(), id);
+
         self.commit(match known {
             Some(secret) => CommandBody::SetValue {
                 account: ACCOUNT,
@@ -261,7 +274,7 @@ impl TestCluster {
             },
             None => {
                 let scopes = ["workers".parse::<types::Scope>().unwrap()].into_iter().collect();
-                let item = NewSecret { id, name: name_of, scopes, comment: Comment::new("").unwrap(), value };
+                let item = NewSecret { id, name: secret_name, scopes, comment: Comment::new("").unwrap(), value };
                 CommandBody::CreateSecrets { account: ACCOUNT, store: STORE, items: vec![item], new_dek }
             }
         })
@@ -307,23 +320,24 @@ impl TestCluster {
         self.commit(CommandBody::RevokeNode { node: EDGE, epochs, signer_set: None });
     }
 
-    /// The current state, as an operator's snapshot would hold it.
-    pub(crate) fn copy(&self) -> State {
+    /// Returns the current state, as a backup would hold it.
+    pub(crate) fn backup(&self) -> State {
         self.state.clone()
     }
 
-    /// Restores the control plane from a copy, in the next generation and with another signing key. `recovery` signs
+    /// Restores the control plane from a backup, in the next generation and with a new signing key. `recovery` signs
     /// the generation. The caller starts the server.
-    pub(crate) fn recover(&mut self, copy: &State, recovery: &SigningKey) -> Position {
+    pub(crate) fn recover(&mut self, backup: &State, recovery: &SigningKey) -> Position {
         let signing = SigningKey::generate(&OsEntropy);
-        let beginning = GenerationPlan {
+        let plan = GenerationPlan {
             time: self.clock.wall(),
-            above: Revision::new(copy.position().revision.get() + REVISIONS_SPARED),
+            above: Revision::new(backup.position().revision.get() + REVISIONS_SPARED),
             signers: vec![MemberKey { node: CONTROL, key: signing.public() }],
             threshold: 1,
             ..GenerationPlan::default()
         };
-        let begun = begin_generation(copy, &beginning, |bytes| recovery.sign_bytes(bytes)).unwrap();
+        let begun = begin_generation(backup, &plan, |bytes| recovery.sign_bytes(bytes)).unwrap();
+
         self.state = begun.state;
         self.index = self.state.applied_index().get();
         let parts = publisher_parts(&self.clock, &self.envelope, &self.withholding);
@@ -335,15 +349,19 @@ impl TestCluster {
         let listener = TcpListener::bind(self.address).await.unwrap();
         let tasks = TokioSpawn::new(Handle::current(), CancellationToken::new());
         let incoming = accept_tls(listener, self.tls.clone(), AcceptLimits::from(&ConnectionLimits::default()), &tasks);
-        let service =
-            FeedServer::new(FeedService(self.publisher.clone(), tasks.token().clone(), self.rejecting.clone()));
+
+        let service = FeedServer::new(FeedService {
+            publisher: self.publisher.clone(),
+            stop: tasks.token().clone(),
+            rejecting: self.rejecting.clone(),
+        });
         let server = tonic::transport::Server::builder().add_service(service);
         let stop = tasks.token().clone().cancelled_owned();
         tokio::spawn(server.serve_with_incoming_shutdown(incoming, stop));
         self.server = Some(tasks);
     }
 
-    /// Cuts all streams and stops listening.
+    /// Closes all streams and stops listening.
     pub(crate) async fn stop(&mut self) {
         self.server.take().unwrap().drain(Duration::from_secs(30)).await.unwrap();
     }
@@ -357,19 +375,21 @@ impl TestCluster {
     }
 
     pub(crate) fn config(&self, peer: Vec<PeerRule>) -> EdgeConfig {
-        let at = |name: &str| self.dir.path().join(name);
+        let path_of = |name: &str| self.dir.path().join(name);
         let mut config = EdgeConfig::default();
         config.node.id = Some(EDGE);
         config.node.name = "edge-1".parse().unwrap();
         config.node.data_dir = self.data();
+
         config.control.endpoints = vec![self.address.into()];
         config.control.reconnect_max = Duration::from_millis(200);
-        config.listen.unix.path = at("edge.sock");
+        config.listen.unix.path = path_of("edge.sock");
         config.listen.grpc = "127.0.0.1:0".parse().unwrap();
         config.listen.health = "127.0.0.1:0".parse().unwrap();
+
         config.tls = self.pki().node(EDGE).unwrap();
-        config.keys.node = at("node.key");
-        config.keys.signers = at("signers");
+        config.keys.node = path_of("node.key");
+        config.keys.signers = path_of("signers");
         config.peer = peer;
         // Each new segment is filled with zeros, so keep it small.
         config.limits.log_segment_bytes = ByteSize::from_mib(1);
@@ -394,7 +414,7 @@ fn publisher_parts(clock: &Arc<dyn Clock>, envelope: &[u8], withholding: &Arc<At
     PublisherParts {
         clock: clock.clone(),
         offload: Arc::new(Inline),
-        handover: Arc::new(Envelopes(envelope.to_vec(), withholding.clone())),
+        handover: Arc::new(Envelopes { envelope: envelope.to_vec(), withholding: withholding.clone() }),
         acks: Acks::new(AcksOptions::default(), clock.clone()),
     }
 }
@@ -418,7 +438,11 @@ pub(crate) fn tls_channel(address: SocketAddr, own: Option<&TlsFiles>, ca: &Path
 }
 
 #[derive(Clone)]
-struct FeedService(Arc<Publisher>, CancellationToken, Arc<AtomicBool>);
+struct FeedService {
+    publisher: Arc<Publisher>,
+    stop: CancellationToken,
+    rejecting: Arc<AtomicBool>,
+}
 
 type Frames = std::pin::Pin<Box<dyn Stream<Item = Result<SubscribeDown, Status>> + Send>>;
 
@@ -427,9 +451,10 @@ impl Feed for FeedService {
     type SubscribeStream = Frames;
 
     async fn subscribe(&self, request: Request<Streaming<SubscribeUp>>) -> Result<Response<Frames>, Status> {
-        if self.2.load(Ordering::Acquire) {
+        if self.rejecting.load(Ordering::Acquire) {
             return Err(wire::PublicError::new(wire::ErrorKind::Revoked, "this node was revoked").into());
         }
+
         let node =
             request.extensions().get::<Peer>().and_then(Peer::identity).and_then(|identity| identity.node()).unwrap();
         let (sender, frames) = mpsc::channel(4);
@@ -438,8 +463,9 @@ impl Feed for FeedService {
             receiver: Box::new(Up(request.into_inner())),
             peer: node.to_string(),
         };
-        let publisher = self.0.clone();
-        let stop = self.1.clone();
+
+        let publisher = self.publisher.clone();
+        let stop = self.stop.clone();
         tokio::spawn(
             async move { stop.run_until_cancelled(serve_subscriber(link, publisher, Session::new(node))).await },
         );

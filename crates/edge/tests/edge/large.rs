@@ -1,4 +1,4 @@
-//! Large values on a whole edge. They lie in files and not in memory, and come back after damage to the files or to
+//! Large values on a whole edge. They are stored in files instead of memory, and survive corruption of the files or of
 //! sled.
 
 use std::{
@@ -13,16 +13,16 @@ use wire::ErrorKind;
 
 use crate::{
     cluster,
-    serve::{TIMEOUT, get, http, read, until},
+    serve::{TIMEOUT, get, http, read, wait_for_http},
 };
 
-/// A value of the maximum size. Each turn gives different bytes.
-fn large(turn: u8) -> String {
-    (0..65_536_u32).map(|at| char::from(b'a' + (at.wrapping_mul(7 + u32::from(turn)) % 23) as u8)).collect()
+/// Returns a value of the maximum size, which differs for each seed.
+fn large(seed: u8) -> String {
+    (0..65_536_u32).map(|at| char::from(b'a' + (at.wrapping_mul(7 + u32::from(seed)) % 23) as u8)).collect()
 }
 
-/// An edge that has large values as `LARGE` and `OTHER` and was shut down in order. Its control plane has stopped.
-async fn left_alone() -> TestCluster {
+/// Replicates large values to an edge as `LARGE` and `OTHER`, then cleanly stops the edge and the control plane.
+async fn stopped_cluster() -> TestCluster {
     let mut cluster = TestCluster::start().await;
     let edge = cluster.edge().await;
     cluster.write("CERTIFICATE", &large(1));
@@ -31,22 +31,24 @@ async fn left_alone() -> TestCluster {
     cluster.bind("LARGE", "CERTIFICATE");
     let position = cluster.bind("OTHER", "OTHER");
     cluster.tick();
+
     let found = read(&edge, get(&cluster, "LARGE", Some(position), None)).await.unwrap();
     assert_eq!(found.value, large(2).as_bytes(), "served from the moment it is shown");
     let held = edge.serving().served_state().unwrap().state.bytes();
     assert!(held < 32 << 10, "{held} bytes in memory for three values of 64 KiB");
-    until(&edge, "/readyz", "HTTP/1.1 200").await;
+
+    wait_for_http(&edge, "/readyz", "HTTP/1.1 200").await;
     edge.shutdown(TIMEOUT).await.unwrap();
     cluster.stop().await;
     cluster
 }
 
-async fn serves_both(cluster: &TestCluster, edge: &Edge) {
+async fn assert_serves_both(cluster: &TestCluster, edge: &Edge) {
     assert_eq!(read(edge, get(cluster, "LARGE", None, None)).await.unwrap().value, large(2).as_bytes());
     assert_eq!(read(edge, get(cluster, "OTHER", None, None)).await.unwrap().value, large(3).as_bytes());
 }
 
-fn values(data: &Path) -> Vec<PathBuf> {
+fn value_files(data: &Path) -> Vec<PathBuf> {
     let list = |dir: PathBuf| fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
     list(data.join("values")).flat_map(list).collect()
 }
@@ -61,26 +63,28 @@ fn corrupt(path: &Path) {
     }
 }
 
-type Spoil = fn(&Path);
+type Corruption = fn(&Path);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn edge_restarted_alone_serves_large_values_with_its_table_without_it_and_with_a_corrupt_one() {
-    let mut cluster = left_alone().await;
-    let spoils: [Spoil; 6] = [
+async fn large_values_survive_offline_restart_with_lost_or_corrupt_table() {
+    let mut cluster = stopped_cluster().await;
+    let corruptions: [Corruption; 6] = [
         |_| {},
         |data| fs::remove_dir_all(data.join("table")).unwrap(),
         |data| fs::remove_dir_all(data.join("values")).unwrap(),
-        |data| fs::remove_file(&values(data)[0]).unwrap(),
-        |data| corrupt(&values(data)[0]),
+        |data| fs::remove_file(&value_files(data)[0]).unwrap(),
+        |data| corrupt(&value_files(data)[0]),
         |data| corrupt(&data.join("table/db")),
     ];
-    for spoil in spoils {
-        spoil(&cluster.data());
+
+    for apply in corruptions {
+        apply(&cluster.data());
         let edge = cluster.edge().await;
-        serves_both(&cluster, &edge).await;
+        assert_serves_both(&cluster, &edge).await;
         edge.shutdown(TIMEOUT).await.unwrap();
-        assert!(values(&cluster.data()).len() >= 2);
+        assert!(value_files(&cluster.data()).len() >= 2);
     }
+
     // The rebuilt table and files take new changes too.
     let edge = cluster.edge().await;
     cluster.serve().await;
@@ -92,25 +96,28 @@ async fn edge_restarted_alone_serves_large_values_with_its_table_without_it_and_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn edge_with_an_empty_disk_gets_large_values_anew() {
-    let mut cluster = left_alone().await;
+async fn edge_with_empty_disk_refetches_large_values() {
+    let mut cluster = stopped_cluster().await;
     fs::remove_dir_all(cluster.data()).unwrap();
+
     cluster.serve().await;
     let edge = cluster.edge().await;
     cluster.tick();
     let position = cluster.write("THIRD", "small");
     cluster.tick();
+
     read(&edge, get(&cluster, "LARGE", Some(position), None)).await.unwrap();
-    serves_both(&cluster, &edge).await;
+    assert_serves_both(&cluster, &edge).await;
     edge.shutdown(TIMEOUT).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn edge_whose_table_is_corrupt_under_it_serves_no_wrong_value() {
+async fn value_files_corrupted_at_runtime_are_never_served() {
     const VALUES: u8 = 40;
     let mut cluster = TestCluster::start().await;
     let config = cluster.config(Vec::new());
     let edge = Edge::start(options(config.clone())).await.unwrap();
+
     let name = |number: u8| format!("V{number}");
     let mut position = None;
     for number in 0..VALUES {
@@ -118,12 +125,14 @@ async fn edge_whose_table_is_corrupt_under_it_serves_no_wrong_value() {
         position = Some(cluster.bind(&name(number), &name(number)));
     }
     cluster.tick();
+
     for number in 0..VALUES {
         assert_eq!(
             read(&edge, get(&cluster, &name(number), position, None)).await.unwrap().value,
             large(number).as_bytes()
         );
     }
+
     // Wait until all values are in the table and none is left in memory.
     let written = async {
         while !http(&edge, "/metrics").await.contains("cinnabar_feed_values_waiting_bytes 0\n") {
@@ -132,22 +141,27 @@ async fn edge_whose_table_is_corrupt_under_it_serves_no_wrong_value() {
     };
     tokio::time::timeout(TIMEOUT, written).await.unwrap();
     edge.shutdown(TIMEOUT).await.unwrap();
+
     let edge = Edge::start(options(config)).await.unwrap();
-    values(&cluster.data()).iter().step_by(3).for_each(|value| corrupt(value));
+    for file in value_files(&cluster.data()).iter().step_by(3) {
+        corrupt(file);
+    }
+
     let heals = async {
         loop {
             cluster.tick();
-            let mut right = 0;
+            let mut correct = 0;
             for number in 0..VALUES {
                 match read(&edge, get(&cluster, &name(number), None, None)).await {
                     Ok(found) => {
                         assert_eq!(found.value, large(number).as_bytes());
-                        right += 1;
+                        correct += 1;
                     }
                     Err(kind) => assert_eq!(kind, ErrorKind::Unavailable),
                 }
             }
-            if right == VALUES && edge.status().problems.is_empty() {
+
+            if correct == VALUES && edge.status().problems.is_empty() {
                 return;
             }
             tokio::task::yield_now().await;

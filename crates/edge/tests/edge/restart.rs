@@ -5,31 +5,34 @@ use wire::ErrorKind;
 
 use crate::{
     cluster,
-    serve::{TIMEOUT, get, read, until},
+    serve::{TIMEOUT, get, read, wait_for_http},
 };
 
-/// An edge that has "hello" as `API_KEY` and was shut down in order. Its control plane has stopped.
-async fn left_alone() -> (TestCluster, types::Position) {
+/// Replicates "hello" to an edge as `API_KEY`, then cleanly stops the edge and the control plane.
+async fn stopped_cluster() -> (TestCluster, types::Position) {
     let mut cluster = TestCluster::start().await;
     let edge = cluster.edge().await;
     cluster.write("GREETING", "hello");
     let position = cluster.bind("API_KEY", "GREETING");
     cluster.tick();
     read(&edge, get(&cluster, "API_KEY", Some(position), None)).await.unwrap();
-    until(&edge, "/readyz", "HTTP/1.1 200").await;
+    wait_for_http(&edge, "/readyz", "HTTP/1.1 200").await;
+
     edge.shutdown(TIMEOUT).await.unwrap();
     cluster.stop().await;
     (cluster, position)
 }
 
-/// The edge serves the same as before at once, and follows again when the control plane is back.
-async fn serves_on(mut cluster: TestCluster, position: types::Position) {
+/// Asserts that a restarted edge immediately serves its old state, and resumes replication when the control plane
+/// returns.
+async fn assert_serves_and_resumes(mut cluster: TestCluster, position: types::Position) {
     let edge = cluster.edge().await;
     let found = read(&edge, get(&cluster, "API_KEY", None, None)).await.unwrap();
     assert_eq!((found.value.as_slice(), found.position), (&b"hello"[..], Some(position.into())));
     assert!(found.age_ms.is_some(), "the last checkpoint was kept");
     assert_eq!(read(&edge, get(&cluster, "API_KEY", None, Some(0))).await, Err(ErrorKind::TooStale));
     assert!(edge.status().problems.iter().any(|problem| problem.contains("not connected")), "{:?}", edge.status());
+
     cluster.serve().await;
     let position = cluster.write("GREETING", "back");
     cluster.tick();
@@ -38,23 +41,23 @@ async fn serves_on(mut cluster: TestCluster, position: types::Position) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn edge_restarted_without_the_control_plane_serves_at_once_with_age() {
-    let (cluster, position) = left_alone().await;
-    serves_on(cluster, position).await;
+async fn edge_serves_after_restart_without_control_plane() {
+    let (cluster, position) = stopped_cluster().await;
+    assert_serves_and_resumes(cluster, position).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn edge_whose_table_was_deleted_serves_from_its_log() {
-    let (cluster, position) = left_alone().await;
+async fn edge_recovers_deleted_table_from_log() {
+    let (cluster, position) = stopped_cluster().await;
     fs::remove_dir_all(cluster.data().join("table")).unwrap();
-    serves_on(cluster, position).await;
+    assert_serves_and_resumes(cluster, position).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn edge_whose_table_was_corrupt_sets_it_aside_and_serves_from_its_log() {
-    let (cluster, position) = left_alone().await;
+async fn edge_recovers_corrupt_table_from_log() {
+    let (cluster, position) = stopped_cluster().await;
     corrupt(&cluster.data().join("table"));
-    serves_on(cluster, position).await;
+    assert_serves_and_resumes(cluster, position).await;
 }
 
 fn corrupt(dir: &Path) {
@@ -64,18 +67,21 @@ fn corrupt(dir: &Path) {
             corrupt(&path);
         } else {
             let mut bytes = fs::read(&path).unwrap();
-            bytes.iter_mut().skip(16).for_each(|byte| *byte ^= 0x5a);
+            for byte in bytes.iter_mut().skip(16) {
+                *byte ^= 0x5a;
+            }
             fs::write(&path, bytes).unwrap();
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn edge_with_an_empty_disk_syncs_anew_and_goes_on() {
-    let (mut cluster, _) = left_alone().await;
+async fn edge_with_empty_disk_resyncs() {
+    let (mut cluster, _) = stopped_cluster().await;
     fs::remove_dir_all(cluster.data()).unwrap();
     let edge = cluster.edge().await;
     assert_eq!(read(&edge, get(&cluster, "API_KEY", None, None)).await, Err(ErrorKind::NotSynced));
+
     cluster.serve().await;
     cluster.tick();
     let position = cluster.write("GREETING", "again");
@@ -84,11 +90,12 @@ async fn edge_with_an_empty_disk_syncs_anew_and_goes_on() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn edge_keeps_its_key_epochs_sealed_and_without_its_key_says_unavailable() {
-    let (cluster, _) = left_alone().await;
+async fn edge_with_missing_envelope_returns_unavailable() {
+    let (cluster, _) = stopped_cluster().await;
     let kept: Vec<_> =
         fs::read_dir(cluster.data().join("keks")).unwrap().map(|entry| entry.unwrap().file_name()).collect();
     assert_eq!(kept, ["global-1.envelope"]);
+
     fs::remove_file(cluster.data().join("keks/global-1.envelope")).unwrap();
     let edge = cluster.edge().await;
     assert_eq!(
@@ -96,23 +103,27 @@ async fn edge_keeps_its_key_epochs_sealed_and_without_its_key_says_unavailable()
         Err(ErrorKind::Unavailable),
         "not absent: the key is missing"
     );
-    until(&edge, "/readyz", "[-] unlocked not ready").await;
+    wait_for_http(&edge, "/readyz", "[-] unlocked not ready").await;
     edge.shutdown(TIMEOUT).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn edge_start_rejections_name_the_key_of_the_configuration() {
+async fn startup_errors_name_the_configuration_key() {
     let cluster = TestCluster::start().await;
     let start = |config| async { edge::Edge::start(options(config)).await.map(|_| ()).unwrap_err().to_string() };
+
     let mut config = cluster.config(Vec::new());
     config.node.id = Some(types::NodeId::new(102));
     assert!(start(config).await.contains("node.id"));
+
     let mut config = cluster.config(Vec::new());
     config.node.cluster = Some(types::ClusterId::from_bytes([9; 16]));
     assert!(start(config).await.contains("node.cluster"));
+
     let mut config = cluster.config(Vec::new());
     config.keys.signers = cluster.dir.path().join("absent");
     assert!(start(config).await.contains("keys.signers"));
+
     let mut config = cluster.config(Vec::new());
     let taken = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     config.listen.grpc = taken.local_addr().unwrap();

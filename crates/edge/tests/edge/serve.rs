@@ -53,7 +53,7 @@ pub(crate) async fn http(edge: &Edge, path: &str) -> String {
 }
 
 /// Repeats the request until the response contains `wanted`.
-pub(crate) async fn until(edge: &Edge, path: &str, wanted: &str) -> String {
+pub(crate) async fn wait_for_http(edge: &Edge, path: &str, wanted: &str) -> String {
     let search = async {
         loop {
             let text = http(edge, path).await;
@@ -66,7 +66,7 @@ pub(crate) async fn until(edge: &Edge, path: &str, wanted: &str) -> String {
     tokio::time::timeout(TIMEOUT, search).await.unwrap_or_else(|_| panic!("{path} never showed {wanted}"))
 }
 
-pub(crate) async fn until_status(edge: &Edge, wanted: impl Fn(&edge::EdgeStatus) -> bool) {
+pub(crate) async fn wait_for_status(edge: &Edge, wanted: impl Fn(&edge::EdgeStatus) -> bool) {
     let search = async {
         while !wanted(&edge.status()) {
             tokio::task::yield_now().await;
@@ -76,43 +76,48 @@ pub(crate) async fn until_status(edge: &Edge, wanted: impl Fn(&edge::EdgeStatus)
 }
 
 /// Starts an edge, and waits until it has "hello" as `API_KEY`.
-async fn greeting(cluster: &mut TestCluster, config: EdgeConfig) -> Edge {
+async fn start_with_greeting(cluster: &mut TestCluster, config: EdgeConfig) -> Edge {
     let edge = Edge::start(cluster::options(config)).await.unwrap();
     cluster.write("GREETING", "hello");
     let position = cluster.bind("API_KEY", "GREETING");
     cluster.tick();
+
     assert!(edge.serving().wait_until_reached(position, TIMEOUT).await);
     // A new edge is not ready before its first checkpoint, which follows the data.
-    until(&edge, "/readyz", "HTTP/1.1 200").await;
+    wait_for_http(&edge, "/readyz", "HTTP/1.1 200").await;
     edge
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn edge_serves_what_was_written_and_rejects_what_was_unbound() {
+async fn edge_serves_writes_and_rejects_unbound_names() {
     let mut cluster = TestCluster::start().await;
     let edge = cluster.edge().await;
+
     cluster.write("GREETING", "hello");
     let position = cluster.bind("API_KEY", "GREETING");
     cluster.tick();
     let found = read(&edge, get(&cluster, "API_KEY", Some(position), None)).await.unwrap();
     assert_eq!((found.value.as_slice(), found.version, found.edge.as_str()), (&b"hello"[..], 1, "edge-1"));
+
     let position = cluster.write("GREETING", "goodbye");
     assert_eq!(read(&edge, get(&cluster, "API_KEY", Some(position), None)).await.unwrap().value, b"goodbye");
+
     let position = cluster.unbind("API_KEY");
     assert_eq!(read(&edge, get(&cluster, "API_KEY", Some(position), None)).await, Err(ErrorKind::NotBound));
     edge.shutdown(TIMEOUT).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn edge_answers_over_tls_to_tokens_and_to_consumers_certificates_only() {
+async fn tls_lookup_requires_token_or_consumer_certificate() {
     let mut cluster = TestCluster::start().await;
     let edge = cluster.edge().await;
     cluster.write("GREETING", "hello");
     let position = cluster.bind("API_KEY", "GREETING");
     cluster.tick();
+
     let pki = cluster.pki();
-    let without = tls_channel(edge.addresses().grpc, None, &pki.ca());
-    let found = LookupClient::new(without.clone()).get(get(&cluster, "API_KEY", Some(position), None)).await.unwrap();
+    let anonymous = tls_channel(edge.addresses().grpc, None, &pki.ca());
+    let found = LookupClient::new(anonymous.clone()).get(get(&cluster, "API_KEY", Some(position), None)).await.unwrap();
     assert_eq!(found.into_inner().value, b"hello");
 
     let no_token = || {
@@ -120,9 +125,9 @@ async fn edge_answers_over_tls_to_tokens_and_to_consumers_certificates_only() {
         request.metadata_mut().remove("authorization");
         request
     };
-    let status = LookupClient::new(without.clone()).get(no_token()).await.unwrap_err();
+    let status = LookupClient::new(anonymous.clone()).get(no_token()).await.unwrap_err();
     assert_eq!(PublicError::from_status(&status).kind, ErrorKind::Unauthenticated);
-    let status = StatusClient::new(without).show(v1::ShowStatusRequest {}).await.unwrap_err();
+    let status = StatusClient::new(anonymous).show(v1::ShowStatusRequest {}).await.unwrap_err();
     assert_eq!(PublicError::from_status(&status).kind, ErrorKind::Unauthenticated);
 
     let files = pki.consumer(&consumer()).unwrap();
@@ -132,8 +137,8 @@ async fn edge_answers_over_tls_to_tokens_and_to_consumers_certificates_only() {
     assert_eq!((who.name.as_str(), who.account_ids), ("worker/web", vec![ACCOUNT.to_string()]));
 
     let files = pki.consumer(&types::ConsumerRef::parse(ACCOUNT, "worker/stranger").unwrap()).unwrap();
-    let stranger = tls_channel(edge.addresses().grpc, Some(&files), &pki.ca());
-    let status = LookupClient::new(stranger).get(no_token()).await.unwrap_err();
+    let unknown = tls_channel(edge.addresses().grpc, Some(&files), &pki.ca());
+    let status = LookupClient::new(unknown).get(no_token()).await.unwrap_err();
     assert_eq!(PublicError::from_status(&status).kind, ErrorKind::Revoked);
 
     let files = pki.node(types::NodeId::new(55)).unwrap();
@@ -144,7 +149,7 @@ async fn edge_answers_over_tls_to_tokens_and_to_consumers_certificates_only() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn edge_maps_the_uid_of_the_socket_as_its_configuration_says() {
+async fn peer_rule_maps_uid_to_consumer() {
     let mut cluster = TestCluster::start().await;
     let uid = std::os::unix::fs::MetadataExt::uid(&std::fs::metadata(cluster.dir.path()).unwrap());
     let edge = cluster
@@ -158,6 +163,7 @@ async fn edge_maps_the_uid_of_the_socket_as_its_configuration_says() {
     cluster.write("GREETING", "hello");
     let position = cluster.bind("API_KEY", "GREETING");
     cluster.tick();
+
     let mut request = get(&cluster, "API_KEY", Some(position), None);
     request.metadata_mut().remove("authorization");
     assert_eq!(read(&edge, request).await.unwrap().value, b"hello");
@@ -165,12 +171,13 @@ async fn edge_maps_the_uid_of_the_socket_as_its_configuration_says() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn edge_is_ready_when_synced_fresh_and_unlocked_and_shows_it() {
+async fn edge_is_ready_when_synced_fresh_and_unlocked() {
     let mut cluster = TestCluster::start().await;
     cluster.stop().await;
     let edge = cluster.edge().await;
+
     assert!(http(&edge, "/livez").await.starts_with("HTTP/1.1 200"));
-    until(&edge, "/readyz", "[-] synced not ready: initial sync is not complete").await;
+    wait_for_http(&edge, "/readyz", "[-] synced not ready: initial sync is not complete").await;
     assert_eq!(
         read(&edge, get(&cluster, "API_KEY", None, None)).await,
         Err(ErrorKind::NotSynced),
@@ -184,52 +191,58 @@ async fn edge_is_ready_when_synced_fresh_and_unlocked_and_shows_it() {
     let position = cluster.write("GREETING", "hello");
     cluster.tick();
     assert!(edge.serving().wait_until_reached(position, TIMEOUT).await);
-    let ready = until(&edge, "/readyz", "HTTP/1.1 200").await;
+    let ready = wait_for_http(&edge, "/readyz", "HTTP/1.1 200").await;
     for check in ["accepting", "fresh", "synced", "unlocked"] {
         assert!(ready.contains(&format!("[+] {check} ready")), "{ready}");
     }
+
     let status = StatusClient::new(unix(&edge)).show(v1::ShowStatusRequest {}).await.unwrap().into_inner();
     assert_eq!((status.position, status.unlocked, status.connected), (Some(position.into()), true, true));
     assert_eq!((status.problems.len(), status.node_name.as_str()), (0, "edge-1"));
-    // Credentials that are rejected before the state is read count too. The error has a request id that the caller can
-    // quote.
-    let mut stranger = get(&cluster, "API_KEY", None, None);
-    stranger.metadata_mut().insert("authorization", "Bearer cbc_nonsense".parse().unwrap());
-    let rejected = LookupClient::new(unix(&edge)).get(stranger).await.unwrap_err();
+
+    // Metrics also count credentials that are rejected before the state is read. The error has a request id that the
+    // caller can quote.
+    let mut unauthenticated = get(&cluster, "API_KEY", None, None);
+    unauthenticated.metadata_mut().insert("authorization", "Bearer cbc_nonsense".parse().unwrap());
+    let rejected = LookupClient::new(unix(&edge)).get(unauthenticated).await.unwrap_err();
     let rejected = PublicError::from_status(&rejected);
     assert_eq!(rejected.kind, ErrorKind::Unauthenticated);
     assert!(rejected.request_id.starts_with("edge-1-"), "{rejected:?}");
-    let metrics = until(&edge, "/metrics", "cinnabar_edge_serving{node=\"edge-1\"} 1").await;
+
+    let metrics = wait_for_http(&edge, "/metrics", "cinnabar_edge_serving{node=\"edge-1\"} 1").await;
     assert!(metrics.contains("cinnabar_lookups_total{node=\"edge-1\",outcome=\"unauthenticated\"}"), "{metrics}");
     assert!(!metrics.contains("GREETING") && metrics.contains("cinnabar_lookups_total"), "{metrics}");
     edge.shutdown(TIMEOUT).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn edge_ends_a_watch_when_its_connection_is_old_enough() {
+async fn watch_closes_at_connection_age_limit() {
     let mut cluster = TestCluster::start().await;
     let mut config = cluster.config(Vec::new());
     config.connections.connection_age_max = Duration::from_millis(300);
     config.connections.request_timeout = Duration::from_millis(300);
-    let edge = greeting(&mut cluster, config).await;
+    let edge = start_with_greeting(&mut cluster, config).await;
+
     let mut watch =
         LookupClient::new(unix(&edge)).watch(get(&cluster, "API_KEY", None, None)).await.unwrap().into_inner();
-    let end = async { while let Ok(Some(_)) = watch.message().await {} };
-    tokio::time::timeout(TIMEOUT, end).await.expect("the client has to connect anew, and prove itself");
+    let closed = async { while let Ok(Some(_)) = watch.message().await {} };
+    tokio::time::timeout(TIMEOUT, closed).await.expect("the client must reconnect and authenticate again");
     edge.shutdown(TIMEOUT).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn edge_tells_a_client_of_http_1_which_answer_is_the_last() {
+async fn last_http1_response_has_connection_close_header() {
     let mut cluster = TestCluster::start().await;
     let mut config = cluster.config(Vec::new());
     config.connections.connection_age_max = Duration::from_secs(2);
-    let edge = greeting(&mut cluster, config).await;
+    let edge = start_with_greeting(&mut cluster, config).await;
+
     let mut stream = tokio::net::UnixStream::connect(&edge.addresses().unix).await.unwrap();
     let request = format!(
         "GET /v1/secrets/API_KEY HTTP/1.1\r\nhost: edge\r\nauthorization: Bearer {}\r\n\r\n",
         cluster.token.text().expose()
     );
+
     let mut responses = 0;
     let mut received = Vec::new();
     loop {
@@ -246,18 +259,20 @@ async fn edge_tells_a_client_of_http_1_which_answer_is_the_last() {
             break;
         }
     }
+
     assert_eq!(stream.read_buf(&mut received).await.unwrap(), 0, "and then the connection ends");
     edge.shutdown(TIMEOUT).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn edge_answers_in_frames_on_the_same_socket_to_tokens_and_uids() {
+async fn frame_protocol_accepts_tokens_and_uids() {
     let mut cluster = TestCluster::start().await;
     let uid = std::os::unix::fs::MetadataExt::uid(&std::fs::metadata(cluster.dir.path()).unwrap());
     let rule =
         PeerRule { user: None, uid: Some(uid), account: ACCOUNT, consumers: vec!["worker/web".parse().unwrap()] };
     let config = cluster.config(vec![rule]);
-    let edge = greeting(&mut cluster, config).await;
+    let edge = start_with_greeting(&mut cluster, config).await;
+
     for hello in [format!("Bearer {}", cluster.token.text().expose()), String::new()] {
         let mut stream = tokio::net::UnixStream::connect(&edge.addresses().unix).await.unwrap();
         let mut bytes = frames::PREFACE.to_vec();
@@ -265,6 +280,7 @@ async fn edge_answers_in_frames_on_the_same_socket_to_tokens_and_uids() {
         let get = get(&cluster, "API_KEY", None, None).into_inner();
         frames::append(&v1::StreamRequest { tag: 5, get: Some(get), ..Default::default() }, &mut bytes);
         stream.write_all(&bytes).await.unwrap();
+
         let mut received = Vec::new();
         let reply: v1::StreamReply = loop {
             if let Some((frame, _)) = frames::split(&received, frames::REPLY_BYTES_MAX).unwrap() {
@@ -274,6 +290,7 @@ async fn edge_answers_in_frames_on_the_same_socket_to_tokens_and_uids() {
         };
         assert_eq!((reply.tag, reply.outcome.unwrap().into_result().unwrap().value), (5, b"hello".to_vec()));
     }
+
     // A drain does not wait for connections that a caller leaves open.
     let _open = tokio::net::UnixStream::connect(&edge.addresses().unix).await.unwrap();
     edge.shutdown(TIMEOUT).await.unwrap();

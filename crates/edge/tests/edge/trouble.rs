@@ -17,7 +17,7 @@ use wire::ErrorKind;
 
 use crate::{
     cluster,
-    serve::{TIMEOUT, get, read, until, until_status},
+    serve::{TIMEOUT, get, read, wait_for_http, wait_for_status},
 };
 
 /// The real disk, but a test can make it full.
@@ -26,14 +26,14 @@ struct FullDisk(Arc<AtomicBool>);
 
 struct FullFile(Box<dyn DiskFile>, Arc<AtomicBool>);
 
-fn room(full: &AtomicBool) -> io::Result<()> {
+fn check_space(full: &AtomicBool) -> io::Result<()> {
     if full.load(Ordering::Acquire) { Err(io::Error::from(io::ErrorKind::StorageFull)) } else { Ok(()) }
 }
 
 impl Disk for FullDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn DiskFile>> {
         if mode == OpenMode::CreateNew {
-            room(&self.0)?;
+            check_space(&self.0)?;
         }
         Ok(Box::new(FullFile(RealDisk.open(path, mode)?, self.0.clone())))
     }
@@ -69,12 +69,12 @@ impl DiskFile for FullFile {
     }
 
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        room(&self.1)?;
+        check_space(&self.1)?;
         self.0.write_all_at(bytes, offset)
     }
 
     fn set_len(&self, bytes: u64) -> io::Result<()> {
-        room(&self.1)?;
+        check_space(&self.1)?;
         self.0.set_len(bytes)
     }
 
@@ -84,12 +84,13 @@ impl DiskFile for FullFile {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn edge_with_a_full_disk_serves_on_says_so_and_follows_when_there_is_room() {
+async fn edge_with_full_disk_keeps_serving_and_later_resumes() {
     let mut cluster = TestCluster::start().await;
     let disk = FullDisk::default();
     let mut with_disk = options(cluster.config(Vec::new()));
     with_disk.disk = Arc::new(disk.clone());
     let edge = edge::Edge::start(with_disk).await.unwrap();
+
     cluster.write("GREETING", "hello");
     cluster.bind("REVOKED", "GREETING");
     let position = cluster.bind("API_KEY", "GREETING");
@@ -98,39 +99,42 @@ async fn edge_with_a_full_disk_serves_on_says_so_and_follows_when_there_is_room(
 
     disk.0.store(true, Ordering::Release);
     let later = cluster.write("GREETING", "later");
-    until_status(&edge, |status| status.problems.iter().any(|problem| problem.starts_with("not replicating: "))).await;
+    wait_for_status(&edge, |status| status.problems.iter().any(|problem| problem.starts_with("not replicating: ")))
+        .await;
     let found = read(&edge, get(&cluster, "API_KEY", None, None)).await.unwrap();
     assert_eq!(
         (found.value.as_slice(), found.position),
         (&b"hello"[..], Some(position.into())),
         "what is not durable is not shown"
     );
+
     cluster.unbind("REVOKED");
-    until_status(&edge, |_| edge.serving().unstored_state().is_some_and(|state| state.position() > later)).await;
+    wait_for_status(&edge, |_| edge.serving().unstored_state().is_some_and(|state| state.position() > later)).await;
     assert_eq!(read(&edge, get(&cluster, "REVOKED", None, None)).await, Err(ErrorKind::NotBound));
-    // The edge is still ready, because its copy is far younger than the maximum age.
-    until(&edge, "/readyz", "HTTP/1.1 200").await;
+    // The edge is still ready, because its replica is far below the maximum age.
+    wait_for_http(&edge, "/readyz", "HTTP/1.1 200").await;
 
     disk.0.store(false, Ordering::Release);
     cluster.tick();
     assert_eq!(read(&edge, get(&cluster, "API_KEY", Some(later), None)).await.unwrap().value, b"later");
-    // With room on the disk again, the edge may show the change from its own log before the next stream begins.
-    until_status(&edge, |status| status.problems.is_empty()).await;
+    // Once the disk has space, the edge may publish the change from its own log before the next stream opens.
+    wait_for_status(&edge, |status| status.problems.is_empty()).await;
     edge.shutdown(TIMEOUT).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn edge_without_the_epoch_of_a_value_counts_for_receipts_only_once_it_has_it() {
+async fn edge_counts_for_receipts_only_once_it_has_the_kek() {
     let mut cluster = TestCluster::start().await;
     cluster.write("GREETING", "hello");
     let position = cluster.bind("API_KEY", "GREETING");
+
     // The first time, the position comes with the stream. The second time, the edge has it on its disk, but has lost
     // its envelope.
     for _ in 0..2 {
         cluster.withholding.store(true, Ordering::Release);
         cluster.tick();
         let edge = cluster.edge().await;
-        until_status(&edge, |status| status.connected && status.position == Some(position)).await;
+        wait_for_status(&edge, |status| status.connected && status.position == Some(position)).await;
         assert_eq!(read(&edge, get(&cluster, "API_KEY", Some(position), None)).await, Err(ErrorKind::Unavailable));
         assert_eq!(cluster.acks().count_live(position, |_| true), feed::Liveness { live: 0, of: 1 });
 
@@ -144,29 +148,31 @@ async fn edge_without_the_epoch_of_a_value_counts_for_receipts_only_once_it_has_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn edge_that_is_revoked_serves_nothing_more_and_again_after_a_restart() {
+async fn revoked_edge_stops_serving_even_after_restart() {
     let mut cluster = TestCluster::start().await;
     let edge = cluster.edge().await;
     cluster.write("GREETING", "hello");
     let position = cluster.bind("API_KEY", "GREETING");
     cluster.tick();
     read(&edge, get(&cluster, "API_KEY", Some(position), None)).await.unwrap();
+
     cluster.revoke();
-    until_status(&edge, |status| !status.serving).await;
+    wait_for_status(&edge, |status| !status.serving).await;
     assert_eq!(read(&edge, get(&cluster, "API_KEY", None, None)).await, Err(ErrorKind::Unavailable));
     assert!(edge.serving().keys().is_locked());
     edge.shutdown(TIMEOUT).await.unwrap();
+
     let edge = cluster.edge().await;
-    until_status(&edge, |status| !status.serving).await;
+    wait_for_status(&edge, |status| !status.serving).await;
     assert_eq!(read(&edge, get(&cluster, "API_KEY", None, None)).await, Err(ErrorKind::Unavailable));
     edge.shutdown(TIMEOUT).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn edge_that_knows_less_than_the_level_in_force_serves_what_it_has_and_goes_on_once_it_is_updated() {
+async fn edge_below_feature_level_serves_old_state_until_upgraded() {
     let mut cluster = TestCluster::start().await;
-    let held = EdgeOptions { level_max: Some(FeatureLevel::new(1)), ..options(cluster.config(Vec::new())) };
-    let edge = Edge::start(held).await.unwrap();
+    let outdated = EdgeOptions { level_max: Some(FeatureLevel::new(1)), ..options(cluster.config(Vec::new())) };
+    let edge = Edge::start(outdated).await.unwrap();
     cluster.write("GREETING", "hello");
     let position = cluster.bind("API_KEY", "GREETING");
     cluster.tick();
@@ -176,13 +182,14 @@ async fn edge_that_knows_less_than_the_level_in_force_serves_what_it_has_and_goe
     cluster.commit(CommandBody::UpdateNode { node: cluster::CONTROL, address: None, feature_level: level });
     cluster.commit(CommandBody::RaiseFeatureLevel { to: level });
     let later = cluster.write("GREETING", "later");
-    let told = |status: &edge::EdgeStatus| {
+
+    let needs_upgrade = |status: &edge::EdgeStatus| {
         status
             .problems
             .iter()
             .any(|problem| problem.contains("feature level 2, but the node supports only 1: upgrade it"))
     };
-    until_status(&edge, told).await;
+    wait_for_status(&edge, needs_upgrade).await;
     let found = read(&edge, get(&cluster, "API_KEY", None, None)).await.unwrap();
     assert_eq!(found.value, b"hello", "the last good state");
     assert!(found.position.map(types::Position::from) < Some(later));
@@ -195,42 +202,47 @@ async fn edge_that_knows_less_than_the_level_in_force_serves_what_it_has_and_goe
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn edge_that_is_told_of_its_revocation_goes_on_without_a_proof_and_erases_its_keys_by_one() {
+async fn edge_erases_keys_only_on_signed_revocation() {
     let mut cluster = TestCluster::start().await;
     let edge = cluster.edge().await;
     cluster.write("GREETING", "hello");
     let position = cluster.bind("API_KEY", "GREETING");
     cluster.tick();
     read(&edge, get(&cluster, "API_KEY", Some(position), None)).await.unwrap();
+
+    // An unsigned rejection has no effect.
     cluster.stop().await;
     cluster.rejecting.store(true, Ordering::Release);
     cluster.serve().await;
-    until_status(&edge, |status| status.problems.iter().any(|problem| problem.contains("REFUSED_KIND_REVOKED"))).await;
+    wait_for_status(&edge, |status| status.problems.iter().any(|problem| problem.contains("REFUSED_KIND_REVOKED")))
+        .await;
     read(&edge, get(&cluster, "API_KEY", None, None)).await.unwrap();
     assert_eq!(std::fs::read_dir(cluster.data().join("keks")).unwrap().count(), 1, "one unsigned word erases nothing");
     edge.shutdown(TIMEOUT).await.unwrap();
 
+    // A signed revocation erases the keys.
     cluster.stop().await;
     cluster.rejecting.store(false, Ordering::Release);
     cluster.revoke();
     cluster.serve().await;
     let edge = cluster.edge().await;
-    until_status(&edge, |status| !status.serving).await;
+    wait_for_status(&edge, |status| !status.serving).await;
     assert_eq!(read(&edge, get(&cluster, "API_KEY", None, None)).await, Err(ErrorKind::Unavailable));
     assert!(edge.serving().keys().is_locked());
-    let mark = cluster.data().join("revoked");
-    until_status(&edge, |_| mark.exists()).await;
+
+    let marker = cluster.data().join("revoked");
+    wait_for_status(&edge, |_| marker.exists()).await;
     assert_eq!(std::fs::read_dir(cluster.data().join("keks")).unwrap().count(), 0, "no envelope is left");
     edge.shutdown(TIMEOUT).await.unwrap();
 
     cluster.stop().await;
     let edge = cluster.edge().await;
     let status = edge.status();
-    assert!(!status.serving && status.position.is_some(), "it refuses without anybody telling it again");
+    assert!(!status.serving && status.position.is_some(), "the revocation survives without the control plane");
     assert!(
-        status.problems.iter().any(|problem| problem.contains("revoked") && problem.contains(mark.to_str().unwrap())),
+        status.problems.iter().any(|problem| problem.contains("revoked") && problem.contains(marker.to_str().unwrap())),
         "{status:?}"
     );
-    until(&edge, "/readyz", "[-] fresh not ready").await;
+    wait_for_http(&edge, "/readyz", "[-] fresh not ready").await;
     edge.shutdown(TIMEOUT).await.unwrap();
 }
