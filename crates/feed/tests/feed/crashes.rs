@@ -1,5 +1,5 @@
-//! Crashes at any moment and damage to any file, by seed. Readers never see positions go back, acknowledged changes are
-//! still there afterwards, and in the end the edge has everything.
+//! Seeded crashes at any moment, and corruption of any file. Readers never see positions regress, acknowledged changes
+//! survive, and the edge eventually catches up.
 
 use feed::{Cut, FollowerCore};
 use proptest::prelude::*;
@@ -22,13 +22,10 @@ fn catch_up(cluster: &TestCluster, core: &FollowerCore, to: u64, snapshot: bool)
     } else if held < to {
         messages.push(batch(&cluster.sets[held as usize..to as usize], Some(&cluster.sign_at(to))));
     }
-    let ticks = cluster.ticks.iter().rev();
-    messages.extend(
-        ticks
-            .filter(|(revision, _)| *revision <= to)
-            .take(1)
-            .map(|(revision, time)| checkpoint(&cluster.checkpoint_of(*revision, *time))),
-    );
+
+    if let Some((revision, time)) = cluster.ticks.iter().rfind(|(revision, _)| *revision <= to) {
+        messages.push(checkpoint(&cluster.checkpoint_of(*revision, *time)));
+    }
     messages
 }
 
@@ -50,6 +47,7 @@ impl Run {
         edge.snapshot_every_bytes = 2000;
         edge.segment_bytes = 16 << 10;
         let core = Some(edge.open());
+
         Self {
             cluster,
             edge,
@@ -112,18 +110,19 @@ impl Run {
         if may_corrupt && self.pick(2) == 0 {
             self.corrupt();
         }
+
         self.core = Some(self.edge.open());
         let held = self.core.as_ref().and_then(FollowerCore::synced).map(|synced| synced.position);
         if !self.corrupt {
             assert!(held >= self.acknowledged, "acknowledged {:?}, held after a crash {held:?}", self.acknowledged);
             assert!(
-                self.core.as_ref().and_then(FollowerCore::published) >= self.edge.seen.position(),
-                "an undamaged edge shows all at once"
+                self.core.as_ref().and_then(FollowerCore::published) >= self.edge.observer.position(),
+                "an intact edge publishes everything immediately"
             );
         }
     }
 
-    /// Damages one thing, but never the mark. The edge has only the mark to know that it has lost something.
+    /// Corrupts one thing, but never the mark, which is the edge's only way to detect lost data.
     fn corrupt(&mut self) {
         self.corrupt = true;
         match self.pick(4) {
@@ -142,7 +141,7 @@ impl Run {
         }
     }
 
-    /// Lets the disk fail in the middle of an append. Then the process restarts.
+    /// Fails the disk in the middle of an append, then restarts the process.
     fn fail_a_sync(&mut self) {
         self.edge.disk.set_faults(seams::sim::DiskFaults { sync_fails: true, ..Default::default() });
         self.deliver();
@@ -150,10 +149,10 @@ impl Run {
         self.crash(false);
     }
 
-    /// Checks that the shown state is the plane's state at exactly that position. The witness itself checks that
-    /// positions never go back.
+    /// Checks that the published state equals the control plane's at the same position. The observer separately checks
+    /// that positions never regress.
     fn check(&mut self) {
-        if let Some(served) = self.edge.seen.served() {
+        if let Some(served) = self.edge.observer.served() {
             let (position, state_root) = position_and_state_root(&served);
             assert_eq!(
                 state_root,
@@ -161,16 +160,17 @@ impl Run {
                 "at {position}"
             );
         }
-        self.history.push(format!("{:?} {:?}", self.acknowledged, self.edge.seen.position()));
+
+        self.history.push(format!("{:?} {:?}", self.acknowledged, self.edge.observer.position()));
     }
 
-    /// Faults have ended. After a few checkpoints the edge must have everything.
+    /// Stops injecting faults, and checks that the edge catches up within a few checkpoints.
     fn heal(&mut self) {
         for _ in 0..8 {
             self.cluster.tick();
             self.deliver_to(self.cluster.position().revision.get(), false);
         }
-        assert_eq!(self.edge.seen.position(), Some(self.cluster.position()));
+        assert_eq!(self.edge.observer.position(), Some(self.cluster.position()));
         self.check();
     }
 }
@@ -184,43 +184,46 @@ fn run(seed: u64, may_corrupt: bool) -> Vec<String> {
     run.history
 }
 
-/// Eight seeds, or as many as `CINNABAR_SEEDS` says.
+/// Returns `CINNABAR_SEEDS` seeds, or eight by default.
 pub(crate) fn seeds(from: u64) -> std::ops::Range<u64> {
     let count = std::env::var("CINNABAR_SEEDS").ok().and_then(|count| count.parse().ok()).unwrap_or(8);
     from..from + count
 }
 
 #[test]
-pub(crate) fn crashes_lose_nothing_that_was_acknowledged_and_readers_never_go_back() {
+pub(crate) fn crashes_lose_no_acknowledged_change() {
     for seed in seeds(0) {
         run(seed, false);
     }
 }
 
 #[test]
-fn corruption_of_any_file_never_takes_readers_back_and_heals() {
+fn corruption_heals_without_regressing_readers() {
     for seed in seeds(1000) {
         run(seed, true);
     }
 }
 
 #[test]
-fn crashes_of_one_seed_have_one_history() {
+fn same_seed_gives_same_history() {
     assert_eq!(run(7, true), run(7, true));
 }
 
 proptest! {
     #![proptest_config(ProptestConfig { cases: 40, ..ProptestConfig::default() })]
 
-    /// A chain may be cut into any batches, merged, repeated and interrupted by restarts. The state is always the same.
+    /// The resulting state is the same however the chain is batched, repeated or interrupted by restarts.
     #[test]
-    fn replay_in_any_batches_with_repeats_and_restarts_gives_the_same_state(cuts in prop::collection::vec((1_usize..6, any::<bool>(), 0_u8..4), 1..12)) {
+    fn state_is_independent_of_batching_and_restarts(
+        cuts in prop::collection::vec((1_usize..6, any::<bool>(), 0_u8..4), 1..12),
+    ) {
         let mut cluster = TestCluster::new();
         let mut statements = vec![cluster.sign()];
         for _ in 0..24 {
             cluster.write(1);
             statements.push(cluster.sign());
         }
+
         let edge = Edge::new(&cluster.clock);
         let mut core = edge.open();
         let mut from = 0;
@@ -229,6 +232,7 @@ proptest! {
             if from == to {
                 break;
             }
+
             let signed = &statements[to - 1];
             let messages = if split {
                 vec![batch(&cluster.sets[from..to - 1], None), batch(&cluster.sets[to - 1..to], Some(signed))]
@@ -241,15 +245,26 @@ proptest! {
             ));
             core.handle(messages.collect()).unwrap();
             from = to;
+
             match then {
-                0 => { prop_assert!(core.handle(vec![batch(&cluster.sets[..to], Some(signed))]).is_err(), "a repeat is refused"); }
-                1 => { core.close().unwrap(); core = edge.open(); }
-                2 => { edge.crash(core, &SimEntropy::new(to as u64)); core = edge.open(); }
+                0 => {
+                    let repeated = core.handle(vec![batch(&cluster.sets[..to], Some(signed))]);
+                    prop_assert!(repeated.is_err(), "a repeat is rejected");
+                }
+                1 => {
+                    core.close().unwrap();
+                    core = edge.open();
+                }
+                2 => {
+                    edge.crash(core, &SimEntropy::new(to as u64));
+                    core = edge.open();
+                }
                 _ => {}
             }
+
             prop_assert_eq!(core.synced().map(|s| s.position.revision.get()), Some(to as u64));
             let expected = cluster.history[to].state_root();
-            prop_assert_eq!(edge.seen.served().map(|served| served.state.state_root()), Some(expected));
+            prop_assert_eq!(edge.observer.served().map(|served| served.state.state_root()), Some(expected));
         }
     }
 }

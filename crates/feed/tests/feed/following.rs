@@ -1,4 +1,4 @@
-//! Runs a follower's loop on streams in memory. A publisher or the test itself feeds it, and the test moves the clock.
+//! Runs a follower's loop over in-memory streams, fed by a publisher or by the test. The test advances the clock.
 
 use std::{
     sync::{Arc, Mutex},
@@ -20,7 +20,7 @@ use crate::harness::{
     CLUSTER, Dialer, EDGE, Edge, Line, TestCluster, at, batch, checkpoint, line, options, other_key, served, settle,
 };
 
-/// A running follower and the handles to steer it.
+/// A running follower and its control handles.
 pub(crate) struct Running {
     pub(crate) dialer: Dialer,
     status: watch::Receiver<FollowerStatus>,
@@ -51,7 +51,7 @@ fn spawn_follower(
     core: FollowerCore,
     node: NodeId,
     offload: Arc<dyn Offload>,
-    complete: impl FnOnce(Follower) -> Follower,
+    configure: impl FnOnce(Follower) -> Follower,
 ) -> Running {
     let dialer = Dialer::default();
     let parts = FollowerParts {
@@ -61,7 +61,8 @@ fn spawn_follower(
         offload,
         keys: Arc::new(NoKeys),
     };
-    let follower = complete(Follower::new(core, FollowerOptions::new(CLUSTER, node), parts));
+    let follower = configure(Follower::new(core, FollowerOptions::new(CLUSTER, node), parts));
+
     let status = follower.status();
     let stop = CancellationToken::new();
     let task = tokio::spawn(follower.run(stop.clone()));
@@ -69,23 +70,23 @@ fn spawn_follower(
 }
 
 impl Running {
-    pub(crate) async fn until(&mut self, what: &str, done: impl Fn(&FollowerStatus) -> bool) -> FollowerStatus {
+    pub(crate) async fn wait_until(&mut self, what: &str, done: impl Fn(&FollowerStatus) -> bool) -> FollowerStatus {
         let waited = tokio::time::timeout(Duration::from_secs(20), self.status.wait_for(done)).await;
         waited.unwrap_or_else(|_| panic!("never: {what}; {:?}", self.task)).unwrap().clone()
     }
 
-    async fn reaches(&mut self, position: Position) {
-        self.until("the position", |status| status.published >= Some(position)).await;
+    async fn wait_for_position(&mut self, position: Position) {
+        self.wait_until("the position", |status| status.published >= Some(position)).await;
     }
 
-    pub(crate) async fn end(self) {
+    pub(crate) async fn shutdown(self) {
         self.stop.cancel();
         self.task.await.unwrap().unwrap();
     }
 }
 
 /// Advances the clock in small steps while the tasks run, until `done` accepts the follower's status.
-async fn pass_until(
+async fn advance_until(
     cluster: &TestCluster,
     running: &mut Running,
     what: &str,
@@ -102,89 +103,98 @@ async fn pass_until(
 }
 
 #[tokio::test]
-async fn follower_acknowledges_a_change_when_a_receipt_waits_without_a_tick() {
+async fn follower_acknowledges_on_demand_without_tick() {
     let mut cluster = TestCluster::new();
-    cluster.ask_for_acks();
+    cluster.enable_on_demand_acks();
     let edge = Edge::new(&cluster.clock);
     let mut running = start(&cluster, edge.open(), EDGE);
     let (link, _serving) = served(&cluster.publisher, EDGE, 4);
     running.dialer.add(link);
-    pass_until(&cluster, &mut running, "the beginning", |status| status.published == Some(at(2))).await;
+    advance_until(&cluster, &mut running, "the beginning", |status| status.published == Some(at(2))).await;
+
     cluster.write(1);
-    running.reaches(at(3)).await;
+    running.wait_for_position(at(3)).await;
     settle().await;
     let acks = cluster.publisher.acks();
     assert_eq!(acks.row(EDGE).unwrap().durable, Some(at(2)));
+
     let live = tokio::time::timeout(Duration::from_secs(20), acks.wait_live(at(3), |_| true)).await.unwrap();
     assert_eq!(live, Liveness { live: 1, of: 1 });
 }
 
 #[tokio::test]
-async fn follower_gets_the_tail_as_it_is_written_and_receipts_count_it() {
+async fn follower_streams_new_writes_and_counts_for_receipts() {
     let mut cluster = TestCluster::new();
     let edge = Edge::new(&cluster.clock);
     let mut running = start(&cluster, edge.open(), EDGE);
     let (link, _serving) = served(&cluster.publisher, EDGE, 4);
     running.dialer.add(link);
-    pass_until(&cluster, &mut running, "the beginning", |status| status.published == Some(at(1))).await;
+    advance_until(&cluster, &mut running, "the beginning", |status| status.published == Some(at(1))).await;
+
     for _ in 0..10 {
         cluster.write(3);
-        running.reaches(cluster.position()).await;
+        running.wait_for_position(cluster.position()).await;
     }
+
     let live = cluster.publisher.acks().wait_live(cluster.position(), |_| true);
     let live = tokio::time::timeout(Duration::from_secs(20), live).await.unwrap();
     assert_eq!(live, Liveness { live: 1, of: 1 });
     assert_eq!(running.status.borrow().sync, SyncState::Following);
-    assert_eq!(edge.seen.checkpoint(), None, "no tick, no checkpoint");
+    assert_eq!(edge.observer.checkpoint(), None, "no tick, no checkpoint");
+
     cluster.tick();
-    let time = cluster.checkpoint(0).statement.position;
-    running.until("a checkpoint", |status| status.checkpoint.is_some()).await;
-    assert_eq!(edge.seen.checkpoint().map(|seen| seen.position), Some(time));
-    running.end().await;
+    let position = cluster.checkpoint(0).statement.position;
+    running.wait_until("a checkpoint", |status| status.checkpoint.is_some()).await;
+    assert_eq!(edge.observer.checkpoint().map(|seen| seen.position), Some(position));
+    running.shutdown().await;
 }
 
 #[tokio::test]
-async fn follower_with_an_empty_disk_bootstraps_while_writes_go_on() {
+async fn empty_follower_bootstraps_during_writes() {
     let mut cluster = TestCluster::new();
     cluster.write(60);
     let edge = Edge::new(&cluster.clock);
     let mut running = start(&cluster, edge.open(), EDGE);
-    // The link holds one message, and a write comes between any two. So the snapshot takes many revisions.
+
+    // The link buffers one message, and writes are interleaved with messages, so the snapshot spans many revisions.
     let (link, _serving) = served(&cluster.publisher, EDGE, 1);
     running.dialer.add(link);
     for _ in 0..300 {
         cluster.write(1);
         tokio::task::yield_now().await;
     }
-    running.reaches(cluster.position()).await;
-    assert_eq!(edge.seen.served().map(|served| served.state.state_root()), Some(cluster.propagated().state_root()));
-    running.end().await;
+
+    running.wait_for_position(cluster.position()).await;
+    assert_eq!(edge.observer.served().map(|served| served.state.state_root()), Some(cluster.propagated().state_root()));
+    running.shutdown().await;
 }
 
 #[tokio::test]
-async fn follower_is_served_by_another_node_after_the_first_is_gone() {
+async fn follower_fails_over_to_another_node() {
     let mut cluster = TestCluster::new();
     let edge = Edge::new(&cluster.clock);
     let mut running = start(&cluster, edge.open(), EDGE);
     let (link, first) = served(&cluster.publisher, EDGE, 4);
     running.dialer.add(link);
-    pass_until(&cluster, &mut running, "the first", |status| status.published == Some(at(1))).await;
+    advance_until(&cluster, &mut running, "the first", |status| status.published == Some(at(1))).await;
+
     first.abort();
-    running.until("alone", |status| status.sync == SyncState::Alone).await;
+    running.wait_until("alone", |status| status.sync == SyncState::Alone).await;
     cluster.write(5);
-    assert_eq!(edge.seen.position(), Some(at(1)), "the last good state is served meanwhile");
+    assert_eq!(edge.observer.position(), Some(at(1)), "the last good state is served meanwhile");
+
     // The control node has restarted. Its window is empty, and the edge is behind it.
     cluster.restart(options());
     let (link, _second) = served(&cluster.publisher, EDGE, 4);
     running.dialer.add(link);
-    pass_until(&cluster, &mut running, "the second", |status| status.published == Some(at(6))).await;
+    advance_until(&cluster, &mut running, "the second", |status| status.published == Some(at(6))).await;
     cluster.write(1);
-    running.reaches(at(7)).await;
-    running.end().await;
+    running.wait_for_position(at(7)).await;
+    running.shutdown().await;
 }
 
 #[tokio::test]
-async fn follower_drops_a_stream_that_brings_nothing_new() {
+async fn follower_drops_stream_without_progress() {
     let cluster = TestCluster::new();
     let edge = Edge::new(&cluster.clock);
     let mut running = start(&cluster, edge.open(), EDGE);
@@ -192,15 +202,17 @@ async fn follower_drops_a_stream_that_brings_nothing_new() {
     running.dialer.add(link);
     settle().await;
     assert!(matches!(ends.receiver.recv().await.and_then(|up| up.message), Some(Up::Hello(_))));
+
     cluster.clock.advance(Duration::from_secs(5));
     settle().await;
-    // An edge without data rejects checkpoints, so send a batch as the sign of life.
+    // An edge without data rejects checkpoints, so send a batch to show progress.
     ends.sender.send(batch(&cluster.sets, Some(&cluster.sign()))).await.unwrap();
-    running.reaches(at(1)).await;
+    running.wait_for_position(at(1)).await;
     cluster.clock.advance(Duration::from_secs(6));
     settle().await;
     assert_eq!(running.status.borrow().peer.as_deref(), Some("memory"), "ten seconds count from the last news");
-    // Repeating the same checkpoint is no sign of life.
+
+    // A repeated checkpoint is not progress.
     let old = cluster.checkpoint(1);
     for _ in 0..8 {
         ends.sender.send(checkpoint(&old)).await.unwrap();
@@ -210,64 +222,70 @@ async fn follower_drops_a_stream_that_brings_nothing_new() {
             break;
         }
     }
-    let status = running.until("dropped", |status| status.peer.is_none() && status.last_error.is_some()).await;
+
+    let status = running.wait_until("dropped", |status| status.peer.is_none() && status.last_error.is_some()).await;
     assert!(status.last_error.unwrap().contains("no data from memory"));
-    running.end().await;
+    running.shutdown().await;
 }
 
 #[tokio::test]
-async fn follower_names_a_forged_batch_drops_the_stream_and_is_healed_by_the_next() {
+async fn follower_drops_stream_on_forged_batch_and_recovers() {
     let mut cluster = TestCluster::new();
     let edge = Edge::new(&cluster.clock);
     let mut running = start(&cluster, edge.open(), EDGE);
     let (link, mut ends): (_, Line<SubscribeDown, SubscribeUp>) = line(4);
     running.dialer.add(link);
     settle().await;
+
     let forged = other_key().sign(cluster.sign().statement, crate::harness::CONTROL, 1);
     ends.sender.send(batch(&cluster.sets, Some(&forged))).await.unwrap();
-    let status = running.until("the fault", |status| status.faults == 1).await;
+    let status = running.wait_until("the fault", |status| status.faults == 1).await;
     assert_eq!((status.last_fault, status.published, status.sync), (Some("bad_signature"), None, SyncState::NotSynced));
     assert!(matches!(ends.receiver.recv().await.and_then(|up| up.message), Some(Up::Hello(_))));
     assert!(ends.receiver.recv().await.is_none(), "the stream is dropped");
+
     cluster.write(2);
     let (link, _serving) = served(&cluster.publisher, EDGE, 4);
     running.dialer.add(link);
-    pass_until(&cluster, &mut running, "healed", |status| status.published == Some(at(3))).await;
-    running.end().await;
+    advance_until(&cluster, &mut running, "healed", |status| status.published == Some(at(3))).await;
+    running.shutdown().await;
 }
 
 type Work = Box<dyn FnOnce() + Send>;
 
-/// Keeps a piece of work until a test takes it.
+/// Holds one offloaded job until the test runs it.
 #[derive(Default)]
-struct Postponed(Mutex<Option<Work>>);
+struct DeferredOffload(Mutex<Option<Work>>);
 
-impl Offload for Postponed {
+impl Offload for DeferredOffload {
     fn run(&self, work: Work) {
         *self.0.lock().unwrap() = Some(work);
     }
 }
 
 #[tokio::test]
-async fn follower_whose_disk_fails_ends_only_when_nothing_writes_to_its_directory_any_more() {
+async fn failed_follower_exits_only_after_background_writes_finish() {
     let mut cluster = TestCluster::new();
     let mut edge = Edge::new(&cluster.clock);
     edge.snapshot_every_bytes = 1;
-    let offload = Arc::new(Postponed::default());
+    let offload = Arc::new(DeferredOffload::default());
     let mut running = start_with(&cluster, edge.open(), EDGE, offload.clone());
     let (link, ends): (_, Line<SubscribeDown, SubscribeUp>) = line(4);
     running.dialer.add(link);
+
     // A snapshot file is due after this batch.
     ends.sender.send(batch(&cluster.sets, Some(&cluster.sign()))).await.unwrap();
-    pass_until(&cluster, &mut running, "the batch", |status| status.published == Some(at(1))).await;
+    advance_until(&cluster, &mut running, "the batch", |status| status.published == Some(at(1))).await;
     settle().await;
     let snapshot = offload.0.lock().unwrap().take().unwrap();
+
     edge.disk.set_faults(DiskFaults { sync_fails: true, ..Default::default() });
     cluster.write(1);
     ends.sender.send(batch(&cluster.sets[1..], Some(&cluster.sign()))).await.unwrap();
-    running.until("the failure", |status| status.last_error.is_some()).await;
+    running.wait_until("the failure", |status| status.last_error.is_some()).await;
     settle().await;
     assert!(!running.task.is_finished());
+
     edge.disk.set_faults(DiskFaults::default());
     snapshot();
     assert!(matches!(running.task.await.unwrap(), Err(FeedError::Log { .. })));
@@ -275,7 +293,7 @@ async fn follower_whose_disk_fails_ends_only_when_nothing_writes_to_its_director
 }
 
 #[tokio::test]
-async fn follower_keeps_its_mark_while_nobody_can_be_reached() {
+async fn follower_updates_mark_while_disconnected() {
     use seams::Clock;
     let cluster = TestCluster::new();
     let edge = Edge::new(&cluster.clock);
@@ -283,18 +301,21 @@ async fn follower_keeps_its_mark_while_nobody_can_be_reached() {
     core.handle(vec![batch(&cluster.sets, Some(&cluster.sign()))]).unwrap();
     let wall = cluster.clock.wall();
     core.handle(vec![checkpoint(&cluster.checkpoint(wall.get()))]).unwrap();
+
     let running = start(&cluster, core, EDGE);
     for _ in 0..10 {
         settle().await;
         cluster.clock.advance(Duration::from_secs(50));
     }
     settle().await;
+
     // Power is lost, so nothing is closed.
     running.task.abort();
     assert!(running.task.await.is_err());
     edge.disk.crash(&SimEntropy::new(5));
     edge.table.crash(&SimEntropy::new(5));
+
     edge.open();
-    let seen = edge.seen.checkpoint().unwrap();
+    let seen = edge.observer.checkpoint().unwrap();
     assert!(seen.restored_wall >= Some(wall.plus(Duration::from_secs(400))), "{seen:?}");
 }

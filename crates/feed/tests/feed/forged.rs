@@ -1,5 +1,5 @@
-//! An edge rejects every kind of bad message with its own fault name, never shows it, and continues when a good stream
-//! follows.
+//! An edge rejects each kind of invalid message with a specific error, never publishes it, and resumes on the next
+//! valid stream.
 
 use std::sync::Arc;
 
@@ -13,23 +13,24 @@ use types::{ChainId, ClusterId, Generation, Hash, NodeId, Position, Revision, Un
 use wire::internal::{SubscribeDown, subscribe_down::Message};
 
 use crate::harness::{
-    CLUSTER, CONTROL, Edge, START_MS, TestCluster, at, batch, checkpoint, delete, fault_of, next_set, other_key,
-    position_and_state_root, put, record, signing_key, take,
+    CLUSTER, CONTROL, Edge, START_MS, TestCluster, at, batch, checkpoint, delete, deliver, error_name, next_set,
+    other_key, position_and_state_root, put, record, signing_key,
 };
 
-/// A plane at revision 5, and an edge that has followed up to revision 3.
+/// Returns a control plane at revision 5, and an edge at revision 3.
 fn fixture() -> (TestCluster, Edge, FollowerCore) {
     let mut cluster = TestCluster::new();
     cluster.write(2);
     let edge = Edge::new(&cluster.clock);
     let mut core = edge.open();
-    take(&mut core, batch(&cluster.sets, Some(&cluster.sign())));
-    assert_eq!(edge.seen.position(), Some(at(3)));
+    deliver(&mut core, batch(&cluster.sets, Some(&cluster.sign())));
+    assert_eq!(edge.observer.position(), Some(at(3)));
+
     cluster.write(2);
     (cluster, edge, core)
 }
 
-/// A good signed statement of the state after `set`.
+/// Returns a valid signed statement of the state after `set`.
 fn signed_after(state: &Propagated, set: &ChangeSet) -> Signed<BatchStatement> {
     let mut next = state.clone();
     next.accept(set).unwrap();
@@ -43,13 +44,15 @@ fn signed_again(signed: Signed<BatchStatement>, change: impl FnOnce(&mut BatchSt
 }
 
 #[test]
-pub(crate) fn stream_that_is_wrong_is_rejected_by_name_never_shown_and_healed() {
+pub(crate) fn invalid_batch_is_rejected_and_never_published() {
     let (cluster, edge, mut core) = fixture();
     let four = &cluster.sets[3..4];
     let five = &cluster.sets[4..5];
     let both = &cluster.sets[3..5];
     let good = cluster.sign();
     let held = cluster.history[3].clone();
+
+    // Invalid change sets.
     let forged_hash = {
         let set = &cluster.sets[3];
         Arc::new(ChangeSet::from_claims(set.header, set.changes.clone(), Hash::from_bytes([9; 32])))
@@ -97,12 +100,15 @@ pub(crate) fn stream_that_is_wrong_is_rejected_by_name_never_shown_and_healed() 
             vec![state::Change { key: TypedKey::Settings.encode(), value: Some(settings.encode()) }],
         ))
     };
+
+    // Invalid signatures.
     let mut bad_bit = good;
     bad_bit.signature[10] ^= 1;
     let by_other_key = other_key().sign(good.statement, CONTROL, 1);
-    let by_stranger = other_key().sign(good.statement, NodeId::new(99), 1);
+    let by_unknown_signer = other_key().sign(good.statement, NodeId::new(99), 1);
     let other_set = signing_key().sign(good.statement, CONTROL, 2);
     let wrong = Hash::from_bytes([7; 32]);
+
     let cases: Vec<(&str, SubscribeDown, &str)> = vec![
         ("a gap", batch(five, Some(&good)), "gap"),
         ("a repeat", batch(&cluster.sets[2..5], Some(&good)), "repeat"),
@@ -115,10 +121,10 @@ pub(crate) fn stream_that_is_wrong_is_rejected_by_name_never_shown_and_healed() 
         ("another chain", batch(&[other_chain], Some(&good)), "wrong_chain"),
         ("another generation", batch(&[other_generation], Some(&good)), "wrong_generation"),
         ("no signature bytes", down_with_statement(both, Bytes::from_static(b"no signature")), "malformed"),
-        ("a change set cut off", cut_off(both, &good), "malformed"),
+        ("a change set cut off", truncated_batch(both, &good), "malformed"),
         ("a flipped bit in the signature", batch(both, Some(&bad_bit)), "bad_signature"),
         ("another key", batch(both, Some(&by_other_key)), "bad_signature"),
-        ("a stranger's signature", batch(both, Some(&by_stranger)), "unknown_signer"),
+        ("an unknown signer", batch(both, Some(&by_unknown_signer)), "unknown_signer"),
         ("another signer set", batch(both, Some(&other_set)), "wrong_signer_set"),
         ("the signature of a later position", batch(four, Some(&good)), "seal_elsewhere"),
         (
@@ -147,24 +153,27 @@ pub(crate) fn stream_that_is_wrong_is_rejected_by_name_never_shown_and_healed() 
         ("a message without content", SubscribeDown { message: None }, "protocol"),
         ("a chunk from nowhere", crate::harness::down(Message::SnapshotChunk(Default::default())), "protocol"),
     ];
-    let before = edge.seen.served().map(|served| position_and_state_root(&served));
+
+    let before = edge.observer.served().map(|served| position_and_state_root(&served));
     for (case, message, fault) in cases {
-        assert_eq!(fault_of(core.handle(vec![message])), fault, "{case}");
+        assert_eq!(error_name(core.handle(vec![message])), fault, "{case}");
         core.forget_stream();
         assert_eq!(
-            edge.seen.served().map(|served| position_and_state_root(&served)),
+            edge.observer.served().map(|served| position_and_state_root(&served)),
             before,
             "{case}: nothing is shown"
         );
         assert_eq!(core.synced().map(|synced| synced.position), Some(at(3)), "{case}: nothing is held");
     }
+
     // The good stream continues from here.
-    let handled = take(&mut core, batch(both, Some(&good)));
+    let handled = deliver(&mut core, batch(both, Some(&good)));
     assert_eq!(handled.acknowledge.map(|synced| synced.position), Some(at(5)));
     assert_eq!(
-        edge.seen.served().map(|served| position_and_state_root(&served)),
+        edge.observer.served().map(|served| position_and_state_root(&served)),
         Some((at(5), cluster.propagated().state_root()))
     );
+
     // The disk has the same state after a restart.
     core.close().unwrap();
     assert_eq!(edge.open().synced().map(|synced| synced.position), Some(at(5)));
@@ -178,7 +187,7 @@ fn down_with_statement(sets: &[Arc<ChangeSet>], signed: Bytes) -> SubscribeDown 
     message
 }
 
-fn cut_off(sets: &[Arc<ChangeSet>], signed: &Signed<BatchStatement>) -> SubscribeDown {
+fn truncated_batch(sets: &[Arc<ChangeSet>], signed: &Signed<BatchStatement>) -> SubscribeDown {
     let mut message = batch(sets, Some(signed));
     if let Some(Message::Batch(batch)) = &mut message.message {
         batch.change_sets_encoded[0].truncate(40);
@@ -187,15 +196,16 @@ fn cut_off(sets: &[Arc<ChangeSet>], signed: &Signed<BatchStatement>) -> Subscrib
 }
 
 #[test]
-fn unsigned_change_sets_wait_for_their_signature_and_are_dropped_with_the_stream() {
+fn unsigned_change_sets_are_buffered_until_signed_or_disconnected() {
     let (cluster, edge, mut core) = fixture();
-    let handled = take(&mut core, batch(&cluster.sets[3..4], None));
+    let handled = deliver(&mut core, batch(&cluster.sets[3..4], None));
     assert!(handled.acknowledge.is_none() && !handled.fresh);
-    assert_eq!(edge.seen.position(), Some(at(3)), "nothing is shown without a signature");
+    assert_eq!(edge.observer.position(), Some(at(3)), "nothing is shown without a signature");
+
     core.forget_stream();
     // If the unsigned sets were still held, this batch would be rejected as a repeat.
-    take(&mut core, batch(&cluster.sets[3..4], None));
-    let handled = take(&mut core, batch(&cluster.sets[4..5], Some(&cluster.sign())));
+    deliver(&mut core, batch(&cluster.sets[3..4], None));
+    let handled = deliver(&mut core, batch(&cluster.sets[4..5], Some(&cluster.sign())));
     assert_eq!(
         handled.acknowledge.map(|synced| synced.position),
         Some(at(5)),
@@ -204,7 +214,7 @@ fn unsigned_change_sets_wait_for_their_signature_and_are_dropped_with_the_stream
 }
 
 #[test]
-fn good_batches_before_a_bad_one_are_kept_and_what_follows_it_is_not_looked_at() {
+fn only_batches_before_invalid_one_are_applied() {
     let (mut cluster, edge, mut core) = fixture();
     let good = batch(&cluster.sets[3..5], Some(&cluster.sign()));
     cluster.write(1);
@@ -212,18 +222,23 @@ fn good_batches_before_a_bad_one_are_kept_and_what_follows_it_is_not_looked_at()
     forged.signature[0] ^= 1;
     let bad = batch(&cluster.sets[5..6], Some(&forged));
     let after = batch(&cluster.sets[5..6], Some(&cluster.sign()));
-    assert_eq!(fault_of(core.handle(vec![good, bad, after])), "bad_signature");
-    assert_eq!(edge.seen.position(), Some(at(5)));
+
+    assert_eq!(error_name(core.handle(vec![good, bad, after])), "bad_signature");
+    assert_eq!(edge.observer.position(), Some(at(5)));
 }
 
 #[test]
-pub(crate) fn checkpoint_forged_is_rejected_older_is_passed_over_and_only_a_newer_one_counts() {
+pub(crate) fn only_authentic_newer_checkpoint_is_accepted() {
     let (mut cluster, edge, mut core) = fixture();
-    take(&mut core, batch(&cluster.sets[3..5], Some(&cluster.sign())));
+    deliver(&mut core, batch(&cluster.sets[3..5], Some(&cluster.sign())));
     let good = cluster.checkpoint(START_MS + 2000);
-    let handled = take(&mut core, checkpoint(&good));
+    let handled = deliver(&mut core, checkpoint(&good));
     assert!(handled.fresh);
-    assert_eq!(edge.seen.checkpoint().map(|seen| (seen.time.get(), seen.restored_wall)), Some((START_MS + 2000, None)));
+    assert_eq!(
+        edge.observer.checkpoint().map(|seen| (seen.time.get(), seen.restored_wall)),
+        Some((START_MS + 2000, None))
+    );
+
     let change = |change: fn(&mut CheckpointStatement)| {
         let mut statement = good.statement;
         statement.time = UnixMillis::new(START_MS + 9000);
@@ -236,10 +251,11 @@ pub(crate) fn checkpoint_forged_is_rejected_older_is_passed_over_and_only_a_newe
     // The signature covers the time, so a relay cannot make an old checkpoint look new.
     later.statement.time = UnixMillis::new(START_MS + 10_000);
     cluster.write(1);
+
     let cases = [
         ("a flipped bit", flipped, "bad_signature"),
         ("another time", later, "bad_signature"),
-        ("a stranger's", other_key().sign(good.statement, NodeId::new(5), 1), "unknown_signer"),
+        ("an unknown signer", other_key().sign(good.statement, NodeId::new(5), 1), "unknown_signer"),
         ("another cluster's", change(|s| s.cluster = ClusterId::from_bytes([0; 16])), "wrong_cluster"),
         ("another chain's", change(|s| s.chain = ChainId::new(9)), "wrong_chain"),
         ("another root", change(|s| s.state_root = Hash::from_bytes([1; 32])), "checkpoint_fork"),
@@ -252,33 +268,36 @@ pub(crate) fn checkpoint_forged_is_rejected_older_is_passed_over_and_only_a_newe
         ("a position not sent", cluster.checkpoint(START_MS + 9000), "checkpoint_ahead"),
     ];
     for (case, forged, fault) in cases {
-        assert_eq!(fault_of(core.handle(vec![checkpoint(&forged)])), fault, "{case}");
+        assert_eq!(error_name(core.handle(vec![checkpoint(&forged)])), fault, "{case}");
     }
+
+    // Checkpoints that are not newer are skipped without an error.
     for (case, old) in
         [("the same again", good), ("an older one", change(|s| s.time = UnixMillis::new(START_MS + 1000)))]
     {
-        let handled = take(&mut core, checkpoint(&old));
+        let handled = deliver(&mut core, checkpoint(&old));
         assert_eq!(handled.passed_over.iter().map(feed::Fault::name).collect::<Vec<_>>(), ["old_checkpoint"], "{case}");
         assert!(!handled.fresh, "{case} is no sign of life");
     }
-    assert_eq!(edge.seen.checkpoint().map(|seen| seen.time.get()), Some(START_MS + 2000));
-    take(&mut core, checkpoint(&change(|_| {})));
-    assert_eq!(edge.seen.checkpoint().map(|seen| seen.time.get()), Some(START_MS + 9000));
+    assert_eq!(edge.observer.checkpoint().map(|seen| seen.time.get()), Some(START_MS + 2000));
+
+    deliver(&mut core, checkpoint(&change(|_| {})));
+    assert_eq!(edge.observer.checkpoint().map(|seen| seen.time.get()), Some(START_MS + 9000));
 }
 
 #[test]
-fn change_set_with_a_fork_in_it_is_rejected_though_signed() {
+fn signed_fork_is_rejected() {
     // A control node signs a history that differs from the edge's. The edge rejects it because of the chain, though the
     // signature is good.
     let (cluster, edge, mut core) = fixture();
     let branch = Arc::new(next_set(&cluster.history[2], START_MS, vec![delete(1), put(2, "other")]));
     let signed = signed_after(&cluster.history[2], &branch);
-    assert_eq!(fault_of(core.handle(vec![batch(&[branch], Some(&signed))])), "repeat");
-    assert_eq!(edge.seen.position(), Some(at(3)));
+    assert_eq!(error_name(core.handle(vec![batch(&[branch], Some(&signed))])), "repeat");
+    assert_eq!(edge.observer.position(), Some(at(3)));
 }
 
 #[test]
-fn rejection_of_the_server_is_told_apart() {
+fn server_rejection_is_distinguished_from_fork() {
     let (_, _, mut core) = fixture();
     let rejected = |kind: wire::internal::RefusedKind| {
         crate::harness::down(Message::Refused(wire::internal::Refused {
@@ -288,12 +307,13 @@ fn rejection_of_the_server_is_told_apart() {
             ..Default::default()
         }))
     };
-    assert_eq!(fault_of(core.handle(vec![rejected(wire::internal::RefusedKind::Fork)])), "fork");
+
+    assert_eq!(error_name(core.handle(vec![rejected(wire::internal::RefusedKind::Fork)])), "fork");
     let error = core.handle(vec![rejected(wire::internal::RefusedKind::Behind)]).unwrap_err();
     assert!(matches!(error, FeedError::Rejected { kind: "REFUSED_KIND_BEHIND", retry_after_ms: 7, .. }), "{error}");
 }
 
-/// The changes that put `set` in force.
+/// Returns the changes that activate `set`.
 fn set_changes(set: &state::record::SignerSetRecord) -> Vec<state::Change> {
     let mut settings = SettingsRecord::defaults(CLUSTER);
     settings.signer_set = set.version;
@@ -304,11 +324,14 @@ fn set_changes(set: &state::record::SignerSetRecord) -> Vec<state::Change> {
 }
 
 #[test]
-fn signer_set_that_its_predecessor_signed_takes_over_also_through_a_snapshot_and_a_restart() {
+fn signer_set_takes_effect_only_if_signed_by_predecessor() {
     let (mut cluster, edge, mut core) = fixture();
-    take(&mut core, batch(&cluster.sets[3..5], Some(&cluster.sign_with(&signing_key(), 1))));
+    deliver(&mut core, batch(&cluster.sets[3..5], Some(&cluster.sign_with(&signing_key(), 1))));
+
+    // A set that its predecessor has not signed is rejected.
     let mut second = crate::harness::first_set();
-    (second.version, second.keys[0].key) = (2, other_key().public());
+    second.version = 2;
+    second.keys[0].key = other_key().public();
     let unsigned = cluster.next_set(set_changes(&second));
     let signed = |cluster: &TestCluster, set: &ChangeSet| {
         let mut next = cluster.propagated().clone();
@@ -316,22 +339,26 @@ fn signer_set_that_its_predecessor_signed_takes_over_also_through_a_snapshot_and
         other_key().sign(next.batch_statement(CLUSTER), CONTROL, 2)
     };
     assert_eq!(
-        fault_of(core.handle(vec![batch(&[Arc::new(unsigned.clone())], Some(&signed(&cluster, &unsigned)))])),
+        error_name(core.handle(vec![batch(&[Arc::new(unsigned.clone())], Some(&signed(&cluster, &unsigned)))])),
         "untrusted_signer_set"
     );
+
+    // Once signed, it replaces the old set.
     second.signatures = vec![feed::sign_signer_set(&signing_key(), CONTROL, CLUSTER, &second)];
     cluster.commit(set_changes(&second));
     let old = cluster.sign_with(&signing_key(), 1);
     assert_eq!(
-        fault_of(core.handle(vec![batch(&cluster.sets[5..], Some(&old))])),
+        error_name(core.handle(vec![batch(&cluster.sets[5..], Some(&old))])),
         "wrong_signer_set",
         "the old set signs no more"
     );
-    take(&mut core, batch(&cluster.sets[5..], Some(&cluster.sign_with(&other_key(), 2))));
-    assert_eq!(edge.seen.position(), Some(at(6)));
-    assert_eq!(fault_of(core.handle(vec![checkpoint(&cluster.checkpoint(START_MS + 1))])), "wrong_signer_set");
+    deliver(&mut core, batch(&cluster.sets[5..], Some(&cluster.sign_with(&other_key(), 2))));
+    assert_eq!(edge.observer.position(), Some(at(6)));
+    assert_eq!(error_name(core.handle(vec![checkpoint(&cluster.checkpoint(START_MS + 1))])), "wrong_signer_set");
+
     core.close().unwrap();
     assert_eq!(edge.open().published(), Some(at(6)), "after a restart the set is reached from the pinned one again");
+
     // An edge that begins with a snapshot finds both sets in it.
     let fresh = Edge::new(&cluster.clock);
     let mut core = fresh.open();
@@ -341,34 +368,37 @@ fn signer_set_that_its_predecessor_signed_takes_over_also_through_a_snapshot_and
     let begin = crate::harness::down(Message::SnapshotBegin(cut.begin(0)));
     let end = crate::harness::down(Message::SnapshotEnd(wire::internal::SnapshotEnd {}));
     core.handle([begin].into_iter().chain(chunks).chain([end]).collect()).unwrap();
-    assert_eq!(fresh.seen.position(), Some(at(6)));
+    assert_eq!(fresh.observer.position(), Some(at(6)));
 }
 
 #[test]
-fn index_full_keeps_the_last_position_and_goes_on_once_something_was_deleted() {
+fn full_index_keeps_last_position_until_space_is_freed() {
     let mut cluster = TestCluster::new();
     cluster.write(2);
     let mut edge = Edge::new(&cluster.clock);
     edge.inline_bytes_max = usize::MAX;
-    let room = cluster.propagated().bytes() + 1000;
-    let mut core = edge.open_bounded(storage::Drive::Inline, room);
-    take(&mut core, batch(&cluster.sets, Some(&cluster.sign())));
+    let index_bytes_max = cluster.propagated().bytes() + 1000;
+    let mut core = edge.open_bounded(storage::Drive::Inline, index_bytes_max);
+    deliver(&mut core, batch(&cluster.sets, Some(&cluster.sign())));
     let held = cluster.position();
+
     cluster.commit(vec![put(500, vec![1; 2000])]);
     let rejected = core.handle(vec![batch(&cluster.sets[cluster.sets.len() - 1..], Some(&cluster.sign()))]);
-    assert_eq!(fault_of(rejected), "index_full");
-    assert_eq!(edge.seen.position(), Some(held), "the last position that fitted stays in service");
-    // The control plane makes room. The edge accepts the waiting changes together, since their result fits.
+    assert_eq!(error_name(rejected), "index_full");
+    assert_eq!(edge.observer.position(), Some(held), "the last position that fitted stays in service");
+
+    // A deletion frees space. The edge accepts the pending changes together, because their result fits.
     cluster.commit(vec![delete(500)]);
     core.forget_stream();
-    take(&mut core, batch(&cluster.sets[cluster.sets.len() - 2..], Some(&cluster.sign())));
-    assert_eq!(edge.seen.position(), Some(cluster.position()));
+    deliver(&mut core, batch(&cluster.sets[cluster.sets.len() - 2..], Some(&cluster.sign())));
+    assert_eq!(edge.observer.position(), Some(cluster.position()));
 }
 
 #[test]
-fn signer_whose_node_is_revoked_signs_no_more_though_it_stands_in_the_set() {
+fn revoked_signer_is_rejected_while_still_in_set() {
     let (cluster, edge, mut core) = fixture();
-    take(&mut core, batch(&cluster.sets[3..5], Some(&cluster.sign())));
+    deliver(&mut core, batch(&cluster.sets[3..5], Some(&cluster.sign())));
+
     let key = TypedKey::Node { node: CONTROL }.encode();
     let mut record = cluster.propagated().node(CONTROL).unwrap().unwrap();
     record.revoked = Some(UnixMillis::new(START_MS));
@@ -376,7 +406,9 @@ fn signer_whose_node_is_revoked_signs_no_more_though_it_stands_in_the_set() {
     let mut next = cluster.propagated().clone();
     next.accept(&revoked).unwrap();
     let own_statement = signing_key().sign(next.batch_statement(CLUSTER), CONTROL, 1);
-    assert_eq!(fault_of(core.handle(vec![batch(&[Arc::new(revoked)], Some(&own_statement))])), "revoked_signer");
+    assert_eq!(error_name(core.handle(vec![batch(&[Arc::new(revoked)], Some(&own_statement))])), "revoked_signer");
+
+    // The same applies to a snapshot.
     let cut = feed::Cut::new(next, own_statement.encode(), None, 1 << 20);
     let fresh = Edge::new(&cluster.clock);
     let chunks =
@@ -384,54 +416,60 @@ fn signer_whose_node_is_revoked_signs_no_more_though_it_stands_in_the_set() {
     let begin = crate::harness::down(Message::SnapshotBegin(cut.begin(0)));
     let end = crate::harness::down(Message::SnapshotEnd(wire::internal::SnapshotEnd {}));
     let all = [begin].into_iter().chain(chunks).chain([end]).collect();
-    assert_eq!(fault_of(fresh.open().handle(all)), "revoked_signer");
-    assert_eq!(edge.seen.position(), Some(at(5)));
+    assert_eq!(error_name(fresh.open().handle(all)), "revoked_signer");
+    assert_eq!(edge.observer.position(), Some(at(5)));
 }
 
 #[test]
-fn change_sets_of_no_bytes_count_against_the_bound() {
+fn empty_change_sets_count_towards_buffer_limit() {
     let (_, _, mut core) = fixture();
     let empty = wire::internal::Batch {
         change_sets_encoded: vec![Bytes::new(); (64 << 20) / 64 + 1],
         seal_encoded: Bytes::new(),
     };
-    assert_eq!(fault_of(core.handle(vec![crate::harness::down(Message::Batch(empty))])), "too_large");
+    assert_eq!(error_name(core.handle(vec![crate::harness::down(Message::Batch(empty))])), "too_large");
 }
 
 #[test]
-fn checkpoint_from_before_a_time_reset_is_void_also_after_a_restart() {
+fn checkpoint_before_time_reset_is_ignored_even_after_restart() {
     let (mut cluster, edge, mut core) = fixture();
     let from = UnixMillis::new(START_MS + 86_400_000);
     let to = UnixMillis::new(START_MS);
-    take(&mut core, batch(&cluster.sets[3..], Some(&cluster.sign())));
-    take(&mut core, checkpoint(&cluster.checkpoint(from.get())));
+    deliver(&mut core, batch(&cluster.sets[3..], Some(&cluster.sign())));
+    deliver(&mut core, checkpoint(&cluster.checkpoint(from.get())));
     let withheld = cluster.checkpoint(from.get() + 1000);
+
     let reset = TimeResetRecord { count: 1, position: at(6), from, to, peak: from, is_complete: true };
     let set = cluster.commit(vec![record(TypedKey::TimeReset, reset.encode())]);
-    take(&mut core, batch(&[set], Some(&cluster.sign())));
+    deliver(&mut core, batch(&[set], Some(&cluster.sign())));
+
     for time in [START_MS + 1000, START_MS + 2000] {
         let before = core.checkpoint_time();
         assert!(before < Some(from));
         assert!(!core.handle(vec![checkpoint(&withheld)]).unwrap().fresh);
         assert_eq!(core.checkpoint_time(), before);
-        take(&mut core, checkpoint(&cluster.checkpoint(time)));
+        deliver(&mut core, checkpoint(&cluster.checkpoint(time)));
         assert_eq!(core.checkpoint_time(), Some(UnixMillis::new(time)));
+
         core.close().unwrap();
         core = edge.open();
     }
 }
 
 #[test]
-fn restart_keeps_a_checkpoint_of_the_former_signer_set_that_is_older_than_the_change() {
+fn restart_keeps_former_signers_checkpoint_only_if_it_predates_change() {
     for (time, is_kept) in [(START_MS, true), (START_MS + 60_000, false)] {
         let (mut cluster, edge, mut core) = fixture();
-        take(&mut core, batch(&cluster.sets[3..], Some(&cluster.sign())));
-        take(&mut core, checkpoint(&cluster.checkpoint(time)));
+        deliver(&mut core, batch(&cluster.sets[3..], Some(&cluster.sign())));
+        deliver(&mut core, checkpoint(&cluster.checkpoint(time)));
+
         let mut second = crate::harness::first_set();
-        (second.version, second.keys[0].key) = (2, other_key().public());
+        second.version = 2;
+        second.keys[0].key = other_key().public();
         second.signatures = vec![feed::sign_signer_set(&signing_key(), CONTROL, CLUSTER, &second)];
         let set = cluster.commit(set_changes(&second));
-        take(&mut core, batch(&[set], Some(&cluster.sign_with(&other_key(), 2))));
+        deliver(&mut core, batch(&[set], Some(&cluster.sign_with(&other_key(), 2))));
+
         core.close().unwrap();
         assert_eq!(edge.open().checkpoint_time(), is_kept.then_some(UnixMillis::new(time)));
     }

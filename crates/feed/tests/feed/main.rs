@@ -1,7 +1,7 @@
-//! Tests publisher and follower together, over streams in memory and on simulated disks.
+//! Tests the publisher and follower together, over in-memory streams and simulated disks.
 
 #![allow(unreachable_pub, reason = "one test program; its harness is for its own modules")]
-#![allow(clippy::unwrap_used, clippy::panic, reason = "what a test cannot go on without, fails it")]
+#![allow(clippy::unwrap_used, clippy::panic, reason = "a test fails by panicking")]
 
 mod crashes;
 mod following;
@@ -9,7 +9,6 @@ mod forged;
 mod generations;
 mod harness;
 mod large;
-mod memory;
 mod mutations;
 mod power;
 mod ranking;

@@ -1,4 +1,4 @@
-//! Cuts the power after each single sync of an operation in turn. Every time the edge must start again and serve.
+//! Cuts the power after each sync of an operation in turn. The edge must restart and serve every time.
 
 use std::{
     io,
@@ -19,33 +19,33 @@ use types::{Generation, NodeId, Position, Revision};
 use wire::internal::{GenerationBegun, SnapshotEnd, SubscribeDown, subscribe_down::Message};
 
 use crate::harness::{
-    CLUSTER, Edge, TestCluster, anchor, at, batch, checkpoint, down, position_and_state_root, recovery_key, take,
+    CLUSTER, Edge, TestCluster, anchor, at, batch, checkpoint, deliver, down, position_and_state_root, recovery_key,
 };
 
-/// A disk that makes a number of syncs and then fails.
+/// A disk that loses power after a given number of syncs.
 #[derive(Clone)]
-struct Fading {
+struct PowerLossDisk {
     disk: SimDisk,
-    left: Arc<AtomicU64>,
+    syncs_left: Arc<AtomicU64>,
 }
 
-impl Fading {
-    fn on(&self) -> io::Result<()> {
-        if self.left.load(Ordering::Relaxed) == 0 { Err(io::Error::other("no power")) } else { Ok(()) }
+impl PowerLossDisk {
+    fn check_power(&self) -> io::Result<()> {
+        if self.syncs_left.load(Ordering::Relaxed) == 0 { Err(io::Error::other("no power")) } else { Ok(()) }
     }
 
-    /// Counts a sync. The last one that is left still succeeds.
-    fn spend(&self) -> io::Result<()> {
-        self.on()?;
-        self.left.fetch_sub(1, Ordering::Relaxed);
+    /// The last remaining sync still succeeds.
+    fn count_sync(&self) -> io::Result<()> {
+        self.check_power()?;
+        self.syncs_left.fetch_sub(1, Ordering::Relaxed);
         Ok(())
     }
 }
 
-impl Disk for Fading {
+impl Disk for PowerLossDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn DiskFile>> {
-        self.on()?;
-        Ok(Box::new(FadingFile { file: self.disk.open(path, mode)?, disk: self.clone() }))
+        self.check_power()?;
+        Ok(Box::new(PowerLossFile { file: self.disk.open(path, mode)?, disk: self.clone() }))
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
@@ -53,32 +53,32 @@ impl Disk for Fading {
     }
 
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
-        self.on()?;
+        self.check_power()?;
         self.disk.create_dir_all(dir)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.on()?;
+        self.check_power()?;
         self.disk.rename(from, to)
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
-        self.on()?;
+        self.check_power()?;
         self.disk.remove_file(path)
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        self.spend()?;
+        self.count_sync()?;
         self.disk.sync_dir(dir)
     }
 }
 
-struct FadingFile {
+struct PowerLossFile {
     file: Box<dyn DiskFile>,
-    disk: Fading,
+    disk: PowerLossDisk,
 }
 
-impl DiskFile for FadingFile {
+impl DiskFile for PowerLossFile {
     fn len(&self) -> io::Result<u64> {
         self.file.len()
     }
@@ -88,29 +88,31 @@ impl DiskFile for FadingFile {
     }
 
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        self.disk.on()?;
+        self.disk.check_power()?;
         self.file.write_all_at(bytes, offset)
     }
 
     fn set_len(&self, bytes: u64) -> io::Result<()> {
-        self.disk.on()?;
+        self.disk.check_power()?;
         self.file.set_len(bytes)
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.disk.spend()?;
+        self.disk.count_sync()?;
         self.file.sync_data()
     }
 }
 
-fn open(edge: &Edge, disk: Fading) -> FollowerCore {
+fn open(edge: &Edge, disk: PowerLossDisk) -> FollowerCore {
     let mut options = CoreOptions::new(CLUSTER, anchor(), PathBuf::from("edge"));
-    (options.drive, options.segment_bytes) = (Drive::Inline, edge.segment_bytes);
+    options.drive = Drive::Inline;
+    options.segment_bytes = edge.segment_bytes;
+
     let parts = CoreParts {
         clock: edge.clock.clone(),
         disk: Arc::new(disk),
         tables: Box::new(edge.table.clone()),
-        publish: edge.seen.clone(),
+        publish: edge.observer.clone(),
         keys: Arc::new(NoKeys),
     };
     FollowerCore::open(options, parts).unwrap()
@@ -125,63 +127,72 @@ fn snapshot(cluster: &TestCluster) -> Vec<SubscribeDown> {
 }
 
 #[test]
-fn power_lost_at_any_step_of_a_snapshots_installation_leaves_an_edge_that_serves_alone() {
+fn power_loss_during_snapshot_install_leaves_servable_state() {
     let mut cluster = TestCluster::new();
     cluster.write(20);
     let before = cluster.sign();
     let known = cluster.sets.clone();
     cluster.write(20);
     let messages = snapshot(&cluster);
+
     let mut installed = false;
     for syncs in 0..60 {
         let edge = Edge::new(&cluster.clock);
-        let disk = Fading { disk: edge.disk.clone(), left: Arc::new(AtomicU64::new(u64::MAX)) };
+        let disk = PowerLossDisk { disk: edge.disk.clone(), syncs_left: Arc::new(AtomicU64::new(u64::MAX)) };
         let mut core = open(&edge, disk.clone());
-        take(&mut core, batch(&known, Some(&before)));
-        take(&mut core, checkpoint(&cluster.checkpoint_of(21, crate::harness::START_MS)));
-        disk.left.store(syncs, Ordering::Relaxed);
+        deliver(&mut core, batch(&known, Some(&before)));
+        deliver(&mut core, checkpoint(&cluster.checkpoint_of(21, crate::harness::START_MS)));
+
+        disk.syncs_left.store(syncs, Ordering::Relaxed);
         installed |= core.handle(messages.clone()).is_ok();
         edge.crash(core, &SimEntropy::new(syncs));
+
         let core = edge.open();
         let served = core.published().unwrap_or_else(|| panic!("dark after {syncs} syncs"));
         assert!(served == at(21) || served == at(41), "after {syncs} syncs");
         let revision = served.revision.get() as usize;
         assert_eq!(
-            edge.seen.served().map(|served| position_and_state_root(&served)),
+            edge.observer.served().map(|served| position_and_state_root(&served)),
             Some((served, cluster.history[revision].state_root()))
         );
     }
-    assert!(installed, "the steps went on to the end");
+
+    assert!(installed, "at least one run completes the installation");
 }
 
 #[test]
-fn power_lost_at_any_step_of_a_new_generation_leaves_one_or_the_other_and_never_goes_back() {
+fn power_loss_during_generation_change_leaves_old_or_new_state() {
     let mut cluster = TestCluster::new();
-    cluster.name_recovery_key(&recovery_key());
+    cluster.set_recovery_key(&recovery_key());
     cluster.write(20);
     let before = cluster.sign();
     let known = cluster.sets.clone();
+
     let signed = cluster.recover(12, 60, NodeId::new(2), &recovery_key());
     let new = Position::new(Generation::new(2), Revision::new(62));
     let begun = down(Message::Generation(GenerationBegun { signed_encoded: signed.encode() }));
     let messages: Vec<_> = [begun].into_iter().chain(snapshot(&cluster)).collect();
+
     let mut installed = 0;
     for syncs in 0..60 {
         let edge = Edge::new(&cluster.clock);
-        let disk = Fading { disk: edge.disk.clone(), left: Arc::new(AtomicU64::new(u64::MAX)) };
+        let disk = PowerLossDisk { disk: edge.disk.clone(), syncs_left: Arc::new(AtomicU64::new(u64::MAX)) };
         let mut core = open(&edge, disk.clone());
-        take(&mut core, batch(&known, Some(&before)));
-        disk.left.store(syncs, Ordering::Relaxed);
-        let taken = core.handle(messages.clone()).is_ok();
-        installed += u32::from(taken);
+        deliver(&mut core, batch(&known, Some(&before)));
+
+        disk.syncs_left.store(syncs, Ordering::Relaxed);
+        let accepted = core.handle(messages.clone()).is_ok();
+        installed += u32::from(accepted);
         edge.crash(core, &SimEntropy::new(syncs));
+
         let mut core = edge.open();
         let served = core.published().unwrap_or_else(|| panic!("dark after {syncs} syncs"));
-        assert!(served == new || (served == at(22) && !taken), "{served} after {syncs} syncs");
+        assert!(served == new || (served == at(22) && !accepted), "{served} after {syncs} syncs");
         if served != new {
             core.handle(messages.clone()).unwrap();
         }
-        assert_eq!(edge.seen.position(), Some(new), "after {syncs} syncs");
+        assert_eq!(edge.observer.position(), Some(new), "after {syncs} syncs");
     }
-    assert!((1..60).contains(&installed), "the steps went on to the end: {installed}");
+
+    assert!((1..60).contains(&installed), "some runs, but not all, complete the installation: {installed}");
 }

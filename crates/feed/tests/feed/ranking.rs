@@ -25,8 +25,8 @@ struct Upstream {
     is_dead: bool,
     /// Streams get each checkpoint this much later.
     delay_ms: u64,
-    /// Probes get the newest checkpoint anyway.
-    flatters: bool,
+    /// Whether probes get the newest checkpoint despite the delay.
+    fresh_for_probes: bool,
     streams: u32,
     probes: u32,
 }
@@ -87,6 +87,7 @@ impl Tree {
             offload: Arc::new(Inline),
             keys: Arc::new(NoKeys),
         };
+
         let follower = Follower::new(Edge::new(&clock).open(), FollowerOptions::new(CLUSTER, EDGE), parts);
         let status = follower.status();
         tokio::spawn(follower.run(CancellationToken::new()));
@@ -101,19 +102,25 @@ impl Tree {
         self.network.upstreams.lock().unwrap().map(what)
     }
 
-    /// Sends what is due on a connection. Returns false if it has ended.
+    /// Sends the messages that are due on a connection. Returns false if it has closed.
     fn serve(&self, connection: &mut Connection) -> bool {
         let mut upstreams = self.network.upstreams.lock().unwrap();
         let upstream = &mut upstreams[connection.peer];
         if upstream.is_dead {
             return false;
         }
+
         let mut messages = Vec::new();
         let mut is_probe = false;
         while let Ok(up) = connection.line.receiver.try_recv() {
             let Some(Up::Hello(hello)) = up.message else { continue };
             is_probe = hello.probe;
-            *(if is_probe { &mut upstream.probes } else { &mut upstream.streams }) += 1;
+            if is_probe {
+                upstream.probes += 1;
+            } else {
+                upstream.streams += 1;
+            }
+
             let cluster = CLUSTER.as_bytes().to_vec().into();
             let head = Some(self.cluster.position().into());
             messages.push(down(Message::Welcome(Welcome { cluster, head, ..Welcome::default() })));
@@ -121,12 +128,15 @@ impl Tree {
                 messages.push(batch(&self.cluster.sets, Some(&self.cluster.sign())));
             }
         }
-        let until = self.cluster.clock.wall().get() - if is_probe && upstream.flatters { 0 } else { upstream.delay_ms };
+
+        let delay_ms = if is_probe && upstream.fresh_for_probes { 0 } else { upstream.delay_ms };
+        let until = self.cluster.clock.wall().get() - delay_ms;
         let newest = self.ticks.iter().rfind(|time| **time <= until).copied().unwrap_or(START_MS);
         if newest > connection.sent_ms {
             connection.sent_ms = newest;
             messages.push(checkpoint(&self.cluster.checkpoint(newest)));
         }
+
         messages.into_iter().all(|message| connection.line.sender.try_send(message).is_ok()) && !is_probe
     }
 
@@ -138,6 +148,7 @@ impl Tree {
         for _ in 0..4 {
             tokio::task::yield_now().await;
         }
+
         self.cluster.clock.advance(Duration::from_millis(STEP_MS));
         self.clock.advance(Duration::from_millis(STEP_MS));
         let now = self.cluster.clock.wall().get();
@@ -146,8 +157,8 @@ impl Tree {
         }
     }
 
-    /// Lets time pass, and returns the greatest age of the edge's checkpoint in milliseconds.
-    async fn pass(&mut self, seconds: u64) -> u64 {
+    /// Advances time, and returns the maximum age that the edge's checkpoint reached, in milliseconds.
+    async fn advance(&mut self, seconds: u64) -> u64 {
         let mut oldest = 0;
         for _ in 0..seconds * 1000 / STEP_MS {
             self.step().await;
@@ -163,31 +174,34 @@ impl Tree {
 }
 
 #[tokio::test]
-async fn relay_that_dies_is_left_within_a_second_and_followed_again_when_it_is_back() {
+async fn edge_leaves_dead_relay_and_returns_when_it_recovers() {
     let mut tree = Tree::start(0);
-    tree.pass(5).await;
+    tree.advance(5).await;
+
     tree.change(0, |first| first.is_dead = true);
-    tree.pass(1).await;
+    tree.advance(1).await;
     assert_eq!(tree.upstream(), "second");
-    assert!(tree.pass(20).await < 1200, "probes leave no gap");
+    assert!(tree.advance(20).await < 1200, "probes leave no gap");
+
     tree.change(0, |first| first.is_dead = false);
-    assert!(tree.pass(35).await < 1200);
+    assert!(tree.advance(35).await < 1200);
     assert_eq!((tree.upstream().as_str(), tree.count(|upstream| upstream.streams)), ("first", [2, 1, 0]));
     assert_eq!(tree.count(|upstream| upstream.probes), [2, 0, 0], "the control node has felt nothing");
 }
 
 #[tokio::test]
-async fn relay_that_is_late_or_silent_is_left_within_three_seconds_whatever_the_clock_shows() {
+async fn edge_leaves_lagging_relay_regardless_of_clock_skew() {
     for (skew_ms, delay_ms) in [(0, 2000), (3_600_000, 2000), (-3_600_000, 2000), (0, 3_600_000)] {
         let mut tree = Tree::start(skew_ms);
-        tree.pass(10).await;
+        tree.advance(10).await;
         assert_eq!(
             tree.count(|upstream| upstream.streams),
             [1, 0, 0],
             "a wrong clock is no reason to leave: {skew_ms}"
         );
+
         tree.change(0, |first| first.delay_ms = delay_ms);
-        assert!(tree.pass(40).await < 3000, "{skew_ms}, {delay_ms}");
+        assert!(tree.advance(40).await < 3000, "{skew_ms}, {delay_ms}");
         assert_eq!(
             (tree.upstream().as_str(), tree.count(|upstream| upstream.streams)),
             ("second", [1, 1, 0]),
@@ -197,36 +211,44 @@ async fn relay_that_is_late_or_silent_is_left_within_three_seconds_whatever_the_
 }
 
 #[tokio::test]
-async fn relays_that_both_fall_behind_slowly_are_left_for_the_control_node() {
+async fn edge_falls_back_to_control_node_when_all_relays_lag() {
     let mut tree = Tree::start(0);
     for second in 0..40 {
-        (0..2).for_each(|relay| tree.change(relay, |relay| relay.delay_ms = second * 100));
-        assert!(tree.pass(1).await < 3000, "after {second} s");
+        for peer in 0..2 {
+            tree.change(peer, |relay| relay.delay_ms = second * 100);
+        }
+        assert!(tree.advance(1).await < 3000, "after {second} s");
     }
     assert_eq!(tree.upstream(), "control");
 }
 
 #[tokio::test]
-async fn relay_that_passes_probes_and_stalls_streams_is_tried_ever_more_rarely() {
+async fn relay_that_passes_probes_but_stalls_is_retried_with_backoff() {
     let mut tree = Tree::start(0);
-    tree.pass(2).await;
-    tree.change(0, |first| (first.delay_ms, first.flatters) = (3_600_000, true));
-    assert!(tree.pass(120).await < 3300);
+    tree.advance(2).await;
+    tree.change(0, |first| {
+        first.delay_ms = 3_600_000;
+        first.fresh_for_probes = true;
+    });
+
+    assert!(tree.advance(120).await < 3300);
     let [first, _, control] = tree.count(|upstream| upstream.streams);
     assert!((3..=5).contains(&first) && control == 0, "{first} and {control} streams");
 }
 
 #[tokio::test]
-async fn control_plane_that_is_down_makes_nobody_reconnect_and_an_empty_edge_still_fills() {
+async fn control_plane_outage_causes_no_reconnects() {
     let mut tree = Tree::start(0);
     tree.is_ticking = false;
     tree.change(2, |control| control.is_dead = true);
-    tree.pass(120).await;
+
+    tree.advance(120).await;
     assert_eq!(tree.status.borrow().published, Some(tree.cluster.position()));
     assert_eq!(tree.count(|upstream| upstream.streams), [1, 0, 0]);
     assert!(tree.count(|upstream| upstream.probes)[1] < 30);
+
     tree.is_ticking = true;
-    tree.pass(2).await;
-    assert!(tree.pass(10).await < 1200);
+    tree.advance(2).await;
+    assert!(tree.advance(10).await < 1200);
     assert_eq!(tree.count(|upstream| upstream.streams), [1, 0, 0]);
 }

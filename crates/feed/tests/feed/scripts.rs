@@ -1,5 +1,5 @@
-//! Golden scripts. A script gives commands to a control plane and to edges, or sends messages to an edge itself, and
-//! records all that happens. To write the expected output anew, set `UPDATE_GOLDENFILES=1` and review the difference.
+//! Golden scripts. A script gives commands to a control plane and to edges, or injects messages into an edge, and
+//! records what happens. To regenerate the expected output, set `UPDATE_GOLDENFILES=1` and review the diff.
 //!
 //! Commands to the control plane: `commit NUMBER...`, `write N` (N change sets, applied one by one), `run N` (applied
 //! as one run), `tick [N]`, `stale-tick 2s`, `pass 10s`, `clock 5s`, `restart [window=N] [chain-points=0]`,
@@ -11,9 +11,9 @@
 //!
 //! Messages from the script itself: `connect a hand`, then `send a WHAT`. `hand.rs` lists them.
 //!
-//! Time passes only with `tick` and `pass`, and is printed as the time since the start. The script carries control's
-//! messages to one edge after the other, in the order of their names, until nothing moves. So the output is the same in
-//! each run. Counters that an alarm would watch are printed when they move.
+//! Time advances only with `tick` and `pass`, and is printed relative to the start. The runner delivers messages to one
+//! edge at a time, in name order, until all are idle, so the output is deterministic. Counters that an alert would
+//! watch are printed when they change.
 
 mod counters;
 mod hand;
@@ -52,7 +52,7 @@ macro_rules! scripts {
 scripts! {
     tail;
     window_and_snapshot;
-    refusals_and_healing;
+    rejections_and_healing;
     recovery;
     corruption;
     checkpoints_and_age;
@@ -64,7 +64,7 @@ scripts! {
 
 struct Script {
     runtime: tokio::runtime::Runtime,
-    stage: Stage,
+    fixture: Fixture,
 }
 
 impl Script {
@@ -72,7 +72,7 @@ impl Script {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         Self {
             runtime,
-            stage: Stage {
+            fixture: Fixture {
                 cluster: TestCluster::new(),
                 nodes: BTreeMap::new(),
                 counters: counters.clone(),
@@ -90,26 +90,31 @@ impl Runner for Script {
             .filter(|argument| argument.key.is_none())
             .map(|argument| argument.value.as_str())
             .collect();
-        let mut args = Args(line.consume_args(), words.join(" "));
-        self.runtime.block_on(self.stage.run(&line.name, &mut args))?;
-        args.0.reject_rest()?;
-        Ok(std::mem::take(&mut self.stage.out))
+        let mut args = Args { consumer: line.consume_args(), positional: words.join(" ") };
+
+        self.runtime.block_on(self.fixture.run(&line.name, &mut args))?;
+        args.consumer.reject_rest()?;
+        Ok(std::mem::take(&mut self.fixture.out))
     }
 }
 
-struct Stage {
+struct Fixture {
     cluster: TestCluster,
     nodes: BTreeMap<String, Node>,
     counters: Counters,
     out: String,
 }
 
-/// The arguments of a line, and those without a key joined as one text.
-struct Args<'a>(ArgumentConsumer<'a>, String);
+/// The arguments of a script line.
+struct Args<'a> {
+    consumer: ArgumentConsumer<'a>,
+    /// The arguments without a key, joined by spaces.
+    positional: String,
+}
 
 impl Args<'_> {
     fn next(&mut self) -> Result<String, Failure> {
-        Ok(self.0.next_pos().ok_or("an argument is missing")?.value.clone())
+        Ok(self.consumer.next_pos().ok_or("an argument is missing")?.value.clone())
     }
 
     fn number(&mut self) -> Result<u64, Failure> {
@@ -117,16 +122,16 @@ impl Args<'_> {
     }
 
     fn number_or(&mut self, default: u64) -> Result<u64, Failure> {
-        Ok(self.0.next_pos().map(|argument| argument.value.parse()).transpose()?.unwrap_or(default))
+        Ok(self.consumer.next_pos().map(|argument| argument.value.parse()).transpose()?.unwrap_or(default))
     }
 
     fn key(&mut self, key: &str) -> Result<Option<u64>, Failure> {
-        Ok(self.0.lookup(key).map(|argument| argument.value.parse()).transpose()?)
+        Ok(self.consumer.lookup(key).map(|argument| argument.value.parse()).transpose()?)
     }
 
     /// Returns true if the next argument is this word, and false if there is none. Any other word is an error.
     fn word(&mut self, word: &str) -> Result<bool, Failure> {
-        match self.0.next_pos() {
+        match self.consumer.next_pos() {
             None => Ok(false),
             Some(argument) if argument.value == word => Ok(true),
             Some(other) => Err(format!("expected {word} or nothing, not {}", other.value).into()),
@@ -147,7 +152,7 @@ fn millis(text: &str) -> Result<u64, Failure> {
     }
 }
 
-impl Stage {
+impl Fixture {
     async fn run(&mut self, command: &str, args: &mut Args<'_>) -> Result<(), Failure> {
         match command {
             "commit" | "write" | "run" => self.write(command, args)?,
@@ -172,6 +177,7 @@ impl Stage {
             "open" => self.open(args).await?,
             _ => self.edge(command, args).await?,
         }
+
         self.pump().await
     }
 
@@ -181,12 +187,13 @@ impl Stage {
             let text = format!("value of {revision};");
             [text.as_bytes(), &b"."[..].repeat(bytes)].concat()
         };
+
         let next = self.cluster.position().revision.get() + 1;
         if command == "commit" {
-            let gone = args.key("delete")?.map(delete);
-            let numbers = args.0.rest_pos();
+            let deletion = args.key("delete")?.map(delete);
+            let numbers = args.consumer.rest_pos();
             let puts = numbers.iter().map(|number| Ok(put(number.value.parse()?, content(next))));
-            let changes: Vec<Change> = puts.chain(gone.map(Ok)).collect::<Result<_, Failure>>()?;
+            let changes: Vec<Change> = puts.chain(deletion.map(Ok)).collect::<Result<_, Failure>>()?;
             self.cluster.commit(changes);
         } else {
             let count = args.number()?;
@@ -194,9 +201,12 @@ impl Stage {
             if command == "run" {
                 self.cluster.commit_run(sets.collect());
             } else {
-                sets.for_each(|changes| drop(self.cluster.commit(changes)));
+                for changes in sets {
+                    self.cluster.commit(changes);
+                }
             }
         }
+
         writeln!(self.out, "control is at {}", self.cluster.position())?;
         Ok(())
     }
@@ -215,12 +225,13 @@ impl Stage {
         Ok(())
     }
 
-    /// Starts a new process of the control node. All streams end, and the window is empty.
+    /// Restarts the control node. All streams close, and the window is empty.
     fn restart(&mut self, command: &str, args: &mut Args<'_>) -> Result<(), Failure> {
         let mut options = options();
         if let Some(sets) = args.key("window")? {
             options.window.sets_max = sets as usize;
         }
+
         if command == "restore" {
             self.cluster.restore(args.number()?, options);
         } else {
@@ -230,9 +241,16 @@ impl Stage {
                 self.cluster.publisher.restore_chain_points(chain_points);
             }
         }
-        self.nodes.values_mut().for_each(Node::control_gone);
+
+        self.disconnect_all();
         writeln!(self.out, "control begins at {}", self.cluster.position())?;
         Ok(())
+    }
+
+    fn disconnect_all(&mut self) {
+        for node in self.nodes.values_mut() {
+            node.disconnect();
+        }
     }
 
     /// Changes who signs: another control node, another signer set, or another generation.
@@ -240,21 +258,21 @@ impl Stage {
         match command {
             "control" => {
                 self.cluster.publish_by(NodeId::new(args.number()?));
-                self.nodes.values_mut().for_each(Node::control_gone);
+                self.disconnect_all();
                 writeln!(self.out, "control node {} begins at {}", self.cluster.node, self.cluster.position())?;
                 return Ok(());
             }
             "signers" => {
                 let by = args.key("by")?.map_or(self.cluster.node, NodeId::new);
                 let members: Vec<NodeId> = args
-                    .0
+                    .consumer
                     .rest_pos()
                     .iter()
                     .map(|argument| argument.value.parse().map(NodeId::new))
                     .collect::<Result<_, _>>()?;
                 self.cluster.adopt(&members, &[by]);
             }
-            "recovery-key" => self.cluster.name_recovery_key(&recovery_key()),
+            "recovery-key" => self.cluster.set_recovery_key(&recovery_key()),
             "forget-generation" => {
                 let generation = self.cluster.propagated().generation();
                 self.cluster.commit(vec![Change { key: TypedKey::Generation { generation }.encode(), value: None }]);
@@ -265,10 +283,11 @@ impl Stage {
                 let node = NodeId::new(args.key("node")?.unwrap_or(2));
                 let key = if args.word("by-other-key")? { other_key() } else { recovery_key() };
                 let signed = self.cluster.recover(of, above, node, &key);
-                self.nodes.values_mut().for_each(Node::control_gone);
+                self.disconnect_all();
                 writeln!(self.out, "a generation begins at {}", signed.statement.begins)?;
             }
         }
+
         writeln!(self.out, "control is at {}", self.cluster.position())?;
         Ok(())
     }
@@ -283,6 +302,7 @@ impl Stage {
                 if row.connected { "connected".into() } else { format!("gone for {}", words::duration(unseen)) };
             writeln!(self.out, "{name} holds {holds}, {since}")?;
         }
+
         let tip = self.cluster.position();
         let live = acks.count_live(tip, |_| true);
         writeln!(self.out, "{tip} is live on {} of {}", live.live, live.of)?;
@@ -291,9 +311,10 @@ impl Stage {
 
     async fn open(&mut self, args: &mut Args<'_>) -> Result<(), Failure> {
         let name = args.next()?;
-        // Only edge `a` is in the registry. The others get in because the transport has accepted them.
+        // Only edge `a` is in the registry. The others are admitted because the transport has accepted them.
         let letter = name.bytes().next().map_or(0, |letter| u64::from(letter.saturating_sub(b'a')));
         let id = NodeId::new(EDGE.get() + letter);
+
         let node = self.nodes.entry(name.clone()).or_insert_with(|| Node::new(&self.cluster.clock, id));
         if let Some(bytes) = args.key("snapshot-every")? {
             node.machine.snapshot_every_bytes = bytes;
@@ -304,12 +325,13 @@ impl Stage {
     async fn edge(&mut self, command: &str, args: &mut Args<'_>) -> Result<(), Failure> {
         let name = args.next()?;
         let node = self.nodes.get_mut(&name).ok_or_else(|| format!("{command}: no edge {name}"))?;
+
         match command {
-            "connect" if args.1.ends_with(" hand") => {
+            "connect" if args.positional.ends_with(" hand") => {
                 args.next()?;
                 node.connect(None);
             }
-            "connect" if args.1.ends_with(" replaced") => {
+            "connect" if args.positional.ends_with(" replaced") => {
                 args.next()?;
                 let replaced = self.cluster.replaced.as_ref().ok_or("control was never recovered")?;
                 node.connect(Some((replaced, 64)));
@@ -318,14 +340,14 @@ impl Stage {
                 node.connect(Some((&self.cluster.publisher, args.key("room")?.unwrap_or(64) as usize)));
                 node.reads(args.key("reads")?.unwrap_or(u64::MAX))?;
             }
-            "disconnect" => node.control_gone(),
+            "disconnect" => node.disconnect(),
             "hold" => node.reads(0)?,
             "release" => node.reads(u64::MAX)?,
             "copy" => node.copy(&self.cluster.publisher),
             "send" => {
                 let held = node.revision();
-                let made = hand::make(&self.cluster, held, &args.next()?, args)?;
-                node.send(&args.1, made, &mut self.out)?;
+                let messages = hand::make(&self.cluster, held, &args.next()?, args)?;
+                node.send(&args.positional, messages, &mut self.out)?;
             }
             "close" => node.close().await?,
             "crash" => node.crash(&SimEntropy::new(args.number()?)).await,
@@ -339,6 +361,7 @@ impl Stage {
         Ok(())
     }
 
+    /// Delivers messages until every edge is idle.
     async fn pump(&mut self) -> Result<(), Failure> {
         loop {
             settle().await;
@@ -350,12 +373,13 @@ impl Stage {
                 break;
             }
         }
-        self.counters.tell(&mut self.out)
+
+        self.counters.print_changes(&mut self.out)
     }
 }
 
 #[test]
-fn plane_restored_from_a_copy_stands_where_the_copy_was_made() {
+fn restored_cluster_is_at_backup_position() {
     let mut cluster = TestCluster::new();
     cluster.write(4);
     cluster.restore(3, options());

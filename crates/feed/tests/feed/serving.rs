@@ -1,5 +1,5 @@
-//! Tests a publisher on whole streams: what it sends to subscribers and which of them it rejects. The test moves the
-//! clock.
+//! Tests a publisher over whole streams: what it sends to subscribers, and which of them it rejects. The test advances
+//! the clock.
 
 use std::{
     sync::{Arc, Mutex},
@@ -23,23 +23,26 @@ use crate::{
 };
 
 #[tokio::test]
-async fn subscriber_that_does_not_read_slows_nobody_and_falls_to_a_snapshot() {
+async fn slow_subscriber_blocks_nobody_and_falls_back_to_snapshot() {
     let mut cluster = TestCluster::new();
     cluster.write(5);
     let quick_edge = Edge::new(&cluster.clock);
     let slow_edge = Edge::new(&cluster.clock);
+
     let mut quick = start(&cluster, quick_edge.open(), NodeId::new(8));
     let (link, _quick) = served(&cluster.publisher, NodeId::new(8), 4);
     quick.dialer.add(link);
     let (mut slow, _slow) = served(&cluster.publisher, EDGE, 2);
     slow.sender.send(hello(Some((at(5), cluster.history[5].chain_hash())))).await.unwrap();
     settle().await;
+
     // Write far more than the window of 16 while the slow subscriber reads nothing.
     for _ in 0..100 {
         cluster.write(1);
         settle().await;
     }
-    quick.until("the quick one", |status| status.published == Some(at(106))).await;
+    quick.wait_until("the quick one", |status| status.published == Some(at(106))).await;
+
     // Now it reads the messages that were already sent, then a snapshot, then the changes after it.
     let mut core = slow_edge.open();
     core.handle(vec![batch(
@@ -51,22 +54,24 @@ async fn subscriber_that_does_not_read_slows_nobody_and_falls_to_a_snapshot() {
         )),
     )])
     .unwrap();
+
     let mut snapshots = 0;
     while core.published() < Some(at(106)) {
         let message = tokio::time::timeout(Duration::from_secs(20), slow.receiver.recv()).await.unwrap().unwrap();
         snapshots += usize::from(matches!(message.message, Some(Message::SnapshotBegin(_))));
         core.handle(vec![message]).unwrap();
     }
+
     assert_eq!(snapshots, 1);
     assert_eq!(
-        slow_edge.seen.served().map(|served| served.state.state_root()),
+        slow_edge.observer.served().map(|served| served.state.state_root()),
         Some(cluster.propagated().state_root())
     );
-    quick.end().await;
+    quick.shutdown().await;
 }
 
 #[tokio::test]
-async fn subscribers_at_the_same_point_get_the_same_bytes() {
+async fn subscribers_at_same_position_share_buffers() {
     let mut cluster = TestCluster::new();
     let mut links = Vec::new();
     for node in 20..23 {
@@ -75,6 +80,7 @@ async fn subscribers_at_the_same_point_get_the_same_bytes() {
         links.push((link, serving));
     }
     settle().await;
+
     cluster.write(1);
     let mut seen = Vec::new();
     for (link, _) in &mut links {
@@ -86,6 +92,7 @@ async fn subscribers_at_the_same_point_get_the_same_bytes() {
         }
         seen.push(batches);
     }
+
     let bytes = |batch: &wire::internal::Batch| (batch.seal_encoded.as_ptr(), batch.change_sets_encoded[0].as_ptr());
     for other in &seen[1..] {
         assert_eq!(bytes(&other[1]), bytes(&seen[0][1]), "the very same memory, not a copy");
@@ -100,7 +107,7 @@ fn named_hello(node: u64, held: Option<(Position, Hash)>) -> SubscribeUp {
     let hello = Hello {
         cluster: Bytes::copy_from_slice(CLUSTER.as_bytes()),
         node,
-        position: held.map(|(position, _)| out(position)),
+        position: held.map(|(position, _)| encode_position(position)),
         chain_hash: held.map(|(_, hash)| Bytes::copy_from_slice(hash.as_bytes())).unwrap_or_default(),
         feature_level: 1,
         ..Hello::default()
@@ -108,13 +115,13 @@ fn named_hello(node: u64, held: Option<(Position, Hash)>) -> SubscribeUp {
     SubscribeUp { message: Some(Up::Hello(hello)) }
 }
 
-fn out(position: Position) -> FeedPosition {
+fn encode_position(position: Position) -> FeedPosition {
     FeedPosition { generation: position.generation.get(), revision: position.revision.get() }
 }
 
 fn ack(position: Position, hash: Hash) -> SubscribeUp {
     let ack = Ack {
-        position: Some(out(position)),
+        position: Some(encode_position(position)),
         chain_hash: Bytes::copy_from_slice(hash.as_bytes()),
         feature_level: 1,
         ..Ack::default()
@@ -133,10 +140,11 @@ async fn rejection(link: &mut Link<SubscribeUp, SubscribeDown>) -> RefusedKind {
 }
 
 #[tokio::test]
-async fn subscription_that_cannot_be_served_is_rejected_by_its_own_kind() {
+async fn invalid_subscription_is_rejected_with_specific_kind() {
     let mut cluster = TestCluster::new();
     cluster.write(9);
     cluster.tick();
+
     let hash = |revision: usize| cluster.history[revision].chain_hash();
     let wrong = Hash::from_bytes([5; 32]);
     let change = |change: fn(&mut Hello)| {
@@ -150,11 +158,14 @@ async fn subscription_that_cannot_be_served_is_rejected_by_its_own_kind() {
     let marked = |held, position: Position, hash: Hash| {
         let mut up = hello(held);
         if let Some(Up::Hello(hello)) = &mut up.message {
-            hello.marks =
-                vec![ChainMark { position: Some(out(position)), chain_hash: Bytes::copy_from_slice(hash.as_bytes()) }];
+            hello.marks = vec![ChainMark {
+                position: Some(encode_position(position)),
+                chain_hash: Bytes::copy_from_slice(hash.as_bytes()),
+            }];
         }
         up
     };
+
     let cases = [
         ("no hello first", ack(at(1), wrong), RefusedKind::Protocol),
         ("an empty message", SubscribeUp { message: None }, RefusedKind::Protocol),
@@ -164,7 +175,10 @@ async fn subscription_that_cannot_be_served_is_rejected_by_its_own_kind() {
         ("an old binary", change(|hello| hello.feature_level = 0), RefusedKind::FeatureLevel),
         (
             "a hash cut off",
-            change(|hello| (hello.position, hello.chain_hash) = (Some(out(at(1))), Bytes::from_static(b"x"))),
+            change(|hello| {
+                hello.position = Some(encode_position(at(1)));
+                hello.chain_hash = Bytes::from_static(b"x");
+            }),
             RefusedKind::Protocol,
         ),
         ("too many marks", change(|hello| hello.marks = vec![ChainMark::default(); 9]), RefusedKind::Protocol),
@@ -176,6 +190,7 @@ async fn subscription_that_cannot_be_served_is_rejected_by_its_own_kind() {
         ("a fork below", hello(Some((at(4), wrong))), RefusedKind::Fork),
         ("a newer generation", hello(Some((other_generation, hash(3)))), RefusedKind::Generation),
     ];
+
     for (case, up, kind) in cases {
         let (mut link, serving) = served(&cluster.publisher, EDGE, 4);
         link.sender.send(up).await.unwrap();
@@ -187,10 +202,11 @@ async fn subscription_that_cannot_be_served_is_rejected_by_its_own_kind() {
 
 /// The node may still reach the newer generation, because it may have started from data of the generation before.
 #[tokio::test]
-async fn node_that_has_heard_no_tick_is_behind_and_not_replaced() {
+async fn publisher_without_tick_reports_behind_for_newer_generation() {
     let mut cluster = TestCluster::new();
     cluster.write(9);
     let newer = Some((Position::new(types::Generation::new(4), types::Revision::new(3)), Hash::ZERO));
+
     for kind in [RefusedKind::Behind, RefusedKind::Generation] {
         let (mut link, _) = served(&cluster.publisher, EDGE, 4);
         link.sender.send(hello(newer)).await.unwrap();
@@ -200,7 +216,7 @@ async fn node_that_has_heard_no_tick_is_behind_and_not_replaced() {
 }
 
 #[tokio::test]
-async fn subscriber_is_cut_when_revoked_doubled_or_lying() {
+async fn revoked_duplicate_or_lying_subscriber_is_disconnected() {
     let mut cluster = TestCluster::new();
     cluster.write(3);
     let held = Some((at(2), cluster.history[2].chain_hash()));
@@ -228,13 +244,14 @@ async fn subscriber_is_cut_when_revoked_doubled_or_lying() {
     cluster.commit(vec![Change { key, value: Some(record.encode()) }]);
     assert_eq!(rejection(&mut new).await, RefusedKind::Revoked);
     assert!(matches!(serving.await.unwrap(), ServeEnd::Rejected { kind: RefusedKind::Revoked, .. }));
+
     let (mut again, _) = served(&cluster.publisher, EDGE, 8);
     again.sender.send(hello(held)).await.unwrap();
     assert_eq!(rejection(&mut again).await, RefusedKind::Revoked, "and it does not come in again");
 }
 
 #[tokio::test]
-async fn subscriber_that_says_nothing_or_takes_nothing_is_given_up() {
+async fn silent_or_stalled_subscriber_times_out() {
     let mut cluster = TestCluster::new();
     cluster.write(3);
     let (mut silent, _) = served(&cluster.publisher, EDGE, 8);
@@ -247,20 +264,22 @@ async fn subscriber_that_says_nothing_or_takes_nothing_is_given_up() {
     settle().await;
     cluster.clock.advance(Duration::from_secs(61));
     settle().await;
-    assert!(serving.is_finished(), "a refusal would wait as long again");
+    assert!(serving.is_finished(), "sending a rejection would block for as long again");
     assert!(matches!(serving.await.unwrap(), ServeEnd::Rejected { kind: RefusedKind::TooSlow, .. }));
 }
 
 #[tokio::test]
-async fn streams_beyond_the_bound_are_rejected_and_a_place_is_free_again_afterwards() {
+async fn subscriber_limit_rejects_until_slot_is_freed() {
     let mut small = options();
     small.subscribers_max = 1;
     let cluster = TestCluster::with(small);
     let (mut first, serving) = served(&cluster.publisher, EDGE, 8);
     first.sender.send(hello(None)).await.unwrap();
     settle().await;
+
     let (mut second, _) = served(&cluster.publisher, NodeId::new(40), 8);
     assert_eq!(rejection(&mut second).await, RefusedKind::Busy);
+
     drop(first);
     assert!(matches!(serving.await.unwrap(), ServeEnd::Closed(_)));
     let (mut third, _) = served(&cluster.publisher, NodeId::new(40), 8);
@@ -268,21 +287,21 @@ async fn streams_beyond_the_bound_are_rejected_and_a_place_is_free_again_afterwa
     assert!(matches!(third.receiver.recv().await.unwrap().message, Some(Message::Welcome(_))));
 }
 
-/// Keeps all work until a test takes it.
+/// Holds offloaded jobs until the test runs them.
 #[derive(Default)]
-struct Kept(Mutex<Vec<Box<dyn FnOnce() + Send>>>);
+struct DeferredOffload(Mutex<Vec<Box<dyn FnOnce() + Send>>>);
 
-impl Offload for Kept {
+impl Offload for DeferredOffload {
     fn run(&self, work: Box<dyn FnOnce() + Send>) {
         self.0.lock().unwrap().push(work);
     }
 }
 
 #[tokio::test]
-async fn subscribers_that_wait_for_a_snapshot_take_one_thread_between_them() {
+async fn subscribers_waiting_for_snapshot_share_one_thread() {
     let mut cluster = TestCluster::new();
     cluster.write(60);
-    let offload = Arc::new(Kept::default());
+    let offload = Arc::new(DeferredOffload::default());
     let parts = PublisherParts {
         clock: cluster.clock.clone(),
         offload: offload.clone(),
@@ -290,26 +309,32 @@ async fn subscribers_that_wait_for_a_snapshot_take_one_thread_between_them() {
         acks: Acks::new(AcksOptions::default(), cluster.clock.clone()),
     };
     let publisher = Publisher::new(options(), signing_key(), parts, &cluster.state);
+
     let mut links = Vec::new();
     for node in 20..25 {
         let (mut link, serving) = served(&publisher, NodeId::new(node), 64);
         link.sender.send(named_hello(node, None)).await.unwrap();
         links.push((link, serving));
     }
+
     for _ in &links {
         settle().await;
         let work = std::mem::take(&mut *offload.0.lock().unwrap());
         assert_eq!(work.len(), 1);
-        work.into_iter().for_each(|work| work());
+        for job in work {
+            job();
+        }
     }
 }
 
 #[tokio::test]
-async fn snapshot_is_resumed_over_another_stream_at_the_chunk_that_is_missing() {
+async fn snapshot_resumes_on_new_stream_at_missing_chunk() {
     let mut cluster = TestCluster::new();
     cluster.write(60);
     let edge = Edge::new(&cluster.clock);
     let mut core = edge.open();
+
+    // Disconnect after two chunks.
     let (mut link, serving) = served(&cluster.publisher, EDGE, 1);
     link.sender.send(hello(None)).await.unwrap();
     while core.resume().is_none_or(|resume| resume.next_chunk < 2) {
@@ -319,6 +344,7 @@ async fn snapshot_is_resumed_over_another_stream_at_the_chunk_that_is_missing() 
     serving.await.unwrap();
     core.forget_stream();
     cluster.write(2);
+
     let resume = core.resume().unwrap();
     let (mut link, _serving) = served(&cluster.publisher, EDGE, 4);
     let mut up = hello(None);
@@ -326,6 +352,7 @@ async fn snapshot_is_resumed_over_another_stream_at_the_chunk_that_is_missing() 
         hello.resume = Some(SnapshotResume { ..resume });
     }
     link.sender.send(up).await.unwrap();
+
     let mut begins = Vec::new();
     while core.published() < Some(cluster.position()) {
         let message = tokio::time::timeout(Duration::from_secs(20), link.receiver.recv()).await.unwrap().unwrap();
@@ -338,7 +365,7 @@ async fn snapshot_is_resumed_over_another_stream_at_the_chunk_that_is_missing() 
 }
 
 #[tokio::test]
-async fn snapshot_is_resumed_though_a_smaller_one_of_the_same_state_was_made_since() {
+async fn full_snapshot_resumes_after_delta_of_same_state_was_cut() {
     let mut cluster = TestCluster::new();
     cluster.write(60);
     let before = Some((cluster.position(), cluster.propagated().chain_hash()));
@@ -347,9 +374,12 @@ async fn snapshot_is_resumed_though_a_smaller_one_of_the_same_state_was_made_sin
     settle().await;
     drop(first);
     serving.await.unwrap();
+
     for _ in 0..40 {
         cluster.commit(vec![put(1, "again and again")]);
     }
+
+    // Disconnect after two chunks of a full snapshot.
     let mut core = Edge::new(&cluster.clock).open();
     let (mut link, serving) = served(&cluster.publisher, EDGE, 1);
     link.sender.send(hello(None)).await.unwrap();
@@ -359,10 +389,12 @@ async fn snapshot_is_resumed_though_a_smaller_one_of_the_same_state_was_made_sin
     drop(link);
     serving.await.unwrap();
     core.forget_stream();
+
     // This subscriber has the state of the first snapshot, so it gets only the differences.
     let (mut other, _other) = served(&cluster.publisher, NodeId::new(21), 64);
     other.sender.send(named_hello(21, before)).await.unwrap();
     settle().await;
+
     let (mut link, _serving) = served(&cluster.publisher, EDGE, 4);
     let mut up = hello(None);
     if let Some(Up::Hello(hello)) = &mut up.message {
@@ -375,11 +407,12 @@ async fn snapshot_is_resumed_though_a_smaller_one_of_the_same_state_was_made_sin
 }
 
 #[tokio::test]
-async fn checkpoint_is_signed_only_for_a_tick_near_this_nodes_clock() {
+async fn checkpoint_is_signed_only_for_tick_near_local_clock() {
     let mut cluster = TestCluster::new();
     let (mut link, _serving) = served(&cluster.publisher, EDGE, 8);
     link.sender.send(hello(None)).await.unwrap();
     settle().await;
+
     use seams::Clock;
     let now = cluster.clock.wall().get();
     for far in [now - 1001, now + 1001] {
@@ -388,6 +421,7 @@ async fn checkpoint_is_signed_only_for_a_tick_near_this_nodes_clock() {
     cluster.write(1);
     settle().await;
     cluster.publisher.ticked(&cluster.state, UnixMillis::new(now - 999));
+
     let mut checkpoints = Vec::new();
     let mut core = Edge::new(&cluster.clock).open();
     while checkpoints.is_empty() {
@@ -400,7 +434,7 @@ async fn checkpoint_is_signed_only_for_a_tick_near_this_nodes_clock() {
     assert_eq!(core.checkpoint_time(), Some(UnixMillis::new(now - 999)));
 }
 
-/// Hands every node an envelope whose epoch depends on the state's position.
+/// Gives every node an envelope whose epoch depends on the state's position.
 struct ByPosition;
 
 impl Handover for ByPosition {
@@ -411,7 +445,7 @@ impl Handover for ByPosition {
 }
 
 #[tokio::test]
-pub(crate) async fn what_was_sent_is_no_receipt_before_it_is_acknowledged() {
+pub(crate) async fn receipt_requires_acknowledgement() {
     let mut cluster = TestCluster::new();
     cluster.write(3);
     let (mut link, _serving) = served(&cluster.publisher, EDGE, 64);
@@ -421,19 +455,22 @@ pub(crate) async fn what_was_sent_is_no_receipt_before_it_is_acknowledged() {
         Some(Message::Batch(batch)) if !batch.seal_encoded.is_empty()
     ) {}
     settle().await;
+
     let durable = || cluster.publisher.acks().rows()[0].durable;
     assert_eq!(durable(), None, "all of it is there, and nothing is known to be durable");
+
     link.sender.send(ack(at(2), cluster.history[2].chain_hash())).await.unwrap();
     settle().await;
     assert_eq!(durable(), Some(at(2)));
 }
 
 #[tokio::test]
-async fn envelopes_are_handed_over_on_subscribing_and_when_they_change() {
+async fn envelopes_are_sent_on_subscribe_and_on_change() {
     let mut cluster = TestCluster::new();
-    cluster.hand_over(Arc::new(ByPosition));
+    cluster.restart_with_handover(Arc::new(ByPosition));
     let (mut link, _serving) = served(&cluster.publisher, EDGE, 64);
     link.sender.send(hello(Some((at(1), cluster.history[1].chain_hash())))).await.unwrap();
+
     let mut epochs = Vec::new();
     settle().await;
     cluster.tick();
@@ -442,9 +479,11 @@ async fn envelopes_are_handed_over_on_subscribing_and_when_they_change() {
         cluster.commit_run((0..10).map(|number| vec![put(number, "x")]).collect());
         settle().await;
     }
+
     let record = cluster.propagated().node(EDGE).unwrap().unwrap();
     cluster.commit(vec![Change { key: TypedKey::Node { node: EDGE }.encode(), value: Some(record.encode()) }]);
     settle().await;
+
     while let Some(Ok(message)) = link.receiver.recv().now_or_never() {
         if let Some(Message::Envelopes(envelopes)) = message.message {
             epochs.extend(envelopes.envelopes.into_iter().map(|envelope| (envelope.domain, envelope.epoch)));
@@ -454,7 +493,7 @@ async fn envelopes_are_handed_over_on_subscribing_and_when_they_change() {
 }
 
 #[tokio::test]
-async fn second_snapshot_of_a_slow_subscriber_holds_only_what_has_changed() {
+async fn second_snapshot_for_slow_subscriber_is_delta() {
     let mut cluster = TestCluster::new();
     cluster.write(60);
     let edge = Edge::new(&cluster.clock);
@@ -462,10 +501,12 @@ async fn second_snapshot_of_a_slow_subscriber_holds_only_what_has_changed() {
     let (mut link, _serving) = served(&cluster.publisher, EDGE, 1);
     link.sender.send(hello(None)).await.unwrap();
     settle().await;
-    // The window moves past the first snapshot while that is on its way.
+
+    // The window moves past the first snapshot while that is in flight.
     for _ in 0..40 {
         cluster.commit(vec![put(1, "again and again")]);
     }
+
     let mut sizes = Vec::new();
     while core.published() < Some(cluster.position()) {
         let message = tokio::time::timeout(Duration::from_secs(20), link.receiver.recv()).await.unwrap().unwrap();
@@ -478,15 +519,17 @@ async fn second_snapshot_of_a_slow_subscriber_holds_only_what_has_changed() {
 }
 
 #[tokio::test]
-async fn checkpoints_go_out_also_while_writes_never_pause() {
+async fn checkpoints_are_sent_under_continuous_writes() {
     let mut cluster = TestCluster::new();
     cluster.tick();
     for _ in 0..14 {
         cluster.commit(vec![put(1, vec![7; 1500])]);
     }
+
     let (mut link, _serving) = served(&cluster.publisher, EDGE, 64);
     link.sender.send(hello(None)).await.unwrap();
     settle().await;
+
     let mut order = Vec::new();
     while let Some(Ok(message)) = link.receiver.recv().now_or_never() {
         match message.message {
@@ -499,12 +542,13 @@ async fn checkpoints_go_out_also_while_writes_never_pause() {
 }
 
 #[tokio::test]
-async fn subscriber_revoked_while_it_reads_a_snapshot_slowly_gets_no_more_of_it() {
+async fn revocation_stops_snapshot_in_progress() {
     let mut cluster = TestCluster::new();
     cluster.write(60);
     let (mut slow, serving) = served(&cluster.publisher, EDGE, 1);
     slow.sender.send(hello(None)).await.unwrap();
     settle().await;
+
     revoke(&mut cluster, EDGE);
     let mut chunks = 0;
     let kind = loop {
@@ -514,25 +558,27 @@ async fn subscriber_revoked_while_it_reads_a_snapshot_slowly_gets_no_more_of_it(
             _ => {}
         }
     };
+
     assert_eq!((kind, chunks), (RefusedKind::Revoked, 0));
     assert!(matches!(serving.await.unwrap(), ServeEnd::Rejected { kind: RefusedKind::Revoked, .. }));
 }
 
 #[tokio::test]
-async fn subscriber_is_not_fed_by_a_node_that_is_revoked() {
+async fn revoked_publisher_rejects_subscribers() {
     let mut cluster = TestCluster::new();
     cluster.write(3);
     revoke(&mut cluster, crate::harness::CONTROL);
     let (mut link, _serving) = served(&cluster.publisher, EDGE, 8);
     link.sender.send(hello(None)).await.unwrap();
-    assert_eq!(rejection(&mut link).await, RefusedKind::Unavailable, "an edge would refuse its signatures");
+    assert_eq!(rejection(&mut link).await, RefusedKind::Unavailable, "an edge would reject its signatures");
 }
 
 #[tokio::test]
-pub(crate) async fn position_presented_counts_only_when_its_history_is_ours_and_readers_see_it() {
+pub(crate) async fn hello_position_counts_only_if_on_chain_and_published() {
     let mut cluster = TestCluster::new();
     cluster.write(9);
     let own = cluster.history[4].chain_hash();
+
     let held_back = |hash: Hash| {
         let mut up = hello(Some((at(4), hash)));
         if let Some(Up::Hello(hello)) = &mut up.message {
@@ -542,6 +588,7 @@ pub(crate) async fn position_presented_counts_only_when_its_history_is_ours_and_
     };
     let forked = hello(Some((at(4), Hash::from_bytes([5; 32]))));
     let ahead = hello(Some((at(50), own)));
+
     for (case, up, durable) in [
         ("a fork", forked, None),
         ("ahead", ahead, None),

@@ -1,4 +1,5 @@
-//! An edge verifies a snapshot chunk by chunk, resumes it after a break, and shows it only when all of it is verified.
+//! An edge verifies a snapshot chunk by chunk, resumes it after a disconnect, and publishes it only once all of it is
+//! verified.
 
 use std::sync::Arc;
 
@@ -10,8 +11,8 @@ use types::ClusterId;
 use wire::internal::{SnapshotBegin, SnapshotChunk, SnapshotEnd, SubscribeDown, subscribe_down::Message};
 
 use crate::harness::{
-    CLUSTER, CONTROL, Edge, TestCluster, at, batch, delete, down, fault_of, other_key, position_and_state_root,
-    signing_key, take, value_key,
+    CLUSTER, CONTROL, Edge, TestCluster, at, batch, delete, deliver, down, error_name, other_key,
+    position_and_state_root, signing_key, value_key,
 };
 
 fn begin(begin: SnapshotBegin) -> SubscribeDown {
@@ -31,11 +32,11 @@ fn cut(cluster: &TestCluster) -> Cut {
 }
 
 fn send(core: &mut FollowerCore, cut: &Cut) -> feed::HandleOutcome {
-    take(core, begin(cut.begin(0)));
+    deliver(core, begin(cut.begin(0)));
     for index in 0..cut.chunks() {
-        take(core, chunk(cut.make_chunk(index).unwrap()));
+        deliver(core, chunk(cut.make_chunk(index).unwrap()));
     }
-    take(core, end())
+    deliver(core, end())
 }
 
 fn fixture() -> (TestCluster, Edge, FollowerCore) {
@@ -47,31 +48,35 @@ fn fixture() -> (TestCluster, Edge, FollowerCore) {
 }
 
 #[test]
-fn snapshot_is_installed_shown_acknowledged_and_there_after_a_restart() {
+fn installed_snapshot_is_published_and_survives_restart() {
     let (mut cluster, edge, mut core) = fixture();
     let cut = cut(&cluster);
-    assert!(cut.chunks() > 2, "the scene has several chunks: {}", cut.chunks());
+    assert!(cut.chunks() > 2, "the fixture has several chunks: {}", cut.chunks());
+
     let handled = send(&mut core, &cut);
     assert_eq!(handled.acknowledge.map(|synced| synced.position), Some(at(41)));
     assert_eq!(
-        edge.seen.served().map(|served| position_and_state_root(&served)),
+        edge.observer.served().map(|served| position_and_state_root(&served)),
         Some((at(41), cluster.propagated().state_root()))
     );
+
     // The change sets after the snapshot follow.
     cluster.write(1);
-    take(&mut core, batch(&cluster.sets[41..], Some(&cluster.sign())));
+    deliver(&mut core, batch(&cluster.sets[41..], Some(&cluster.sign())));
+
     edge.crash(core, &SimEntropy::new(1));
     let core = edge.open();
     assert_eq!(core.published(), Some(at(42)), "an empty log behind a snapshot is not a lost one");
 }
 
 #[test]
-pub(crate) fn snapshot_chunk_that_is_not_proven_is_rejected_by_name_and_healed() {
+pub(crate) fn invalid_snapshot_chunk_is_rejected() {
     let (cluster, edge, mut core) = fixture();
     let cut = cut(&cluster);
     let good = cut.make_chunk(1).unwrap();
     let records = records_of(&good);
     let encode = |records: &[(Vec<u8>, Vec<u8>)]| SnapshotChunk { records: encode(records), ..good.clone() };
+
     let lacking = encode(&records[1..]);
     let changed = {
         let mut records = records.clone();
@@ -83,7 +88,8 @@ pub(crate) fn snapshot_chunk_that_is_not_proven_is_rejected_by_name_and_healed()
         let mut records = records.clone();
         let one = records[0].1.clone();
         let other = records[1].1.clone();
-        (records[0].1, records[1].1) = (other, one);
+        records[0].1 = other;
+        records[1].1 = one;
         encode(&records)
     };
     let added = {
@@ -102,6 +108,7 @@ pub(crate) fn snapshot_chunk_that_is_not_proven_is_rejected_by_name_and_healed()
         records.push(records[0].clone());
         encode(&records)
     };
+
     let cases = [
         ("a record missing", lacking),
         ("a record changed", changed),
@@ -115,27 +122,29 @@ pub(crate) fn snapshot_chunk_that_is_not_proven_is_rejected_by_name_and_healed()
         ("out of order", SnapshotChunk { index: 2, ..good.clone() }),
         ("beyond the last", SnapshotChunk { index: 1000, ..good.clone() }),
     ];
+
     for (case, bad) in cases {
-        take(&mut core, begin(cut.begin(0)));
-        take(&mut core, chunk(cut.make_chunk(0).unwrap()));
+        deliver(&mut core, begin(cut.begin(0)));
+        deliver(&mut core, chunk(cut.make_chunk(0).unwrap()));
+
         // A chunk that leaves out a whole bucket is valid for the buckets that it lists. Only the check at the end can
         // reject it.
-        let name = if case == "a bucket's records and its listing missing" {
-            take(&mut core, chunk(bad));
+        if case == "a bucket's records and its listing missing" {
+            deliver(&mut core, chunk(bad));
             for index in 2..cut.chunks() {
-                take(&mut core, chunk(cut.make_chunk(index).unwrap()));
+                deliver(&mut core, chunk(cut.make_chunk(index).unwrap()));
             }
-            assert_eq!(fault_of(core.handle(vec![end()])), "snapshot_whole", "{case}");
+            assert_eq!(error_name(core.handle(vec![end()])), "snapshot_whole", "{case}");
             continue;
-        } else {
-            fault_of(core.handle(vec![chunk(bad)]))
-        };
-        assert_eq!(name, "snapshot_chunk", "{case}");
-        assert_eq!(core.resume(), None, "{case}: what that sender sent is not gone on with");
-        assert!(edge.seen.served().is_none() && core.synced().is_none(), "{case}");
+        }
+
+        assert_eq!(error_name(core.handle(vec![chunk(bad)])), "snapshot_chunk", "{case}");
+        assert_eq!(core.resume(), None, "{case}: that sender's snapshot is not resumed");
+        assert!(edge.observer.served().is_none() && core.synced().is_none(), "{case}");
     }
+
     send(&mut core, &cut);
-    assert_eq!(edge.seen.position(), Some(at(41)));
+    assert_eq!(edge.observer.position(), Some(at(41)));
 }
 
 fn without_first_bucket(good: &SnapshotChunk, records: &[(Vec<u8>, Vec<u8>)]) -> SnapshotChunk {
@@ -146,18 +155,19 @@ fn without_first_bucket(good: &SnapshotChunk, records: &[(Vec<u8>, Vec<u8>)]) ->
 }
 
 #[test]
-fn snapshot_whose_whole_is_wrong_is_rejected_by_name() {
-    let (plane, edge, mut core) = fixture();
-    let cut = cut(&plane);
+fn snapshot_with_invalid_header_or_signature_is_rejected() {
+    let (cluster, edge, mut core) = fixture();
+    let cut = cut(&cluster);
     let good = cut.begin(0);
     let with_statement = |signed: Bytes| SnapshotBegin { seal_encoded: signed, ..good.clone() };
-    let statement = plane.sign().statement;
-    let with_meta = |place: usize| {
+    let statement = cluster.sign().statement;
+    let with_meta = |offset: usize| {
         let mut meta = BytesMut::from(&good.meta[..]);
-        meta[place] ^= 1;
+        meta[offset] ^= 1;
         SnapshotBegin { meta: meta.freeze(), ..good.clone() }
     };
     let other_cluster = state::BatchStatement { cluster: ClusterId::from_bytes([1; 16]), ..statement };
+
     let cases = [
         ("no signature", with_statement(Bytes::new()), "malformed"),
         ("another cluster", with_statement(signing_key().sign(other_cluster, CONTROL, 1).encode()), "wrong_cluster"),
@@ -169,29 +179,32 @@ fn snapshot_whose_whole_is_wrong_is_rejected_by_name() {
         ("begun in the middle", cut.begin(2), "protocol"),
     ];
     for (case, bad, fault) in cases {
-        assert_eq!(fault_of(core.handle(vec![begin(bad)])), fault, "{case}");
+        assert_eq!(error_name(core.handle(vec![begin(bad)])), fault, "{case}");
     }
+
     let unsigned = [
         ("another key", other_key().sign(statement, CONTROL, 1), "bad_signature"),
-        ("a stranger", other_key().sign(statement, types::NodeId::new(9), 1), "unknown_signer"),
+        ("an unknown signer", other_key().sign(statement, types::NodeId::new(9), 1), "unknown_signer"),
         ("another signer set", signing_key().sign(statement, CONTROL, 4), "wrong_signer_set"),
     ];
     for (case, signed, fault) in unsigned {
-        take(&mut core, begin(with_statement(signed.encode())));
+        deliver(&mut core, begin(with_statement(signed.encode())));
         for index in 0..cut.chunks() {
-            take(&mut core, chunk(cut.make_chunk(index).unwrap()));
+            deliver(&mut core, chunk(cut.make_chunk(index).unwrap()));
         }
-        assert_eq!(fault_of(core.handle(vec![end()])), fault, "{case}");
-        assert!(edge.seen.served().is_none(), "{case}");
+        assert_eq!(error_name(core.handle(vec![end()])), fault, "{case}");
+        assert!(edge.observer.served().is_none(), "{case}");
     }
-    take(&mut core, begin(cut.begin(0)));
-    assert_eq!(fault_of(core.handle(vec![end()])), "snapshot_whole", "ended before its chunks");
+
+    deliver(&mut core, begin(cut.begin(0)));
+    assert_eq!(error_name(core.handle(vec![end()])), "snapshot_whole", "ended before its chunks");
+
     send(&mut core, &cut);
-    assert_eq!(edge.seen.position(), Some(at(41)));
+    assert_eq!(edge.observer.position(), Some(at(41)));
 }
 
 #[test]
-fn snapshot_of_another_first_signer_set_is_rejected() {
+fn snapshot_from_unpinned_signer_set_is_rejected() {
     // The whole forged history is well-formed and signed by its own signer, but this signer set is not the pinned one.
     let (_, edge, mut core) = fixture();
     let forged = {
@@ -208,67 +221,75 @@ fn snapshot_of_another_first_signer_set_is_rejected() {
     };
     let signed = other_key().sign(forged.batch_statement(CLUSTER), CONTROL, 1);
     let cut = Cut::new(forged, Signed::encode(&signed), None, 2000);
-    take(&mut core, begin(cut.begin(0)));
+
+    deliver(&mut core, begin(cut.begin(0)));
     for index in 0..cut.chunks() {
-        take(&mut core, chunk(cut.make_chunk(index).unwrap()));
+        deliver(&mut core, chunk(cut.make_chunk(index).unwrap()));
     }
-    assert_eq!(fault_of(core.handle(vec![end()])), "untrusted_signer_set");
-    assert!(edge.seen.served().is_none());
+    assert_eq!(error_name(core.handle(vec![end()])), "untrusted_signer_set");
+    assert!(edge.observer.served().is_none());
 }
 
 #[test]
-fn snapshot_is_gone_on_with_after_the_stream_was_lost() {
+fn snapshot_resumes_after_disconnect() {
     let (cluster, edge, mut core) = fixture();
     let cut = cut(&cluster);
-    take(&mut core, begin(cut.begin(0)));
-    take(&mut core, chunk(cut.make_chunk(0).unwrap()));
-    take(&mut core, chunk(cut.make_chunk(1).unwrap()));
+    deliver(&mut core, begin(cut.begin(0)));
+    deliver(&mut core, chunk(cut.make_chunk(0).unwrap()));
+    deliver(&mut core, chunk(cut.make_chunk(1).unwrap()));
+
     core.forget_stream();
     let resume = core.resume().unwrap();
     assert_eq!(resume.next_chunk, 2);
     assert_eq!(resume.state_root, cut.state_root().as_bytes()[..]);
-    take(&mut core, begin(cut.begin(2)));
+
+    deliver(&mut core, begin(cut.begin(2)));
     for index in 2..cut.chunks() {
-        take(&mut core, chunk(cut.make_chunk(index).unwrap()));
+        deliver(&mut core, chunk(cut.make_chunk(index).unwrap()));
     }
-    take(&mut core, end());
-    assert_eq!(edge.seen.position(), Some(at(41)));
+    deliver(&mut core, end());
+    assert_eq!(edge.observer.position(), Some(at(41)));
 }
 
 #[test]
-fn snapshot_that_a_full_disk_cannot_take_ends_the_core_and_is_installed_when_there_is_room() {
+fn snapshot_on_full_disk_fails_core_and_installs_later() {
     let (cluster, edge, mut core) = fixture();
     let cut = cut(&cluster);
-    take(&mut core, begin(cut.begin(0)));
+    deliver(&mut core, begin(cut.begin(0)));
     for index in 0..cut.chunks() {
-        take(&mut core, chunk(cut.make_chunk(index).unwrap()));
+        deliver(&mut core, chunk(cut.make_chunk(index).unwrap()));
     }
+
     edge.disk.set_faults(DiskFaults { capacity: Some(0), ..Default::default() });
     let error = core.handle(vec![end()]).unwrap_err();
     assert!(matches!(error, FeedError::Snapshot { .. }), "{error:?}");
-    assert!(!error.retryable(), "the same core would ask for the whole snapshot again at once");
-    assert!(edge.seen.served().is_none());
+    assert!(!error.retryable(), "a retry would immediately request the whole snapshot again");
+    assert!(edge.observer.served().is_none());
+
     drop(core);
     edge.disk.set_faults(DiskFaults::default());
     send(&mut edge.open(), &cut);
-    assert_eq!(edge.seen.position(), Some(at(41)));
+    assert_eq!(edge.observer.position(), Some(at(41)));
 }
 
 #[test]
-fn snapshot_after_a_snapshot_sends_only_what_differs() {
+fn delta_snapshot_contains_only_changes() {
     let (mut cluster, edge, mut core) = fixture();
     let first = cut(&cluster);
     send(&mut core, &first);
+
     cluster.commit(vec![delete(3), delete(4), crate::harness::put(60, "new")]);
     let second =
         Cut::new(cluster.propagated().clone(), cluster.sign().encode(), Some((first.position(), first.state())), 2000);
     assert_eq!(second.chunks(), 1);
+
     send(&mut core, &second);
     assert_eq!(
-        edge.seen.served().map(|served| position_and_state_root(&served)),
+        edge.observer.served().map(|served| position_and_state_root(&served)),
         Some((at(42), cluster.propagated().state_root()))
     );
-    // The table has taken over the difference too.
+
+    // The delta was applied to the table too.
     core.close().unwrap();
     edge.remove_files("edge/snapshots");
     assert_eq!(edge.open().published(), Some(at(42)));
@@ -276,98 +297,110 @@ fn snapshot_after_a_snapshot_sends_only_what_differs() {
 }
 
 #[test]
-pub(crate) fn snapshot_complete_takes_away_what_was_deleted_since() {
+pub(crate) fn full_snapshot_removes_deleted_records() {
     // Regression test, found by the simulation with seed 1: an edge that held a record in a bucket rejected every
     // complete snapshot in which this bucket was empty.
     let (mut cluster, edge, mut core) = fixture();
     send(&mut core, &cut(&cluster));
+
     cluster.commit((0..20).map(delete).collect());
     send(&mut core, &cut(&cluster));
     assert_eq!(
-        edge.seen.served().map(|served| position_and_state_root(&served)),
+        edge.observer.served().map(|served| position_and_state_root(&served)),
         Some((at(42), cluster.propagated().state_root()))
     );
 }
 
 #[test]
-fn snapshot_that_would_go_back_is_rejected() {
+fn older_snapshot_is_rejected() {
     let (mut cluster, edge, mut core) = fixture();
     let old = cut(&cluster);
     cluster.write(1);
     send(&mut core, &cut(&cluster));
-    assert_eq!(fault_of(core.handle(vec![begin(old.begin(0))])), "snapshot_back");
-    assert_eq!(edge.seen.position(), Some(at(42)));
+
+    assert_eq!(error_name(core.handle(vec![begin(old.begin(0))])), "snapshot_back");
+    assert_eq!(edge.observer.position(), Some(at(42)));
     assert_eq!(core.resume(), None);
 }
 
 #[test]
-fn snapshot_that_batches_have_passed_is_given_up() {
+fn snapshot_overtaken_by_batches_is_abandoned() {
     let (mut cluster, edge, mut core) = fixture();
-    take(&mut core, batch(&cluster.sets[..1], Some(&cluster.sign_at(1))));
+    deliver(&mut core, batch(&cluster.sets[..1], Some(&cluster.sign_at(1))));
     let cut = cut(&cluster);
-    take(&mut core, begin(cut.begin(0)));
+    deliver(&mut core, begin(cut.begin(0)));
+
     cluster.write(2);
-    take(&mut core, batch(&cluster.sets[1..], Some(&cluster.sign())));
+    deliver(&mut core, batch(&cluster.sets[1..], Some(&cluster.sign())));
     assert_eq!(core.resume(), None);
-    assert_eq!(fault_of(core.handle(vec![chunk(cut.make_chunk(0).unwrap())])), "protocol");
-    assert_eq!(fault_of(core.handle(vec![end()])), "protocol");
-    assert_eq!(edge.seen.position(), Some(at(43)));
+    assert_eq!(error_name(core.handle(vec![chunk(cut.make_chunk(0).unwrap())])), "protocol");
+    assert_eq!(error_name(core.handle(vec![end()])), "protocol");
+    assert_eq!(edge.observer.position(), Some(at(43)));
+
     core.close().unwrap();
     assert_eq!(edge.open().published(), Some(at(43)));
 }
 
 #[test]
-fn snapshot_end_after_a_batch_in_one_run_of_messages_leaves_the_log_whole() {
+fn batch_before_snapshot_end_leaves_log_intact() {
     let (cluster, edge, mut core) = fixture();
     let whole = cut(&cluster);
     let mut messages = vec![begin(whole.begin(0))];
     messages.extend((0..whole.chunks()).map(|index| chunk(whole.make_chunk(index).unwrap())));
     messages.extend([batch(&cluster.sets[..1], Some(&cluster.sign_at(1))), end()]);
-    assert_eq!(fault_of(core.handle(messages)), "protocol");
-    assert_eq!(edge.seen.position(), Some(at(1)), "what was good before it is shown");
+
+    assert_eq!(error_name(core.handle(messages)), "protocol");
+    assert_eq!(edge.observer.position(), Some(at(1)), "what was good before it is shown");
+
     core.close().unwrap();
     assert_eq!(edge.open().published(), Some(at(1)));
 }
 
 #[test]
-fn snapshot_head_with_a_time_far_ahead_holds_no_edge_back_after_corruption() {
+fn forged_future_snapshot_time_does_not_block_recovery() {
     let (cluster, edge, mut core) = fixture();
     let cut = cut(&cluster);
     let mut forged = cut.begin(0);
     let mut meta = BytesMut::from(&forged.meta[..]);
     meta[49..57].copy_from_slice(&u64::MAX.to_le_bytes());
     forged.meta = meta.freeze();
-    take(&mut core, begin(forged));
+
+    deliver(&mut core, begin(forged));
     for index in 0..cut.chunks() {
-        take(&mut core, chunk(cut.make_chunk(index).unwrap()));
+        deliver(&mut core, chunk(cut.make_chunk(index).unwrap()));
     }
-    take(&mut core, end());
+    deliver(&mut core, end());
     let now = crate::harness::START_MS;
-    take(&mut core, crate::harness::checkpoint(&cluster.checkpoint(now + 1)));
+    deliver(&mut core, crate::harness::checkpoint(&cluster.checkpoint(now + 1)));
+
     core.close().unwrap();
     edge.remove_files("edge/log");
     edge.remove_files("edge/snapshots");
     edge.table.clear();
     let mut core = edge.open();
     assert_eq!(core.published(), None);
-    // A checkpoint of an older position does not prove that everything shown before is back, however late its time is.
-    take(&mut core, batch(&cluster.sets[..40], Some(&cluster.sign_at(40))));
-    take(&mut core, crate::harness::checkpoint(&cluster.checkpoint_of(40, now + 6000)));
+
+    // A checkpoint of an older position, however recent, does not prove that everything published before has been
+    // recovered.
+    deliver(&mut core, batch(&cluster.sets[..40], Some(&cluster.sign_at(40))));
+    deliver(&mut core, crate::harness::checkpoint(&cluster.checkpoint_of(40, now + 6000)));
     assert_eq!(core.published(), None);
-    take(&mut core, batch(&cluster.sets[40..], Some(&cluster.sign())));
+
+    deliver(&mut core, batch(&cluster.sets[40..], Some(&cluster.sign())));
     assert_eq!(core.published(), Some(at(41)));
 }
 
 #[test]
-fn snapshot_too_large_is_rejected_at_its_beginning_or_at_the_first_chunk_too_many() {
+fn oversized_snapshot_is_rejected_early() {
     let (cluster, edge, core) = fixture();
     drop(core);
     let cut = cut(&cluster);
     let mut core = edge.open_bounded(storage::Drive::Inline, 1500);
-    assert_eq!(fault_of(core.handle(vec![begin(cut.begin(0))])), "index_full");
-    take(&mut core, begin(SnapshotBegin { memory_bytes: 10, ..cut.begin(0) }));
+
+    assert_eq!(error_name(core.handle(vec![begin(cut.begin(0))])), "index_full");
+    deliver(&mut core, begin(SnapshotBegin { memory_bytes: 10, ..cut.begin(0) }));
     assert_eq!(
-        fault_of(core.handle(vec![chunk(cut.make_chunk(0).unwrap())])),
+        error_name(core.handle(vec![chunk(cut.make_chunk(0).unwrap())])),
         "index_full",
         "it announced less than it sends"
     );
@@ -375,37 +408,39 @@ fn snapshot_too_large_is_rejected_at_its_beginning_or_at_the_first_chunk_too_man
 }
 
 #[test]
-fn snapshot_signed_by_nobody_known_is_rejected_at_its_beginning_and_a_stale_one_dropped() {
+fn snapshot_with_bad_signature_is_rejected_early_and_stale_one_dropped() {
     let (mut cluster, edge, mut core) = fixture();
-    take(&mut core, batch(&cluster.sets, Some(&cluster.sign())));
+    deliver(&mut core, batch(&cluster.sets, Some(&cluster.sign())));
     cluster.write(1);
     let cut = cut(&cluster);
+
     let signed = other_key().sign(cluster.sign().statement, CONTROL, 1);
     assert_eq!(
-        fault_of(core.handle(vec![begin(SnapshotBegin { seal_encoded: signed.encode(), ..cut.begin(0) })])),
+        error_name(core.handle(vec![begin(SnapshotBegin { seal_encoded: signed.encode(), ..cut.begin(0) })])),
         "bad_signature"
     );
-    take(&mut core, begin(cut.begin(0)));
+
+    deliver(&mut core, begin(cut.begin(0)));
     core.forget_stream();
     assert!(core.resume().is_some());
-    take(&mut core, crate::harness::checkpoint(&cluster.checkpoint_of(41, crate::harness::START_MS + 1)));
-    assert_eq!(core.resume(), None, "the next stream went on without it");
-    assert_eq!(edge.seen.position(), Some(at(41)));
+    deliver(&mut core, crate::harness::checkpoint(&cluster.checkpoint_of(41, crate::harness::START_MS + 1)));
+    assert_eq!(core.resume(), None, "the next stream continued without it");
+    assert_eq!(edge.observer.position(), Some(at(41)));
 }
 
 #[test]
-fn snapshot_files_from_the_network_are_kept_two_at_a_time() {
+fn only_two_received_snapshot_files_are_kept() {
     let (mut cluster, edge, mut core) = fixture();
     for _ in 0..4 {
         send(&mut core, &cut(&cluster));
         cluster.write(1);
     }
     assert_eq!(edge.files("edge/snapshots").len(), 2);
-    assert_eq!(edge.seen.position(), Some(at(44)));
+    assert_eq!(edge.observer.position(), Some(at(44)));
 }
 
 #[test]
-fn snapshot_of_an_empty_window_is_shared_by_subscribers_and_follows_the_window() {
+fn snapshot_chunks_cover_all_records() {
     let mut cluster = TestCluster::new();
     cluster.write(40);
     let cut = Arc::new(cut(&cluster));

@@ -1,4 +1,4 @@
-//! An edge chooses between several control nodes. Some of them lag, are cut off, or have another history.
+//! An edge chooses between several control nodes, some of which lag, are partitioned, or have forked.
 
 use std::{
     io,
@@ -20,12 +20,12 @@ use wire::internal::{SubscribeDown, SubscribeUp};
 use crate::harness::{CLUSTER, EDGE, Edge, TestCluster, at, served, settle};
 
 /// A control node with its name. A node that is down has no publisher.
-type Named = (&'static str, Option<Arc<Publisher>>);
+type NamedNode = (&'static str, Option<Arc<Publisher>>);
 
 /// Control nodes that are dialled in turn.
 #[derive(Clone, Default)]
 struct Nodes {
-    nodes: Arc<Mutex<Vec<Named>>>,
+    nodes: Arc<Mutex<Vec<NamedNode>>>,
     dialled: Arc<AtomicUsize>,
 }
 
@@ -37,8 +37,12 @@ impl Nodes {
         all
     }
 
-    fn down(&self, name: &str) {
-        self.nodes.lock().unwrap().iter_mut().filter(|node| node.0 == name).for_each(|node| node.1 = None);
+    fn stop_node(&self, name: &str) {
+        for (node_name, publisher) in self.nodes.lock().unwrap().iter_mut() {
+            if *node_name == name {
+                *publisher = None;
+            }
+        }
     }
 
     fn dialled(&self) -> usize {
@@ -80,6 +84,7 @@ fn start(cluster: &TestCluster, edge: &Edge, nodes: &Nodes) -> Running {
         offload: Arc::new(Inline),
         keys: Arc::new(NoKeys),
     };
+
     let follower = Follower::new(edge.open(), FollowerOptions::new(CLUSTER, EDGE), parts);
     let status = follower.status();
     let stop = CancellationToken::new();
@@ -89,7 +94,12 @@ fn start(cluster: &TestCluster, edge: &Edge, nodes: &Nodes) -> Running {
 
 impl Running {
     /// Advances the clock in small steps until `done` accepts the status, and returns the time that passed.
-    async fn until(&mut self, cluster: &TestCluster, what: &str, done: impl Fn(&FollowerStatus) -> bool) -> Duration {
+    async fn wait_until(
+        &mut self,
+        cluster: &TestCluster,
+        what: &str,
+        done: impl Fn(&FollowerStatus) -> bool,
+    ) -> Duration {
         let began = cluster.clock.monotonic();
         for _ in 0..4000 {
             settle().await;
@@ -101,7 +111,7 @@ impl Running {
         panic!("never: {what}; {:?}", self.status.borrow())
     }
 
-    async fn end(self) {
+    async fn shutdown(self) {
         self.stop.cancel();
         self.task.await.unwrap().unwrap();
     }
@@ -115,23 +125,27 @@ fn follows(peer: &'static str) -> impl Fn(&FollowerStatus) -> bool {
 fn tick(cluster: &mut TestCluster, publishers: &[&Arc<Publisher>]) {
     cluster.tick();
     let time = UnixMillis::new(cluster.clock.wall().get());
-    publishers.iter().for_each(|publisher| publisher.ticked(&cluster.state, time));
+    for publisher in publishers {
+        publisher.ticked(&cluster.state, time);
+    }
 }
 
 #[tokio::test]
-async fn upstream_that_is_behind_is_left_at_once_and_loses_and_repeats_nothing() {
-    let mut plane = TestCluster::new();
-    plane.write(9);
-    let ahead = plane.publisher.clone();
-    let behind = plane.lagging(4);
+async fn lagging_upstream_is_skipped_without_loss_or_repeats() {
+    let mut cluster = TestCluster::new();
+    cluster.write(9);
+    let ahead = cluster.publisher.clone();
+    let behind = cluster.lagging(4);
     let nodes = Nodes::of(&[("ahead", &ahead), ("behind", &behind), ("gone", &behind)]);
-    nodes.down("gone");
-    let edge = Edge::new(&plane.clock);
-    let mut running = start(&plane, &edge, &nodes);
-    running.until(&plane, "the first", follows("ahead")).await;
-    assert_eq!(edge.seen.position(), Some(at(10)));
+    nodes.stop_node("gone");
+
+    let edge = Edge::new(&cluster.clock);
+    let mut running = start(&cluster, &edge, &nodes);
+    running.wait_until(&cluster, "the first", follows("ahead")).await;
+    assert_eq!(edge.observer.position(), Some(at(10)));
+
     // A second stream under the edge's name makes this node drop the edge. The two other nodes are of no use.
-    let (mut thief, _) = served(&ahead, EDGE, 8);
+    let (mut duplicate, _) = served(&ahead, EDGE, 8);
     let hello = wire::internal::Hello {
         cluster: CLUSTER.as_bytes().to_vec().into(),
         node: EDGE.get(),
@@ -139,26 +153,28 @@ async fn upstream_that_is_behind_is_left_at_once_and_loses_and_repeats_nothing()
         ..Default::default()
     };
     let message = Some(wire::internal::subscribe_up::Message::Hello(hello));
-    thief.sender.send(SubscribeUp { message }).await.unwrap();
-    running.until(&plane, "dropped", |status| status.peer.is_none()).await;
-    drop(thief);
-    plane.write(5);
-    running.until(&plane, "back", follows("ahead")).await;
-    running.until(&plane, "the rest", |status| status.published == Some(at(15))).await;
-    let seen = edge.seen.positions();
+    duplicate.sender.send(SubscribeUp { message }).await.unwrap();
+    running.wait_until(&cluster, "dropped", |status| status.peer.is_none()).await;
+    drop(duplicate);
+
+    cluster.write(5);
+    running.wait_until(&cluster, "back", follows("ahead")).await;
+    running.wait_until(&cluster, "the rest", |status| status.published == Some(at(15))).await;
+
+    let seen = edge.observer.positions();
     assert!(seen.is_sorted_by(|one, next| one < next), "{seen:?}");
-    running.end().await;
+    running.shutdown().await;
 }
 
 #[tokio::test]
-async fn upstreams_that_are_all_behind_are_waited_for() {
+async fn edge_waits_when_all_upstreams_lag() {
     let mut cluster = TestCluster::new();
     cluster.write(9);
     let edge = Edge::new(&cluster.clock);
     let nodes = Nodes::of(&[("ahead", &cluster.publisher)]);
     let mut running = start(&cluster, &edge, &nodes);
-    running.until(&cluster, "the first", follows("ahead")).await;
-    running.end().await;
+    running.wait_until(&cluster, "the first", follows("ahead")).await;
+    running.shutdown().await;
 
     let one = cluster.lagging(4);
     let other = cluster.lagging(6);
@@ -168,70 +184,81 @@ async fn upstreams_that_are_all_behind_are_waited_for() {
         settle().await;
         cluster.clock.advance(Duration::from_millis(10));
     }
+
     assert!(running.status.borrow().last_error.as_ref().is_some_and(|error| error.contains("REFUSED_KIND_BEHIND")));
     let dialled = nodes.dialled();
     assert!((4..60).contains(&dialled), "{dialled} dials in half a minute");
+
     cluster.catch_up(&other);
-    running.until(&cluster, "one caught up", follows("other")).await;
+    running.wait_until(&cluster, "one caught up", follows("other")).await;
     cluster.write(1);
     cluster.catch_up(&other);
-    running.until(&cluster, "the tail", |status| status.published == Some(at(11))).await;
-    running.end().await;
+    running.wait_until(&cluster, "the tail", |status| status.published == Some(at(11))).await;
+    running.shutdown().await;
 }
 
 #[tokio::test]
-async fn upstream_that_is_cut_off_from_its_quorum_keeps_nobody_fresh_and_is_left_for_another() {
+async fn edge_leaves_upstream_partitioned_from_quorum() {
     let mut cluster = TestCluster::new();
     cluster.write(3);
     let quorum = cluster.publisher.clone();
-    let alone = cluster.lagging(4);
+    let partitioned = cluster.lagging(4);
     let edge = Edge::new(&cluster.clock);
-    let nodes = Nodes::of(&[("alone", &alone), ("majority", &quorum)]);
+    let nodes = Nodes::of(&[("alone", &partitioned), ("majority", &quorum)]);
     let mut running = start(&cluster, &edge, &nodes);
-    tick(&mut cluster, &[&alone]);
-    running.until(&cluster, "a checkpoint", |status| status.checkpoint.is_some()).await;
-    running.until(&cluster, "the first", follows("alone")).await;
-    let vouched = edge.seen.checkpoint().unwrap().time;
-    // From here on only the quorum applies ticks. The stream to the other node stays open, but brings nothing.
+
+    tick(&mut cluster, &[&partitioned]);
+    running.wait_until(&cluster, "a checkpoint", |status| status.checkpoint.is_some()).await;
+    running.wait_until(&cluster, "the first", follows("alone")).await;
+    let last_checkpoint = edge.observer.checkpoint().unwrap().time;
+
+    // From here on, only the quorum applies ticks. The stream from the partitioned node stays open but silent.
     cluster.write(2);
-    let left = running.until(&cluster, "the other", follows("majority")).await;
-    assert!((Duration::from_secs(2)..Duration::from_secs(4)).contains(&left), "after {left:?}");
-    assert_eq!(edge.seen.checkpoint().map(|seen| seen.time), Some(vouched), "nothing has made it younger meanwhile");
-    running.until(&cluster, "what was missed", |status| status.published == Some(at(6))).await;
+    let elapsed = running.wait_until(&cluster, "the other", follows("majority")).await;
+    assert!((Duration::from_secs(2)..Duration::from_secs(4)).contains(&elapsed), "after {elapsed:?}");
+    assert_eq!(
+        edge.observer.checkpoint().map(|seen| seen.time),
+        Some(last_checkpoint),
+        "nothing has made it younger meanwhile"
+    );
+
+    running.wait_until(&cluster, "what was missed", |status| status.published == Some(at(6))).await;
     tick(&mut cluster, &[]);
-    running.until(&cluster, "a new checkpoint", |status| status.checkpoint > Some(vouched)).await;
-    let seen = edge.seen.positions();
+    running.wait_until(&cluster, "a new checkpoint", |status| status.checkpoint > Some(last_checkpoint)).await;
+    let seen = edge.observer.positions();
     assert!(seen.is_sorted_by(|one, next| one < next), "{seen:?}");
-    running.end().await;
+    running.shutdown().await;
 }
 
 #[tokio::test]
-async fn upstream_of_another_history_is_left_alone_for_its_time_and_the_others_are_not() {
+async fn only_forked_upstream_is_avoided_for_a_minute() {
     let mut cluster = TestCluster::new();
     cluster.write(9);
     let good = cluster.publisher.clone();
     let edge = Edge::new(&cluster.clock);
     let only = Nodes::of(&[("good", &good)]);
     let mut running = start(&cluster, &edge, &only);
-    running.until(&cluster, "the first", follows("good")).await;
-    running.end().await;
+    running.wait_until(&cluster, "the first", follows("good")).await;
+    running.shutdown().await;
 
     let mut other = TestCluster::new();
     other.commit(vec![crate::harness::put(1, "another history")]);
     other.write(20);
     let nodes = Nodes::of(&[("forked", &other.publisher), ("good", &good)]);
     let mut running = start(&cluster, &edge, &nodes);
-    let waited = running.until(&cluster, "the good one", follows("good")).await;
+    let waited = running.wait_until(&cluster, "the good one", follows("good")).await;
     assert!(waited < Duration::from_millis(300), "after {waited:?}");
     assert_eq!((running.status.borrow().faults, running.status.borrow().last_fault), (1, Some("fork")));
-    // The edge does not ask the forked node again within a minute, even if the good one goes down.
-    nodes.down("good");
+
+    // The edge does not redial the forked node within a minute, even if the good one goes down.
+    nodes.stop_node("good");
     for _ in 0..45 {
         settle().await;
         cluster.clock.advance(Duration::from_secs(1));
     }
     assert_eq!(running.status.borrow().faults, 1);
-    running.until(&cluster, "asked again", |status| status.faults == 2).await;
-    assert_eq!(edge.seen.position(), Some(at(10)), "what is held stays");
-    running.end().await;
+
+    running.wait_until(&cluster, "asked again", |status| status.faults == 2).await;
+    assert_eq!(edge.observer.position(), Some(at(10)), "what is held stays");
+    running.shutdown().await;
 }

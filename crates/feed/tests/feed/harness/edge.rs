@@ -1,4 +1,4 @@
-//! An edge: a core on a simulated disk, and a witness of everything that it publishes.
+//! A test edge: a follower core on a simulated disk, and an observer of everything that it publishes.
 
 use std::{
     collections::BTreeMap,
@@ -21,14 +21,14 @@ use wire::internal::SubscribeDown;
 
 use super::{CLUSTER, anchor};
 
-/// Sees the same as readers, and fails the test if a position or time goes back.
+/// Records what readers would see, and fails the test if the position regresses.
 #[derive(Default)]
-pub struct Seen {
+pub struct Observer {
     states: Mutex<Vec<Arc<ServedState>>>,
     checkpoints: Mutex<Vec<VerifiedCheckpoint>>,
 }
 
-impl Seen {
+impl Observer {
     pub fn position(&self) -> Option<Position> {
         self.served().map(|served| served.state.position())
     }
@@ -44,7 +44,7 @@ impl Seen {
         states.drain(..old);
     }
 
-    /// All positions that were shown, oldest first.
+    /// Returns all published positions, oldest first.
     pub fn positions(&self) -> Vec<Position> {
         self.states.lock().unwrap().iter().map(|served| served.state.position()).collect()
     }
@@ -58,11 +58,12 @@ impl Seen {
     }
 }
 
-impl Publish for Seen {
+impl Publish for Observer {
     fn publish(&self, served: Arc<ServedState>) {
         for (key, content) in served.state.records() {
             assert!(content.bytes(key).is_ok(), "{key:?} of {} cannot be read as it is shown", served.state.position());
         }
+
         let mut states = self.states.lock().unwrap();
         if let Some(last) = states.last() {
             assert!(
@@ -88,10 +89,10 @@ pub struct TestTable(Arc<Mutex<TestTableInner>>);
 
 #[derive(Default)]
 struct TestTableInner {
-    now: Records,
+    current: Records,
     durable: Records,
     /// The records after each batch since the last flush.
-    between: Vec<Records>,
+    unflushed: Vec<Records>,
     pub resets: usize,
     /// While this is true, the disk rejects each write.
     fails: bool,
@@ -104,24 +105,24 @@ struct TestTableInner {
 impl TestTable {
     pub fn crash(&self, entropy: &dyn Entropy) {
         let mut inner = self.0.lock().unwrap();
-        let kept = entropy.number() as usize % (inner.between.len() + 1);
+        let kept = entropy.number() as usize % (inner.unflushed.len() + 1);
         if kept > 0 {
-            inner.durable = inner.between[kept - 1].clone();
+            inner.durable = inner.unflushed[kept - 1].clone();
         }
-        inner.now = inner.durable.clone();
-        inner.between.clear();
+        inner.current = inner.durable.clone();
+        inner.unflushed.clear();
     }
 
     pub fn records(&self) -> Records {
-        self.0.lock().unwrap().now.clone()
+        self.0.lock().unwrap().current.clone()
     }
 
     /// Changes the stored records as if somebody had edited the files.
     pub fn tamper(&self, change: impl FnOnce(&mut Records)) {
         let mut inner = self.0.lock().unwrap();
-        change(&mut inner.now);
-        inner.durable = inner.now.clone();
-        inner.between.clear();
+        change(&mut inner.current);
+        inner.durable = inner.current.clone();
+        inner.unflushed.clear();
     }
 
     /// From now on a crash may lose flushed batches too, back to the previous crash. This gives a table far behind the
@@ -130,7 +131,7 @@ impl TestTable {
         self.0.lock().unwrap().lags = true;
     }
 
-    /// Lets all writes fail until the table is set aside.
+    /// Fails all writes until the table is set aside.
     pub fn fail(&self) {
         self.0.lock().unwrap().fails = true;
     }
@@ -139,7 +140,7 @@ impl TestTable {
         self.0.lock().unwrap().gone = true;
     }
 
-    fn is_there(&self) -> Result<(), TableError> {
+    fn check_available(&self) -> Result<(), TableError> {
         if self.0.lock().unwrap().gone {
             Err(TableError::Failed { operation: "open", source: "told to".into() })
         } else {
@@ -149,7 +150,7 @@ impl TestTable {
 
     /// The number of large values in the table.
     pub fn large(&self) -> usize {
-        self.0.lock().unwrap().now.keys().filter(|key| key.first() == Some(&2)).count()
+        self.0.lock().unwrap().current.keys().filter(|key| key.first() == Some(&2)).count()
     }
 
     pub fn resets(&self) -> usize {
@@ -175,7 +176,7 @@ impl Table for TestTable {
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, TableError> {
-        Ok(self.0.lock().unwrap().now.get(key).cloned())
+        Ok(self.0.lock().unwrap().current.get(key).cloned())
     }
 
     fn reader(&self) -> Arc<dyn TableRead> {
@@ -187,22 +188,24 @@ impl Table for TestTable {
         if inner.fails {
             return Err(TableError::Failed { operation: "write", source: "told to".into() });
         }
+
         for (key, value) in &batch.writes {
             match value {
-                Some(value) => drop(inner.now.insert(key.clone(), value.clone())),
-                None => drop(inner.now.remove(key)),
+                Some(value) => drop(inner.current.insert(key.clone(), value.clone())),
+                None => drop(inner.current.remove(key)),
             }
         }
-        let now = inner.now.clone();
-        inner.between.push(now);
+
+        let current = inner.current.clone();
+        inner.unflushed.push(current);
         Ok(())
     }
 
     fn flush(&mut self) -> Result<(), TableError> {
         let mut inner = self.0.lock().unwrap();
         if !inner.lags {
-            inner.durable = inner.now.clone();
-            inner.between.clear();
+            inner.durable = inner.current.clone();
+            inner.unflushed.clear();
         }
         Ok(())
     }
@@ -214,30 +217,31 @@ impl Table for TestTable {
 
 impl Tables for TestTable {
     fn open(&mut self, visit: &mut Visit<'_>) -> Result<OpenTable, TableError> {
-        self.is_there()?;
+        self.check_available()?;
         let corruption = self.scan(visit).err();
         let table = if corruption.is_some() { self.reset()? } else { Box::new(self.clone()) };
         Ok(OpenTable { table, corruption })
     }
 
     fn reset(&mut self) -> Result<Box<dyn Table>, TableError> {
-        self.is_there()?;
+        self.check_available()?;
         self.clear();
         let mut inner = self.0.lock().unwrap();
-        (inner.resets, inner.fails) = (inner.resets + 1, false);
+        inner.resets += 1;
+        inner.fails = false;
         drop(inner);
         Ok(Box::new(self.clone()))
     }
 }
 
 /// The table, but with large values in files on the edge's disk.
-struct Split {
+struct SplitTables {
     table: TestTable,
     disk: SimDisk,
 }
 
-impl Split {
-    fn over(&self) -> SplitTable {
+impl SplitTables {
+    fn table_with_files(&self) -> SplitTable {
         SplitTable::new(
             Box::new(self.table.clone()),
             ValueFiles::new(Arc::new(self.disk.clone()), "edge/values", LARGE_VALUE_KEY),
@@ -245,9 +249,9 @@ impl Split {
     }
 }
 
-impl Tables for Split {
+impl Tables for SplitTables {
     fn open(&mut self, visit: &mut Visit<'_>) -> Result<OpenTable, TableError> {
-        let table = self.over();
+        let table = self.table_with_files();
         let corruption = table.scan(visit).err();
         let table = if corruption.is_some() { self.reset()? } else { Box::new(table) };
         Ok(OpenTable { table, corruption })
@@ -258,7 +262,7 @@ impl Tables for Split {
         for path in self.disk.files().iter().filter(|path| path.starts_with("edge/values")) {
             self.disk.remove_file(path).unwrap();
         }
-        Ok(Box::new(self.over()))
+        Ok(Box::new(self.table_with_files()))
     }
 }
 
@@ -267,13 +271,13 @@ pub struct Edge {
     pub disk: SimDisk,
     pub table: TestTable,
     pub clock: Arc<ManualClock>,
-    pub seen: Arc<Seen>,
+    pub observer: Arc<Observer>,
     pub snapshot_every_bytes: u64,
     pub segment_bytes: u64,
     pub anchor: Anchor,
-    /// Larger values lie in the table.
+    /// Larger values are stored in the table instead of memory.
     pub inline_bytes_max: usize,
-    /// Large values lie in files, as on a real edge.
+    /// Whether large values are stored in files, as on a real edge.
     pub files: bool,
     pub keys: Arc<dyn feed::KeyReceiver>,
 }
@@ -284,7 +288,7 @@ impl Edge {
             disk: SimDisk::new(),
             table: TestTable::default(),
             clock: clock.clone(),
-            seen: Arc::default(),
+            observer: Arc::default(),
             snapshot_every_bytes: 1 << 30,
             segment_bytes: 64 << 10,
             anchor: anchor(),
@@ -316,19 +320,20 @@ impl Edge {
         options.drive = drive;
         options.segment_bytes = self.segment_bytes;
         options.snapshot_every_bytes = self.snapshot_every_bytes;
-        let split = || Split { table: self.table.clone(), disk: self.disk.clone() };
+
+        let split = || SplitTables { table: self.table.clone(), disk: self.disk.clone() };
         let parts = CoreParts {
             clock: self.clock.clone() as Arc<dyn Clock>,
             disk: Arc::new(self.disk.clone()),
             tables: if self.files { Box::new(split()) } else { Box::new(self.table.clone()) },
-            publish: self.seen.clone(),
+            publish: self.observer.clone(),
             keys: self.keys.clone(),
         };
         FollowerCore::open(options, parts)
     }
 
-    /// Cuts the power and turns it on again. Some unsynced data is lost. The witness stays, because readers remember
-    /// what they saw.
+    /// Simulates a power cycle, which loses some unsynced data. The observer survives, because readers remember what
+    /// they saw.
     pub fn crash(&self, core: FollowerCore, entropy: &dyn Entropy) {
         drop(core);
         self.disk.crash(entropy);
@@ -344,12 +349,12 @@ impl Edge {
         self.disk.files().into_iter().filter(|path| path.to_string_lossy().contains(part)).collect()
     }
 
-    /// Flips a bit at the place where a file holds `content`.
+    /// Flips a bit in the first occurrence of `content`, among the files whose path contains `part`.
     pub fn corrupt_content(&self, part: &str, content: &[u8]) {
-        let place = |path: &PathBuf| self.disk.read(path)?.windows(content.len()).position(|window| window == content);
-        let (path, place) =
-            self.files(part).into_iter().find_map(|path| place(&path).map(|place| (path, place))).unwrap();
-        self.disk.corrupt(&path, place as u64, 0x10).unwrap();
+        let find = |path: &PathBuf| self.disk.read(path)?.windows(content.len()).position(|window| window == content);
+        let (path, offset) =
+            self.files(part).into_iter().find_map(|path| find(&path).map(|offset| (path, offset))).unwrap();
+        self.disk.corrupt(&path, offset as u64, 0x10).unwrap();
     }
 
     pub fn remove_files(&self, part: &str) {
@@ -359,8 +364,8 @@ impl Edge {
     }
 }
 
-/// The name of the fault for which `handle` rejected.
-pub fn fault_of(result: Result<HandleOutcome, FeedError>) -> &'static str {
+/// Returns the name of the verification error in `result`, and panics if there is none.
+pub fn error_name(result: Result<HandleOutcome, FeedError>) -> &'static str {
     match result {
         Err(FeedError::Fault(fault)) => fault.name(),
         Err(other) => panic!("not a fault: {other}"),
@@ -368,6 +373,7 @@ pub fn fault_of(result: Result<HandleOutcome, FeedError>) -> &'static str {
     }
 }
 
-pub fn take(core: &mut FollowerCore, message: SubscribeDown) -> HandleOutcome {
+/// Passes `core` a message that it must accept.
+pub fn deliver(core: &mut FollowerCore, message: SubscribeDown) -> HandleOutcome {
     core.handle(vec![message]).unwrap()
 }

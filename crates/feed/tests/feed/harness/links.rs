@@ -1,4 +1,4 @@
-//! Streams in memory. They are bounded in both directions, and a test can cut them.
+//! In-memory streams. They are bounded in both directions, and a test can disconnect them.
 
 use std::{
     collections::VecDeque,
@@ -37,10 +37,10 @@ pub struct Line<Out, In> {
     pub receiver: mpsc::Receiver<In>,
 }
 
-/// A link and the channel ends of its other side. Each direction holds `room` messages.
-pub fn line<Out: Send + 'static, In: Send + 'static>(room: usize) -> (Link<Out, In>, Line<In, Out>) {
-    let (out, out_end) = mpsc::channel(room);
-    let (in_end, incoming) = mpsc::channel(room);
+/// A link and the channel ends of its other side. Each direction holds `capacity` messages.
+pub fn line<Out: Send + 'static, In: Send + 'static>(capacity: usize) -> (Link<Out, In>, Line<In, Out>) {
+    let (out, out_end) = mpsc::channel(capacity);
+    let (in_end, incoming) = mpsc::channel(capacity);
     let link = Link { sender: Box::new(Sending(out)), receiver: Box::new(Receiving(incoming)), peer: "memory".into() };
     (link, Line { sender: in_end, receiver: out_end })
 }
@@ -49,9 +49,9 @@ pub fn line<Out: Send + 'static, In: Send + 'static>(room: usize) -> (Link<Out, 
 pub fn served(
     source: &(impl Clone + Into<Source>),
     node: NodeId,
-    room: usize,
+    capacity: usize,
 ) -> (Link<SubscribeUp, SubscribeDown>, tokio::task::JoinHandle<ServeEnd>) {
-    let (link, ends) = line(room);
+    let (link, ends) = line(capacity);
     let server = Link {
         sender: Box::new(Sending(ends.sender)),
         receiver: Box::new(Receiving(ends.receiver)),
@@ -61,7 +61,7 @@ pub fn served(
     (link, serving)
 }
 
-/// Hands out the links that a test has added, and rejects when there are none.
+/// Returns the links that a test has added, and fails when there are none.
 #[derive(Clone, Default)]
 pub struct Dialer(Arc<Mutex<VecDeque<Link<SubscribeUp, SubscribeDown>>>>);
 

@@ -1,4 +1,5 @@
-//! A control plane of one node made of records, streams in memory, and an edge on a simulated disk.
+//! The test harness: a single-node control plane built from raw records, in-memory streams, and an edge on a simulated
+//! disk.
 
 mod edge;
 mod links;
@@ -21,7 +22,7 @@ use types::{
 };
 use wire::internal::{self as proto, SubscribeDown, subscribe_down::Message};
 
-pub use edge::{Edge, fault_of, take};
+pub use edge::{Edge, deliver, error_name};
 pub use links::{Dialer, Line, line, served};
 
 pub const CLUSTER: ClusterId = ClusterId::from_bytes([0xc1; 16]);
@@ -105,7 +106,7 @@ pub fn control_node(id: NodeId) -> NodeRecord {
     NodeRecord { public_key: vec![id.get() as u8], ..node(&format!("control-{id}"), NodeRole::Control) }
 }
 
-/// A control plane that makes the chain of changes.
+/// A control plane that produces the chain of change sets.
 pub struct TestCluster {
     pub clock: Arc<ManualClock>,
     pub publisher: Arc<Publisher>,
@@ -152,6 +153,7 @@ impl TestCluster {
             node: CONTROL,
             replaced: None,
         };
+
         cluster.commit(vec![
             record(TypedKey::Settings, SettingsRecord::defaults(CLUSTER).encode()),
             record(TypedKey::SignerSet { version: 1 }, first_set().encode()),
@@ -167,7 +169,7 @@ impl TestCluster {
         self.publisher = publisher(&self.clock, options, &self.state, Arc::new(NoHandover));
     }
 
-    /// Lets another control node publish from now on, with an empty window.
+    /// Switches publishing to another control node, with an empty window.
     pub fn publish_by(&mut self, node: NodeId) {
         self.node = node;
         self.restart(PublisherOptions { node, ..options() });
@@ -182,20 +184,21 @@ impl TestCluster {
             record(TypedKey::SignerSet { version }, set.encode()),
             record(TypedKey::Settings, SettingsRecord { signer_set: version, ..settings }.encode()),
         ];
+
         let new = members.iter().filter(|node| self.propagated().node(**node).unwrap().is_none());
         changes.extend(new.map(|node| record(TypedKey::Node { node: *node }, control_node(*node).encode())));
         self.commit(changes);
     }
 
     /// Lets edges acknowledge on demand, as they do in a cluster of the newest feature level.
-    pub fn ask_for_acks(&mut self) {
+    pub fn enable_on_demand_acks(&mut self) {
         self.publisher.acks().accept_reports(Arc::new(SimEntropy::new(1)), feed::is_signed_by_ed25519);
         let settings = SettingsRecord { feature_level: state::FEATURE_LEVEL_MAX, ..SettingsRecord::defaults(CLUSTER) };
         self.commit(vec![record(TypedKey::Settings, settings.encode())]);
     }
 
     /// Stores the recovery key in the state.
-    pub fn name_recovery_key(&mut self, key: &SigningKey) {
+    pub fn set_recovery_key(&mut self, key: &SigningKey) {
         let recovery = RecoveryRecord { signing_key: key.public(), envelope_key: vec![], first_set: vec![] };
         self.commit(vec![record(TypedKey::Recovery, recovery.encode())]);
     }
@@ -205,7 +208,7 @@ impl TestCluster {
     /// statement.
     pub fn recover(&mut self, revision: u64, above: u64, node: NodeId, recovery: &SigningKey) -> SignedGeneration {
         let restored = state_of(&self.history[revision as usize]);
-        let beginning = GenerationPlan {
+        let plan = GenerationPlan {
             time: UnixMillis::new(self.clock_ms()),
             above: Revision::new(above),
             nodes: vec![NewNode {
@@ -223,9 +226,11 @@ impl TestCluster {
             threshold: 1,
             ..GenerationPlan::default()
         };
-        let begun = begin_generation(&restored, &beginning, |bytes| recovery.sign_bytes(bytes)).unwrap();
+
+        let begun = begin_generation(&restored, &plan, |bytes| recovery.sign_bytes(bytes)).unwrap();
         self.state = begun.state;
-        // No history has these revisions, and no test asks for them.
+
+        // Pad the skipped revisions. They exist in no history, and no test reads them.
         let last = self.propagated().position().revision.get() as usize;
         let padding = self.history[revision as usize].clone();
         let set = self.sets[0].clone();
@@ -233,12 +238,13 @@ impl TestCluster {
         self.history.push(self.propagated().clone());
         self.sets.resize(last - 2, set);
         self.sets.extend(begun.sets);
+
         self.replaced = Some(self.publisher.clone());
         self.publish_by(node);
         begun.signed
     }
 
-    /// Restarts from a copy that was made at an earlier revision. The revisions after it are lost.
+    /// Restarts from a backup of an earlier revision. Later revisions are lost.
     pub fn restore(&mut self, revision: u64, options: PublisherOptions) {
         self.sets.truncate(revision as usize);
         self.history.truncate(revision as usize + 1);
@@ -261,7 +267,7 @@ impl TestCluster {
     }
 
     /// Restarts the publisher with envelopes to hand over.
-    pub fn hand_over(&mut self, handover: Arc<dyn Handover>) {
+    pub fn restart_with_handover(&mut self, handover: Arc<dyn Handover>) {
         self.publisher = publisher(&self.clock, options(), &self.state, handover);
     }
 
@@ -290,7 +296,7 @@ impl TestCluster {
 
     /// Applies several change sets as one run.
     pub fn commit_run(&mut self, run: Vec<Vec<Change>>) -> Vec<Arc<ChangeSet>> {
-        let mut made = Vec::new();
+        let mut sets = Vec::new();
         for mut changes in run {
             changes.sort_by(|one, next| one.key.cmp(&next.key));
             let set = Arc::new(self.next_set(changes));
@@ -299,10 +305,11 @@ impl TestCluster {
             self.history.push(propagated.clone());
             self.state = state_of(&propagated);
             self.sets.push(set.clone());
-            made.push(set);
+            sets.push(set);
         }
-        self.publisher.applied(&made, &self.state);
-        made
+
+        self.publisher.applied(&sets, &self.state);
+        sets
     }
 
     /// Commits `count` small change sets, each in a run of its own.
@@ -380,6 +387,7 @@ fn state_of(propagated: &Propagated) -> State {
         changed: head.time,
         state_root: propagated.state_root(),
     };
+
     let records = propagated.records().map(|(key, content)| (key.clone(), content.bytes(key).unwrap()));
     State::from_records(records.chain([(TypedKey::Head.encode(), record.encode())])).unwrap()
 }

@@ -1,4 +1,4 @@
-//! A recorder of metrics that keeps counters, so that scripts can print signatures and alarms.
+//! A metrics recorder that keeps counters, so that scripts can print signature counts and alerts.
 
 use std::{
     collections::BTreeMap,
@@ -13,8 +13,8 @@ use metrics::{Counter, Gauge, Histogram, Key, KeyName, Metadata, Recorder, Share
 
 use super::Failure;
 
-/// The script prints these counters whenever they move.
-const TOLD: [&str; 9] = [
+/// The counters that a script prints whenever they change.
+const PRINTED: [&str; 9] = [
     "refused_total",
     "subscribers_refused_total",
     "damaged_total",
@@ -30,24 +30,32 @@ const TOLD: [&str; 9] = [
 #[derive(Clone, Default)]
 pub(super) struct Counters(Arc<Mutex<BTreeMap<String, Counted>>>);
 
-/// A counter and its value when it was last printed.
-type Counted = (Arc<AtomicU64>, u64);
+#[derive(Default)]
+struct Counted {
+    value: Arc<AtomicU64>,
+    last_printed: u64,
+}
 
 impl Counters {
-    /// The counters of that name that have moved since the last call, with their labels and the difference.
-    fn moved(&self, name: &str) -> Vec<(String, u64)> {
+    /// Returns the counters of that name that have increased since the last call, with their labels and the increase.
+    fn take_increases(&self, name: &str) -> Vec<(String, u64)> {
         let mut counters = self.0.lock().unwrap();
         let named = counters.iter_mut().filter(|(key, _)| key.split('{').next() == Some(name));
-        let moves = named.map(|(key, (counter, told))| {
-            let now = counter.load(Ordering::Relaxed);
-            (key.clone(), now - std::mem::replace(told, now))
-        });
-        moves.filter(|(_, by)| *by > 0).collect()
+
+        let mut increases = Vec::new();
+        for (key, counter) in named {
+            let value = counter.value.load(Ordering::Relaxed);
+            if value > counter.last_printed {
+                increases.push((key.clone(), value - counter.last_printed));
+            }
+            counter.last_printed = value;
+        }
+        increases
     }
 
     /// The signatures and snapshots that were made since the last call.
     pub(super) fn signed(&self) -> String {
-        let by = |name| self.moved(name).iter().map(|(_, by)| by).sum::<u64>();
+        let by = |name| self.take_increases(name).iter().map(|(_, by)| by).sum::<u64>();
         let statements = by("seals_signed_total");
         let checkpoints = by("checkpoints_signed_total");
         format!(
@@ -56,8 +64,8 @@ impl Counters {
         )
     }
 
-    pub(super) fn tell(&self, out: &mut String) -> Result<(), Failure> {
-        for (key, by) in TOLD.into_iter().flat_map(|name| self.moved(name)) {
+    pub(super) fn print_changes(&self, out: &mut String) -> Result<(), Failure> {
+        for (key, by) in PRINTED.into_iter().flat_map(|name| self.take_increases(name)) {
             writeln!(out, "counted {key} +{by}")?;
         }
         Ok(())
@@ -77,7 +85,7 @@ impl Recorder for Counters {
         if !labels.is_empty() {
             name = format!("{name}{{{}}}", labels.join(","));
         }
-        Counter::from_arc(self.0.lock().unwrap().entry(name).or_default().0.clone())
+        Counter::from_arc(self.0.lock().unwrap().entry(name).or_default().value.clone())
     }
 
     fn register_gauge(&self, _: &Key, _: &Metadata<'_>) -> Gauge {

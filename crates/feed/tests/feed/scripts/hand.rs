@@ -1,5 +1,5 @@
-//! Messages that a script sends to an edge by itself, good ones and every kind of bad ones. Each continues the edge's
-//! state correctly, except for the one fault that its name tells.
+//! Handcrafted messages that a script injects into an edge. Each is a valid continuation of the edge's state, except
+//! for the one defect in its name.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use crate::harness::{
 
 const WRONG: Hash = Hash::from_bytes([7; 32]);
 
-/// The messages with the name `what`, for an edge that holds revision `held`.
+/// Builds the messages named `what`, for an edge at revision `held`.
 pub(super) fn make(
     cluster: &TestCluster,
     held: u64,
@@ -45,6 +45,7 @@ fn batch_of(cluster: &TestCluster, held: usize, what: &str) -> Result<SubscribeD
         change(&mut statement);
         batch(rest, Some(&signing_key().sign(statement, CONTROL, 1)))
     };
+
     Ok(match what {
         "good" => batch(rest, Some(&good)),
         "unsigned" => batch(rest, None),
@@ -98,19 +99,21 @@ fn batch_of(cluster: &TestCluster, held: usize, what: &str) -> Result<SubscribeD
     })
 }
 
-/// Parses `generation [WRONG]`, and makes the signed statement of control's current generation.
+/// Parses `generation [WRONG]`, and builds the signed statement of the control plane's current generation.
 fn read_generation_start(cluster: &TestCluster, args: &mut Args<'_>) -> Result<Vec<SubscribeDown>, Failure> {
     let generation = cluster.propagated().generation();
     let record = cluster.propagated().generation_record(generation)?.ok_or("control's generation has no statement")?;
     let mut signed = SignedGeneration::decode(&record.signed)?;
-    let wrong = args.0.next_pos().map(|argument| argument.value.as_str());
-    let key = match wrong {
+
+    let defect = args.consumer.next_pos().map(|argument| argument.value.as_str());
+    let key = match defect {
         Some("by-other-key") => other_key(),
         // A control node's signing key must not be able to sign a generation.
         Some("by-a-signer") => key_of(cluster.node),
         _ => recovery_key(),
     };
-    match wrong {
+
+    match defect {
         None | Some("by-other-key" | "by-a-signer") => {}
         Some("of-other-cluster") => signed.statement.cluster = ClusterId::from_bytes([1; 16]),
         Some("below") => signed.statement.begins = Position::new(generation, Revision::new(2)),
@@ -118,8 +121,9 @@ fn read_generation_start(cluster: &TestCluster, args: &mut Args<'_>) -> Result<V
         Some("changed") => {}
         Some(other) => return Err(format!("no such generation: {other}").into()),
     }
+
     signed.signature = key.sign_bytes(&signed.statement.signing_bytes());
-    if wrong == Some("changed") {
+    if defect == Some("changed") {
         signed.statement.begins = Position::new(generation, Revision::new(7777));
     }
     Ok(vec![down(Message::Generation(GenerationBegun { signed_encoded: signed.encode() }))])
@@ -131,15 +135,16 @@ fn checkpoint_of(
     held: u64,
     args: &mut Args<'_>,
 ) -> Result<Signed<CheckpointStatement>, Failure> {
-    let of = args.key("of")?.unwrap_or(held);
+    let revision = args.key("of")?.unwrap_or(held);
     let time = START_MS + args.key("time")?.unwrap_or(1000);
-    let mut good = cluster.checkpoint_of(of, time);
+    let mut good = cluster.checkpoint_of(revision, time);
     let resigned = |change: fn(&mut CheckpointStatement)| {
         let mut statement = good.statement;
         change(&mut statement);
         signing_key().sign(statement, CONTROL, 1)
     };
-    Ok(match args.0.next_pos().map(|argument| argument.value.as_str()) {
+
+    Ok(match args.consumer.next_pos().map(|argument| argument.value.as_str()) {
         None => good,
         Some("with-later-time") => {
             good.statement.time = UnixMillis::new(time + 60_000);
@@ -155,23 +160,26 @@ fn checkpoint_of(
 
 /// Parses `snapshot [of=REVISION] [WRONG]`.
 fn snapshot_of(cluster: &TestCluster, held: u64, args: &mut Args<'_>) -> Result<Vec<SubscribeDown>, Failure> {
-    let of = args.key("of")?.unwrap_or(cluster.position().revision.get());
+    let revision = args.key("of")?.unwrap_or(cluster.position().revision.get());
     let before = &cluster.history[held as usize];
-    let state = &cluster.history[of as usize];
-    let mut signed = cluster.sign_at(of);
-    let wrong = args.0.next_pos().map(|argument| argument.value.as_str());
-    if wrong == Some("by-other-key") {
+    let state = &cluster.history[revision as usize];
+
+    let mut signed = cluster.sign_at(revision);
+    let defect = args.consumer.next_pos().map(|argument| argument.value.as_str());
+    if defect == Some("by-other-key") {
         signed = other_key().sign(signed.statement, CONTROL, 1);
     }
+
     let cut = Cut::new(state.clone(), signed.encode(), None, 300);
     let mut begin = cut.begin(0);
     let mut chunks: Vec<SnapshotChunk> = (0..cut.chunks()).filter_map(|index| cut.make_chunk(index)).collect();
-    // The edge rightly takes over unchanged buckets that it already has, so the missing bucket must be one that has
-    // changed.
+
+    // The edge reuses unchanged buckets that it already has, so the omitted bucket must be one that has changed.
     let changed =
         |bucket: &u16| before.bucket_hashes()[usize::from(*bucket)] != state.bucket_hashes()[usize::from(*bucket)];
     let lacking = move |chunk: &SnapshotChunk| buckets(chunk).into_iter().find(changed);
-    match wrong {
+
+    match defect {
         None | Some("by-other-key") => {}
         Some("lacking-a-record") => {
             let first = chunks.iter_mut().find(|chunk| lacking(chunk).is_some()).ok_or("nothing has changed")?;
@@ -193,6 +201,7 @@ fn snapshot_of(cluster: &TestCluster, held: u64, args: &mut Args<'_>) -> Result<
         }
         Some(other) => return Err(format!("no such snapshot: {other}").into()),
     }
+
     let chunks = chunks.into_iter().map(|chunk| down(Message::SnapshotChunk(chunk)));
     let end = down(Message::SnapshotEnd(SnapshotEnd {}));
     Ok([down(Message::SnapshotBegin(begin))].into_iter().chain(chunks).chain([end]).collect())
@@ -214,6 +223,7 @@ fn without_bucket(chunk: &SnapshotChunk, gone: u16) -> SnapshotChunk {
             records.extend_from_slice(&record);
         }
     }
+
     let listed = buckets(chunk).into_iter().filter(|bucket| *bucket != gone);
     SnapshotChunk { records: records.into(), proof: listed.flat_map(u16::to_le_bytes).collect(), ..chunk.clone() }
 }

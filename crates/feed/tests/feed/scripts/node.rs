@@ -1,4 +1,4 @@
-//! An edge in a script: its machine, its follower while that runs, and its stream, whose messages the script carries.
+//! An edge in a script: its machine, its follower while running, and its stream, whose messages the script forwards.
 
 use std::{fmt::Write as _, sync::Arc, time::Duration};
 
@@ -33,7 +33,7 @@ pub(super) struct Node {
     stream: Option<Stream>,
     /// Streams of other machines that have the same identity.
     copies: Vec<EdgeLink>,
-    told: Told,
+    printed: Printed,
 }
 
 struct Running {
@@ -43,7 +43,7 @@ struct Running {
     task: JoinHandle<Result<(), FeedError>>,
 }
 
-/// The script sits in the middle of this stream and holds an end of either side.
+/// A stream that the script intercepts, holding one end of each side.
 struct Stream {
     /// Messages to the edge. None once the other side is gone.
     down: Option<mpsc::Sender<SubscribeDown>>,
@@ -57,18 +57,18 @@ struct Stream {
 
 /// Remembers how much of the edge's output the script has printed.
 #[derive(Default)]
-struct Told {
+struct Printed {
     states: usize,
     checkpoints: usize,
     snapshots: Vec<String>,
-    /// The newest checkpoint, with both clocks at the moment when it was shown.
+    /// The newest checkpoint, with the wall and monotonic times at which it was published.
     newest: Option<(VerifiedCheckpoint, UnixMillis, Duration)>,
 }
 
 /// Dials by waiting for the script to provide a link.
-struct Exchange(Arc<Mutex<mpsc::Receiver<EdgeLink>>>);
+struct ScriptDialer(Arc<Mutex<mpsc::Receiver<EdgeLink>>>);
 
-impl Dial<SubscribeUp, SubscribeDown> for Exchange {
+impl Dial<SubscribeUp, SubscribeDown> for ScriptDialer {
     fn dial(&self, _peer: usize) -> BoxFuture<'_, Result<EdgeLink, DialError>> {
         Box::pin(async move {
             match self.0.lock().await.recv().await {
@@ -81,7 +81,14 @@ impl Dial<SubscribeUp, SubscribeDown> for Exchange {
 
 impl Node {
     pub(super) fn new(clock: &Arc<ManualClock>, id: NodeId) -> Self {
-        Self { id, machine: Edge::new(clock), running: None, stream: None, copies: Vec::new(), told: Told::default() }
+        Self {
+            id,
+            machine: Edge::new(clock),
+            running: None,
+            stream: None,
+            copies: Vec::new(),
+            printed: Printed::default(),
+        }
     }
 
     /// Starts the process. It recovers, and then follows the side that the script connects it to.
@@ -89,8 +96,10 @@ impl Node {
         if self.running.is_some() {
             return Err("it is open already".into());
         }
-        self.told.newest = None;
+
+        self.printed.newest = None;
         let core = self.machine.open();
+
         let base = match core.base() {
             Base::Nothing => "nothing".into(),
             Base::Table(position) => format!("its table at {position}"),
@@ -100,6 +109,7 @@ impl Node {
             Base::Nothing => None,
             Base::Table(position) | Base::Snapshot(position) => Some(position),
         };
+
         write!(out, "{name} begins with {base}")?;
         match core.synced().map(|synced| synced.position) {
             Some(held) if Some(held) != base_at => write!(out, ", and its log to {held}")?,
@@ -109,9 +119,10 @@ impl Node {
             Some(_) => writeln!(out)?,
             None => writeln!(out, "; shows nothing")?,
         }
+
         let (links, exchange) = mpsc::channel(4);
         let parts = FollowerParts {
-            dial: Arc::new(Exchange(Arc::new(Mutex::new(exchange)))),
+            dial: Arc::new(ScriptDialer(Arc::new(Mutex::new(exchange)))),
             clock: self.machine.clock.clone(),
             entropy: Arc::new(SimEntropy::new(self.id.get())),
             offload: Arc::new(Inline),
@@ -119,7 +130,9 @@ impl Node {
         };
         let mut options = FollowerOptions::new(CLUSTER, self.id);
         // Dial again at once, because the script decides when there is a link.
-        (options.backoff_min, options.backoff_max) = (Duration::ZERO, Duration::ZERO);
+        options.backoff_min = Duration::ZERO;
+        options.backoff_max = Duration::ZERO;
+
         let follower = Follower::new(core, options, parts);
         let status = follower.status();
         let stop = CancellationToken::new();
@@ -128,29 +141,31 @@ impl Node {
         Ok(())
     }
 
-    /// Connects the edge to a control node with room for a number of messages, or to the script itself.
+    /// Connects the edge to a control node, over a link of the given capacity, or to the script itself.
     pub(super) fn connect(&mut self, control: Option<(&Arc<Publisher>, usize)>) {
         let Some(running) = &self.running else { return };
         let (link, ends) = line(1024);
         let peer = if control.is_some() { "control" } else { "hand" };
-        let control = control.map(|(publisher, room)| served(publisher, self.id, room).0);
+        let control = control.map(|(publisher, capacity)| served(publisher, self.id, capacity).0);
         if control.is_none() {
-            // An edge acknowledges nothing before it is welcome.
+            // An edge sends no acknowledgement before it receives a `Welcome`.
             let welcome = Welcome { cluster: CLUSTER.as_bytes().to_vec().into(), ..Welcome::default() };
             let _ = ends.sender.try_send(SubscribeDown { message: Some(Down::Welcome(welcome)) });
         }
+
         // There is always room, because each link is taken before the next one is made.
         let _ = running.links.try_send(link);
         self.stream = Some(Stream { down: Some(ends.sender), up: ends.receiver, control, peer, reads: u64::MAX });
     }
 
-    pub(super) fn control_gone(&mut self) {
+    pub(super) fn disconnect(&mut self) {
         if let Some(stream) = &mut self.stream {
-            (stream.down, stream.control) = (None, None);
+            stream.down = None;
+            stream.control = None;
         }
     }
 
-    /// Lets the edge read this number of messages more.
+    /// Sets how many more messages the edge may read.
     pub(super) fn reads(&mut self, reads: u64) -> Result<(), Failure> {
         self.stream.as_mut().ok_or("it has no stream")?.reads = reads;
         Ok(())
@@ -203,7 +218,9 @@ impl Node {
         let Edge { disk, table, .. } = &self.machine;
         match part {
             "log" => self.machine.corrupt_content("edge/log/", format!("value of {};", args.number()?).as_bytes()),
-            "mark" => [30, 4096 + 30].into_iter().try_for_each(|place| disk.corrupt("edge/mark".as_ref(), place, 1))?,
+            "mark" => {
+                [30, 4096 + 30].into_iter().try_for_each(|offset| disk.corrupt("edge/mark".as_ref(), offset, 1))?
+            }
             "snapshot" => {
                 disk.corrupt(self.machine.files("edge/snapshots").last().ok_or("no snapshot file")?, 200, 1)?
             }
@@ -241,25 +258,28 @@ impl Node {
     pub(super) fn age(&self) -> String {
         let Some(running) = &self.running else { return "is down".into() };
         let Some(head) = running.status.borrow().published else { return "shows nothing".into() };
-        let Some((seen, wall, monotonic)) = self.told.newest else {
+        let Some((seen, wall, monotonic)) = self.printed.newest else {
             return format!("{head}, of unknown age: no checkpoint");
         };
         if let Some(before) = seen.restored_wall.filter(|before| wall < *before) {
             return format!("{head}, of unknown age: the clock went back from {}", words::time(before));
         }
+
         let since = self.machine.clock.monotonic().saturating_sub(monotonic);
         format!("{head}, {} old", words::duration(wall.since(seen.time) + since))
     }
 
-    /// Prints the news and carries waiting messages. Returns true if there were any.
+    /// Prints new events and forwards pending messages. Returns true if there were any.
     pub(super) async fn step(&mut self, name: &str, out: &mut String) -> Result<bool, Failure> {
-        let mut moved = self.tell(name, out)?;
+        let mut moved = self.print_changes(name, out)?;
         for copy in &mut self.copies {
             while let Some(Ok(message)) = copy.receiver.recv().now_or_never() {
                 moved = true;
                 writeln!(out, "control -> copy of {name}: {}", words::down(&message))?;
             }
         }
+
+        // Forward messages from the edge.
         let Some(stream) = &mut self.stream else { return Ok(moved) };
         let mut lost = false;
         loop {
@@ -268,7 +288,7 @@ impl Node {
                     moved = true;
                     writeln!(out, "{name} -> {}: {}", stream.peer, words::up(&message))?;
                     if let Some(control) = &mut stream.control {
-                        // If the publisher is gone, the other direction of the stream tells it.
+                        // If the publisher is gone, the other direction of the stream reports it.
                         let _ = control.sender.send(message).now_or_never();
                     }
                 }
@@ -279,7 +299,13 @@ impl Node {
                 }
             }
         }
-        while let (Some(control), Some(down), false) = (&mut stream.control, &stream.down, lost || stream.reads == 0) {
+
+        // Forward messages to the edge.
+        while !lost
+            && stream.reads > 0
+            && let Some(control) = &mut stream.control
+            && let Some(down) = &stream.down
+        {
             match control.receiver.recv().now_or_never() {
                 Some(Ok(message)) => {
                     moved = true;
@@ -289,19 +315,20 @@ impl Node {
                 }
                 Some(Err(_)) => {
                     moved = true;
-                    (stream.down, stream.control) = (None, None);
+                    stream.down = None;
+                    stream.control = None;
                 }
                 None => break,
             }
         }
+
         if lost {
-            self.lost(name, out).await?;
+            self.report_dropped_stream(name, out).await?;
         }
         Ok(moved || lost)
     }
 
-    /// The edge has dropped the stream.
-    async fn lost(&mut self, name: &str, out: &mut String) -> Result<(), Failure> {
+    async fn report_dropped_stream(&mut self, name: &str, out: &mut String) -> Result<(), Failure> {
         self.stream = None;
         let Some(running) = &mut self.running else { return Ok(()) };
         let error = running.status.borrow().last_error.clone().unwrap_or_default();
@@ -313,16 +340,18 @@ impl Node {
         Ok(())
     }
 
-    /// Prints what the edge has shown and written since the last call.
-    fn tell(&mut self, name: &str, out: &mut String) -> Result<bool, Failure> {
+    /// Prints what the edge has published and written since the last call.
+    fn print_changes(&mut self, name: &str, out: &mut String) -> Result<bool, Failure> {
         let before = out.len();
-        let positions = self.machine.seen.positions();
-        for position in &positions[self.told.states..] {
+
+        let positions = self.machine.observer.positions();
+        for position in &positions[self.printed.states..] {
             writeln!(out, "{name} shows {position}")?;
         }
-        self.told.states = positions.len();
-        let checkpoints = self.machine.seen.checkpoints();
-        for seen in &checkpoints[self.told.checkpoints..] {
+        self.printed.states = positions.len();
+
+        let checkpoints = self.machine.observer.checkpoints();
+        for seen in &checkpoints[self.printed.checkpoints..] {
             let restored = seen
                 .restored_wall
                 .map(|wall| format!(", as known before the restart, when the clock was at {}", words::time(wall)));
@@ -334,22 +363,24 @@ impl Node {
                 restored.unwrap_or_default()
             )?;
             let clock = &self.machine.clock;
-            self.told.newest = Some((*seen, clock.wall(), clock.monotonic()));
+            self.printed.newest = Some((*seen, clock.wall(), clock.monotonic()));
         }
-        self.told.checkpoints = checkpoints.len();
+        self.printed.checkpoints = checkpoints.len();
+
         let files = self.machine.files("edge/snapshots");
         let snapshots: Vec<String> =
             files.iter().filter_map(|path| path.file_stem()).map(|stem| stem.to_string_lossy().into()).collect();
-        for (verb, these, not) in
-            [("writes", &snapshots, &self.told.snapshots), ("removes", &self.told.snapshots, &snapshots)]
+        for (verb, these, others) in
+            [("writes", &snapshots, &self.printed.snapshots), ("removes", &self.printed.snapshots, &snapshots)]
         {
-            for order in these.iter().filter(|order| !not.contains(order)) {
+            for order in these.iter().filter(|order| !others.contains(order)) {
                 let order = u128::from_str_radix(order, 16)?;
                 let position = Position::new(Generation::new((order >> 64) as u32), Revision::new(order as u64));
                 writeln!(out, "{name} {verb} its snapshot file of {position}")?;
             }
         }
-        self.told.snapshots = snapshots;
+        self.printed.snapshots = snapshots;
+
         Ok(out.len() > before)
     }
 }

@@ -1,4 +1,4 @@
-//! Prints messages in words.
+//! Formats messages for the golden output.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ pub(super) fn duration(duration: Duration) -> String {
     }
 }
 
-/// A time, written as the distance from the start.
+/// Formats a time relative to the start.
 pub(super) fn time(time: UnixMillis) -> String {
     format!("+{}", duration(time.since(UnixMillis::new(START_MS))))
 }

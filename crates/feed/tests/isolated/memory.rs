@@ -1,5 +1,4 @@
-//! Measures the memory that large values take, on real files and sled. Each test runs in a process of its own, so
-//! nothing else counts.
+//! Measures the resident memory that large values use, with real files and sled.
 
 use std::{
     fs,
@@ -15,15 +14,14 @@ use seams::{Entropy, Table, TableError, sim::SimEntropy};
 use state::ServedState;
 use storage::{SledOptions, SplitTable, ValueFiles, open_or_set_aside, table::Visit};
 
-use crate::harness::{self, CLUSTER, CONTROL, TestCluster, anchor, batch, next_set, put, signing_key, take};
+use crate::harness::{self, CLUSTER, CONTROL, TestCluster, anchor, batch, deliver, next_set, put, signing_key};
 
 const VALUES: u64 = 1200;
 const VALUE_BYTES: usize = 32 << 10;
-/// The number of values in one change set.
-const RUN: u64 = 8;
+const VALUES_PER_SET: u64 = 8;
 /// The process may grow by this much. The values are 37 MiB, and sled alone once took more than that with a cache limit
 /// of 8 MiB.
-const GROWTH_KIB: u64 = 24 << 10;
+const GROWTH_KIB_MAX: u64 = 24 << 10;
 
 /// The table in the form that an edge uses.
 struct Sled(PathBuf);
@@ -77,8 +75,9 @@ fn open(dir: &Path, cluster: &TestCluster) -> (FollowerCore, Arc<Newest>) {
         publish: newest.clone(),
         keys: Arc::new(NoKeys),
     };
-    // A start reads one log segment at a time into memory. The segments are small here, so that the values make the
-    // difference.
+
+    // Startup reads one log segment at a time into memory. Keep segments small, so that the values dominate the
+    // measurement.
     let options = CoreOptions { segment_bytes: 2 << 20, ..CoreOptions::new(CLUSTER, anchor(), dir.join("feed")) };
     (FollowerCore::open(options, parts).unwrap(), newest)
 }
@@ -90,51 +89,57 @@ fn resident_kib() -> u64 {
     line.split_whitespace().next().unwrap().parse().unwrap()
 }
 
-/// The highest memory use that was seen, compared with the beginning.
+/// The peak resident memory above a baseline, in KiB.
 struct Growth {
     before: u64,
-    most: u64,
+    peak: u64,
 }
 
 impl Growth {
-    fn look(&mut self) {
-        self.most = self.most.max(resident_kib().saturating_sub(self.before));
+    fn sample(&mut self) {
+        self.peak = self.peak.max(resident_kib().saturating_sub(self.before));
     }
 }
 
 #[test]
-fn large_values_take_no_memory_while_they_come_at_a_start_and_as_they_are_read() {
+fn large_values_keep_resident_memory_bounded() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = TestCluster::new();
     let (mut core, newest) = open(dir.path(), &cluster);
-    take(&mut core, batch(&cluster.sets, Some(&cluster.sign())));
+    deliver(&mut core, batch(&cluster.sets, Some(&cluster.sign())));
 
-    let mut growth = Growth { before: resident_kib(), most: 0 };
+    // Replicate the values.
+    let mut growth = Growth { before: resident_kib(), peak: 0 };
     let entropy = SimEntropy::new(1);
-    for run in 0..VALUES / RUN {
-        let changes = (0..RUN).map(|place| {
+    for set_index in 0..VALUES / VALUES_PER_SET {
+        let changes = (0..VALUES_PER_SET).map(|index| {
             let mut bytes = vec![0; VALUE_BYTES];
             entropy.fill(&mut bytes);
-            put(run * RUN + place, bytes)
+            put(set_index * VALUES_PER_SET + index, bytes)
         });
-        // The state is made from the edge's own copy, so that nothing else keeps the values in memory.
+
+        // Build on the edge's own replica, so that nothing else keeps the values in memory.
         let mut state = newest.served().state.clone();
         let set = next_set(&state, harness::START_MS, changes.collect());
         state.accept(&set).unwrap();
         let signed = signing_key().sign(state.batch_statement(CLUSTER), CONTROL, 1);
-        take(&mut core, batch(&[Arc::new(set)], Some(&signed)));
-        growth.look();
+        deliver(&mut core, batch(&[Arc::new(set)], Some(&signed)));
+        growth.sample();
     }
+
     let held = newest.served().state.state_root();
     newest.0.lock().unwrap().take();
     core.close().unwrap();
-    growth.look();
-    let come = growth.most;
+    growth.sample();
+    let replicated = growth.peak;
 
+    // Restart.
     let (core, newest) = open(dir.path(), &cluster);
     assert!(matches!(core.base(), feed::Base::Table(_)), "{:?}", core.base());
-    growth.look();
-    let started = growth.most;
+    growth.sample();
+    let started = growth.peak;
+
+    // Read every value.
     let served = newest.served();
     assert_eq!(served.state.state_root(), held);
     let mut read = 0;
@@ -143,16 +148,18 @@ fn large_values_take_no_memory_while_they_come_at_a_start_and_as_they_are_read()
             // Reading a value also checks its hash.
             content.bytes(key).unwrap();
             read += 1;
-            growth.look();
+            growth.sample();
         }
     }
     assert_eq!(read, VALUES);
-    let most = growth.most;
+
+    let peak = growth.peak;
     eprintln!(
-        "grown by at most {come} KiB while they came, {started} KiB after the start, {most} KiB when all were read"
+        "grown by at most {replicated} KiB while they came, {started} KiB after the start, {peak} KiB when all \
+         were read"
     );
     assert!(
-        most < GROWTH_KIB,
-        "{come} KiB while they came, {started} KiB after the start, {most} KiB when all were read"
+        peak < GROWTH_KIB_MAX,
+        "{replicated} KiB while they came, {started} KiB after the start, {peak} KiB when all were read"
     );
 }
