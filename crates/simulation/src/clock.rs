@@ -26,7 +26,7 @@ pub(super) fn true_wall() -> Duration {
     Duration::from_millis(START_MS) + elapsed()
 }
 
-/// The error of a node's wall clock, in milliseconds. It outlives the node's processes.
+/// The offset of a node's wall clock from the true time, in milliseconds. It survives restarts.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Skew(Arc<AtomicI64>);
 
@@ -50,24 +50,24 @@ impl Skew {
 #[derive(Clone, Debug)]
 pub(super) struct SimClock {
     skew: Skew,
-    born: SimInstant,
+    started: SimInstant,
 }
 
 impl SimClock {
-    /// Creates the clock of a process that begins now.
+    /// Creates the clock of a process that starts now.
     pub(super) fn new(skew: Skew) -> Self {
-        Self { skew, born: SimInstant::now() }
+        Self { skew, started: SimInstant::now() }
     }
 }
 
 impl Clock for SimClock {
     fn wall(&self) -> UnixMillis {
-        let truth = START_MS + elapsed().as_millis() as u64;
-        UnixMillis::new(truth.saturating_add_signed(self.skew.0.load(Ordering::Relaxed)))
+        let true_ms = START_MS + elapsed().as_millis() as u64;
+        UnixMillis::new(true_ms.saturating_add_signed(self.skew.0.load(Ordering::Relaxed)))
     }
 
     fn monotonic(&self) -> Duration {
-        SimInstant::now() - self.born
+        SimInstant::now() - self.started
     }
 
     fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
@@ -75,10 +75,10 @@ impl Clock for SimClock {
     }
 }
 
-/// Waits until `holds` returns true, and checks that every millisecond. Returns false if it takes too long.
-pub(super) async fn until(holds: impl Fn() -> bool, within: Duration) -> bool {
-    let deadline = elapsed() + within;
-    while !holds() {
+/// Polls `condition` every millisecond until it holds. Returns false on timeout.
+pub(super) async fn wait_until(condition: impl Fn() -> bool, timeout: Duration) -> bool {
+    let deadline = elapsed() + timeout;
+    while !condition() {
         if elapsed() >= deadline {
             return false;
         }

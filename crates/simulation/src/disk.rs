@@ -1,8 +1,8 @@
-//! A node's disk, which can lose power in the middle of the work, and can lie about what it has made durable.
+//! A node's disk, which can lose power mid-write or only pretend to sync.
 //!
-//! A simulated disk of `seams` loses power only between polls, when no task is in the middle of anything. [`NodeDisk`]
-//! can also make a chosen operation fail, and all operations after it. That is what a process sees when the power goes
-//! while it writes. The caller that waits for [`NodeDisk::power_lost`] then crashes the process.
+//! The simulated disk in `seams` loses power only between polls, so never during a sequence of operations. [`NodeDisk`]
+//! can also fail a chosen operation and all later ones, which is how a process sees a power loss mid-write. The caller
+//! that waits for [`NodeDisk::power_lost`] then crashes the process.
 
 use std::{
     io,
@@ -33,19 +33,19 @@ struct Power {
 
 #[derive(Default)]
 struct PowerState {
-    /// The number of changes and syncs that still succeed. There is no limit if this is none.
-    left: Option<u64>,
+    /// The number of changes and syncs that still succeed. `None` means no limit.
+    operations_left: Option<u64>,
     /// Makes syncs of the log's files do nothing and report success.
-    lying: bool,
+    ignores_log_syncs: bool,
     /// Keeps every file from growing.
-    full: bool,
+    is_full: bool,
     is_hung: bool,
 }
 
 impl NodeDisk {
     /// Cuts the power after `operations` more changes and syncs.
     pub(super) fn lose_power_after(&self, operations: u64) {
-        lock(&self.power.state).left = Some(operations);
+        lock(&self.power.state).operations_left = Some(operations);
     }
 
     /// Waits until an operation has failed because the power is gone.
@@ -55,41 +55,41 @@ impl NodeDisk {
 
     /// Makes all later syncs of the log's files do nothing and report success, so that acknowledged data is not
     /// durable.
-    pub(super) fn lie(&self) {
-        lock(&self.power.state).lying = true;
+    pub(super) fn ignore_log_syncs(&self) {
+        lock(&self.power.state).ignores_log_syncs = true;
     }
 
     /// Cuts the power and turns it on again. Data that was not synced may be lost or kept, in any order.
     pub(super) fn crash(&self, entropy: &dyn Entropy) -> Survived {
-        lock(&self.power.state).left = None;
+        lock(&self.power.state).operations_left = None;
         self.disk.crash(entropy)
     }
 
-    /// Ends a loss of power that hit only the process. The disk keeps everything that was written, and may sync any of
-    /// it later.
-    pub(super) fn outlive(&self) {
-        lock(&self.power.state).left = None;
+    /// Ends the failure without losing data, for when only the process was killed. The disk keeps all writes, and may
+    /// sync any of them later.
+    pub(super) fn recover_without_loss(&self) {
+        lock(&self.power.state).operations_left = None;
     }
 
-    /// Fills the disk, so that no file can grow, or makes room again.
-    pub(super) fn full(&self, full: bool) {
-        lock(&self.power.state).full = full;
-        self.disk.set_faults(DiskFaults { capacity: full.then_some(0), ..DiskFaults::default() });
+    /// Fills the disk so that no file can grow, or frees the space again.
+    pub(super) fn set_full(&self, is_full: bool) {
+        lock(&self.power.state).is_full = is_full;
+        self.disk.set_faults(DiskFaults { capacity: is_full.then_some(0), ..DiskFaults::default() });
     }
 
-    /// Holds back all writes to a voter's Raft log.
+    /// Stalls all writes to a voter's Raft log, or resumes them.
     pub(super) fn set_hung(&self, is_hung: bool) {
         lock(&self.power.state).is_hung = is_hung;
     }
 
-    /// Returns true if the disk was made to fail.
+    /// Whether the disk is full or a power loss is scheduled.
     pub(super) fn is_failing(&self) -> bool {
         let state = lock(&self.power.state);
-        state.full || state.left.is_some()
+        state.is_full || state.operations_left.is_some()
     }
 
-    /// Removes all files below directories of this name, as if somebody had deleted them.
-    pub(super) fn lose(&self, dir: &str) {
+    /// Removes all files under any directory with this name.
+    pub(super) fn remove_dirs_named(&self, dir: &str) {
         for path in self.disk.files() {
             if path.components().any(|part| part.as_os_str() == dir) {
                 self.disk.remove_file(&path).expect("a file that is there");
@@ -98,7 +98,7 @@ impl NodeDisk {
         self.disk.sync_dir(Path::new("")).expect("a disk that works");
     }
 
-    /// Copies the present content of the disk, like a backup of a running node.
+    /// Copies the current contents of the disk, like a backup of a running node.
     pub(super) fn image(&self) -> Self {
         let copy = SimDisk::new();
         copy_files(&self.disk, &copy);
@@ -113,11 +113,13 @@ impl NodeDisk {
         copy_files(&image.disk, &self.disk);
     }
 
-    /// Lists the finished files below a directory that are not empty.
+    /// Lists the complete, non-empty files under a directory.
     pub(super) fn list_files(&self, dir: &str) -> Vec<PathBuf> {
         let files = self.disk.files().into_iter().filter(|path| path.starts_with(dir));
         files
-            .filter(|path| path.extension().is_none_or(|end| end != "new") && self.count_used_bytes(path) > 0)
+            .filter(|path| {
+                path.extension().is_none_or(|extension| extension != "new") && self.count_used_bytes(path) > 0
+            })
             .collect()
     }
 
@@ -135,17 +137,18 @@ impl NodeDisk {
         file.set_len(len).and_then(|()| file.sync_data()).expect("a disk that works");
     }
 
-    fn spend(&self) -> io::Result<()> {
+    /// Counts down to a scheduled power loss, and fails once it is reached.
+    fn count_operation(&self) -> io::Result<()> {
         let mut state = lock(&self.power.state);
-        match &mut state.left {
+        match &mut state.operations_left {
             None => Ok(()),
             Some(0) => {
                 drop(state);
                 self.power.lost.notify_one();
                 Err(io::Error::other("simulated: the power is gone"))
             }
-            Some(left) => {
-                *left -= 1;
+            Some(operations_left) => {
+                *operations_left -= 1;
                 Ok(())
             }
         }
@@ -164,10 +167,10 @@ fn copy_files(from: &SimDisk, to: &SimDisk) {
 impl Disk for NodeDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn DiskFile>> {
         if mode == OpenMode::CreateNew {
-            self.spend()?;
+            self.count_operation()?;
         }
-        let log = path.components().any(|part| part.as_os_str() == "log");
-        Ok(Box::new(NodeFile { file: self.disk.open(path, mode)?, disk: self.clone(), log }))
+        let is_log = path.components().any(|part| part.as_os_str() == "log");
+        Ok(Box::new(NodeFile { file: self.disk.open(path, mode)?, disk: self.clone(), is_log }))
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
@@ -179,17 +182,17 @@ impl Disk for NodeDisk {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.spend()?;
+        self.count_operation()?;
         self.disk.rename(from, to)
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
-        self.spend()?;
+        self.count_operation()?;
         self.disk.remove_file(path)
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        self.spend()?;
+        self.count_operation()?;
         self.disk.sync_dir(dir)
     }
 
@@ -201,8 +204,8 @@ impl Disk for NodeDisk {
 struct NodeFile {
     file: Box<dyn DiskFile>,
     disk: NodeDisk,
-    /// True for files of the log. The disk may lie about their syncs.
-    log: bool,
+    /// Whether the file belongs to the log, whose syncs the disk may ignore.
+    is_log: bool,
 }
 
 impl DiskFile for NodeFile {
@@ -215,18 +218,18 @@ impl DiskFile for NodeFile {
     }
 
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        self.disk.spend()?;
+        self.disk.count_operation()?;
         self.file.write_all_at(bytes, offset)
     }
 
     fn set_len(&self, bytes: u64) -> io::Result<()> {
-        self.disk.spend()?;
+        self.disk.count_operation()?;
         self.file.set_len(bytes)
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.disk.spend()?;
-        if self.log && lock(&self.disk.power.state).lying {
+        self.disk.count_operation()?;
+        if self.is_log && lock(&self.disk.power.state).ignores_log_syncs {
             return Ok(());
         }
         self.file.sync_data()

@@ -1,5 +1,5 @@
-//! An edge of a run. It runs the real follower and the real lookup path on a simulated disk, in a process that can die.
-//! It may also relay.
+//! A simulated edge. It runs the real follower and lookup path on a simulated disk, in a process that can crash. It may
+//! also act as a relay.
 
 use std::{
     sync::{
@@ -30,24 +30,24 @@ use super::{
     disk::NodeDisk,
     runtime::{NodeRuntime, Process, lock},
     shape::CLUSTER,
-    tree::{Epochs, Place, node_key},
+    tree::{Epochs, TreeNode, node_key},
     voter::{Shared, VoterSizes},
 };
 
 /// The pause before an edge opens a failed disk again, as in production.
-const REOPEN: Duration = Duration::from_secs(1);
+const REOPEN_DELAY: Duration = Duration::from_secs(1);
 
-/// An edge keeps so few prepared lookups that they compete for their slots.
+/// Small enough that prepared lookups evict each other from the cache.
 const PREPARED_MAX: usize = 128;
 
-/// Sizes that are small enough for everything to happen in ten seconds.
+/// Sizes small enough to exercise every code path within ten seconds.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct EdgeSizes {
-    /// The size of a segment of the log.
+    /// The size of a log segment.
     pub(super) segment_bytes: u64,
     /// The bytes of log between two snapshot files.
     pub(super) snapshot_every_bytes: u64,
-    /// A relay serves its streams like a voter.
+    /// A relay serves its streams with the same limits as a voter.
     pub(super) serving: VoterSizes,
 }
 
@@ -63,6 +63,7 @@ impl EdgeTable {
             batch.put(key, value);
             Ok(())
         });
+
         copied.and_then(|()| copy.write(&batch)).and_then(|()| copy.flush()).expect("a table in memory");
         Self(Arc::new(Mutex::new(copy)))
     }
@@ -93,8 +94,7 @@ pub(super) struct Backup {
 /// An edge, which outlives its processes.
 pub(super) struct Edge {
     pub(super) node: NodeId,
-    pub(super) place: Place,
-    /// The error of its clock.
+    pub(super) tree_node: TreeNode,
     pub(super) skew: Skew,
     disk: Mutex<NodeDisk>,
     table: Mutex<EdgeTable>,
@@ -104,8 +104,8 @@ pub(super) struct Edge {
     shared: Shared,
     /// Gives each new process its own seed for jitter.
     seeds: SimEntropy,
-    lying: AtomicBool,
-    /// Set when its registry entry is revoked, or may be.
+    ignores_syncs: AtomicBool,
+    /// Set once the edge's revocation was requested. It may not be committed yet.
     revoked: AtomicBool,
     running: Mutex<Option<Running>>,
 }
@@ -116,19 +116,20 @@ struct Running {
     process: Process,
     stop: CancellationToken,
     lookup: Arc<Lookup>,
+    /// The number of invalid messages that this process has rejected.
     faults: Arc<AtomicU64>,
     status: Arc<Mutex<FollowerStatus>>,
-    ended: Arc<AtomicBool>,
-    /// Set while the process has lost its disk and has not opened it again.
-    closed: Arc<AtomicBool>,
+    exited: Arc<AtomicBool>,
+    /// Set from a disk failure until the process has reopened the disk.
+    disk_closed: Arc<AtomicBool>,
     /// Set when an upstream has proved that this node was revoked.
     knows_revocation: Arc<AtomicBool>,
     relay: Option<Arc<Relay>>,
     epochs: Arc<Epochs>,
 }
 
-/// Publishes states to the edge's readers, like the crate `edge`. The keys are there already, so only the state
-/// follows.
+/// Publishes states to the edge's readers, as the `edge` crate does. The shared key ring already holds all keys, so
+/// only the state is published.
 struct Readers {
     node: NodeId,
     serving: Arc<Serving>,
@@ -140,10 +141,11 @@ impl Publish for Readers {
         if served.state.node(self.node).is_ok_and(|record| record.is_some_and(|record| record.revoked.is_some())) {
             self.serving.revoke();
         }
+
         self.serving.publish(served.clone());
         // Readers ignore a state that is older than the one they see.
         if self.serving.position() == Some(served.state.position()) {
-            self.shared.oracle.published(self.node, &served);
+            self.shared.oracle.on_edge_published(self.node, &served);
         }
     }
 
@@ -153,15 +155,15 @@ impl Publish for Readers {
             None => Checkpoint::received(seen.time, clock),
             Some(mark) => Checkpoint::restored(seen.time, mark, seen.passed, clock),
         });
-        self.shared.oracle.checkpoint(self.node, seen);
+        self.shared.oracle.on_edge_checkpoint(self.node, seen);
     }
 }
 
-/// Everything that is needed to open a follower, again and again.
-struct Following {
+/// Runs an edge's follower, and holds everything needed to reopen it.
+struct FollowerTask {
     core: CoreOptions,
     node: NodeId,
-    place: Place,
+    tree_node: TreeNode,
     relay: Option<Arc<Relay>>,
     epochs: Arc<Epochs>,
     clock: Arc<SimClock>,
@@ -172,7 +174,7 @@ struct Following {
     shared: Shared,
 }
 
-impl Following {
+impl FollowerTask {
     fn open(&self) -> Result<Follower, FeedError> {
         let parts = CoreParts {
             clock: self.clock.clone(),
@@ -185,8 +187,9 @@ impl Following {
         if let Some(relay) = &self.relay {
             core.feed_relay(relay.clone());
         }
+
         let parts = FollowerParts {
-            dial: self.shared.network.dialer(&self.place),
+            dial: self.shared.network.dialer(&self.tree_node),
             clock: self.clock.clone(),
             entropy: Arc::new(SimEntropy::new(self.seeds.number())),
             offload: Arc::new(Inline),
@@ -197,89 +200,100 @@ impl Following {
         let key = node_key(self.node);
         let follower = Follower::new(core, options, parts)
             .signing(Arc::new(move |bytes: &[u8]| Some((0, key.sign_bytes(bytes).to_vec()))));
+
         Ok(match &self.relay {
             Some(relay) => follower.with_hook(relay.hook()).passing(relay.acks()),
             None => follower,
         })
     }
 
-    /// Runs the follower as production does. A follower that has lost its disk is opened again after a pause. Meanwhile
-    /// readers keep the state that was published.
+    /// Runs the follower as production does. After a disk failure the follower is reopened, and readers keep the last
+    /// published state meanwhile.
     async fn run(self, mut follower: Follower, running: Running) {
         loop {
             let status = follower.status();
             let revocation = follower.revocation();
             *lock(&running.status) = status.borrow().clone();
-            let watched = tokio::select! {
+
+            let result = tokio::select! {
                 biased;
-                ended = follower.run(running.stop.clone()) => ended,
-                () = watch(status, revocation, &running) => Ok(()),
+                result = follower.run(running.stop.clone()) => result,
+                () = mirror_status(status, revocation, &running) => Ok(()),
             };
-            let error = match watched {
+            let error = match result {
                 Ok(()) => break,
                 Err(error) => error,
             };
+
             self.shared.history.event(format_args!(
                 "edge {} has lost its disk: {}",
                 self.node,
                 types::with_causes(&error)
             ));
             self.shared.history.count("followers opened again");
-            running.closed.store(true, Ordering::Relaxed);
-            follower = loop {
-                NodeRuntime::sleep(REOPEN).await;
-                if running.stop.is_cancelled() {
-                    running.ended.store(true, Ordering::Relaxed);
-                    return;
-                }
-                self.shared.oracle.edge_opens_again(self.node);
-                match self.open() {
-                    Ok(follower) => {
-                        running.closed.store(false, Ordering::Relaxed);
-                        break follower;
-                    }
-                    Err(error) => self.shared.history.event(format_args!(
-                        "edge {} cannot open: {}",
-                        self.node,
-                        types::with_causes(&error)
-                    )),
-                }
-            };
+
+            running.disk_closed.store(true, Ordering::Relaxed);
+            let Some(reopened) = self.reopen(&running.stop).await else { break };
+            running.disk_closed.store(false, Ordering::Relaxed);
+            follower = reopened;
         }
-        running.ended.store(true, Ordering::Relaxed);
+
+        running.exited.store(true, Ordering::Relaxed);
+    }
+
+    /// Retries until the follower opens. Returns `None` if the edge is stopped first.
+    async fn reopen(&self, stop: &CancellationToken) -> Option<Follower> {
+        loop {
+            NodeRuntime::sleep(REOPEN_DELAY).await;
+            if stop.is_cancelled() {
+                return None;
+            }
+
+            self.shared.oracle.on_edge_reopen(self.node);
+            match self.open() {
+                Ok(follower) => return Some(follower),
+                Err(error) => self.shared.history.event(format_args!(
+                    "edge {} cannot open: {}",
+                    self.node,
+                    types::with_causes(&error)
+                )),
+            }
+        }
     }
 }
 
-/// Keeps a copy of the follower's status. This never ends before the follower does.
-async fn watch(
+/// Copies each status change of the follower into `running`. Never returns.
+async fn mirror_status(
     mut status: tokio::sync::watch::Receiver<FollowerStatus>,
     revocation: CancellationToken,
     running: &Running,
 ) {
-    let before = running.faults.load(Ordering::Relaxed);
+    let earlier_faults = running.faults.load(Ordering::Relaxed);
     while status.changed().await.is_ok() {
-        let now = status.borrow_and_update().clone();
-        running.faults.store(before + now.faults, Ordering::Relaxed);
+        let latest = status.borrow_and_update().clone();
+        running.faults.store(earlier_faults + latest.faults, Ordering::Relaxed);
         running.knows_revocation.fetch_or(revocation.is_cancelled(), Ordering::Relaxed);
-        *lock(&running.status) = now;
+        *lock(&running.status) = latest;
     }
+
     std::future::pending().await
 }
 
 impl Edge {
     /// Creates an edge that has never run.
     pub(super) fn new(
-        place: Place,
+        tree_node: TreeNode,
         seed: u64,
         sizes: EdgeSizes,
         anchor: Anchor,
         skew: Skew,
-        (keys, shared): (Arc<KeyRing>, Shared),
+        keys: Arc<KeyRing>,
+        shared: Shared,
     ) -> Self {
-        shared.oracle.skewed(skew.ms());
+        shared.oracle.record_skew(skew.ms());
         Self {
-            node: place.node,
-            place,
+            node: tree_node.node,
+            tree_node,
             skew,
             disk: Mutex::default(),
             table: Mutex::default(),
@@ -288,25 +302,24 @@ impl Edge {
             keys,
             shared,
             seeds: SimEntropy::new(seed),
-            lying: AtomicBool::new(false),
+            ignores_syncs: AtomicBool::new(false),
             revoked: AtomicBool::new(false),
             running: Mutex::default(),
         }
     }
 
-    /// Makes later syncs of its log do nothing, and makes each crash lose its table.
-    pub(super) fn lie(&self) {
-        self.lying.store(true, Ordering::Relaxed);
-        self.disk().lie();
+    /// Makes later log syncs do nothing, and makes every crash lose the table.
+    pub(super) fn ignore_log_syncs(&self) {
+        self.ignores_syncs.store(true, Ordering::Relaxed);
+        self.disk().ignore_log_syncs();
     }
 
-    /// Returns the disk that it has now.
     pub(super) fn disk(&self) -> NodeDisk {
         lock(&self.disk).clone()
     }
 
-    /// Notes that its revocation was requested.
-    pub(super) fn revoke(&self) {
+    /// Records that the edge's revocation was requested.
+    pub(super) fn mark_revoked(&self) {
         self.revoked.store(true, Ordering::Relaxed);
     }
 
@@ -314,31 +327,35 @@ impl Edge {
         self.revoked.load(Ordering::Relaxed)
     }
 
-    /// Starts a process with the present content of the disk. The edge must show at once what it holds, even if no
-    /// voter can be reached.
+    /// Starts a process from the current contents of the disk. The edge must serve its stored state immediately, even
+    /// if no voter is reachable.
     ///
     /// # Errors
-    /// The reason why the process did not start, in words.
+    /// A description of why the process did not start.
     pub(super) async fn start(&self) -> Result<(), String> {
         self.shared.history.event(format_args!("edge {} starts", self.node));
-        self.shared.oracle.edge_starts(self.node);
+        self.shared.oracle.on_edge_start(self.node);
+
         let process = Process::new();
         let clock = Arc::new(SimClock::new(self.skew.clone()));
         let serving =
             Arc::new(Serving::new(clock.clone(), self.keys.clone()).for_edge(self.node).keeping_prepared(PREPARED_MAX));
         let name = format!("edge-{}", self.node).parse().expect("a name");
         let lookup = Arc::new(Lookup::new(serving.clone(), &name));
+
         let mut core = CoreOptions::new(CLUSTER, self.anchor, "edge");
         core.drive = Drive::Inline;
-        // This is so small that most values of a run count as large.
+        // Small enough that most values in a run count as large.
         core.inline_bytes_max = 32;
-        (core.segment_bytes, core.snapshot_every_bytes) = (self.sizes.segment_bytes, self.sizes.snapshot_every_bytes);
-        let relay = self.place.relays.then(|| self.open_relay(clock.clone()));
+        core.segment_bytes = self.sizes.segment_bytes;
+        core.snapshot_every_bytes = self.sizes.snapshot_every_bytes;
+
+        let relay = self.tree_node.relays.then(|| self.open_relay(clock.clone()));
         let epochs = Epochs::new(self.node);
-        let following = Following {
+        let task = FollowerTask {
             core,
             node: self.node,
-            place: self.place.clone(),
+            tree_node: self.tree_node.clone(),
             relay: relay.clone(),
             epochs: epochs.clone(),
             clock,
@@ -348,31 +365,35 @@ impl Edge {
             seeds: SimEntropy::new(self.seeds.number()),
             shared: self.shared.clone(),
         };
-        let opened = process.call(async move { following.open().map(|follower| (following, follower)) }).await;
-        let (following, follower) = match opened.unwrap_or(Err(FeedError::Lost)) {
+
+        // Recover from the disk inside the new process.
+        let opened = process.call(async move { task.open().map(|follower| (task, follower)) }).await;
+        let (task, follower) = match opened.unwrap_or(Err(FeedError::Lost)) {
             Ok(opened) => opened,
             Err(error) => {
                 process.kill();
                 return Err(types::with_causes(&error));
             }
         };
-        self.shared.oracle.edge_recovered(self.node);
+        self.shared.oracle.on_edge_recovered(self.node);
+
         let running = Running {
             process: process.clone(),
             stop: CancellationToken::new(),
             lookup,
             faults: Arc::default(),
             status: Arc::new(Mutex::new(follower.status().borrow().clone())),
-            ended: Arc::default(),
-            closed: Arc::default(),
+            exited: Arc::default(),
+            disk_closed: Arc::default(),
             knows_revocation: Arc::default(),
             relay: relay.clone(),
             epochs,
         };
+
         if let Some(relay) = relay {
             self.listen(relay, process.clone());
         }
-        process.spawn(following.run(follower, running.clone()));
+        process.spawn(task.run(follower, running.clone()));
         *lock(&self.running) = Some(running);
         Ok(())
     }
@@ -389,10 +410,10 @@ impl Edge {
             let relay = relay.clone();
             let session = Session { public_key: Some(node_key(node).public().to_vec()), ..Session::new(node) };
             process.spawn(async move {
-                let _end = serve_subscriber(link, relay, session).await;
+                let _outcome = serve_subscriber(link, relay, session).await;
             });
         });
-        self.shared.network.listens(self.node, accept);
+        self.shared.network.start_accepting(self.node, accept);
     }
 
     /// Returns the relay of the running process.
@@ -417,69 +438,74 @@ impl Edge {
         lock(&self.running).as_ref().map(|running| lock(&running.status).clone())
     }
 
-    /// Returns the lookup path that its clients use, while it runs.
+    /// Returns the lookup path of the running process.
     pub(super) fn lookup(&self) -> Option<Arc<Lookup>> {
         lock(&self.running).as_ref().map(|running| running.lookup.clone())
     }
 
-    /// Returns true if values on its disk cannot be read, because the disk was made to fail or is not open again yet.
+    /// Whether values on disk are unreadable, because a disk fault is active or the disk is not reopened yet.
     pub(super) fn disk_fails(&self) -> bool {
         self.disk().is_failing()
-            || lock(&self.running).as_ref().is_some_and(|running| running.closed.load(Ordering::Relaxed))
+            || lock(&self.running).as_ref().is_some_and(|running| running.disk_closed.load(Ordering::Relaxed))
     }
 
-    /// Ends the process in good order.
+    /// Shuts the process down gracefully.
     pub(super) async fn stop(&self) {
         let Some(running) = lock(&self.running).take() else { return };
         running.stop.cancel();
-        let ended = running.ended.clone();
-        super::clock::until(move || ended.load(Ordering::Relaxed), Duration::from_secs(5)).await;
-        self.end(&running);
+        let exited = running.exited.clone();
+        super::clock::wait_until(move || exited.load(Ordering::Relaxed), Duration::from_secs(5)).await;
+
+        self.terminate(&running);
         self.shared.history.event(format_args!("edge {} stopped", self.node));
     }
 
-    /// Cuts the power. The process ends where it is, and the disk keeps what was synced, and maybe more.
+    /// Cuts the power. The process dies immediately. The disk keeps all synced data, and possibly more.
     pub(super) fn crash(&self, entropy: &dyn Entropy) {
-        self.die();
-        let survived = lock(&self.disk).crash(entropy);
-        self.shared.history.survived(self.node, survived);
+        self.kill_if_running();
+
+        let kept = lock(&self.disk).crash(entropy);
+        self.shared.history.record_surviving_data(self.node, kept);
         lock(&lock(&self.table).0).crash(entropy);
-        if self.lying.load(Ordering::Relaxed) {
+        if self.ignores_syncs.load(Ordering::Relaxed) {
             self.lose_table();
         }
+
         self.shared.history.event(format_args!("edge {} crashed", self.node));
     }
 
-    /// Kills the process where it is, while the system goes on. The next process finds everything that was written,
-    /// synced or not. Only what the table had not written is gone.
+    /// Kills the process while the machine stays up. The next process sees all writes, synced or not. Only the table's
+    /// unflushed changes are lost.
     pub(super) fn kill(&self, entropy: &dyn Entropy) {
-        self.die();
-        lock(&self.disk).outlive();
+        self.kill_if_running();
+
+        lock(&self.disk).recover_without_loss();
         lock(&lock(&self.table).0).crash(entropy);
-        if self.lying.load(Ordering::Relaxed) {
+        if self.ignores_syncs.load(Ordering::Relaxed) {
             self.lose_table();
         }
+
         self.shared.history.count("processes killed while writing");
         self.shared.history.event(format_args!("edge {} was killed", self.node));
     }
 
-    fn die(&self) {
+    fn kill_if_running(&self) {
         if let Some(running) = lock(&self.running).take() {
-            self.end(&running);
+            self.terminate(&running);
         }
     }
 
-    /// Loses the table, as if somebody had deleted its directory. The edge must not be running.
+    /// Loses the table, as if its directory had been deleted. The edge must not be running.
     pub(super) fn lose_table(&self) {
         *lock(&self.table) = EdgeTable::default();
     }
 
     /// Loses the log and the table. The edge must not be running.
     pub(super) fn lose_log(&self) {
-        self.disk().lose("log");
+        self.disk().remove_dirs_named("log");
         self.lose_table();
         self.shared.network.sever(self.node);
-        self.shared.oracle.edge_lost_its_log(self.node);
+        self.shared.oracle.on_edge_log_lost(self.node);
     }
 
     /// Loses the whole disk. The edge must not be running.
@@ -487,26 +513,30 @@ impl Edge {
         *lock(&self.disk) = NodeDisk::default();
         self.lose_table();
         self.shared.network.sever(self.node);
-        self.shared.oracle.edge_lost_everything(self.node);
+        self.shared.oracle.on_edge_disk_lost(self.node);
     }
 
-    /// Copies the present content of its disk and table.
+    /// Copies the current contents of the disk and the table.
     pub(super) fn backup(&self) -> Backup {
         Backup { disk: self.disk().image(), table: lock(&self.table).image() }
     }
 
-    /// Puts the disk of a backup in place. The edge must not be running.
+    /// Replaces the disk and the table with a backup. The edge must not be running.
     pub(super) fn restore(&self, backup: Backup) {
         *lock(&self.disk) = backup.disk;
         *lock(&self.table) = backup.table;
         self.shared.network.sever(self.node);
-        self.shared.oracle.edge_lost_everything(self.node);
+        self.shared.oracle.on_edge_disk_lost(self.node);
     }
 
-    fn end(&self, Running { process, faults, .. }: &Running) {
-        (0..faults.load(Ordering::Relaxed)).for_each(|_| self.shared.history.count("faults refused"));
-        self.shared.network.closes(self.node);
+    fn terminate(&self, Running { process, faults, .. }: &Running) {
+        for _ in 0..faults.load(Ordering::Relaxed) {
+            self.shared.history.count("faults refused");
+        }
+
+        self.shared.network.stop_accepting(self.node);
         process.kill();
+
         if process.panics() > 0 {
             self.shared
                 .history

@@ -1,6 +1,8 @@
-//! Draws the faults of a run and their times from the seed. There are four lanes of faults that run side by side. Each
-//! lane begins with the kinds of fault that every seed must have. A focused run has only one lane, which repeats the
-//! faults of its plan.
+//! Fault injection. The seed determines which faults occur and when.
+//!
+//! A *lane* injects one fault after another. Four lanes run concurrently: for voters, the network, edges and relays.
+//! Each starts with the faults that every seed must include. A focused run has a single lane, which repeats the faults
+//! in its plan.
 
 mod relays;
 mod storage;
@@ -15,7 +17,7 @@ use types::NodeId;
 pub(crate) use self::storage::StorageFault;
 use super::{
     Simulation,
-    clock::{elapsed, until},
+    clock::{elapsed, wait_until},
     edge::{Backup, Edge},
     net::{LinkConditions, LinkLimits},
     operator::Step,
@@ -28,11 +30,11 @@ use super::{
 
 /// A fault that a focused run repeats.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Fault {
+pub(crate) enum InjectedFault {
     Voter(VoterFault),
     Net(NetFault),
     Edge(EdgeFault),
-    /// All relays crash and start at the same moment, so each calls the one that it prefers.
+    /// All relays crash and restart at the same moment, so each dials its preferred relay.
     CrashAllRelays,
 }
 
@@ -41,7 +43,7 @@ pub(crate) enum Fault {
 pub(crate) enum VoterFault {
     CrashLeader,
     Crash,
-    /// The power goes while the voter writes, or only its process dies.
+    /// The power fails, or only the process is killed, while the voter writes.
     LosePower,
     Restart,
     Transfer,
@@ -52,16 +54,15 @@ pub(crate) enum VoterFault {
     SetClock,
     /// The process dies while it receives a snapshot from the leader.
     CrashInSnapshot,
-    /// The disk is gone, and another voter takes its place under a new id.
+    /// The disk is lost, and a voter with a new id replaces this one.
     Replace,
-    /// Another voter takes the place of this one while it still works.
+    /// A new voter replaces this one while it is still healthy.
     Swap,
     /// All voters crash at once, as when a site loses power.
     CrashAll,
     Storage(StorageFault),
 }
 
-/// A fault of the network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NetFault {
     CutLeaderOneWay,
@@ -69,7 +70,7 @@ pub(crate) enum NetFault {
     CutPairOneWay,
     IsolateLeader,
     Isolate,
-    /// Two groups of voters hear nothing of each other.
+    /// The voters are partitioned into two groups.
     Split,
     CutEdge,
     CutEdgeOneWay,
@@ -81,7 +82,6 @@ pub(crate) enum NetFault {
     DropLargeAtLeader,
 }
 
-/// A fault of an edge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum EdgeFault {
     Crash,
@@ -99,90 +99,105 @@ pub(crate) enum EdgeFault {
     Revoke,
 }
 
-/// One lane of faults.
+/// A sequence of faults, injected one at a time.
 pub(super) struct Lane<'a> {
     sim: &'a Simulation,
     entropy: SimEntropy,
-    /// Draws if the system dies with a process that is killed while it writes, and if disks are slow before all voters
-    /// lose power.
-    kills: SimEntropy,
-    until: Duration,
-    /// The lane ends by this time, even if too little has happened.
-    latest: Duration,
-    enough: &'a (dyn Fn() -> bool + Sync),
+    /// Decides whether a failure mid-write hits the machine or only the process, and whether disks are slow before all
+    /// voters lose power.
+    kill_entropy: SimEntropy,
+    earliest_end: Duration,
+    /// The lane stops at this time, even without enough coverage.
+    latest_end: Duration,
+    has_enough_coverage: &'a (dyn Fn() -> bool + Sync),
 }
 
-/// A voter must hear from an edge within this time. The edge may be cut off from it meanwhile.
-const HEARD_MAX: Duration = Duration::from_secs(3);
+/// How long to wait for an edge's stream to a voter to close or open. A partition may prevent either.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// If too little has happened, the faults go on for up to this many times their usual length.
-const LONGEST: u32 = 4;
-/// After its usual length, a lane checks in this interval if it is over.
+/// Without enough coverage, a lane runs for up to this multiple of its minimum duration.
+const DURATION_FACTOR_MAX: u32 = 4;
+/// How often a lane checks whether it can stop, once its minimum duration has passed.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl<'a> Lane<'a> {
-    /// Creates a lane with randomness of its own. It goes on for `least`, and then until `enough` has happened.
-    pub(super) fn new(sim: &'a Simulation, seed: u64, least: Duration, enough: &'a (dyn Fn() -> bool + Sync)) -> Self {
+    /// Creates a lane with its own entropy. It runs for `duration_min`, and then until `has_enough_coverage` holds.
+    pub(super) fn new(
+        sim: &'a Simulation,
+        seed: u64,
+        duration_min: Duration,
+        has_enough_coverage: &'a (dyn Fn() -> bool + Sync),
+    ) -> Self {
         let entropy = SimEntropy::new(seed);
-        let kills = SimEntropy::new(seed ^ 0x9_0000);
-        Self { sim, entropy, kills, until: elapsed() + least, latest: elapsed() + least * LONGEST, enough }
+        let kill_entropy = SimEntropy::new(seed ^ 0x9_0000);
+        Self {
+            sim,
+            entropy,
+            kill_entropy,
+            earliest_end: elapsed() + duration_min,
+            latest_end: elapsed() + duration_min * DURATION_FACTOR_MAX,
+            has_enough_coverage,
+        }
     }
 
-    fn over(&self) -> bool {
+    fn is_finished(&self) -> bool {
         let now = elapsed();
-        self.sim.history.violation().is_some() || now >= self.latest || now >= self.until && (self.enough)()
+        self.sim.history.violation().is_some()
+            || now >= self.latest_end
+            || now >= self.earliest_end && (self.has_enough_coverage)()
     }
 
-    pub(super) async fn repeat(self, faults: &[Fault]) {
+    pub(super) async fn repeat(self, faults: &[InjectedFault]) {
         let mut faults = faults.iter().copied().cycle();
-        while !self.over() {
+        while !self.is_finished() {
             self.pause(400).await;
             let Some(fault) = faults.next() else { continue };
+
             self.sim.history.event(format_args!("fault: {fault:?}"));
             match fault {
-                Fault::Voter(fault) => self.strike_voter(fault).await,
-                Fault::Net(fault) => self.strike_network(fault).await,
-                Fault::Edge(fault) => self.strike_edge(fault, &self.edge(), &mut None).await,
-                Fault::CrashAllRelays => self.crash_all_relays().await,
+                InjectedFault::Voter(fault) => self.inject_voter_fault(fault).await,
+                InjectedFault::Net(fault) => self.inject_network_fault(fault).await,
+                InjectedFault::Edge(fault) => self.inject_edge_fault(fault, &self.random_edge(), &mut None).await,
+                InjectedFault::CrashAllRelays => self.crash_all_relays().await,
             }
-            self.sim.still_up().await;
+            self.sim.check_voters_running().await;
         }
     }
 
     pub(super) async fn voters(self) {
-        let mut first = [VoterFault::CrashLeader, VoterFault::LosePower].into_iter();
-        while !self.over() {
+        let mut required = [VoterFault::CrashLeader, VoterFault::LosePower].into_iter();
+        while !self.is_finished() {
             self.pause(900).await;
-            let fault = first.next().unwrap_or_else(|| self.next_of_voters());
+            let fault = required.next().unwrap_or_else(|| self.next_voter_fault());
             self.sim.history.event(format_args!("fault: {fault:?}"));
-            self.strike_voter(fault).await;
-            self.sim.still_up().await;
+            self.inject_voter_fault(fault).await;
+            self.sim.check_voters_running().await;
         }
     }
 
     pub(super) async fn network(self) {
-        let mut first = [NetFault::CutPairOneWay, NetFault::IsolateLeader].into_iter();
-        while !self.over() {
+        let mut required = [NetFault::CutPairOneWay, NetFault::IsolateLeader].into_iter();
+        while !self.is_finished() {
             self.pause(900).await;
-            let fault = first.next().unwrap_or_else(|| self.next_of_network());
+            let fault = required.next().unwrap_or_else(|| self.next_network_fault());
             self.sim.history.event(format_args!("fault: {fault:?}"));
-            self.strike_network(fault).await;
+            self.inject_network_fault(fault).await;
         }
     }
 
     pub(super) async fn edges(self) {
         let mut backup = None;
-        let mut first = [EdgeFault::Crash, EdgeFault::LosePower].into_iter();
-        while !self.over() {
+        let mut required = [EdgeFault::Crash, EdgeFault::LosePower].into_iter();
+        while !self.is_finished() {
             self.pause(700).await;
-            let fault = first.next().unwrap_or_else(|| self.next_of_edges());
-            let edge = self.edge();
+            let fault = required.next().unwrap_or_else(|| self.next_edge_fault());
+            let edge = self.random_edge();
             self.sim.history.event(format_args!("fault: {fault:?} of edge {}", edge.node));
-            self.strike_edge(fault, &edge, &mut backup).await;
+            self.inject_edge_fault(fault, &edge, &mut backup).await;
         }
     }
 
-    fn next_of_voters(&self) -> VoterFault {
+    fn next_voter_fault(&self) -> VoterFault {
         match self.draw(150) {
             0..14 => VoterFault::CrashLeader,
             14..24 => VoterFault::Crash,
@@ -203,7 +218,7 @@ impl<'a> Lane<'a> {
         }
     }
 
-    fn next_of_network(&self) -> NetFault {
+    fn next_network_fault(&self) -> NetFault {
         match self.draw(112) {
             0..10 => NetFault::CutLeaderOneWay,
             10..20 => NetFault::CutPair,
@@ -222,7 +237,7 @@ impl<'a> Lane<'a> {
         }
     }
 
-    fn next_of_edges(&self) -> EdgeFault {
+    fn next_edge_fault(&self) -> EdgeFault {
         match self.draw(100) {
             0..14 => EdgeFault::Crash,
             14..34 => EdgeFault::LosePower,
@@ -240,20 +255,22 @@ impl<'a> Lane<'a> {
         }
     }
 
-    async fn strike_voter(&self, fault: VoterFault) {
+    async fn inject_voter_fault(&self, fault: VoterFault) {
         let sim = self.sim;
         let running = sim.fleet.running();
-        let Some(somebody) = running.get(self.draw(running.len().max(1) as u64) as usize).cloned() else {
-            // Nobody runs only while a start is under way.
+        let Some(random_voter) = running.get(self.draw(running.len().max(1) as u64) as usize).cloned() else {
+            // All voters are down only while a start is in progress.
             return self.pause(300).await;
         };
-        let leader = sim.fleet.leader().map_or_else(|| somebody.clone(), |(_, leader)| leader);
-        let voter = if self.draw(2) == 0 { leader.clone() } else { somebody };
+        let leader = sim.fleet.leader().map_or_else(|| random_voter.clone(), |(_, leader)| leader);
+        let voter = if self.draw(2) == 0 { leader.clone() } else { random_voter };
+
         if running.iter().filter_map(|voter| voter.status()).any(|status| status.data_fault.is_some()) {
             sim.history.count("voter faults during a repair");
         }
+
         match fault {
-            VoterFault::Storage(fault) => Box::pin(self.strike_storage(fault, voter)).await,
+            VoterFault::Storage(fault) => Box::pin(self.inject_storage_fault(fault, voter)).await,
             VoterFault::CrashLeader => self.crash(&leader).await,
             VoterFault::Crash => self.crash(&voter).await,
             VoterFault::LosePower => self.lose_power(&voter).await,
@@ -286,23 +303,23 @@ impl<'a> Lane<'a> {
             VoterFault::FullDisk => {
                 sim.history.count("full disks");
                 voter.may_stop.store(true, Ordering::Relaxed);
-                voter.disk.full(true);
+                voter.disk.set_full(true);
                 self.pause(1_200).await;
-                voter.disk.full(false);
+                voter.disk.set_full(false);
             }
             VoterFault::SetClock if sim.clocks_jump => {
                 sim.history.count("clocks set");
                 voter.skew.set(self.draw(8_000) as i64 - 4_000);
-                sim.oracle.skewed(voter.skew.ms());
+                sim.oracle.record_skew(voter.skew.ms());
                 self.pause(1_500).await;
                 voter.skew.set(0);
             }
             VoterFault::SetClock => {}
             VoterFault::CrashInSnapshot => {
-                let under_way = sim.network.snapshot_under_way();
-                let got = SimRuntime::timeout(Duration::from_millis(1_500), under_way).await;
-                if let Some(voter) =
-                    got.ok().flatten().and_then(|node| sim.fleet.get(node)).filter(|voter| voter.is_running())
+                let next_chunk = sim.network.next_snapshot_chunk();
+                if let Ok(Some(node)) = SimRuntime::timeout(Duration::from_millis(1_500), next_chunk).await
+                    && let Some(voter) = sim.fleet.get(node)
+                    && voter.is_running()
                 {
                     sim.history.count("crashes in a snapshot");
                     self.crash(&voter).await;
@@ -310,24 +327,32 @@ impl<'a> Lane<'a> {
             }
             VoterFault::Replace => self.replace(&voter).await,
             VoterFault::Swap => self.swap(&voter).await,
-            VoterFault::CrashAll => {
-                sim.history.count("power cuts of all voters");
-                if self.kills.number().is_multiple_of(2) {
-                    // Clients still get answers while the disks are slow. Everything that is acknowledged now must
-                    // survive the power cut.
-                    sim.history.count("power cuts of all voters while their disks were slow");
-                    running.iter().for_each(|voter| voter.slow_disk(100 + self.draw(200) as u32));
-                    self.pause(600).await;
-                }
-                for voter in &running {
-                    sim.history.count("voter crashes");
-                    voter.crash(&self.entropy);
-                }
-                self.pause(500).await;
-                for voter in running.iter().filter(|voter| !voter.is_gone()) {
-                    sim.start_voter(voter).await;
-                }
+            VoterFault::CrashAll => self.crash_all(&running).await,
+        }
+    }
+
+    async fn crash_all(&self, running: &[Arc<Voter>]) {
+        let sim = self.sim;
+        sim.history.count("power cuts of all voters");
+
+        if self.kill_entropy.number().is_multiple_of(2) {
+            // Clients still get responses while the disks are slow. Every write acknowledged now must survive the power
+            // cut.
+            sim.history.count("power cuts of all voters while their disks were slow");
+            for voter in running {
+                voter.slow_disk(100 + self.draw(200) as u32);
             }
+            self.pause(600).await;
+        }
+
+        for voter in running {
+            sim.history.count("voter crashes");
+            voter.crash(&self.entropy);
+        }
+        self.pause(500).await;
+
+        for voter in running.iter().filter(|voter| !voter.is_removed()) {
+            sim.start_voter(voter).await;
         }
     }
 
@@ -341,69 +366,80 @@ impl<'a> Lane<'a> {
     async fn lose_power(&self, voter: &Voter) {
         self.sim.history.count("voter crashes");
         self.sim.history.count("power lost while writing");
+
         voter.may_stop.store(true, Ordering::Relaxed);
         voter.disk.lose_power_after(self.draw(60));
-        self.at_the_latest(voter.disk.power_lost()).await;
-        if self.only_killed() {
+        self.wait_briefly(voter.disk.power_lost()).await;
+        if self.draw_kill_only() {
             voter.kill();
         } else {
             voter.crash(&self.entropy);
         }
+
         if self.draw(3) == 0 {
             // Cut the power again while the voter recovers.
             voter.disk.lose_power_after(self.draw(12));
             let _ = voter.start().await;
             voter.crash(&self.entropy);
         }
+
         self.pause(600).await;
         self.sim.start_voter(voter).await;
     }
 
-    /// Replaces a voter whose disk is lost. It does so only while all voters are whole, because no cluster promises to
-    /// survive more.
+    /// Loses a voter's disk and replaces the voter. Does nothing unless all voters are intact, because the cluster is
+    /// not guaranteed to survive further losses.
     async fn replace(&self, voter: &Voter) {
-        if !lock(&self.sim.todo).is_empty() || !self.sim.list_unrepaired().is_empty() {
+        if !lock(&self.sim.pending_steps).is_empty() || !self.sim.list_unrepaired().is_empty() {
             return;
         }
+
         self.sim.history.count("voters' disks lost");
         self.sim.history.count("voter crashes");
         voter.crash(&self.entropy);
-        voter.leave();
-        self.sim.substitute(voter.node, false);
+        voter.mark_removed();
+
+        self.sim.queue_replacement(voter.node, false);
         self.pause(300).await;
     }
 
     async fn swap(&self, voter: &Voter) {
-        if lock(&self.sim.todo).is_empty() {
+        if lock(&self.sim.pending_steps).is_empty() {
             self.sim.history.count("voters swapped");
-            self.sim.substitute(voter.node, true);
+            self.sim.queue_replacement(voter.node, true);
         }
         self.pause(300).await;
     }
 
-    async fn strike_network(&self, fault: NetFault) {
+    async fn inject_network_fault(&self, fault: NetFault) {
         let sim = self.sim;
         let network = &self.sim.network;
+
         let voters: Vec<NodeId> = sim.fleet.alive().iter().map(|voter| voter.node).collect();
-        let one = self.of(&voters);
+        let one = self.pick_node(&voters);
         let leader = sim.fleet.leader().map_or(one, |(_, leader)| leader.node);
         let others: Vec<NodeId> = voters.iter().copied().filter(|voter| *voter != one).collect();
-        let other = self.of(&others);
-        let edge = self.of(&sim.edges.iter().map(|edge| edge.node).collect::<Vec<_>>());
+        let other = self.pick_node(&others);
+        let edge = self.pick_node(&sim.edges.iter().map(|edge| edge.node).collect::<Vec<_>>());
         let upstreams = sim.upstreams();
+
+        // Each cut blocks one direction: `(from, to)`.
         let mut cuts = Vec::new();
         match fault {
             NetFault::CutLeaderOneWay => {
-                let out = self.draw(2) == 0;
+                let is_outbound = self.draw(2) == 0;
                 let rest = voters.iter().copied().filter(|voter| *voter != leader);
-                cuts.extend(rest.map(|voter| if out { (leader, voter) } else { (voter, leader) }));
+                cuts.extend(rest.map(|voter| if is_outbound { (leader, voter) } else { (voter, leader) }));
             }
             NetFault::CutPair => cuts.extend([(one, other), (other, one)]),
             NetFault::CutPairOneWay => cuts.push((one, other)),
             NetFault::IsolateLeader | NetFault::Isolate => {
-                let alone = if fault == NetFault::Isolate { one } else { leader };
+                let isolated = if fault == NetFault::Isolate { one } else { leader };
                 cuts.extend(
-                    voters.iter().filter(|voter| **voter != alone).flat_map(|voter| [(alone, *voter), (*voter, alone)]),
+                    voters
+                        .iter()
+                        .filter(|voter| **voter != isolated)
+                        .flat_map(|voter| [(isolated, *voter), (*voter, isolated)]),
                 );
             }
             NetFault::Split => {
@@ -411,12 +447,14 @@ impl<'a> Lane<'a> {
                 cuts.extend(left.iter().flat_map(|a| right.iter().flat_map(move |b| [(*a, *b), (*b, *a)])));
             }
             NetFault::CutEdge => {
-                let upstream = self.of(&upstreams);
+                let upstream = self.pick_node(&upstreams);
                 cuts.extend([(edge, upstream), (upstream, edge)]);
             }
             NetFault::CutEdgeOneWay => {
-                let up = self.draw(2) == 0;
-                cuts.extend(upstreams.iter().map(|upstream| if up { (edge, *upstream) } else { (*upstream, edge) }));
+                let is_upward = self.draw(2) == 0;
+                cuts.extend(
+                    upstreams.iter().map(|upstream| if is_upward { (edge, *upstream) } else { (*upstream, edge) }),
+                );
             }
             NetFault::IsolateEdge => {
                 cuts.extend(upstreams.iter().flat_map(|upstream| [(edge, *upstream), (*upstream, edge)]))
@@ -429,6 +467,7 @@ impl<'a> Lane<'a> {
             NetFault::Loss => network.set_conditions(LinkConditions { loss_percent: 2 + self.draw(20), slow: 0 }),
             NetFault::Slow => network.set_conditions(LinkConditions { loss_percent: 0, slow: 1 + self.draw(8) }),
         }
+
         sim.history.count(match fault {
             NetFault::CutLeaderOneWay | NetFault::CutPairOneWay | NetFault::CutEdgeOneWay => "cuts one way",
             NetFault::CutPair | NetFault::Split | NetFault::CutEdge => "partial partitions",
@@ -439,16 +478,22 @@ impl<'a> Lane<'a> {
             NetFault::Loss => "times of loss",
             NetFault::Slow => "times of delay",
         });
-        cuts.iter().for_each(|(from, to)| network.cut(*from, *to, true));
+
+        for (from, to) in &cuts {
+            network.cut(*from, *to, true);
+        }
         if fault != NetFault::Sever {
             self.pause(2_200).await;
         }
-        cuts.iter().for_each(|(from, to)| network.cut(*from, *to, false));
+
+        for (from, to) in &cuts {
+            network.cut(*from, *to, false);
+        }
         network.set_conditions(LinkConditions::default());
         network.limit_links(LinkLimits::None);
     }
 
-    async fn strike_edge(&self, fault: EdgeFault, edge: &Arc<Edge>, backup: &mut Option<(NodeId, Backup)>) {
+    async fn inject_edge_fault(&self, fault: EdgeFault, edge: &Arc<Edge>, backup: &mut Option<(NodeId, Backup)>) {
         let sim = self.sim;
         match fault {
             EdgeFault::Crash => {
@@ -459,13 +504,15 @@ impl<'a> Lane<'a> {
                 sim.history.count("power lost while writing");
                 let disk = edge.disk();
                 disk.lose_power_after(self.draw(40));
-                self.at_the_latest(disk.power_lost()).await;
-                if self.only_killed() {
+                self.wait_briefly(disk.power_lost()).await;
+
+                if self.draw_kill_only() {
                     sim.fleet.note_acknowledgements();
                     edge.kill(&self.entropy);
                 } else {
                     sim.crash_edge(edge, &self.entropy);
                 }
+
                 if self.draw(3) == 0 {
                     edge.disk().lose_power_after(self.draw(12));
                     let _ = edge.start().await;
@@ -479,7 +526,8 @@ impl<'a> Lane<'a> {
                 self.pause(500).await;
             }
             EdgeFault::RestartAlone => {
-                // The edge must start alone, with no voter in reach. Relays still answer, and a relay still serves.
+                // The edge must start with no voter reachable. Relays stay reachable, and an edge that relays keeps
+                // serving.
                 sim.history.count("edges restarted alone");
                 let voters: Vec<NodeId> = sim.fleet.alive().iter().map(|voter| voter.node).collect();
                 let cut = |cut| {
@@ -488,6 +536,7 @@ impl<'a> Lane<'a> {
                         sim.network.cut(*voter, edge.node, cut);
                     }
                 };
+
                 cut(true);
                 self.pause(500).await;
                 sim.crash_edge(edge, &self.entropy);
@@ -504,35 +553,35 @@ impl<'a> Lane<'a> {
                 sim.history.count("edges' logs lost");
                 sim.crash_edge(edge, &self.entropy);
                 edge.lose_log();
-                self.comes_back_with_less(edge).await;
+                self.restart_after_data_loss(edge).await;
             }
             EdgeFault::LoseDisk => {
                 sim.history.count("edges' disks lost");
                 sim.crash_edge(edge, &self.entropy);
                 edge.lose_disk();
-                self.comes_back_with_less(edge).await;
+                self.restart_after_data_loss(edge).await;
             }
             EdgeFault::Backup => {
                 *backup = Some((edge.node, edge.backup()));
             }
             EdgeFault::Restore => {
-                let Some((node, copy)) = backup.take() else { return };
+                let Some((node, image)) = backup.take() else { return };
                 let Some(edge) = sim.edges.iter().find(|edge| edge.node == node) else { return };
                 sim.history.count("edges restored from a backup");
                 sim.crash_edge(edge, &self.entropy);
-                edge.restore(copy);
-                self.comes_back_with_less(edge).await;
+                edge.restore(image);
+                self.restart_after_data_loss(edge).await;
             }
             EdgeFault::FullDisk => {
                 sim.history.count("full disks");
-                edge.disk().full(true);
+                edge.disk().set_full(true);
                 self.pause(1_500).await;
-                edge.disk().full(false);
+                edge.disk().set_full(false);
             }
             EdgeFault::SetClock if sim.clocks_jump => {
                 sim.history.count("clocks set");
                 edge.skew.set(self.draw(8_000) as i64 - 4_000);
-                sim.oracle.skewed(edge.skew.ms());
+                sim.oracle.record_skew(edge.skew.ms());
             }
             EdgeFault::SetClock => {}
             EdgeFault::Tamper => {
@@ -545,98 +594,112 @@ impl<'a> Lane<'a> {
             EdgeFault::Revoke => {
                 let revoked = sim.edges.iter().filter(|edge| edge.may_be_revoked()).count();
                 if revoked == 0 && !edge.may_be_revoked() {
-                    edge.revoke();
+                    edge.mark_revoked();
                     *lock(&sim.revoke) = Some(edge.node);
                 }
             }
         }
+
         sim.start_edge(edge).await;
     }
 
-    /// Starts an edge that may hold less than it has acknowledged. The voter that knows of the newest acknowledgement
-    /// hears from the edge first, and must raise the alarm. Then all voters forget the old acknowledgements. Real
-    /// voters tell each other about their edges, but those of a run do not.
-    async fn comes_back_with_less(&self, edge: &Edge) {
+    /// Starts an edge that may be behind its acknowledged position. The edge first connects to the voter with the
+    /// newest acknowledgement, which must raise the alert. Then all voters forget the old acknowledgements. Real voters
+    /// share the status of their edges with each other, but simulated ones do not.
+    async fn restart_after_data_loss(&self, edge: &Edge) {
         let sim = self.sim;
-        let raised = sim.alarms.went_back();
-        sim.expects_alarms.store(true, Ordering::Relaxed);
-        // Reports from before the loss may still be on their way through the tree.
+        let alerts_before = sim.alerts.went_back();
+        sim.expects_alerts.store(true, Ordering::Relaxed);
+
+        // Reports from before the loss may still be in flight through the tree.
         sim.sever_relays();
+
         let acks = sim.fleet.running().into_iter().filter_map(|voter| Some((voter.node, voter.acks()?)));
         let known = acks.filter_map(|(voter, acks)| Some((acks.row(edge.node)?.durable?, voter, acks)));
-        let most = known.max_by_key(|(durable, voter, _)| (*durable, *voter));
-        if let Some((acknowledged, voter, acks)) = most.filter(|_| !edge.may_be_revoked()) {
+        let newest = known.max_by_key(|(durable, voter, _)| (*durable, *voter));
+        if let Some((acknowledged, voter, acks)) = newest
+            && !edge.may_be_revoked()
+        {
             let row = || acks.row(edge.node);
-            // The old stream must end first.
-            let over = until(|| row().is_none_or(|row| !row.connected), HEARD_MAX).await;
+            // The old stream must close first.
+            let disconnected = wait_until(|| row().is_none_or(|row| !row.connected), RECONNECT_TIMEOUT).await;
+
             sim.network.dial_only(edge.node, Some(voter));
             sim.start_edge(edge).await;
+
             let held = edge.status().and_then(|status| status.durable);
-            if over && held < Some(acknowledged) {
-                let heard = until(|| row().is_some_and(|row| row.connected && row.durable.is_some()), HEARD_MAX).await;
-                if sim.alarms.went_back() > raised {
+            if disconnected && held < Some(acknowledged) {
+                let reconnected =
+                    wait_until(|| row().is_some_and(|row| row.connected && row.durable.is_some()), RECONNECT_TIMEOUT)
+                        .await;
+                if sim.alerts.went_back() > alerts_before {
                     sim.history.count("edges said to have lost what they acknowledged");
-                } else if heard {
-                    let what = format_args!(
+                } else if reconnected {
+                    let message = format_args!(
                         "edge {} came back with {held:?}, and {voter}, which knew of {acknowledged}, said nothing",
                         edge.node
                     );
-                    sim.history.violated("P8", what);
+                    sim.history.violated("P8", message);
                 }
             }
+
             sim.network.dial_only(edge.node, None);
         }
+
         sim.network.sever(edge.node);
         sim.fleet.forget(edge.node);
-        sim.relays().filter_map(|relay| relay.relay()).for_each(|relay| relay.acks().forget(edge.node));
-        sim.oracle.edge_forgotten(edge.node);
-        sim.justified.fetch_add(sim.alarms.went_back() - raised, Ordering::Relaxed);
-        sim.expects_alarms.store(false, Ordering::Relaxed);
+        for relay in sim.relays().filter_map(|relay| relay.relay()) {
+            relay.acks().forget(edge.node);
+        }
+        sim.oracle.on_edge_forgotten(edge.node);
+
+        sim.justified_alerts.fetch_add(sim.alerts.went_back() - alerts_before, Ordering::Relaxed);
+        sim.expects_alerts.store(false, Ordering::Relaxed);
     }
 
-    fn edge(&self) -> Arc<Edge> {
+    fn random_edge(&self) -> Arc<Edge> {
         self.sim.edges[self.draw(EDGES.len() as u64) as usize].clone()
     }
 
-    fn of(&self, nodes: &[NodeId]) -> NodeId {
+    fn pick_node(&self, nodes: &[NodeId]) -> NodeId {
         nodes.get(self.draw(nodes.len().max(1) as u64) as usize).copied().unwrap_or_default()
     }
 
-    /// Waits for an event that may never come.
-    async fn at_the_latest(&self, event: impl Future<Output = ()> + Send) {
-        let longest = Duration::from_millis(1 + self.draw(800));
-        let _ = SimRuntime::timeout(longest, event).await;
+    /// Waits for an event that may never occur, with a random timeout.
+    async fn wait_briefly(&self, event: impl Future<Output = ()> + Send) {
+        let timeout = Duration::from_millis(1 + self.draw(800));
+        let _ = SimRuntime::timeout(timeout, event).await;
     }
 
-    /// Returns true one time in three. Then only the process is killed. Its writes stay visible, though they are not
-    /// durable yet.
-    fn only_killed(&self) -> bool {
-        self.kills.number().is_multiple_of(3)
+    /// Returns true one time in three, which means that only the process is killed. Its writes then stay visible,
+    /// although they are not durable yet.
+    fn draw_kill_only(&self) -> bool {
+        self.kill_entropy.number().is_multiple_of(3)
     }
 
     fn draw(&self, below: u64) -> u64 {
         self.entropy.number() % below
     }
 
-    /// Waits for a random time, but only until the lane is over. Otherwise the last fault of one lane would keep a
-    /// quiet cluster writing for seconds, which is the costliest part of a run.
-    async fn pause(&self, longest_ms: u64) {
-        let end = elapsed() + Duration::from_micros(1 + self.draw(longest_ms * 1_000));
-        while elapsed() < end && !self.over() {
-            SimRuntime::sleep(end.min(self.until.max(elapsed() + POLL_INTERVAL)) - elapsed()).await;
+    /// Sleeps for a random time, but no longer than the lane runs. Otherwise one lane's last fault would keep a healthy
+    /// cluster writing for seconds, which is the most expensive part of a run.
+    async fn pause(&self, max_ms: u64) {
+        let end = elapsed() + Duration::from_micros(1 + self.draw(max_ms * 1_000));
+        while elapsed() < end && !self.is_finished() {
+            SimRuntime::sleep(end.min(self.earliest_end.max(elapsed() + POLL_INTERVAL)) - elapsed()).await;
         }
     }
 }
 
 impl Simulation {
-    /// Plans the steps by which a new voter takes the place of another.
-    fn substitute(&self, old: NodeId, ends: bool) {
-        let new = self.one_more_voter();
-        let mut todo = lock(&self.todo);
-        todo.extend([Step::Start(new), Step::Register(new), Step::Sign(new)]);
-        todo.extend([Change::Add(new), Change::Promote(new), Change::Remove(old)].map(Step::Change));
-        if ends {
-            todo.push_back(Step::End(old));
+    /// Queues the operator steps that replace `old` with a new voter.
+    fn queue_replacement(&self, old: NodeId, stop_old: bool) {
+        let new = self.create_voter();
+        let mut pending_steps = lock(&self.pending_steps);
+        pending_steps.extend([Step::Start(new), Step::Register(new), Step::Sign(new)]);
+        pending_steps.extend([Change::Add(new), Change::Promote(new), Change::Remove(old)].map(Step::Change));
+        if stop_old {
+            pending_steps.push_back(Step::End(old));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! All voters of a run, including those that were added later and those that are gone for ever.
+//! All voters of a run, including those that were added later or removed permanently.
 
 use std::sync::{Arc, Mutex};
 
@@ -6,7 +6,7 @@ use types::NodeId;
 
 use super::{runtime::lock, voter::Voter};
 
-/// The voters. Clones share them.
+/// Clones share the list of voters.
 #[derive(Clone, Default)]
 pub(super) struct Fleet(Arc<Mutex<Vec<Arc<Voter>>>>);
 
@@ -15,9 +15,9 @@ impl Fleet {
         lock(&self.0).push(voter);
     }
 
-    /// Returns all voters that may run, in the order in which they came.
+    /// Returns the voters that were not removed, running or not, in the order in which they were added.
     pub(super) fn alive(&self) -> Vec<Arc<Voter>> {
-        lock(&self.0).iter().filter(|voter| !voter.is_gone()).cloned().collect()
+        lock(&self.0).iter().filter(|voter| !voter.is_removed()).cloned().collect()
     }
 
     pub(super) fn running(&self) -> Vec<Arc<Voter>> {
@@ -28,13 +28,13 @@ impl Fleet {
         lock(&self.0).iter().find(|voter| voter.node == node).cloned()
     }
 
-    /// Returns one of the running voters, which `draw` picks.
-    pub(super) fn somebody(&self, draw: u64) -> Option<Arc<Voter>> {
+    /// Picks a running voter by the random number `draw`.
+    pub(super) fn pick_running(&self, draw: u64) -> Option<Arc<Voter>> {
         let running = self.running();
         running.get((draw % running.len().max(1) as u64) as usize).cloned()
     }
 
-    /// Returns the voter that believes it leads in the highest term, and this term.
+    /// Returns the highest term in which a voter considers itself leader, and that voter.
     pub(super) fn leader(&self) -> Option<(u64, Arc<Voter>)> {
         let leading = self.running().into_iter().filter_map(|voter| {
             let status = voter.status()?;
@@ -44,10 +44,14 @@ impl Fleet {
     }
 
     pub(super) fn note_acknowledgements(&self) {
-        self.alive().iter().for_each(|voter| voter.note_acknowledgements());
+        for voter in &self.alive() {
+            voter.note_acknowledgements();
+        }
     }
 
     pub(super) fn forget(&self, edge: NodeId) {
-        self.alive().iter().for_each(|voter| voter.forget(edge));
+        for voter in &self.alive() {
+            voter.forget(edge);
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! Records the events of a run: a hash over them, counts, and the last lines to help with a failure.
+//! Records the events of a run: a hash over all of them, counters, and the most recent lines for diagnosis.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -15,8 +15,8 @@ use types::NodeId;
 
 use super::{clock::elapsed, runtime::lock};
 
-/// The number of lines that are kept for a failure.
-const KEPT: usize = 60;
+/// The number of events that are printed with a violation.
+const RECENT_EVENTS_MAX: usize = 60;
 
 /// The history of one run. Clones share it.
 #[derive(Clone, Default)]
@@ -26,10 +26,10 @@ pub(super) struct History(Arc<Mutex<Inner>>);
 struct Inner {
     hash: Sha256,
     events: u64,
-    last: VecDeque<String>,
+    recent: VecDeque<String>,
     counts: BTreeMap<&'static str, u64>,
     violation: Option<String>,
-    /// If set, all other promises may be broken.
+    /// If set, only violations of these guarantees fail the run.
     checked: Option<&'static [&'static str]>,
     trace: Option<Vec<String>>,
 }
@@ -41,42 +41,45 @@ impl History {
         Self(Arc::new(Mutex::new(inner)))
     }
 
-    /// Records an event that happens now.
-    pub(super) fn event(&self, what: fmt::Arguments<'_>) {
-        let line = format!("{:>15} {what}\n", elapsed().as_nanos());
+    /// Records an event at the current virtual time.
+    pub(super) fn event(&self, message: fmt::Arguments<'_>) {
+        let line = format!("{:>15} {message}\n", elapsed().as_nanos());
         let mut inner = lock(&self.0);
         inner.hash.update(line.as_bytes());
         inner.events += 1;
+
         if let Some(trace) = &mut inner.trace {
             trace.push(line.clone());
         }
-        if inner.last.len() == KEPT {
-            inner.last.pop_front();
+        if inner.recent.len() == RECENT_EVENTS_MAX {
+            inner.recent.pop_front();
         }
-        inner.last.push_back(line);
+        inner.recent.push_back(line);
     }
 
-    /// Counts one more occurrence of something.
-    pub(super) fn count(&self, what: &'static str) {
-        *lock(&self.0).counts.entry(what).or_default() += 1;
+    /// Increments a counter.
+    pub(super) fn count(&self, name: &'static str) {
+        *lock(&self.0).counts.entry(name).or_default() += 1;
     }
 
-    /// Records the unsynced data that the disk of a node kept when the power went.
-    pub(super) fn survived(&self, node: NodeId, Survived { holes, names }: Survived) {
+    /// Records the unsynced data that survived a node's power loss.
+    pub(super) fn record_surviving_data(&self, node: NodeId, Survived { holes, names }: Survived) {
         if holes + names == 0 {
             return;
         }
+
         self.event(format_args!(
             "the disk of {node} keeps later writes without earlier ones in {holes} files, and {names} changes of names"
         ));
+
         let mut inner = lock(&self.0);
         *inner.counts.entry("holes among unsynced writes").or_default() += holes;
         *inner.counts.entry("unsynced names kept").or_default() += names;
     }
 
-    /// Returns the number of times that something was counted.
-    pub(super) fn counted(&self, what: &str) -> u64 {
-        lock(&self.0).counts.get(what).copied().unwrap_or_default()
+    /// Returns the value of a counter.
+    pub(super) fn counted(&self, name: &str) -> u64 {
+        lock(&self.0).counts.get(name).copied().unwrap_or_default()
     }
 
     /// Returns all counts by name.
@@ -84,38 +87,40 @@ impl History {
         lock(&self.0).counts.clone()
     }
 
-    /// Ignores all other promises from now on.
-    pub(super) fn check_only(&self, promises: &'static [&'static str]) {
-        lock(&self.0).checked = Some(promises);
+    /// Ignores violations of all other guarantees from now on.
+    pub(super) fn check_only(&self, guarantees: &'static [&'static str]) {
+        lock(&self.0).checked = Some(guarantees);
     }
 
-    /// Records a broken promise. The first one is kept, with the events that led to it.
-    pub(super) fn violated(&self, promise: &str, what: fmt::Arguments<'_>) {
-        self.event(format_args!("BROKEN {promise}: {what}"));
+    /// Records a violated guarantee. The first violation is kept, with the events that led to it.
+    pub(super) fn violated(&self, guarantee: &str, message: fmt::Arguments<'_>) {
+        self.event(format_args!("BROKEN {guarantee}: {message}"));
+
         let mut inner = lock(&self.0);
-        if inner.violation.is_none() && inner.checked.is_none_or(|checked| checked.contains(&promise)) {
-            let before: String = inner.last.iter().map(String::as_str).collect();
+        if inner.violation.is_none() && inner.checked.is_none_or(|checked| checked.contains(&guarantee)) {
+            let before: String = inner.recent.iter().map(String::as_str).collect();
             inner.violation = Some(format!(
-                "{promise} is broken: {what}\nthe last events, in nanoseconds of virtual time:\n{before}"
+                "{guarantee} is broken: {message}\nthe last events, in nanoseconds of virtual time:\n{before}"
             ));
         }
     }
 
-    /// Waits until `work` has ended or a promise is broken. Returns whether one is broken.
+    /// Waits until `work` finishes or a guarantee is violated. Returns true if there is a violation.
     pub(super) async fn violation_during(&self, work: impl Future<Output = ((), ())>) -> bool {
-        let broken = async {
+        let violation_found = async {
             while self.violation().is_none() {
                 SimRuntime::sleep(Duration::from_millis(50)).await;
             }
         };
+
         tokio::select! {
             biased;
             _ = work => self.violation().is_some(),
-            () = broken => true,
+            () = violation_found => true,
         }
     }
 
-    /// Returns the first broken promise.
+    /// Returns the first violation.
     pub(super) fn violation(&self) -> Option<String> {
         lock(&self.0).violation.clone()
     }

@@ -1,4 +1,4 @@
-//! The keys of a run. They are real keys, made from the seed. Clients that seal and edges that open share one key ring.
+//! The keys of a run: real keys, derived from the seed. Clients that seal and edges that open share one key ring.
 
 use std::{
     collections::BTreeMap,
@@ -58,18 +58,19 @@ impl Keys {
         let entropy = SimEntropy::new(seed);
         let ring = Arc::new(KeyRing::new(CLUSTER));
         let keys = Self { ring, commitment: [0; 32], entropy, oracle, inner: Mutex::default() };
-        Self { commitment: keys.make_next_epoch().1, ..keys }
+        Self { commitment: keys.create_next_epoch().1, ..keys }
     }
 
     pub(super) fn epoch(&self) -> KekEpoch {
         KekEpoch::new(lock(&self.inner).epoch)
     }
 
-    /// Makes the KEK that wraps data keys from now on, and returns its epoch and commitment. Older KEKs stay in the
-    /// ring, because edges that are behind need them.
-    pub(super) fn make_next_epoch(&self) -> (KekEpoch, [u8; 32]) {
+    /// Creates the KEK that wraps data keys from now on, and returns its epoch and commitment. Older KEKs stay in the
+    /// ring, because lagging edges need them.
+    pub(super) fn create_next_epoch(&self) -> (KekEpoch, [u8; 32]) {
         lock(&self.inner).epoch += 1;
         let epoch = self.epoch();
+
         let kek = Kek::generate(&self.entropy);
         let announced = commitment(&KekName { cluster: CLUSTER, domain: &domain(), epoch }, &kek).expect("a name");
         self.ring.install_kek(&domain(), epoch, &announced, kek).expect("the key of its commitment");
@@ -80,6 +81,7 @@ impl Keys {
     pub(super) fn rewrap(&self, dek: &DekRecord, from: KekEpoch) -> Rewrap {
         let domain = domain();
         let epoch = self.epoch();
+
         let old = DekWrap { epoch: from, bytes: &dek.wrap(&domain).expect("a wrap").bytes };
         let wrapped = self.ring.rewrap_dek(
             &self.entropy,
@@ -87,22 +89,24 @@ impl Keys {
             (&domain, old),
             (&domain, epoch),
         );
+
         let bytes = wrapped.expect("a data key that opens").as_bytes().to_vec();
         Rewrap { account: ACCOUNT, dek: dek.id, from, wrap: WrappedDek { domain, epoch, bytes } }
     }
 
-    /// Makes a data key to replace the one in use. Call [`Keys::adopt`] once the cluster has accepted it.
+    /// Creates a data key to replace the active one. Call [`Keys::adopt`] once the cluster has accepted it.
     pub(super) fn mint(&self) -> (MintedDek, NewDek) {
         let minted =
             self.ring.mint_dek(&self.entropy, &domain(), self.epoch(), ACCOUNT).expect("an epoch that is there");
         let wraps =
             vec![WrappedDek { domain: domain(), epoch: minted.epoch, bytes: minted.wrapped.as_bytes().to_vec() }];
+
         let replaces = lock(&self.inner).deks.last().map(|dek| dek.id);
         let new = NewDek { id: minted.id, wraps, replaces };
         (minted, new)
     }
 
-    /// Makes this the data key in use.
+    /// Makes `dek` the active data key.
     pub(super) fn adopt(&self, dek: MintedDek) {
         lock(&self.inner).deks.push(dek);
     }
@@ -112,13 +116,13 @@ impl Keys {
         self.seal_under(newest.saturating_sub(1), value_id, value)
     }
 
-    /// Seals under the data key before the one in use.
-    pub(super) fn seal_under_the_last(&self, value_id: ValueId, value: Value) -> Option<SealedInput> {
+    /// Seals under the data key that preceded the active one, if there is one.
+    pub(super) fn seal_under_previous_key(&self, value_id: ValueId, value: Value) -> Option<SealedInput> {
         let before = lock(&self.inner).deks.len().checked_sub(2)?;
         Some(self.seal_under(before, value_id, value))
     }
 
-    /// Seals the same value again, under the data key in use.
+    /// Seals a known value again, under the active data key.
     pub(super) fn seal_again(&self, value_id: ValueId) -> Option<SealedInput> {
         let value = lock(&self.inner).values.get(&value_id).cloned()?;
         Some(self.seal(value_id, value))
@@ -127,6 +131,7 @@ impl Keys {
     fn seal_under(&self, dek: usize, value_id: ValueId, value: Value) -> SealedInput {
         let domain = domain();
         let dek = lock(&self.inner).deks.get(dek).cloned().expect("a data key before the first value");
+
         let Value { store, secret, name, plaintext } = &value;
         let context = ValueContext {
             account: ACCOUNT,
@@ -139,7 +144,8 @@ impl Keys {
         };
         let wrap = DekWrap { epoch: dek.epoch, bytes: dek.wrapped.as_bytes() };
         let sealed = self.ring.seal_value(&self.entropy, &context, wrap, plaintext).expect("a value within its limit");
-        self.oracle.sealed(value_id, sealed.clone(), plaintext);
+
+        self.oracle.on_value_sealed(value_id, sealed.clone(), plaintext);
         lock(&self.inner).values.insert(value_id, value);
         SealedInput { value_id, dek: dek.id, domain, sealed }
     }

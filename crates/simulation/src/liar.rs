@@ -1,4 +1,4 @@
-//! A relay that has turned bad. It runs the real code, and this changes what it sends in both directions.
+//! A malicious relay. It runs the real code, and this module alters the messages that it sends in both directions.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -31,11 +31,11 @@ pub enum Lie {
     InventsChainPoints,
     /// Rejects its subscribers for reasons that would apply everywhere, without a proof.
     Rejects,
-    /// Tells its subscribers to wait, and sends nothing else.
+    /// Keeps its subscribers queued, and sends nothing else.
     Queues,
-    /// Holds changes back, and writes the newest position into the reports of the nodes below.
+    /// Delays changes, and writes the newest position into the reports of downstream nodes.
     InflatesReports,
-    /// Sends old reports again, and says that streams have ended.
+    /// Replays old reports, and claims that streams have closed.
     RepeatsReports,
 }
 
@@ -58,7 +58,7 @@ pub(super) struct Liar {
     entropy: SimEntropy,
     oracle: Oracle,
     history: History,
-    /// The messages that each subscriber has got.
+    /// The messages sent to each subscriber so far.
     sent: BTreeMap<NodeId, Vec<SubscribeDown>>,
     reports: Vec<SignedReport>,
 }
@@ -68,7 +68,7 @@ impl Liar {
         Self { lie, entropy: SimEntropy::new(seed), oracle, history, sent: BTreeMap::new(), reports: Vec::new() }
     }
 
-    /// Returns the time by which its messages are late.
+    /// Returns the extra delay of this relay's messages.
     pub(super) const fn lag(&self) -> Duration {
         match self.lie {
             Lie::Delays => Duration::from_millis(1_700),
@@ -77,15 +77,16 @@ impl Liar {
         }
     }
 
-    /// Returns the messages that go down to `to` in place of one.
+    /// Returns the messages to send downstream to `to` instead of `message`.
     pub(super) fn change_down(&mut self, to: NodeId, message: SubscribeDown) -> Vec<SubscribeDown> {
         let wrap = |message| vec![SubscribeDown { message: Some(message) }];
         let Some(kind) = &message.message else { return vec![message] };
-        let lied = match (self.lie, kind) {
+
+        let forged = match (self.lie, kind) {
             (Lie::Drops, _) => self.one_in(6).then(Vec::new),
             (Lie::Replays, _) => {
                 self.sent.entry(to).or_default().push(message.clone());
-                self.one_in(6).then(|| vec![self.pick(&self.sent[&to]).clone(), message.clone()])
+                if self.one_in(6) { Some(vec![self.pick(&self.sent[&to]).clone(), message.clone()]) } else { None }
             }
             (Lie::Alters, _) if self.one_in(6) => {
                 let trick = *self.pick(&[
@@ -94,7 +95,7 @@ impl Liar {
                     Trick::TurnsSignatures,
                     Trick::ChangesSnapshots,
                 ]);
-                tamper::changed(trick, kind, &self.entropy).map(wrap)
+                tamper::alter_message(trick, kind, &self.entropy).map(wrap)
             }
             (Lie::InventsChainPoints, Down::SnapshotBegin(begin)) => begin.position.map(|at| {
                 let mut position = types::Position::from(at);
@@ -115,14 +116,16 @@ impl Liar {
             (Lie::Queues, Down::Batch(_) | Down::Checkpoint(_)) => Some(wrap(Down::Queued(Queued { place: 1 }))),
             _ => None,
         };
-        self.count(lied).unwrap_or_else(|| vec![message])
+
+        self.count_forged(forged).unwrap_or_else(|| vec![message])
     }
 
-    /// Returns the messages that go up in place of one.
+    /// Returns the messages to send upstream instead of `message`.
     pub(super) fn change_up(&mut self, message: SubscribeUp) -> Vec<SubscribeUp> {
         let wrap = |reports| SubscribeUp { message: Some(Up::Reports(reports)) };
         let Some(Up::Reports(reports)) = &message.message else { return vec![message] };
-        let lied = match self.lie {
+
+        let forged = match self.lie {
             Lie::Drops => self.one_in(3).then(Vec::new),
             Lie::InflatesReports if !reports.signed.is_empty() && self.one_in(4) => Some(vec![wrap(Reports {
                 signed: reports.signed.iter().map(|signed| self.inflate(signed)).collect(),
@@ -131,14 +134,19 @@ impl Liar {
             Lie::RepeatsReports if !reports.signed.is_empty() => {
                 self.reports.extend_from_slice(&reports.signed);
                 let old = self.pick(&self.reports).clone();
-                let ended = NodeReport::decode(old.report_encoded.clone()).ok().filter(|_| self.one_in(4));
-                let ended =
-                    ended.map(|report| EndedStream { node: report.node, stream: report.stream }).into_iter().collect();
+
+                let mut ended = Vec::new();
+                if let Ok(report) = NodeReport::decode(old.report_encoded.clone())
+                    && self.one_in(4)
+                {
+                    ended.push(EndedStream { node: report.node, stream: report.stream });
+                }
                 Some(vec![message.clone(), wrap(Reports { signed: vec![old], ended })])
             }
             _ => None,
         };
-        self.count(lied).unwrap_or_else(|| vec![message])
+
+        self.count_forged(forged).unwrap_or_else(|| vec![message])
     }
 
     /// Writes the newest position into a report, and keeps the old signature.
@@ -150,15 +158,18 @@ impl Liar {
         SignedReport { report_encoded: report.encode_to_vec().into(), ..signed.clone() }
     }
 
-    fn count<T>(&self, lied: Option<T>) -> Option<T> {
-        lied.inspect(|_| self.history.count("messages that a relay lied in"))
+    fn count_forged<T>(&self, forged: Option<T>) -> Option<T> {
+        if forged.is_some() {
+            self.history.count("messages that a relay lied in");
+        }
+        forged
     }
 
     fn one_in(&self, number: u64) -> bool {
         self.entropy.number().is_multiple_of(number)
     }
 
-    fn pick<'a, T>(&self, among: &'a [T]) -> &'a T {
-        &among[self.entropy.number() as usize % among.len()]
+    fn pick<'a, T>(&self, items: &'a [T]) -> &'a T {
+        &items[self.entropy.number() as usize % items.len()]
     }
 }

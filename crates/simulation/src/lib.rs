@@ -17,9 +17,9 @@
 //!
 //! **Not simulated**: TLS, sockets and sled have separate tests. `edge` tests KEK unwrapping, and `feed` tests disaster
 //! recovery into a new generation.
-#![allow(clippy::expect_used, reason = "this is a test; a name that is none is a mistake of its author")]
+#![allow(clippy::expect_used, reason = "test code, in which an invalid literal is a bug in the test")]
 
-mod alarms;
+mod alerts;
 mod clock;
 mod disk;
 mod edge;
@@ -65,8 +65,8 @@ use state::record::NodeRole;
 use types::{NodeId, Position};
 
 use self::{
-    alarms::Alarms,
-    clock::{Skew, until},
+    alerts::Alerts,
+    clock::{Skew, wait_until},
     edge::{Edge, EdgeSizes},
     faults::Lane,
     fleet::Fleet,
@@ -87,19 +87,19 @@ pub use self::{
     tamper::Trick,
 };
 
-/// The product uses the same allocator. With it, a run takes over a tenth less time than with the system's allocator.
+/// The product's allocator. It makes a run more than 10% faster than the system allocator.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// A seed counts only with at least this many acknowledged writes.
 pub const ACKNOWLEDGED_MIN: u64 = 200;
-/// The faults of a run last at least this long.
-const FAULTS: Duration = Duration::from_secs(10);
-/// The longest time that healing may take once all faults are over. It covers the longest backoff of a follower, its
-/// longest silence, an election, a membership change that was left halfway, and some work.
-const HEAL_MAX: Duration = Duration::from_secs(30);
-/// After the faults, the run checks in this interval that all processes are there.
-const KEPT_UP_INTERVAL: Duration = Duration::from_millis(200);
+/// The minimum duration of fault injection.
+const FAULT_DURATION: Duration = Duration::from_secs(10);
+/// How long recovery may take after the last fault. It covers a follower's maximum backoff and idle timeout, an
+/// election, an interrupted membership change, and some work.
+const HEAL_TIMEOUT: Duration = Duration::from_secs(30);
+/// How often the run checks on its nodes in the background.
+const SUPERVISE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The result of a run.
 #[derive(Clone, Debug)]
@@ -109,23 +109,22 @@ pub struct Report {
     pub hash: String,
     /// The number of events in the history.
     pub events: u64,
-    /// The number of times that each thing was injected or done, by name.
+    /// Counters of faults and operations, by name.
     pub counts: BTreeMap<&'static str, u64>,
-    /// The first promise that was broken, with the events before it.
+    /// The first violated guarantee, with the events that preceded it.
     pub violation: Option<String>,
-    /// All lines of the history, if the caller asked for them.
+    /// All lines of the history, if the caller requested them.
     pub trace: Vec<String>,
 }
 
 impl Report {
-    /// Returns the number of times that something happened.
-    pub fn count(&self, what: &str) -> u64 {
-        self.counts.get(what).copied().unwrap_or_default()
+    /// Returns the value of a counter.
+    pub fn count(&self, name: &str) -> u64 {
+        self.counts.get(name).copied().unwrap_or_default()
     }
 
-    /// Returns true if enough has happened for the seed to count: a change of leader, two crashes, a cut, and 200
-    /// acknowledged writes.
-    pub fn counts(&self) -> bool {
+    /// Whether the seed counts: it had a leader change, two crashes, a partition and 200 acknowledged writes.
+    pub fn has_enough_coverage(&self) -> bool {
         let cuts = self.count("cuts one way") + self.count("partial partitions") + self.count("isolations");
         let crashes = self.count("voter crashes") + self.count("edge crashes");
         self.count("leader changes") >= 1 && crashes >= 2 && cuts >= 1 && self.count("acknowledged") >= ACKNOWLEDGED_MIN
@@ -135,28 +134,30 @@ impl Report {
     pub fn json(&self) -> String {
         let broken = self.violation.as_ref().and_then(|violation| violation.lines().next());
         serde_json::json!({
-            "seed": self.seed, "ok": broken.is_none(), "broken": broken, "counts_as_run": self.counts(),
+            "seed": self.seed, "ok": broken.is_none(), "broken": broken, "counts_as_run": self.has_enough_coverage(),
             "hash": self.hash, "events": self.events, "counts": self.counts,
         })
         .to_string()
     }
 }
 
-/// Runs one seed to its end.
+/// Runs one seed to completion.
 pub fn run(seed: u64, plan: Plan, trace: bool) -> Report {
     let mut runtime = NodeRuntime::with_seed(seed);
     let history = History::new(trace);
-    let inside = history.clone();
-    let alarms = Alarms::default();
-    let heard = alarms.clone();
-    let whole = async move { Box::pin(Simulation::new(seed, plan, inside, heard).run(seed)).await };
-    metrics::with_local_recorder(&alarms, || runtime.block_on(whole));
-    // Take the hash now. Objects that are dropped after this are no part of the history.
+    let run_history = history.clone();
+    let alerts = Alerts::default();
+    let run_alerts = alerts.clone();
+
+    let simulation = async move { Box::pin(Simulation::new(seed, plan, run_history, run_alerts).run(seed)).await };
+    metrics::with_local_recorder(&alerts, || runtime.block_on(simulation));
+
+    // Take the hash now, so that events caused by later drops are not part of the history.
     let (hash, events) = history.digest();
     Report { seed, hash, events, counts: history.counts(), violation: history.violation(), trace: history.trace() }
 }
 
-/// The nodes of a run, and everything around them.
+/// The nodes of a run and their environment.
 struct Simulation {
     plan: Plan,
     fleet: Fleet,
@@ -165,19 +166,18 @@ struct Simulation {
     network: Network,
     oracle: Oracle,
     history: History,
-    alarms: Alarms,
-    /// The number of alarms that were raised for a reason.
-    justified: AtomicU64,
-    /// Set while an edge comes back with less than it had. The alarms of that time are counted as justified when it is
-    /// over.
-    expects_alarms: AtomicBool,
+    alerts: Alerts,
+    /// The number of alerts that injected data loss explains.
+    justified_alerts: AtomicU64,
+    /// Set while an edge restarts after data loss. Alerts from that period are added to `justified_alerts` afterwards.
+    expects_alerts: AtomicBool,
     shared: Shared,
     keys: Arc<Keys>,
-    /// The steps that the operator still has to take to change the members.
-    todo: Mutex<VecDeque<Step>>,
+    /// The membership steps that the operator has yet to perform.
+    pending_steps: Mutex<VecDeque<Step>>,
     /// The edge that the operator still has to revoke.
     revoke: Mutex<Option<NodeId>>,
-    /// True if clocks are set in this run. Otherwise all of them are right to 400 ms.
+    /// Whether clocks jump in this run. Otherwise all of them are accurate to 400 ms.
     clocks_jump: bool,
     offline_max: Option<Duration>,
     sizes: VoterSizes,
@@ -185,10 +185,12 @@ struct Simulation {
 }
 
 impl Simulation {
-    fn new(seed: u64, plan: Plan, history: History, alarms: Alarms) -> Self {
+    fn new(seed: u64, plan: Plan, history: History, alerts: Alerts) -> Self {
         let draws = SimEntropy::new(seed ^ 0x5eed);
         let draw = |from: u64, below: u64| from + draws.number() % (below - from);
+        // Focused runs use the smallest sizes.
         let draw_size = |from: u64, below: u64| if plan.focus.is_some() { from } else { draw(from, below) };
+
         let network = Network::new(draws.number(), draw(300, 6_000), history.clone());
         let offline_max = (draw(0, 2) == 0).then_some(Duration::from_secs(3));
         let clocks_jump = draw(0, 3) == 0;
@@ -203,33 +205,35 @@ impl Simulation {
             tick: Duration::from_millis(draw(200, 1_000)),
             pipelines: draw(0, 3) > 0,
         };
+
         let skew = || Skew::new(draw(0, 800) as i64 - 400);
         let shared = Shared { network: network.clone(), oracle: oracle.clone(), history: history.clone() };
         let voters = if draw(0, 5) < 4 { 3 } else { 5 };
         history
             .event(format_args!("{voters} voters, {sizes:?}, offline_max {offline_max:?}, clocks jump: {clocks_jump}"));
+
         let nodes: Vec<NodeId> = (1..=voters).map(NodeId::new).collect();
         let fleet = Fleet::default();
         for node in &nodes {
             fleet.add(Arc::new(Voter::new(*node, nodes.clone(), draws.number(), sizes, skew(), shared.clone())));
         }
+
         let anchor = Anchor::from_signer_set(shape::CLUSTER, &operator::first_signers(&fleet.alive()));
-        oracle.anchored(anchor);
+        oracle.set_anchor(anchor);
         let keys = Arc::new(Keys::new(draws.number(), oracle.clone()));
-        let edge = |place| {
+
+        let edge = |tree_node| {
             let sizes = EdgeSizes {
                 segment_bytes: draw(16, 64) << 10,
                 snapshot_every_bytes: draw_size(8, 100) << 10,
                 serving: sizes,
             };
-            Arc::new(Edge::new(place, draws.number(), sizes, anchor, skew(), (keys.ring.clone(), shared.clone())))
+            Arc::new(Edge::new(tree_node, draws.number(), sizes, anchor, skew(), keys.ring.clone(), shared.clone()))
         };
-        let places = if plan.has_tree(seed) { tree::lay_out_tree(seed % 4 == 3) } else { tree::lay_out_flat() };
-        let edges = places.into_iter().map(edge).collect();
+        let layout = if plan.has_tree(seed) { tree::lay_out_tree(seed % 4 == 3) } else { tree::lay_out_flat() };
+        let edges = layout.into_iter().map(edge).collect();
         network.configure(nodes);
-        let todo = Mutex::default();
-        let revoke = Mutex::default();
-        let justified = AtomicU64::new(0);
+
         Self {
             plan,
             fleet,
@@ -237,13 +241,13 @@ impl Simulation {
             network,
             oracle,
             history,
-            alarms,
-            justified,
-            expects_alarms: AtomicBool::new(false),
+            alerts,
+            justified_alerts: AtomicU64::new(0),
+            expects_alerts: AtomicBool::new(false),
             shared,
             keys,
-            todo,
-            revoke,
+            pending_steps: Mutex::default(),
+            revoke: Mutex::default(),
             clocks_jump,
             offline_max,
             sizes,
@@ -253,13 +257,16 @@ impl Simulation {
 
     async fn run(self, seed: u64) {
         let sim = Arc::new(self);
-        sim.break_down(seed);
+        sim.apply_sabotage(seed);
+
         for voter in sim.fleet.alive() {
             sim.start_voter(&voter).await;
         }
         for edge in &sim.edges {
             sim.start_edge(edge).await;
         }
+
+        // Bootstrap the cluster and start the writers.
         let clients = Arc::new(Clients {
             fleet: sim.fleet.clone(),
             network: sim.network.clone(),
@@ -271,47 +278,57 @@ impl Simulation {
             stop: false.into(),
         });
         let client = |number: u8| Client::new(clients.clone(), seed ^ u64::from(number) << 40, number);
-        operator::found(&sim, &client(0), sim.offline_max).await;
-        let mut working: Vec<_> =
+        operator::bootstrap_cluster(&sim, &client(0), sim.offline_max).await;
+        let mut client_tasks: Vec<_> =
             (1..=sim.plan.writers()).map(|number| NodeRuntime::spawn(client(number).write())).collect();
+
         if sim.plan.broken == Broken::UnseenRollback {
             Box::pin(sim.roll_back_unseen()).await;
             clients.stop.store(true, Ordering::Relaxed);
             return sim.check_agreement_or_alert().await;
         }
-        working.push(NodeRuntime::spawn(client(20).read()));
-        working.push(NodeRuntime::spawn(readers::watch(client(21))));
+
+        // Start the readers and the rollouts.
+        client_tasks.push(NodeRuntime::spawn(client(20).read()));
+        client_tasks.push(NodeRuntime::spawn(readers::watch(client(21))));
         if sim.plan.has_rollouts {
-            working.push(NodeRuntime::spawn(rollouts::roll_out(client(7), sim.edges.clone())));
+            client_tasks.push(NodeRuntime::spawn(rollouts::roll_out(client(7), sim.edges.clone())));
         }
-        for (edge, number) in sim.edges.iter().filter(|edge| edge.place.role == NodeRole::Edge).zip(30..) {
-            working.push(NodeRuntime::spawn(client(number).look_up(edge.clone())));
+        for (edge, number) in sim.edges.iter().filter(|edge| edge.tree_node.role == NodeRole::Edge).zip(30..) {
+            client_tasks.push(NodeRuntime::spawn(client(number).look_up(edge.clone())));
         }
-        let troubled = async {
-            sim.faults(seed).await;
+
+        // Inject faults and let the cluster recover, while the operator works.
+        let faults_then_recovery = async {
+            sim.inject_faults(seed).await;
             if sim.history.violation().is_none() {
-                sim.kept_up(sim.heal()).await;
+                sim.supervise(sim.heal()).await;
             }
             clients.stop.store(true, Ordering::Relaxed);
         };
-        let operated = operator::work(&sim, client(22));
-        if sim.history.violation_during(Box::pin(futures::future::join(troubled, operated))).await {
+        let operator_work = operator::work(&sim, client(22));
+        if sim.history.violation_during(Box::pin(futures::future::join(faults_then_recovery, operator_work))).await {
             return;
         }
-        for task in working {
+
+        for task in client_tasks {
             if let Err(error) = task.await {
                 sim.history.violated("no panic", format_args!("a client ended: {error}"));
             }
         }
-        sim.kept_up(sim.end(&client(40))).await;
+        sim.supervise(sim.check_final_state(&client(40))).await;
     }
 
-    async fn faults(&self, seed: u64) {
-        let counted = |what| self.history.counted(what);
-        let leaders = self.history.counted("leader changes");
-        let has_counted = || counted("acknowledged") >= ACKNOWLEDGED_MIN && counted("leader changes") > leaders;
-        let enough = || self.plan.focus.is_some() || has_counted();
-        let lane = |number: u64| Lane::new(self, seed ^ 0xfa_017 ^ number << 50, FAULTS, &enough);
+    async fn inject_faults(&self, seed: u64) {
+        let history = &self.history;
+        let earlier_leader_changes = history.counted("leader changes");
+        let has_coverage = || {
+            history.counted("acknowledged") >= ACKNOWLEDGED_MIN
+                && history.counted("leader changes") > earlier_leader_changes
+        };
+        let enough = || self.plan.focus.is_some() || has_coverage();
+        let lane = |number: u64| Lane::new(self, seed ^ 0xfa_017 ^ number << 50, FAULT_DURATION, &enough);
+
         let lanes = async {
             if let Some(faults) = self.plan.focus {
                 Box::pin(lane(1).repeat(faults)).await;
@@ -325,9 +342,10 @@ impl Simulation {
                 .await;
             }
         };
+
         let watch = async {
             loop {
-                SimRuntime::sleep(KEPT_UP_INTERVAL).await;
+                SimRuntime::sleep(SUPERVISE_INTERVAL).await;
                 self.watch_tree();
                 self.check_no_false_data_fault();
             }
@@ -339,13 +357,24 @@ impl Simulation {
         self.network.begin_lie(relay, Liar::new(lie, seed, self.oracle.clone(), self.history.clone()));
     }
 
-    fn break_down(&self, seed: u64) {
+    /// Breaks the part of the environment that the plan names.
+    fn apply_sabotage(&self, seed: u64) {
         match self.plan.broken {
             Broken::Nothing | Broken::UnseenRollback => {}
-            Broken::VoterLogsNotSynced => self.fleet.alive().iter().for_each(|voter| voter.disk.lie()),
-            Broken::EdgeLogsNotSynced => self.edges.iter().for_each(|edge| edge.lie()),
+            Broken::VoterLogsNotSynced => {
+                for voter in &self.fleet.alive() {
+                    voter.disk.ignore_log_syncs();
+                }
+            }
+            Broken::EdgeLogsNotSynced => {
+                for edge in &self.edges {
+                    edge.ignore_log_syncs();
+                }
+            }
             Broken::Liars(lie) => {
-                self.relays().for_each(|relay| self.begin_lie(relay.node, lie, seed ^ relay.node.get()))
+                for relay in self.relays() {
+                    self.begin_lie(relay.node, lie, seed ^ relay.node.get());
+                }
             }
             Broken::InTheMiddle(tricks) => {
                 for (edge, trick) in EDGES.into_iter().zip(tricks) {
@@ -356,12 +385,13 @@ impl Simulation {
     }
 
     /// Adds a voter that has never run, and returns its id.
-    fn one_more_voter(&self) -> NodeId {
+    fn create_voter(&self) -> NodeId {
         let mut number = 6;
         while self.fleet.get(NodeId::new(number)).is_some() {
             number += 1;
         }
         let node = NodeId::new(number);
+
         let skew = Skew::new(self.draws.number() as i64 % 400);
         self.fleet.add(Arc::new(Voter::new(
             node,
@@ -371,14 +401,15 @@ impl Simulation {
             skew,
             self.shared.clone(),
         )));
+
         self.network.configure(self.fleet.alive().iter().map(|voter| voter.node).collect());
         node
     }
 
-    /// Ends the faults that are still there. Then the operator finishes the changes under way, and all nodes must come
-    /// to show the same.
+    /// Clears all remaining faults. The operator must then finish the pending changes, and all nodes must converge.
     async fn heal(&self) {
         self.history.event(format_args!("the faults are over"));
+
         for edge in &self.edges {
             self.network.tamper(edge.node, None);
             self.network.end_lie(edge.node);
@@ -388,50 +419,56 @@ impl Simulation {
             self.start_edge(edge).await;
         }
         self.network.heal();
+
         for voter in self.fleet.alive() {
             if voter.skew.ms().abs() > 400 {
                 voter.skew.set(0);
             }
             // The operator starts a voter that is still waiting for its first start.
-            if !lock(&self.todo).contains(&Step::Start(voter.node)) {
+            if !lock(&self.pending_steps).contains(&Step::Start(voter.node)) {
                 self.start_voter(&voter).await;
             }
         }
-        self.still_up().await;
-        let settled = || lock(&self.todo).is_empty() && lock(&self.revoke).is_none();
-        if !until(settled, HEAL_MAX).await {
-            let todo = lock(&self.todo).clone();
+        self.check_voters_running().await;
+
+        let settled = || lock(&self.pending_steps).is_empty() && lock(&self.revoke).is_none();
+        if !wait_until(settled, HEAL_TIMEOUT).await {
+            let pending_steps = lock(&self.pending_steps).clone();
             return self.history.violated(
                 "healing",
-                format_args!("the members were not changed {HEAL_MAX:?} after the faults ended: {todo:?}"),
+                format_args!("the members were not changed {HEAL_TIMEOUT:?} after the faults ended: {pending_steps:?}"),
             );
         }
-        self.follows(self.oracle.head()).await;
+
+        self.check_edges_reach(self.oracle.head()).await;
     }
 
-    /// Checks that all edges that are not revoked come to show `head` in bounded time.
-    async fn follows(&self, head: Position) {
-        let begin = clock::elapsed();
-        let follow = |edge: &Arc<Edge>| edge.may_be_revoked() || self.oracle.shown(edge.node) >= Some(head);
-        if until(|| self.edges.iter().all(follow), HEAL_MAX).await {
-            let took = clock::elapsed() - begin;
+    /// Checks that every unrevoked edge publishes `head` in bounded time.
+    async fn check_edges_reach(&self, head: Position) {
+        let started = clock::elapsed();
+        let has_caught_up =
+            |edge: &Arc<Edge>| edge.may_be_revoked() || self.oracle.published_position(edge.node) >= Some(head);
+        if wait_until(|| self.edges.iter().all(has_caught_up), HEAL_TIMEOUT).await {
+            let took = clock::elapsed() - started;
             self.history.event(format_args!("healed after {took:?}"));
             return;
         }
+
         for edge in &self.edges {
-            let shown = self.oracle.shown(edge.node);
+            let published = self.oracle.published_position(edge.node);
             let status = edge.status();
-            self.history.event(format_args!("edge {} shows {shown:?}: {status:?}", edge.node));
+            self.history.event(format_args!("edge {} shows {published:?}: {status:?}", edge.node));
         }
-        self.history.violated("healing", format_args!("not all edges show {head} {HEAL_MAX:?} after the faults ended"));
+        self.history
+            .violated("healing", format_args!("not all edges show {head} {HEAL_TIMEOUT:?} after the faults ended"));
     }
 
-    /// Judges the end of the run, after the load. The newest state must be readable, all nodes must show it, and all
-    /// lookups must be right.
-    async fn end(&self, client: &Client) {
+    /// Runs the checks that follow the workload. The newest state must be readable, all nodes must have it, and all
+    /// lookups must be correct.
+    async fn check_final_state(&self, client: &Client) {
         let mut newest = None;
         for attempt in 0..20 {
-            if let Some(voter) = self.fleet.somebody(attempt) {
+            if let Some(voter) = self.fleet.pick_running(attempt) {
                 newest = voter.read().await;
             }
             if newest.is_some() {
@@ -444,35 +481,41 @@ impl Simulation {
                 .history
                 .violated("healing", format_args!("the newest state cannot be read after the faults ended"));
         };
-        self.oracle.ended(&state);
+        self.oracle.check_final_state(&state);
+
+        // All voters converge, and finish their repairs.
         let at = state.position();
-        let served = state.state_root();
+        let state_root = state.state_root();
         let same = |voter: &Arc<Voter>| {
-            voter.local_state().is_some_and(|local| local.position() == at && local.state_root() == served)
+            voter.local_state().is_some_and(|local| local.position() == at && local.state_root() == state_root)
         };
-        if !until(|| self.fleet.alive().iter().all(same), HEAL_MAX).await {
+        if !wait_until(|| self.fleet.alive().iter().all(same), HEAL_TIMEOUT).await {
             let at =
                 |voter: &Arc<Voter>| (voter.node, voter.local_state().map(|local| local.position()), voter.status());
             let all: Vec<_> = self.fleet.alive().iter().map(at).collect();
             return self.history.violated("healing", format_args!("not all voters hold {}: {all:?}", state.position()));
         }
-        if !until(|| self.list_unrepaired().is_empty(), HEAL_MAX).await {
+        if !wait_until(|| self.list_unrepaired().is_empty(), HEAL_TIMEOUT).await {
             return self.history.violated("healing", format_args!("a voter has not repaired itself"));
         }
-        self.holds_one_state().await;
-        self.follows(at).await;
-        for edge in self.edges.iter().filter(|edge| edge.place.role == NodeRole::Edge && !edge.may_be_revoked()) {
-            if !until(|| client.look_up_all(edge, at), HEAL_MAX).await {
+        self.check_voters_agree().await;
+
+        // All edges converge, and serve every lookup.
+        self.check_edges_reach(at).await;
+        for edge in self.edges.iter().filter(|edge| edge.tree_node.role == NodeRole::Edge && !edge.may_be_revoked()) {
+            if !wait_until(|| client.look_up_all(edge, at), HEAL_TIMEOUT).await {
                 let status = edge.status();
                 self.history
                     .violated("healing", format_args!("edge {} does not answer all lookups: {status:?}", edge.node));
             }
         }
-        self.lacks_nothing(&state).await;
+        self.check_tree_delivery(&state).await;
+
         if let faults @ [_, ..] = self.plan.lasting_faults {
             Box::pin(self.check_liveness(faults[client.draw(faults.len() as u64) as usize], client)).await;
         }
-        self.check_alarms();
+        self.check_no_false_alerts();
+
         self.fleet.note_acknowledgements();
         for voter in self.fleet.alive() {
             voter.stop().await;
@@ -482,19 +525,20 @@ impl Simulation {
         }
     }
 
-    /// Checks that no alarm was raised without a reason.
-    fn check_alarms(&self) {
-        if self.alarms.forks() > 0 {
+    /// Checks that there were no false alerts.
+    fn check_no_false_alerts(&self) {
+        if self.alerts.forks() > 0 {
             self.history
-                .violated("P3", format_args!("{} times an edge was said to have another history", self.alarms.forks()));
+                .violated("P3", format_args!("{} times an edge was said to have another history", self.alerts.forks()));
         }
-        let raised = self.alarms.went_back();
-        let justified = self.justified.load(Ordering::Relaxed);
-        if raised != justified && !self.expects_alarms.load(Ordering::Relaxed) {
+
+        let raised = self.alerts.went_back();
+        let justified_alerts = self.justified_alerts.load(Ordering::Relaxed);
+        if raised != justified_alerts && !self.expects_alerts.load(Ordering::Relaxed) {
             self.history.violated(
                 "P8",
                 format_args!(
-                    "{raised} times an edge was said to have lost what it acknowledged, {justified} times it had"
+                    "{raised} times an edge was said to have lost what it acknowledged, {justified_alerts} times it had"
                 ),
             );
         }
@@ -517,20 +561,21 @@ impl Simulation {
 
     /// Checks that voters that have applied the same entries hold the same records, including those that no edge
     /// receives.
-    async fn holds_one_state(&self) {
+    async fn check_voters_agree(&self) {
         let all = || self.fleet.alive().iter().filter_map(|voter| voter.local_state()).collect::<Vec<_>>();
-        // Ticks go on, but at some moment all voters have applied the same entries.
-        let level = || all().windows(2).all(|pair| pair[0].applied_index() == pair[1].applied_index());
-        if !until(level, HEAL_MAX).await {
+        // Ticks keep adding entries, but at some moment all voters have applied the same ones.
+        let have_same_index = || all().windows(2).all(|pair| pair[0].applied_index() == pair[1].applied_index());
+        if !wait_until(have_same_index, HEAL_TIMEOUT).await {
             return self.history.violated("healing", format_args!("voters do not come to have applied the same"));
         }
+
         if all().windows(2).any(|pair| !pair[0].records().eq(pair[1].records())) {
             self.history.violated("P1", format_args!("two voters have applied the same and hold other records"));
         }
     }
 
     async fn start_voter(&self, voter: &Voter) {
-        if voter.is_running() || voter.is_gone() {
+        if voter.is_running() || voter.is_removed() {
             return;
         }
         if let Err(error) = voter.start().await {
@@ -553,27 +598,27 @@ impl Simulation {
         edge.crash(entropy);
     }
 
-    /// Runs `work`, and meanwhile restarts voters that may end by themselves. A voter whose disk was full may notice
-    /// that late.
-    async fn kept_up<T>(&self, work: impl Future<Output = T>) -> T {
-        let keep = async {
+    /// Runs `work`, and meanwhile restarts voters that have exited. A voter may notice a full disk only after the fault
+    /// is over.
+    async fn supervise<T>(&self, work: impl Future<Output = T>) -> T {
+        let supervisor = async {
             loop {
-                SimRuntime::sleep(KEPT_UP_INTERVAL).await;
+                SimRuntime::sleep(SUPERVISE_INTERVAL).await;
                 self.check_no_false_data_fault();
-                self.still_up().await;
+                self.check_voters_running().await;
             }
         };
-        match futures::future::select(pin!(work), pin!(keep)).await {
+
+        match futures::future::select(pin!(work), pin!(supervisor)).await {
             Either::Left((done, _)) => done,
             Either::Right((never, _)) => never,
         }
     }
 
-    /// Checks that no voter ends by itself while its disk works. A voter whose disk was full may end, and is started
-    /// again.
-    async fn still_up(&self) {
+    /// Checks that no voter with a working disk has exited. A voter whose disk was full may exit, and is restarted.
+    async fn check_voters_running(&self) {
         for voter in self.fleet.running() {
-            let Some(reason) = voter.stopped() else { continue };
+            let Some(reason) = voter.exit_reason() else { continue };
             if voter.may_stop.load(Ordering::Relaxed) {
                 self.history.count("voters stopped by a full disk");
                 voter.crash(&self.draws);

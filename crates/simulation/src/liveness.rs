@@ -11,8 +11,8 @@ use openraft::AsyncRuntime;
 use sim_runtime::SimRuntime;
 
 use super::{
-    HEAL_MAX, Simulation,
-    clock::until,
+    HEAL_TIMEOUT, Simulation,
+    clock::wait_until,
     load::Client,
     net::LinkLimits,
     plan::{BYTES_PER_SECOND_MIN, LastingFault},
@@ -48,9 +48,11 @@ impl Simulation {
         }
 
         self.network.heal();
-        self.fleet.running().iter().for_each(|voter| voter.disk.set_hung(false));
+        for voter in &self.fleet.running() {
+            voter.disk.set_hung(false);
+        }
         for voter in self.fleet.running() {
-            if SimRuntime::timeout(HEAL_MAX, client.commit_padded_write(&voter, 0)).await.is_err() {
+            if SimRuntime::timeout(HEAL_TIMEOUT, client.commit_padded_write(&voter, 0)).await.is_err() {
                 self.history.violated("healing", format_args!("voter {} takes no write after {fault:?}", voter.node));
             }
         }
@@ -86,7 +88,7 @@ impl Simulation {
         let applied_before = read_applied();
 
         let committed = SimRuntime::timeout(bound, client.commit_padded_write(healthy, bytes));
-        let elected = until(|| self.fleet.leader().is_some_and(|(newest, _)| newest > term), bound);
+        let elected = wait_until(|| self.fleet.leader().is_some_and(|(newest, _)| newest > term), bound);
         match futures::join!(committed, elected) {
             // Such a sync outlasts a proposal's deadline, so the client may never learn of the commit.
             (Err(_), false) if fault == LastingFault::AllDisksAreSlow && read_applied() > applied_before => Ok(()),
@@ -100,9 +102,14 @@ impl Simulation {
 
 async fn slow_down_syncs(voters: &[Arc<Voter>]) -> Infallible {
     loop {
-        voters.iter().for_each(|voter| voter.disk.set_hung(true));
+        for voter in voters {
+            voter.disk.set_hung(true);
+        }
         SimRuntime::sleep(SLOW_SYNC).await;
-        voters.iter().for_each(|voter| voter.disk.set_hung(false));
+
+        for voter in voters {
+            voter.disk.set_hung(false);
+        }
         SimRuntime::sleep(super::runtime::DISK_WORK_MAX).await;
     }
 }

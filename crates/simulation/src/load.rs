@@ -1,8 +1,8 @@
-//! The clients of a run that write secrets, tokens and bindings.
+//! The write workload: clients that write secrets, tokens and bindings.
 //!
-//! A writer waits for the outcome of a write before it sends the next one. If it does not learn the outcome, it usually
-//! sends the same request again, to any voter. Now and then it gives up, and the oracle then keeps the write as open
-//! for ever.
+//! A writer waits for the outcome of each write before it sends the next. If the outcome is unknown, it usually retries
+//! the same request at a random voter. Occasionally it gives up, and the oracle then treats the write as permanently
+//! open.
 
 use std::{
     sync::{
@@ -34,37 +34,33 @@ use super::{
     history::History,
     keys::{ACCOUNT, Keys, Value},
     net::Network,
-    oracle::{Fate, Oracle, Wish, WriteId},
+    oracle::{Intent, Oracle, WriteId, WriteOutcome},
     runtime::lock,
     voter::{CommandOutcome, Voter},
 };
 
 /// The hash of the only operator's token.
 pub(super) const TOKEN: [u8; 32] = [0x70; 32];
-/// The most secrets that a writer keeps alive.
-const SLOTS: usize = 6;
-/// The most tokens that a writer makes for its consumer.
-const TOKENS: usize = 10;
+/// The maximum number of live secrets per writer.
+const SECRETS_MAX: usize = 6;
+/// The maximum number of tokens that a writer creates for its consumer.
+const TOKENS_MAX: usize = 10;
 /// The longest pause of a writer between two writes.
-const PAUSE: Duration = Duration::from_millis(60);
+const PAUSE_MAX: Duration = Duration::from_millis(60);
 
 /// The parts of a run that its clients share.
 pub(super) struct Clients {
-    /// The voters that they send to.
     pub(super) fleet: Fleet,
-    /// The network, which delays their messages.
     pub(super) network: Network,
-    /// The oracle, which they tell about each request and its response.
+    /// Receives every request and its response.
     pub(super) oracle: Oracle,
-    /// The history, which counts their actions.
     pub(super) history: History,
-    /// The keys that they seal values with.
     pub(super) keys: Arc<Keys>,
     /// One write in this many has no request id.
     pub(super) keyless_one_in: u64,
-    /// The things that lookups may ask for, by consumer.
+    /// What readers can look up, by consumer.
     pub(super) known: Mutex<Vec<Known>>,
-    /// Set when they should finish.
+    /// Set when the clients should finish.
     pub(super) stop: AtomicBool,
 }
 
@@ -101,19 +97,19 @@ struct Slot {
     name: SecretName,
     /// The current version, if it is known.
     current: Option<Version>,
-    /// Set when a write to the secret was given up, so that its present content is not known.
-    unsure: bool,
+    /// Set when a write to the secret was abandoned, so that its current content is unknown.
+    is_uncertain: bool,
 }
 
-/// Everything that belongs to one writer.
-struct Own {
+/// The objects that one writer owns.
+struct WriterState {
     store: StoreId,
     consumer: ConsumerRef,
     slots: Vec<Slot>,
-    /// The tokens that it believes to be valid.
+    /// The ids and hashes of the tokens that the writer believes to be valid.
     tokens: Vec<(TokenId, [u8; 32])>,
-    made: usize,
-    /// The bindings of single secrets that it believes to exist.
+    tokens_created: usize,
+    /// The single-secret bindings that the writer believes to exist.
     bound: Vec<BindingName>,
 }
 
@@ -124,7 +120,7 @@ impl Clients {
 }
 
 impl Client {
-    /// Creates a client with randomness of its own.
+    /// Creates a client with its own entropy.
     pub(super) fn new(shared: Arc<Clients>, seed: u64, number: u8) -> Self {
         Self { shared, entropy: SimEntropy::new(seed), number, principal: Principal::Operator { token: TOKEN } }
     }
@@ -134,7 +130,7 @@ impl Client {
         self.with_principal(Principal::Operator { token })
     }
 
-    /// Returns a client that acts as a control node. The first one stays in the registry, even if it leaves the voters.
+    /// Returns a client that acts as control node 1, which stays in the registry even if it is no longer a voter.
     pub(super) fn as_node(&self) -> Self {
         self.with_principal(Principal::Node { node: NodeId::new(1) })
     }
@@ -145,15 +141,16 @@ impl Client {
     }
 
     /// Creates this client's store, and a consumer that is bound to it.
-    async fn open_store(&self) -> Own {
+    async fn open_store(&self) -> WriterState {
         let store = StoreId::from_bytes([0x50 | self.number; 16]);
         let name = format!("store-{}", self.number).parse().expect("a name");
         let consumer = ConsumerRef::parse(ACCOUNT, &format!("worker/w{}", self.number)).expect("a name");
-        self.insist(CommandBody::CreateStore { account: ACCOUNT, store, name }).await;
-        self.insist(CommandBody::CreateConsumer { consumer: consumer.clone() }).await;
+        self.commit(CommandBody::CreateStore { account: ACCOUNT, store, name }).await;
+        self.commit(CommandBody::CreateConsumer { consumer: consumer.clone() }).await;
+
         let bound: BindingName = "STORE".parse().expect("a name");
         let target = BoundTo::Store(store);
-        self.insist(CommandBody::Bind {
+        self.commit(CommandBody::Bind {
             consumer: consumer.clone(),
             name: bound.clone(),
             store,
@@ -161,6 +158,7 @@ impl Client {
             replace: false,
         })
         .await;
+
         let known = Known {
             consumer: consumer.clone(),
             tokens: Vec::new(),
@@ -169,206 +167,244 @@ impl Client {
             bindings: Vec::new(),
         };
         lock(&self.shared.known).push(known);
-        Own { store, consumer, slots: Vec::new(), tokens: Vec::new(), made: 0, bound: Vec::new() }
+        WriterState { store, consumer, slots: Vec::new(), tokens: Vec::new(), tokens_created: 0, bound: Vec::new() }
     }
 
-    /// Does the same, and makes the readers ask for these secrets with a token that stays valid.
+    /// Like [`Client::open_store`], and has the readers look up `secrets` with a token that stays valid.
     pub(super) async fn open_store_with(&self, secrets: &[SecretName]) -> (StoreId, ConsumerRef) {
-        let mut own = self.open_store().await;
-        while own.tokens.is_empty() && own.made < TOKENS {
-            self.new_token(&mut own).await;
+        let mut writer = self.open_store().await;
+        while writer.tokens.is_empty() && writer.tokens_created < TOKENS_MAX {
+            self.new_token(&mut writer).await;
         }
-        self.tell(&own, |known| known.secrets = secrets.to_vec());
-        (own.store, own.consumer)
+
+        self.update_known(&writer, |known| known.secrets = secrets.to_vec());
+        (writer.store, writer.consumer)
     }
 
-    /// Writes until it is told to stop.
+    /// Sends random writes until the clients are stopped.
     pub(super) async fn write(self) {
-        let mut own = self.open_store().await;
+        let mut writer = self.open_store().await;
         while !self.shared.stopped() {
-            self.pause(PAUSE).await;
-            let index = self.draw(own.slots.len().max(1) as u64) as usize;
+            self.pause(PAUSE_MAX).await;
+
+            let index = self.draw(writer.slots.len().max(1) as u64) as usize;
             match self.draw(100) {
-                _ if own.tokens.is_empty() && own.made < TOKENS => self.new_token(&mut own).await,
-                _ if own.slots.is_empty() => self.create(&mut own).await,
-                0..12 if own.slots.len() < SLOTS => self.create(&mut own).await,
-                0..56 => self.set(&own, index).await.apply(&mut own.slots[index]),
-                56..76 => self.edit(&own, index).await.apply(&mut own.slots[index]),
-                76..82 => self.scopes(&own, index).await.apply(&mut own.slots[index]),
-                82..87 => self.bind(&mut own, index).await,
-                87..90 => self.unbind(&mut own).await,
-                90..93 if own.made < TOKENS => self.new_token(&mut own).await,
-                90..96 => self.revoke_token(&mut own).await,
-                _ => self.delete(&mut own, index).await,
+                _ if writer.tokens.is_empty() && writer.tokens_created < TOKENS_MAX => {
+                    self.new_token(&mut writer).await
+                }
+                _ if writer.slots.is_empty() => self.create(&mut writer).await,
+                0..12 if writer.slots.len() < SECRETS_MAX => self.create(&mut writer).await,
+                0..56 => self.set(&writer, index).await.apply(&mut writer.slots[index]),
+                56..76 => self.edit(&writer, index).await.apply(&mut writer.slots[index]),
+                76..82 => self.change_scopes(&writer, index).await.apply(&mut writer.slots[index]),
+                82..87 => self.bind(&mut writer, index).await,
+                87..90 => self.unbind(&mut writer).await,
+                90..93 if writer.tokens_created < TOKENS_MAX => self.new_token(&mut writer).await,
+                90..96 => self.revoke_token(&mut writer).await,
+                _ => self.delete(&mut writer, index).await,
             }
         }
     }
 
-    async fn create(&self, own: &mut Own) {
+    async fn create(&self, writer: &mut WriterState) {
         let secret = SecretId::from_bytes(self.entropy.id());
         let value = ValueId::from_bytes(self.entropy.id());
-        let comment = self.text();
+        let comment = self.random_comment();
         let name: SecretName = format!("S-{}", to_hex(&secret.as_bytes()[..6])).parse().expect("a name");
+
         let item = NewSecret {
             id: secret,
             name: name.clone(),
             scopes: scopes("workers"),
             comment: Comment::new(comment.clone()).expect("a comment"),
-            value: self.sealed(own.store, secret, &name, value),
+            value: self.seal_random_value(writer.store, secret, &name, value),
         };
-        let body = CommandBody::CreateSecrets { account: ACCOUNT, store: own.store, items: vec![item], new_dek: None };
-        let fate = self.submit(Wish::Create { store: own.store, secret, value, comment }, body, Expect::Done).await;
-        self.tell(own, |known| known.secrets.push(name.clone()));
-        if fate != Fate::Void {
-            let current = if let Fate::Acknowledged(_, version) = fate { version } else { None };
-            own.slots.push(Slot { secret, name, current, unsure: fate == Fate::Open });
+        let body =
+            CommandBody::CreateSecrets { account: ACCOUNT, store: writer.store, items: vec![item], new_dek: None };
+        let outcome =
+            self.submit(Intent::Create { store: writer.store, secret, value, comment }, body, Expect::Done).await;
+
+        self.update_known(writer, |known| known.secrets.push(name.clone()));
+        if outcome != WriteOutcome::Void {
+            let current = if let WriteOutcome::Acknowledged(_, version) = outcome { version } else { None };
+            writer.slots.push(Slot { secret, name, current, is_uncertain: outcome == WriteOutcome::Open });
         }
     }
 
-    /// Sets a new value. Now and then this demands that a certain version is current, which may be the wrong one.
-    async fn set(&self, own: &Own, index: usize) -> After {
-        let slot = &own.slots[index];
+    /// Sets a new value. Some writes are a check-and-set, and some of those deliberately expect the wrong version.
+    async fn set(&self, writer: &WriterState, index: usize) -> WriteEffect {
+        let slot = &writer.slots[index];
         let value = ValueId::from_bytes(self.entropy.id());
-        let mut expect = None;
-        let mut expected = if slot.unsure { Expect::Anything } else { Expect::Done };
-        if let Some(current) = slot.current.filter(|_| !slot.unsure) {
+
+        let mut expected_version = None;
+        let mut expected = if slot.is_uncertain { Expect::Anything } else { Expect::Done };
+        if let Some(current) = slot.current
+            && !slot.is_uncertain
+        {
             match self.draw(10) {
-                0 | 1 => expect = Some(current),
+                0 | 1 => expected_version = Some(current),
                 2 if current > Version::new(1) => {
-                    (expect, expected) = (Some(Version::new(1)), Expect::Rejected(RejectionKind::Precondition))
+                    expected_version = Some(Version::new(1));
+                    expected = Expect::Rejected(RejectionKind::Precondition);
                 }
                 _ => {}
             }
         }
+
         let body = CommandBody::SetValue {
             account: ACCOUNT,
-            store: own.store,
+            store: writer.store,
             secret: slot.secret,
-            value: self.sealed(own.store, slot.secret, &slot.name, value),
-            expect,
+            value: self.seal_random_value(writer.store, slot.secret, &slot.name, value),
+            expect: expected_version,
             stage: Stage::Current,
             scopes: None,
             comment: None,
             new_dek: None,
         };
-        After { fate: self.submit(Wish::Set { secret: slot.secret, value }, body, expected).await, sets: true }
+        WriteEffect {
+            outcome: self.submit(Intent::Set { secret: slot.secret, value }, body, expected).await,
+            sets_value: true,
+        }
     }
 
-    async fn edit(&self, own: &Own, index: usize) -> After {
-        let slot = &own.slots[index];
-        let comment = self.text();
+    async fn edit(&self, writer: &WriterState, index: usize) -> WriteEffect {
+        let slot = &writer.slots[index];
+        let comment = self.random_comment();
         let new = Some(Comment::new(comment.clone()).expect("a comment"));
         let body = CommandBody::EditSecret {
             account: ACCOUNT,
-            store: own.store,
+            store: writer.store,
             secret: slot.secret,
             scopes: None,
             comment: new,
         };
-        let expect = if slot.unsure { Expect::Anything } else { Expect::Done };
-        After { fate: self.submit(Wish::Edit { secret: slot.secret, comment }, body, expect).await, sets: false }
+
+        let expect = if slot.is_uncertain { Expect::Anything } else { Expect::Done };
+        WriteEffect {
+            outcome: self.submit(Intent::Edit { secret: slot.secret, comment }, body, expect).await,
+            sets_value: false,
+        }
     }
 
-    /// Sets other scopes, with which a worker may or may not read the secret.
-    async fn scopes(&self, own: &Own, index: usize) -> After {
-        let slot = &own.slots[index];
+    /// Changes the scopes, which may grant or remove a Worker's access to the secret.
+    async fn change_scopes(&self, writer: &WriterState, index: usize) -> WriteEffect {
+        let slot = &writer.slots[index];
         let new = Some(scopes(if self.draw(3) == 0 { "dex" } else { "workers" }));
-        let comment = self.text();
+        let comment = self.random_comment();
         let body = CommandBody::EditSecret {
             account: ACCOUNT,
-            store: own.store,
+            store: writer.store,
             secret: slot.secret,
             scopes: new,
             comment: Some(Comment::new(comment.clone()).expect("a comment")),
         };
-        let expect = if slot.unsure { Expect::Anything } else { Expect::Done };
-        After { fate: self.submit(Wish::Edit { secret: slot.secret, comment }, body, expect).await, sets: false }
+
+        let expect = if slot.is_uncertain { Expect::Anything } else { Expect::Done };
+        WriteEffect {
+            outcome: self.submit(Intent::Edit { secret: slot.secret, comment }, body, expect).await,
+            sets_value: false,
+        }
     }
 
-    async fn delete(&self, own: &mut Own, index: usize) {
-        let slot = own.slots.swap_remove(index);
-        let body =
-            CommandBody::DeleteSecrets { account: ACCOUNT, store: own.store, secrets: vec![slot.secret], force: true };
-        let expect = if slot.unsure { Expect::Anything } else { Expect::Done };
-        self.submit(Wish::Delete { secret: slot.secret }, body, expect).await;
+    async fn delete(&self, writer: &mut WriterState, index: usize) {
+        let slot = writer.slots.swap_remove(index);
+        let body = CommandBody::DeleteSecrets {
+            account: ACCOUNT,
+            store: writer.store,
+            secrets: vec![slot.secret],
+            force: true,
+        };
+        let expect = if slot.is_uncertain { Expect::Anything } else { Expect::Done };
+        self.submit(Intent::Delete { secret: slot.secret }, body, expect).await;
     }
 
-    async fn bind(&self, own: &mut Own, index: usize) {
-        let slot = &own.slots[index];
+    async fn bind(&self, writer: &mut WriterState, index: usize) {
+        let slot = &writer.slots[index];
         let name: BindingName =
             format!("B_{}", to_hex(&self.entropy.id()[..4]).to_uppercase()).parse().expect("a name");
         let target = BoundTo::Secret(slot.secret);
         let body = CommandBody::Bind {
-            consumer: own.consumer.clone(),
+            consumer: writer.consumer.clone(),
             name: name.clone(),
-            store: own.store,
+            store: writer.store,
             target,
             replace: false,
         };
+
         // The secret may be gone, or lack the scope.
-        let fate = self.submit(Wish::Other, body, Expect::Anything).await;
-        self.tell(own, |known| known.bindings.push(name.clone()));
-        if matches!(fate, Fate::Acknowledged(..)) {
-            own.bound.push(name);
+        let outcome = self.submit(Intent::Other, body, Expect::Anything).await;
+        self.update_known(writer, |known| known.bindings.push(name.clone()));
+        if matches!(outcome, WriteOutcome::Acknowledged(..)) {
+            writer.bound.push(name);
         }
     }
 
-    async fn unbind(&self, own: &mut Own) {
-        if own.bound.is_empty() {
+    async fn unbind(&self, writer: &mut WriterState) {
+        if writer.bound.is_empty() {
             return;
         }
-        let name = own.bound.swap_remove(self.draw(own.bound.len() as u64) as usize);
+
+        let name = writer.bound.swap_remove(self.draw(writer.bound.len() as u64) as usize);
         // Its secret may have been deleted, and the binding with it.
-        self.submit(Wish::Other, CommandBody::Unbind { consumer: own.consumer.clone(), name }, Expect::Anything).await;
+        self.submit(Intent::Other, CommandBody::Unbind { consumer: writer.consumer.clone(), name }, Expect::Anything)
+            .await;
     }
 
-    async fn new_token(&self, own: &mut Own) {
+    async fn new_token(&self, writer: &mut WriterState) {
         let token = ConsumerToken::generate(&self.entropy);
         let id = TokenId::from_bytes(self.entropy.id());
         let hash = token.hash();
+
         let authenticator = Authenticator::default();
         let text = token.text();
-        let account = Some(AccountTarget { id: Some(own.consumer.account), name: None });
-        let named = ConsumerTarget { account, kind: own.consumer.kind, name: own.consumer.name.clone() };
+        let account = Some(AccountTarget { id: Some(writer.consumer.account), name: None });
+        let named = ConsumerTarget { account, kind: writer.consumer.kind, name: writer.consumer.name.clone() };
         let caller =
             |named| authenticator.verify_caller(&ProvenPeer::default(), Some(text.expose()), named).expect("a token");
         // These lookups happen on every edge, so they must not count as readers in a rollout.
         let caller = |named| caller(named).with_mark(wire::ReaderKind::Inspection, None);
         let known = Token { hash, caller: caller(None), naming: caller(Some(named)) };
-        own.made += 1;
-        let body = CommandBody::CreateConsumerToken { consumer: own.consumer.clone(), token: id, hash, expires: None };
-        let fate = self.submit(Wish::Other, body, Expect::Done).await;
-        self.tell(own, |of| of.tokens.push(known));
-        if matches!(fate, Fate::Acknowledged(..)) {
-            own.tokens.push((id, hash));
+
+        writer.tokens_created += 1;
+        let body =
+            CommandBody::CreateConsumerToken { consumer: writer.consumer.clone(), token: id, hash, expires: None };
+        let outcome = self.submit(Intent::Other, body, Expect::Done).await;
+
+        self.update_known(writer, |targets| targets.tokens.push(known));
+        if matches!(outcome, WriteOutcome::Acknowledged(..)) {
+            writer.tokens.push((id, hash));
         }
     }
 
-    async fn revoke_token(&self, own: &mut Own) {
-        if own.tokens.is_empty() {
+    async fn revoke_token(&self, writer: &mut WriterState) {
+        if writer.tokens.is_empty() {
             return;
         }
-        let (token, hash) = own.tokens.swap_remove(self.draw(own.tokens.len() as u64) as usize);
-        let fate = self
-            .submit(
-                Wish::Other,
-                CommandBody::RevokeConsumerToken { consumer: own.consumer.clone(), token },
-                Expect::Done,
-            )
-            .await;
-        if matches!(fate, Fate::Acknowledged(..)) {
+
+        let (token, hash) = writer.tokens.swap_remove(self.draw(writer.tokens.len() as u64) as usize);
+        let body = CommandBody::RevokeConsumerToken { consumer: writer.consumer.clone(), token };
+        let outcome = self.submit(Intent::Other, body, Expect::Done).await;
+
+        if matches!(outcome, WriteOutcome::Acknowledged(..)) {
             self.shared.history.count("tokens revoked");
-            self.shared.oracle.token_revoked(hash);
+            self.shared.oracle.on_token_revoked(hash);
         }
     }
 
-    fn tell(&self, own: &Own, what: impl FnOnce(&mut Known)) {
-        if let Some(known) = lock(&self.shared.known).iter_mut().find(|known| known.consumer == own.consumer) {
-            what(known);
+    fn update_known(&self, writer: &WriterState, update: impl FnOnce(&mut Known)) {
+        if let Some(known) = lock(&self.shared.known).iter_mut().find(|known| known.consumer == writer.consumer) {
+            update(known);
         }
     }
 
-    pub(super) fn sealed(&self, store: StoreId, secret: SecretId, name: &SecretName, value: ValueId) -> SealedInput {
+    pub(super) fn seal_random_value(
+        &self,
+        store: StoreId,
+        secret: SecretId,
+        name: &SecretName,
+        value: ValueId,
+    ) -> SealedInput {
         self.shared.keys.seal(value, self.value(store, secret, name))
     }
 
@@ -379,46 +415,52 @@ impl Client {
     }
 
     /// Sends a write until its outcome is known, or until the client gives up.
-    pub(super) async fn submit(&self, wish: Wish, mut body: CommandBody, expect: Expect) -> Fate {
-        let id = self.shared.oracle.sent(wish);
-        // Without a request id, the cluster cannot tell a second try from a new write. So stop once the first try may
-        // have been done.
+    pub(super) async fn submit(&self, intent: Intent, mut body: CommandBody, expect: Expect) -> WriteOutcome {
+        let id = self.shared.oracle.on_write_sent(intent);
+
+        // Without a request id, the cluster cannot distinguish a retry from a new write. So such a write is not retried
+        // once an attempt may have been applied.
         let keyless = self.draw(self.shared.keyless_one_in) == 0;
         let request = RequestId::from_bytes(self.entropy.id());
         let request = (!keyless).then_some(request);
+
         let mut maybe_done = false;
         loop {
             match self.send(&body, request).await {
-                Tried::Done(reply) => {
-                    let fate = Fate::Acknowledged(reply.position, version(&reply.body));
+                Attempt::Done(reply) => {
+                    let outcome = WriteOutcome::Acknowledged(reply.position, version(&reply.body));
                     if let Expect::Rejected(kind) = expect {
                         self.shared
                             .history
                             .violated("P1", format_args!("{} was done, and was to be refused: {kind}", body.kind()));
                     }
-                    self.shared.oracle.answered(id, fate);
-                    return fate;
+                    self.shared.oracle.on_write_finished(id, outcome);
+                    return outcome;
                 }
-                Tried::Rejected(RejectionKind::Reseal, _)
+                Attempt::Rejected(RejectionKind::Reseal, _)
                     if !matches!(expect, Expect::Rejected(RejectionKind::Reseal)) =>
                 {
-                    // This rejection is never remembered, so the same request goes on under the data key that is in use
-                    // now.
+                    // The cluster never records this rejection, so retry the same request under the active data key.
                     self.shared.history.count("sealed again");
                     self.reseal(&mut body);
                     self.pause(Duration::from_millis(50)).await;
                     continue;
                 }
-                Tried::Rejected(kind, message) => return self.rejected(id, expect, maybe_done, (kind, &message)),
-                Tried::NotDone => {}
-                Tried::Unknown => maybe_done = true,
+                Attempt::Rejected(kind, message) => {
+                    return self.handle_rejection(id, expect, maybe_done, kind, &message);
+                }
+                Attempt::NotDone => {}
+                Attempt::Unknown => maybe_done = true,
             }
+
+            // Give up, or retry.
             if self.draw(100) < 15 || keyless && maybe_done {
-                let fate = if maybe_done { Fate::Open } else { Fate::Void };
+                let outcome = if maybe_done { WriteOutcome::Open } else { WriteOutcome::Void };
                 self.shared.history.count(if maybe_done { "outcomes never learned" } else { "writes given up" });
-                self.shared.oracle.answered(id, fate);
-                return fate;
+                self.shared.oracle.on_write_finished(id, outcome);
+                return outcome;
             }
+
             self.shared.history.count("retries");
             self.pause(Duration::from_millis(200)).await;
         }
@@ -428,64 +470,78 @@ impl Client {
         let seal_again = |value: &mut SealedInput| {
             *value = self.shared.keys.seal_again(value.value_id).expect("a value that was sealed")
         };
+
         match body {
-            CommandBody::CreateSecrets { items, .. } => items.iter_mut().for_each(|item| seal_again(&mut item.value)),
+            CommandBody::CreateSecrets { items, .. } => {
+                for item in items.iter_mut() {
+                    seal_again(&mut item.value);
+                }
+            }
             CommandBody::SetValue { value, .. } => seal_again(value),
             _ => {}
         }
     }
 
-    /// Judges a rejection. The cluster remembers most rejections like replies. All earlier tries of the request were
-    /// then rejected as well, and the write is not done. But `NotFound` and `Denied` depend on the state, and are
-    /// decided anew each time. An earlier try that is still under way may end differently.
-    fn rejected(&self, id: WriteId, expect: Expect, maybe_done: bool, (kind, message): (RejectionKind, &str)) -> Fate {
+    /// Checks a rejection against `expect`. The cluster records most rejections like replies, so all earlier attempts
+    /// were rejected too, and the write was not applied. But `NotFound` and `Denied` depend on the state and are
+    /// evaluated on every attempt, so an earlier attempt that is still in flight may have a different result.
+    fn handle_rejection(
+        &self,
+        id: WriteId,
+        expect: Expect,
+        maybe_done: bool,
+        kind: RejectionKind,
+        message: &str,
+    ) -> WriteOutcome {
         self.shared.history.count("refused");
-        let fits = match expect {
+
+        let is_expected = match expect {
             Expect::Done => false,
             Expect::Rejected(wanted) => kind == wanted,
             Expect::Anything => matches!(kind, RejectionKind::NotFound | RejectionKind::Denied),
         };
-        if !fits {
+        if !is_expected {
             self.shared.history.violated(
                 "P1",
                 format_args!("a write was refused ({kind}: {message}), though all it needs was acknowledged"),
             );
         }
-        let asked_anew = matches!(kind, RejectionKind::NotFound | RejectionKind::Denied);
-        let fate = if maybe_done && asked_anew { Fate::Open } else { Fate::Void };
-        self.shared.oracle.answered(id, fate);
-        fate
+
+        let is_reevaluated = matches!(kind, RejectionKind::NotFound | RejectionKind::Denied);
+        let outcome = if maybe_done && is_reevaluated { WriteOutcome::Open } else { WriteOutcome::Void };
+        self.shared.oracle.on_write_finished(id, outcome);
+        outcome
     }
 
-    /// Sends a report, which makes a change set only if it is new.
+    /// Sends a report, which produces a change set only if it is new.
     pub(super) async fn report(&self, body: CommandBody) {
-        let id = self.shared.oracle.sent(Wish::Other);
+        let id = self.shared.oracle.on_write_sent(Intent::Other);
         self.send(&body, None).await;
-        self.shared.oracle.answered(id, Fate::Open);
+        self.shared.oracle.on_write_finished(id, WriteOutcome::Open);
     }
 
     /// Sends a command once. It may be rejected for any reason.
-    pub(super) async fn attempt(&self, wish: Wish, body: CommandBody) {
-        let id = self.shared.oracle.sent(wish);
-        let fate = match self.send(&body, None).await {
-            Tried::Done(reply) => Fate::Acknowledged(reply.position, None),
-            Tried::Rejected(..) | Tried::NotDone => Fate::Void,
-            Tried::Unknown => Fate::Open,
+    pub(super) async fn attempt(&self, intent: Intent, body: CommandBody) {
+        let id = self.shared.oracle.on_write_sent(intent);
+        let outcome = match self.send(&body, None).await {
+            Attempt::Done(reply) => WriteOutcome::Acknowledged(reply.position, None),
+            Attempt::Rejected(..) | Attempt::NotDone => WriteOutcome::Void,
+            Attempt::Unknown => WriteOutcome::Open,
         };
-        self.shared.oracle.answered(id, fate);
+        self.shared.oracle.on_write_finished(id, outcome);
     }
 
-    /// Sends a command until it is done.
-    pub(super) async fn insist(&self, body: CommandBody) {
-        let id = self.shared.oracle.sent(Wish::Other);
+    /// Retries a command until it is applied.
+    pub(super) async fn commit(&self, body: CommandBody) {
+        let id = self.shared.oracle.on_write_sent(Intent::Other);
         if let Some(position) = self.send_until_done(body).await {
-            self.shared.oracle.answered(id, Fate::Acknowledged(position, None));
+            self.shared.oracle.on_write_finished(id, WriteOutcome::Acknowledged(position, None));
         }
     }
 
-    /// Like [`Client::insist`], for a command that may or may not make a change set. The oracle keeps it as open.
-    pub(super) async fn insist_unnumbered(&self, body: CommandBody) {
-        self.shared.oracle.sent(Wish::Other);
+    /// Like [`Client::commit`], for a command that may not produce a change set. The oracle treats it as open.
+    pub(super) async fn commit_untracked(&self, body: CommandBody) {
+        self.shared.oracle.on_write_sent(Intent::Other);
         self.send_until_done(body).await;
     }
 
@@ -493,16 +549,16 @@ impl Client {
         let request = Some(RequestId::from_bytes(self.entropy.id()));
         loop {
             match self.send(&body, request).await {
-                Tried::Done(reply) => return Some(reply.position),
-                // The command that creates the cluster has no request id, so a second try finds the work of the first.
-                Tried::Rejected(RejectionKind::AlreadyExists, _) if matches!(body, CommandBody::InitCluster(_)) => {
+                Attempt::Done(reply) => return Some(reply.position),
+                // The bootstrap command has no request id, so a retry finds the cluster that the first attempt created.
+                Attempt::Rejected(RejectionKind::AlreadyExists, _) if matches!(body, CommandBody::InitCluster(_)) => {
                     return None;
                 }
-                Tried::Rejected(kind, message) => {
+                Attempt::Rejected(kind, message) => {
                     self.shared.history.violated("P1", format_args!("{} was refused ({kind}: {message})", body.kind()));
                     return None;
                 }
-                Tried::NotDone | Tried::Unknown => self.pause(Duration::from_millis(200)).await,
+                Attempt::NotDone | Attempt::Unknown => self.pause(Duration::from_millis(200)).await,
             }
         }
     }
@@ -523,55 +579,57 @@ impl Client {
         let body = CommandBody::CreateSecrets { account: ACCOUNT, store, items, new_dek: None };
         let command = self.command(&body, Some(RequestId::from_bytes(self.entropy.id())), UnixMillis::default());
         while !matches!(voter.propose(command.clone()).await, CommandOutcome::Replied(Err(ProposeError::Rejected(_)))) {
-            self.pause(PAUSE).await;
+            self.pause(PAUSE_MAX).await;
         }
     }
 
-    /// Tries once, at any voter.
-    async fn send(&self, body: &CommandBody, request: Option<RequestId>) -> Tried {
+    /// Makes one attempt, at a random voter.
+    async fn send(&self, body: &CommandBody, request: Option<RequestId>) -> Attempt {
         SimRuntime::sleep(self.shared.network.delay()).await;
-        let Some(voter) = self.shared.fleet.somebody(self.entropy.number()) else { return Tried::NotDone };
-        let Some(stamp) = voter.wall() else { return Tried::NotDone };
+        let Some(voter) = self.shared.fleet.pick_running(self.entropy.number()) else { return Attempt::NotDone };
+        let Some(stamp) = voter.wall() else { return Attempt::NotDone };
+
         let response = voter.propose(self.command(body, request, stamp)).await;
         SimRuntime::sleep(self.shared.network.delay()).await;
+
         if self.draw(100) < 2 {
-            // Lose the response on its way, whatever it was.
+            // Lose the response in transit, whatever it was.
             self.shared.history.count("answers lost");
-            return if matches!(response, CommandOutcome::NotSent) { Tried::NotDone } else { Tried::Unknown };
+            return if matches!(response, CommandOutcome::NotSent) { Attempt::NotDone } else { Attempt::Unknown };
         }
+
         match response {
-            CommandOutcome::NotSent => Tried::NotDone,
+            CommandOutcome::NotSent => Attempt::NotDone,
             CommandOutcome::Lost | CommandOutcome::Replied(Err(ProposeError::Unknown { .. })) => {
                 self.shared.history.count("outcomes unknown");
-                Tried::Unknown
+                Attempt::Unknown
             }
-            CommandOutcome::Replied(Ok(reply)) => Tried::Done(reply),
+            CommandOutcome::Replied(Ok(reply)) => Attempt::Done(reply),
             CommandOutcome::Replied(Err(ProposeError::Rejected(rejection))) => {
-                Tried::Rejected(rejection.kind, rejection.to_string())
+                Attempt::Rejected(rejection.kind, rejection.to_string())
             }
             CommandOutcome::Replied(Err(_)) => {
                 self.shared.history.count("not proposed");
-                Tried::NotDone
+                Attempt::NotDone
             }
         }
     }
 
     fn command(&self, body: &CommandBody, request: Option<RequestId>, stamp: UnixMillis) -> Command {
-        let begins = matches!(body, CommandBody::InitCluster(_));
+        let is_bootstrap = matches!(body, CommandBody::InitCluster(_));
+        let request = if is_bootstrap { None } else { request };
         Command {
             level: FeatureLevel::new(1),
-            principal: if begins { Principal::System } else { self.principal },
+            principal: if is_bootstrap { Principal::System } else { self.principal },
             stamp,
-            request: request
-                .filter(|_| !begins)
-                .map(|id| RequestKey { id, fingerprint: Sha256::digest(id.as_bytes()).into() }),
+            request: request.map(|id| RequestKey { id, fingerprint: Sha256::digest(id.as_bytes()).into() }),
             origin: Origin { peer: format!("client-{}", self.number), request: String::new() },
             modifiers: Vec::new(),
             body: body.clone(),
         }
     }
 
-    fn text(&self) -> String {
+    fn random_comment(&self) -> String {
         format!("note {}", to_hex(&self.entropy.id()))
     }
 
@@ -587,37 +645,37 @@ impl Client {
 /// The outcome that a write must have.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Expect {
-    /// The write must succeed, because everything that it needs was acknowledged.
+    /// The write must succeed, because all its prerequisites were acknowledged.
     Done,
-    /// The write is wrong, and must be rejected for this reason.
+    /// The write is invalid, and must be rejected for this reason.
     Rejected(RejectionKind),
-    /// The write may fail, because what it needs may be gone.
+    /// The write may fail, because a prerequisite may have been deleted.
     Anything,
 }
 
-/// The result of a write to a secret. It updates what the writer knows.
-struct After {
-    fate: Fate,
-    sets: bool,
+/// The result of a write to a secret, which updates the writer's view of that secret.
+struct WriteEffect {
+    outcome: WriteOutcome,
+    sets_value: bool,
 }
 
-impl After {
+impl WriteEffect {
     fn apply(self, slot: &mut Slot) {
-        match self.fate {
-            Fate::Acknowledged(_, version) if self.sets => slot.current = version,
-            Fate::Open => slot.unsure = true,
+        match self.outcome {
+            WriteOutcome::Acknowledged(_, version) if self.sets_value => slot.current = version,
+            WriteOutcome::Open => slot.is_uncertain = true,
             _ => {}
         }
     }
 }
 
-/// The outcome of one try.
-enum Tried {
+/// The outcome of one attempt.
+enum Attempt {
     Done(Reply),
     Rejected(RejectionKind, String),
     /// Nothing was proposed.
     NotDone,
-    /// It may have been done.
+    /// The command may have been applied.
     Unknown,
 }
 

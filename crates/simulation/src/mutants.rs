@@ -1,5 +1,4 @@
-//! Lists the deliberate bugs of the product. Each is caught by a run of a whole cluster or by a test of the crate that
-//! has the bug.
+//! Lists the deliberate bugs in the product. Each is caught by a simulation run, or by a test in the affected crate.
 
 use seams::mutation::Mutation;
 
@@ -7,25 +6,25 @@ use super::{
     Broken, Lie, Plan, Report, Trick,
     faults::{
         EdgeFault,
-        Fault::{CrashAllRelays, Edge, Net, Voter},
+        InjectedFault::{CrashAllRelays, Edge, Net, Voter},
         NetFault, StorageFault, VoterFault,
     },
     plan::LastingFault,
     run,
 };
 
-/// A focused run finds its bug under nearly every seed. This many seeds are tried.
+/// The number of seeds to try. A focused run finds its bug under nearly every seed.
 const TRIES: u64 = 4;
 
 const CALM: Plan = Plan::focus_on(&[]);
 const EDGES_CRASH: Plan = Plan::focus_on(&[Edge(EdgeFault::Crash)]);
 
-/// This run must notice that the disks of voters only pretend to sync.
+/// This run must detect voter disks that only pretend to sync.
 pub const LYING_VOTER_DISKS: Plan = Plan::focus_on(&[Voter(VoterFault::CrashAll)]).with(Broken::VoterLogsNotSynced);
-/// This run must notice the same of the disks of edges.
+/// This run must detect edge disks that only pretend to sync.
 pub const LYING_EDGE_DISKS: Plan = EDGES_CRASH.with(Broken::EdgeLogsNotSynced);
 
-/// The bugs that runs of whole clusters catch, each with the run that provokes it.
+/// The bugs that the simulation catches, each with the plan that triggers it.
 pub const SEEN: &[(Mutation, Plan)] = &[
     (Mutation::VoteForgotten, Plan::focus_on(&[Voter(VoterFault::CrashLeader)])),
     (Mutation::DataLossIgnored, Plan::focus_on(&[Voter(VoterFault::Storage(StorageFault::WipeAndLoseQuorum))])),
@@ -87,12 +86,12 @@ pub const SEEN_ELSEWHERE: &[(Mutation, &str, &str)] = &[
 /// A single test covers all rules of the API in a table.
 const RULES: &str = "rule_of_the_api_that_is_left_out_is_caught_by_the_test_of_what_it_protects";
 
-/// Returns the run that provokes a deliberate bug, if the simulation can see it.
+/// Returns the plan that triggers a deliberate bug, if the simulation can detect that bug.
 pub fn find_plan(mutation: Mutation) -> Option<Plan> {
     SEEN.iter().find(|(seen, _)| *seen == mutation).map(|(_, plan)| *plan)
 }
 
-/// Returns the first run of a plan that breaks a promise.
+/// Returns the first run of a plan that violates a guarantee.
 pub fn find_violation(plan: Plan) -> Option<Report> {
     (1..=TRIES).map(|seed| run(seed, plan, false)).find(|report| report.violation.is_some())
 }

@@ -1,10 +1,9 @@
-//! The network of a run. It has ordered streams between edges, relays and voters, which may be delayed, cut in one
-//! direction, or broken. It also knows who is cut off from whom.
+//! The simulated network: ordered streams between edges, relays and voters, and the partitions between nodes.
 //!
-//! A stream delivers its messages in order, each after a random delay, like bytes over TCP. A cut of one direction
-//! holds back everything that is sent that way, even the end of the stream, until the cut is healed. A break loses what
-//! is under way, and both sides see it. The buffer of a stream is bounded, so a sender waits while the other side does
-//! not read. Calls between voters are in `peers`.
+//! A stream delivers its messages in order, each after a random delay, like TCP. A *cut* blocks one direction: it holds
+//! back everything sent that way, even the close of the stream, until it is healed. *Severing* a stream loses the
+//! messages in flight, and both sides get an error. Buffers are bounded, so a sender blocks while the receiver does not
+//! read. RPCs between voters are in `peers`.
 
 mod links;
 
@@ -32,27 +31,27 @@ use super::{
     history::History,
     liar::Liar,
     runtime::{Process, lock},
-    tree::Place,
+    tree::TreeNode,
 };
 
 /// The number of messages that one direction of a stream holds.
-const BUFFER: usize = 8;
+const BUFFER_MESSAGES: usize = 8;
 /// An edge gives up after this time if it cannot open a stream because of a cut.
-const CONNECT_MAX: Duration = Duration::from_millis(1_500);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// Serves a stream that an edge has opened to a voter or a relay.
 pub(super) type Accept = Arc<dyn Fn(NodeId, Link<SubscribeDown, SubscribeUp>) + Send + Sync>;
 
-/// Changes the messages that go down a stream. It returns none, one or several messages in place of one.
+/// Alters downstream messages. Returns any number of messages to send instead of the given one.
 pub(super) type Tamper = Box<dyn FnMut(SubscribeDown) -> Vec<SubscribeDown> + Send>;
 
 /// Describes a message in the history.
-trait Told: Send {
-    fn told(&self) -> String;
+trait Describe: Send {
+    fn describe(&self) -> String;
 }
 
-impl Told for SubscribeUp {
-    fn told(&self) -> String {
+impl Describe for SubscribeUp {
+    fn describe(&self) -> String {
         match &self.message {
             Some(Up::Hello(hello)) => format!("hello at {:?}, resumes {:?}", hello.position, hello.resume),
             Some(Up::Ack(ack)) => format!("ack of {:?}", ack.position.map(|at| at.revision)),
@@ -65,8 +64,8 @@ impl Told for SubscribeUp {
     }
 }
 
-impl Told for SubscribeDown {
-    fn told(&self) -> String {
+impl Describe for SubscribeDown {
+    fn describe(&self) -> String {
         match &self.message {
             Some(Down::Welcome(welcome)) => format!("welcome at {:?}", welcome.head.map(|at| at.revision)),
             Some(Down::Batch(batch)) => {
@@ -96,15 +95,15 @@ impl Told for SubscribeDown {
 
 /// The network. Clones share it.
 #[derive(Clone)]
-pub(super) struct Network(Arc<Shared>);
+pub(super) struct Network(Arc<Inner>);
 
-struct Shared {
+struct Inner {
     state: Mutex<State>,
     entropy: SimEntropy,
     history: History,
-    /// The longest usual delay of a message, in microseconds.
+    /// The maximum normal delay of a message, in microseconds.
     delay_us: u64,
-    /// Wakes tasks that wait for a chunk of a snapshot file to arrive somewhere.
+    /// Notified when a chunk of a snapshot file reaches any voter.
     snapshot: Notify,
 }
 
@@ -112,13 +111,13 @@ struct Shared {
 struct State {
     /// The voters and relays that accept streams of edges, with a function that serves such a stream.
     accept: BTreeMap<NodeId, Accept>,
-    /// The voters that run.
+    /// The running voters.
     voters: BTreeMap<NodeId, Endpoint>,
     /// The voters that edges are configured to dial.
     directory: Vec<NodeId>,
-    /// The edges that dial one voter only.
-    only: BTreeMap<NodeId, NodeId>,
-    /// Pairs of a sender and a receiver between which nothing gets through.
+    /// Edges that may dial only one voter, and that voter.
+    pinned: BTreeMap<NodeId, NodeId>,
+    /// The blocked directions, as `(sender, receiver)`.
     cut: BTreeSet<(NodeId, NodeId)>,
     tamper: BTreeMap<NodeId, Tamper>,
     liars: BTreeMap<NodeId, Liar>,
@@ -130,11 +129,11 @@ struct State {
     links: Links,
     /// Set when the faults are over.
     healed: bool,
-    /// The voter that got the last chunk of a snapshot file.
+    /// The voter that most recently received a chunk of a snapshot file.
     snapshot_to: Option<NodeId>,
 }
 
-/// The state of the network, apart from its cuts.
+/// Loss and delay on all links, independent of cuts.
 #[derive(Clone, Copy, Default)]
 pub(super) struct LinkConditions {
     /// The percentage of calls between voters that get lost.
@@ -150,11 +149,11 @@ pub(super) struct Endpoint {
     pub(super) consensus: Consensus,
 }
 
-/// The operations on a stream that do not depend on what it carries.
+/// The operations on a stream that do not depend on its message type.
 trait Pipe: Send + Sync {
     fn wake(&self);
     fn sever(&self);
-    fn ended(&self) -> bool;
+    fn is_closed(&self) -> bool;
     fn touches(&self, node: NodeId) -> bool;
 }
 
@@ -166,25 +165,27 @@ struct Direction<M> {
 }
 
 struct Flow<M> {
+    /// The messages in flight, each with its arrival time.
     queue: VecDeque<(Duration, M)>,
     /// The time at which the newest message arrives. No message overtakes another.
-    newest: Duration,
-    /// Set when the sending half was dropped. The end follows after what is queued.
-    finished: bool,
-    /// Set when the receiving half was dropped.
-    unread: bool,
+    last_arrival: Duration,
+    /// The receiver sees the close after the queued messages.
+    sender_dropped: bool,
+    receiver_dropped: bool,
     severed: bool,
     reader: Option<Waker>,
     writer: Option<Waker>,
 }
 
-impl<M: Told> Pipe for Direction<M> {
+impl<M: Describe> Pipe for Direction<M> {
     fn wake(&self) {
         let (reader, writer) = {
             let mut flow = lock(&self.flow);
             (flow.reader.take(), flow.writer.take())
         };
-        reader.into_iter().chain(writer).for_each(Waker::wake);
+        for waker in reader.into_iter().chain(writer) {
+            waker.wake();
+        }
     }
 
     fn sever(&self) {
@@ -197,9 +198,9 @@ impl<M: Told> Pipe for Direction<M> {
         self.wake();
     }
 
-    fn ended(&self) -> bool {
+    fn is_closed(&self) -> bool {
         let flow = lock(&self.flow);
-        flow.severed || flow.finished && flow.unread
+        flow.severed || flow.sender_dropped && flow.receiver_dropped
     }
 
     fn touches(&self, node: NodeId) -> bool {
@@ -211,13 +212,13 @@ fn closed(reason: &str) -> LinkClosed {
     LinkClosed { reason: reason.to_owned() }
 }
 
-impl<M: Told> Direction<M> {
+impl<M: Describe> Direction<M> {
     fn new(network: &Network, from: NodeId, to: NodeId) -> Arc<Self> {
         let flow = Flow {
             queue: VecDeque::new(),
-            newest: Duration::ZERO,
-            finished: false,
-            unread: false,
+            last_arrival: Duration::ZERO,
+            sender_dropped: false,
+            receiver_dropped: false,
             severed: false,
             reader: None,
             writer: None,
@@ -226,26 +227,32 @@ impl<M: Told> Direction<M> {
     }
 
     fn poll_send(&self, message: &mut Option<M>, context: &mut Context<'_>) -> Poll<Result<(), LinkClosed>> {
-        let hears = !self.network.is_cut(self.to, self.from);
+        // The sender learns of a close only if the reverse direction is open.
+        let sees_close = !self.network.is_cut(self.to, self.from);
         let lag = lock(&self.network.0.state).liars.get(&self.from).map_or(Duration::ZERO, Liar::lag);
         let delay = self.network.delay() + lag;
+
         let mut flow = lock(&self.flow);
         if flow.severed {
             return Poll::Ready(Err(closed("the connection broke")));
         }
-        if flow.unread && hears {
+        if flow.receiver_dropped && sees_close {
             return Poll::Ready(Err(closed("the other side has closed")));
         }
-        if flow.queue.len() >= BUFFER {
+        if flow.queue.len() >= BUFFER_MESSAGES {
             flow.writer = Some(context.waker().clone());
             return Poll::Pending;
         }
-        let arrives = (elapsed() + delay).max(flow.newest);
-        flow.newest = arrives;
+
+        let arrives = (elapsed() + delay).max(flow.last_arrival);
+        flow.last_arrival = arrives;
         flow.queue.extend(message.take().map(|message| (arrives, message)));
+
         let reader = flow.reader.take();
         drop(flow);
-        reader.into_iter().for_each(Waker::wake);
+        if let Some(reader) = reader {
+            reader.wake();
+        }
         Poll::Ready(Ok(()))
     }
 
@@ -259,10 +266,12 @@ impl<M: Told> Direction<M> {
         if flow.severed {
             return Poll::Ready(Err(closed("the connection broke")));
         }
+
         flow.reader = Some(context.waker().clone());
         if cut {
             return Poll::Pending;
         }
+
         let now = elapsed();
         match flow.queue.front().map(|(arrives, _)| *arrives) {
             Some(arrives) if arrives <= now => {
@@ -270,8 +279,11 @@ impl<M: Told> Direction<M> {
                     flow.queue.pop_front().map(|(_, message)| message).ok_or_else(|| closed("nothing was there"))?;
                 let writer = flow.writer.take();
                 drop(flow);
-                writer.into_iter().for_each(Waker::wake);
-                self.network.0.history.event(format_args!("{} to {}: {}", self.from, self.to, message.told()));
+                if let Some(writer) = writer {
+                    writer.wake();
+                }
+
+                self.network.0.history.event(format_args!("{} to {}: {}", self.from, self.to, message.describe()));
                 Poll::Ready(Ok(message))
             }
             Some(arrives) => {
@@ -280,16 +292,16 @@ impl<M: Told> Direction<M> {
                 let _ = timer.as_mut().poll(context);
                 Poll::Pending
             }
-            None if flow.finished => Poll::Ready(Err(closed("the other side has closed"))),
+            None if flow.sender_dropped => Poll::Ready(Err(closed("the other side has closed"))),
             None => Poll::Pending,
         }
     }
 }
 
-struct Sender<M: Told>(Arc<Direction<M>>);
-struct Receiver<M: Told>(Arc<Direction<M>>);
+struct Sender<M: Describe>(Arc<Direction<M>>);
+struct Receiver<M: Describe>(Arc<Direction<M>>);
 
-impl<M: Told> Sender<M> {
+impl<M: Describe> Sender<M> {
     fn send_all(&self, messages: Vec<M>) -> BoxFuture<'_, Result<(), LinkClosed>> {
         Box::pin(async move {
             for message in messages {
@@ -318,31 +330,33 @@ impl SendHalf<SubscribeDown> for Sender<SubscribeDown> {
             Some(liar) => liar.change_down(self.0.to, message),
             None => vec![message],
         };
+
         if let Some(tamper) = state.tamper.get_mut(&self.0.to) {
             messages = messages.into_iter().flat_map(tamper).collect();
         }
         drop(state);
+
         self.send_all(messages)
     }
 }
 
-impl<M: Told> RecvHalf<M> for Receiver<M> {
+impl<M: Describe> RecvHalf<M> for Receiver<M> {
     fn recv(&mut self) -> BoxFuture<'_, Result<M, LinkClosed>> {
         let mut timer = None;
         Box::pin(poll_fn(move |context| self.0.poll_recv(&mut timer, context)))
     }
 }
 
-impl<M: Told> Drop for Sender<M> {
+impl<M: Describe> Drop for Sender<M> {
     fn drop(&mut self) {
-        lock(&self.0.flow).finished = true;
+        lock(&self.0.flow).sender_dropped = true;
         self.0.wake();
     }
 }
 
-impl<M: Told> Drop for Receiver<M> {
+impl<M: Describe> Drop for Receiver<M> {
     fn drop(&mut self) {
-        lock(&self.0.flow).unread = true;
+        lock(&self.0.flow).receiver_dropped = true;
         self.0.wake();
     }
 }
@@ -351,7 +365,7 @@ impl Network {
     /// Creates a network without cuts.
     pub(super) fn new(seed: u64, delay_us: u64, history: History) -> Self {
         let entropy = SimEntropy::new(seed);
-        Self(Arc::new(Shared {
+        Self(Arc::new(Inner {
             state: Mutex::default(),
             entropy,
             history,
@@ -360,31 +374,31 @@ impl Network {
         }))
     }
 
-    /// Adds a running voter, which answers from now on.
-    pub(super) fn up(&self, voter: NodeId, endpoint: Endpoint, accept: Accept) {
+    /// Makes a running voter reachable.
+    pub(super) fn add_voter(&self, voter: NodeId, endpoint: Endpoint, accept: Accept) {
         let mut state = lock(&self.0.state);
         state.voters.insert(voter, endpoint);
         state.accept.insert(voter, accept);
     }
 
-    /// Adds a running relay, which takes streams from now on.
-    pub(super) fn listens(&self, relay: NodeId, accept: Accept) {
+    /// Lets a running relay accept streams.
+    pub(super) fn start_accepting(&self, relay: NodeId, accept: Accept) {
         lock(&self.0.state).accept.insert(relay, accept);
     }
 
-    /// Keeps new streams away from a voter or a relay that is about to end.
-    pub(super) fn closes(&self, node: NodeId) {
+    /// Rejects new streams to a voter or relay that is about to stop.
+    pub(super) fn stop_accepting(&self, node: NodeId) {
         let closed = lock(&self.0.state).accept.remove(&node);
         drop(closed);
     }
 
-    /// Removes a voter that is gone.
-    pub(super) fn down(&self, voter: NodeId) {
-        let gone = {
+    /// Makes a stopped voter unreachable.
+    pub(super) fn remove_voter(&self, voter: NodeId) {
+        let removed = {
             let mut state = lock(&self.0.state);
             (state.voters.remove(&voter), state.accept.remove(&voter))
         };
-        drop(gone);
+        drop(removed);
     }
 
     /// Returns a running voter, for its peers.
@@ -401,22 +415,22 @@ impl Network {
         lock(&self.0.state).directory.clone()
     }
 
-    /// Makes an edge dial this voter and no other. If `voter` is none, the edge dials all of them again.
+    /// Pins an edge to one voter. With `None`, the edge dials all voters again.
     pub(super) fn dial_only(&self, edge: NodeId, voter: Option<NodeId>) {
-        let only = &mut lock(&self.0.state).only;
+        let pinned = &mut lock(&self.0.state).pinned;
         let _ = match voter {
-            Some(voter) => only.insert(edge, voter),
-            None => only.remove(&edge),
+            Some(voter) => pinned.insert(edge, voter),
+            None => pinned.remove(&edge),
         };
     }
 
     /// Returns the voters that an edge should dial.
     fn directory(&self, edge: NodeId) -> Vec<NodeId> {
         let state = lock(&self.0.state);
-        state.only.get(&edge).map_or_else(|| state.directory.clone(), |voter| vec![*voter])
+        state.pinned.get(&edge).map_or_else(|| state.directory.clone(), |voter| vec![*voter])
     }
 
-    /// Holds back everything that goes this way, even streams that are being opened, or stops holding it back.
+    /// Blocks or unblocks one direction, including streams that are being opened.
     pub(super) fn cut(&self, from: NodeId, to: NodeId, cut: bool) {
         {
             let mut state = lock(&self.0.state);
@@ -425,13 +439,14 @@ impl Network {
         self.wake();
     }
 
-    /// Removes all cuts and all bad weather. From then on, no chunk of a snapshot file gets lost.
+    /// Removes all cuts, loss, extra delay and link limits. No snapshot chunk is lost from then on.
     pub(super) fn heal(&self) {
         {
             let mut state = lock(&self.0.state);
             state.cut.clear();
             state.links = Links::default();
-            (state.conditions, state.healed) = (LinkConditions::default(), true);
+            state.conditions = LinkConditions::default();
+            state.healed = true;
         }
         self.wake();
     }
@@ -441,17 +456,23 @@ impl Network {
     }
 
     fn wake(&self) {
-        let woken = std::mem::take(&mut lock(&self.0.state).dialling);
-        self.pipes(|_| true).iter().for_each(|pipe| pipe.wake());
-        woken.into_iter().for_each(Waker::wake);
+        let dialling = std::mem::take(&mut lock(&self.0.state).dialling);
+        for pipe in &self.pipes(|_| true) {
+            pipe.wake();
+        }
+        for waker in dialling {
+            waker.wake();
+        }
     }
 
-    /// Breaks all streams of a node. Messages under way are lost.
+    /// Breaks all streams of a node. Messages in flight are lost.
     pub(super) fn sever(&self, node: NodeId) {
-        self.pipes(|pipe| pipe.touches(node)).iter().for_each(|pipe| pipe.sever());
+        for pipe in &self.pipes(|pipe| pipe.touches(node)) {
+            pipe.sever();
+        }
     }
 
-    /// Puts somebody between the voters and an edge, or removes them if `tamper` is none.
+    /// Installs a man in the middle between the voters and an edge. `None` removes it.
     pub(super) fn tamper(&self, edge: NodeId, tamper: Option<Tamper>) {
         let mut state = lock(&self.0.state);
         match tamper {
@@ -468,8 +489,7 @@ impl Network {
         lock(&self.0.state).liars.contains_key(&relay)
     }
 
-    /// Makes a relay honest again. Its streams end, because they may lack messages that nobody would send a second
-    /// time.
+    /// Makes a relay honest again. Its streams are severed, because they may lack messages that would never be resent.
     pub(super) fn end_lie(&self, relay: NodeId) {
         let has_lied = lock(&self.0.state).liars.remove(&relay).is_some();
         if has_lied {
@@ -477,24 +497,25 @@ impl Network {
         }
     }
 
-    /// Returns the dialer for one follower. If the edge must dial one voter now, that follower never dials a relay.
-    pub(super) fn dialer(&self, place: &Place) -> Arc<dyn Dial<SubscribeUp, SubscribeDown>> {
-        let is_direct = lock(&self.0.state).only.contains_key(&place.node);
-        let relays = if is_direct { Vec::new() } else { place.prefers.clone() };
+    /// Returns the dialer for one follower. If the edge is currently pinned to a voter, that follower never dials a
+    /// relay.
+    pub(super) fn dialer(&self, tree_node: &TreeNode) -> Arc<dyn Dial<SubscribeUp, SubscribeDown>> {
+        let is_direct = lock(&self.0.state).pinned.contains_key(&tree_node.node);
+        let relays = if is_direct { Vec::new() } else { tree_node.prefers.clone() };
         Arc::new(Dialer {
             network: self.clone(),
-            edge: place.node,
+            edge: tree_node.node,
             relays,
-            reaches_voters: is_direct || place.reaches_voters,
+            reaches_voters: is_direct || tree_node.reaches_voters,
         })
     }
 
-    /// Draws the delay of a message. Most delays are short, and some are ten times the usual.
+    /// Draws the delay of a message. One delay in 20 is ten times as long as normal.
     pub(super) fn delay(&self) -> Duration {
         let draw = self.0.entropy.number();
-        let usual = 50 + draw % self.0.delay_us;
-        let rare = if (draw >> 32).is_multiple_of(20) { usual * 10 } else { usual };
-        Duration::from_micros(rare * (1 + lock(&self.0.state).conditions.slow))
+        let base = 50 + draw % self.0.delay_us;
+        let delay_us = if (draw >> 32).is_multiple_of(20) { base * 10 } else { base };
+        Duration::from_micros(delay_us * (1 + lock(&self.0.state).conditions.slow))
     }
 
     /// Draws whether a call between two nodes gets lost, apart from any cut.
@@ -520,30 +541,34 @@ impl Network {
         lock(&self.0.state).cut.contains(&(from, to))
     }
 
-    /// Notes that a chunk of a snapshot file has reached `voter`.
+    /// Records that a chunk of a snapshot file has reached `voter`.
     pub(super) fn snapshot_arrived(&self, voter: NodeId) {
         lock(&self.0.state).snapshot_to = Some(voter);
         self.0.snapshot.notify_waiters();
     }
 
     /// Waits for the next chunk of a snapshot file, and returns the voter that gets it.
-    pub(super) async fn snapshot_under_way(&self) -> Option<NodeId> {
+    pub(super) async fn next_snapshot_chunk(&self) -> Option<NodeId> {
         self.0.snapshot.notified().await;
         lock(&self.0.state).snapshot_to
     }
 
-    fn pipes(&self, which: impl Fn(&dyn Pipe) -> bool) -> Vec<Arc<dyn Pipe>> {
+    /// Discards closed pipes, and returns the remaining ones that match `predicate`.
+    fn pipes(&self, predicate: impl Fn(&dyn Pipe) -> bool) -> Vec<Arc<dyn Pipe>> {
         let mut state = lock(&self.0.state);
-        state.pipes.retain(|pipe| !pipe.ended());
-        state.pipes.iter().filter(|pipe| which(&***pipe)).cloned().collect()
+        state.pipes.retain(|pipe| !pipe.is_closed());
+        state.pipes.iter().filter(|pipe| predicate(&***pipe)).cloned().collect()
     }
 
     fn open(&self, edge: NodeId, upstream: NodeId) -> Option<Link<SubscribeUp, SubscribeDown>> {
         let accept = lock(&self.0.state).accept.get(&upstream).cloned()?;
         let up = Direction::new(self, edge, upstream);
         let down = Direction::new(self, upstream, edge);
+
+        // Discard closed pipes before adding the new ones.
         self.pipes(|_| false);
         lock(&self.0.state).pipes.extend([up.clone() as Arc<dyn Pipe>, down.clone()]);
+
         accept(
             edge,
             Link {
@@ -577,8 +602,9 @@ impl Dial<SubscribeUp, SubscribeDown> for Dialer {
                 return Err(failed("nobody".to_owned(), "nobody is configured"));
             };
             let name = format!("node-{upstream}");
+
             SimRuntime::sleep(self.network.delay()).await;
-            let through = poll_fn(|context| {
+            let reachable = poll_fn(|context| {
                 let mut state = lock(&self.network.0.state);
                 if state.cut.contains(&(self.edge, upstream)) || state.cut.contains(&(upstream, self.edge)) {
                     state.dialling.push(context.waker().clone());
@@ -586,9 +612,10 @@ impl Dial<SubscribeUp, SubscribeDown> for Dialer {
                 }
                 Poll::Ready(())
             });
-            if SimRuntime::timeout(CONNECT_MAX, through).await.is_err() {
+            if SimRuntime::timeout(CONNECT_TIMEOUT, reachable).await.is_err() {
                 return Err(failed(name, "no answer"));
             }
+
             let link = self.network.open(self.edge, upstream);
             self.network.0.history.event(format_args!(
                 "edge {} dials {upstream}: {}",

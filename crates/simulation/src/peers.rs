@@ -1,9 +1,9 @@
-//! Carries calls between voters. Each call takes its own time, so calls overtake each other. Some get lost, and some
-//! come late.
+//! Delivers RPCs between voters. Each call has its own delay, so calls are reordered. Some are lost, and some arrive
+//! late.
 //!
-//! The task that carries a call belongs to no process, as packets belong to nobody. So a call arrives even if its
-//! caller has given up or died, and the peer works on it even if nobody waits for the response. Across a cut, a call
-//! fails at once or hangs, because some routers answer for the dead and others do not.
+//! Like a packet in flight, the task that delivers a call belongs to no process. So a call arrives even if its caller
+//! has given up or crashed, and the peer still handles it. Across a cut, a call either fails immediately or hangs,
+//! because only some routers report an unreachable host.
 
 use std::time::Duration;
 
@@ -24,24 +24,23 @@ use super::net::Network;
 
 /// The longest time for which a call across a cut hangs.
 const HANG_MAX: Duration = Duration::from_secs(3);
-/// The number of appends that may be under way in one stream.
-const UNDER_WAY: usize = 16;
-/// The percentage of chunks of snapshot files that get lost, and the percentage of lost answers. A transfer continues
-/// where it was cut.
-const CHUNKS_LOST: u64 = 12;
+/// The number of appends that may be in flight on one stream.
+const IN_FLIGHT_MAX: usize = 16;
+/// The loss rate of snapshot chunks, and also of their responses. A transfer resumes where it was interrupted.
+const CHUNK_LOSS_PERCENT: u64 = 12;
 
-/// The size of a chunk. It is so small that a snapshot file takes several, and a transfer can be cut in the middle.
+/// Small enough that a snapshot file needs several chunks, so that a transfer can be interrupted.
 const CHUNK_BYTES: usize = 16 << 10;
 
 /// One voter's connection to the others.
-pub(super) struct Port {
+pub(super) struct SimTransport {
     pub(super) network: Network,
     pub(super) from: NodeId,
-    /// Send appends in streams.
+    /// Whether appends are sent in streams.
     pub(super) pipelines: bool,
 }
 
-impl PeerTransport for Port {
+impl PeerTransport for SimTransport {
     fn call(
         &self,
         to: NodeId,
@@ -52,11 +51,12 @@ impl PeerTransport for Port {
     ) -> BoxFuture<'static, Result<Bytes, PeerError>> {
         let network = self.network.clone();
         let from = self.from;
+
         Box::pin(async move {
             let (done, response) = oneshot::channel();
             drop(SimRuntime::spawn(async move {
                 // The caller may have gone.
-                let _ = done.send(carry(&network, (from, to), rpc, request, deadline).await);
+                let _ = done.send(deliver_call(&network, from, to, rpc, request, deadline).await);
             }));
             response.await.unwrap_or_else(|_| Err(failed(to, "it was lost")))
         })
@@ -81,143 +81,156 @@ impl PeerTransport for Port {
         requests: BoxStream<'static, Bytes>,
         deadline: Duration,
     ) -> BoxStream<'static, Result<Bytes, PeerError>> {
-        Appends::new(&self.network, (self.from, to), requests, deadline).map_or_else(
-            || stream::once(ready(Err(unreachable(to, "down")))).boxed(),
-            |appends| stream::unfold(appends, Appends::next).fuse().boxed(),
-        )
+        match Appends::new(&self.network, self.from, to, requests, deadline) {
+            Some(appends) => stream::unfold(appends, Appends::next).fuse().boxed(),
+            None => stream::once(ready(Err(unreachable(to, "down")))).boxed(),
+        }
     }
 }
 
-/// A stream of appends as its caller sees it. It behaves like one over a real transport: requests go out without
-/// waiting, answers come in order, a response that takes too long ends the stream, and a stream with nothing under way
-/// ends without an error.
+/// The caller's side of a stream of appends. As on a real transport, requests are pipelined, responses arrive in order,
+/// a late response fails the stream, and a stream with nothing in flight closes without an error.
 struct Appends {
     to: NodeId,
     requests: BoxStream<'static, Bytes>,
-    /// None after the last request was sent.
+    /// `None` after the last request was sent.
     send: Option<mpsc::Sender<Bytes>>,
     responses: mpsc::Receiver<Result<Bytes, PeerError>>,
-    under_way: usize,
+    in_flight: usize,
     deadline: Duration,
-    ended: bool,
+    is_closed: bool,
 }
 
 /// The next event in a stream of appends.
 enum Event {
     Request(Option<Bytes>),
     Response(Option<Result<Bytes, PeerError>>),
-    Late,
+    TimedOut,
 }
 
 impl Appends {
-    /// Opens a stream to a peer that is up. The tasks that carry its messages belong to no process, and end with the
-    /// first lost one.
+    /// Opens a stream, or returns `None` if the peer is down. The tasks that deliver its messages belong to no process,
+    /// and exit at the first lost message.
     fn new(
         network: &Network,
-        (from, to): (NodeId, NodeId),
+        from: NodeId,
+        to: NodeId,
         requests: BoxStream<'static, Bytes>,
         deadline: Duration,
     ) -> Option<Self> {
         let peer = network.endpoint(to)?;
-        let (send, mut sent) = mpsc::channel::<Bytes>(UNDER_WAY);
-        let (arrive, arrived) = mpsc::channel::<Bytes>(UNDER_WAY);
-        let (response, mut answered) = mpsc::channel::<Result<Bytes, PeerError>>(UNDER_WAY);
-        let (back, responses) = mpsc::channel::<Result<Bytes, PeerError>>(UNDER_WAY);
-        let there = network.clone();
+        let (send, mut sent) = mpsc::channel::<Bytes>(IN_FLIGHT_MAX);
+        let (arrive, arrived) = mpsc::channel::<Bytes>(IN_FLIGHT_MAX);
+        let (respond, mut handled) = mpsc::channel::<Result<Bytes, PeerError>>(IN_FLIGHT_MAX);
+        let (deliver, responses) = mpsc::channel::<Result<Bytes, PeerError>>(IN_FLIGHT_MAX);
+
+        // Deliver the requests to the peer.
+        let outbound = network.clone();
         drop(SimRuntime::spawn(async move {
             while let Some(request) = sent.recv().await {
-                if travel(&there, from, to, request.len(), deadline).await.is_err()
+                if transmit(&outbound, from, to, request.len(), deadline).await.is_err()
                     || arrive.send(request).await.is_err()
                 {
                     return;
                 }
             }
         }));
+
+        // Handle them in the peer's process.
         let consensus = peer.consensus.clone();
         peer.process.spawn(async move {
-            let mut answered = consensus.handle_appends(ReceiverStream::new(arrived).boxed());
-            while let Some(one) = answered.next().await {
-                if response.send(one).await.is_err() {
+            let mut results = consensus.handle_appends(ReceiverStream::new(arrived).boxed());
+            while let Some(response) = results.next().await {
+                if respond.send(response).await.is_err() {
                     return;
                 }
             }
         });
+
+        // Deliver the responses to the caller.
         let network = network.clone();
         drop(SimRuntime::spawn(async move {
-            while let Some(one) = answered.recv().await {
-                if travel(&network, to, from, one.as_ref().map_or(0, Bytes::len), deadline).await.is_err()
-                    || back.send(one).await.is_err()
+            while let Some(result) = handled.recv().await {
+                if transmit(&network, to, from, result.as_ref().map_or(0, Bytes::len), deadline).await.is_err()
+                    || deliver.send(result).await.is_err()
                 {
                     return;
                 }
             }
         }));
-        Some(Self { to, requests, send: Some(send), responses, under_way: 0, deadline, ended: false })
+
+        Some(Self { to, requests, send: Some(send), responses, in_flight: 0, deadline, is_closed: false })
     }
 
     async fn next(mut self) -> Option<(Result<Bytes, PeerError>, Self)> {
-        while !self.ended {
-            let room = self.send.is_some() && self.under_way < UNDER_WAY;
+        while !self.is_closed {
+            let has_capacity = self.send.is_some() && self.in_flight < IN_FLIGHT_MAX;
             let event = tokio::select! {
                 biased;
                 response = self.responses.recv() => Event::Response(response),
-                request = self.requests.next(), if room => Event::Request(request),
-                () = SimRuntime::sleep(self.deadline), if self.under_way > 0 => Event::Late,
+                request = self.requests.next(), if has_capacity => Event::Request(request),
+                () = SimRuntime::sleep(self.deadline), if self.in_flight > 0 => Event::TimedOut,
             };
+
             let response = match event {
                 Event::Request(Some(request)) => {
                     let sent = self.send.as_ref().is_some_and(|send| send.try_send(request).is_ok());
-                    self.under_way += usize::from(sent);
+                    self.in_flight += usize::from(sent);
                     if sent { continue } else { Err(failed(self.to, "the stream is gone")) }
                 }
                 Event::Request(None) => {
                     self.send = None;
-                    self.ended = self.under_way == 0;
+                    self.is_closed = self.in_flight == 0;
                     continue;
                 }
-                Event::Response(None) if self.under_way == 0 => return None,
+                Event::Response(None) if self.in_flight == 0 => return None,
                 Event::Response(None) => Err(failed(self.to, "the peer has ended the stream")),
                 Event::Response(Some(response)) => response,
-                Event::Late => Err(failed(self.to, "no answer")),
+                Event::TimedOut => Err(failed(self.to, "no answer")),
             };
-            self.under_way = self.under_way.saturating_sub(1);
-            self.ended = response.is_err() || self.send.is_none() && self.under_way == 0;
+
+            self.in_flight = self.in_flight.saturating_sub(1);
+            self.is_closed = response.is_err() || self.send.is_none() && self.in_flight == 0;
             return Some((response, self));
         }
         None
     }
 }
 
-/// Carries a call and its response.
-async fn carry(
+/// Delivers a request and its response.
+async fn deliver_call(
     network: &Network,
-    (from, to): (NodeId, NodeId),
+    from: NodeId,
+    to: NodeId,
     rpc: PeerRpc,
     request: Bytes,
     deadline: Duration,
 ) -> Result<Bytes, PeerError> {
-    travel(network, from, to, request.len(), deadline).await.map_err(|reason| unreachable(to, reason))?;
-    let chunk = rpc == PeerRpc::Snapshot;
-    if chunk && network.loses_chunk(CHUNKS_LOST) {
+    transmit(network, from, to, request.len(), deadline).await.map_err(|reason| unreachable(to, reason))?;
+    let is_chunk = rpc == PeerRpc::Snapshot;
+    if is_chunk && network.loses_chunk(CHUNK_LOSS_PERCENT) {
         network.history().count("chunks of snapshots lost");
         return Err(unreachable(to, "a chunk was lost"));
     }
+
     let peer = network.endpoint(to).ok_or_else(|| unreachable(to, "down"))?;
-    if chunk {
+    if is_chunk {
         network.history().count("chunks of snapshots");
         network.snapshot_arrived(to);
     }
-    let answered = peer.process.call(async move { peer.consensus.handle(rpc, request).await }).await;
-    let response = answered.unwrap_or_else(|| Err(failed(to, "the process died")))?;
-    travel(network, to, from, response.len(), deadline).await.map_err(|reason| failed(to, reason))?;
-    if chunk && network.loses_chunk(CHUNKS_LOST) {
+    let handled = peer.process.call(async move { peer.consensus.handle(rpc, request).await }).await;
+    let response = handled.unwrap_or_else(|| Err(failed(to, "the process died")))?;
+
+    transmit(network, to, from, response.len(), deadline).await.map_err(|reason| failed(to, reason))?;
+    if is_chunk && network.loses_chunk(CHUNK_LOSS_PERCENT) {
         network.history().count("chunks of snapshots lost");
         return Err(failed(to, "the answer to a chunk was lost"));
     }
     Ok(response)
 }
 
-async fn travel(
+/// Simulates the transit of one message: waits for its delay, and fails if it is lost.
+async fn transmit(
     network: &Network,
     from: NodeId,
     to: NodeId,
@@ -229,6 +242,7 @@ async fn travel(
         return Err("too large for the link");
     };
     SimRuntime::sleep(transfer + network.delay()).await;
+
     if network.is_cut(from, to) {
         if network.draw(2) == 0 {
             SimRuntime::sleep(deadline.min(HANG_MAX)).await;

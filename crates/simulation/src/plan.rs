@@ -1,46 +1,45 @@
-//! Describes what a run is made of, apart from its seed.
+//! The parameters of a run, other than its seed.
 //!
-//! A mixed run draws its faults from all kinds. It finds bugs that nobody has thought of, but each of them only under
-//! some seeds. A focused run repeats a few faults, with less load and the smallest windows. It finds one known bug
-//! within seconds, under nearly every seed.
+//! A mixed run draws from all kinds of fault. It finds unknown bugs, but each only under some seeds. A focused run
+//! repeats a few faults, with less load and the smallest windows. It finds one known bug within seconds, under nearly
+//! every seed.
 
-use super::{Lie, Trick, faults::Fault};
+use super::{Lie, Trick, faults::InjectedFault};
 
 /// The lowest supported bandwidth: 1 Mbit/s.
 pub(super) const BYTES_PER_SECOND_MIN: u64 = 125_000;
 
-/// Something in the world around the product that is broken on purpose, and must not go unnoticed.
+/// A part of the environment that is deliberately broken, and must not go unnoticed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Broken {
     Nothing,
-    /// The voters' disks do not sync their logs, so voters acknowledge before anything is durable. The run must find
-    /// this.
+    /// Voter disks ignore log syncs, so voters acknowledge writes that are not durable. The run must detect this.
     VoterLogsNotSynced,
-    /// The edges' disks do not sync their logs, so edges show and acknowledge before anything is durable. The run must
-    /// find this.
+    /// Edge disks ignore log syncs, so edges publish and acknowledge states that are not durable. The run must detect
+    /// this.
     EdgeLogsNotSynced,
-    /// Somebody tampers with the messages to each edge all the time, with one trick for each edge. The edges must
-    /// reject the result.
+    /// A man in the middle constantly tampers with messages, using one trick per edge. The edges must reject the
+    /// result.
     InTheMiddle([Trick; 3]),
-    /// All relays tell this lie all the time. Nobody may believe it.
+    /// All relays constantly misbehave in this way. No node may be deceived.
     Liars(Lie),
     /// A voter is rolled back while no running node can know. The voters must agree in the end, or raise the alert.
     UnseenRollback,
 }
 
-/// The faults, the shape and the load of a run.
+/// The faults, topology and workload of a run.
 #[derive(Clone, Copy, Debug)]
 pub struct Plan {
     pub broken: Broken,
     /// A focused run repeats these faults in turn.
-    pub(crate) focus: Option<&'static [Fault]>,
+    pub(crate) focus: Option<&'static [InjectedFault]>,
     /// At the end of the run, the cluster must work under one of these.
     pub(crate) lasting_faults: &'static [LastingFault],
     /// The run has a tree under every seed.
     needs_tree: bool,
     /// A client rolls values out in stages.
     pub(crate) has_rollouts: bool,
-    /// Nearly each change set travels in a message of its own, ahead of the signature.
+    /// Nearly every change set is sent in its own message, ahead of the signature.
     pub(crate) has_small_batches: bool,
     /// One write in this many has no request id, like the writes of simple clients.
     pub(crate) keyless_one_in: u64,
@@ -59,7 +58,7 @@ impl Plan {
 
     pub const UNSEEN_ROLLBACK: Self = Self::focus_on(&[]).with(Broken::UnseenRollback);
 
-    pub(crate) const fn focus_on(faults: &'static [Fault]) -> Self {
+    pub(crate) const fn focus_on(faults: &'static [InjectedFault]) -> Self {
         Self { focus: Some(faults), lasting_faults: &[], has_rollouts: false, ..Self::MIXED }
     }
 

@@ -1,4 +1,4 @@
-//! The clients of a run that read: consumers at the edges, and operators at the voters.
+//! The read workload: consumers at the edges, and operators at the voters.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -14,74 +14,80 @@ use wire::parse::FreshnessTarget;
 use super::{
     edge::Edge,
     load::{Client, Known, Token},
-    oracle::{Ask, Told},
+    oracle::{LookupRequest, LookupResponse, ServedValue},
     runtime::lock,
 };
 
 /// The longest pause between two lookups at an edge.
-const PAUSE: Duration = Duration::from_millis(30);
+const PAUSE_MAX: Duration = Duration::from_millis(30);
 
 impl Client {
-    /// Reads the newest state at some voter, until it is told to stop.
+    /// Performs linearizable reads at random voters until the clients are stopped.
     pub(super) async fn read(self) {
         while !self.shared.stopped() {
             self.pause(Duration::from_millis(150)).await;
+
             let floor = self.shared.oracle.acknowledged();
-            let Some(voter) = self.shared.fleet.somebody(self.draw(u64::MAX)) else { continue };
+            let Some(voter) = self.shared.fleet.pick_running(self.draw(u64::MAX)) else { continue };
             if let Some(state) = voter.read().await {
-                self.shared.oracle.read(state.propagated(), floor);
+                self.shared.oracle.on_read(state.propagated(), floor);
                 self.shared.history.count("linearizable reads");
             }
         }
     }
 
-    /// Looks up secrets at an edge, until it is told to stop.
+    /// Looks up random secrets at an edge until the clients are stopped.
     pub(super) async fn look_up(self, edge: Arc<Edge>) {
         while !self.shared.stopped() {
-            self.pause(PAUSE).await;
+            self.pause(PAUSE_MAX).await;
             let Some(lookup) = edge.lookup() else { continue };
-            let ask = {
+
+            let request = {
                 let known = lock(&self.shared.known);
                 let Some(known) = known.get(self.draw(known.len().max(1) as u64) as usize) else { continue };
-                self.question(known)
+                self.draw_request(known)
             };
-            if let Some((ask, caller)) = ask {
-                let told = tell(&edge, &lookup, &ask, &caller);
-                self.shared.oracle.looked_up(edge.node, &ask, &told);
+
+            if let Some((request, caller)) = request {
+                let response = perform_lookup(&edge, &lookup, &request, &caller);
+                self.shared.oracle.check_lookup(edge.node, &request, &response);
             }
         }
     }
 
-    /// Looks up everything that is known at an edge, and demands a position. Returns false if a lookup was rejected
-    /// because the copy is old.
-    pub(super) fn look_up_all(&self, edge: &Edge, least: Position) -> bool {
+    /// Looks up every known target at an edge. Returns false if a lookup was rejected because the replica is stale.
+    pub(super) fn look_up_all(&self, edge: &Edge, required: Position) -> bool {
         let Some(lookup) = edge.lookup() else { return false };
-        let mut answered = true;
+
+        let mut is_fresh = true;
         for known in &*lock(&self.shared.known) {
             for Token { hash: token, caller, .. } in &known.tokens {
-                let freshness = FreshnessTarget { min_position: Some(least), max_age: None };
+                let freshness = FreshnessTarget { min_position: Some(required), max_age: None };
                 let token = *token;
                 let consumer = known.consumer.clone();
                 let store = known.store.clone();
-                let of_store = known.secrets.iter().map(|secret| (store.clone(), Some(secret.clone())));
+
+                let via_store = known.secrets.iter().map(|secret| (store.clone(), Some(secret.clone())));
                 let single = known.bindings.iter().map(|binding| (binding.clone(), None));
-                for (binding, secret) in of_store.chain(single) {
-                    let ask = Ask { token, consumer: consumer.clone(), binding, secret, freshness };
-                    let told = tell(edge, &lookup, &ask, caller);
-                    answered &= !matches!(
-                        &told.outcome,
+                for (binding, secret) in via_store.chain(single) {
+                    let request = LookupRequest { token, consumer: consumer.clone(), binding, secret, freshness };
+                    let response = perform_lookup(edge, &lookup, &request, caller);
+                    is_fresh &= !matches!(
+                        &response.outcome,
                         Err(error) if matches!(error.kind(), wire::ErrorKind::NotSynced | wire::ErrorKind::TooStale)
                     );
-                    self.shared.oracle.looked_up(edge.node, &ask, &told);
+                    self.shared.oracle.check_lookup(edge.node, &request, &response);
                 }
             }
         }
-        answered
+
+        is_fresh
     }
 
-    fn question(&self, known: &Known) -> Option<(Ask, lookup::Caller)> {
+    fn draw_request(&self, known: &Known) -> Option<(LookupRequest, lookup::Caller)> {
         let token = known.tokens.get(self.draw(known.tokens.len().max(1) as u64) as usize)?;
         let caller = if self.draw(3) == 0 { &token.naming } else { &token.caller };
+
         let single = self.draw(4) == 0;
         let (binding, secret) = if self.draw(20) == 0 {
             ("NOTHING".parse().ok()?, None)
@@ -91,6 +97,7 @@ impl Client {
             let secret = known.secrets.get(self.draw(known.secrets.len().max(1) as u64) as usize)?;
             (known.store.clone(), Some(secret.clone()))
         };
+
         let acknowledged = self.shared.oracle.acknowledged();
         let min_position = match self.draw(10) {
             0 | 1 => acknowledged,
@@ -101,40 +108,55 @@ impl Client {
         };
         let max_age = (self.draw(5) == 0).then(|| Duration::from_millis(self.draw(3_000)));
         let freshness = FreshnessTarget { min_position, max_age };
-        Some((Ask { token: token.hash, consumer: known.consumer.clone(), binding, secret, freshness }, caller.clone()))
+
+        Some((
+            LookupRequest { token: token.hash, consumer: known.consumer.clone(), binding, secret, freshness },
+            caller.clone(),
+        ))
     }
 }
 
-fn tell(edge: &Edge, lookup: &Lookup, ask: &Ask, caller: &lookup::Caller) -> Told {
-    let wanted =
-        LookupTarget { binding: ask.binding.clone(), secret: ask.secret.clone(), which: VersionChoice::Current };
-    let found = lookup.get(caller, &wanted, ask.freshness);
+fn perform_lookup(edge: &Edge, lookup: &Lookup, request: &LookupRequest, caller: &lookup::Caller) -> LookupResponse {
+    let wanted = LookupTarget {
+        binding: request.binding.clone(),
+        secret: request.secret.clone(),
+        which: VersionChoice::Current,
+    };
+    let found = lookup.get(caller, &wanted, request.freshness);
+
     let serving = lookup.serving();
-    Told {
-        outcome: found.map(|found| (found.value.expose().to_vec(), found.version, found.position, found.age)),
-        shown: serving.position(),
+    LookupResponse {
+        outcome: found.map(|found| ServedValue {
+            value: found.value.expose().to_vec(),
+            version: found.version,
+            position: found.position,
+            age: found.age,
+        }),
+        published: serving.position(),
         age: serving.age(),
         disk_fails: edge.disk_fails(),
     }
 }
 
-/// Records what voters know to be durable, like clients that wait for receipts, and counts changes of leader.
+/// Polls the voters for durable edge positions, as a client waiting for a receipt would, and counts leader changes.
 pub(super) async fn watch(client: Client) {
-    let mut led = None;
+    let mut last_leader = None;
     while !client.shared.stopped() {
         SimRuntime::sleep(Duration::from_millis(20)).await;
         client.shared.fleet.note_acknowledgements();
+
         let Some((term, leader)) = client.shared.fleet.leader() else { continue };
         leader.term_led.store(term, Ordering::Relaxed);
-        match led {
+
+        match last_leader {
             Some((before, _)) if term <= before => {}
-            Some((_, node)) if node == leader.node => led = Some((term, node)),
+            Some((_, node)) if node == leader.node => last_leader = Some((term, node)),
             _ => {
                 client.shared.history.event(format_args!("voter {} leads in term {term}", leader.node));
-                if led.is_some() {
+                if last_leader.is_some() {
                     client.shared.history.count("leader changes");
                 }
-                led = Some((term, leader.node));
+                last_leader = Some((term, leader.node));
             }
         }
     }

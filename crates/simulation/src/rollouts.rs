@@ -1,9 +1,9 @@
-//! Rolls two secrets out together, again and again, while the faults go on. Each secret has a service on a random
-//! subset of the edges. Some values are bad, labels change, and other changes overtake the rollouts.
+//! Repeatedly rolls out two secrets together during fault injection. Each secret has a service on a random subset of
+//! the edges. Some values are bad, labels change, and other writes supersede the rollouts.
 //!
-//! The edges and the leader judge with the product's code. This client carries the reports, and checks each decision
-//! against what the services have really done. The oracle judges every lookup, so an edge that serves a candidate
-//! outside the stages ends the run (P9).
+//! The edges and the leader evaluate rollouts with the product's code. This client delivers the reports, and checks
+//! each decision against what the services actually did. The oracle checks every lookup, so an edge that serves a
+//! candidate outside the stages fails the run (P9).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,16 +24,16 @@ use super::{
     edge::Edge,
     keys::ACCOUNT,
     load::Client,
-    oracle::Wish,
+    oracle::Intent,
     runtime::lock,
     shape::{EDGES, STAGED},
 };
 
 const SOAK_MS: u64 = 150;
 /// The longest pause between two actions.
-const PAUSE: Duration = Duration::from_millis(200);
+const PAUSE_MAX: Duration = Duration::from_millis(200);
 
-struct Stager {
+struct RolloutDriver {
     client: Client,
     edges: Vec<Arc<Edge>>,
     store: StoreId,
@@ -45,32 +45,35 @@ struct Stager {
     tried: BTreeMap<(SecretId, Version), (Duration, bool)>,
 }
 
-/// Works until the clients are told to stop.
+/// Runs until the clients are stopped.
 pub(super) async fn roll_out(client: Client, edges: Vec<Arc<Edge>>) {
     let names: [SecretName; 2] = STAGED.map(|name| name.parse().expect("a name"));
     let (store, consumer) = client.open_store_with(&names).await;
     let secrets = names.map(|name| (SecretId::from_bytes(client.entropy.id()), name));
     let services = [(); 2].map(|()| EDGES.into_iter().filter(|_| client.draw(2) == 0).collect());
-    let mut stager = Stager { client, edges, store, consumer, secrets, services, tried: BTreeMap::new() };
-    while !stager.client.shared.stopped() {
-        stager.client.pause(PAUSE).await;
-        stager.act().await;
+
+    let mut driver = RolloutDriver { client, edges, store, consumer, secrets, services, tried: BTreeMap::new() };
+    while !driver.client.shared.stopped() {
+        driver.client.pause(PAUSE_MAX).await;
+        driver.act().await;
     }
 }
 
-impl Stager {
+impl RolloutDriver {
     async fn act(&mut self) {
         let client = &self.client;
         let store = self.store;
         let first = self.secrets[0].0;
-        // The voter may be behind, as a control node may be that plans a command.
-        let Some(state) = client.shared.fleet.somebody(client.draw(u64::MAX)).and_then(|voter| voter.local_state())
+
+        // The voter may be behind, like a real control node that plans a command.
+        let Some(state) = client.shared.fleet.pick_running(client.draw(u64::MAX)).and_then(|voter| voter.local_state())
         else {
             return;
         };
         let exists = state.secret(store, first).expect("a secret").is_some();
         let running = state.staged(first).expect("a rollout").map(|staged| staged.rollout);
         drop(state);
+
         let body = match (running, client.draw(40)) {
             _ if !exists => self.plan_creation(),
             (_, 0..3) => self.plan_label(),
@@ -83,15 +86,15 @@ impl Stager {
                 action: RolloutAction::Abort,
                 note: String::new(),
             },
-
             (Some(rollout), _) => return self.report_and_step(rollout).await,
         };
-        client.attempt(Wish::Other, body).await;
+        client.attempt(Intent::Other, body).await;
     }
 
     fn plan_creation(&self) -> CommandBody {
         let create = |(id, name): &(SecretId, SecretName)| {
-            let value = self.client.sealed(self.store, *id, name, ValueId::from_bytes(self.client.entropy.id()));
+            let value =
+                self.client.seal_random_value(self.store, *id, name, ValueId::from_bytes(self.client.entropy.id()));
             NewSecret {
                 id: *id,
                 name: name.clone(),
@@ -100,6 +103,7 @@ impl Stager {
                 value,
             }
         };
+
         CommandBody::CreateSecrets {
             account: ACCOUNT,
             store: self.store,
@@ -108,7 +112,7 @@ impl Stager {
         }
     }
 
-    /// The label `mark` is new each time, because the oracle expects a change set of each write.
+    /// The label `mark` changes every time, because the oracle expects each write to produce a change set.
     fn plan_label(&self) -> CommandBody {
         let node = EDGES[self.client.draw(EDGES.len() as u64) as usize];
         let is_canary = self.client.draw(2) == 0;
@@ -126,10 +130,12 @@ impl Stager {
 
     fn plan_write(&self, stages: Vec<PlanStage>) -> CommandBody {
         let seal = |(secret, name): &(SecretId, SecretName)| {
-            let value = self.client.sealed(self.store, *secret, name, ValueId::from_bytes(self.client.entropy.id()));
+            let value =
+                self.client.seal_random_value(self.store, *secret, name, ValueId::from_bytes(self.client.entropy.id()));
             NewValue { secret: *secret, value, same_as: None, expect: None, scopes: None, comment: None }
         };
         let values = self.secrets.iter().map(seal).collect();
+
         let plan = RolloutPlan { stages, soak_ms: SOAK_MS, failures: 1, silent_edges: 0 };
         CommandBody::SetValuesByPlan {
             account: ACCOUNT,
@@ -145,12 +151,10 @@ impl Stager {
     fn run_services(&mut self) -> BTreeSet<SecretId> {
         let all = lock(&self.client.shared.known);
         let mut read = BTreeSet::new();
-        let Some((known, token)) =
-            all.iter().find(|known| known.consumer == self.consumer).and_then(|it| Some((it, it.tokens.last()?)))
-        else {
-            return read;
-        };
+        let Some(known) = all.iter().find(|known| known.consumer == self.consumer) else { return read };
+        let Some(token) = known.tokens.last() else { return read };
         let caller = token.caller.clone().with_mark(wire::ReaderKind::Unmarked, Some("service".into()));
+
         for ((secret, name), nodes) in self.secrets.iter().zip(&self.services) {
             let wanted = LookupTarget {
                 binding: known.store.clone(),
@@ -160,29 +164,40 @@ impl Stager {
             for lookup in self.edges.iter().filter(|edge| nodes.contains(&edge.node)).filter_map(|edge| edge.lookup()) {
                 let Ok(found) = lookup.get(&caller, &wanted, FreshnessTarget::default()) else { continue };
                 read.insert(*secret);
-                if found.fallback.is_some()
-                    && self.tried.entry((*secret, found.version)).or_insert((elapsed(), self.client.draw(5) == 0)).1
-                {
+
+                // Only a candidate has a fallback.
+                if found.fallback.is_none() {
+                    continue;
+                }
+
+                let first_read = (elapsed(), self.client.draw(5) == 0);
+                let (_, is_bad) = *self.tried.entry((*secret, found.version)).or_insert(first_read);
+                if is_bad {
                     lookup
                         .report_result(&caller, &wanted, CandidateResult::Failure("on purpose"))
                         .expect("a served candidate");
                 }
             }
         }
+
         read
     }
 
     async fn report_and_step(&mut self, rollout: Position) {
         let in_use = self.run_services();
         let leader = self.client.as_node();
-        let judge =
+
+        // Deliver each edge's health report.
+        let evaluate =
             |edge: &Arc<Edge>| Some((edge.node, edge.lookup()?.serving().judge_rollouts().expect("a sound copy")));
-        let reports: Vec<_> = self.edges.iter().filter_map(judge).collect();
+        let reports: Vec<_> = self.edges.iter().filter_map(evaluate).collect();
         for (node, report) in reports.iter().filter(|(_, report)| !report.health.is_empty()) {
             leader.report(CommandBody::RecordRolloutHealth { node: *node, trials: report.health.clone() }).await;
         }
+
+        // Evaluate the rollout as the leader would.
         let Some(state) =
-            leader.shared.fleet.somebody(self.client.draw(u64::MAX)).and_then(|voter| voter.local_state())
+            leader.shared.fleet.pick_running(self.client.draw(u64::MAX)).and_then(|voter| voter.local_state())
         else {
             return;
         };
@@ -191,14 +206,17 @@ impl Stager {
         let judgement =
             state.judge_rollout(rollout, &record, &Evidence { edges, is_recovering: false }, state.last_time());
         let Some(judgement) = judgement.expect("a sound state") else { return };
+
         // A revoked edge may still serve its services, but takes no part.
-        let is_fleet_whole = judgement.edges as usize == EDGES.len();
+        let has_all_edges = judgement.edges as usize == EDGES.len();
         if let Ok(decision) = &judgement.next {
-            self.check_decision(decision, &record, &if is_fleet_whole { in_use } else { BTreeSet::new() });
+            let in_use = if has_all_edges { in_use } else { BTreeSet::new() };
+            self.check_decision(decision, &record, &in_use);
         }
         drop(state);
+
         if let Some(command) = judgement.into_command(ACCOUNT, rollout, &record) {
-            leader.attempt(Wish::Other, command).await;
+            leader.attempt(Intent::Other, command).await;
         }
     }
 
@@ -208,24 +226,26 @@ impl Stager {
                 .get(candidate)
                 .is_some_and(|(at, is_bad)| !is_bad && (elapsed() - *at).as_millis() >= SOAK_MS.into())
         };
-        let (what, is_right) = match decision {
+
+        let (counter, is_justified) = match decision {
             RolloutDecision::Select(edges) => (
                 "rollout edges selected",
                 edges.iter().all(|edge| self.services.iter().any(|nodes| nodes.contains(edge))),
             ),
             RolloutDecision::RollBack => (
                 "rollouts rolled back",
-                record.secrets.iter().any(|it| self.tried.get(it).is_some_and(|(_, is_bad)| *is_bad)),
+                record.secrets.iter().any(|entry| self.tried.get(entry).is_some_and(|(_, is_bad)| *is_bad)),
             ),
             RolloutDecision::Advance if record.reach.stages.len() < record.plan.stages.len() => return,
             RolloutDecision::Advance => (
                 "rollouts promoted",
                 record.secrets.iter().any(has_soaked)
-                    && record.secrets.iter().all(|it| has_soaked(it) || !in_use.contains(&it.0)),
+                    && record.secrets.iter().all(|entry| has_soaked(entry) || !in_use.contains(&entry.0)),
             ),
         };
-        self.client.shared.history.count(what);
-        if !is_right {
+
+        self.client.shared.history.count(counter);
+        if !is_justified {
             self.client
                 .shared
                 .history

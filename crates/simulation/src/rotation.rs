@@ -1,8 +1,8 @@
-//! Rotates keys while the faults go on: replaces data keys and the KEK, and seals all values again, by the commands
-//! that a leader proposes.
+//! Rotates keys during fault injection: replaces data keys and the KEK, and reseals all values, using the commands that
+//! a leader would propose.
 //!
-//! The oracle judges every lookup meanwhile. So a value that an edge cannot open, or a data key that is deleted too
-//! early, ends the run.
+//! The oracle checks every lookup meanwhile. So a value that an edge cannot open, or a data key that is deleted too
+//! early, fails the run.
 
 use std::time::Duration;
 
@@ -16,50 +16,56 @@ use super::{
     Simulation,
     keys::{ACCOUNT, STORE, domain},
     load::{Client, Expect},
-    oracle::Wish,
+    oracle::Intent,
 };
 
-/// Mints another data key. Without grace, the cluster must reject a value that is sealed under the key before it.
+/// Mints a new data key. Without a grace period, the cluster must reject a value sealed under the previous key.
 pub(super) async fn replace_data_key(client: &Client, grace: bool) {
     let (minted, dek) = client.shared.keys.mint();
-    client.insist(CommandBody::MintDek { account: ACCOUNT, dek, grace }).await;
+    client.commit(CommandBody::MintDek { account: ACCOUNT, dek, grace }).await;
     client.shared.keys.adopt(minted);
     client.shared.history.count("data keys rotated");
     if grace {
         return;
     }
+
     let secret = SecretId::from_bytes(client.entropy.id());
     let value = ValueId::from_bytes(client.entropy.id());
     let name: SecretName = "LATE".parse().expect("a name");
-    let Some(sealed) = client.shared.keys.seal_under_the_last(value, client.value(STORE, secret, &name)) else {
+    let Some(sealed) = client.shared.keys.seal_under_previous_key(value, client.value(STORE, secret, &name)) else {
         return;
     };
+
     let scopes = std::iter::once("workers".parse().expect("a scope")).collect();
     let item = NewSecret { id: secret, name, scopes, comment: Comment::new("").expect("a comment"), value: sealed };
     let body = CommandBody::CreateSecrets { account: ACCOUNT, store: STORE, items: vec![item], new_dek: None };
-    client.submit(Wish::Control, body, Expect::Rejected(RejectionKind::Reseal)).await;
+    client.submit(Intent::Control, body, Expect::Rejected(RejectionKind::Reseal)).await;
 }
 
 pub(super) async fn rotate_and_reseal(sim: &Simulation, operator: &Client) {
     let leader = operator.as_node();
     let keys = &operator.shared.keys;
-    operator.insist_unnumbered(CommandBody::RotateKek { domains: Vec::new(), reseal: true }).await;
+
+    // Activate a new KEK.
+    operator.commit_untracked(CommandBody::RotateKek { domains: Vec::new(), reseal: true }).await;
     let old = keys.epoch();
-    let (new, commitment) = keys.make_next_epoch();
+    let (new, commitment) = keys.create_next_epoch();
     let step = |epoch, step| CommandBody::KekEpoch { domain: domain(), epoch, step };
-    leader.insist(step(new, KekStep::Announce { commitment, envelopes: Vec::new() })).await;
-    leader.insist(step(new, KekStep::Activate)).await;
+    leader.commit(step(new, KekStep::Announce { commitment, envelopes: Vec::new() })).await;
+    leader.commit(step(new, KekStep::Activate)).await;
     replace_data_key(operator, true).await;
 
+    // Rewrap the data keys, and destroy the old KEK.
     let deks = read_newest(sim, operator).await.deks_under(&domain(), old, PAGE_MAX).expect("data keys");
-    leader.insist(CommandBody::RewrapDeks { items: deks.iter().map(|dek| keys.rewrap(dek, old)).collect() }).await;
-    leader.insist(step(old, KekStep::Destroy)).await;
-    leader.insist(CommandBody::FinishKekRotation).await;
+    leader.commit(CommandBody::RewrapDeks { items: deks.iter().map(|dek| keys.rewrap(dek, old)).collect() }).await;
+    leader.commit(step(old, KekStep::Destroy)).await;
+    leader.commit(CommandBody::FinishKekRotation).await;
     operator.shared.history.count("KEKs rotated");
     replace_data_key(operator, true).await;
 
+    // Reseal all values. Only the newest data key may remain.
     while let Some(body) = plan_step(operator, &read_newest(sim, operator).await) {
-        leader.insist_unnumbered(body).await;
+        leader.commit_untracked(body).await;
     }
     let left = read_newest(sim, operator).await.deks_under(&domain(), new, PAGE_MAX).expect("data keys").len();
     if left != 1 {
@@ -68,13 +74,14 @@ pub(super) async fn rotate_and_reseal(sim: &Simulation, operator: &Client) {
     operator.shared.history.count("reseals");
 }
 
-/// Plans the step for the next store. Returns none when the job has ended.
+/// Plans the reseal step for the next store. Returns `None` when the job has finished.
 fn plan_step(client: &Client, state: &State) -> Option<CommandBody> {
     let (_, job) = state.reseals().expect("jobs").pop().filter(|(_, job)| job.ended.is_none())?;
     let from = ResealCursor { job: None, id: job.id, cursor: job.cursor };
     let Some(first) = state.next_kept_secret(None, job.cursor).expect("secrets") else {
         return Some(CommandBody::FinishReseal(from));
     };
+
     let store = first.record.store;
     let next = |last: &state::KeptSecret| state.next_kept_secret(Some(store), Some((store, last.id))).expect("secrets");
     let mut step = ResealStep {
@@ -87,19 +94,22 @@ fn plan_step(client: &Client, state: &State) -> Option<CommandBody> {
         secrets_done: 0,
         values_unreadable: 0,
     };
+
     for secret in std::iter::successors(Some(first), next) {
         for (id, old) in &secret.values {
             let value = client.shared.keys.seal_again(*id).expect("a value that a writer has sealed");
             step.values.push(ResealedValue { secret: secret.id, replaces: old.dek, value });
         }
-        (step.last_done, step.secrets_done) = (Some(secret.id), step.secrets_done + 1);
+        step.last_done = Some(secret.id);
+        step.secrets_done += 1;
     }
+
     Some(CommandBody::ResealValues(Box::new(step)))
 }
 
 async fn read_newest(sim: &Simulation, client: &Client) -> State {
     loop {
-        if let Some(voter) = sim.fleet.somebody(client.draw(u64::MAX))
+        if let Some(voter) = sim.fleet.pick_running(client.draw(u64::MAX))
             && let Some(state) = voter.read().await
         {
             return state;

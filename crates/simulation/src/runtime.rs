@@ -1,5 +1,4 @@
-//! Simulates processes in one thread. Each task belongs to a process, so that a crash ends all tasks of this process
-//! and no others.
+//! Simulates processes in one thread. Each task belongs to a process, so a crash stops exactly that process's tasks.
 //!
 //! [`NodeRuntime`] is [`SimRuntime`] with one addition: a task that is spawned while a task of a [`Process`] is polled
 //! belongs to that process too. Killing the process drops the futures of all its tasks at once, with everything that
@@ -19,7 +18,7 @@ use openraft::{AsyncRuntime, OptionalSend};
 use seams::{BoxFuture, Spawn};
 use sim_runtime::SimRuntime;
 
-/// The longest time that a voter's log waits for its disk between two groups. Apart from retries, nothing else sleeps
+/// The longest that a voter's log waits for its disk between two group commits. Apart from retries, nothing else sleeps
 /// so briefly.
 pub(super) const DISK_WORK_MAX: Duration = Duration::from_millis(3);
 
@@ -27,7 +26,7 @@ thread_local! {
     static CURRENT: RefCell<Option<Process>> = const { RefCell::new(None) };
 }
 
-/// Locks, and ignores poisoning. A task that panicked is reported anyway, and others go on with what it left.
+/// Locks a mutex, ignoring poisoning. Panics are reported separately, and other tasks continue with the data as it is.
 pub(super) fn lock<T: ?Sized>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -38,9 +37,9 @@ pub(super) struct Process(Arc<Mutex<Tasks>>);
 
 #[derive(Default)]
 struct Tasks {
-    /// Short sleeps stand for the work of a disk, and take this many times longer. Both 0 and 1 leave them as they are.
-    slow: u32,
-    next: u64,
+    /// Short sleeps represent disk I/O, and are multiplied by this factor. 0 is treated as 1.
+    disk_slowdown: u32,
+    next_id: u64,
     /// The running tasks in the order of spawning, in which they are also dropped.
     alive: BTreeMap<u64, Arc<dyn Kill>>,
     dead: bool,
@@ -48,7 +47,7 @@ struct Tasks {
 }
 
 trait Kill: Send + Sync {
-    /// Drops the future, wherever it waits.
+    /// Drops the future at its current await point.
     fn kill(&self);
 }
 
@@ -75,11 +74,11 @@ impl Process {
 
     /// Starts a task of this process.
     pub(super) fn spawn(&self, future: impl Future<Output = ()> + Send + 'static) {
-        let _inside = Inside::enter(self.clone());
+        let _scope = ProcessScope::enter(self.clone());
         drop(NodeRuntime::spawn(future));
     }
 
-    /// Starts a task of this process, and waits for its result from outside. Returns none if the process dies first.
+    /// Runs a task in this process and waits for its result from outside. Returns `None` if the process dies first.
     pub(super) async fn call<T: Send + 'static>(&self, future: impl Future<Output = T> + Send + 'static) -> Option<T> {
         let (done, result) = tokio::sync::oneshot::channel();
         self.spawn(async move {
@@ -94,7 +93,7 @@ impl Process {
     pub(super) async fn inside<F: Future>(&self, future: F) -> F::Output {
         let mut future = std::pin::pin!(future);
         std::future::poll_fn(|context| {
-            let _inside = Inside::enter(self.clone());
+            let _scope = ProcessScope::enter(self.clone());
             future.as_mut().poll(context)
         })
         .await
@@ -108,7 +107,8 @@ impl Process {
             tasks.dead = true;
             std::mem::take(&mut tasks.alive)
         };
-        let _inside = Inside::enter(self.clone());
+
+        let _scope = ProcessScope::enter(self.clone());
         for task in alive.into_values() {
             task.kill();
         }
@@ -116,7 +116,7 @@ impl Process {
 
     /// Makes the disk of this process `times` times slower.
     pub(super) fn slow_disk(&self, times: u32) {
-        lock(&self.0).slow = times;
+        lock(&self.0).disk_slowdown = times;
     }
 
     /// Returns the number of tasks of this process that have panicked.
@@ -131,13 +131,14 @@ impl Process {
             task.kill();
             return None;
         }
-        let id = tasks.next;
-        tasks.next += 1;
+
+        let id = tasks.next_id;
+        tasks.next_id += 1;
         tasks.alive.insert(id, task);
         Some(id)
     }
 
-    fn finished(&self, id: u64, panicked: bool) {
+    fn remove_task(&self, id: u64, panicked: bool) {
         let mut tasks = lock(&self.0);
         tasks.alive.remove(&id);
         tasks.panics += u64::from(panicked);
@@ -145,56 +146,60 @@ impl Process {
 }
 
 /// While this value lives, new tasks belong to a process.
-struct Inside(Option<Process>);
+struct ProcessScope(Option<Process>);
 
-impl Inside {
+impl ProcessScope {
     fn enter(process: Process) -> Self {
         Self(CURRENT.with(|current| current.replace(Some(process))))
     }
 }
 
-impl Drop for Inside {
+impl Drop for ProcessScope {
     fn drop(&mut self) {
-        let before = self.0.take();
-        CURRENT.with(|current| current.replace(before));
+        let previous = self.0.take();
+        CURRENT.with(|current| current.replace(previous));
     }
 }
 
-/// A task of a process. It polls the future for as long as there is one. After the process was killed the task never
-/// ends, and nobody is left to wait for it.
-struct Member<F: Future> {
+/// A task that belongs to a process. Once the process is killed, the future is gone and the task stays pending forever.
+/// Nothing is left to wait for it.
+struct ProcessTask<F: Future> {
     process: Process,
     id: Option<u64>,
     slot: Arc<Slot<F>>,
 }
 
-/// Counts a panic while it unwinds.
-struct Watch<'a>(&'a Process, u64);
+/// Counts a task's panic during unwinding.
+struct PanicGuard<'a> {
+    process: &'a Process,
+    task: u64,
+}
 
-impl Drop for Watch<'_> {
+impl Drop for PanicGuard<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            self.0.finished(self.1, true);
+            self.process.remove_task(self.task, true);
         }
     }
 }
 
-impl<F: Future> Future for Member<F> {
+impl<F: Future> Future for ProcessTask<F> {
     type Output = F::Output;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<F::Output> {
         let this = self.get_mut();
         let Some(id) = this.id else { return Poll::Pending };
-        let _inside = Inside::enter(this.process.clone());
-        let _watch = Watch(&this.process, id);
+        let _scope = ProcessScope::enter(this.process.clone());
+        let _panic_guard = PanicGuard { process: &this.process, task: id };
+
         let mut slot = lock(&this.slot.0);
         let Some(future) = slot.as_mut() else { return Poll::Pending };
         let polled = future.as_mut().poll(context);
         if polled.is_ready() {
-            let ended = slot.take();
+            let completed = slot.take();
             drop(slot);
-            drop(ended);
-            this.process.finished(id, false);
+            drop(completed);
+            this.process.remove_task(id, false);
         }
         polled
     }
@@ -234,17 +239,17 @@ impl AsyncRuntime for NodeRuntime {
             Some(process) => {
                 let slot = Arc::new(Slot(Mutex::new(Some(Box::pin(future)))));
                 let id = process.adopt(slot.clone());
-                SimRuntime::spawn(Member { process, id, slot })
+                SimRuntime::spawn(ProcessTask { process, id, slot })
             }
         }
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {
-        let slow = match CURRENT.with(|current| current.borrow().clone()) {
-            Some(process) if duration <= DISK_WORK_MAX => lock(&process.0).slow.max(1),
+        let disk_slowdown = match CURRENT.with(|current| current.borrow().clone()) {
+            Some(process) if duration <= DISK_WORK_MAX => lock(&process.0).disk_slowdown.max(1),
             _ => 1,
         };
-        SimRuntime::sleep(duration * slow)
+        SimRuntime::sleep(duration * disk_slowdown)
     }
 
     fn sleep_until(deadline: Self::Instant) -> Self::Sleep {
@@ -275,7 +280,7 @@ impl AsyncRuntime for NodeRuntime {
         self.0.block_on(future)
     }
 
-    /// Rejects the work, because there is no other thread. This finds callers that forgot to ask for inline work.
+    /// Rejects the work, because there is no other thread. This exposes callers that were not configured to run inline.
     fn spawn_blocking<F, T>(work: F) -> impl Future<Output = Result<T, std::io::Error>> + Send
     where
         F: FnOnce() -> T + Send + 'static,
@@ -297,9 +302,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn process_killed_loses_the_tasks_its_tasks_spawned_and_no_others() {
+    fn kill_stops_only_the_tasks_of_that_process() {
         let mut runtime = NodeRuntime::with_seed(1);
         let counts = Arc::new(Mutex::new((0, 0)));
+
         runtime.block_on(async {
             let process = Process::new();
             let inner = counts.clone();
@@ -311,6 +317,7 @@ mod tests {
                     }
                 }));
             });
+
             let outer = counts.clone();
             drop(NodeRuntime::spawn(async move {
                 loop {
@@ -318,16 +325,18 @@ mod tests {
                     lock(&outer).1 += 1;
                 }
             }));
+
             NodeRuntime::sleep(Duration::from_millis(2500)).await;
             process.kill();
             NodeRuntime::sleep(Duration::from_millis(2000)).await;
             assert_eq!(process.call(async { 1 }).await, None, "a dead process starts nothing");
         });
+
         assert_eq!(*lock(&counts), (2, 4));
     }
 
     #[test]
-    fn process_counts_the_panics_of_its_tasks() {
+    fn process_counts_task_panics() {
         let mut runtime = NodeRuntime::with_seed(1);
         runtime.block_on(async {
             let process = Process::new();

@@ -2,10 +2,9 @@
 
 use types::{ClusterId, NodeId};
 
-/// The cluster of a run.
 pub(super) const CLUSTER: ClusterId = ClusterId::from_bytes([0xc1; 16]);
 
-/// The ids of the edges. Those of the voters start at 1.
+/// The edge ids. Voter ids start at 1.
 pub(super) const EDGES: [NodeId; 3] = [NodeId::new(51), NodeId::new(52), NodeId::new(53)];
 
 /// Voters and relays keep a chain point for each multiple of this revision.

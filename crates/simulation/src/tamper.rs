@@ -1,5 +1,5 @@
-//! Tampers with messages between the voters and an edge: withholds, repeats and changes them. The edge must not believe
-//! the result.
+//! A man in the middle between the voters and an edge, which drops, replays and alters messages. The edge must not
+//! accept the result.
 
 use bytes::Bytes;
 use seams::{Entropy, sim::SimEntropy};
@@ -43,7 +43,7 @@ impl Trick {
         }
     }
 
-    const fn is_of(self, message: &Message) -> bool {
+    const fn applies_to(self, message: &Message) -> bool {
         match self {
             Self::RepeatsCheckpoints => matches!(message, Message::Checkpoint(_)),
             Self::ChangesSnapshots => matches!(message, Message::SnapshotChunk(_)),
@@ -52,58 +52,63 @@ impl Trick {
     }
 }
 
-/// The length of a signature, which stands at the end of an encoded signed statement.
-const SIGNATURE: usize = 64;
+/// The signature is at the end of an encoded signed statement.
+const SIGNATURE_BYTES: usize = 64;
 
-/// Creates somebody on the way to an edge who tampers with a part of the messages.
+/// Creates a man in the middle that tampers with some of the messages to an edge.
 pub(super) fn tamper(trick: Trick, seed: u64, history: History) -> Tamper {
     let entropy = SimEntropy::new(seed);
-    let mut before: Option<SubscribeDown> = None;
+    let mut last_message: Option<SubscribeDown> = None;
+
     Box::new(move |message| {
-        let Some(kind) = message.message.as_ref().filter(|kind| trick.is_of(kind)) else { return vec![message] };
-        let again = before.replace(message.clone());
+        let Some(kind) = message.message.as_ref().filter(|kind| trick.applies_to(kind)) else { return vec![message] };
+        let previous = last_message.replace(message.clone());
         if !entropy.number().is_multiple_of(trick.one_in()) {
             return vec![message];
         }
-        let sent = match (trick, again) {
-            (Trick::RepeatsBatches, Some(again)) => Some(vec![again, message.clone()]),
-            (Trick::RepeatsCheckpoints, Some(again)) => Some(vec![message.clone(), again]),
-            _ => changed(trick, kind, &entropy).map(|changed| vec![SubscribeDown { message: Some(changed) }]),
+
+        let sent = match (trick, previous) {
+            (Trick::RepeatsBatches, Some(previous)) => Some(vec![previous, message.clone()]),
+            (Trick::RepeatsCheckpoints, Some(previous)) => Some(vec![message.clone(), previous]),
+            _ => alter_message(trick, kind, &entropy).map(|changed| vec![SubscribeDown { message: Some(changed) }]),
         };
         let Some(sent) = sent else { return vec![message] };
+
         history.count("messages tampered with");
         sent
     })
 }
 
-/// Returns the message to send instead, or none if there is nothing in it to change.
-pub(super) fn changed(trick: Trick, message: &Message, entropy: &SimEntropy) -> Option<Message> {
+/// Returns the message to send instead, or `None` if it has nothing to alter.
+pub(super) fn alter_message(trick: Trick, message: &Message, entropy: &SimEntropy) -> Option<Message> {
     let mut changed = message.clone();
     match (trick, &mut changed) {
         (Trick::DropsChangeSets | Trick::TurnsBits, Message::Batch(batch)) => {
             let index = entropy.number() as usize % batch.change_sets_encoded.len().max(1);
             let set = batch.change_sets_encoded.get_mut(index)?;
             if trick == Trick::TurnsBits {
-                *set = turned(set, set.len(), entropy)?;
+                *set = flip_bit(set, set.len(), entropy)?;
             } else {
                 batch.change_sets_encoded.remove(index);
             }
         }
         (Trick::TurnsSignatures, Message::Batch(batch)) => {
-            batch.seal_encoded = turned(&batch.seal_encoded, SIGNATURE, entropy)?
+            batch.seal_encoded = flip_bit(&batch.seal_encoded, SIGNATURE_BYTES, entropy)?
         }
         // A chunk ends with the content of a record.
-        (Trick::ChangesSnapshots, Message::SnapshotChunk(chunk)) => chunk.records = turned(&chunk.records, 8, entropy)?,
+        (Trick::ChangesSnapshots, Message::SnapshotChunk(chunk)) => {
+            chunk.records = flip_bit(&chunk.records, 8, entropy)?
+        }
         _ => return None,
     }
     Some(changed)
 }
 
-/// Flips one bit somewhere in the last `last` bytes.
-fn turned(bytes: &Bytes, last: usize, entropy: &SimEntropy) -> Option<Bytes> {
-    let first = bytes.len().checked_sub(last.max(1))?;
+/// Flips one bit somewhere in the last `tail_len` bytes.
+fn flip_bit(bytes: &Bytes, tail_len: usize, entropy: &SimEntropy) -> Option<Bytes> {
+    let first = bytes.len().checked_sub(tail_len.max(1))?;
     let mut bytes = bytes.to_vec();
-    let at = first + entropy.number() as usize % last.max(1);
+    let at = first + entropy.number() as usize % tail_len.max(1);
     *bytes.get_mut(at)? ^= 1 << (entropy.number() % 8);
     Some(bytes.into())
 }

@@ -1,7 +1,7 @@
-//! The tree of a run: which nodes relay, and whom each node prefers.
+//! The replication tree of a run: which nodes relay, and which upstreams each node prefers.
 //!
-//! Mixed runs with an odd seed have a tree. Its relays prefer each other in a circle, so only the rules against loops
-//! keep one of them at a voter. Edge 52 can reach only relays.
+//! Mixed runs with an odd seed have a tree. Its relays prefer each other in a cycle, so only loop prevention keeps one
+//! of them connected to a voter. Edge 52 can reach only relays.
 //!
 //! ```text
 //! voters ── 61 ── 62 ── 51 ── 52      61 and 62 have the role `relay`, and 51 is an edge that relays
@@ -29,41 +29,42 @@ use super::{keys::domain, runtime::lock, shape::EDGES};
 /// The nodes with the role `relay`.
 pub(super) const RELAYS: [NodeId; 2] = [NodeId::new(61), NodeId::new(62)];
 
-/// The place of a node in the tree.
+/// A node's role and upstreams in the tree.
 #[derive(Clone, Debug)]
-pub(super) struct Place {
+pub(super) struct TreeNode {
     pub(super) node: NodeId,
     pub(super) role: NodeRole,
     pub(super) relays: bool,
-    /// The relays that it follows, the best first.
+    /// The upstream relays, in order of preference.
     pub(super) prefers: Vec<NodeId>,
     pub(super) reaches_voters: bool,
 }
 
-/// Returns the places of a run without relays.
-pub(super) fn lay_out_flat() -> Vec<Place> {
+/// Returns the layout of a run without relays.
+pub(super) fn lay_out_flat() -> Vec<TreeNode> {
     EDGES
-        .map(|node| Place { node, role: NodeRole::Edge, relays: false, prefers: Vec::new(), reaches_voters: true })
+        .map(|node| TreeNode { node, role: NodeRole::Edge, relays: false, prefers: Vec::new(), reaches_voters: true })
         .into()
 }
 
-/// Returns the places of a tree. Its circle has two relays, or all three.
-pub(super) fn lay_out_tree(has_long_circle: bool) -> Vec<Place> {
+/// Returns the layout of a run with relays. The preference cycle has two relays, or all three.
+pub(super) fn lay_out_tree(has_long_cycle: bool) -> Vec<TreeNode> {
     let [inner, leaf, other] = EDGES;
     let [top, second] = RELAYS;
-    let place = |node, role, relays, prefers: &[NodeId]| Place {
+    let tree_node = |node, role, relays, prefers: &[NodeId]| TreeNode {
         node,
         role,
         relays,
         prefers: prefers.to_vec(),
         reaches_voters: true,
     };
+
     vec![
-        place(inner, NodeRole::Edge, true, &[second, top]),
-        Place { reaches_voters: false, ..place(leaf, NodeRole::Edge, false, &[inner, second]) },
-        place(other, NodeRole::Edge, false, &[second, top]),
-        place(top, NodeRole::Relay, true, &[if has_long_circle { inner } else { second }]),
-        place(second, NodeRole::Relay, true, &[top]),
+        tree_node(inner, NodeRole::Edge, true, &[second, top]),
+        TreeNode { reaches_voters: false, ..tree_node(leaf, NodeRole::Edge, false, &[inner, second]) },
+        tree_node(other, NodeRole::Edge, false, &[second, top]),
+        tree_node(top, NodeRole::Relay, true, &[if has_long_cycle { inner } else { second }]),
+        tree_node(second, NodeRole::Relay, true, &[top]),
     ]
 }
 
@@ -72,8 +73,8 @@ pub(super) fn node_key(node: NodeId) -> SigningKey {
     SigningKey::generate(&SimEntropy::new(node.get()))
 }
 
-/// Hands each edge an envelope for each open epoch. It holds only the edge's id, because all nodes of a run share one
-/// key ring.
+/// Gives each edge an envelope for every epoch that is not destroyed. An envelope contains only the edge's id, because
+/// all simulated nodes share one key ring.
 pub(super) struct Envelopes;
 
 impl Handover for Envelopes {
@@ -82,6 +83,7 @@ impl Handover for Envelopes {
         let epochs =
             state.propagated().scan(&prefix).filter_map(|(_, content)| KekEpochRecord::decode(content.inline()?).ok());
         let open = epochs.filter(|epoch| epoch.state != KekState::Destroyed && !RELAYS.contains(&node));
+
         Ok(open
             .map(|epoch| Envelope {
                 domain: domain().to_string(),
@@ -93,21 +95,24 @@ impl Handover for Envelopes {
 }
 
 /// The epochs whose envelopes have reached the process of one node.
-pub(super) struct Epochs(NodeId, Mutex<BTreeSet<u32>>);
+pub(super) struct Epochs {
+    node: NodeId,
+    held: Mutex<BTreeSet<u32>>,
+}
 
 impl Epochs {
     pub(super) fn new(node: NodeId) -> Arc<Self> {
-        Arc::new(Self(node, Mutex::default()))
+        Arc::new(Self { node, held: Mutex::default() })
     }
 }
 
 impl KeyReceiver for Epochs {
     fn received(&self, envelopes: Vec<Envelope>) {
-        lock(&self.1)
-            .extend(envelopes.iter().filter(|sealed| sealed.envelope == self.0.to_string()).map(|sealed| sealed.epoch));
+        let own = envelopes.iter().filter(|sealed| sealed.envelope == self.node.to_string());
+        lock(&self.held).extend(own.map(|sealed| sealed.epoch));
     }
 
     fn held_epochs(&self) -> Vec<KeyEpoch> {
-        lock(&self.1).iter().map(|epoch| KeyEpoch { domain: domain().to_string(), epoch: *epoch }).collect()
+        lock(&self.held).iter().map(|epoch| KeyEpoch { domain: domain().to_string(), epoch: *epoch }).collect()
     }
 }

@@ -1,4 +1,4 @@
-//! The scenario that P1 excludes: a voter is rolled back while every node that knows better is down.
+//! The scenario that P1 excludes: a voter is rolled back while every node that could detect it is down.
 //!
 //! Writes may be lost, so the oracle is ignored. But the voters must end up either with one state or with the alert,
 //! and never differ silently.
@@ -10,16 +10,16 @@ use openraft::AsyncRuntime;
 use seams::Entropy;
 use sim_runtime::SimRuntime;
 
-use super::{HEAL_MAX, Simulation, clock::until};
+use super::{HEAL_TIMEOUT, Simulation, clock::wait_until};
 
-/// The only promises of this scenario.
 const DIVERGENCE: &str = "divergence is detected";
-const PROMISES: &[&str] = &[DIVERGENCE, "no panic"];
+/// The only guarantees that this scenario checks.
+const GUARANTEES: &[&str] = &[DIVERGENCE, "no panic"];
 
 impl Simulation {
     pub(super) async fn roll_back_unseen(&self) {
         self.await_writes(10).await;
-        let Some(voter) = self.fleet.somebody(self.draws.number()) else { return };
+        let Some(voter) = self.fleet.pick_running(self.draws.number()) else { return };
         let (lagging, holders) = self.split_others(&voter);
         for other in &lagging {
             other.crash(&self.draws);
@@ -32,7 +32,7 @@ impl Simulation {
         }
         self.await_writes(1 + self.draws.number() % 30).await;
 
-        self.history.check_only(PROMISES);
+        self.history.check_only(GUARANTEES);
         for node in holders.iter().chain([&voter]) {
             node.crash(&self.draws);
         }
@@ -50,8 +50,9 @@ impl Simulation {
     }
 
     pub(super) async fn check_agreement_or_alert(&self) {
-        if !until(|| self.has_alert() || self.has_agreement(), HEAL_MAX).await {
-            let statuses: Vec<_> = self.fleet.alive().iter().map(|voter| (voter.status(), voter.stopped())).collect();
+        if !wait_until(|| self.has_alert() || self.has_agreement(), HEAL_TIMEOUT).await {
+            let statuses: Vec<_> =
+                self.fleet.alive().iter().map(|voter| (voter.status(), voter.exit_reason())).collect();
             return self
                 .history
                 .violated(DIVERGENCE, format_args!("the voters differ, and none reports it: {statuses:?}"));
@@ -68,7 +69,7 @@ impl Simulation {
     }
 
     fn has_alert(&self) -> bool {
-        let serving = self.fleet.running().into_iter().filter(|voter| voter.stopped().is_none());
+        let serving = self.fleet.running().into_iter().filter(|voter| voter.exit_reason().is_none());
         let mut faults = serving.filter_map(|voter| voter.status()).flat_map(|status| status.peer_faults.into_values());
         faults.any(|fault| matches!(fault, DataFault::Diverged(_) | DataFault::Mismatch { .. }))
     }

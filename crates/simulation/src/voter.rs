@@ -1,5 +1,5 @@
-//! A voter of a run. It runs the real consensus, publisher and stream service on a simulated disk, in a process that
-//! can die.
+//! A simulated voter. It runs the real consensus, publisher and stream service on a simulated disk, in a process that
+//! can crash.
 
 use std::{
     collections::BTreeMap,
@@ -30,21 +30,20 @@ use super::{
     history::History,
     net::{Endpoint, Network},
     oracle::Oracle,
-    peers::Port,
+    peers::SimTransport,
     runtime::{NodeRuntime, Process, lock},
     shape::{CHAIN_POINT_INTERVAL, CLUSTER},
     tree::Envelopes,
 };
 
-/// The longest time that a start may take.
-const START_MAX: Duration = Duration::from_secs(20);
-/// As in production, a voter stands for election after it has missed only a few heartbeats.
+const START_TIMEOUT: Duration = Duration::from_secs(20);
+/// As in production, a voter starts an election after only a few missed heartbeats.
 const HEARTBEAT: Duration = Duration::from_millis(200);
 /// The longest time that a proposal, a read or a membership change waits, including the time for an election.
 const DEADLINE: Duration = Duration::from_secs(2);
 const SCRUB_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Sizes that are small enough for everything to happen in ten seconds.
+/// Sizes small enough to exercise every code path within ten seconds.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct VoterSizes {
     /// The number of change sets in the window. An edge that is further behind gets a snapshot.
@@ -53,7 +52,7 @@ pub(super) struct VoterSizes {
     pub(super) snapshot_entries: u64,
     /// The number of entries that stay in the log below a snapshot file.
     pub(super) keep_entries: u64,
-    /// The size of a segment of its logs.
+    /// The size of a log segment.
     pub(super) segment_bytes: u64,
     /// The size of one batch of the feed.
     pub(super) batch_bytes: usize,
@@ -61,13 +60,12 @@ pub(super) struct VoterSizes {
     pub(super) chunk_bytes: usize,
     /// The time between two ticks.
     pub(super) tick: Duration,
-    /// Send appends in streams.
+    /// Whether appends are sent in streams.
     pub(super) pipelines: bool,
 }
 
 impl VoterSizes {
-    /// Returns the limits for the streams that a voter or a relay serves. One snapshot at a time makes others wait in
-    /// the queue.
+    /// Returns the stream limits of a voter or relay. Only one snapshot is sent at a time, so that subscribers queue.
     pub(super) fn stream_options(&self, node: NodeId) -> PublisherOptions {
         let window = WindowLimits {
             sets_max: self.window_sets,
@@ -76,6 +74,7 @@ impl VoterSizes {
             chain_point_every: CHAIN_POINT_INTERVAL,
             ..WindowLimits::default()
         };
+
         let batch_bytes_max = self.batch_bytes;
         let chunk_bytes = self.chunk_bytes;
         PublisherOptions { window, batch_bytes_max, chunk_bytes, turns_max: 1, ..PublisherOptions::new(CLUSTER, node) }
@@ -94,18 +93,17 @@ pub(super) struct Shared {
 pub(super) struct Voter {
     pub(super) node: NodeId,
     pub(super) disk: NodeDisk,
-    /// The error of its clock.
     pub(super) skew: Skew,
     sizes: VoterSizes,
     key_seed: u64,
-    /// The first voters of the cluster, if this voter is one of them.
-    first: Vec<NodeId>,
+    /// The voters that bootstrap the cluster. Empty if this voter is not one of them.
+    initial_voters: Vec<NodeId>,
     shared: Shared,
-    /// Set when its disk is gone for ever or when it was removed. It never starts again.
-    gone: AtomicBool,
-    /// Set when its disk was full or lost power. The voter may then stop by itself.
+    /// Set when the voter was removed or its disk is permanently lost. It never starts again.
+    removed: AtomicBool,
+    /// Set when the disk was full or lost power. The voter is then allowed to exit.
     pub(super) may_stop: AtomicBool,
-    /// The last term in which it was seen to lead. It had stored its vote in that term before.
+    /// The last term in which the voter was seen as leader. Its vote in that term must already be durable.
     pub(super) term_led: AtomicU64,
     /// Set once a fault has changed its files. No other voter may ever report a loss.
     pub(super) may_lose_data: AtomicBool,
@@ -123,15 +121,14 @@ struct Running {
 
 /// The outcome of a command, as the client who sent it sees it.
 pub(super) enum CommandOutcome {
-    /// Nobody listened, so nothing was proposed.
+    /// The voter was down, so nothing was proposed.
     NotSent,
     /// The connection broke before the response came.
     Lost,
-    /// The voter's own answer.
     Replied(Result<Reply, ProposeError>),
 }
 
-/// A change of the membership.
+/// A membership change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Change {
     Add(NodeId),
@@ -148,42 +145,42 @@ struct Listener {
 
 impl Applied for Listener {
     fn replaced(&self, state: &State) {
-        self.oracle.began(self.node, state);
+        self.oracle.on_state_replaced(self.node, state);
         self.publisher.replaced(state);
     }
 
     fn applied(&self, sets: &[Arc<ChangeSet>], state: &State) {
-        self.oracle.committed(self.node, sets, state);
+        self.oracle.on_applied(self.node, sets, state);
         self.publisher.applied(sets, state);
     }
 
     fn ticked(&self, state: &State, time: UnixMillis) {
-        self.oracle.ticked(state, time);
+        self.oracle.on_tick(state, time);
         self.publisher.ticked(state, time);
     }
 }
 
 impl Voter {
-    /// Creates a voter that has never run. `first` are the voters that found the cluster. It is empty for a voter that
+    /// Creates a voter that has never run. `initial_voters` bootstrap the cluster. The list is empty for a voter that
     /// is added later.
     pub(super) fn new(
         node: NodeId,
-        first: Vec<NodeId>,
+        initial_voters: Vec<NodeId>,
         seed: u64,
         sizes: VoterSizes,
         skew: Skew,
         shared: Shared,
     ) -> Self {
-        shared.oracle.skewed(skew.ms());
+        shared.oracle.record_skew(skew.ms());
         Self {
             node,
             disk: NodeDisk::default(),
             skew,
             sizes,
             key_seed: seed,
-            first,
+            initial_voters,
             shared,
-            gone: AtomicBool::new(false),
+            removed: AtomicBool::new(false),
             may_stop: AtomicBool::new(false),
             term_led: AtomicU64::new(0),
             may_lose_data: AtomicBool::new(false),
@@ -191,18 +188,18 @@ impl Voter {
         }
     }
 
-    /// Returns the key with which it signs batches.
+    /// Returns the key that signs this voter's batches.
     pub(super) fn signing_key(&self) -> SigningKey {
         SigningKey::generate(&SimEntropy::new(self.key_seed))
     }
 
-    /// Returns true if it will never start again.
-    pub(super) fn is_gone(&self) -> bool {
-        self.gone.load(Ordering::Relaxed)
+    /// Whether the voter will never start again.
+    pub(super) fn is_removed(&self) -> bool {
+        self.removed.load(Ordering::Relaxed)
     }
 
-    pub(super) fn leave(&self) {
-        self.gone.store(true, Ordering::Relaxed);
+    pub(super) fn mark_removed(&self) {
+        self.removed.store(true, Ordering::Relaxed);
     }
 
     pub(super) fn expect_data_loss(&self) {
@@ -210,13 +207,14 @@ impl Voter {
         self.term_led.store(0, Ordering::Relaxed);
     }
 
-    /// Starts a process with the present content of the disk.
+    /// Starts a process from the current contents of the disk.
     ///
     /// # Errors
-    /// The reason why the process did not start, in words.
+    /// A description of why the process did not start.
     pub(super) async fn start(&self) -> Result<(), String> {
         self.shared.history.event(format_args!("voter {} starts", self.node));
         self.may_stop.store(false, Ordering::Relaxed);
+
         let process = Process::new();
         let clock = Arc::new(SimClock::new(self.skew.clone()));
         let acks = Acks::new(AcksOptions::default(), clock.clone());
@@ -229,7 +227,8 @@ impl Voter {
         acks.accept_reports(Arc::new(SimEntropy::new(self.shared.network.draw(u64::MAX))), feed::is_signed_by_ed25519);
         let publisher =
             Publisher::new(self.sizes.stream_options(self.node), self.signing_key(), parts, &State::empty());
-        let started = self.consensus(&process, publisher.clone(), clock.clone()).await;
+
+        let started = self.start_consensus(&process, publisher.clone(), clock.clone()).await;
         let consensus = match started {
             Ok(consensus) => consensus,
             Err(error) => {
@@ -237,6 +236,8 @@ impl Voter {
                 return Err(error);
             }
         };
+
+        // A former leader must not have forgotten its term.
         let term = consensus.status().term;
         let led = self.term_led.load(Ordering::Relaxed);
         if term < led {
@@ -244,20 +245,26 @@ impl Voter {
                 .history
                 .violated("P1", format_args!("voter {} has led in term {led}, and begins in term {term}", self.node));
         }
+
+        // Accept streams from edges and calls from peers.
         let owner = process.clone();
-        let clocked = publisher;
         let accept = Arc::new(move |edge, link| {
-            let publisher = clocked.clone();
+            let publisher = publisher.clone();
             owner.spawn(async move {
-                let _end = serve_subscriber(link, publisher, Session::new(edge)).await;
+                let _outcome = serve_subscriber(link, publisher, Session::new(edge)).await;
             });
         });
-        self.shared.network.up(self.node, Endpoint { process: process.clone(), consensus: consensus.clone() }, accept);
+        self.shared.network.add_voter(
+            self.node,
+            Endpoint { process: process.clone(), consensus: consensus.clone() },
+            accept,
+        );
+
         *lock(&self.running) = Some(Running { process, consensus, acks, clock });
         Ok(())
     }
 
-    async fn consensus(
+    async fn start_consensus(
         &self,
         process: &Process,
         publisher: Arc<Publisher>,
@@ -265,19 +272,23 @@ impl Voter {
     ) -> Result<Consensus, String> {
         let disk: Arc<dyn seams::Disk> = Arc::new(self.disk.clone());
         // Use small parts and small files, which a simulated disk copies quickly.
-        let audited = AuditOptions { bytes_max: 128 * self.sizes.segment_bytes, ..AuditOptions::new("voter/audit") };
-        let audit = AuditLog::open(disk.clone(), audited).map_err(|error| types::with_causes(&error))?;
-        let voters: BTreeMap<NodeId, String> = self.first.iter().map(|node| (*node, address(*node))).collect();
+        let audit_options =
+            AuditOptions { bytes_max: 128 * self.sizes.segment_bytes, ..AuditOptions::new("voter/audit") };
+        let audit = AuditLog::open(disk.clone(), audit_options).map_err(|error| types::with_causes(&error))?;
+
+        let voters: BTreeMap<NodeId, String> = self.initial_voters.iter().map(|node| (*node, address(*node))).collect();
         let others = self.shared.network.configured_voters().into_iter().filter(|node| *node != self.node);
         let peers = others.map(|node| (node, address(node))).collect();
-        let port = Port { network: self.shared.network.clone(), from: self.node, pipelines: self.sizes.pipelines };
+        let transport =
+            SimTransport { network: self.shared.network.clone(), from: self.node, pipelines: self.sizes.pipelines };
+
         let options = Options {
             node: self.node,
             disk,
             dir: "voter".into(),
             drive: Drive::Manual,
             clock,
-            transport: Arc::new(port),
+            transport: Arc::new(transport),
             applied: Arc::new(Listener { node: self.node, publisher, oracle: self.shared.oracle.clone() }),
             audit: Arc::new(audit),
             integrity: IntegrityOptions {
@@ -300,10 +311,13 @@ impl Voter {
                 ..Limits::default()
             },
         };
+
         tokio::select! {
             biased;
-            started = process.inside(Box::pin(Consensus::start_on::<NodeRuntime>(options))) => started.map_err(|error| types::with_causes(&error)),
-            () = NodeRuntime::sleep(START_MAX) => Err(format!("it has not started after {START_MAX:?}")),
+            started = process.inside(Box::pin(Consensus::start_on::<NodeRuntime>(options))) => {
+                started.map_err(|error| types::with_causes(&error))
+            }
+            () = NodeRuntime::sleep(START_TIMEOUT) => Err(format!("it has not started after {START_TIMEOUT:?}")),
         }
     }
 
@@ -311,43 +325,43 @@ impl Voter {
         lock(&self.running).is_some()
     }
 
-    fn now(&self) -> Option<Running> {
+    fn current_process(&self) -> Option<Running> {
         lock(&self.running).clone()
     }
 
     /// Returns the status of the running process.
     pub(super) fn status(&self) -> Option<Status> {
-        self.now().map(|running| running.consensus.status())
+        self.current_process().map(|running| running.consensus.status())
     }
 
     /// Returns the state that the running process has applied.
     pub(super) fn local_state(&self) -> Option<State> {
-        self.now().map(|running| running.consensus.local_state())
+        self.current_process().map(|running| running.consensus.local_state())
     }
 
     /// Returns the time on the running process's wall clock.
     pub(super) fn wall(&self) -> Option<UnixMillis> {
-        self.now().map(|running| running.clock.wall())
+        self.current_process().map(|running| running.clock.wall())
     }
 
     /// Sends a command and waits for its response, which is lost if the process dies first.
     pub(super) async fn propose(&self, command: Command) -> CommandOutcome {
-        let Some(Running { process, consensus, .. }) = self.now() else { return CommandOutcome::NotSent };
+        let Some(Running { process, consensus, .. }) = self.current_process() else { return CommandOutcome::NotSent };
         match process.call(async move { consensus.propose(command).await }).await {
             Some(response) => CommandOutcome::Replied(response),
             None => CommandOutcome::Lost,
         }
     }
 
-    /// Returns the newest state, or none if it cannot be read now.
+    /// Performs a linearizable read. Returns `None` if it fails.
     pub(super) async fn read(&self) -> Option<State> {
-        let Running { process, consensus, .. } = self.now()?;
+        let Running { process, consensus, .. } = self.current_process()?;
         process.call(async move { consensus.linearizable().await }).await?.ok()
     }
 
-    /// Changes the membership. Returns none if the process has died meanwhile.
+    /// Changes the membership. Returns `None` if the process dies first.
     pub(super) async fn change(&self, change: Change) -> Option<Result<(), ChangeError>> {
-        let Running { process, consensus, .. } = self.now()?;
+        let Running { process, consensus, .. } = self.current_process()?;
         let work = async move {
             match change {
                 Change::Add(node) => consensus.add_learner(node, address(node)).await,
@@ -360,88 +374,89 @@ impl Voter {
 
     /// Hands leadership over to any other voter.
     pub(super) async fn transfer(&self) {
-        if let Some(Running { process, consensus, .. }) = self.now() {
+        if let Some(Running { process, consensus, .. }) = self.current_process() {
             let _ = process.call(async move { consensus.transfer(None).await }).await;
         }
     }
 
     /// Makes its disk `times` times slower.
     pub(super) fn slow_disk(&self, times: u32) {
-        if let Some(running) = self.now() {
+        if let Some(running) = self.current_process() {
             running.process.slow_disk(times);
         }
     }
 
-    /// Returns the reason if the voter has stopped by itself.
-    pub(super) fn stopped(&self) -> Option<String> {
-        self.now()?.consensus.stopped().now_or_never().map(|reason| reason.to_string())
+    /// Returns the reason if the voter has exited on its own.
+    pub(super) fn exit_reason(&self) -> Option<String> {
+        self.current_process()?.consensus.stopped().now_or_never().map(|reason| reason.to_string())
     }
 
-    /// Reports to the oracle the positions that the running process holds to be durable at each edge.
+    /// Reports to the oracle which position the running process considers durable on each edge.
     pub(super) fn note_acknowledgements(&self) {
-        let rows = self.now().map(|running| running.acks.rows()).unwrap_or_default();
+        let rows = self.current_process().map(|running| running.acks.rows()).unwrap_or_default();
         for row in rows {
             if let Some(durable) = row.durable {
-                self.shared.oracle.durable(row.node, durable);
+                self.shared.oracle.on_edge_durable(row.node, durable);
             }
         }
     }
 
     /// Returns the acknowledgements that the running process knows of.
     pub(super) fn acks(&self) -> Option<Arc<Acks>> {
-        self.now().map(|running| running.acks)
+        self.current_process().map(|running| running.acks)
     }
 
     /// Forgets the acknowledgements of an edge whose disk is gone.
     pub(super) fn forget(&self, edge: NodeId) {
-        if let Some(running) = self.now() {
+        if let Some(running) = self.current_process() {
             running.acks.forget(edge);
         }
     }
 
     /// Writes a snapshot file now, if it can.
     pub(super) async fn snapshot(&self) {
-        if let Some(Running { process, consensus, .. }) = self.now() {
+        if let Some(Running { process, consensus, .. }) = self.current_process() {
             let _ = process.call(async move { consensus.snapshot().await }).await;
         }
     }
 
-    /// Ends the process in good order.
+    /// Shuts the process down gracefully.
     pub(super) async fn stop(&self) {
         self.note_acknowledgements();
         let Some(Running { process, consensus, .. }) = lock(&self.running).take() else { return };
-        self.shared.network.closes(self.node);
+
+        self.shared.network.stop_accepting(self.node);
         let _ = process.call(async move { consensus.shutdown().await }).await;
-        self.shared.network.down(self.node);
-        self.end(&process);
+        self.shared.network.remove_voter(self.node);
+
+        self.terminate(&process);
         self.shared.history.event(format_args!("voter {} stopped", self.node));
     }
 
-    /// Cuts the power. The process ends where it is. The disk keeps everything that was synced, and maybe more.
+    /// Cuts the power. The process dies immediately. The disk keeps all synced data, and possibly more.
     pub(super) fn crash(&self, entropy: &dyn Entropy) {
-        self.die();
-        self.shared.history.survived(self.node, self.disk.crash(entropy));
+        self.kill_if_running();
+        self.shared.history.record_surviving_data(self.node, self.disk.crash(entropy));
         self.shared.history.event(format_args!("voter {} crashed", self.node));
     }
 
-    /// Kills the process where it is, while the system goes on. The next process finds everything that was written,
-    /// synced or not.
+    /// Kills the process while the machine stays up. The next process sees all writes, synced or not.
     pub(super) fn kill(&self) {
-        self.die();
-        self.disk.outlive();
+        self.kill_if_running();
+        self.disk.recover_without_loss();
         self.shared.history.count("processes killed while writing");
         self.shared.history.event(format_args!("voter {} was killed", self.node));
     }
 
-    fn die(&self) {
+    fn kill_if_running(&self) {
         self.note_acknowledgements();
-        self.shared.network.down(self.node);
+        self.shared.network.remove_voter(self.node);
         if let Some(Running { process, .. }) = lock(&self.running).take() {
-            self.end(&process);
+            self.terminate(&process);
         }
     }
 
-    fn end(&self, process: &Process) {
+    fn terminate(&self, process: &Process) {
         process.kill();
         if process.panics() > 0 {
             self.shared

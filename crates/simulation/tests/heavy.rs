@@ -6,12 +6,12 @@ mod support;
 use seams::mutation::{Mutation, with};
 use simulation::{Plan, Report, Trick, mutants, run};
 
-use crate::support::{is_caught, keeps_promises_with_somebody_in_the_middle};
+use crate::support::{assert_tampering_is_rejected, is_caught};
 
 /// At most this many seeds in a row may have too few faults to count.
 const IDLE_MAX: usize = 3;
 
-fn run_kept(seed: u64) -> Report {
+fn run_and_assert_ok(seed: u64) -> Report {
     let report = run(seed, Plan::MIXED, false);
     println!("{}", report.json());
     if let Some(violation) = &report.violation {
@@ -20,27 +20,31 @@ fn run_kept(seed: u64) -> Report {
     report
 }
 
-/// Runs a seed of the suite. If too little happens under it, the next seed with the same shape takes its place.
-fn run_until_one_counts(seed: u64) {
+/// Runs a seed. If it has too little coverage, runs the next seed with the same topology instead.
+fn run_until_covered(seed: u64) {
     let mut seeds = (seed..).step_by(4).take(IDLE_MAX + 1);
-    assert!(seeds.any(|seed| run_kept(seed).counts()), "too little happens under seed {seed}, and those in its place");
+    assert!(
+        seeds.any(|seed| run_and_assert_ok(seed).has_enough_coverage()),
+        "too little coverage under seed {seed} and its substitutes"
+    );
 }
 
 // Seed 1 runs twice in a test of its own, below.
 #[test]
-fn heavy_simulation_keeps_its_promises_without_relays() {
-    run_until_one_counts(2);
+fn heavy_guarantees_hold_without_relays() {
+    run_until_covered(2);
 }
 
 #[test]
-fn heavy_simulation_keeps_its_promises_with_a_long_circle_of_relays() {
-    run_until_one_counts(3);
+fn heavy_guarantees_hold_with_three_relay_cycle() {
+    run_until_covered(3);
 }
 
 #[test]
-fn heavy_simulation_of_the_same_seed_has_the_same_history() {
-    let first = run_kept(1);
-    let second = run_kept(1);
+fn heavy_same_seed_produces_same_history() {
+    let first = run_and_assert_ok(1);
+    let second = run_and_assert_ok(1);
+
     assert_eq!(
         (&first.hash, first.events),
         (&second.hash, second.events),
@@ -56,60 +60,59 @@ fn heavy_simulation_of_the_same_seed_has_the_same_history() {
 #[test]
 fn heavy_simulation_checks_each_kind_of_rollout_decision() {
     let mut unseen = vec!["rollout edges selected", "rollouts promoted", "rollouts rolled back"];
-    for report in (5..15).map(run_kept) {
+    for report in (5..15).map(run_and_assert_ok) {
         unseen.retain(|decision| report.count(decision) == 0);
         if unseen.is_empty() {
             return;
         }
     }
+
     panic!("no seed had {unseen:?}");
 }
 
 #[test]
-fn heavy_unseen_rollback_ends_in_agreement_or_the_alert() {
+fn heavy_unseen_rollback_ends_in_agreement_or_alert() {
     let mut alerts = 0;
     for seed in 1..=10 {
         let report = run(seed, Plan::UNSEEN_ROLLBACK, false);
         assert_eq!(report.violation, None, "seed {seed}");
         alerts += report.count("unseen rollbacks that end in the alert");
     }
+
     assert!(alerts > 0, "no seed made the voters diverge");
 }
 
 #[test]
-fn heavy_simulation_keeps_its_promises_with_somebody_who_drops_turns_and_repeats() {
-    keeps_promises_with_somebody_in_the_middle(
-        4,
-        [Trick::DropsChangeSets, Trick::TurnsBits, Trick::RepeatsCheckpoints],
-    );
+fn heavy_guarantees_hold_with_dropped_altered_and_replayed_messages() {
+    assert_tampering_is_rejected(4, [Trick::DropsChangeSets, Trick::TurnsBits, Trick::RepeatsCheckpoints]);
 }
 
-/// Switches on every fourth deliberate bug, beginning with number `first`. Each must break a promise in the run that
-/// provokes it.
-fn mutations_are_caught(first: usize) {
+/// Enables every fourth deliberate bug, starting at index `first`. Each must cause a violation under its plan.
+fn assert_mutations_caught(first: usize) {
     let survives =
         |(mutation, plan): &&(Mutation, Plan)| !with(*mutation, || is_caught(&format!("{mutation:?}"), *plan));
     let survivors: Vec<_> =
         mutants::SEEN.iter().skip(first).step_by(4).filter(survives).map(|(mutation, _)| mutation).collect();
+
     assert!(survivors.is_empty(), "the simulation is blind to {survivors:?}");
 }
 
 #[test]
 fn heavy_simulation_catches_deliberate_bugs_group_0() {
-    mutations_are_caught(0);
+    assert_mutations_caught(0);
 }
 
 #[test]
 fn heavy_simulation_catches_deliberate_bugs_group_1() {
-    mutations_are_caught(1);
+    assert_mutations_caught(1);
 }
 
 #[test]
 fn heavy_simulation_catches_deliberate_bugs_group_2() {
-    mutations_are_caught(2);
+    assert_mutations_caught(2);
 }
 
 #[test]
 fn heavy_simulation_catches_deliberate_bugs_group_3() {
-    mutations_are_caught(3);
+    assert_mutations_caught(3);
 }

@@ -4,7 +4,7 @@
     clippy::print_stdout,
     clippy::print_stderr,
     clippy::expect_used,
-    reason = "what it finds is what it is run for"
+    reason = "a developer tool that prints its results"
 )]
 
 use std::{
@@ -53,13 +53,14 @@ const STACK_BYTES: usize = 32 << 20;
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    let wanted = arguments.mutation.as_ref();
+    let mutation_name = arguments.mutation.as_ref();
     let mutation =
-        wanted.and_then(|name| Mutation::ALL.iter().copied().find(|mutation| format!("{mutation:?}") == *name));
-    if wanted.is_some() && mutation.is_none() {
+        mutation_name.and_then(|name| Mutation::ALL.iter().copied().find(|mutation| format!("{mutation:?}") == *name));
+    if mutation_name.is_some() && mutation.is_none() {
         eprintln!("there is no such mutation. Choose one of {:?}", Mutation::ALL);
         return ExitCode::from(2);
     }
+
     let focused = mutation.and_then(mutants::find_plan).unwrap_or(Plan::MIXED);
     let plan = if arguments.unseen_rollback {
         Plan::UNSEEN_ROLLBACK
@@ -68,19 +69,20 @@ fn main() -> ExitCode {
     } else {
         Plan::MIXED.with(focused.broken)
     };
-    let good = match arguments.replay {
+
+    let passed = match arguments.replay {
         Some(seed) => replay(seed, plan, mutation),
-        None => many(&arguments, plan, mutation),
+        None => run_seeds(&arguments, plan, mutation),
     };
-    if good { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// Runs one seed. A panic of the run itself counts as a broken promise too.
-fn one(seed: u64, plan: Plan, mutation: Option<Mutation>, trace: bool) -> Report {
+/// Runs one seed. A panic counts as a violation too.
+fn run_seed(seed: u64, plan: Plan, mutation: Option<Mutation>, trace: bool) -> Report {
     let seeded = || run(seed, plan, trace);
-    let ran =
+    let result =
         catch_unwind(AssertUnwindSafe(|| mutation.map_or_else(seeded, |mutation| mutation::with(mutation, seeded))));
-    ran.unwrap_or_else(|_| Report {
+    result.unwrap_or_else(|_| Report {
         seed,
         hash: String::new(),
         events: 0,
@@ -91,17 +93,20 @@ fn one(seed: u64, plan: Plan, mutation: Option<Mutation>, trace: bool) -> Report
 }
 
 fn replay(seed: u64, plan: Plan, mutation: Option<Mutation>) -> bool {
-    // The nodes' own warnings often say why a promise broke. They go to stderr while the run goes on.
+    // The nodes' warnings often explain a violation. They are written to stderr during the run.
     runtime::telemetry::init_logging(&LogConfig { format: LogFormat::Pretty, filter: "warn,openraft=off".into() })
         .expect("a logger");
-    let running = move || one(seed, plan, mutation, true);
+
+    let running = move || run_seed(seed, plan, mutation, true);
     let thread = std::thread::Builder::new().stack_size(STACK_BYTES).spawn(running).expect("a thread");
     let report = thread.join().expect("a panic is caught");
+
     for line in &report.trace {
         // A line looks like "  1234567890 what". The time is in nanoseconds, and is printed in milliseconds.
         let (time, what) = line.trim().split_once(' ').unwrap_or(("0", line));
         println!("{:>13.3} ms  {}", time.parse::<u64>().unwrap_or_default() as f64 / 1e6, what.trim());
     }
+
     println!("{}", report.json());
     match &report.violation {
         Some(violation) => eprintln!("seed {seed}: {}", violation.lines().next().unwrap_or_default()),
@@ -111,53 +116,67 @@ fn replay(seed: u64, plan: Plan, mutation: Option<Mutation>) -> bool {
 }
 
 #[derive(Default)]
-struct Sum {
+struct Totals {
     seeds: u64,
+    /// Seeds that passed, but with too little coverage to count.
     idle: Vec<u64>,
     broken: Vec<(u64, String)>,
     counts: BTreeMap<&'static str, u64>,
 }
 
-fn many(arguments: &Arguments, plan: Plan, mutation: Option<Mutation>) -> bool {
+fn run_seeds(arguments: &Arguments, plan: Plan, mutation: Option<Mutation>) -> bool {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let next = AtomicU64::new(arguments.from);
     let end = arguments.from + arguments.seeds;
-    let sum = Mutex::new(Sum::default());
+    let totals = Mutex::new(Totals::default());
+
     let work = || {
         loop {
             let seed = next.fetch_add(1, Ordering::Relaxed);
             if seed >= end {
                 return;
             }
-            let report = one(seed, plan, mutation, false);
-            let mut sum = sum.lock().unwrap_or_else(PoisonError::into_inner);
-            sum.seeds += 1;
+
+            let report = run_seed(seed, plan, mutation, false);
+            let mut totals = totals.lock().unwrap_or_else(PoisonError::into_inner);
+            totals.seeds += 1;
             if let Some(violation) = &report.violation {
                 eprintln!("seed {seed}: {violation}\nreplay: ./scripts/simulate --replay {seed}\n");
-                sum.broken.push((seed, violation.lines().next().unwrap_or_default().to_owned()));
+                totals.broken.push((seed, violation.lines().next().unwrap_or_default().to_owned()));
                 if mutation.is_some() {
+                    // The deliberate bug is caught, so skip the remaining seeds.
                     next.store(end, Ordering::Relaxed);
                 }
-            } else if !report.counts() && !arguments.unseen_rollback {
-                sum.idle.push(seed);
+            } else if !report.has_enough_coverage() && !arguments.unseen_rollback {
+                totals.idle.push(seed);
             }
-            report.counts.iter().for_each(|(what, count)| *sum.counts.entry(what).or_default() += count);
-            if sum.seeds.is_multiple_of(100) {
-                eprintln!("{} seeds, {} broken", sum.seeds, sum.broken.len());
+
+            for (name, count) in &report.counts {
+                *totals.counts.entry(*name).or_default() += count;
+            }
+            if totals.seeds.is_multiple_of(100) {
+                eprintln!("{} seeds, {} broken", totals.seeds, totals.broken.len());
             }
         }
     };
+
     std::thread::scope(|scope| {
         for _ in 0..arguments.jobs.unwrap_or(cores).max(1) {
             std::thread::Builder::new().stack_size(STACK_BYTES).spawn_scoped(scope, work).expect("a thread");
         }
     });
-    let mut sum = sum.into_inner().unwrap_or_else(PoisonError::into_inner);
-    sum.idle.sort_unstable();
-    sum.broken.sort();
+
+    let mut totals = totals.into_inner().unwrap_or_else(PoisonError::into_inner);
+    totals.idle.sort_unstable();
+    totals.broken.sort();
+
     let summary = serde_json::json!({
-        "from": arguments.from, "seeds": sum.seeds, "broken": sum.broken, "seeds_that_do_not_count": sum.idle, "counts": sum.counts,
+        "from": arguments.from,
+        "seeds": totals.seeds,
+        "broken": totals.broken,
+        "seeds_that_do_not_count": totals.idle,
+        "counts": totals.counts,
     });
     println!("{summary:#}");
-    sum.broken.is_empty()
+    totals.broken.is_empty()
 }

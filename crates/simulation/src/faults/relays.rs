@@ -1,9 +1,9 @@
-//! The lane of faults for relays: they die, lose their tables and their disks' room, and lie.
+//! The fault lane for relays: they crash, lose their tables, run out of disk space and act maliciously.
 
 use super::{EdgeFault, Lane};
-use crate::{FAULTS, Lie, clock::until, tree::RELAYS};
+use crate::{FAULT_DURATION, Lie, clock::wait_until, tree::RELAYS};
 
-const DEATHS: [EdgeFault; 6] = [
+const RELAY_FAULTS: [EdgeFault; 6] = [
     EdgeFault::Crash,
     EdgeFault::LosePower,
     EdgeFault::Restart,
@@ -14,30 +14,38 @@ const DEATHS: [EdgeFault; 6] = [
 
 impl Lane<'_> {
     pub(super) async fn crash_all_relays(&self) {
-        // A relay without a state feeds nobody.
-        until(|| self.sim.relays().all(|relay| relay.status().is_some_and(|status| status.durable.is_some())), FAULTS)
-            .await;
-        self.sim.relays().for_each(|relay| self.sim.crash_edge(relay, &self.entropy));
+        // A relay cannot serve subscribers until it has a state.
+        wait_until(
+            || self.sim.relays().all(|relay| relay.status().is_some_and(|status| status.durable.is_some())),
+            FAULT_DURATION,
+        )
+        .await;
+
+        for relay in self.sim.relays() {
+            self.sim.crash_edge(relay, &self.entropy);
+        }
         for relay in self.sim.relays() {
             self.sim.start_edge(relay).await;
         }
     }
 
-    /// Lets a relay die and a relay lie in turn. The edge that relays gets its other faults in the lane of the edges.
+    /// Alternates between a failing relay and a malicious one. The edge that relays gets its other faults from the edge
+    /// lane.
     pub(crate) async fn relays(self) {
         let sim = self.sim;
         let relays: Vec<_> = sim.relays().map(|relay| relay.node).collect();
-        while !relays.is_empty() && !self.over() {
+
+        while !relays.is_empty() && !self.is_finished() {
             self.pause(2_000).await;
-            let node = self.of(&RELAYS);
-            let fault = DEATHS[self.draw(DEATHS.len() as u64) as usize];
+            let node = self.pick_node(&RELAYS);
+            let fault = RELAY_FAULTS[self.draw(RELAY_FAULTS.len() as u64) as usize];
             let Some(relay) = sim.relays().find(|relay| relay.node == node).cloned() else { return };
             sim.history.event(format_args!("fault: {fault:?} of relay {node}"));
             sim.history.count("faults of relays");
-            self.strike_edge(fault, &relay, &mut None).await;
+            self.inject_edge_fault(fault, &relay, &mut None).await;
 
             self.pause(1_500).await;
-            let node = self.of(&relays);
+            let node = self.pick_node(&relays);
             let lie = Lie::ALL[self.draw(Lie::ALL.len() as u64) as usize];
             if !sim.network.is_lying(node) {
                 sim.history.event(format_args!("fault: relay {node} {lie:?}"));

@@ -1,7 +1,7 @@
 //! Voters that lose data: wiped logs, old disk images, and corrupt or truncated files.
 //!
-//! These faults stay within what P1 promises to survive. A quorum of voters is always intact, and every rollback is
-//! known to the peers. The lane does not wait for a repair, so its next fault usually strikes during one.
+//! These faults stay within what P1 guarantees to survive. A quorum of voters is always intact, and every rollback is
+//! known to the peers. The lane does not wait for a repair, so its next fault usually occurs during one.
 
 use std::{
     path::PathBuf,
@@ -13,7 +13,7 @@ use openraft::AsyncRuntime;
 use sim_runtime::SimRuntime;
 
 use super::Lane;
-use crate::{Simulation, clock::until, runtime::lock, voter::Voter};
+use crate::{Simulation, clock::wait_until, runtime::lock, voter::Voter};
 
 /// Enough for several rounds of reports.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(4);
@@ -41,9 +41,9 @@ impl Lane<'_> {
         }
     }
 
-    pub(super) async fn strike_storage(&self, fault: StorageFault, voter: Arc<Voter>) {
+    pub(super) async fn inject_storage_fault(&self, fault: StorageFault, voter: Arc<Voter>) {
         let sim = self.sim;
-        if !lock(&sim.todo).is_empty() {
+        if !lock(&sim.pending_steps).is_empty() {
             return;
         }
 
@@ -75,7 +75,7 @@ impl Lane<'_> {
             sim.history.count("power cuts at the start after a storage fault");
             voter.disk.lose_power_after(self.draw(60));
             let _ = voter.start().await;
-            self.at_the_latest(voter.disk.power_lost()).await;
+            self.wait_briefly(voter.disk.power_lost()).await;
             voter.crash(&self.entropy);
         }
         sim.start_voter(&voter).await;
@@ -85,9 +85,9 @@ impl Lane<'_> {
         self.sim.history.count("voter logs wiped");
         voter.crash(&self.entropy);
         voter.expect_data_loss();
-        voter.disk.lose("log");
+        voter.disk.remove_dirs_named("log");
         if self.draw(3) > 0 {
-            voter.disk.lose("snapshots");
+            voter.disk.remove_dirs_named("snapshots");
         }
     }
 
@@ -122,7 +122,7 @@ impl Lane<'_> {
         let knows_more = |peer: &Arc<Voter>| {
             peer.status().is_some_and(|status| status.log_ends.get(&voter.node) > Some(&(last.get() + 10)))
         };
-        if !until(|| sim.fleet.alive().iter().all(knows_more), REPORT_TIMEOUT).await {
+        if !wait_until(|| sim.fleet.alive().iter().all(knows_more), REPORT_TIMEOUT).await {
             return;
         }
 
@@ -135,7 +135,7 @@ impl Lane<'_> {
         // The peers would forget the rollback if the next fault crashed them first.
         let has_noticed =
             || voter.status().is_some_and(|status| status.data_fault.is_some() || status.last_log > Some(last));
-        until(has_noticed, 5 * REPORT_TIMEOUT).await;
+        wait_until(has_noticed, 5 * REPORT_TIMEOUT).await;
     }
 
     fn corrupt_file(&self, voter: &Voter) {
@@ -177,9 +177,9 @@ impl Simulation {
         (first, second)
     }
 
-    /// Waits for more acknowledged writes, but not for ever.
+    /// Waits for `count` more acknowledged writes, with a timeout.
     pub(crate) async fn await_writes(&self, count: u64) {
         let wanted = self.history.counted("acknowledged") + count;
-        until(|| self.history.counted("acknowledged") >= wanted, ELECTION_TIME).await;
+        wait_until(|| self.history.counted("acknowledged") >= wanted, ELECTION_TIME).await;
     }
 }

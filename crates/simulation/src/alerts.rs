@@ -1,4 +1,4 @@
-//! Counts the alarms of the product from its metrics, where operators see them.
+//! Counts the product's alerts by reading the same metrics that operators watch.
 
 use std::sync::{
     Arc,
@@ -7,21 +7,21 @@ use std::sync::{
 
 use metrics::{Counter, Gauge, Histogram, Key, KeyName, Metadata, Recorder, SharedString, Unit};
 
-/// Counts edges that present less than they acknowledged, because their disk was lost or restored from a copy.
+/// Counts edges that reconnect behind their acknowledged position, because their disk was lost or restored.
 const WENT_BACK: &str = "cinnabar_feed_went_back_total";
 
-/// Counts subscribers that seem to have another history. No run has two.
+/// Counts subscribers whose history appears to have forked. No run has a real fork.
 const FORKS: &str = "cinnabar_feed_forks_total";
 
-/// The alarms of one run, from all of its nodes. Clones share them.
+/// The alert counters of one run, summed over all nodes. Clones share the counters.
 #[derive(Clone, Default)]
-pub(super) struct Alarms {
+pub(super) struct Alerts {
     went_back: Arc<AtomicU64>,
     forks: Arc<AtomicU64>,
 }
 
-impl Alarms {
-    /// Returns the number of reports that an edge presents less than it acknowledged.
+impl Alerts {
+    /// Returns how often an edge was reported to be behind its acknowledged position.
     pub(super) fn went_back(&self) -> u64 {
         self.went_back.load(Ordering::Relaxed)
     }
@@ -31,7 +31,7 @@ impl Alarms {
     }
 }
 
-impl Recorder for Alarms {
+impl Recorder for Alerts {
     fn describe_counter(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
 
     fn describe_gauge(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
