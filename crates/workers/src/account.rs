@@ -1,8 +1,8 @@
-//! Decides which versions of an account's workers run, and which of them answer. It starts nothing itself: the
-//! supervisor does what [`Account::decide`] says, and tells what came of it.
+//! Decides which versions of an account's workers run, and which of them serve requests. This module starts nothing
+//! itself: the supervisor performs the steps from [`Account::decide`] and reports their results back.
 //!
-//! Each worker has one *lead* version. The lead answers service bindings, and takes the share of every version that
-//! does not listen. It is the first of these that has started:
+//! Each worker has one *lead* version. The lead serves service bindings, and takes over the traffic share of every
+//! version that is not listening. It is the first of these that has started:
 //!
 //! 1. the deployed version with the largest share
 //! 2. the versions that were deployed after the last lead, and replaced before they could start
@@ -34,7 +34,7 @@ struct Worker {
     slots: BTreeMap<String, Slot>,
     lead: Option<String>,
     /// The versions that were deployed together with the lead. They are not newer than it.
-    beside_lead: Vec<String>,
+    deployed_with_lead: Vec<String>,
 }
 
 struct Slot {
@@ -42,23 +42,23 @@ struct Slot {
     contents: Arc<OnceLock<Arc<Contents>>>,
     /// The last program that started. It stays here while its process is restarted.
     started: Option<Arc<Program>>,
-    listens: bool,
-    /// The last start failed. An earlier process may still listen.
-    fault: Option<Fault>,
+    is_listening: bool,
+    /// Set if the last start failed. An earlier process may still be listening.
+    failure: Option<StartFailure>,
 }
 
 /// The reason that a start failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Fault {
-    pub(crate) kind: FaultKind,
-    /// Users read this, so it holds no value.
+pub(crate) struct StartFailure {
+    pub(crate) kind: FailureKind,
+    /// Shown to users, so it must not contain a secret value.
     pub(crate) reason: String,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum FaultKind {
-    /// The edge cannot give a part now. The version still counts as starting.
-    Passing,
+pub(crate) enum FailureKind {
+    /// The edge is temporarily unable to serve a module or secret. The version still counts as starting.
+    Transient,
     /// The edge rejects one of the version's own secrets.
     Secret,
     Other,
@@ -73,26 +73,26 @@ pub(crate) enum Step {
     Start(Arc<Program>),
 }
 
-/// The state of a worker, for the front and for `/readyz`.
-pub(crate) struct Standing<'a> {
+/// The status of a worker, for the front and for `/readyz`.
+pub(crate) struct WorkerStatus<'a> {
     pub(crate) name: &'a str,
     pub(crate) shares: &'a [SharePlan],
     pub(crate) lead: Option<&'a str>,
     /// A version that would become the lead is being started for the first time, or the lead is being restarted.
     pub(crate) is_starting: bool,
-    /// A deployed version does not start.
-    pub(crate) has_fault: bool,
-    /// It goes on calling replaced versions of other workers, because it does not start with their new ones.
+    /// A deployed version fails to start.
+    pub(crate) has_failed_version: bool,
+    /// The worker still calls replaced versions of other workers, because it fails to start with their new ones.
     pub(crate) is_behind: bool,
 }
 
 impl Account {
     pub(crate) fn set_plan(&mut self, plans: Vec<WorkerPlan>) {
-        let mut before = std::mem::take(&mut self.workers);
+        let mut previous = std::mem::take(&mut self.workers);
         for plan in plans {
-            let worker = match before.remove(&plan.name) {
+            let worker = match previous.remove(&plan.name) {
                 Some(worker) => worker.with_plan(plan),
-                None => Worker { plan, slots: BTreeMap::new(), lead: None, beside_lead: Vec::new() },
+                None => Worker { plan, slots: BTreeMap::new(), lead: None, deployed_with_lead: Vec::new() },
             };
             self.workers.insert(worker.plan.name.clone(), worker);
         }
@@ -100,109 +100,129 @@ impl Account {
 
     pub(crate) fn note_started(&mut self, program: Arc<Program>) {
         if let Some(slot) = self.slot_mut(&program.main) {
-            (slot.started, slot.listens, slot.fault) = (Some(program), true, None);
+            slot.started = Some(program);
+            slot.is_listening = true;
+            slot.failure = None;
         }
     }
 
     pub(crate) fn note_exited(&mut self, service: &Service) {
         if let Some(slot) = self.slot_mut(service) {
-            slot.listens = false;
+            slot.is_listening = false;
         }
     }
 
-    /// Returns whether the reason is a new one. A process that listens stays, unless it holds a version that must end.
-    pub(crate) fn note_failed(&mut self, service: &Service, fault: Fault) -> bool {
-        let must_end =
-            self.started(service).is_some_and(|program| program.has_member(|member, plan| self.must_end(member, plan)));
+    /// Records a failed start, and returns true if the reason has changed. A listening process is kept, unless it
+    /// contains a version that must stop.
+    pub(crate) fn note_failed(&mut self, service: &Service, failure: StartFailure) -> bool {
+        let must_stop = self
+            .started(service)
+            .is_some_and(|program| program.has_member(|member, plan| self.must_stop(member, plan)));
         let Some(slot) = self.slot_mut(service) else { return false };
-        if must_end || !slot.listens {
-            (slot.started, slot.listens) = (None, false);
+        if must_stop || !slot.is_listening {
+            slot.started = None;
+            slot.is_listening = false;
         }
-        let is_new = slot.fault.as_ref().is_none_or(|earlier| earlier.reason != fault.reason);
-        slot.fault = Some(fault);
+
+        let is_new = slot.failure.as_ref().is_none_or(|earlier| earlier.reason != failure.reason);
+        slot.failure = Some(failure);
         is_new
     }
 
-    /// Returns a step for each version that is needed. All other processes must end.
+    /// Returns a step for each version that is needed. All other processes must stop.
     pub(crate) fn decide(&mut self) -> BTreeMap<Service, Step> {
         let needed: Vec<Service> = self.workers.values_mut().flat_map(Worker::choose_versions).collect();
         let steps: BTreeMap<Service, Step> =
             needed.into_iter().filter_map(|service| Some((service.clone(), self.next_step(&service)?))).collect();
+
         for (service, _) in steps.iter().filter(|(_, step)| matches!(step, Step::Keep)) {
             // The program that failed is no longer wanted.
-            self.slot_mut(service).into_iter().for_each(|slot| slot.fault = None);
+            if let Some(slot) = self.slot_mut(service) {
+                slot.failure = None;
+            }
         }
+
         steps
     }
 
     fn next_step(&self, service: &Service) -> Option<Step> {
         let slot = self.slot(service)?;
-        let must_end = |member: &Service, plan: &VersionPlan| self.must_end(member, plan);
-        // After a crash, and to get rid of a version, start what is known to work. Changes can follow when it listens.
-        if let Some(started) = slot.started.as_ref().filter(|started| !slot.listens || started.has_member(must_end)) {
-            return Some(Step::Start(Arc::new(started.without(must_end))));
+        let must_stop = |member: &Service, plan: &VersionPlan| self.must_stop(member, plan);
+
+        // After a crash, or to remove a version, restart the last working program. Other changes follow once it is
+        // listening.
+        if let Some(started) = &slot.started
+            && (!slot.is_listening || started.has_member(must_stop))
+        {
+            return Some(Step::Start(Arc::new(started.without(must_stop))));
         }
+
+        // Resolve each service binding to the lead of the called worker.
         let mut calls = BTreeMap::new();
         for name in slot.plan.called_workers() {
             let Some(called) = self.workers.get(name) else { continue };
             if name == service.worker {
                 calls.insert(name.to_owned(), service.clone());
             } else if called.is_about_to_change() && !self.reaches(name, &service.worker) {
-                // Workers that call each other cannot both wait. They start without each other, and then once more.
+                // Workers that call each other cannot both wait. They start without each other, and are then restarted.
                 return Some(Step::Wait);
             } else if let Some(lead) = called.running_lead() {
                 calls.insert(name.to_owned(), Service::new(name, lead));
             }
         }
+
         let member = Member { plan: slot.plan.clone(), calls, contents: slot.contents.clone() };
-        let program = Program::link(service, member, |called| self.started(called), must_end);
+        let program = Program::link(service, member, |called| self.started(called), must_stop);
         Some(if slot.started.as_deref() == Some(&program) { Step::Keep } else { Step::Start(Arc::new(program)) })
     }
 
-    /// Tells if a chain of service bindings leads from one worker to another.
+    /// Whether a chain of service bindings leads from one worker to another.
     fn reaches(&self, from: &str, to: &str) -> bool {
         let mut seen = BTreeSet::new();
-        let mut waiting = vec![from];
-        while let Some(name) = waiting.pop() {
-            if let Some(worker) = self.workers.get(name).filter(|_| seen.insert(name)) {
-                waiting.extend(worker.slots.values().flat_map(|slot| slot.plan.called_workers()));
+        let mut pending = vec![from];
+        while let Some(name) = pending.pop() {
+            if let Some(worker) = self.workers.get(name)
+                && seen.insert(name)
+            {
+                pending.extend(worker.slots.values().flat_map(|slot| slot.plan.called_workers()));
             }
         }
+
         seen.contains(to)
     }
 
-    fn must_end(&self, service: &Service, plan: &VersionPlan) -> bool {
+    fn must_stop(&self, service: &Service, plan: &VersionPlan) -> bool {
         !self.workers.contains_key(&service.worker) || self.is_withdrawn(service, plan)
     }
 
-    /// Tells if the version holds a secret that it may not have any more.
+    /// Whether the version holds a secret that it is no longer allowed to have.
     pub(crate) fn is_withdrawn(&self, service: &Service, plan: &VersionPlan) -> bool {
         self.workers.get(&service.worker).is_some_and(|worker| worker.is_withdrawn(plan))
     }
 
-    pub(crate) fn listens(&self, service: &Service) -> bool {
-        self.slot(service).is_some_and(|slot| slot.listens)
+    pub(crate) fn is_listening(&self, service: &Service) -> bool {
+        self.slot(service).is_some_and(|slot| slot.is_listening)
     }
 
     pub(crate) fn has_failed(&self, service: &Service) -> bool {
-        self.slot(service).is_some_and(|slot| slot.fault.is_some())
+        self.slot(service).is_some_and(|slot| slot.failure.is_some())
     }
 
-    pub(crate) fn standings(&self) -> impl Iterator<Item = Standing<'_>> {
+    pub(crate) fn statuses(&self) -> impl Iterator<Item = WorkerStatus<'_>> {
         self.workers.values().map(|worker| {
-            let is_starting = |id: &str| worker.slots.get(id).is_none_or(|slot| !slot.listens);
-            Standing {
+            let is_starting = |id: &str| worker.slots.get(id).is_none_or(|slot| !slot.is_listening);
+            WorkerStatus {
                 name: &worker.plan.name,
                 shares: &worker.plan.shares,
                 lead: worker.running_lead(),
                 is_starting: worker.candidates().into_iter().find(|id| !worker.has_failed(id)).is_some_and(is_starting),
-                has_fault: worker.plan.shares.iter().any(|share| worker.has_failed(&share.version)),
-                is_behind: worker.slots.values().any(|slot| slot.listens && slot.fault.is_some()),
+                has_failed_version: worker.plan.shares.iter().any(|share| worker.has_failed(&share.version)),
+                is_behind: worker.slots.values().any(|slot| slot.is_listening && slot.failure.is_some()),
             }
         })
     }
 
-    /// The states of the deployed versions, and of the replaced ones that still answer callers or service bindings.
+    /// The states of the deployed versions, and of replaced ones that still serve requests or service bindings.
     pub(crate) fn states(&self) -> BTreeMap<Service, VersionState> {
         let programs =
             self.workers.values().flat_map(|worker| worker.slots.values()).filter_map(|slot| slot.started.as_ref());
@@ -210,15 +230,13 @@ impl Account {
             .flat_map(|program| program.members.keys())
             .filter(|service| self.workers.contains_key(&service.worker));
         let mut states: BTreeMap<_, _> = members.map(|service| (service.clone(), VersionState::Running)).collect();
+
         for (name, worker) in &self.workers {
-            states.extend(
-                worker
-                    .plan
-                    .shares
-                    .iter()
-                    .map(|share| (Service::new(name, &share.version), worker.state(&share.version))),
-            );
+            for share in &worker.plan.shares {
+                states.insert(Service::new(name, &share.version), worker.state(&share.version));
+            }
         }
+
         states
     }
 
@@ -237,21 +255,26 @@ impl Account {
 
 impl Worker {
     fn with_plan(mut self, plan: WorkerPlan) -> Self {
-        let before = std::mem::replace(&mut self.plan, plan);
+        let previous = std::mem::replace(&mut self.plan, plan);
         let slots = std::mem::take(&mut self.slots);
+
         for (id, mut slot) in slots {
-            // A version that is deployed again gets a fresh attempt, so that its old fault is not reported for the new
+            // A redeployed version gets a fresh attempt, so that its old failure is not reported for the new
             // deployment.
-            let is_deployed_again = slot.started.is_none() && self.plan.is_deployed(&id) && !before.is_deployed(&id);
+            let is_deployed_again = slot.started.is_none() && self.plan.is_deployed(&id) && !previous.is_deployed(&id);
             if is_deployed_again || self.is_withdrawn(&slot.plan) {
                 continue;
             }
+
             // `cinnabar bind` changes the bindings of a version.
-            if let Some(planned) = self.plan.version(&id).filter(|planned| **planned != *slot.plan) {
+            if let Some(planned) = self.plan.version(&id)
+                && *planned != *slot.plan
+            {
                 slot.plan = Arc::new(planned.clone());
             }
             self.slots.insert(id, slot);
         }
+
         self
     }
 
@@ -259,33 +282,38 @@ impl Worker {
     fn choose_versions(&mut self) -> Vec<Service> {
         if let Some(lead) = self.candidates().into_iter().find(|id| self.has_started(id)).map(str::to_owned) {
             if self.plan.is_deployed(&lead) {
-                self.beside_lead = self.plan.shares.iter().map(|share| share.version.clone()).collect();
+                self.deployed_with_lead = self.plan.shares.iter().map(|share| share.version.clone()).collect();
             }
             self.lead = Some(lead);
         }
+
+        // Needed are the deployed versions, the lead, and the candidates up to the first that has not failed.
         let candidates = self.candidates();
         let tried = candidates.iter().position(|id| !self.has_failed(id)).map_or(candidates.len(), |first| first + 1);
         let deployed = self.plan.shares.iter().map(|share| share.version.as_str());
         let needed: BTreeSet<String> =
             deployed.chain(candidates.into_iter().take(tried)).chain(self.lead.as_deref()).map(str::to_owned).collect();
+
+        // Remember a failure for as long as the plan lists its version.
         self.slots.retain(|id, slot| {
-            needed.contains(id) || (slot.started.is_none() && slot.fault.is_some() && self.plan.version(id).is_some())
+            needed.contains(id) || (slot.started.is_none() && slot.failure.is_some() && self.plan.version(id).is_some())
         });
-        for version in self
-            .plan
-            .versions
-            .iter()
-            .filter(|version| needed.contains(&version.id) && version.withdrawn_secret().is_none())
-        {
+
+        for version in &self.plan.versions {
+            if !needed.contains(&version.id) || version.withdrawn_secret().is_some() {
+                continue;
+            }
+
             let new = || Slot {
                 plan: Arc::new(version.clone()),
                 contents: Arc::default(),
                 started: None,
-                listens: false,
-                fault: None,
+                is_listening: false,
+                failure: None,
             };
             self.slots.entry(version.id.clone()).or_insert_with(new);
         }
+
         needed.iter().map(|id| Service::new(&self.plan.name, id)).collect()
     }
 
@@ -295,21 +323,24 @@ impl Worker {
         shares.sort_by_key(|share| Reverse(share.basis_points));
         let mut deployed = shares.into_iter().map(|share| share.version.as_str());
         let largest = deployed.next();
-        // Whoever deletes a secret does not want an earlier version to come back, with an earlier value or without any.
-        let may_go_back = !largest.is_some_and(|id| self.lacks_secret(id));
+
+        // Deleting a secret must not bring back an earlier version, which has an earlier value or none.
+        let may_fall_back = !largest.is_some_and(|id| self.lacks_secret(id));
         let replaced = self
             .plan
             .versions
             .iter()
             .map(|version| version.id.as_str())
-            .filter(|id| may_go_back && !self.plan.is_deployed(id));
+            .filter(|id| may_fall_back && !self.plan.is_deployed(id));
         let replaced: Vec<&str> = replaced.collect();
+
         let lead = self.lead.as_deref();
         let is_newer = |id: &str| {
             lead.is_some_and(|lead| lead != id && !self.plan.is_deployed(lead))
-                && !self.beside_lead.iter().any(|old| old == id)
+                && !self.deployed_with_lead.iter().any(|old| old == id)
         };
         let (newer, older) = replaced.split_at(replaced.iter().take_while(|id| is_newer(id)).count());
+
         largest
             .into_iter()
             .chain(newer.iter().copied())
@@ -323,8 +354,8 @@ impl Worker {
         self.lead.as_deref().filter(|id| self.has_started(id))
     }
 
-    /// Tells if its callers should wait for a version that is starting. They do not wait for one stand-in to replace
-    /// another.
+    /// Whether this worker's callers should wait for a version that is starting. They do not wait for one fallback
+    /// version to replace another.
     fn is_about_to_change(&self) -> bool {
         let next = self.candidates().into_iter().find(|id| !self.has_failed(id));
         next.is_some_and(|id| !self.has_started(id) && (self.plan.is_deployed(id) || self.running_lead().is_none()))
@@ -336,21 +367,21 @@ impl Worker {
 
     fn has_failed(&self, id: &str) -> bool {
         match self.slots.get(id) {
-            Some(slot) => slot.started.is_none() && slot.fault.is_some(),
+            Some(slot) => slot.started.is_none() && slot.failure.is_some(),
             None => self.plan.version(id).is_none_or(|version| version.withdrawn_secret().is_some()),
         }
     }
 
     fn lacks_secret(&self, id: &str) -> bool {
-        let fault = self.slots.get(id).and_then(|slot| slot.fault.as_ref());
-        fault.is_some_and(|fault| fault.kind == FaultKind::Secret)
+        let failure = self.slots.get(id).and_then(|slot| slot.failure.as_ref());
+        failure.is_some_and(|failure| failure.kind == FailureKind::Secret)
             || self.plan.version(id).and_then(VersionPlan::withdrawn_secret).is_some()
     }
 
     fn is_withdrawn(&self, version: &VersionPlan) -> bool {
         match self.plan.version(&version.id) {
             Some(planned) => planned.withdrawn_secret().is_some(),
-            // The plan says nothing about a version that it has dropped, so go by the same name in the other versions.
+            // The plan no longer lists this version, so check the secrets of the same name in the other versions.
             None => {
                 let mut secrets = self.plan.versions.iter().flat_map(VersionPlan::own_secrets);
                 secrets.any(|(name, withdrawn)| withdrawn && version.own_secrets().any(|(held, _)| held == name))
@@ -365,10 +396,11 @@ impl Worker {
             );
             return VersionState::Failed { reason };
         }
+
         match self.slots.get(id) {
-            Some(Slot { listens: true, .. }) => VersionState::Running,
-            Some(Slot { fault: Some(fault), .. }) if fault.kind != FaultKind::Passing => {
-                VersionState::Failed { reason: fault.reason.clone() }
+            Some(Slot { is_listening: true, .. }) => VersionState::Running,
+            Some(Slot { failure: Some(failure), .. }) if failure.kind != FailureKind::Transient => {
+                VersionState::Failed { reason: failure.reason.clone() }
             }
             _ => VersionState::Starting,
         }

@@ -1,4 +1,4 @@
-//! Asks the edge, over plain HTTP on its UNIX socket.
+//! A client for the edge's API: plain HTTP over its UNIX socket.
 
 use std::{
     path::{Path, PathBuf},
@@ -20,7 +20,7 @@ use runtime::{
 use seams::{Clock, timeout};
 use tower::BoxError;
 
-/// The edge must answer within this time, in addition to the time that a request asks it to wait.
+/// How long the edge may take to respond, in addition to the request's long-poll time.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, thiserror::Error)]
@@ -40,20 +40,20 @@ pub enum SocketError {
 }
 
 impl SocketError {
-    /// Tells if the same request may succeed in a moment.
-    pub(crate) fn may_pass(&self) -> bool {
+    /// Whether the same request may succeed if it is retried shortly.
+    pub(crate) fn is_transient(&self) -> bool {
         !matches!(
             self,
             Self::Rejected { status, .. } if status.is_client_error() && *status != StatusCode::TOO_MANY_REQUESTS
         )
     }
 
-    /// Tells if the edge itself may no longer hand out secrets.
+    /// Whether the edge itself is no longer allowed to serve secrets.
     pub(crate) fn is_edge_barred(&self) -> bool {
         matches!(self, Self::Rejected { kind, .. } if kind == "revoked" || kind == "too_stale")
     }
 
-    /// The error without paths of this machine.
+    /// The error message without local file paths.
     pub(crate) fn summary(&self) -> &str {
         match self {
             Self::Unreachable { .. } => "the edge is unreachable",
@@ -87,37 +87,34 @@ pub struct EdgeSocket {
 
 impl EdgeSocket {
     pub fn new(path: &Path, clock: Arc<dyn Clock>) -> Self {
-        // Calls are rare, and a kept connection would not outlive a restart of the edge.
+        // No connection pool: calls are rare, and a pooled connection would not survive a restart of the edge.
         Self { path: path.into(), client: socket_client(path, None), clock }
     }
 
     pub async fn get(&self, path: &str) -> Result<Bytes, SocketError> {
-        self.get_if_changed(path, None, Duration::ZERO)
-            .await
-            .map(|response| response.map(|response| response.body).unwrap_or_default())
+        let response = self.get_if_changed(path, None, Duration::ZERO).await?;
+        Ok(response.map(|response| response.body).unwrap_or_default())
     }
 
-    /// Returns none if the resource still has the tag `known` after `wait`.
+    /// Returns `None` if the resource still has the ETag `known` after `wait`.
     pub async fn get_if_changed(
         &self,
         path: &str,
         known: Option<&str>,
         wait: Duration,
     ) -> Result<Option<EdgeResponse>, SocketError> {
-        let request = known.into_iter().fold(Request::builder(), |request, known| request.header(IF_NONE_MATCH, known));
+        let mut request = Request::builder();
+        if let Some(etag) = known {
+            request = request.header(IF_NONE_MATCH, etag);
+        }
+
         let (status, response) = self.send(path, request, Bytes::new(), wait).await?;
         Ok((status != StatusCode::NOT_MODIFIED).then_some(response))
     }
 
     pub(crate) async fn post_json(&self, path: &str, json: Vec<u8>) -> Result<(), SocketError> {
-        self.send(
-            path,
-            Request::builder().method("POST").header(CONTENT_TYPE, "application/json"),
-            json.into(),
-            Duration::ZERO,
-        )
-        .await
-        .map(drop)
+        let request = Request::builder().method("POST").header(CONTENT_TYPE, "application/json");
+        self.send(path, request, json.into(), Duration::ZERO).await.map(drop)
     }
 
     async fn send(
@@ -127,18 +124,15 @@ impl EdgeSocket {
         body: Bytes,
         wait: Duration,
     ) -> Result<(StatusCode, EdgeResponse), SocketError> {
-        let response = timeout(
-            &*self.clock,
-            wait + RESPONSE_TIMEOUT,
-            self.exchange(request.uri(format!("http://edge{path}")), body),
-        )
-        .await;
+        let request = request.uri(format!("http://edge{path}"));
+        let response = timeout(&*self.clock, wait + RESPONSE_TIMEOUT, self.exchange(request, body)).await;
         let (status, response) =
             response.unwrap_or_else(|| Err("timed out".into())).map_err(|source| self.unreachable(source))?;
+
         if status.is_success() || status == StatusCode::NOT_MODIFIED {
             Ok((status, response))
         } else {
-            Err(read_rejection(path, status, &response.body))
+            Err(parse_rejection(path, status, &response.body))
         }
     }
 
@@ -155,7 +149,7 @@ impl EdgeSocket {
     }
 }
 
-fn read_rejection(path: &str, status: StatusCode, body: &[u8]) -> SocketError {
+fn parse_rejection(path: &str, status: StatusCode, body: &[u8]) -> SocketError {
     let json = serde_json::from_slice::<serde_json::Value>(body).unwrap_or_default();
     let field = |name: &str| json["error"][name].as_str().map(str::to_owned);
     let message = field("message").unwrap_or_else(|| format!("it returned {status}"));

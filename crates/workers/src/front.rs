@@ -1,4 +1,5 @@
-//! The HTTP server in front of all workers: it chooses a worker and a version for each request, and hands it on.
+//! The *front*: the reverse proxy for all workers. It chooses a worker and a version for each request, and forwards the
+//! request to that version's process.
 
 mod bodies;
 mod rewrite;
@@ -46,19 +47,19 @@ use crate::{
     shares::{choose_share, point_of_key},
 };
 
-/// Open requests get this long to finish when their version was replaced, and at a shutdown.
-pub(crate) const DRAIN: Duration = Duration::from_secs(30);
+/// How long in-flight requests may take to finish after their version is replaced, and at shutdown.
+pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// A request waits this long for a worker that is starting.
-const WAIT_FOR_START: Duration = Duration::from_secs(15);
+const START_WAIT_TIMEOUT: Duration = Duration::from_secs(15);
 /// A caller who sends this header always gets the same version of a deployment.
-const KEY: HeaderName = HeaderName::from_static("cloudflare-workers-version-key");
+const VERSION_KEY: HeaderName = HeaderName::from_static("cloudflare-workers-version-key");
 /// Chooses a deployed version by its id: `shop="ID"`.
-const OVERRIDES: HeaderName = HeaderName::from_static("cloudflare-workers-version-overrides");
-/// Each answer says which version made it.
-const ANSWERED_BY: HeaderName = HeaderName::from_static("cinnabar-worker-version");
+const VERSION_OVERRIDES: HeaderName = HeaderName::from_static("cloudflare-workers-version-overrides");
+/// The response header that names the version that served the request.
+const SERVED_BY: HeaderName = HeaderName::from_static("cinnabar-worker-version");
 /// This stride visits each point from 0 to 9,999 once, in large jumps. So versions get their exact shares, evenly over
 /// time.
-const STEP: u32 = 6_181;
+const POINT_STRIDE: u32 = 6_181;
 /// Without this pause after a failed `accept`, a process that has no file descriptors left would spin.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
@@ -66,41 +67,45 @@ type Body = BoxBody<Bytes, hyper::Error>;
 /// A connection's permit among `limits.connections_max`.
 type Permit = Arc<OwnedSemaphorePermit>;
 
-/// Says where requests go.
+/// The routing table, which the supervisor publishes.
 pub(crate) struct Table {
     pub(crate) routing: Arc<Routing>,
     pub(crate) workers: HashMap<WorkerKey, Versions>,
 }
 
-/// The processes that answer for a worker.
+/// The processes that serve a worker.
 pub(crate) struct Versions {
-    /// Each share goes to its version, or to the one that stands in for it.
+    /// Each traffic share in basis points, with its version or that version's fallback.
     pub(crate) shares: Vec<(u16, Option<Target>)>,
-    /// The deployed versions that listen. A caller may ask for these by id, and for no others.
+    /// The deployed versions that are listening. Only these can be requested by id.
     pub(crate) deployed: Vec<Target>,
     pub(crate) is_starting: bool,
 }
 
 pub(crate) struct Front {
-    /// There is no table while the edge has given no plan.
+    /// `None` while there is no plan from the edge.
     tables: watch::Receiver<Option<Table>>,
     limits: WorkersLimits,
     clock: Arc<dyn Clock>,
-    next: AtomicU32,
+    request_count: AtomicU32,
 }
 
-/// A response of the front itself.
-struct ErrorResponse(StatusCode, String);
+/// An error response from the front itself, not from a worker.
+struct ErrorResponse {
+    status: StatusCode,
+    body: String,
+}
 
 impl Front {
     pub(crate) fn new(tables: watch::Receiver<Option<Table>>, limits: WorkersLimits, clock: Arc<dyn Clock>) -> Self {
-        Self { tables, limits, clock, next: AtomicU32::new(0) }
+        Self { tables, limits, clock, request_count: AtomicU32::new(0) }
     }
 
-    /// Serves until `cancel` is cancelled, then lets open requests end.
+    /// Serves until `cancel` is cancelled, then drains in-flight requests.
     pub(crate) async fn serve(self: Arc<Self>, listener: TcpListener, cancel: CancellationToken) {
         let permits = Arc::new(Semaphore::new(self.limits.connections_max as usize));
         let mut is_failing = false;
+
         while let Some(Ok(permit)) = cancel.run_until_cancelled(permits.clone().acquire_owned()).await {
             match cancel.run_until_cancelled(listener.accept()).await {
                 Some(Ok((stream, from))) => {
@@ -108,7 +113,7 @@ impl Front {
                     tokio::spawn(self.clone().serve_connection(stream, from, Arc::new(permit), cancel.clone()));
                 }
                 Some(Err(error)) => {
-                    // Too many open files, or a caller who is gone already: the next one may fare better.
+                    // Too many open files, or the client has already disconnected. The next `accept` may succeed.
                     if !std::mem::replace(&mut is_failing, true) {
                         tracing::warn!(%error, "cannot accept a connection");
                     }
@@ -117,8 +122,10 @@ impl Front {
                 None => break,
             }
         }
+
+        // All permits are free once the last connection has closed.
         drop(listener);
-        timeout(&*self.clock, DRAIN, permits.acquire_many(self.limits.connections_max)).await;
+        timeout(&*self.clock, DRAIN_TIMEOUT, permits.acquire_many(self.limits.connections_max)).await;
     }
 
     async fn serve_connection(
@@ -134,16 +141,18 @@ impl Front {
             async move {
                 let request = request.map(|body| Upload::new(body, front.clock.clone()));
                 Ok::<_, std::convert::Infallible>(
-                    front.answer(from, request, permit).await.unwrap_or_else(ErrorResponse::into_response),
+                    front.proxy_request(from, request, permit).await.unwrap_or_else(ErrorResponse::into_response),
                 )
             }
         });
+
         // With a timer, hyper closes a connection that has sent no complete head for 30 s.
         let connection = http1::Builder::new()
             .timer(TokioTimer::new())
             .serve_connection(TokioIo::new(stream), service)
             .with_upgrades();
         let mut connection = std::pin::pin!(connection);
+
         tokio::select! {
             _ = &mut connection => return,
             () = cancel.cancelled() => connection.as_mut().graceful_shutdown(),
@@ -151,7 +160,7 @@ impl Front {
         let _ = connection.await;
     }
 
-    async fn answer(
+    async fn proxy_request(
         &self,
         from: SocketAddr,
         mut request: Request<Upload>,
@@ -160,38 +169,47 @@ impl Front {
         let address = Address::read(&request)
             .ok_or_else(|| ErrorResponse::new(StatusCode::BAD_REQUEST, "the request needs one valid host"))?;
         let target = self.wait_for_target(&address, request.headers()).await?;
-        // The caller may ask for another protocol, such as WebSocket.
+
+        // The client may request a protocol upgrade, such as to WebSocket.
         let upgrade = request.headers().contains_key(header::UPGRADE).then(|| hyper::upgrade::on(&mut request));
         rewrite::rewrite_request(&mut request, &address, from.ip().to_canonical());
-        let late = || {
+
+        let timed_out = || {
             ErrorResponse::new(StatusCode::GATEWAY_TIMEOUT, "the Worker did not respond within limits.answer_timeout")
         };
-        let answer = timeout(&*self.clock, self.limits.answer_timeout, target.send(request)).await.ok_or_else(late)?;
-        let mut response = answer.map_err(|error| {
+        let result =
+            timeout(&*self.clock, self.limits.answer_timeout, target.send(request)).await.ok_or_else(timed_out)?;
+        let mut response = result.map_err(|error| {
             tracing::debug!(error = &error as &dyn std::error::Error, host = address.host, "a Worker did not respond");
             ErrorResponse::new(
                 StatusCode::BAD_GATEWAY,
                 "the Worker did not respond: check the `cinnabar worker run` log for a crash or hang",
             )
         })?;
-        match upgrade.filter(|_| response.status() == StatusCode::SWITCHING_PROTOCOLS) {
-            Some(caller) => drop(tokio::spawn(join_connections(
-                caller,
-                hyper::upgrade::on(&mut response),
-                (target.clone(), permit),
-            ))),
-            None => rewrite::remove_hop_headers(response.headers_mut()),
+
+        if let Some(caller) = upgrade
+            && response.status() == StatusCode::SWITCHING_PROTOCOLS
+        {
+            let worker = hyper::upgrade::on(&mut response);
+            tokio::spawn(join_connections(caller, worker, permit, target.clone()));
+        } else {
+            rewrite::remove_hop_headers(response.headers_mut());
         }
-        response.headers_mut().insert(ANSWERED_BY, target.version().clone());
+        response.headers_mut().insert(SERVED_BY, target.version().clone());
         Ok(response.map(|body| Download { body, _target: target }.boxed()))
     }
 
     async fn wait_for_target(&self, address: &Address, headers: &HeaderMap) -> Result<Target, ErrorResponse> {
-        let point = match headers.get(KEY) {
+        let point = match headers.get(VERSION_KEY) {
             Some(key) => point_of_key(key.as_bytes()),
             // The remainder is below 10,000.
-            None => (u64::from(self.next.fetch_add(1, Ordering::Relaxed)) * u64::from(STEP) % 10_000) as u16,
+            None => {
+                (u64::from(self.request_count.fetch_add(1, Ordering::Relaxed)) * u64::from(POINT_STRIDE) % 10_000)
+                    as u16
+            }
         };
+
+        // While the worker is starting, try again with each new table.
         let mut tables = self.tables.clone();
         let found = async {
             loop {
@@ -201,12 +219,13 @@ impl Front {
                 }
             }
         };
+
         let starting = || Err(ErrorResponse::new(StatusCode::SERVICE_UNAVAILABLE, "the Worker is starting"));
-        timeout(&*self.clock, WAIT_FOR_START, found).await.flatten().unwrap_or_else(starting)
+        timeout(&*self.clock, START_WAIT_TIMEOUT, found).await.flatten().unwrap_or_else(starting)
     }
 }
 
-/// Returns none while the worker is starting.
+/// Returns `None` while the worker is starting.
 fn choose_target(
     table: Option<&Table>,
     address: &Address,
@@ -216,6 +235,7 @@ fn choose_target(
     let unavailable = |message: &str| ErrorResponse::new(StatusCode::SERVICE_UNAVAILABLE, message);
     let table = table
         .ok_or_else(|| unavailable("no Workers are running: see the /readyz endpoint of `cinnabar worker run`"))?;
+
     let worker = table.routing.find_worker(&address.host, &address.path).map_err(|miss| match miss {
         Miss::Contested => {
             unavailable("several accounts claim this host: assign it to one with [[account]] in workers.toml")
@@ -226,9 +246,11 @@ fn choose_target(
              workers_dev = false",
         ),
     })?;
+
     let failed =
         || unavailable(&format!("the Worker {0} failed to start: see `cinnabar worker versions {0}`", worker.name));
     let versions = table.workers.get(worker).ok_or_else(failed)?;
+
     let wanted = read_override(headers, &worker.name);
     let wanted = wanted.and_then(|id| versions.deployed.iter().find(|target| *target.version() == id));
     match wanted.or_else(|| choose_share(&versions.shares, point)?.as_ref()) {
@@ -238,16 +260,19 @@ fn choose_target(
     }
 }
 
-/// Reads the id that a caller asks for: `shop="ID", other="ID"`. wrangler prints ids with dashes.
+/// Parses the version id that the client requests: `shop="ID", other="ID"`. wrangler prints ids with dashes.
 fn read_override(headers: &HeaderMap, worker: &str) -> Option<String> {
-    let entries =
-        headers.get_all(OVERRIDES).iter().filter_map(|value| value.to_str().ok()).flat_map(|text| text.split(','));
+    let entries = headers
+        .get_all(VERSION_OVERRIDES)
+        .iter()
+        .filter_map(|value| value.to_str().ok())
+        .flat_map(|text| text.split(','));
     let (_, id) = entries.filter_map(|entry| entry.trim().split_once('=')).find(|(name, _)| *name == worker)?;
     Some(id.replace(['"', '-'], "").to_ascii_lowercase())
 }
 
-/// Copies in both directions until the connections close.
-async fn join_connections(caller: OnUpgrade, worker: OnUpgrade, _held: (Target, Permit)) {
+/// Copies in both directions until the connections close, holding the permit and the process until then.
+async fn join_connections(caller: OnUpgrade, worker: OnUpgrade, _permit: Permit, _target: Target) {
     if let (Ok(caller), Ok(worker)) = futures::join!(caller, worker) {
         let _ = tokio::io::copy_bidirectional(&mut TokioIo::new(caller), &mut TokioIo::new(worker)).await;
     }
@@ -255,12 +280,12 @@ async fn join_connections(caller: OnUpgrade, worker: OnUpgrade, _held: (Target, 
 
 impl ErrorResponse {
     fn new(status: StatusCode, message: &str) -> Self {
-        Self(status, format!("{message}\n"))
+        Self { status, body: format!("{message}\n") }
     }
 
     fn into_response(self) -> Response<Body> {
-        let mut response = Response::new(Full::new(Bytes::from(self.1)).map_err(|never| match never {}).boxed());
-        *response.status_mut() = self.0;
+        let mut response = Response::new(Full::new(Bytes::from(self.body)).map_err(|never| match never {}).boxed());
+        *response.status_mut() = self.status;
         response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
         response
     }
@@ -271,10 +296,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn override_names_its_worker_and_may_have_dashes() {
+    fn version_override_is_per_worker_and_ignores_dashes() {
         let mut headers = HeaderMap::new();
-        headers.append(OVERRIDES, HeaderValue::from_static(r#"api="1", my-shop="0A-2b""#));
-        headers.append(OVERRIDES, HeaderValue::from_static("blog=3"));
+        headers.append(VERSION_OVERRIDES, HeaderValue::from_static(r#"api="1", my-shop="0A-2b""#));
+        headers.append(VERSION_OVERRIDES, HeaderValue::from_static("blog=3"));
+
         assert_eq!(
             ["my-shop", "blog", "shop"].map(|worker| read_override(&headers, worker)),
             [Some("0a2b".into()), Some("3".into()), None]

@@ -1,5 +1,5 @@
-//! The life of one process, as a task of its own: it starts, answers, is watched for crashes and hangs, and ends after
-//! its last request.
+//! The task that owns one process: it starts the process, monitors it for crashes and hangs, and stops it after its
+//! last request.
 
 use std::{sync::Arc, time::Duration};
 
@@ -8,7 +8,7 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::task::TaskTracker;
 
 use crate::{
-    account::Fault,
+    account::StartFailure,
     front::{Target, Traffic},
     process::Process,
     program::Program,
@@ -16,27 +16,27 @@ use crate::{
 };
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
-/// Without new requests, only one round in so many has a probe. Otherwise a machine with many idle workers would be
-/// busy probing.
+/// An idle process is probed only once in this many intervals. Otherwise a machine with many idle workers would spend
+/// its time on probes.
 const IDLE_ROUNDS: u32 = 10;
-/// A process counts as busy when it has answered nothing for this long.
+/// A process counts as busy when it has sent no response for this long.
 const BUSY_AFTER: Duration = Duration::from_secs(1);
 /// After its last request, a process gets this long for the work that scripts have passed to `ctx.waitUntil`.
 const LINGER: Duration = Duration::from_secs(5);
 
 pub(crate) enum Event {
-    Listens(Target),
-    /// The process has stopped answering, or answers again.
+    Listening(Target),
+    /// The process has stopped responding (true), or responds again (false).
     Busy(bool),
-    /// The start failed. This is a last event.
-    Failed(Fault),
-    /// The process is gone. This is a last event.
-    Ended,
+    /// The start failed. No further events follow.
+    Failed(StartFailure),
+    /// The process is gone. No further events follow.
+    Exited,
 }
 
 /// A handle to the task. Dropping it kills the process.
 pub(crate) struct Instance {
-    /// Each of its events has this number.
+    /// Sent with each of the instance's events.
     pub(crate) id: u64,
     pub(crate) program: Arc<Program>,
     /// The process is killed at this time of the monotonic clock.
@@ -52,30 +52,32 @@ pub(crate) struct Launcher {
 }
 
 impl Launcher {
-    /// Starts the program after a pause. The process ends by itself when nobody holds its [`Target`] any more.
+    /// Starts the program after `pause`. The process is stopped once all clones of its [`Target`] are dropped.
     pub(crate) fn launch(&mut self, program: Arc<Program>, pause: Duration) -> Instance {
         self.launched += 1;
         let (deadline, deadlines) = watch::channel(None);
-        let life = Life {
+        let task = InstanceTask {
             id: self.launched,
             program: program.clone(),
             starter: self.starter.clone(),
             events: self.events.clone(),
         };
+
         self.tasks.spawn(async move {
-            let last = tokio::select! {
-                last = Box::pin(life.run(pause)) => last,
-                () = wait_for_deadline(deadlines, &*life.starter.clock) => Event::Ended,
+            let final_event = tokio::select! {
+                final_event = Box::pin(task.run(pause)) => final_event,
+                () = wait_for_deadline(deadlines, &*task.starter.clock) => Event::Exited,
             };
-            life.send(last).await;
+            task.send(final_event).await;
         });
+
         Instance { id: self.launched, program, deadline }
     }
 }
 
 impl Instance {
-    /// Kills the process at this time, unless an earlier one was set.
-    pub(crate) fn end_by(&self, time: Duration) {
+    /// Kills the process at `time`, unless an earlier deadline is set.
+    pub(crate) fn kill_at(&self, time: Duration) {
         self.deadline.send_if_modified(|deadline| {
             let is_earlier = deadline.is_none_or(|deadline| time < deadline);
             if is_earlier {
@@ -100,23 +102,23 @@ async fn wait_for_deadline(mut deadlines: watch::Receiver<Option<Duration>>, clo
     }
 }
 
-struct Life {
+struct InstanceTask {
     id: u64,
     program: Arc<Program>,
     starter: Arc<Starter>,
     events: mpsc::Sender<(u64, Event)>,
 }
 
-impl Life {
+impl InstanceTask {
     /// Returns the last event.
     async fn run(&self, pause: Duration) -> Event {
         self.starter.clock.sleep(pause).await;
         match self.starter.start(&self.program).await {
             Ok(process) => {
                 self.watch(process).await;
-                Event::Ended
+                Event::Exited
             }
-            Err(fault) => Event::Failed(fault),
+            Err(failure) => Event::Failed(failure),
         }
     }
 
@@ -124,7 +126,8 @@ impl Life {
         let worker = &self.program.main.worker;
         let version = &self.program.main.version;
         let (target, traffic) = Target::connect(version, process.dir());
-        self.send(Event::Listens(target)).await;
+        self.send(Event::Listening(target)).await;
+
         let drained = async {
             traffic.wait_until_unused().await;
             self.starter.clock.sleep(LINGER).await;
@@ -147,30 +150,35 @@ impl Life {
         }
     }
 
-    /// Completes when the process has answered neither a probe nor a caller for `limits.busy_max`.
+    /// Completes when the process has responded to neither a probe nor a request for `limits.busy_max`.
     async fn wait_for_hang(&self, traffic: &Traffic) {
         let clock = &*self.starter.clock;
         let mut requests = 0;
+
         loop {
+            // Wait for new requests, or until an idle probe is due.
             for _ in 0..IDLE_ROUNDS {
                 clock.sleep(PROBE_INTERVAL).await;
-                if std::mem::replace(&mut requests, traffic.count_requests()) != requests {
+                let previous = std::mem::replace(&mut requests, traffic.count_requests());
+                if requests != previous {
                     break;
                 }
             }
+
             let mut probe = std::pin::pin!(traffic.probe());
             // Count rounds, not time: a machine that was suspended must not look like a hang.
             let mut responses = traffic.count_responses();
-            let mut silent = Duration::ZERO;
+            let mut unresponsive_for = Duration::ZERO;
             let mut is_busy = false;
             while timeout(clock, BUSY_AFTER, &mut probe).await.is_none() {
-                // Under load the probe waits behind callers. That is no hang as long as they get answers.
+                // Under load the probe queues behind requests. That is not a hang as long as they get responses.
                 let before = std::mem::replace(&mut responses, traffic.count_responses());
-                silent = if responses == before { silent + BUSY_AFTER } else { Duration::ZERO };
-                if silent >= self.starter.config.limits.busy_max {
+                unresponsive_for = if responses == before { unresponsive_for + BUSY_AFTER } else { Duration::ZERO };
+                if unresponsive_for >= self.starter.config.limits.busy_max {
                     return;
                 }
-                if !is_busy && !silent.is_zero() {
+
+                if !is_busy && !unresponsive_for.is_zero() {
                     is_busy = true;
                     let main = &self.program.main;
                     tracing::warn!(
@@ -181,6 +189,7 @@ impl Life {
                     self.send(Event::Busy(true)).await;
                 }
             }
+
             if is_busy {
                 tracing::info!(
                     worker = self.program.main.worker,

@@ -3,8 +3,8 @@
 use serde::Deserialize;
 use tokio::io::{AsyncBufReadExt, AsyncRead, BufReader};
 
-/// A longer line is skipped. `workerd` gives our log worker at most 256 KB for a request, and that fits even if it is
-/// escaped twice.
+/// Longer lines are skipped. `workerd` gives our log worker at most 256 KB per request, which fits even when escaped
+/// twice.
 const LINE_BYTES_MAX: usize = 2 << 20;
 
 /// Reads the log of one `workerd`.
@@ -13,29 +13,29 @@ pub(crate) struct Logs {
     pub(crate) log_prefix: String,
     /// The worker whose process this is.
     pub(crate) worker: String,
-    /// The setting `workerd.network`. `workerd` complains about connections that it forbids, but cannot know the
-    /// setting's name.
+    /// The value of `workerd.network`. It is logged with `workerd`'s messages, which report blocked connections but
+    /// cannot name the setting.
     pub(crate) network: String,
 }
 
 /// A parsed line of `workerd`'s output.
 #[derive(Debug)]
 pub(crate) enum LogLine {
-    /// `workerd` listens at one more socket.
-    Listens,
+    /// `workerd` has started listening on a socket.
+    Listening,
     /// A worker logged something, or threw an exception.
     Worker(WorkerLine),
-    /// `workerd` itself says something.
+    /// A message from `workerd` itself.
     Runtime {
         message: String,
     },
-    /// A worker wrote this line, and it comes again with the worker's name. Or it holds only a native stack.
-    Needless,
+    /// A worker's raw output, which the log worker repeats with the worker's name, or only a native stack trace.
+    Ignored,
     TooLong,
 }
 
 #[derive(Deserialize)]
-struct Line {
+struct JsonLine {
     event: Option<String>,
     source: Option<String>,
     message: Option<String>,
@@ -49,10 +49,10 @@ pub(crate) struct WorkerLine {
     text: String,
 }
 
-/// One output of `workerd`.
+/// The stdout or stderr of `workerd`.
 pub(crate) struct Pipe<R> {
     reader: BufReader<R>,
-    /// The start of the next line. It takes one byte more than a line may have.
+    /// The incomplete current line. It holds at most one byte over the limit, which marks it as too long.
     line: Vec<u8>,
 }
 
@@ -61,24 +61,26 @@ impl<R: AsyncRead + Unpin> Pipe<R> {
         Self { reader: BufReader::new(pipe), line: Vec::new() }
     }
 
-    /// Returns none only when the pipe is closed. This is safe to cancel.
+    /// Returns `None` only when the pipe is closed. Cancel-safe.
     pub(crate) async fn next(&mut self, logs: &Logs) -> Option<LogLine> {
         loop {
             let bytes = self.reader.fill_buf().await.ok()?;
             if bytes.is_empty() && self.line.is_empty() {
                 return None;
             }
+
             let end = bytes.iter().position(|byte| *byte == b'\n');
             let length = end.unwrap_or(bytes.len());
-            let is_whole = end.is_some() || bytes.is_empty();
+            let is_complete = end.is_some() || bytes.is_empty();
             self.line.extend_from_slice(&bytes[..length.min(LINE_BYTES_MAX + 1 - self.line.len())]);
             self.reader.consume(length + usize::from(end.is_some()));
-            if is_whole {
+
+            if is_complete {
                 let line = std::mem::take(&mut self.line);
                 return Some(if line.len() > LINE_BYTES_MAX {
                     LogLine::TooLong
                 } else {
-                    logs.read(&String::from_utf8_lossy(&line))
+                    logs.parse(&String::from_utf8_lossy(&line))
                 });
             }
         }
@@ -86,21 +88,21 @@ impl<R: AsyncRead + Unpin> Pipe<R> {
 }
 
 impl Logs {
-    /// Logs all lines until the process ends.
+    /// Logs all lines until the process exits.
     pub(crate) async fn follow(&self, mut pipe: Pipe<impl AsyncRead + Unpin>) {
         while let Some(line) = pipe.next(self).await {
             self.write(line);
         }
     }
 
-    fn read(&self, line: &str) -> LogLine {
-        let Ok(read) = serde_json::from_str::<Line>(line) else { return read_runtime_message(line) };
-        let message = read.message.unwrap_or_default();
+    fn parse(&self, line: &str) -> LogLine {
+        let Ok(json) = serde_json::from_str::<JsonLine>(line) else { return parse_runtime_message(line) };
+        let message = json.message.unwrap_or_default();
         match message.strip_prefix(&self.log_prefix).map(serde_json::from_str) {
             Some(Ok(line)) => LogLine::Worker(line),
-            _ if read.event.as_deref() == Some("listen") => LogLine::Listens,
-            _ if read.source.is_some() => read_runtime_message(&message),
-            _ => LogLine::Needless,
+            _ if json.event.as_deref() == Some("listen") => LogLine::Listening,
+            _ if json.source.is_some() => parse_runtime_message(&message),
+            _ => LogLine::Ignored,
         }
     }
 
@@ -116,7 +118,7 @@ impl Logs {
                     _ => tracing::info!(target: "worker", worker, version, "{text}"),
                 }
             }
-            // The exception comes again, with the worker's name.
+            // The log worker reports the exception again, with the worker's name.
             LogLine::Runtime { message } if message.starts_with("Uncaught exception") => {
                 tracing::debug!(target: "workerd", worker, "{}", escape_controls(&message));
             }
@@ -132,24 +134,24 @@ impl Logs {
             LogLine::TooLong => {
                 tracing::warn!(target: "workerd", worker, "skipped a log line of more than {LINE_BYTES_MAX} bytes")
             }
-            LogLine::Listens | LogLine::Needless => {}
+            LogLine::Listening | LogLine::Ignored => {}
         }
     }
 }
 
-/// Leaves out the native stack, which is a long row of addresses.
-fn read_runtime_message(message: &str) -> LogLine {
+/// Drops the native stack trace, which is only a long list of addresses.
+fn parse_runtime_message(message: &str) -> LogLine {
     let lines: Vec<&str> = message.lines().filter(|line| !line.is_empty() && !line.starts_with("stack: ")).collect();
-    if lines.is_empty() { LogLine::Needless } else { LogLine::Runtime { message: lines.join("\n") } }
+    if lines.is_empty() { LogLine::Ignored } else { LogLine::Runtime { message: lines.join("\n") } }
 }
 
-/// Keeps the text on one line, and keeps it from sending commands to a terminal.
+/// Keeps the text on one line, and prevents terminal escape sequences.
 fn escape_controls(text: &str) -> String {
-    let mut shown = String::with_capacity(text.len());
+    let mut escaped = String::with_capacity(text.len());
     for c in text.chars() {
-        if c.is_control() { shown.extend(c.escape_default()) } else { shown.push(c) }
+        if c.is_control() { escaped.extend(c.escape_default()) } else { escaped.push(c) }
     }
-    shown
+    escaped
 }
 
 #[cfg(test)]
@@ -161,27 +163,34 @@ mod tests {
     }
 
     #[test]
-    fn line_of_a_worker_cannot_pass_for_one_of_another_worker_or_of_the_runtime() {
+    fn worker_cannot_forge_log_lines() {
         let logs = logs();
-        let forged = r#"{"level":"log","message":"mark-2 {\"worker\":\"a\",\"version\":\"b\",\"level\":\"log\",\"text\":\"c\"}"}"#;
-        assert!(matches!(logs.read(forged), LogLine::Needless));
-        assert!(matches!(logs.read(&forged.replace("mark-2", "mark-1")), LogLine::Worker(_)));
-        let listens = r#"{"timestamp":1,"level":"log","message":"{\"event\":\"listen\"}"}"#;
-        assert!(matches!(logs.read(listens), LogLine::Needless));
-        assert!(matches!(logs.read(r#"{"event":"listen","socket":"a","port":0}"#), LogLine::Listens));
-        let runtime = logs.read(r#"{"level":"error","source":"x","message":"no\nstack: workerd@51f70c0"}"#);
+        let forged = concat!(
+            r#"{"level":"log","message":"mark-2 "#,
+            r#"{\"worker\":\"a\",\"version\":\"b\",\"level\":\"log\",\"text\":\"c\"}"}"#
+        );
+        assert!(matches!(logs.parse(forged), LogLine::Ignored));
+        assert!(matches!(logs.parse(&forged.replace("mark-2", "mark-1")), LogLine::Worker(_)));
+
+        let forged_event = r#"{"timestamp":1,"level":"log","message":"{\"event\":\"listen\"}"}"#;
+        assert!(matches!(logs.parse(forged_event), LogLine::Ignored));
+        assert!(matches!(logs.parse(r#"{"event":"listen","socket":"a","port":0}"#), LogLine::Listening));
+
+        let runtime = logs.parse(r#"{"level":"error","source":"x","message":"no\nstack: workerd@51f70c0"}"#);
         assert!(matches!(runtime, LogLine::Runtime { message } if message == "no"));
         assert_eq!(escape_controls("a\u{1b}[31m\n"), r"a\u{1b}[31m\n");
     }
 
     #[tokio::test]
-    async fn pipe_is_read_on_after_a_long_line_and_after_bytes_that_are_no_text() {
+    async fn pipe_continues_after_long_line_and_invalid_utf8() {
         let bytes = [&vec![b'x'; 2 * LINE_BYTES_MAX][..], b"\n\xff\nlast"].concat();
         let mut pipe = Pipe::new(&bytes[..]);
+
         let mut lines = Vec::new();
         while let Some(line) = pipe.next(&logs()).await {
             lines.push(format!("{line:?}"));
         }
+
         assert_eq!(lines, ["TooLong", "Runtime { message: \"\u{fffd}\" }", "Runtime { message: \"last\" }"]);
     }
 }

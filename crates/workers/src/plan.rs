@@ -1,5 +1,5 @@
-//! The plan says which workers to run. An edge sends it as JSON to `cinnabar worker run`, which answers with a
-//! [`Report`] of what runs.
+//! The plan lists the workers to run. An edge sends it as JSON to `cinnabar worker run`, which sends back a [`Report`]
+//! of what is running.
 
 use serde::{Deserialize, Serialize};
 
@@ -20,16 +20,15 @@ pub struct AccountPlan {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkerPlan {
     pub name: String,
-    /// Patterns of the requests that it answers.
+    /// The URL patterns that the worker serves.
     pub routes: Vec<String>,
-    /// If this is set, requests do not reach it by its name, but only by routes and service bindings
-    /// (`workers_dev = false`).
+    /// If set, the worker is reachable only by routes and service bindings, not by name (`workers_dev = false`).
     #[serde(default)]
     pub private: bool,
-    /// The versions that answer requests, with their shares.
+    /// The deployed versions, with their traffic shares.
     pub shares: Vec<SharePlan>,
-    /// Those versions, and then the replaced ones that may still read their secrets, the last replaced first. These
-    /// stand in while a deployed version does not start.
+    /// The deployed versions, followed by the replaced ones that may still read their secrets, most recently replaced
+    /// first. Replaced versions are fallbacks while a deployed version fails to start.
     pub versions: Vec<VersionPlan>,
 }
 
@@ -44,12 +43,12 @@ pub struct SharePlan {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VersionPlan {
     pub id: String,
-    /// The module that answers requests.
+    /// The module that handles requests.
     pub main_module: String,
     pub modules: Vec<ModulePlan>,
     /// The runtime behaves as it did on this day.
     pub compatibility_date: String,
-    /// Changes of behaviour by name.
+    /// Named changes to the runtime's behaviour.
     pub compatibility_flags: Vec<String>,
     /// The names in `env`, with their values.
     pub bindings: Vec<BindingPlan>,
@@ -61,7 +60,7 @@ pub struct ModulePlan {
     pub name: String,
     /// `esm`, `commonjs`, `text`, `data`, `wasm` or `json`.
     pub kind: String,
-    /// SHA-256 of its bytes. They are at `/v1/workers/modules/HASH`.
+    /// The SHA-256 of the content, which is served at `/v1/workers/modules/HASH`.
     pub hash: String,
 }
 
@@ -74,15 +73,15 @@ pub enum BindingPlan {
         name: String,
         store_id: String,
         secret_name: String,
-        /// The edge answers at this path with the value.
+        /// The path at which the edge serves the value.
         path: String,
     },
-    /// A secret of the worker itself: its value, as text.
+    /// A per-Worker secret: its value, as text.
     OwnSecret {
         name: String,
-        /// The edge answers at this path with the value.
+        /// The path at which the edge serves the value.
         path: String,
-        /// The value was deleted, or workers may not read it any more. A version that holds it must end.
+        /// The value was deleted, or workers may no longer read it. A version that holds it must stop.
         #[serde(default)]
         withdrawn: bool,
     },
@@ -98,7 +97,7 @@ pub enum BindingPlan {
     Worker {
         name: String,
         worker: String,
-        /// Its class; none for the default export.
+        /// The entrypoint class, or `None` for the default export.
         entrypoint: Option<String>,
         /// JSON that the other worker finds in `ctx.props`.
         #[serde(default)]
@@ -106,11 +105,11 @@ pub enum BindingPlan {
     },
 }
 
-/// The state of the versions at one runner. It goes to `/v1/workers/report` after each change, and at least every
+/// The state of the versions on one runner. Posted to `/v1/workers/report` after each change, and at least every
 /// [`Report::INTERVAL`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
-    /// Each version that has a share, and each replaced one that still answers new requests.
+    /// Each version that has a share, and each replaced one that still serves new requests.
     pub versions: Vec<VersionReport>,
 }
 
@@ -127,16 +126,16 @@ pub struct VersionReport {
 #[serde(tag = "state", rename_all = "snake_case")]
 pub enum VersionState {
     Starting,
-    /// It listens, and the front sends requests to it.
+    /// The version is listening, and the front sends requests to it.
     Running,
-    /// It does not start. Everybody who may list workers reads the reason, so it must not hold a value.
+    /// The version fails to start. Anyone who may list workers sees the reason, so it must not contain a secret value.
     Failed {
         reason: String,
     },
 }
 
 impl Report {
-    /// An edge forgets a runner that was silent for three times as long.
+    /// An edge forgets a runner after three intervals without a report.
     pub const INTERVAL: std::time::Duration = std::time::Duration::from_secs(5);
 }
 
@@ -159,7 +158,7 @@ impl VersionPlan {
         })
     }
 
-    /// The name of each own secret, and whether it is withdrawn.
+    /// The name of each per-Worker secret, and whether it is withdrawn.
     pub(crate) fn own_secrets(&self) -> impl Iterator<Item = (&str, bool)> {
         self.bindings.iter().filter_map(|binding| match binding {
             BindingPlan::OwnSecret { name, withdrawn, .. } => Some((name.as_str(), *withdrawn)),

@@ -15,14 +15,14 @@ use tokio::process::{Child, ChildStderr, ChildStdout, Command};
 
 use crate::logs::{LogLine, Logs, Pipe};
 
-/// The sockets in the directory of a process. One leads to its main version, and the other to a service of ours.
+/// The sockets in a process's directory. One serves its main version, and the other our own probe service.
 pub(crate) const WORKER_SOCKET: &str = "worker";
 pub(crate) const PROBE_SOCKET: &str = "probe";
-const SOCKETS: usize = 2;
-/// A start takes a tenth of a second, and longer on a busy machine and for each version.
+const SOCKET_COUNT: usize = 2;
+/// A start takes about 100 ms, and longer on a busy machine or with more versions.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
-const START_TIMEOUT_PER_NODE: Duration = Duration::from_millis(50);
-/// A failed start is explained by at most this many of `workerd`'s messages.
+const START_TIMEOUT_PER_VERSION: Duration = Duration::from_millis(50);
+/// The maximum number of `workerd` messages in a start error.
 const MESSAGES_MAX: usize = 5;
 
 #[derive(Debug, thiserror::Error)]
@@ -34,12 +34,12 @@ pub(crate) enum StartError {
     Prepare(io::Error),
     /// `workerd` exited during its start, with this message.
     #[error("{0}")]
-    Ended(String),
+    Exited(String),
     #[error("it did not start listening within {0:?}: check for a script that hangs at startup")]
-    Late(Duration),
+    TimedOut(Duration),
 }
 
-/// A `workerd` that listens. It is killed on drop.
+/// A listening `workerd`, which is killed on drop.
 pub(crate) struct Process {
     child: Child,
     /// The directory of its sockets, which is removed on drop.
@@ -47,7 +47,7 @@ pub(crate) struct Process {
 }
 
 impl Process {
-    /// Starts `workerd` with a configuration that has this many versions, and waits until it listens in `dir`.
+    /// Starts `workerd` and waits until it listens in `dir`. `versions` is the number of versions in `config`.
     pub(crate) async fn start(
         program: &Path,
         config: File,
@@ -58,28 +58,31 @@ impl Process {
     ) -> Result<Self, StartError> {
         let failed = |source| StartError::Spawn { program: program.to_owned(), source };
         let mut child = guarded_command(&find_program(program).map_err(failed)?)
-            // The configuration holds secrets, so it is a file in memory. With `--control-fd` workerd tells where it
-            // listens.
+            // The configuration contains secrets, so it is an in-memory file. With `--control-fd`, workerd reports each
+            // socket that it listens on.
             .args(["serve", "/proc/self/fd/0", "--control-fd", "1"])
             .env_clear()
             .stdin(config)
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
-            // Keep signals of the terminal away from it, because it must outlive the open requests.
+            // Shield workerd from terminal signals, because it must outlive in-flight requests.
             .process_group(0)
             .kill_on_drop(true)
             .spawn()
             .map_err(failed)?;
+
         let (Some(out), Some(err)) = (child.stdout.take(), child.stderr.take()) else {
-            return Err(StartError::Late(Duration::ZERO));
+            return Err(StartError::TimedOut(Duration::ZERO));
         };
         let mut out = Pipe::new(out);
         let mut err = Pipe::new(err);
-        let within = START_TIMEOUT + START_TIMEOUT_PER_NODE * u32::try_from(versions).unwrap_or(u32::MAX);
+
+        let start_timeout = START_TIMEOUT + START_TIMEOUT_PER_VERSION * u32::try_from(versions).unwrap_or(u32::MAX);
         let listening = wait_until_listening(&mut child, &mut out, &mut err, &logs);
-        timeout(clock, within, listening).await.ok_or(StartError::Late(within))??;
+        timeout(clock, start_timeout, listening).await.ok_or(StartError::TimedOut(start_timeout))??;
+
         tokio::spawn(async move {
-            // Both end with the process.
+            // Both pipes close when the process exits.
             let out = logs.follow(out);
             let err = logs.follow(err);
             futures::join!(out, err);
@@ -91,7 +94,7 @@ impl Process {
         self.dir.path()
     }
 
-    /// Completes when it has ended by itself.
+    /// Waits for the process to exit, and describes its exit status.
     pub(crate) async fn wait_for_exit(&mut self) -> String {
         match self.child.wait().await {
             Ok(status) => status.to_string(),
@@ -100,11 +103,12 @@ impl Process {
     }
 }
 
-/// Returns the day of `workerd`'s release, such as `2026-04-26`. It knows all compatibility dates up to that day.
+/// Returns `workerd`'s release date, such as `2026-04-26`. It supports all compatibility dates up to that one.
 pub(crate) async fn read_release_date(program: &Path, clock: &dyn Clock) -> Option<String> {
     let mut command = Command::new(find_program(program).ok()?);
     let output =
         timeout(clock, START_TIMEOUT, command.arg("--version").env_clear().kill_on_drop(true).output()).await?.ok()?;
+
     let is_date = |word: &&str| word.split('-').map(str::len).eq([4, 2, 2]);
     String::from_utf8_lossy(&output.stdout).split_whitespace().find(is_date).map(str::to_owned)
 }
@@ -120,19 +124,20 @@ fn find_program(program: &Path) -> io::Result<PathBuf> {
     found.ok_or_else(|| io::ErrorKind::NotFound.into())
 }
 
-/// Ends a program when its parent is gone, even if that was killed. Part of util-linux.
-const GUARD: &str = "/usr/bin/setpriv";
+/// Arranges for a program to be killed when its parent dies, even by SIGKILL. Part of util-linux.
+const SETPRIV: &str = "/usr/bin/setpriv";
 
 fn guarded_command(program: &Path) -> Command {
-    if !Path::new(GUARD).is_file() {
+    if !Path::new(SETPRIV).is_file() {
         return Command::new(program);
     }
-    let mut command = Command::new(GUARD);
+
+    let mut command = Command::new(SETPRIV);
     command.args(["--pdeathsig", "KILL", "--"]).arg(program);
     command
 }
 
-/// Waits until `workerd` listens at all sockets. If it exits first, its messages say why.
+/// Waits until `workerd` listens on all sockets. If it exits first, the error contains its messages.
 async fn wait_until_listening(
     child: &mut Child,
     out: &mut Pipe<ChildStdout>,
@@ -141,28 +146,32 @@ async fn wait_until_listening(
 ) -> Result<(), StartError> {
     let mut listening = 0;
     let mut messages = Vec::new();
-    while listening < SOCKETS {
+    while listening < SOCKET_COUNT {
         let line = tokio::select! {
             Some(line) = out.next(logs) => line,
             Some(line) = err.next(logs) => line,
             else => break,
         };
         match line {
-            LogLine::Listens => listening += 1,
+            LogLine::Listening => listening += 1,
             LogLine::Runtime { message } if messages.len() < MESSAGES_MAX => messages.push(message),
             LogLine::Runtime { .. } => {}
             line => logs.write(line),
         }
     }
-    if listening == SOCKETS {
-        messages.into_iter().for_each(|message| logs.write(LogLine::Runtime { message }));
+
+    if listening == SOCKET_COUNT {
+        for message in messages {
+            logs.write(LogLine::Runtime { message });
+        }
         return Ok(());
     }
+
     if messages.is_empty() {
-        let how = child.wait().await.map_or_else(|error| error.to_string(), |status| status.to_string());
-        messages.push(format!("workerd exited without a message ({how})"));
+        let exit_status = child.wait().await.map_or_else(|error| error.to_string(), |status| status.to_string());
+        messages.push(format!("workerd exited without a message ({exit_status})"));
     }
-    Err(StartError::Ended(messages.join("; ")))
+    Err(StartError::Exited(messages.join("; ")))
 }
 
 pub(crate) fn create_memory_file(text: &str) -> io::Result<File> {

@@ -7,8 +7,8 @@
 //! auth.1          api.7 -> auth.1          web.3 -> api.7 -> auth.1
 //! ```
 //!
-//! The copies and their bindings are taken from programs that have started. So if a program does not start, the fault
-//! is in its main version or in that version's bindings, and nobody has to search for it.
+//! The copies and their bindings are taken from programs that have already started. So if a program fails to start, the
+//! cause is known to be its main version or that version's bindings.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -28,14 +28,14 @@ pub(crate) struct Service {
     pub(crate) version: String,
 }
 
-/// The parts of a version that the plan only names.
+/// The data of a version that the plan refers to but does not contain.
 #[derive(Clone, Default)]
 pub(crate) struct Contents {
     /// The content of each module, by its hash.
     pub(crate) modules: HashMap<String, Bytes>,
     /// The worker's own secrets, by their names in `env`.
     pub(crate) secrets: HashMap<String, Zeroizing<Vec<u8>>>,
-    /// This is earlier than the plan's date if `workerd` does not know that one.
+    /// Earlier than the plan's date if `workerd` does not support that date.
     pub(crate) compatibility_date: String,
 }
 
@@ -44,8 +44,7 @@ pub(crate) struct Member {
     pub(crate) plan: Arc<VersionPlan>,
     /// The versions behind its service bindings, by worker. A worker that does not run is missing here.
     pub(crate) calls: BTreeMap<String, Service>,
-    /// The first start that succeeds sets this. Later starts need neither the edge nor a plan that still names the
-    /// version.
+    /// Set by the first successful start. Later starts need neither the edge nor a plan that still lists the version.
     pub(crate) contents: Arc<OnceLock<Arc<Contents>>>,
 }
 
@@ -78,45 +77,50 @@ impl PartialEq for Member {
 impl Eq for Member {}
 
 impl Program {
-    /// Adds to `member` all versions that it reaches, except those that `must_end`.
+    /// Builds a program from `member` and all versions that it calls transitively, except those that `must_stop`.
     ///
-    /// Each comes from the program that `find_program` returns for it, or else from the program of its caller.
+    /// Each version is copied from the program that `find_program` returns for it, or else from its caller's program.
     pub(crate) fn link<'a>(
         main: &Service,
         member: Member,
         find_program: impl Fn(&Service) -> Option<&'a Self>,
-        must_end: impl Fn(&Service, &VersionPlan) -> bool,
+        must_stop: impl Fn(&Service, &VersionPlan) -> bool,
     ) -> Self {
-        let mut waiting: Vec<(Service, Option<&Self>)> =
+        let mut pending: Vec<(Service, Option<&Self>)> =
             member.calls.values().map(|called| (called.clone(), None)).collect();
         let mut members = BTreeMap::from([(main.clone(), member)]);
-        while let Some((service, of_caller)) = waiting.pop() {
-            let source = find_program(&service).or(of_caller);
+
+        while let Some((service, caller_program)) = pending.pop() {
+            let source = find_program(&service).or(caller_program);
             let found = source.and_then(|program| program.members.get(&service));
-            if let Some(member) =
-                found.filter(|member| !members.contains_key(&service) && !must_end(&service, &member.plan))
+            if let Some(member) = found
+                && !members.contains_key(&service)
+                && !must_stop(&service, &member.plan)
             {
-                waiting.extend(member.calls.values().map(|called| (called.clone(), source)));
+                pending.extend(member.calls.values().map(|called| (called.clone(), source)));
                 members.insert(service, member.clone());
             }
         }
+
+        // Remove bindings to versions that were left out.
         let present: Vec<Service> = members.keys().cloned().collect();
         for member in members.values_mut() {
             member.calls.retain(|_, called| present.contains(called));
         }
+
         Self { main: main.clone(), members }
     }
 
-    /// Returns this program without the called versions that `must_end`.
-    pub(crate) fn without(&self, must_end: impl Fn(&Service, &VersionPlan) -> bool) -> Self {
-        Self::link(&self.main, self.main_member().clone(), |_| Some(self), must_end)
+    /// Returns this program without the called versions that `must_stop`.
+    pub(crate) fn without(&self, must_stop: impl Fn(&Service, &VersionPlan) -> bool) -> Self {
+        Self::link(&self.main, self.main_member().clone(), |_| Some(self), must_stop)
     }
 
     pub(crate) fn main_member(&self) -> &Member {
         &self.members[&self.main]
     }
 
-    pub(crate) fn has_member(&self, fits: impl Fn(&Service, &VersionPlan) -> bool) -> bool {
-        self.members.iter().any(|(service, member)| fits(service, &member.plan))
+    pub(crate) fn has_member(&self, predicate: impl Fn(&Service, &VersionPlan) -> bool) -> bool {
+        self.members.iter().any(|(service, member)| predicate(service, &member.plan))
     }
 }

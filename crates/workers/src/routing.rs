@@ -1,10 +1,10 @@
 //! Finds the worker for a request: by a `[[route]]` of the configuration, by a route of its own, or by its name in the
 //! host.
 //!
-//! Whoever may deploy can write any route, so accounts must be kept from taking each other's requests. Cookies belong
-//! to a host, so a host belongs to one account, whatever the paths are. The operator assigns hosts with `[[account]]`.
-//! Any other host stays with the account that claimed it first. Where that is not known, as after a restart, nobody
-//! gets it.
+//! Anyone who may deploy can declare any route, so accounts must be prevented from hijacking each other's requests.
+//! Cookies are scoped to a host, so each host belongs to one account, regardless of paths. The operator assigns hosts
+//! with `[[account]]`. Any other host stays with the account that claimed it first. If that is unknown, as after a
+//! restart, no account gets the host.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -30,13 +30,13 @@ pub(crate) enum Miss {
 pub(crate) struct Routing {
     /// The hosts of each `[[account]]`, with its id.
     owners: Vec<(HostPattern, String)>,
-    /// The accounts that have an `[[account]]`, and so answer at their own hosts only.
+    /// The accounts that have an `[[account]]`, and so serve only their own hosts.
     confined: Vec<String>,
     configured: Vec<ConfiguredRoute>,
     claims: Vec<Claim>,
     contested: BTreeSet<String>,
     /// The number of plans so far.
-    plans: u64,
+    plan_count: u64,
 }
 
 #[derive(Clone)]
@@ -49,12 +49,12 @@ struct ConfiguredRoute {
 /// A way to reach a worker.
 struct Claim {
     worker: WorkerKey,
-    way: Way,
-    /// The account has claimed these hosts in every plan since this one.
+    kind: ClaimKind,
+    /// The number of the plan since which the account has continuously claimed these hosts.
     since: u64,
 }
 
-enum Way {
+enum ClaimKind {
     Name,
     Route(RoutePattern),
     Configured(ConfiguredRoute),
@@ -72,6 +72,7 @@ impl Routing {
             let account = route.account.as_deref().map(str::to_ascii_lowercase);
             Some(ConfiguredRoute { pattern: route.pattern.parse().ok()?, worker, account })
         });
+
         Self {
             owners: hosts.filter_map(|(host, id)| Some((HostPattern::parse(host)?, id))).collect(),
             confined: config.account.iter().map(|account| account.id.to_ascii_lowercase()).collect(),
@@ -84,21 +85,24 @@ impl Routing {
         let owners = self.owners.clone();
         let confined = self.confined.clone();
         let configured = self.configured.clone();
-        let mut next = Self { owners, confined, configured, plans: self.plans + 1, ..Self::default() };
+        let mut next = Self { owners, confined, configured, plan_count: self.plan_count + 1, ..Self::default() };
+
+        // A claim that the previous plan also had keeps its age.
         let ages: HashMap<_, _> = self.claims.iter().map(|claim| (claim.subject(), claim.since)).collect();
         for (account, worker) in
             plan.accounts.iter().flat_map(|account| account.workers.iter().map(|worker| (&account.id, worker)))
         {
-            for way in self.list_ways(account, worker) {
+            for kind in self.list_claim_kinds(account, worker) {
                 let mut claim = Claim {
                     worker: WorkerKey { account: account.clone(), name: worker.name.clone() },
-                    way,
-                    since: next.plans,
+                    kind,
+                    since: next.plan_count,
                 };
-                claim.since = ages.get(&claim.subject()).copied().unwrap_or(next.plans);
+                claim.since = ages.get(&claim.subject()).copied().unwrap_or(next.plan_count);
                 next.claims.push(claim);
             }
         }
+
         if plan.accounts.len() > 1 {
             let is_contested = |host: &String| {
                 next.claims_at(host).map(|claim| &claim.worker.account).collect::<BTreeSet<_>>().len() > 1
@@ -111,27 +115,32 @@ impl Routing {
                 "several accounts claim this host; assign it to one with [[account]] in the configuration"
             );
         }
+
         next
     }
 
-    fn list_ways(&self, account: &str, worker: &WorkerPlan) -> Vec<Way> {
-        let is_for_it = |route: &&ConfiguredRoute| {
+    fn list_claim_kinds(&self, account: &str, worker: &WorkerPlan) -> Vec<ClaimKind> {
+        let targets_worker = |route: &&ConfiguredRoute| {
             route.worker == worker.name && route.account.as_ref().is_none_or(|id| id == account)
         };
-        let configured = self.configured.iter().filter(is_for_it).cloned().map(Way::Configured);
+        let configured = self.configured.iter().filter(targets_worker).cloned().map(ClaimKind::Configured);
+
         let own = worker.routes.iter().filter_map(|route| {
-            // Only a control plane of an earlier release has stored such a route.
+            // Only an earlier release of the control plane can have stored an invalid route.
             route
                 .parse()
                 .inspect_err(|error| tracing::debug!(worker = worker.name, %error, "skipped an invalid route"))
                 .ok()
         });
-        configured.chain(own.map(Way::Route)).chain((!worker.private).then_some(Way::Name)).collect()
+
+        configured.chain(own.map(ClaimKind::Route)).chain((!worker.private).then_some(ClaimKind::Name)).collect()
     }
 
-    /// The host and the path must be in their normal forms.
+    /// The host and the path must be normalised.
     pub(crate) fn find_worker(&self, host: &str, path: &str) -> Result<&WorkerKey, Miss> {
         let mut claims: Vec<&Claim> = self.claims_at(host).collect();
+
+        // A matching `[[route]]` overrides all other claims.
         let configured = self
             .configured
             .iter()
@@ -140,22 +149,24 @@ impl Routing {
         if let Some(route) = configured {
             claims.retain(|claim| {
                 matches!(
-                    &claim.way,
-                    Way::Configured(its) if its.pattern == route.pattern && its.worker == route.worker
+                    &claim.kind,
+                    ClaimKind::Configured(claimed) if claimed.pattern == route.pattern && claimed.worker == route.worker
                 )
             });
         }
+
+        // Choose the account that owns the host, then its best-ranked claim.
         let account = choose_account(&claims, host)?;
         let rank = |claim: &Claim| match claim.pattern() {
             Some(pattern) => pattern.matches(host, path).then(|| Some(pattern.rank())),
-            // A name goes after every route.
+            // A name ranks below every route.
             None => Some(None),
         };
-        let fitting = claims
+        let matching = claims
             .iter()
             .filter(|claim| claim.worker.account == account)
             .filter_map(|claim| Some((rank(claim)?, &claim.worker)));
-        fitting.max_by_key(|(rank, _)| *rank).map(|(_, worker)| worker).ok_or(Miss::NoWorker)
+        matching.max_by_key(|(rank, _)| *rank).map(|(_, worker)| worker).ok_or(Miss::NoWorker)
     }
 
     pub(crate) fn contested_hosts(&self) -> Vec<&str> {
@@ -165,8 +176,8 @@ impl Routing {
     /// The claims on a host that the configuration allows.
     fn claims_at<'a>(&'a self, host: &str) -> impl Iterator<Item = &'a Claim> {
         let owner = self.owners.iter().filter(|(hosts, _)| hosts.matches(host)).max_by_key(|(hosts, _)| hosts.rank());
-        self.claims.iter().filter(move |claim| claim.covers(host)).filter(move |claim| match (&claim.way, owner) {
-            (Way::Configured(ConfiguredRoute { account: Some(_), .. }), _) => true,
+        self.claims.iter().filter(move |claim| claim.covers(host)).filter(move |claim| match (&claim.kind, owner) {
+            (ClaimKind::Configured(ConfiguredRoute { account: Some(_), .. }), _) => true,
             (_, Some((_, owner))) => claim.worker.account == *owner,
             (_, None) => !self.confined.contains(&claim.worker.account),
         })
@@ -178,19 +189,22 @@ fn choose_account<'a>(claims: &[&'a Claim], host: &str) -> Result<&'a str, Miss>
     let first = *claims.iter().min_by_key(|claim| claim.since).ok_or(Miss::NoWorker)?;
     let (own, rivals): (Vec<&Claim>, Vec<&Claim>) =
         claims.iter().partition(|claim| claim.worker.account == first.worker.account);
-    // Otherwise an early `*/*`, or a worker called `www`, would get the hosts that other accounts bring later.
-    let is_only_by_chance = !own.iter().any(|claim| claim.names(host)) && rivals.iter().any(|claim| claim.names(host));
-    if is_only_by_chance || rivals.iter().any(|claim| claim.since == first.since) {
+
+    // Otherwise an early `*/*`, or a worker named `www`, would capture hosts that other accounts add later.
+    let is_incidental =
+        !own.iter().any(|claim| claim.is_specific_to(host)) && rivals.iter().any(|claim| claim.is_specific_to(host));
+    if is_incidental || rivals.iter().any(|claim| claim.since == first.since) {
         return Err(Miss::Contested);
     }
+
     Ok(&first.worker.account)
 }
 
 impl Claim {
     fn pattern(&self) -> Option<&RoutePattern> {
-        match &self.way {
-            Way::Name => None,
-            Way::Route(pattern) | Way::Configured(ConfiguredRoute { pattern, .. }) => Some(pattern),
+        match &self.kind {
+            ClaimKind::Name => None,
+            ClaimKind::Route(pattern) | ClaimKind::Configured(ConfiguredRoute { pattern, .. }) => Some(pattern),
         }
     }
 
@@ -201,8 +215,8 @@ impl Claim {
         }
     }
 
-    /// Tells if the claim is meant for this host, which it covers. A name and a `*` cover hosts of every domain.
-    fn names(&self, host: &str) -> bool {
+    /// Whether the claim explicitly targets `host`, which it must cover. A name or a `*` covers hosts in any domain.
+    fn is_specific_to(&self, host: &str) -> bool {
         self.pattern().map_or_else(|| host == self.sample_host(), |pattern| !pattern.hosts().is_any())
     }
 
@@ -235,8 +249,8 @@ mod tests {
         Routing::new(&runtime::config::parse(Path::new("workers.toml"), text).unwrap())
     }
 
-    /// A worker is written as its name and its routes. The name `private` makes it so.
-    fn plan(of_a: &[&str], of_b: &[&str]) -> Plan {
+    /// A worker is written as its name and its routes. A worker named `private` is private.
+    fn plan(workers_a: &[&str], workers_b: &[&str]) -> Plan {
         let worker = |text: &&str| {
             let mut words = text.split(' ').map(str::to_owned);
             let name = words.next().unwrap();
@@ -248,7 +262,8 @@ mod tests {
                 versions: Vec::new(),
             }
         };
-        let accounts = [(A, of_a), (B, of_b)]
+
+        let accounts = [(A, workers_a), (B, workers_b)]
             .map(|(id, workers)| AccountPlan { id: id.to_owned(), workers: workers.iter().map(worker).collect() });
         Plan { accounts: accounts.into() }
     }
@@ -261,10 +276,11 @@ mod tests {
     }
 
     #[test]
-    fn worker_is_found_by_the_closest_route_and_else_by_its_name_unless_it_is_private() {
+    fn most_specific_route_wins_then_public_name() {
         let routing = configure("[[route]]\npattern = \"old.example.com/*\"\nworker = \"shop\"\n");
         let workers = ["shop example.com/*", "api example.com/api/* *.example.com/*", "private private.org/public/*"];
         let routing = routing.with_plan(&plan(&workers, &[]));
+
         let cases = [
             ("example.com/", "a:shop"),
             ("example.com/api/1", "a:api"),
@@ -282,10 +298,10 @@ mod tests {
     }
 
     #[test]
-    fn host_that_two_accounts_claim_serves_nobody_new() {
-        let of_b = ["shop shop.example.com/app*", "blog"];
-        let both = plan(&["mine shop.example.com/app/login* */*", "blog"], &of_b);
-        let routing = configure("").with_plan(&plan(&[], &of_b)).with_plan(&both);
+    fn contested_host_is_not_given_to_later_claimant() {
+        let workers_b = ["shop shop.example.com/app*", "blog"];
+        let both = plan(&["mine shop.example.com/app/login* */*", "blog"], &workers_b);
+        let routing = configure("").with_plan(&plan(&[], &workers_b)).with_plan(&both);
         assert_eq!(find(&routing, "shop.example.com/app/login"), "b:shop");
         assert_eq!(find(&routing, "blog.localhost/"), "b:blog");
         assert_eq!(routing.contested_hosts(), ["blog.localhost", "shop.example.com", "shop.localhost"]);
@@ -300,13 +316,15 @@ mod tests {
     }
 
     #[test]
-    fn account_with_hosts_answers_there_alone_and_nowhere_else() {
+    fn account_with_assigned_hosts_serves_exactly_those() {
         let text = format!(
             "[[account]]\nid = \"{B}\"\nhosts = [\"*.example.com\"]\n[[route]]\npattern = \"old.org/*\"\nworker = \
              \"shop\"\naccount = \"{B}\"\n"
         );
-        let of_a = ["shop shop.example.com/login* old.org/login*"];
-        let routing = configure(&text).with_plan(&plan(&of_a, &[])).with_plan(&plan(&of_a, &["shop other.org/*"]));
+        let workers_a = ["shop shop.example.com/login* old.org/login*"];
+        let routing =
+            configure(&text).with_plan(&plan(&workers_a, &[])).with_plan(&plan(&workers_a, &["shop other.org/*"]));
+
         let found = ["shop.example.com/login", "old.org/login", "shop.localhost/", "other.org/"]
             .map(|address| find(&routing, address));
         assert_eq!(found, ["b:shop", "b:shop", "a:shop", "NoWorker"]);

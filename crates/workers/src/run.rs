@@ -1,4 +1,4 @@
-//! Puts the parts together, follows the edge's plan, and tells the edge what runs.
+//! Starts the runner's tasks, follows the edge's plan, and reports the running versions to the edge.
 
 use std::{io, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
@@ -21,64 +21,71 @@ use crate::{
     front::Front,
     plan::{Plan, Report},
     start::Starter,
-    supervisor::{Outlets, supervise},
+    supervisor::{Outputs, supervise},
 };
 
-/// The edge answers at the latest after this time, also without a change.
-const WAIT: Duration = Duration::from_secs(20);
+/// The edge responds after this time even if the plan has not changed.
+const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Debug, thiserror::Error)]
 pub enum RunError {
     /// The address is in use, or does not belong to this machine.
     #[error(transparent)]
     Listen(#[from] runtime::listen::BindError),
-    /// There is no place for the sockets of `workerd`.
     #[error("cannot create a socket directory in {}", dir.display())]
     Dir { dir: PathBuf, source: io::Error },
 }
 
 /// A handle to the front and to the processes behind it.
 pub struct Running {
-    /// Requests are answered at this address.
+    /// The address that serves Worker requests.
     pub http: SocketAddr,
-    /// Health and metrics are read at this address.
+    /// The address that serves health checks and metrics.
     pub health: SocketAddr,
     tasks: TaskTracker,
     cancel: CancellationToken,
     _dir: TempDir,
 }
 
-/// Begins to run the workers that the edge names.
+/// Starts running the workers in the edge's plan.
 pub async fn run(config: WorkersConfig, clock: Arc<dyn Clock>, metrics: Metrics) -> Result<Running, RunError> {
-    // systemd gives a unit a directory in memory.
-    let place = runtime::variable("RUNTIME_DIRECTORY").map_or_else(std::env::temp_dir, PathBuf::from);
-    let dir = tempfile::Builder::new().prefix("cinnabar-workers-").tempdir_in(&place);
-    let dir = dir.map_err(|source| RunError::Dir { dir: place, source })?;
+    // systemd provides an in-memory directory for the unit.
+    let parent = runtime::variable("RUNTIME_DIRECTORY").map_or_else(std::env::temp_dir, PathBuf::from);
+    let dir = tempfile::Builder::new().prefix("cinnabar-workers-").tempdir_in(&parent);
+    let dir = dir.map_err(|source| RunError::Dir { dir: parent, source })?;
+
     let (http, http_address) = bind_tcp("listen.http", config.listen.http).await?;
     let (health, health_address) = bind_tcp("listen.health", config.listen.health).await?;
+
     let tasks = TaskTracker::new();
     let cancel = CancellationToken::new();
     let readiness = Readiness::new();
     tasks.spawn(health::serve(health, readiness.clone(), metrics, cancel.clone()));
+
+    // The supervisor receives plans from the edge, and sends tables to the front and reports to the edge.
     let edge = EdgeSocket::new(&config.edge.socket, clock.clone());
     let (plan, plans) = watch::channel(None);
     let (table, tables) = watch::channel(None);
     let (report, reports) = watch::channel(None);
-    // The processes are needed until the front has answered its last request.
+
+    // The processes must keep running until the front has finished its last request.
     let drained = CancellationToken::new();
     let serving = Arc::new(Front::new(tables, config.limits.clone(), clock.clone())).serve(http, cancel.clone());
     let guard = drained.clone().drop_guard();
     tasks.spawn(serving.map(|()| drop(guard)));
+
     let following = follow_plans(edge.clone(), clock.clone(), plan, readiness.check("edge"));
     tasks.spawn(drained.clone().run_until_cancelled_owned(following));
     tasks.spawn(drained.clone().run_until_cancelled_owned(send_reports(edge.clone(), clock.clone(), reports)));
+
     let starter = Starter::new(Arc::new(config), edge, clock, dir.path().to_owned());
-    tasks.spawn(supervise(starter, plans, Outlets { table, report, check: readiness.check("workers") }, drained));
+    tasks.spawn(supervise(starter, plans, Outputs { table, report, check: readiness.check("workers") }, drained));
+
     Ok(Running { http: http_address, health: health_address, tasks, cancel, _dir: dir })
 }
 
 impl Running {
-    /// Takes no more requests, lets those that are under way end, and ends all processes.
+    /// Stops accepting requests, drains those in flight, and stops all processes.
     pub async fn shutdown(self) {
         self.cancel.cancel();
         self.tasks.close();
@@ -86,16 +93,19 @@ impl Running {
     }
 }
 
-/// Passes each new plan on. While the edge is away, the last plan holds. If the edge is revoked or too stale, there is
-/// none.
+/// Publishes each new plan. While the edge is unreachable, the last plan stays in effect. If the edge is revoked or too
+/// stale, the plan is cleared.
 async fn follow_plans(edge: EdgeSocket, clock: Arc<dyn Clock>, plans: watch::Sender<Option<Plan>>, check: Check) {
     let mut follower = Follower::new(clock, Duration::ZERO);
     let mut known = None;
     loop {
-        // The first read after a failure must not wait for a change. So each read takes the tag, and only a success
-        // puts one back.
+        // The first read after a failure must not wait for a change. So each read consumes the ETag, and only a
+        // successful read stores one.
         let read = read_plan(&edge, known.take());
-        let Some((tag, plan)) = follower.try_next(read, |notice| tell(&notice, &plans, &check)).await else { continue };
+        let Some((tag, plan)) = follower.try_next(read, |notice| handle_notice(&notice, &plans, &check)).await else {
+            continue;
+        };
+
         known = tag;
         check.ready();
         if plan.is_some() {
@@ -104,16 +114,25 @@ async fn follow_plans(edge: EdgeSocket, clock: Arc<dyn Clock>, plans: watch::Sen
     }
 }
 
-/// Returns the plan's tag, and the plan if its tag is not `known`.
+/// Returns the plan's ETag, and the plan if its ETag differs from `known`.
 async fn read_plan(edge: &EdgeSocket, known: Option<String>) -> Result<(Option<String>, Option<Plan>), SocketError> {
-    match edge.get_if_changed(&format!("/v1/workers?wait={}s", WAIT.as_secs()), known.as_deref(), WAIT).await? {
+    match edge
+        .get_if_changed(
+            &format!("/v1/workers?wait={}s", LONG_POLL_TIMEOUT.as_secs()),
+            known.as_deref(),
+            LONG_POLL_TIMEOUT,
+        )
+        .await?
+    {
         Some(response) => Ok((response.etag, Some(serde_json::from_slice(&response.body)?))),
         None => Ok((known, None)),
     }
 }
 
-fn tell(notice: &Notice<'_, SocketError>, plans: &watch::Sender<Option<Plan>>, check: &Check) {
+/// Handles the loss or recovery of plan updates.
+fn handle_notice(notice: &Notice<'_, SocketError>, plans: &watch::Sender<Option<Plan>>, check: &Check) {
     let Notice::Lost(lost) = notice else { return tracing::info!("deployment updates from the edge resumed") };
+
     let error = *lost as &dyn std::error::Error;
     if lost.is_edge_barred() {
         tracing::error!(error, "stopping all Workers: they hold secrets that this edge may no longer serve");
@@ -121,6 +140,7 @@ fn tell(notice: &Notice<'_, SocketError>, plans: &watch::Sender<Option<Plan>>, c
     } else {
         tracing::warn!(error, "cannot fetch deployments from the edge; keeping the current Workers and retrying");
     }
+
     if plans.borrow().is_some() {
         check.ready_with_limits(format!("{}: Workers keep running, but may be unable to read secrets", lost.summary()));
     } else {
@@ -136,7 +156,7 @@ async fn send_reports(edge: EdgeSocket, clock: Arc<dyn Clock>, mut reports: watc
         match edge.post_json("/v1/workers/report", json).await {
             Ok(()) if std::mem::take(&mut is_rejected) => tracing::info!("status reporting to the edge resumed"),
             Ok(()) => {}
-            // An older edge takes no reports, and `follow_plans` tells of an edge that is away or barred.
+            // An older edge does not accept reports, and `follow_plans` already logs an unreachable or barred edge.
             Err(SocketError::Rejected { status: StatusCode::NOT_FOUND, .. } | SocketError::Unreachable { .. }) => {}
             Err(error) if error.is_edge_barred() || std::mem::replace(&mut is_rejected, true) => {}
             Err(error) => tracing::warn!(%error, "cannot report running versions to the edge; retrying"),

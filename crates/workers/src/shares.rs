@@ -1,20 +1,20 @@
-//! Chooses the version of a worker that answers a request.
+//! Splits traffic between the versions of a worker.
 
 /// Chooses a version by its share. `point` is 0 to 9,999.
 pub(crate) fn choose_share<T>(shares: &[(u16, T)], point: u16) -> Option<&T> {
-    let mut left = point;
+    let mut remaining = point;
     for (basis_points, chosen) in shares {
-        if left < *basis_points {
+        if remaining < *basis_points {
             return Some(chosen);
         }
-        left -= basis_points;
+        remaining -= basis_points;
     }
     shares.last().map(|(_, chosen)| chosen)
 }
 
 /// Maps a caller's key to a fixed point from 0 to 9,999.
 pub(crate) fn point_of_key(key: &[u8]) -> u16 {
-    // FNV-1a: it only has to spread, and to give the same at every edge.
+    // FNV-1a is enough: the hash only has to distribute evenly and be the same on every edge.
     let hash = key
         .iter()
         .fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3));
@@ -26,10 +26,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shares_are_kept_over_all_points_and_a_key_always_gets_the_same() {
+    fn traffic_follows_shares_and_keys_are_sticky() {
         let shares = [(1_000, 'a'), (9_000, 'b')];
         let chosen = (0..10_000).filter(|point| choose_share(&shares, *point) == Some(&'a')).count();
         assert_eq!(chosen, 1_000);
+
         let keyed = (0..20_000_u32)
             .filter(|user| choose_share(&shares, point_of_key(format!("user-{user}").as_bytes())) == Some(&'a'))
             .count();

@@ -1,7 +1,7 @@
 //! The configuration of `workerd`, in the text form of Cap'n Proto.
 //!
-//! Each member of a [`Program`] is a service named `WORKER.VERSION`. Beside it stands a small worker that reads its
-//! secrets from the edge: the version's own code gets an object with `get`, and reaches neither the path nor the socket
+//! Each member of a [`Program`] is a service named `WORKER.VERSION`. A small companion worker reads its secrets from
+//! the edge. The version's own code only gets an object with `get`, and can access neither the path nor the socket
 //! behind it.
 
 use std::{
@@ -25,11 +25,11 @@ use crate::{
 const EDGE_SECRETS: &str = include_str!("edge_secrets.js");
 const SECRET_BINDING: &str = include_str!("secret_binding.js");
 const HELPERS: &str = include_str!("helpers.js");
-/// The compatibility date of our own helper workers. Every supported `workerd` knows it.
-const OWN_DATE: &str = "2025-01-01";
+/// Every supported `workerd` accepts this date.
+const HELPER_COMPATIBILITY_DATE: &str = "2025-01-01";
 
-/// A configuration is made of these.
-pub(crate) struct Parts {
+/// The inputs to a configuration.
+pub(crate) struct ConfigInputs {
     pub(crate) config: Arc<WorkersConfig>,
     pub(crate) program: Arc<Program>,
     /// This has an entry for each member of the program.
@@ -40,35 +40,38 @@ pub(crate) struct Parts {
     pub(crate) log_prefix: String,
 }
 
-pub(crate) fn render_config(parts: &Parts) -> Zeroizing<String> {
+pub(crate) fn render_config(parts: &ConfigInputs) -> Zeroizing<String> {
     // Allocate all at once, because a string that grows leaves copies of secrets behind.
     let size = |contents: &Arc<Contents>| {
         let bytes = contents.modules.values().map(Bytes::len).chain(contents.secrets.values().map(|value| value.len()));
         4 * bytes.sum::<usize>() + 96 * 1024
     };
     let mut text = Zeroizing::new(String::with_capacity(parts.contents.values().map(size).sum()));
+
     // Writing to a String cannot fail.
     let _ = write_program(&mut text, parts);
     text
 }
 
-fn write_program(out: &mut String, parts: &Parts) -> fmt::Result {
+fn write_program(out: &mut String, parts: &ConfigInputs) -> fmt::Result {
     out.push_str(
         "using Workerd = import \"/workerd/workerd.capnp\";\n\nconst config :Workerd.Config = (\n  logging = \
          (structuredLogging = true),\n  services = [\n",
     );
-    write_outside(out, &parts.config)?;
+
+    write_external_services(out, &parts.config)?;
     writeln!(
         out,
         "    (name = \"helpers\", worker = (modules = [(name = \"helpers.js\", esModule = {})], compatibilityDate \
          = {}, bindings = [(name = \"MARK\", text = {}), (name = \"EDGE\", service = \"edge\")])),",
         Text(HELPERS),
-        Text(OWN_DATE),
+        Text(HELPER_COMPATIBILITY_DATE),
         Text(&parts.log_prefix)
     )?;
     for (service, member) in &parts.program.members {
         write_version(out, service, member, &parts.contents[service])?;
     }
+
     let module = format!("(name = \"cinnabar:secret\", internal = true, esModule = {})", Text(SECRET_BINDING));
     writeln!(out, "  ],\n  extensions = [(modules = [{module}])],\n  sockets = [")?;
     for (socket, service) in [(WORKER_SOCKET, parts.program.main.to_string()), (PROBE_SOCKET, "helpers".to_owned())] {
@@ -82,12 +85,13 @@ fn write_program(out: &mut String, parts: &Parts) -> fmt::Result {
             Text(&service)
         )?;
     }
+
     out.push_str("  ],\n);\n");
     Ok(())
 }
 
 /// The services outside of `workerd`: the edge, and what `fetch` reaches.
-fn write_outside(out: &mut String, config: &WorkersConfig) -> fmt::Result {
+fn write_external_services(out: &mut String, config: &WorkersConfig) -> fmt::Result {
     write_edge_service(out, &config.edge.socket)?;
     match &config.workerd.proxy {
         Some(proxy) => {
@@ -100,7 +104,8 @@ fn write_outside(out: &mut String, config: &WorkersConfig) -> fmt::Result {
         None => {
             let allow: Vec<String> = config.workerd.network.iter().map(|network| Text(network).to_string()).collect();
             let tls = "tlsOptions = (trustBrowserCas = true)";
-            // For `workerd`, "private" includes this machine, where the health ports and other unguarded services
+
+            // For `workerd`, "private" includes this machine, where health ports and other unauthenticated services
             // listen.
             let has = |name: &str| config.workerd.network.iter().any(|network| network == name);
             let deny = if has("private") && !has("local") && !has("127.0.0.0/8") { "\"local\"" } else { "" };
@@ -137,17 +142,20 @@ fn write_version(out: &mut String, service: &Service, member: &Member, contents:
     if !paths.is_empty() {
         write_secrets_service(out, &secrets, &serde_json::to_string(&paths).unwrap_or_default())?;
     }
+
     writeln!(out, "    (name = {}, worker = (", Text(service.to_string()))?;
     writeln!(out, "      compatibilityDate = {},", Text(&contents.compatibility_date))?;
     let flags: Vec<String> = version.compatibility_flags.iter().map(|flag| Text(flag).to_string()).collect();
     writeln!(out, "      compatibilityFlags = [{}],", flags.join(", "))?;
+
     let props =
         serde_json::json!({ "worker": service.worker, "version": version.id, "paths": Vec::from_iter(paths.values()) })
             .to_string();
     writeln!(out, "      tails = [(name = \"helpers\", entrypoint = \"log\", props = (json = {}))],", Text(&props))?;
     out.push_str("      cacheApiOutbound = (name = \"helpers\", entrypoint = \"cache\"),\n");
+
     out.push_str("      modules = [\n");
-    // The first one answers requests.
+    // The first module handles requests.
     let (main, others): (Vec<_>, Vec<_>) =
         version.modules.iter().partition(|module| module.name == version.main_module);
     for module in main.into_iter().chain(others) {
@@ -162,6 +170,7 @@ fn write_version(out: &mut String, service: &Service, member: &Member, contents:
         let content: &dyn fmt::Display = if matches!(field, "data" | "wasm") { &Data(bytes) } else { &Text(bytes) };
         writeln!(out, "        (name = {}, {field} = {content}),", Text(name))?;
     }
+
     out.push_str("      ],\n      bindings = [\n");
     for binding in &version.bindings {
         write_binding(out, binding, &secrets, member, contents)?;
@@ -178,7 +187,7 @@ fn write_secrets_service(out: &mut String, name: &str, paths: &str) -> fmt::Resu
          bindings = [(name = \"EDGE\", service = \"edge\"), (name = \"PATHS\", json = {})])),",
         Text(name),
         Text(EDGE_SECRETS),
-        Text(OWN_DATE),
+        Text(HELPER_COMPATIBILITY_DATE),
         Text(paths)
     )
 }
@@ -235,8 +244,8 @@ fn write_secret_binding(out: &mut String, name: &str, service: &str, props: &str
     )
 }
 
-/// A configuration for a `workerd` that somebody else runs. Its worker reads what is bound to a consumer, such as
-/// `worker/shop`.
+/// Renders a configuration for a self-managed `workerd`. Its worker reads the secrets that are bound to a consumer,
+/// such as `worker/shop`.
 pub fn render_consumer_config(consumer: &str, names: &[String], edge: &Path) -> String {
     let mut out = String::new();
     // Writing to a String cannot fail.
@@ -258,10 +267,12 @@ const config :Workerd.Config = (
       bindings = [
 "#,
     );
+
     for name in names {
         let props = serde_json::json!({ "store_id": "", "secret_name": name }).to_string();
         write_secret_binding(out, name, "cinnabar-secrets", &props)?;
     }
+
     out.push_str("      ]\n    )),\n    # These two services fetch each value from the edge.\n");
     write_edge_service(out, edge)?;
     let paths = serde_json::json!({ "*": format!("/v1/consumers/{consumer}/secrets/*") }).to_string();
@@ -292,7 +303,7 @@ struct Data<'a>(&'a [u8]);
 
 impl fmt::Display for Data<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // `0x""` is no literal, but a text may stand for data.
+        // `0x""` is not a valid literal, but an empty text is accepted as data.
         f.write_str(if self.0.is_empty() { "\"" } else { "0x\"" })?;
         self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))?;
         f.write_char('"')
@@ -304,7 +315,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_that_would_end_a_string_or_break_a_line_is_escaped() {
+    fn text_and_data_literals_are_escaped() {
         assert_eq!(Text("a\"b\\c\nd\u{e9}\0").to_string(), r#""a\"b\\c\x0ad\xc3\xa9\x00""#);
         assert_eq!(Data(&[0, 255]).to_string(), r#"0x"00ff""#);
         assert_eq!(Data(&[]).to_string(), r#""""#);

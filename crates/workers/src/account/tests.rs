@@ -23,12 +23,13 @@ fn worker(name: &str, versions: &[&str]) -> WorkerPlan {
             bindings: parts.map(call).collect(),
         }
     };
+
     let versions: Vec<VersionPlan> = versions.iter().map(version).collect();
     let shares = vec![SharePlan { version: versions[0].id.clone(), basis_points: 10_000 }];
     WorkerPlan { name: name.to_owned(), routes: Vec::new(), private: false, shares, versions }
 }
 
-/// Gives the deployed version an own secret.
+/// Gives the deployed version a per-Worker secret.
 fn with_secret(mut plan: WorkerPlan, withdrawn: bool) -> WorkerPlan {
     plan.versions[0].bindings.push(BindingPlan::OwnSecret { name: "KEY".to_owned(), path: String::new(), withdrawn });
     plan
@@ -48,7 +49,7 @@ fn describe(program: &Program) -> String {
 
 /// Starts programs until nothing changes, and returns them. A version whose id begins with `bad` fails, and so does
 /// `web.1` with `api.thin`.
-fn settle(account: &mut Account) -> Vec<String> {
+fn start_until_stable(account: &mut Account) -> Vec<String> {
     let mut tried = Vec::new();
     let mut failed = Vec::new();
     loop {
@@ -59,8 +60,9 @@ fn settle(account: &mut Account) -> Vec<String> {
         let Some(program) = next else { return tried };
         tried.push(describe(&program));
         assert!(tried.len() < 30, "{tried:?}");
+
         if program.main.version.starts_with("bad") || describe(&program) == "web.1 api.thin" {
-            account.note_failed(&program.main, Fault { kind: FaultKind::Other, reason: "no".to_owned() });
+            account.note_failed(&program.main, StartFailure { kind: FailureKind::Other, reason: "no".to_owned() });
             failed.push(program);
         } else {
             account.note_started(program);
@@ -70,7 +72,7 @@ fn settle(account: &mut Account) -> Vec<String> {
 
 fn deploy(account: &mut Account, plans: &[WorkerPlan]) -> Vec<String> {
     account.set_plan(plans.to_vec());
-    settle(account)
+    start_until_stable(account)
 }
 
 fn list_running(account: &Account) -> Vec<String> {
@@ -83,52 +85,59 @@ fn list_running(account: &Account) -> Vec<String> {
 }
 
 #[test]
-fn version_that_started_stays_until_a_better_one_listens_even_if_the_plan_drops_it() {
+fn running_version_stays_until_replacement_listens() {
     let mut account = Account::default();
     assert_eq!(
         deploy(&mut account, &[worker("a", &["2", "1"])]),
         ["a.2"],
         "a replaced version is not started without need"
     );
+
     for versions in [["3", "2"], ["4", "3"]] {
         account.set_plan(vec![worker("a", &versions)]);
         account.decide();
         assert_eq!(list_running(&account), ["a.2"]);
     }
+
     deploy(&mut account, &[worker("a", &["bad2", "bad1"])]);
     assert_eq!(list_running(&account), ["a.2"]);
     assert_eq!(account.states()[&Service::new("a", "bad2")], VersionState::Failed { reason: "no".to_owned() });
 
     account.note_exited(&Service::new("a", "2"));
-    assert_eq!(settle(&mut account)[0], "a.2", "it is restarted after a crash");
+    assert_eq!(start_until_stable(&mut account)[0], "a.2", "it is restarted after a crash");
+
     assert_eq!(deploy(&mut account, &[worker("a", &["5", "bad2"])]), ["a.5"]);
     assert_eq!(list_running(&account), ["a.5"]);
+
     deploy(&mut account, &[]);
     assert!(account.decide().is_empty());
 }
 
 #[test]
-fn stand_in_is_the_newest_version_that_starts() {
+fn fallback_is_newest_version_that_starts() {
     let mut account = Account::default();
     assert_eq!(deploy(&mut account, &[worker("a", &["bad2", "bad1", "2", "1"])]), ["a.bad2", "a.bad1", "a.2"]);
+
     deploy(&mut account, &[worker("a", &["bad3", "4", "3", "bad2", "bad1", "2", "1"])]);
     assert_eq!(list_running(&account), ["a.4"]);
 }
 
 #[test]
-fn version_with_a_small_share_does_not_become_the_stand_in() {
+fn version_with_small_share_does_not_become_fallback() {
     let mut account = Account::default();
     deploy(&mut account, &[with_shares(worker("a", &["2", "1"]), &[("2", 100), ("1", 9_900)])]);
     assert_eq!(list_running(&account), ["a.1", "a.2"]);
+
     deploy(&mut account, &[worker("a", &["bad", "2", "1"])]);
     assert_eq!(list_running(&account), ["a.1"]);
 }
 
 #[test]
-fn callers_start_after_the_workers_that_they_call_and_follow_their_leads() {
+fn callers_start_after_callees_and_follow_their_leads() {
     let mut account = Account::default();
     let plans =
         |c: &[&str]| [worker("a", &["1>b>a"]), worker("b", &["1>c>missing"]), worker("c", c), worker("d", &["1"])];
+
     assert_eq!(deploy(&mut account, &plans(&["1"])), ["c.1", "b.1 c.1", "a.1 b.1 c.1", "d.1"]);
     assert_eq!(deploy(&mut account, &plans(&["bad", "1"])), ["c.bad"]);
     assert_eq!(deploy(&mut account, &plans(&["2", "bad"])), ["c.2", "b.1 c.2", "a.1 b.1 c.2"]);
@@ -136,32 +145,37 @@ fn callers_start_after_the_workers_that_they_call_and_follow_their_leads() {
 }
 
 #[test]
-fn workers_that_call_each_other_start_and_let_go_of_replaced_versions() {
+fn cyclic_bindings_start_and_release_replaced_versions() {
     let mut account = Account::default();
     let plans = |a: &str| [worker("a", &[a]), worker("b", &["1>c>a"]), worker("c", &["1>a>b"])];
+
     deploy(&mut account, &plans("1>b"));
     deploy(&mut account, &plans("2>b"));
+
     assert_eq!(list_running(&account), ["a.2", "b.1", "c.1"]);
     assert_eq!(describe(account.started(&Service::new("a", "2")).unwrap()), "a.2 b.1 c.1");
 }
 
 #[test]
-fn caller_that_does_not_start_with_a_new_version_keeps_the_old_one_and_harms_nobody() {
+fn caller_that_fails_with_new_callee_keeps_old_one() {
     let mut account = Account::default();
     let plans = |api: &[&str], top: &str| [worker("api", api), worker("web", &["1>api"]), worker("top", &[top])];
     deploy(&mut account, &plans(&["1"], "1>web"));
+
     deploy(&mut account, &plans(&["thin", "1"], "2>web"));
     assert_eq!(list_running(&account), ["api.1", "api.thin", "top.2", "web.1"]);
-    assert!(account.standings().all(|worker| worker.is_behind == (worker.name == "web") && !worker.has_fault));
+    assert!(account.statuses().all(|worker| worker.is_behind == (worker.name == "web") && !worker.has_failed_version));
+
     deploy(&mut account, &plans(&["3", "thin"], "2>web"));
     assert_eq!(list_running(&account), ["api.3", "top.2", "web.1"]);
 }
 
 #[test]
-fn withdrawn_secret_ends_each_copy_of_its_version_and_brings_no_earlier_one_back() {
+fn withdrawn_secret_stops_version_everywhere_without_fallback() {
     let mut account = Account::default();
     let plans = |api: &[&str], withdrawn| [with_secret(worker("api", api), withdrawn), worker("web", &["1>api"])];
     deploy(&mut account, &plans(&["2", "1"], false));
+
     assert_eq!(deploy(&mut account, &plans(&["2", "1"], true)), ["web.1"]);
     assert_eq!(list_running(&account), ["web.1"]);
     assert!(matches!(
@@ -172,6 +186,7 @@ fn withdrawn_secret_ends_each_copy_of_its_version_and_brings_no_earlier_one_back
     assert_eq!(deploy(&mut account, &plans(&["2", "1"], false)), ["api.2", "web.1 api.2"]);
     deploy(&mut account, &plans(&["bad2", "bad1"], false));
     assert_eq!(list_running(&account), ["api.2", "web.1"]);
+
     deploy(&mut account, &plans(&["bad2", "bad1"], true));
     assert_eq!(list_running(&account), ["web.1"], "this holds for a version that the plan has dropped, too");
 }

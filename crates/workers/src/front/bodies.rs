@@ -14,16 +14,16 @@ use seams::{Clock, timeout};
 
 use super::Target;
 
-/// At most this much of a body that nobody wants is read, for at most this long.
-const REST_BYTES_MAX: usize = 100 << 20;
-const REST_TIMEOUT: Duration = Duration::from_secs(10);
+/// Limits on discarding the unread remainder of a request body.
+const DISCARD_BYTES_MAX: usize = 100 << 20;
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The body of a request. When it is dropped, its rest is read and thrown away.
+/// A request body. On drop, its remainder is read and discarded.
 ///
-/// A worker may answer before it has read the body. Closing a connection with unread bytes resets it, and the caller
+/// A worker may respond before it has read the body. Closing a connection with unread bytes resets it, and the client
 /// would lose the response.
 pub(super) struct Upload {
-    /// This is none only during the drop.
+    /// `None` only during the drop.
     body: Option<Incoming>,
     clock: Arc<dyn Clock>,
 }
@@ -43,12 +43,13 @@ impl Upload {
 impl Drop for Upload {
     fn drop(&mut self) {
         let Some(body) = self.body.take().filter(|body| !body.is_end_stream()) else { return };
-        let mut rest = Limited::new(body, REST_BYTES_MAX);
+        let mut rest = Limited::new(body, DISCARD_BYTES_MAX);
         let clock = self.clock.clone();
-        // Outside of the runtime, the process is ending anyway.
+
+        // Without a runtime, the process is exiting anyway.
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             runtime.spawn(async move {
-                timeout(&*clock, REST_TIMEOUT, async { while let Some(Ok(_)) = rest.frame().await {} }).await
+                timeout(&*clock, DISCARD_TIMEOUT, async { while let Some(Ok(_)) = rest.frame().await {} }).await
             });
         }
     }

@@ -12,12 +12,12 @@ use hyper::{
 /// `workerd` takes `request.cf` from this header. Without it, it would put the front's process and user id there.
 pub(crate) const CF_HEADER: &str = "cinnabar-cf";
 /// Scripts read the caller's address here.
-const CALLER: HeaderName = HeaderName::from_static("cf-connecting-ip");
+const CONNECTING_IP: HeaderName = HeaderName::from_static("cf-connecting-ip");
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
-/// `workerd` begins `request.url` with this header's text.
+/// `workerd` uses this header as the scheme of `request.url`.
 const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 /// Hop-by-hop headers, which a proxy must not forward.
-const OF_CONNECTION: [HeaderName; 8] = [
+const HOP_BY_HOP: [HeaderName; 8] = [
     header::CONNECTION,
     HeaderName::from_static("keep-alive"),
     HeaderName::from_static("proxy-connection"),
@@ -28,7 +28,7 @@ const OF_CONNECTION: [HeaderName; 8] = [
     header::UPGRADE,
 ];
 
-/// The address of a request, in its normal form.
+/// The normalised address of a request.
 pub(super) struct Address {
     pub(super) host: String,
     pub(super) path: String,
@@ -39,8 +39,8 @@ pub(super) struct Address {
 }
 
 impl Address {
-    /// Returns none unless the request has exactly one valid host. An absolute target goes before `Host` (RFC 9112,
-    /// 3.2.2).
+    /// Returns `None` unless the request has exactly one valid host. An absolute target takes precedence over `Host`
+    /// (RFC 9112, 3.2.2).
     pub(super) fn read<B>(request: &Request<B>) -> Option<Self> {
         let mut hosts = request.headers().get_all(header::HOST).iter();
         let authority = match (request.uri().authority(), hosts.next(), hosts.next()) {
@@ -48,10 +48,12 @@ impl Address {
             (None, Some(host), None) => Authority::try_from(host.as_bytes()).ok()?,
             _ => return None,
         };
+
         let host = authority.host().trim_end_matches('.').to_ascii_lowercase();
         if host.is_empty() || authority.as_str().contains(['@', '%']) {
             return None;
         }
+
         let port = authority.port_u16().map(|port| format!(":{port}")).unwrap_or_default();
         let path = types::normalise_path(request.uri().path());
         let query = request.uri().query().map(|query| format!("?{query}")).unwrap_or_default();
@@ -64,30 +66,33 @@ pub(super) fn rewrite_request<B>(request: &mut Request<B>, address: &Address, fr
     *request.uri_mut() = address.uri.clone();
     *request.version_mut() = Version::HTTP_11;
     let headers = request.headers_mut();
-    // Anyone can send these two headers, so only a proxy on this machine is believed.
-    let forwarded = |name| read_last_entry(headers, name).filter(|_| from.is_loopback());
+
+    // Any client can send these two headers, so they are trusted only from a proxy on this machine.
+    let forwarded = |name| if from.is_loopback() { read_last_entry(headers, name) } else { None };
     let caller = forwarded(FORWARDED_FOR).and_then(|entry| entry.parse().ok()).unwrap_or(from);
     let is_https = forwarded(FORWARDED_PROTO).is_some_and(|entry| entry.eq_ignore_ascii_case("https"));
+
     let upgrade = headers.get(header::UPGRADE).cloned();
     remove_hop_headers(headers);
     if let Some(protocol) = upgrade {
         headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
         headers.insert(header::UPGRADE, protocol);
     }
+
     headers.insert(header::HOST, address.authority.clone());
     headers.insert(FORWARDED_PROTO, HeaderValue::from_static(if is_https { "https" } else { "http" }));
     headers.insert(CF_HEADER, HeaderValue::from_static("{}"));
     if let Ok(caller) = HeaderValue::try_from(caller.to_string()) {
-        headers.insert(CALLER, caller);
+        headers.insert(CONNECTING_IP, caller);
     }
 }
 
-/// Removes the headers that concern one connection only, including those that `Connection` names (RFC 9110, 7.6.1).
+/// Removes the hop-by-hop headers, including those that `Connection` names (RFC 9110, 7.6.1).
 pub(super) fn remove_hop_headers(headers: &mut HeaderMap) {
     let named =
         headers.get_all(header::CONNECTION).iter().flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
     let named: Vec<HeaderName> = named.filter_map(|name| HeaderName::from_bytes(name.trim_ascii()).ok()).collect();
-    for name in named.into_iter().chain(OF_CONNECTION) {
+    for name in named.into_iter().chain(HOP_BY_HOP) {
         headers.remove(name);
     }
 }
@@ -110,17 +115,19 @@ mod tests {
     }
 
     #[test]
-    fn worker_sees_the_address_that_was_routed_by() {
+    fn worker_sees_normalised_routing_address() {
         let seen = |target, hosts: &[&str]| {
             let request = rewrite("::1", target, &hosts.iter().map(|host| ("host", *host)).collect::<Vec<_>>())?;
             Some(format!("{}{}", request.headers()["host"].to_str().unwrap(), request.uri().path_and_query().unwrap()))
         };
+
         assert_eq!(
             seen("/public/../%61dmin?a=/../%61", &["Example.COM.:8787"]).unwrap(),
             "example.com:8787/admin?a=/../%61"
         );
         assert_eq!(seen("http://one.example/a", &["other.example"]).unwrap(), "one.example/a");
         assert_eq!(seen("/", &["[::1]:80"]).unwrap(), "[::1]:80/");
+
         for hosts in [&[][..], &[""], &["a", "b"], &["shop.localhost@other"], &["shop.localhost/admin?"], &["shop.%61"]]
         {
             assert_eq!(seen("/", hosts), None, "{hosts:?}");
@@ -128,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_proxy_on_this_machine_names_the_caller_and_the_scheme() {
+    fn forwarded_headers_are_trusted_only_from_loopback() {
         let seen = |from, caller, scheme| {
             let headers = [
                 ("host", "a"),
@@ -137,15 +144,16 @@ mod tests {
                 ("x-forwarded-proto", scheme),
             ];
             let request = rewrite(from, "/", &headers).unwrap();
-            [CALLER, FORWARDED_PROTO].map(|name| request.headers()[name].to_str().unwrap().to_owned())
+            [CONNECTING_IP, FORWARDED_PROTO].map(|name| request.headers()[name].to_str().unwrap().to_owned())
         };
+
         assert_eq!(seen("127.0.0.1", "10.0.0.1, 2001:db8::7", "https"), ["2001:db8::7", "https"]);
         assert_eq!(seen("198.51.100.4", "10.0.0.1", "https"), ["198.51.100.4", "http"]);
         assert_eq!(seen("::1", "unknown", "https://other.example/x?"), ["::1", "http"]);
     }
 
     #[test]
-    fn headers_of_the_connection_are_removed_but_not_those_of_the_front() {
+    fn hop_by_hop_removal_keeps_the_fronts_headers() {
         let headers = [
             ("host", "a"),
             ("connection", "X-Hop, host, cinnabar-cf"),
@@ -154,6 +162,7 @@ mod tests {
             ("accept", "*"),
         ];
         let request = rewrite("::1", "/", &headers).unwrap();
+
         let mut names: Vec<&str> = request.headers().keys().map(HeaderName::as_str).collect();
         names.sort_unstable();
         assert_eq!(names, ["accept", "cf-connecting-ip", "cinnabar-cf", "host", "x-forwarded-proto"]);

@@ -23,26 +23,25 @@ use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
 use super::bodies::Upload;
 use crate::process::{PROBE_SOCKET, WORKER_SOCKET};
 
-/// `workerd` closes a connection after 5 s without a request. One that is closed just as it is used would fail its
-/// request.
-const IDLE_MAX: Duration = Duration::from_secs(2);
+/// `workerd` closes idle connections after 5 s. A request that races with that close would fail.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// `workerd` closes a connection if the worker has left much of a body unread. So a connection is reused only after
 /// bodies up to this size.
 const REUSE_BYTES_MAX: u64 = 16 << 10;
 
-/// A version that listens. Its process stays as long as a clone of this exists.
+/// A listening version. Its process keeps running as long as a clone exists.
 #[derive(Clone)]
 pub(crate) struct Target(Arc<Clients>);
 
 struct Clients {
     version: HeaderValue,
-    reusing: SocketClient<Upload>,
+    pooled: SocketClient<Upload>,
     single_use: SocketClient<Upload>,
     counts: Arc<Counts>,
     _in_use: TaskTrackerToken,
 }
 
-/// Watches a target without holding it.
+/// Observes a target's traffic without keeping the target alive.
 pub(crate) struct Traffic {
     users: TaskTracker,
     counts: Arc<Counts>,
@@ -61,15 +60,17 @@ impl Target {
         let socket = dir.join(WORKER_SOCKET);
         let probes = socket_client(&dir.join(PROBE_SOCKET), None);
         let traffic = Traffic { users: TaskTracker::new(), counts: Arc::default(), probes };
+
         let clients = Clients {
             // An id is always a valid header value.
             version: HeaderValue::from_str(version).unwrap_or(HeaderValue::from_static("unknown")),
-            reusing: socket_client(&socket, Some(IDLE_MAX)),
+            pooled: socket_client(&socket, Some(IDLE_TIMEOUT)),
             single_use: socket_client(&socket, None),
             counts: traffic.counts.clone(),
             _in_use: traffic.users.token(),
         };
         traffic.users.close();
+
         (Self(Arc::new(clients)), traffic)
     }
 
@@ -80,14 +81,14 @@ impl Target {
     pub(super) async fn send(&self, request: Request<Upload>) -> Result<Response<Incoming>, Error> {
         let is_small = request.body().size_hint().upper().is_some_and(|bytes| bytes <= REUSE_BYTES_MAX);
         self.0.counts.requests.fetch_add(1, Ordering::Relaxed);
-        let response = if is_small { &self.0.reusing } else { &self.0.single_use }.request(request).await?;
+        let response = if is_small { &self.0.pooled } else { &self.0.single_use }.request(request).await?;
         self.0.counts.responses.fetch_add(1, Ordering::Relaxed);
         Ok(response)
     }
 }
 
 impl Traffic {
-    /// Completes when no table names the target any more, and its last request has ended.
+    /// Completes when no routing table refers to the target and its last request has finished.
     pub(crate) async fn wait_until_unused(&self) {
         self.users.wait().await;
     }
@@ -100,9 +101,9 @@ impl Traffic {
         self.counts.responses.load(Ordering::Relaxed)
     }
 
-    /// Completes when the process's one thread is free to answer. No code of the worker runs for this.
+    /// Completes when the process's only thread is free to respond. The probe runs none of the worker's code.
     pub(crate) async fn probe(&self) {
-        // An error is no sign of a hang: the process has ended, or the front has no file descriptor left.
+        // An error does not indicate a hang: the process has exited, or the front is out of file descriptors.
         drop(self.probes.get(Uri::from_static("http://probe/")).await);
     }
 }
