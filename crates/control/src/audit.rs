@@ -26,9 +26,9 @@ use std::{sync::Arc, time::Duration};
 use consensus::AuditLog;
 use storage::LogError;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use wire::{ErrorKind, PublicError};
+use wire::ErrorKind;
 
-use crate::{api::limits::acquire_permit, core::Core};
+use crate::{api::limits::acquire_permit, core::Core, error::ApiError};
 pub(crate) use filter::{Filter, Sight};
 pub(crate) use notes::{
     Spool, note_denied_sign_in, note_read, note_rejection, note_start_by_recovery_key, write_notes,
@@ -37,7 +37,7 @@ pub(crate) use scan::{Page, Span, scan};
 pub(crate) use search::{SearchResult, search};
 pub use show::exported;
 
-pub(crate) fn acquire_reader_permit(semaphore: &Arc<Semaphore>) -> Result<OwnedSemaphorePermit, PublicError> {
+pub(crate) fn acquire_reader_permit(semaphore: &Arc<Semaphore>) -> Result<OwnedSemaphorePermit, ApiError> {
     acquire_permit(
         semaphore,
         "too many clients are reading this node's audit log: try again in a moment",
@@ -46,9 +46,9 @@ pub(crate) fn acquire_reader_permit(semaphore: &Arc<Semaphore>) -> Result<OwnedS
 }
 
 /// Logs a failed read of the audit log, and returns the error for the caller.
-pub(crate) fn unread(error: &LogError) -> PublicError {
+pub(crate) fn unread(error: &LogError) -> ApiError {
     tracing::error!(error = error as &dyn std::error::Error, "cannot read this node's audit log");
-    PublicError::new(
+    ApiError::new(
         ErrorKind::Unavailable,
         "this node cannot read its audit log: use another control node, and check this node's log",
     )
@@ -58,7 +58,7 @@ pub(crate) fn unread(error: &LogError) -> PublicError {
 pub(crate) async fn read_log<T: Send + 'static>(
     core: &Arc<Core>,
     work: impl FnOnce(&AuditLog) -> Result<T, Arc<LogError>> + Send + 'static,
-) -> Result<T, PublicError> {
+) -> Result<T, ApiError> {
     read_log_with_permit(core, acquire_reader_permit(&core.audit.readers)?, work).await
 }
 
@@ -68,14 +68,14 @@ async fn read_log_with_permit<T: Send + 'static>(
     core: &Arc<Core>,
     permit: impl Send + 'static,
     work: impl FnOnce(&AuditLog) -> Result<T, Arc<LogError>> + Send + 'static,
-) -> Result<T, PublicError> {
+) -> Result<T, ApiError> {
     let log = prepare_log(core);
     let work = tokio::task::spawn_blocking(move || {
         let _permit = permit;
         work(&log)
     });
 
-    let result = work.await.map_err(|_| PublicError::new(ErrorKind::Internal, "the audit log reader thread exited"))?;
+    let result = work.await.map_err(|_| ApiError::new(ErrorKind::Internal, "the audit log reader thread exited"))?;
     result.map_err(|error| unread(&error))
 }
 

@@ -1,15 +1,85 @@
 //! Converts internal errors to [`PublicError`]. Except in [`not_sealed`], no match has a wildcard arm, so each new kind
 //! of error must be mapped here.
 
+use std::{collections::BTreeMap, ops::Deref, time::Duration};
+
 use consensus::{ProposeError, ReadError};
 use seal::SealError;
-use state::{Feature, Rejection, RejectionKind};
-use wire::{ErrorKind, PublicError, reason};
+use state::{Feature, RecordError, Rejection, RejectionKind};
+use wire::{ErrorKind, PublicError, parse::FieldError, reason};
 
 const STOPPED: &str = "this control node has stopped: try another node, and check this node's log";
 
+/// A [`PublicError`] that has not left this node yet.
+///
+/// It exists so that `?` works on reads of the state: `wire` and `state` do not depend on each other, so neither can
+/// convert a [`RecordError`].
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(transparent)]
+pub(crate) struct ApiError(#[from] PublicError);
+
+impl ApiError {
+    pub(crate) fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
+        Self(PublicError::new(kind, message))
+    }
+
+    pub(crate) fn with_reason(self, reason: impl Into<String>) -> Self {
+        Self(self.0.with_reason(reason))
+    }
+
+    pub(crate) fn with_argument(self, name: &str, value: impl ToString) -> Self {
+        Self(self.0.with_argument(name, value))
+    }
+
+    pub(crate) fn with_arguments(self, arguments: &BTreeMap<String, String>) -> Self {
+        Self(self.0.with_arguments(arguments))
+    }
+
+    pub(crate) fn with_request_id(self, id: impl Into<String>) -> Self {
+        Self(self.0.with_request_id(id))
+    }
+
+    pub(crate) fn with_retry_after(self, delay: Duration) -> Self {
+        Self(self.0.with_retry_after(delay))
+    }
+
+    pub(crate) fn with_subject(self, subject: impl Into<String>) -> Self {
+        Self(self.0.with_subject(subject))
+    }
+
+    pub(crate) fn into_public(self) -> PublicError {
+        self.0
+    }
+}
+
+impl Deref for ApiError {
+    type Target = PublicError;
+
+    fn deref(&self) -> &PublicError {
+        &self.0
+    }
+}
+
+impl From<RecordError> for ApiError {
+    fn from(error: RecordError) -> Self {
+        corrupt(error)
+    }
+}
+
+impl From<FieldError> for ApiError {
+    fn from(error: FieldError) -> Self {
+        Self(error.into())
+    }
+}
+
+impl From<ApiError> for tonic::Status {
+    fn from(error: ApiError) -> Self {
+        error.0.into()
+    }
+}
+
 /// Converts a rejection by `apply`.
-pub(crate) fn from_rejection(rejection: Rejection) -> PublicError {
+pub(crate) fn from_rejection(rejection: Rejection) -> ApiError {
     // Below feature level 8, the log returns a fixed message instead of a reason.
     let rejection = rejection.with_reason();
     let kind = match rejection.kind {
@@ -26,7 +96,7 @@ pub(crate) fn from_rejection(rejection: Rejection) -> PublicError {
         RejectionKind::Level => ErrorKind::Level,
     };
 
-    let error = PublicError::new(kind, rejection.to_string());
+    let error = ApiError::new(kind, rejection.to_string());
     match rejection.reason() {
         Some((reason, arguments)) => error.with_reason(reason).with_arguments(arguments),
         None => error,
@@ -34,67 +104,67 @@ pub(crate) fn from_rejection(rejection: Rejection) -> PublicError {
 }
 
 /// Reports that nothing was done, because there is no leader or no quorum.
-pub(crate) fn no_quorum(message: impl Into<String>) -> PublicError {
-    PublicError::new(ErrorKind::Unavailable, message).with_reason(reason::NO_MAJORITY)
+pub(crate) fn no_quorum(message: impl Into<String>) -> ApiError {
+    ApiError::new(ErrorKind::Unavailable, message).with_reason(reason::NO_MAJORITY)
 }
 
 /// Reports that `what` is not possible before the cluster is raised to the level of `feature`.
-pub(crate) fn level_needed(kind: ErrorKind, what: &str, feature: Feature) -> PublicError {
+pub(crate) fn level_needed(kind: ErrorKind, what: &str, feature: Feature) -> ApiError {
     let needed = feature.level();
-    PublicError::new(kind, format!("{what} needs feature level {needed}"))
+    ApiError::new(kind, format!("{what} needs feature level {needed}"))
         .with_reason(reason::LEVEL_NEEDED)
         .with_argument("needed", needed)
 }
 
 /// Converts the error of a proposal. `DeadlineExceeded` means that the command may have been applied.
-pub(crate) fn not_proposed(error: ProposeError) -> PublicError {
+pub(crate) fn not_proposed(error: ProposeError) -> ApiError {
     match error {
         ProposeError::Rejected(rejection) => from_rejection(rejection),
         ProposeError::Unavailable { .. } => no_quorum(error.to_string()),
-        ProposeError::Unknown { .. } => PublicError::new(ErrorKind::DeadlineExceeded, error.to_string()),
-        ProposeError::TooLarge { .. } => PublicError::new(ErrorKind::TooLarge, error.to_string()),
-        ProposeError::Stopped(_) => PublicError::new(ErrorKind::Unavailable, STOPPED),
+        ProposeError::Unknown { .. } => ApiError::new(ErrorKind::DeadlineExceeded, error.to_string()),
+        ProposeError::TooLarge { .. } => ApiError::new(ErrorKind::TooLarge, error.to_string()),
+        ProposeError::Stopped(_) => ApiError::new(ErrorKind::Unavailable, STOPPED),
     }
 }
 
 /// Converts the error of a read of the newest state. It is never "not found", because a node without a quorum cannot
 /// know that something is absent.
-pub(crate) fn not_read(error: ReadError) -> PublicError {
+pub(crate) fn not_read(error: ReadError) -> ApiError {
     match error {
         ReadError::Unavailable { .. } => no_quorum(error.to_string()),
-        ReadError::Stopped(_) => PublicError::new(ErrorKind::Unavailable, STOPPED),
+        ReadError::Stopped(_) => ApiError::new(ErrorKind::Unavailable, STOPPED),
     }
 }
 
 /// Converts an error of sealing or opening a value. The log gets the details of the key hierarchy, and the caller does
 /// not.
-pub(crate) fn not_sealed(error: SealError) -> PublicError {
+pub(crate) fn not_sealed(error: SealError) -> ApiError {
     match error {
-        SealError::KeyUnavailable { .. } => PublicError::new(
+        SealError::KeyUnavailable { .. } => ApiError::new(
             ErrorKind::Locked,
             "this node does not have the key for this value: use another control node, or install the root key on \
              this one and restart it",
         ),
-        SealError::TooLong { .. } => PublicError::new(ErrorKind::TooLarge, error.to_string()),
+        SealError::TooLong { .. } => ApiError::new(ErrorKind::TooLarge, error.to_string()),
         _ => {
             tracing::error!(%error, "cannot encrypt or decrypt a value");
-            PublicError::new(ErrorKind::Internal, "the value could not be encrypted or decrypted; see this node's log")
+            ApiError::new(ErrorKind::Internal, "the value could not be encrypted or decrypted; see this node's log")
         }
     }
 }
 
 /// Converts the error of a read of this node's own state. The log names the corrupt record, and the caller learns only
 /// that this node cannot read it.
-pub(crate) fn corrupt(error: state::RecordError) -> PublicError {
+pub(crate) fn corrupt(error: RecordError) -> ApiError {
     match &error {
-        state::RecordError::Format { source, .. } => {
+        RecordError::Format { source, .. } => {
             tracing::error!(%error, cause = %source, "a record in this node's state is corrupt; replace the node (see \
                 docs/operations/replace-node.md)");
-            PublicError::new(ErrorKind::Internal, "a record in this node's state is corrupt; see this node's log")
+            ApiError::new(ErrorKind::Internal, "a record in this node's state is corrupt; see this node's log")
         }
-        state::RecordError::Unreadable { source, .. } => {
+        RecordError::Unreadable { source, .. } => {
             tracing::warn!(%error, cause = %source, "cannot read a large value");
-            PublicError::new(
+            ApiError::new(
                 ErrorKind::Unavailable,
                 "this node currently cannot read a value from its disk; try another node",
             )
@@ -103,9 +173,9 @@ pub(crate) fn corrupt(error: state::RecordError) -> PublicError {
 }
 
 /// Reports a reply that does not match its command. Only a bug in Cinnabar can cause this, so it is logged as an error.
-pub(crate) fn unexpected() -> PublicError {
+pub(crate) fn unexpected() -> ApiError {
     tracing::error!("the Raft log returned a reply for a different command");
-    PublicError::new(
+    ApiError::new(
         ErrorKind::Internal,
         "the response does not match the request, which is a bug in Cinnabar: check whether the change was \
          applied before you retry",

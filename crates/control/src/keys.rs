@@ -21,12 +21,12 @@ use state::{
     record::{DekRecord, EnvelopeRecord, KekEpochRecord, KekState, WrappedDek},
 };
 use types::{AccountId, DekId, Hash, KekEpoch, KeyDomain, NodeId, SecretId, SecretName, StoreId, UnixMillis, ValueId};
-use wire::{ErrorKind, PublicError, internal};
+use wire::{ErrorKind, internal};
 
 use self::recipients::Addressee;
 use crate::{
     core::Core,
-    error::{corrupt, not_sealed},
+    error::{ApiError, not_sealed},
 };
 
 /// Seals an account's values under its current data key in one key domain, or under a new data key.
@@ -48,8 +48,8 @@ impl SealingKey {
         account: AccountId,
         store: StoreId,
         uses: usize,
-    ) -> Result<Self, PublicError> {
-        Self::choose(core, state, account, &state.domain_of_store(store).map_err(corrupt)?, uses)
+    ) -> Result<Self, ApiError> {
+        Self::choose(core, state, account, &state.domain_of_store(store)?, uses)
     }
 
     /// Chooses the account's current data key in this domain if it is recent enough and has `uses` left. Otherwise
@@ -60,24 +60,24 @@ impl SealingKey {
         account: AccountId,
         domain: &KeyDomain,
         uses: usize,
-    ) -> Result<Self, PublicError> {
+    ) -> Result<Self, ApiError> {
         // This also opens an epoch that has only just arrived.
         let epoch = active_epoch(core, state, domain)?;
-        match state.sealing_dek(account, domain, now(core, state)).map_err(corrupt)? {
+        match state.sealing_dek(account, domain, now(core, state))? {
             SealingDek::Use(dek) if Self::has_uses_left(state, &dek, uses)? => Self::from_record(&dek, domain),
             SealingDek::Use(dek) => Self::mint(core, account, domain, epoch, Some(dek.id)),
             SealingDek::Mint { replaces } => Self::mint(core, account, domain, epoch, replaces),
         }
     }
 
-    fn has_uses_left(state: &State, dek: &DekRecord, uses: usize) -> Result<bool, PublicError> {
-        let max = state.settings().map_err(corrupt)?.map_or(0, |settings| settings.dek_uses_max);
-        Ok(state.dek_uses(dek.account, dek.id).map_err(corrupt)?.saturating_add(uses as u64) <= max)
+    fn has_uses_left(state: &State, dek: &DekRecord, uses: usize) -> Result<bool, ApiError> {
+        let max = state.settings()?.map_or(0, |settings| settings.dek_uses_max);
+        Ok(state.dek_uses(dek.account, dek.id)?.saturating_add(uses as u64) <= max)
     }
 
-    fn from_record(dek: &DekRecord, domain: &KeyDomain) -> Result<Self, PublicError> {
+    fn from_record(dek: &DekRecord, domain: &KeyDomain) -> Result<Self, ApiError> {
         let wrap = dek.wrap(domain).ok_or_else(|| {
-            PublicError::new(ErrorKind::Locked, format!("data key {} is not wrapped for key domain {domain}", dek.id))
+            ApiError::new(ErrorKind::Locked, format!("data key {} is not wrapped for key domain {domain}", dek.id))
         })?;
 
         Ok(Self {
@@ -96,7 +96,7 @@ impl SealingKey {
         domain: &KeyDomain,
         epoch: KekEpoch,
         replaces: Option<DekId>,
-    ) -> Result<Self, PublicError> {
+    ) -> Result<Self, ApiError> {
         let minted = core.ring.mint_dek(&*core.entropy, domain, epoch, account).map_err(not_sealed)?;
         let wrapped = minted.wrapped.as_bytes().to_vec();
         let wrap = WrappedDek { domain: domain.clone(), epoch, bytes: wrapped.clone() };
@@ -111,7 +111,7 @@ impl SealingKey {
         (store, secret, name): (StoreId, SecretId, &SecretName),
         value_id: ValueId,
         plaintext: &[u8],
-    ) -> Result<SealedInput, PublicError> {
+    ) -> Result<SealedInput, ApiError> {
         let context =
             ValueContext { account: self.account, store, secret, name, value_id, dek: self.id, domain: &self.domain };
         let wrap = DekWrap { epoch: self.epoch, bytes: &self.wrapped };
@@ -140,10 +140,10 @@ impl SealingKey {
 }
 
 /// Returns the epoch whose KEK wraps new data keys of a domain.
-pub(crate) fn active_epoch(core: &Core, state: &State, domain: &KeyDomain) -> Result<KekEpoch, PublicError> {
-    let active = state.active_kek_epoch(domain).map_err(corrupt)?;
+pub(crate) fn active_epoch(core: &Core, state: &State, domain: &KeyDomain) -> Result<KekEpoch, ApiError> {
+    let active = state.active_kek_epoch(domain)?;
     let active =
-        active.ok_or_else(|| PublicError::new(ErrorKind::Unavailable, "the cluster has no active key epoch yet"))?;
+        active.ok_or_else(|| ApiError::new(ErrorKind::Unavailable, "the cluster has no active key epoch yet"))?;
 
     if !core.ring.has_epoch(domain, active.n) {
         // A new epoch arrives with its envelope for this node, so the ring may be able to load it now.
@@ -307,10 +307,9 @@ pub(crate) fn open_value(
     secret: SecretId,
     record: &state::record::SecretRecord,
     value_id: ValueId,
-) -> Result<seal::Plaintext, PublicError> {
-    let gone =
-        || PublicError::new(ErrorKind::Precondition, "the source secret's value changed concurrently: try again");
-    let value = state.value(secret, value_id).map_err(corrupt)?.ok_or_else(gone)?;
+) -> Result<seal::Plaintext, ApiError> {
+    let gone = || ApiError::new(ErrorKind::Precondition, "the source secret's value changed concurrently: try again");
+    let value = state.value(secret, value_id)?.ok_or_else(gone)?;
     open_sealed(core, state, record, value_id, &value)
 }
 
@@ -320,10 +319,10 @@ fn open_sealed(
     record: &state::record::SecretRecord,
     value_id: ValueId,
     value: &state::record::ValueRecord,
-) -> Result<seal::Plaintext, PublicError> {
-    let dek = state.dek(record.account, value.dek).map_err(corrupt)?;
+) -> Result<seal::Plaintext, ApiError> {
+    let dek = state.dek(record.account, value.dek)?;
     let wrap = dek.as_ref().and_then(|dek| dek.wrap(&value.domain));
-    let wrap = wrap.ok_or_else(|| PublicError::new(ErrorKind::Internal, "a value's data key is missing"))?;
+    let wrap = wrap.ok_or_else(|| ApiError::new(ErrorKind::Internal, "a value's data key is missing"))?;
 
     let context = ValueContext {
         account: record.account,
@@ -375,14 +374,9 @@ pub(crate) async fn make_next_epoch(
     state: &State,
     domain: &KeyDomain,
     recipients: Vec<Addressee>,
-) -> Result<(NewEpoch, Kek), PublicError> {
-    let newest = all_epochs(state)
-        .map_err(corrupt)?
-        .into_iter()
-        .filter(|epoch| epoch.domain == *domain)
-        .map(|epoch| epoch.n)
-        .max();
-    let exhausted = || PublicError::new(ErrorKind::Precondition, "the cluster has run out of key epoch numbers");
+) -> Result<(NewEpoch, Kek), ApiError> {
+    let newest = all_epochs(state)?.into_iter().filter(|epoch| epoch.domain == *domain).map(|epoch| epoch.n).max();
+    let exhausted = || ApiError::new(ErrorKind::Precondition, "the cluster has run out of key epoch numbers");
     let epoch = newest.map_or(Some(KekEpoch::new(1)), KekEpoch::next).ok_or_else(exhausted)?;
 
     let cluster = core.cluster;
@@ -399,12 +393,10 @@ pub(crate) async fn make_next_epoch(
 }
 
 /// Runs work off the async threads. An envelope takes a tenth of a millisecond, and there can be thousands of them.
-pub(crate) async fn run_blocking<T: Send + 'static>(
-    work: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, PublicError> {
+pub(crate) async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, ApiError> {
     tokio::task::spawn_blocking(work)
         .await
-        .map_err(|_| PublicError::new(ErrorKind::Unavailable, "the node is shutting down"))
+        .map_err(|_| ApiError::new(ErrorKind::Unavailable, "the node is shutting down"))
 }
 
 /// Converts a recipient to the form that the state uses in its keys.

@@ -47,12 +47,11 @@ use state::Key;
 use tokio::sync::mpsc;
 use types::{UnixMillis, from_hex, to_hex};
 use wire::{
-    PublicError,
     parse::{FieldError, PageTarget},
     v1,
 };
 
-use crate::core::Core;
+use crate::{core::Core, error::ApiError};
 
 /// The longest lifetime of a token that expires. A token created without a lifetime never expires.
 const LIFETIME_MAX: Duration = Duration::from_secs(100 * 365 * 86_400);
@@ -67,14 +66,14 @@ fn compute_expiry(field: &str, now: UnixMillis, lifetime_ms: u64) -> Result<Opti
 }
 
 /// Returns the key after which a page starts, decoded from the previous page's token, and the page size.
-fn parse_page(page: Option<v1::Page>) -> Result<(Option<Key>, usize), PublicError> {
+fn parse_page(page: Option<v1::Page>) -> Result<(Option<Key>, usize), ApiError> {
     let PageTarget { size, token } = page.into();
     let Some(token) = token else { return Ok((None, size)) };
     let key = Key::from_bytes(from_hex::<Vec<u8>>(&token).ok_or_else(bad_page_token)?);
     key.decode().map(|_| (Some(key), size)).map_err(|_| bad_page_token())
 }
 
-fn bad_page_token() -> PublicError {
+fn bad_page_token() -> ApiError {
     FieldError::new("page.token", "must be the token returned with an earlier page").into()
 }
 

@@ -20,7 +20,7 @@ use runtime::listen::Peer;
 use state::record::NodeRole;
 use tonic::Status;
 use types::NodeId;
-use wire::{ErrorKind, PublicError};
+use wire::ErrorKind;
 
 use crate::{
     api::{
@@ -29,6 +29,7 @@ use crate::{
     },
     audit,
     core::Core,
+    error::ApiError,
 };
 
 /// Client-streaming calls, which have no body timeout. They detect an idle caller themselves.
@@ -77,7 +78,7 @@ impl CallingNode {
 
 /// Marks a request whose unknown token was over the rate limit. Services that need no token ignore this.
 #[derive(Clone)]
-struct OverLimit(PublicError);
+struct OverLimit(ApiError);
 
 /// Puts the admission layer in front of `routes`.
 pub(crate) fn guard_routes(core: &Arc<Core>, access: Access, routes: Router) -> Router {
@@ -132,7 +133,7 @@ fn read_call_of_known_caller(core: &Core, access: Access, head: &Parts) -> Optio
 /// this node catches up for one. A caller over the limit gets a retry delay.
 ///
 /// An expired token takes the same path as an unknown one, so that response time does not distinguish them.
-async fn catch_up_for_unknown_token(core: &Core, access: Access, head: &Parts) -> Result<(), PublicError> {
+async fn catch_up_for_unknown_token(core: &Core, access: Access, head: &Parts) -> Result<(), ApiError> {
     let Some(token) = read_token(&head.headers) else { return Ok(()) };
     if !core.is_open() {
         return Ok(());
@@ -168,7 +169,7 @@ async fn catch_up_for_unknown_token(core: &Core, access: Access, head: &Parts) -
     Ok(())
 }
 
-fn check_access(core: &Core, access: Access, head: &mut Parts) -> Result<(), PublicError> {
+fn check_access(core: &Core, access: Access, head: &mut Parts) -> Result<(), ApiError> {
     match access {
         Access::Browsers if SIGN_IN.contains(&head.uri.path()) => {
             check_open(core)?;
@@ -188,7 +189,7 @@ fn check_access(core: &Core, access: Access, head: &mut Parts) -> Result<(), Pub
         Access::Nodes => {
             check_open(core)?;
             let unknown =
-                || PublicError::new(ErrorKind::Unauthenticated, "only nodes of this cluster may call this method");
+                || ApiError::new(ErrorKind::Unauthenticated, "only nodes of this cluster may call this method");
             let node = identify_node(core, head.extensions.get()).ok_or_else(unknown)?;
             head.extensions.insert(node);
         }
@@ -198,12 +199,12 @@ fn check_access(core: &Core, access: Access, head: &mut Parts) -> Result<(), Pub
     Ok(())
 }
 
-pub(crate) fn check_open(core: &Core) -> Result<(), PublicError> {
+pub(crate) fn check_open(core: &Core) -> Result<(), ApiError> {
     if core.is_open() {
         return Ok(());
     }
 
-    Err(PublicError::new(
+    Err(ApiError::new(
         ErrorKind::Unavailable,
         "this control node is not ready yet: try another node, or check its /readyz",
     ))
@@ -211,7 +212,7 @@ pub(crate) fn check_open(core: &Core) -> Result<(), PublicError> {
 
 /// Rejects a caller that is unknown to this node's local state. Each operation identifies its caller again, on the
 /// state that it works with.
-pub(crate) fn check_caller(core: &Core, call: &Call, extensions: &Extensions) -> Result<(), PublicError> {
+pub(crate) fn check_caller(core: &Core, call: &Call, extensions: &Extensions) -> Result<(), ApiError> {
     check_open(core)?;
     if let Some(OverLimit(error)) = extensions.get() {
         return Err(error.clone());
@@ -240,7 +241,7 @@ fn with_body_timeout(core: &Core, body: Body) -> Body {
             "the request was not received within {timeout:?}, so nothing was changed: try again. On a slow link, \
              send less data or raise `connections.request_timeout`"
         );
-        axum::Error::new(Status::from(PublicError::new(ErrorKind::DeadlineExceeded, message)))
+        axum::Error::new(Status::from(ApiError::new(ErrorKind::DeadlineExceeded, message)))
     };
 
     let frames = stream::unfold(Some((body, core.clock.sleep(timeout))), move |pending| async move {

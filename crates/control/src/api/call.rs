@@ -8,10 +8,9 @@ use parking_lot::{Mutex, MutexGuard};
 use runtime::listen::Peer;
 use state::{GrantScope, Modifier, Origin, record::SessionStage};
 use types::{NodeId, RequestId};
-use wire::PublicError;
 use zeroize::Zeroizing;
 
-use crate::{api::need::Need, core::Core};
+use crate::{api::need::Need, core::Core, error::ApiError};
 
 /// The maximum size of a client's request label. A longer one is replaced.
 pub(crate) const LABEL_BYTES_MAX: usize = 64;
@@ -177,7 +176,7 @@ impl Call {
 
     /// Counts a change against its token's rate limit. A forwarded call was already counted by the node that received
     /// it.
-    pub(crate) fn count_change(&self, core: &Core) -> Result<(), PublicError> {
+    pub(crate) fn count_change(&self, core: &Core) -> Result<(), ApiError> {
         match &self.credential {
             Credential::Token(token) if !self.handed_over => core.limits.count_write(token),
             _ => Ok(()),

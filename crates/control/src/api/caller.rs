@@ -12,7 +12,7 @@ use state::{
     record::{NodeRole, RequestOwner, SessionStage},
 };
 use types::{AccountId, NodeId, PrincipalName, StoreId, TokenId, UnixMillis};
-use wire::{ErrorKind, PublicError, reason};
+use wire::{ErrorKind, reason};
 
 use crate::{
     api::{
@@ -20,7 +20,7 @@ use crate::{
         need::Need,
     },
     core::Core,
-    error,
+    error::{self, ApiError},
 };
 
 /// [`Core::identify_here`] waits this long for the newest state before it checks whether there is a leader.
@@ -58,11 +58,11 @@ pub(crate) enum CallerIdentity {
 
 impl Caller {
     /// Looks up the caller's token or node in the state. Missing, unknown and expired tokens all get the same error.
-    pub(crate) fn identify(state: &State, call: &Call, now: UnixMillis) -> Result<Self, PublicError> {
+    pub(crate) fn identify(state: &State, call: &Call, now: UnixMillis) -> Result<Self, ApiError> {
         if let Some(session) = call.session()
-            && state.token_of_session(SessionStage::SignedIn, session, now).map_err(error::corrupt)?.is_none()
+            && state.token_of_session(SessionStage::SignedIn, session, now)?.is_none()
         {
-            return Err(PublicError::new(ErrorKind::Unauthenticated, "the session is no longer valid: sign in again"));
+            return Err(ApiError::new(ErrorKind::Unauthenticated, "the session is no longer valid: sign in again"));
         }
 
         match &call.credential {
@@ -73,9 +73,9 @@ impl Caller {
         }
     }
 
-    fn identify_operator(state: &State, call: &Call, hash: &[u8; 32], now: UnixMillis) -> Result<Self, PublicError> {
+    fn identify_operator(state: &State, call: &Call, hash: &[u8; 32], now: UnixMillis) -> Result<Self, ApiError> {
         let time = if call.resets_time { now } else { now.max(state.last_time()) };
-        let operator = find_token_at(state, hash, time).map_err(error::corrupt)?;
+        let operator = find_token_at(state, hash, time)?;
         let Operator { token, rights, .. } = operator.ok_or_else(|| Self::reject_token(time.since(now)))?;
         Self::confine_backup(&rights, call)?;
 
@@ -89,8 +89,8 @@ impl Caller {
     }
 
     /// Authenticates a node by its key in the registry. Only control nodes may read metadata.
-    fn identify_node(state: &State, call: &Call, node: NodeId, public_key: &[u8]) -> Result<Self, PublicError> {
-        let record = state.node(node).map_err(error::corrupt)?.ok_or_else(Self::unknown)?;
+    fn identify_node(state: &State, call: &Call, node: NodeId, public_key: &[u8]) -> Result<Self, ApiError> {
+        let record = state.node(node)?.ok_or_else(Self::unknown)?;
         if record.revoked.is_some() || record.public_key != public_key || record.role != NodeRole::Control {
             return Err(Self::unknown());
         }
@@ -106,7 +106,7 @@ impl Caller {
 
     /// Denies a token whose only role is `backup` before its operation starts. Most operations look up their target
     /// first, and assume that every role may read metadata.
-    fn confine_backup(rights: &Rights, call: &Call) -> Result<(), PublicError> {
+    fn confine_backup(rights: &Rights, call: &Call) -> Result<(), ApiError> {
         let is_backup_only =
             !rights.grants().is_empty() && rights.grants().iter().all(|grant| grant.role == state::Role::Backup);
 
@@ -122,15 +122,15 @@ impl Caller {
     }
 
     /// The error for a node whose certificate has expired.
-    pub(crate) fn expired() -> PublicError {
+    pub(crate) fn expired() -> ApiError {
         let message = "the client certificate has expired. Nodes renew their certificates automatically: check the \
              node's log for renewal errors, and check its clock";
-        PublicError::new(ErrorKind::Unauthenticated, message)
+        ApiError::new(ErrorKind::Unauthenticated, message)
     }
 
     /// `lead` is how far cluster time is ahead of the clock. The error mentions a large lead, because an operator whose
     /// token expired early cannot run `doctor` to find out.
-    fn reject_token(lead: Duration) -> PublicError {
+    fn reject_token(lead: Duration) -> ApiError {
         if lead < Duration::from_secs(60) {
             return Self::unknown();
         }
@@ -140,12 +140,12 @@ impl Caller {
              `cinnabar cluster reset-time`",
             types::roughly(lead)
         );
-        PublicError::new(ErrorKind::Unauthenticated, message)
+        ApiError::new(ErrorKind::Unauthenticated, message)
     }
 
     /// The error for a caller that cannot be authenticated.
-    pub(crate) fn unknown() -> PublicError {
-        PublicError::new(
+    pub(crate) fn unknown() -> ApiError {
+        ApiError::new(
             ErrorKind::Unauthenticated,
             "no valid token or certificate: the token may have expired or been revoked. Programs send it as \
              `authorization: Bearer cbo_…`",
@@ -197,14 +197,14 @@ impl Caller {
         self.needs.is_some_and(|right| self.may(right, target))
     }
 
-    fn needed_right(&self) -> Result<Right, PublicError> {
+    fn needed_right(&self) -> Result<Right, ApiError> {
         let message = "this operation declares no required permission, which is a bug in Cinnabar";
-        self.needs.ok_or_else(|| PublicError::new(ErrorKind::Internal, message))
+        self.needs.ok_or_else(|| ApiError::new(ErrorKind::Internal, message))
     }
 
     /// Denies the call unless the caller has the required permission in at least one scope. Lists then show only what
     /// is within its reach.
-    pub(crate) fn require_somewhere(&self) -> Result<(), PublicError> {
+    pub(crate) fn require_somewhere(&self) -> Result<(), ApiError> {
         let right = self.needed_right()?;
         let is_relevant = |grant: &&Grant| self.may(right, grant.scope) || self.rights.has_role(right, grant.scope);
 
@@ -220,12 +220,12 @@ impl Caller {
 
     /// Denies the call unless the caller has the required permission on `target`. For a change this only saves work,
     /// because `apply` checks again. For a read it is the only check.
-    pub(crate) fn require(&self, target: GrantScope) -> Result<(), PublicError> {
+    pub(crate) fn require(&self, target: GrantScope) -> Result<(), ApiError> {
         self.require_right(self.needed_right()?, target)
     }
 
     /// Like [`Caller::require`], for an additional permission that only some requests need.
-    pub(crate) fn require_right(&self, right: Right, target: GrantScope) -> Result<(), PublicError> {
+    pub(crate) fn require_right(&self, right: Right, target: GrantScope) -> Result<(), ApiError> {
         self.trace_reach(target);
         if self.may(right, target) {
             return Ok(());
@@ -237,7 +237,7 @@ impl Caller {
             let needed = right.permission().name();
             let message =
                 format!("this token is read-only, so it may not {what}: use a token with the {needed} permission");
-            return Err(PublicError::new(ErrorKind::Denied, message));
+            return Err(ApiError::new(ErrorKind::Denied, message));
         }
 
         let scope = match target {
@@ -249,13 +249,13 @@ impl Caller {
     }
 
     /// Builds an error that names the role that the caller lacks.
-    fn rejection(right: Right, scope: &str) -> PublicError {
+    fn rejection(right: Right, scope: &str) -> ApiError {
         // The last role in the table is the least privileged one.
         let needed = right.roles().iter().last().map_or_else(
             || "only cluster nodes have this permission".to_owned(),
             |role| format!("it needs the role {} for {scope}", role.name()),
         );
-        PublicError::new(ErrorKind::Denied, format!("this token may not {}: {needed}", right.name()))
+        ApiError::new(ErrorKind::Denied, format!("this token may not {}: {needed}", right.name()))
     }
 
     /// Records the call's target scope for the audit log.
@@ -293,8 +293,8 @@ impl Core {
     pub(crate) fn find<'a, T: Send + 'a>(
         &'a self,
         call: &'a Call,
-        find: impl Fn(&State, &Caller) -> Result<T, PublicError> + Send + Sync + 'a,
-    ) -> BoxFuture<'a, Result<T, PublicError>> {
+        find: impl Fn(&State, &Caller) -> Result<T, ApiError> + Send + Sync + 'a,
+    ) -> BoxFuture<'a, Result<T, ApiError>> {
         Box::pin(async move {
             require_credential(call)?;
             let find_in = |state: &State| find(state, &Caller::identify(state, call, self.now())?);
@@ -318,10 +318,7 @@ impl Core {
     }
 
     /// Returns the caller and the newest state. Metadata is always read from this state.
-    pub(crate) fn identify_on_newest<'a>(
-        &'a self,
-        call: &'a Call,
-    ) -> BoxFuture<'a, Result<(Caller, State), PublicError>> {
+    pub(crate) fn identify_on_newest<'a>(&'a self, call: &'a Call) -> BoxFuture<'a, Result<(Caller, State), ApiError>> {
         Box::pin(async move {
             require_credential(call)?;
             let state = self.newest_state_for(call).await?;
@@ -334,13 +331,13 @@ impl Core {
     pub(crate) fn read<'a, T: Send + 'a>(
         &'a self,
         call: &'a Call,
-        read: impl FnOnce(&State, &Caller) -> Result<T, PublicError> + Send + 'a,
-    ) -> BoxFuture<'a, Result<T, PublicError>> {
+        read: impl FnOnce(&State, &Caller) -> Result<T, ApiError> + Send + 'a,
+    ) -> BoxFuture<'a, Result<T, ApiError>> {
         Box::pin(async move { self.identify_on_newest(call).await.and_then(|(caller, state)| read(&state, &caller)) })
     }
 
     /// Returns the caller and the newest state, if the caller has the required permission cluster-wide.
-    pub(crate) async fn require_everywhere(&self, call: &Call) -> Result<(Caller, State), PublicError> {
+    pub(crate) async fn require_everywhere(&self, call: &Call) -> Result<(Caller, State), ApiError> {
         let (caller, state) = self.identify_on_newest(call).await?;
         caller.require(GrantScope::Cluster)?;
         Ok((caller, state))
@@ -349,7 +346,7 @@ impl Core {
     /// Identifies the caller of a query about this node itself. If a leader with a quorum is reachable, this waits for
     /// the newest state, because a revocation may be in flight. Otherwise it uses the local state, but only until the
     /// lease expires ([`Core::state_within_lease`]).
-    pub(crate) async fn identify_here(&self, call: &Call) -> Result<(Caller, State), PublicError> {
+    pub(crate) async fn identify_here(&self, call: &Call) -> Result<(Caller, State), ApiError> {
         require_credential(call)?;
 
         let mut newest = self.newest_state();
@@ -366,21 +363,21 @@ impl Core {
     }
 
     /// Returns the newest state, or an error if this node cannot know it.
-    pub(crate) fn newest_state(&self) -> BoxFuture<'_, Result<State, PublicError>> {
+    pub(crate) fn newest_state(&self) -> BoxFuture<'_, Result<State, ApiError>> {
         Box::pin(async { self.consensus.linearizable().await.map_err(error::not_read) })
     }
 
     /// Returns the newest state, but waits no longer than the caller does.
-    async fn newest_state_for(&self, call: &Call) -> Result<State, PublicError> {
+    async fn newest_state_for(&self, call: &Call) -> Result<State, ApiError> {
         let message = "too few control nodes responded in time for a quorum, so nothing was changed";
         timeout(&*self.clock, call.time_left(self), self.newest_state())
             .await
-            .ok_or_else(|| PublicError::new(ErrorKind::DeadlineExceeded, message).with_reason(reason::NO_MAJORITY))?
+            .ok_or_else(|| ApiError::new(ErrorKind::DeadlineExceeded, message).with_reason(reason::NO_MAJORITY))?
     }
 }
 
 /// Rejects a call without a usable credential, before any access to the state or the log.
-fn require_credential(call: &Call) -> Result<(), PublicError> {
+fn require_credential(call: &Call) -> Result<(), ApiError> {
     match call.credential {
         Credential::None | Credential::Malformed => Err(Caller::unknown()),
         Credential::Expired => Err(Caller::expired()),

@@ -4,10 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use prost::Message;
-use wire::{
-    PublicError,
-    internal::{HandOverReply, HandOverRequest, hand_over_reply::Outcome},
-};
+use wire::internal::{HandOverReply, HandOverRequest, hand_over_reply::Outcome};
 use zeroize::Zeroizing;
 
 use crate::{
@@ -17,6 +14,7 @@ use crate::{
         rpcs::find_operation,
     },
     core::Core,
+    error::ApiError,
 };
 
 /// The maximum size of a caller's origin: an address and port, or a user and process, possibly marked as coming from
@@ -24,7 +22,7 @@ use crate::{
 const PEER_BYTES_MAX: usize = 80;
 
 /// Runs a forwarded request. The gRPC service has already checked that the sender is a control node.
-pub(crate) async fn take_over(core: &Arc<Core>, request: HandOverRequest) -> Result<HandOverReply, PublicError> {
+pub(crate) async fn take_over(core: &Arc<Core>, request: HandOverRequest) -> Result<HandOverReply, ApiError> {
     let token: [u8; 32] = request.token[..].try_into().map_err(|_| unknown_hand_over())?;
     let is_valid = |text: &str, bytes_max| {
         !text.is_empty() && text.len() <= bytes_max && text.bytes().all(|byte| byte.is_ascii_graphic() || byte == b' ')
@@ -46,7 +44,7 @@ pub(crate) async fn take_over(core: &Arc<Core>, request: HandOverRequest) -> Res
 
     let outcome = match running.ok_or_else(unknown_hand_over)?.await {
         Ok(reply) => Outcome::Reply(reply),
-        Err(error) => Outcome::Error(error.detail().encode_to_vec().into()),
+        Err(error) => Outcome::Error(error.into_public().detail().encode_to_vec().into()),
     };
     Ok(HandOverReply { outcome: Some(outcome) })
 }

@@ -13,11 +13,12 @@ use http_body_util::Limited;
 use seams::timeout;
 use tokio::sync::OwnedSemaphorePermit;
 use tonic::Status;
-use wire::{ErrorKind, PublicError, REQUEST_BYTES_MAX};
+use wire::{ErrorKind, REQUEST_BYTES_MAX};
 
 use crate::{
     api::{call::Call, caller::Caller},
     core::Core,
+    error::ApiError,
     operations::workers,
 };
 
@@ -27,10 +28,10 @@ const PERMIT_TIMEOUT: Duration = Duration::from_secs(5);
 const GRPC_UPLOAD: &str = "/cinnabar.v1.Workers/Upload";
 
 /// Waits until a large body may be read. Keep the permit as long as the body.
-pub(crate) async fn acquire_upload_permit(core: &Core) -> Result<OwnedSemaphorePermit, PublicError> {
+pub(crate) async fn acquire_upload_permit(core: &Core) -> Result<OwnedSemaphorePermit, ApiError> {
     let permit = timeout(&*core.clock, PERMIT_TIMEOUT, core.uploads.clone().acquire_owned()).await.and_then(Result::ok);
     let busy = "this node is busy with other uploads: try again in a moment";
-    permit.ok_or_else(|| PublicError::new(ErrorKind::Busy, busy).with_retry_after(Duration::from_secs(1)))
+    permit.ok_or_else(|| ApiError::new(ErrorKind::Busy, busy).with_retry_after(Duration::from_secs(1)))
 }
 
 fn may_deploy(core: &Core, call: &Call) -> bool {

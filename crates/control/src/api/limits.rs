@@ -27,7 +27,9 @@ use seams::{
 };
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 use types::{IssuerName, to_millis};
-use wire::{ErrorKind, PublicError};
+use wire::ErrorKind;
+
+use crate::error::ApiError;
 
 /// The maximum number of tracked tokens, at 64 bytes each. Fewer tokens than this write within the same few seconds.
 const TOKENS_MAX: usize = 16_384;
@@ -88,7 +90,7 @@ impl RateLimits {
         self.catch_ups.try_acquire().ok()
     }
 
-    pub(crate) fn acquire_sign_in_permit(&self) -> Result<OwnedSemaphorePermit, PublicError> {
+    pub(crate) fn acquire_sign_in_permit(&self) -> Result<OwnedSemaphorePermit, ApiError> {
         acquire_permit(
             &self.sign_ins,
             "too many sign-ins are waiting for the identity provider: try again",
@@ -107,14 +109,14 @@ impl RateLimits {
     }
 
     /// Counts a change against the limit of its token.
-    pub(crate) fn count_write(&self, token: &[u8; 32]) -> Result<(), PublicError> {
+    pub(crate) fn count_write(&self, token: &[u8; 32]) -> Result<(), ApiError> {
         let message = "this token has reached the write rate limit on this node (`rates` in the node's configuration): \
              wait, or batch changes into one request";
         check_limit(self.writes.as_ref(), token, "writes", message)
     }
 
     /// Counts a token that this node does not know. Call this before doing any work for the caller.
-    pub(crate) fn count_unknown_token(&self, from: Option<IpAddr>) -> Result<(), PublicError> {
+    pub(crate) fn count_unknown_token(&self, from: Option<IpAddr>) -> Result<(), ApiError> {
         let from = from.map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), network);
         let message = "too many unknown tokens from this address: check your token, and try again later";
         check_limit(self.unknown_tokens.as_ref(), &from, "failed_logins", message)?;
@@ -129,11 +131,11 @@ pub(crate) fn acquire_permit(
     semaphore: &Arc<Semaphore>,
     busy: &str,
     retry_after: Duration,
-) -> Result<OwnedSemaphorePermit, PublicError> {
+) -> Result<OwnedSemaphorePermit, ApiError> {
     semaphore
         .clone()
         .try_acquire_owned()
-        .map_err(|_| PublicError::new(ErrorKind::Busy, busy).with_retry_after(retry_after))
+        .map_err(|_| ApiError::new(ErrorKind::Busy, busy).with_retry_after(retry_after))
 }
 
 fn check_limit<K: Ord + Clone + Hash>(
@@ -141,14 +143,14 @@ fn check_limit<K: Ord + Clone + Hash>(
     key: &K,
     name: &'static str,
     message: &str,
-) -> Result<(), PublicError> {
+) -> Result<(), ApiError> {
     if mutation::is_on(Mutation::RateIgnored) {
         return Ok(());
     }
 
     limit.map_or(Ok(()), |limit| limit.count(key)).map_err(|wait| {
         metrics::counter!("cinnabar_control_rate_limited_total", "limit" => name).increment(1);
-        PublicError::new(ErrorKind::Busy, message).with_retry_after(wait)
+        ApiError::new(ErrorKind::Busy, message).with_retry_after(wait)
     })
 }
 
@@ -236,7 +238,7 @@ mod tests {
     }
 
     #[track_caller]
-    fn expect_busy(result: Result<(), PublicError>) -> Duration {
+    fn expect_busy(result: Result<(), ApiError>) -> Duration {
         let rejected = result.unwrap_err();
         assert_eq!(rejected.kind, ErrorKind::Busy);
         rejected.retry_after.expect("a rejection includes a retry delay")

@@ -19,7 +19,7 @@ use futures::{FutureExt, future::BoxFuture};
 use prost::Message;
 use seams::{Spawn, timeout};
 use types::RequestId;
-use wire::{Change, ErrorKind, PublicError, parse};
+use wire::{Change, ErrorKind, parse};
 use zeroize::Zeroizing;
 
 pub(crate) use crate::api::need::Need;
@@ -31,12 +31,13 @@ use crate::{
     audit,
     cluster::hand_over::hand_over,
     core::Core,
+    error::ApiError,
     keys,
 };
 
-pub(crate) type Pending<R> = BoxFuture<'static, Result<R, PublicError>>;
+pub(crate) type Pending<R> = BoxFuture<'static, Result<R, ApiError>>;
 
-/// Implemented by every `async fn(Arc<Core>, Call, M) -> Result<R, PublicError>`.
+/// Implemented by every `async fn(Arc<Core>, Call, M) -> Result<R, ApiError>`.
 pub(crate) trait Function<M, R>: Sync {
     fn start(&self, core: Arc<Core>, call: Call, message: M) -> Pending<R>;
 }
@@ -44,7 +45,7 @@ pub(crate) trait Function<M, R>: Sync {
 impl<M, R, F, Work> Function<M, R> for F
 where
     F: Fn(Arc<Core>, Call, M) -> Work + Sync,
-    Work: Future<Output = Result<R, PublicError>> + Send + 'static,
+    Work: Future<Output = Result<R, ApiError>> + Send + 'static,
 {
     fn start(&self, core: Arc<Core>, call: Call, message: M) -> Pending<R> {
         Box::pin(self(core, call, message))
@@ -194,8 +195,8 @@ impl<M, R> AnyOperation for Operation<M, R> {
     }
 }
 
-pub(crate) fn unknown_hand_over() -> PublicError {
-    PublicError::new(
+pub(crate) fn unknown_hand_over() -> ApiError {
+    ApiError::new(
         ErrorKind::InvalidArgument,
         "this node cannot decode a request forwarded by another control node: run the same Cinnabar version on both",
     )
@@ -207,13 +208,13 @@ async fn run_attached<M, R>(
     core: Arc<Core>,
     call: Call,
     message: M,
-) -> Result<R, PublicError> {
+) -> Result<R, ApiError> {
     let name = operation.declaration.name;
     let started = core.clock.monotonic();
 
     let limit = call.time_left(&core);
     let work = operation.function.start(core.clone(), call.clone(), message);
-    let timed_out = || Err(PublicError::new(ErrorKind::DeadlineExceeded, format!("no response within {limit:.1?}")));
+    let timed_out = || Err(ApiError::new(ErrorKind::DeadlineExceeded, format!("no response within {limit:.1?}")));
     let result = timeout(&*core.clock, limit, work).await.unwrap_or_else(timed_out);
 
     let result = record_outcome(&core, name, &call, started, result);
@@ -231,7 +232,7 @@ async fn run_change<M: Change, R: Message + Default>(
     core: Arc<Core>,
     mut call: Call,
     mut message: M,
-) -> Result<R, PublicError> {
+) -> Result<R, ApiError> {
     let name = operation.declaration.name;
     let started = core.clock.monotonic();
     let received = call.clone();
@@ -295,13 +296,13 @@ fn encode_request<M: Message>(
 pub(crate) async fn run_detached<R: Send + 'static>(
     core: &Core,
     name: &'static str,
-    work: BoxFuture<'static, Result<R, PublicError>>,
-) -> Result<R, PublicError> {
+    work: BoxFuture<'static, Result<R, ApiError>>,
+) -> Result<R, ApiError> {
     let (sender, receiver) = tokio::sync::oneshot::channel();
     core.tasks.spawn(name, Box::pin(async move { drop(sender.send(work.await)) }));
-    receiver.await.unwrap_or_else(|_| {
-        Err(PublicError::new(ErrorKind::Unavailable, "the node is shutting down: try another node"))
-    })
+    receiver
+        .await
+        .unwrap_or_else(|_| Err(ApiError::new(ErrorKind::Unavailable, "the node is shutting down: try another node")))
 }
 
 /// Records the duration and the outcome of a call, and labels its error.
@@ -310,8 +311,8 @@ fn record_outcome<R>(
     operation: &'static str,
     call: &Call,
     started: Duration,
-    result: Result<R, PublicError>,
-) -> Result<R, PublicError> {
+    result: Result<R, ApiError>,
+) -> Result<R, ApiError> {
     let outcome = result.as_ref().map_or_else(|error| error.kind.name(), |_| "ok");
     metrics::counter!("cinnabar_control_calls_total", "operation" => operation, "outcome" => outcome).increment(1);
     metrics::histogram!("cinnabar_control_call_seconds", "operation" => operation)

@@ -5,12 +5,11 @@ use state::{
 };
 use types::{AccountId, RequestId, SecretId, SecretName, StoreId, StoreName, TokenId, UnixMillis};
 use wire::{
-    PublicError,
     parse::{AccountTarget, FieldError, IdOrName, SecretTarget, StoreTarget},
     v1,
 };
 
-use crate::{api::caller::Caller, operations::resolve};
+use crate::{api::caller::Caller, error::ApiError, operations::resolve};
 
 /// A caller may read entries about anything within these scopes.
 #[derive(Clone, Debug, Default)]
@@ -192,7 +191,7 @@ impl UnresolvedFilter {
 
     /// Resolves the names in the filter. Ids are not checked, because their objects may have been deleted. That leaks
     /// nothing: entries that the caller may not see stay hidden.
-    pub(crate) fn resolve(&self, state: &State, caller: &Caller) -> Result<Filter, PublicError> {
+    pub(crate) fn resolve(&self, state: &State, caller: &Caller) -> Result<Filter, ApiError> {
         let account =
             self.account.as_ref().map(|account| resolve::account(state, caller, Some(account))).transpose()?;
 

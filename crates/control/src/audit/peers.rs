@@ -5,18 +5,15 @@ use std::{ops::Range, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::{StreamExt, stream::FuturesUnordered};
-use wire::{
-    PublicError,
-    internal::{ReadAuditReply, ReadAuditRequest},
-};
+use wire::internal::{ReadAuditReply, ReadAuditRequest};
 
 use super::read_log;
-use crate::{cluster::watermarks::PeerCalls, core::Core};
+use crate::{cluster::watermarks::PeerCalls, core::Core, error::ApiError};
 
 const REPLY_BYTES: usize = 256 << 10;
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub(crate) async fn serve_entries(core: &Arc<Core>, range: Range<u64>) -> Result<ReadAuditReply, PublicError> {
+pub(crate) async fn serve_entries(core: &Arc<Core>, range: Range<u64>) -> Result<ReadAuditReply, ApiError> {
     let read = read_log(core, move |log| {
         // If this fails, the voter stops and logs why. The stored entries are still valid.
         let _ = log.store_waiting();

@@ -6,18 +6,18 @@
 use state::{CommandBody, Feature, ReportedRead, limits::READS_NOTED_MAX};
 use types::{ConsumerKind, ConsumerName, NodeId, SecretId, StoreId};
 use wire::{
-    ErrorKind, PublicError,
+    ErrorKind,
     internal::{ReadsReport, SecretRead},
     parse::FieldError,
 };
 
-use crate::{core::Core, error::corrupt};
+use crate::{core::Core, error::ApiError};
 
 /// The maximum number of reads in a report.
 const REPORTED_MAX: usize = 1000;
 
 /// Checks a node's report, and notes its reads.
-pub(crate) async fn note(core: &Core, node: NodeId, report: ReadsReport) -> Result<(), PublicError> {
+pub(crate) async fn note(core: &Core, node: NodeId, report: ReadsReport) -> Result<(), ApiError> {
     if report.reads.len() > REPORTED_MAX {
         return Err(FieldError::new("reads", format!("has more than {REPORTED_MAX} entries")).into());
     }
@@ -26,10 +26,10 @@ pub(crate) async fn note(core: &Core, node: NodeId, report: ReadsReport) -> Resu
 }
 
 /// Proposes the reads that the state does not know yet.
-pub(crate) async fn note_all(core: &Core, reads: Vec<ReportedRead>) -> Result<(), PublicError> {
+pub(crate) async fn note_all(core: &Core, reads: Vec<ReportedRead>) -> Result<(), ApiError> {
     let new = {
         let state = core.consensus.local_state();
-        if !state.supports(Feature::ReadTracking).map_err(corrupt)? {
+        if !state.supports(Feature::ReadTracking)? {
             return Err(crate::error::level_needed(
                 ErrorKind::Precondition,
                 "recording secret reads",
@@ -39,7 +39,7 @@ pub(crate) async fn note_all(core: &Core, reads: Vec<ReportedRead>) -> Result<()
 
         let mut new = Vec::new();
         for read in reads {
-            if state.is_new_read(&read).map_err(corrupt)? {
+            if state.is_new_read(&read)? {
                 new.push(read);
             }
         }

@@ -11,13 +11,13 @@ use std::{sync::Arc, time::Duration};
 
 use consensus::AuditLog;
 use state::AuditEntry;
-use wire::{ErrorKind, PublicError};
+use wire::ErrorKind;
 
 use super::{
     acquire_reader_permit, read_log, read_log_with_permit,
     scan::{Page, Span, scan},
 };
-use crate::{api::call::Call, core::Core};
+use crate::{api::call::Call, core::Core, error::ApiError};
 
 /// Long enough to search a log of 1 GiB, the default limit, and shorter than clients' timeouts.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -37,7 +37,7 @@ pub(crate) async fn search<T: Send + 'static>(
     span: Span,
     count_min: usize,
     select: impl Fn(AuditEntry) -> Vec<T> + Clone + Send + 'static,
-) -> Result<SearchResult<T>, PublicError> {
+) -> Result<SearchResult<T>, ApiError> {
     let timeout = TIMEOUT.min(call.time_left(core) / 4 * 3);
     let mut search =
         Search { span, count_min, deadline: core.clock.monotonic().saturating_add(timeout), items: Vec::new() };
@@ -74,7 +74,7 @@ struct Search<T> {
 
 impl<T> Search<T> {
     /// Adds the results of one scan. Returns the final result, or `None` if the search must continue.
-    fn add_page(&mut self, page: Page<Vec<T>>, now: Duration) -> Result<Option<SearchResult<T>>, PublicError> {
+    fn add_page(&mut self, page: Page<Vec<T>>, now: Duration) -> Result<Option<SearchResult<T>>, ApiError> {
         let before = self.items.len();
         self.items.extend(page.items.into_iter().flatten());
 
@@ -83,7 +83,7 @@ impl<T> Search<T> {
             next => return Ok(Some(SearchResult { items: std::mem::take(&mut self.items), next })),
         };
         if now >= self.deadline {
-            return Err(PublicError::new(
+            return Err(ApiError::new(
                 ErrorKind::DeadlineExceeded,
                 format!(
                     "the audit log search timed out at entry {next}, before the end of the log: narrow `since` \

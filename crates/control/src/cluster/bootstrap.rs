@@ -3,7 +3,7 @@
 use crate::{
     api::call::own_call,
     core::Core,
-    error::corrupt,
+    error::{ApiError, corrupt},
     keys::{NewKek, stored_recipient},
 };
 use std::{
@@ -23,7 +23,6 @@ use state::{
     record::{AuthorityRecord, EnvelopeRecord, MemberKey, NodeRole, RecoveryRecord, SettingsRecord},
 };
 use types::{ClusterId, KekEpoch, NameError, NodeId, PrincipalName, TokenId};
-use wire::PublicError;
 
 /// Lists this node, followed by the nodes under `[[register]]`.
 pub(crate) fn list_configured_nodes(
@@ -138,8 +137,8 @@ pub enum BootstrapError {
     Name(#[from] NameError),
 }
 
-fn rejection_for(what: &'static str) -> impl Fn(PublicError) -> BootstrapError {
-    move |error| BootstrapError::Rejected { what, message: error.message }
+fn rejection_for(what: &'static str) -> impl Fn(ApiError) -> BootstrapError {
+    move |error| BootstrapError::Rejected { what, message: error.into_public().message }
 }
 
 /// The inputs to a bootstrap, apart from the file written by `cluster init`.

@@ -32,7 +32,6 @@ use runtime::{
 use state::{State, limits::PAGE_MAX};
 use types::{LogIndex, NodeId};
 use wire::{
-    PublicError,
     internal::{ControlCondition, NodeCondition},
     v1,
     v1::FindingKind,
@@ -45,7 +44,7 @@ use crate::{
         progress::is_disk_stalled,
     },
     core::Core,
-    error::corrupt,
+    error::{ApiError, corrupt},
     keys::{exposure, run_blocking},
 };
 
@@ -73,9 +72,9 @@ pub(crate) async fn diagnose(
     core: &Arc<Core>,
     state: State,
     leader: Option<NodeId>,
-) -> Result<v1::DiagnoseReply, PublicError> {
+) -> Result<v1::DiagnoseReply, ApiError> {
     let core = core.clone();
-    let work = move || -> Result<_, PublicError> {
+    let work = move || -> Result<_, ApiError> {
         let survey = survey::take(&core, &state, leader)?;
         Ok(v1::DiagnoseReply {
             node: core.name.to_string(),
@@ -91,7 +90,7 @@ pub(crate) async fn diagnose_voters(
     core: &Arc<Core>,
     state: State,
     leader: Option<NodeId>,
-) -> Result<Vec<v1::Finding>, PublicError> {
+) -> Result<Vec<v1::Finding>, ApiError> {
     let voters = core.name_nodes(core.consensus.membership().voters.into_iter().map(|(voter, _)| voter));
     let mut findings = diagnose(core, state, leader).await?.findings;
 
@@ -108,7 +107,7 @@ pub(crate) async fn diagnose_voters(
 }
 
 /// Repeats the scan if that is cheap, so that an operator sees the effect of a fix immediately.
-pub(crate) async fn refresh_stock_if_quick(core: &Arc<Core>, state: &State) -> Result<(), PublicError> {
+pub(crate) async fn refresh_stock_if_quick(core: &Arc<Core>, state: &State) -> Result<(), ApiError> {
     if core.doctor.scan().took > QUICK_SCAN_MAX {
         return Ok(());
     }

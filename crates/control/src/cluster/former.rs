@@ -5,9 +5,8 @@ use std::{sync::Arc, time::Duration};
 use runtime::jobs::{Job, Outcome, step};
 use state::{CommandBody, Feature, RecordError, State, limits::ITEMS_MAX};
 use types::{NodeId, UnixMillis};
-use wire::PublicError;
 
-use crate::{core::Core, error::corrupt, keys};
+use crate::{core::Core, error::ApiError, keys};
 
 /// A receipt that waits only for a removed edge completes within this time.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -46,14 +45,14 @@ fn forget_acknowledgements(core: &Core) {
 }
 
 /// Proposes at most one command.
-async fn unlist_due_nodes(core: &Core) -> Result<Outcome, PublicError> {
+async fn unlist_due_nodes(core: &Core) -> Result<Outcome, ApiError> {
     let state = core.consensus.local_state();
-    if !state.supports(Feature::NodeRemoval).map_err(corrupt)? {
+    if !state.supports(Feature::NodeRemoval)? {
         return Ok(Outcome::Done);
     }
 
     let now = keys::now(core, &state);
-    let nodes = keys::run_blocking(move || list_due_nodes(&state, now)).await?.map_err(corrupt)?;
+    let nodes = keys::run_blocking(move || list_due_nodes(&state, now)).await??;
     let is_full = nodes.len() == ITEMS_MAX;
     if !nodes.is_empty() {
         core.propose_own(CommandBody::UnlistNodes { nodes }).await?;

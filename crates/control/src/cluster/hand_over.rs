@@ -31,6 +31,7 @@ use crate::{
     api::call::{Call, Credential},
     cluster::peers::classify_failure,
     core::Core,
+    error::ApiError,
 };
 
 /// The maximum overhead of forwarding a request.
@@ -42,7 +43,7 @@ const APPLY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Why forwarding to one node, or to all nodes, failed.
 enum HandOverError {
     /// Every node would reject the request, unless this one is merely locked.
-    Rejected(PublicError),
+    Rejected(ApiError),
     /// The node's response was lost, so it may have executed the request.
     Lost(NodeId, String),
     NotAccepted,
@@ -54,9 +55,9 @@ pub(crate) async fn hand_over<M: Message, R: Message + Default>(
     call: Call,
     operation: &'static str,
     message: M,
-) -> Result<R, PublicError> {
+) -> Result<R, ApiError> {
     let Credential::Token(token) = call.credential else {
-        return Err(PublicError::new(
+        return Err(ApiError::new(
             ErrorKind::Locked,
             "this node is locked, and only forwards requests that carry an operator token",
         ));
@@ -74,7 +75,7 @@ pub(crate) async fn hand_over<M: Message, R: Message + Default>(
         }
         Err(HandOverError::Rejected(error)) => Err(error),
         Err(HandOverError::Lost(node, reason)) => Err(explain_lost_response(node, &reason)),
-        Err(HandOverError::NotAccepted) => Err(PublicError::new(
+        Err(HandOverError::NotAccepted) => Err(ApiError::new(
             ErrorKind::Locked,
             "this node is locked and cannot reach an unlocked control node. If all are locked, install the root \
              key on one, restart it, and try again",
@@ -90,10 +91,10 @@ pub(crate) async fn hand_to_leader<M: Message, R: Message + Default>(
     leader: NodeId,
     operation: &'static str,
     message: M,
-) -> Result<R, PublicError> {
+) -> Result<R, ApiError> {
     core.find(call, |_, _| Ok(())).await?;
     let Credential::Token(token) = call.credential else {
-        return Err(PublicError::new(ErrorKind::Denied, "only an operator may make this change"));
+        return Err(ApiError::new(ErrorKind::Denied, "only an operator may make this change"));
     };
 
     let nodes = rank_members(core).into_iter().filter(|(node, _)| *node == leader).collect();
@@ -101,15 +102,15 @@ pub(crate) async fn hand_to_leader<M: Message, R: Message + Default>(
         HandOverError::Rejected(error) => error,
         HandOverError::Lost(node, reason) => explain_lost_response(node, &reason),
         HandOverError::NotAccepted => {
-            PublicError::new(ErrorKind::Unavailable, "this node cannot reach the leader, so nothing was changed")
+            ApiError::new(ErrorKind::Unavailable, "this node cannot reach the leader, so nothing was changed")
         }
     })
 }
 
-fn explain_lost_response(node: NodeId, reason: &str) -> PublicError {
+fn explain_lost_response(node: NodeId, reason: &str) -> ApiError {
     let message =
         format!("the request was forwarded to node {node}, which did not respond ({reason}): it may have been applied");
-    PublicError::new(ErrorKind::DeadlineExceeded, message)
+    ApiError::new(ErrorKind::DeadlineExceeded, message)
 }
 
 /// Forwards this node's removal to another node. A removed node receives no further log entries, so it could not finish
@@ -119,9 +120,9 @@ pub(crate) async fn remove_this_node(
     call: &Call,
     operation: &'static str,
     force: bool,
-) -> Result<v1::ClusterChangeReply, PublicError> {
+) -> Result<v1::ClusterChangeReply, ApiError> {
     let Credential::Token(token) = call.credential else {
-        return Err(PublicError::new(ErrorKind::Denied, "only an operator may remove a node from the cluster"));
+        return Err(ApiError::new(ErrorKind::Denied, "only an operator may remove a node from the cluster"));
     };
 
     let message = v1::ClusterRemoveRequest { node: core.node.to_string(), force };
@@ -133,12 +134,12 @@ pub(crate) async fn remove_this_node(
                 "the request to remove this node was forwarded to node {node}, which did not respond ({reason}): \
                  run the same command against another node"
             );
-            PublicError::new(ErrorKind::DeadlineExceeded, message)
+            ApiError::new(ErrorKind::DeadlineExceeded, message)
         }
         HandOverError::NotAccepted => {
             let message = "a node cannot remove itself, and this one cannot reach its peers: run the command against \
                  another control node";
-            PublicError::new(ErrorKind::Unavailable, message)
+            ApiError::new(ErrorKind::Unavailable, message)
         }
     })
 }
@@ -228,7 +229,8 @@ async fn send_to_node(
     match response.map(|reply| reply.into_inner().outcome).map_err(|status| classify_failure(node, &status)) {
         Ok(Some(Outcome::Reply(reply))) => Ok(reply),
         Ok(Some(Outcome::Error(detail))) => Err(HandOverError::Rejected(
-            v1::ErrorDetail::decode(detail).map_or_else(|_| unreadable("error"), PublicError::from_detail),
+            v1::ErrorDetail::decode(detail)
+                .map_or_else(|_| unreadable("error"), |detail| PublicError::from_detail(detail).into()),
         )),
         Ok(None) => Err(HandOverError::Lost(node, "empty response".to_owned())),
         Err(PeerError::Unreachable { reason, .. }) => {
@@ -239,8 +241,8 @@ async fn send_to_node(
     }
 }
 
-fn unreadable(what: &str) -> PublicError {
-    PublicError::new(
+fn unreadable(what: &str) -> ApiError {
+    ApiError::new(
         ErrorKind::Internal,
         format!("this node cannot decode the other node's {what}: upgrade both to the same version"),
     )

@@ -22,13 +22,13 @@ use state::{
     record::{IssuerRecord, RuleRecord},
 };
 use types::{IssuerName, PrincipalName};
-use wire::{ErrorKind, PublicError, parse, parse::FieldError};
+use wire::{ErrorKind, parse, parse::FieldError};
 
 use crate::{
     api::{call::Call, operation::run_detached},
     cluster::doctor::memory::{FetchFailure, FetchFailures},
     core::Core,
-    error::corrupt,
+    error::ApiError,
 };
 
 const FETCH_INTERVAL: Duration = Duration::from_secs(60);
@@ -52,12 +52,9 @@ pub(crate) async fn identify_holder(
     call: &Call,
     text: &str,
     accept: impl Fn(SignedToken) -> Result<ValidToken, TokenError> + Send + Sync,
-) -> Result<Identified, PublicError> {
+) -> Result<Identified, ApiError> {
     let select_rules = |state: &State, token: ValidToken| {
-        Ok::<_, PublicError>(Identified {
-            rules: token.select_rules(state.rules_of(&token.issuer).map_err(corrupt)?),
-            token,
-        })
+        Ok::<_, ApiError>(Identified { rules: token.select_rules(state.rules_of(&token.issuer)?), token })
     };
 
     let local = core.consensus.local_state();
@@ -72,7 +69,7 @@ pub(crate) async fn identify_holder(
     // The slow path consults the leader and possibly the issuer, so it is rate limited.
     core.limits.count_unknown_token(call.address)?;
     let busy = || {
-        PublicError::new(ErrorKind::Busy, "this node is checking too many unknown tokens: try again")
+        ApiError::new(ErrorKind::Busy, "this node is checking too many unknown tokens: try again")
             .with_retry_after(RETRY_AFTER)
     };
     let _permit = core.limits.place_to_ask().ok_or_else(busy)?;
@@ -87,12 +84,12 @@ pub(crate) async fn identify_holder(
     };
 
     metrics::counter!("cinnabar_control_failed_logins_total").increment(1);
-    Err(PublicError::new(ErrorKind::Unauthenticated, message))
+    Err(ApiError::new(ErrorKind::Unauthenticated, message))
 }
 
 /// Audits a denied sign-in, and returns the error message for a valid token that matches no rule. The message does not
 /// reveal what the rules require, because anyone can get a valid token from a public issuer.
-fn report_unmatched_token(core: &Core, call: &Call, token: &ValidToken) -> Result<String, PublicError> {
+fn report_unmatched_token(core: &Core, call: &Call, token: &ValidToken) -> Result<String, ApiError> {
     let issuer = &token.issuer;
     let holder = token.describe_holder();
     let holder = token.find_label().map_or_else(|| holder.clone(), |label| format!("{label} (sub={holder})"));
@@ -128,15 +125,15 @@ pub(crate) fn name_login(member: &str, token: &SignedToken) -> Result<PrincipalN
     parse::name("sub", name)
 }
 
-fn verify_on(state: &State, text: &str) -> Result<Result<SignedToken, TokenError>, PublicError> {
-    Ok(SignedToken::verify(text, &state.issuers().map_err(corrupt)?))
+fn verify_on(state: &State, text: &str) -> Result<Result<SignedToken, TokenError>, ApiError> {
+    Ok(SignedToken::verify(text, &state.issuers()?))
 }
 
 /// Verifies a token against the newest state, which is also returned. An unknown key triggers a fetch first.
 pub(crate) async fn verify_with_newest_keys(
     core: &Arc<Core>,
     text: &str,
-) -> Result<(Result<SignedToken, TokenError>, State), PublicError> {
+) -> Result<(Result<SignedToken, TokenError>, State), ApiError> {
     let state = core.newest_state().await?;
     let issuers = match verify_on(&state, text)? {
         Err(TokenError::UnknownKey { issuers, .. }) => issuers,
@@ -150,11 +147,11 @@ pub(crate) async fn verify_with_newest_keys(
     Ok((verify_on(&state, text)?, state))
 }
 
-async fn fetch_for_unknown_key(core: Arc<Core>, issuers: Vec<IssuerName>) -> Result<(), PublicError> {
+async fn fetch_for_unknown_key(core: Arc<Core>, issuers: Vec<IssuerName>) -> Result<(), ApiError> {
     // After a key rotation, many requests arrive together. They wait here for the first one's fetch.
     let _guard = core.limits.turn_to_fetch_keys().await;
     for issuer in &issuers {
-        let record = core.consensus.local_state().issuer(issuer).map_err(corrupt)?;
+        let record = core.consensus.local_state().issuer(issuer)?;
         if let Some(record) = record
             && core.limits.may_fetch_keys(issuer)
         {
@@ -190,7 +187,7 @@ async fn refresh_or_warn(core: Arc<Core>, issuer: IssuerName, record: IssuerReco
 }
 
 /// Returns an error only if the fetch fails. A failure to store the keys is logged.
-async fn refresh_keys(core: &Core, issuer: &IssuerName, record: &IssuerRecord) -> Result<(), PublicError> {
+async fn refresh_keys(core: &Core, issuer: &IssuerName, record: &IssuerRecord) -> Result<(), ApiError> {
     if !record.settings.fetches_keys {
         return Ok(());
     }
@@ -234,8 +231,8 @@ pub(crate) fn start_job(core: &Arc<Core>) {
 }
 
 /// An issuer that is down has its own finding, and does not change the schedule of the others.
-async fn refresh_all(core: &Arc<Core>) -> Result<(), PublicError> {
-    let issuers = core.consensus.local_state().issuers().map_err(corrupt)?;
+async fn refresh_all(core: &Arc<Core>) -> Result<(), ApiError> {
+    let issuers = core.consensus.local_state().issuers()?;
     let outcomes =
         join_all(issuers.iter().map(|(issuer, record)| refresh_keys(core, issuer, record)).collect::<Vec<_>>()).await;
 
@@ -260,7 +257,7 @@ async fn refresh_all(core: &Arc<Core>) -> Result<(), PublicError> {
             .filter(|current| current.settings == record.settings)
             .map_or(record.modified, |current| current.modified);
         if let Err(error) = outcome {
-            failures.insert(issuer.clone(), FetchFailure { modified, reason: error.message });
+            failures.insert(issuer.clone(), FetchFailure { modified, reason: error.into_public().message });
         }
     }
 

@@ -8,9 +8,9 @@ use runtime::{
 };
 use seams::timeout;
 use state::State;
-use wire::{ErrorKind, PublicError};
+use wire::ErrorKind;
 
-use crate::{cluster::progress::is_disk_stalled, core::Core, error::corrupt};
+use crate::{cluster::progress::is_disk_stalled, core::Core, error::ApiError};
 
 /// Report a missing leader only after this time, which is longer than an ordinary election.
 const REPORT_AFTER: Duration = Duration::from_secs(5);
@@ -50,12 +50,9 @@ impl Core {
     /// as long as there has been no leader. Otherwise a clock that was set back would make the state look young. If the
     /// clock is behind the last tick, for example after a restart with a wrong clock, the age is unknown, and the state
     /// is not used.
-    pub(crate) fn state_within_lease(&self) -> Result<State, PublicError> {
+    pub(crate) fn state_within_lease(&self) -> Result<State, ApiError> {
         let state = self.consensus.local_state();
-        let lease = state
-            .settings()
-            .map_err(corrupt)?
-            .map_or(Duration::ZERO, |settings| Duration::from_millis(settings.lease_ms));
+        let lease = state.settings()?.map_or(Duration::ZERO, |settings| Duration::from_millis(settings.lease_ms));
 
         let wall = self.clock.wall();
         let tick = state.last_time();
@@ -72,7 +69,7 @@ impl Core {
             age.as_secs(),
             lease.as_secs(),
         );
-        Err(PublicError::new(ErrorKind::Unavailable, message))
+        Err(ApiError::new(ErrorKind::Unavailable, message))
     }
 
     fn name_unreachable_voters(&self) -> Vec<String> {

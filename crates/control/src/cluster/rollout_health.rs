@@ -4,18 +4,17 @@
 use state::{CommandBody, HealthReport, limits::HEALTH_REPORTS_MAX, record::HealthOutcome};
 use types::{AccountId, ConsumerKind, ConsumerRef, NodeId};
 use wire::{
-    PublicError,
     internal::{TrialFailure, TrialReport, TrialsReport},
     parse::{self, FieldError},
 };
 
-use crate::{core::Core, error::corrupt};
+use crate::{core::Core, error::ApiError};
 
 /// Edges truncate reasons to far less than this.
 const REASON_BYTES_MAX: usize = 4096;
 
 /// Proposes the entries of an edge's report that add to the state.
-pub(crate) async fn note(core: &Core, node: NodeId, report: TrialsReport) -> Result<(), PublicError> {
+pub(crate) async fn note(core: &Core, node: NodeId, report: TrialsReport) -> Result<(), ApiError> {
     if report.trials.len() > HEALTH_REPORTS_MAX {
         return Err(FieldError::new("trials", format!("has more than {HEALTH_REPORTS_MAX} entries")).into());
     }
@@ -23,7 +22,7 @@ pub(crate) async fn note(core: &Core, node: NodeId, report: TrialsReport) -> Res
     let mut new_reports = Vec::new();
     for entry in report.trials {
         let health = parse_report(entry)?;
-        if core.consensus.local_state().is_new_health_report(node, &health).map_err(corrupt)? {
+        if core.consensus.local_state().is_new_health_report(node, &health)? {
             new_reports.push(health);
         }
     }

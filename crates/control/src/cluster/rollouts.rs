@@ -8,9 +8,9 @@ use std::{sync::Arc, time::Duration};
 use runtime::jobs::{self, Job, Outcome};
 use state::{CommandBody, RecordError, State};
 use types::{Backoff, UnixMillis};
-use wire::{ErrorKind, PublicError};
+use wire::ErrorKind;
 
-use crate::{cluster::usage, core::Core, error::corrupt, keys};
+use crate::{cluster::usage, core::Core, error::ApiError, keys};
 
 /// The polling interval, which bounds the delay between a reported failure and its rollback.
 const INTERVAL: Duration = Duration::from_millis(200);
@@ -29,17 +29,16 @@ pub(crate) fn start_jobs(core: &Arc<Core>) {
     });
 }
 
-async fn purge_candidates(core: &Core) -> Result<(), PublicError> {
+async fn purge_candidates(core: &Core) -> Result<(), ApiError> {
     let state = core.consensus.local_state();
-    let expired =
-        keys::run_blocking(move || state.list_expired_candidates(state.last_time())).await?.map_err(corrupt)?;
+    let expired = keys::run_blocking(move || state.list_expired_candidates(state.last_time())).await??;
     if !expired.is_empty() {
         core.propose_own(CommandBody::PurgeCandidates).await?;
     }
     Ok(())
 }
 
-async fn propose_due_steps(core: &Arc<Core>, have_failed: bool) -> Result<Outcome, PublicError> {
+async fn propose_due_steps(core: &Arc<Core>, have_failed: bool) -> Result<Outcome, ApiError> {
     let state = core.consensus.local_state();
     if state.list_running_rollouts().is_empty() {
         return Ok(Outcome::Done);
@@ -48,8 +47,7 @@ async fn propose_due_steps(core: &Arc<Core>, have_failed: bool) -> Result<Outcom
     let started = core.clock.monotonic();
     let now = keys::now(core, &state);
     let task_core = core.clone();
-    let steps =
-        keys::run_blocking(move || list_due_steps(&task_core, &state, have_failed, now)).await?.map_err(corrupt)?;
+    let steps = keys::run_blocking(move || list_due_steps(&task_core, &state, have_failed, now)).await??;
 
     let mut result =
         Ok(Outcome::RunAgainIn(INTERVAL.max(core.clock.monotonic().saturating_sub(started) * PAUSE_FACTOR)));

@@ -16,13 +16,12 @@ use state::{
 };
 use types::{AccountId, NodeId, UnixMillis, WorkerName, WorkerVersionId};
 use wire::{
-    PublicError,
     internal::{RunnerReport, RunnerReported, RunnerVersion, runners_client::RunnersClient},
     parse::FieldError,
     v1::{self, WorkerRunState},
 };
 
-use crate::{core::Core, error::corrupt};
+use crate::{core::Core, error::ApiError};
 
 /// A runner is forgotten after this long without a report.
 const REPORT_TTL: Duration = Duration::from_secs(16);
@@ -128,7 +127,7 @@ pub(crate) async fn take_from_edge(
     core: &Core,
     edge: NodeId,
     report: RunnerReport,
-) -> Result<RunnerReported, PublicError> {
+) -> Result<RunnerReported, ApiError> {
     let report = RunnerReport { edge: edge.get(), ..report };
     keep_report(core, &report)?;
     // A control node that misses this report gets the next one.
@@ -136,7 +135,7 @@ pub(crate) async fn take_from_edge(
     Ok(RunnerReported {})
 }
 
-pub(crate) fn keep_report(core: &Core, report: &RunnerReport) -> Result<RunnerReported, PublicError> {
+pub(crate) fn keep_report(core: &Core, report: &RunnerReport) -> Result<RunnerReported, ApiError> {
     if report.versions.len().max(report.accounts.len()) > VERSIONS_MAX {
         return Err(FieldError::too_large("versions", format_args!("has more than {VERSIONS_MAX} entries")).into());
     }
@@ -169,8 +168,8 @@ pub(crate) fn start_jobs(core: &Arc<Core>) {
     });
 }
 
-async fn retire_versions(core: &Core) -> Result<(), PublicError> {
-    for body in plan_retirements(core).map_err(corrupt)? {
+async fn retire_versions(core: &Core) -> Result<(), ApiError> {
+    for body in plan_retirements(core)? {
         core.propose_own(body).await?;
     }
     Ok(())

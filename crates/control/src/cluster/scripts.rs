@@ -25,7 +25,7 @@ use wire::{
     internal::{FetchScriptRequest, ScriptFile, scripts_client::ScriptsClient},
 };
 
-use crate::{core::Core, error::corrupt};
+use crate::{core::Core, error::ApiError};
 
 /// The maximum size of a message that contains a script.
 pub(crate) const MESSAGE_BYTES_MAX: usize = state::limits::WORKER_VERSION_BYTES_MAX as usize + 4096;
@@ -46,21 +46,21 @@ impl Scripts {
     }
 
     /// Returns the content of a script that this node has.
-    pub(crate) async fn read_local(&self, hash: Hash) -> Result<Bytes, PublicError> {
+    pub(crate) async fn read_local(&self, hash: Hash) -> Result<Bytes, ApiError> {
         let content = self.files.run(move |files| files.get(hash)).await.map_err(unusable)?;
         content.map(Bytes::from).ok_or_else(|| {
-            PublicError::new(ErrorKind::NotFound, format!("this control node does not have the script {hash}"))
+            ApiError::new(ErrorKind::NotFound, format!("this control node does not have the script {hash}"))
         })
     }
 
-    pub(crate) async fn store(&self, content: Bytes) -> Result<Hash, PublicError> {
+    pub(crate) async fn store(&self, content: Bytes) -> Result<Hash, ApiError> {
         self.files.run(move |files| files.put(&content)).await.map_err(unusable)
     }
 }
 
 impl Core {
     /// Stores the files of an upload on a quorum of voters.
-    pub(crate) async fn replicate_scripts(&self, contents: Vec<Bytes>) -> Result<(), PublicError> {
+    pub(crate) async fn replicate_scripts(&self, contents: Vec<Bytes>) -> Result<(), ApiError> {
         for content in &contents {
             self.scripts.store(content.clone()).await?;
         }
@@ -88,7 +88,7 @@ impl Core {
         Ok(())
     }
 
-    async fn send_scripts(&self, node: NodeId, address: String, contents: Vec<Bytes>) -> Result<(), PublicError> {
+    async fn send_scripts(&self, node: NodeId, address: String, contents: Vec<Bytes>) -> Result<(), ApiError> {
         let mut client = self.scripts_client(node, &address)?;
         for content in contents {
             client.keep(ScriptFile { content }).await.map_err(|status| PublicError::from_status(&status))?;
@@ -100,17 +100,17 @@ impl Core {
         &self,
         node: NodeId,
         address: &str,
-    ) -> Result<ScriptsClient<tonic::transport::Channel>, PublicError> {
+    ) -> Result<ScriptsClient<tonic::transport::Channel>, ApiError> {
         let channel = self
             .transport
             .channel(node, address)
-            .map_err(|error| PublicError::new(ErrorKind::Unavailable, error.to_string()))?;
+            .map_err(|error| ApiError::new(ErrorKind::Unavailable, error.to_string()))?;
         let client = ScriptsClient::new(channel);
         Ok(client.max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX))
     }
 
     /// Returns the content of a script: from this node, or else from another one.
-    pub(crate) async fn script(&self, hash: Hash) -> Result<Bytes, PublicError> {
+    pub(crate) async fn script(&self, hash: Hash) -> Result<Bytes, ApiError> {
         match self.scripts.read_local(hash).await {
             Err(error) if error.kind == ErrorKind::NotFound => {}
             found => return found,
@@ -136,29 +136,29 @@ impl Core {
         }
 
         let message = format!("no control node has the script {hash}: after a restore, deploy the Worker again");
-        Err(PublicError::new(ErrorKind::NotFound, message))
+        Err(ApiError::new(ErrorKind::NotFound, message))
     }
 
-    async fn fetch_script(&self, node: NodeId, address: &str, hash: Hash) -> Result<Bytes, PublicError> {
+    async fn fetch_script(&self, node: NodeId, address: &str, hash: Hash) -> Result<Bytes, ApiError> {
         let request = FetchScriptRequest { hash: Bytes::copy_from_slice(hash.as_bytes()) };
         let response = self.scripts_client(node, address)?.fetch(request).await;
         let content = response.map_err(|status| PublicError::from_status(&status))?.into_inner().content;
 
         if hash_of_script(&content) != hash {
-            return Err(PublicError::new(ErrorKind::Internal, "the content does not match the requested hash"));
+            return Err(ApiError::new(ErrorKind::Internal, "the content does not match the requested hash"));
         }
         Ok(content)
     }
 
     /// Fetches missing scripts and removes unreferenced ones. `reported` holds the missing scripts that were already
     /// logged.
-    async fn sync_scripts(&self, reported: &mut BTreeSet<Hash>) -> Result<(), PublicError> {
+    async fn sync_scripts(&self, reported: &mut BTreeSet<Hash>) -> Result<(), ApiError> {
         // The state of a node that awaits repair references no scripts.
         if !self.consensus.is_intact() {
             return Ok(());
         }
 
-        let referenced = self.consensus.local_state().worker_scripts().map_err(corrupt)?;
+        let referenced = self.consensus.local_state().worker_scripts()?;
         let stored: BTreeSet<Hash> =
             self.scripts.files.run(ScriptFiles::list).await.map_err(unusable)?.into_iter().collect();
 
@@ -198,7 +198,7 @@ pub(crate) fn start_job(core: &Arc<Core>) {
 }
 
 /// The cause has already been logged.
-fn unusable(_: io::Error) -> PublicError {
+fn unusable(_: io::Error) -> ApiError {
     let message = "this control node cannot use its script directory: try another node, and check this node's log";
-    PublicError::new(ErrorKind::Unavailable, message)
+    ApiError::new(ErrorKind::Unavailable, message)
 }

@@ -6,17 +6,17 @@ use std::sync::Arc;
 use runtime::listen::Peer;
 use state::record::NodeRole;
 use types::{NodeId, UnixMillis};
-use wire::{ErrorKind, PublicError};
+use wire::ErrorKind;
 
-use crate::{api::caller::Caller, cluster::enrol::node_keys, core::Core, error::corrupt};
+use crate::{api::caller::Caller, cluster::enrol::node_keys, core::Core, error::ApiError};
 
 /// Returns the node that subscribes, its registered key, and the time at which its certificate expires.
 pub(crate) async fn identify_subscriber(
     core: &Arc<Core>,
     peer: Option<&Peer>,
-) -> Result<(NodeId, Vec<u8>, UnixMillis), PublicError> {
+) -> Result<(NodeId, Vec<u8>, UnixMillis), ApiError> {
     let Some((node, certificate)) = core.certified_node(peer) else {
-        return Err(PublicError::new(
+        return Err(ApiError::new(
             ErrorKind::Unauthenticated,
             "only nodes may open the replication stream: connect with a node certificate",
         ));
@@ -26,9 +26,9 @@ pub(crate) async fn identify_subscriber(
     }
 
     // The key in the registry identifies the node. The certificate is only a lease on that.
-    let record = match core.consensus.local_state().node_even_former(node).map_err(corrupt)? {
+    let record = match core.consensus.local_state().node_even_former(node)? {
         // The node may have joined at another control node a moment ago.
-        None => core.newest_state().await?.node_even_former(node).map_err(corrupt)?,
+        None => core.newest_state().await?.node_even_former(node)?,
         known => known,
     };
 
@@ -49,5 +49,5 @@ pub(crate) async fn identify_subscriber(
         // A revoked node is admitted, so that the feed can send it proof of its revocation.
         Some(record) => return Ok((node, record.public_key, certificate.not_after)),
     };
-    Err(PublicError::new(ErrorKind::Denied, reason))
+    Err(ApiError::new(ErrorKind::Denied, reason))
 }

@@ -11,13 +11,13 @@ use runtime::jobs::{Job, step};
 use state::{EdgeEvidence, Evidence, Judgement, ReaderState, RecordError, State, record::RolloutRecord};
 use types::{NodeId, Position, SecretId, UnixMillis};
 use wire::{
-    ErrorKind, PublicError,
+    ErrorKind,
     internal::{EvidenceReport, HoldersReport, UsageReport, usage_client::UsageClient},
     parse::{self, FieldError},
 };
 
 use super::usage_reports::{EXPIRY_MARGIN, EvidenceStreak};
-use crate::core::Core;
+use crate::{core::Core, error::ApiError};
 
 /// The memory budget for holder reports, divided among the nodes.
 const HOLDER_BYTES_MAX: usize = 64 << 20;
@@ -44,20 +44,20 @@ pub(crate) fn judge_rollout(
 }
 
 /// Stores a node's report and forwards it to the peers. Evidence counts as delivered only if the leader has it.
-pub(crate) async fn publish(core: &Core, node: NodeId, report: UsageReport) -> Result<(), PublicError> {
+pub(crate) async fn publish(core: &Core, node: NodeId, report: UsageReport) -> Result<(), ApiError> {
     let report = UsageReport { node: node.get(), ..report };
     keep(core, report.clone())?;
 
     let missed =
         core.forward_report(|channel| async { UsageClient::new(channel).report(report.clone()).await.is_ok() }).await;
     if report.evidence.is_some() && core.leader().await.is_none_or(|leader| missed.contains(&leader)) {
-        return Err(PublicError::new(ErrorKind::Unavailable, "this control node cannot reach the leader"));
+        return Err(ApiError::new(ErrorKind::Unavailable, "this control node cannot reach the leader"));
     }
     Ok(())
 }
 
 /// Stores a report on this node only.
-pub(crate) fn keep(core: &Core, mut report: UsageReport) -> Result<(), PublicError> {
+pub(crate) fn keep(core: &Core, mut report: UsageReport) -> Result<(), ApiError> {
     let usage = &core.usage;
     let now = core.clock.monotonic();
 
@@ -122,7 +122,7 @@ pub(crate) fn start_job(core: &Arc<Core>) {
 }
 
 /// Drops expired evidence, and the expired holder reports of nodes that are no longer registered.
-async fn maintain(core: &Core) -> Result<(), PublicError> {
+async fn maintain(core: &Core) -> Result<(), ApiError> {
     core.usage.evidence.0.lock().retain(|_, report| core.clock.monotonic() < report.expires);
     for (node, report) in core.usage.holders.list() {
         if report.expires < core.clock.monotonic() && matches!(core.consensus.local_state().node(node), Ok(None)) {

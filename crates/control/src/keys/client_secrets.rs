@@ -6,12 +6,12 @@ use state::{
     record::{ClientSecret, KekEpochRecord, WrappedDek},
 };
 use types::{AccountId, IssuerName, KeyDomain, SecretId, SecretName, StoreId, ValueId};
-use wire::{PublicError, parse};
+use wire::parse;
 
 use super::{SealingKey, active_epoch};
 use crate::{
     core::Core,
-    error::{corrupt, not_sealed},
+    error::{ApiError, not_sealed},
 };
 
 const NO_ID: [u8; 16] = [0; 16];
@@ -25,7 +25,7 @@ pub(crate) fn encrypt(
     state: &State,
     issuer: &IssuerName,
     secret: &[u8],
-) -> Result<ClientSecret, PublicError> {
+) -> Result<ClientSecret, ApiError> {
     let domain = KeyDomain::global();
     let name = parse::name("name", issuer.to_string())?;
     let epoch = active_epoch(core, state, &domain)?;
@@ -35,7 +35,7 @@ pub(crate) fn encrypt(
     Ok(ClientSecret { dek: key.id, wrap: WrappedDek { domain, epoch: key.epoch, bytes: key.wrapped }, sealed })
 }
 
-pub(crate) fn decrypt(core: &Core, issuer: &IssuerName, secret: ClientSecret) -> Result<seal::Plaintext, PublicError> {
+pub(crate) fn decrypt(core: &Core, issuer: &IssuerName, secret: ClientSecret) -> Result<seal::Plaintext, ApiError> {
     let ClientSecret { dek, wrap: WrappedDek { domain, epoch, bytes }, sealed } = secret;
     if !core.ring.has_epoch(&domain, epoch) {
         super::refresh_ring(core, &core.consensus.local_state());
@@ -54,13 +54,9 @@ pub(crate) fn decrypt(core: &Core, issuer: &IssuerName, secret: ClientSecret) ->
 }
 
 /// Builds the command to reseal one client secret that still depends on this epoch, if there is one.
-pub(super) fn plan_reseal(
-    core: &Core,
-    state: &State,
-    epoch: &KekEpochRecord,
-) -> Result<Option<CommandBody>, PublicError> {
-    for (issuer, _) in state.issuers().map_err(corrupt)? {
-        let secret = state.issuer_options(&issuer).map_err(corrupt)?.client_secret;
+pub(super) fn plan_reseal(core: &Core, state: &State, epoch: &KekEpochRecord) -> Result<Option<CommandBody>, ApiError> {
+    for (issuer, _) in state.issuers()? {
+        let secret = state.issuer_options(&issuer)?.client_secret;
         if let Some(old) = secret.filter(|old| old.wrap.domain == epoch.domain && old.wrap.epoch == epoch.n) {
             let replaces = old.dek;
             let plaintext = decrypt(core, &issuer, old)?;

@@ -17,11 +17,10 @@ use state::{
     record::{EnvelopeRecord, KekState},
 };
 use types::{KekEpoch, KeyDomain, NodeId};
-use wire::PublicError;
 
 use crate::{
     core::Core,
-    error::{corrupt, not_sealed},
+    error::{ApiError, not_sealed},
     keys::{self, recipients},
 };
 
@@ -88,7 +87,7 @@ pub(crate) fn start_jobs(core: &Arc<Core>, unlocked: Check) {
 
 /// `complete` is the last inventory at which no envelope was missing. `rounds` counts the runs since the last full
 /// scan.
-async fn distribute_if_due(core: &Core, complete: &mut Option<Inventory>, rounds: &mut u32) -> Result<(), PublicError> {
+async fn distribute_if_due(core: &Core, complete: &mut Option<Inventory>, rounds: &mut u32) -> Result<(), ApiError> {
     *rounds = rounds.saturating_add(1);
     let is_leader = core.is_leader();
     let inventory = Inventory::read(&core.consensus.local_state());
@@ -124,17 +123,13 @@ pub(crate) fn holds_active(core: &Core, state: &State) -> bool {
 }
 
 /// Adds all missing envelopes that this node can create, for the nodes with ids above `served`.
-async fn complete_envelopes(core: &Core, served: Option<NodeId>) -> Result<(), PublicError> {
+async fn complete_envelopes(core: &Core, served: Option<NodeId>) -> Result<(), ApiError> {
     for (domain, epoch) in core.ring.epochs() {
         let mut after = served;
         loop {
             // Reread the state for each command: `apply` rejects an envelope for a node that has left in the meantime.
             let state = core.consensus.local_state();
-            if state
-                .kek_epoch(&domain, epoch)
-                .map_err(corrupt)?
-                .is_none_or(|record| record.state == KekState::Destroyed)
-            {
+            if state.kek_epoch(&domain, epoch)?.is_none_or(|record| record.state == KekState::Destroyed) {
                 break;
             }
 
@@ -167,7 +162,7 @@ async fn seal_envelopes(
     domain: &KeyDomain,
     epoch: KekEpoch,
     recipients: Vec<(seal::Recipient, NodePublicKey)>,
-) -> Result<Vec<(EnvelopeHolder, EnvelopeRecord)>, PublicError> {
+) -> Result<Vec<(EnvelopeHolder, EnvelopeRecord)>, ApiError> {
     let ring = core.ring.clone();
     let entropy = core.entropy.clone();
     let domain = domain.clone();
@@ -188,9 +183,9 @@ fn missing_for_root(
     state: &State,
     domain: &KeyDomain,
     epoch: KekEpoch,
-) -> Result<Option<(EnvelopeHolder, EnvelopeRecord)>, PublicError> {
+) -> Result<Option<(EnvelopeHolder, EnvelopeRecord)>, ApiError> {
     let Some(id) = core.enrolment.root_id else { return Ok(None) };
-    if state.envelope(domain, epoch, EnvelopeHolder::Root(id)).map_err(corrupt)?.is_some() {
+    if state.envelope(domain, epoch, EnvelopeHolder::Root(id))?.is_some() {
         return Ok(None);
     }
 
@@ -204,7 +199,7 @@ async fn add_envelopes(
     domain: &KeyDomain,
     epoch: KekEpoch,
     envelopes: Vec<(EnvelopeHolder, EnvelopeRecord)>,
-) -> Result<(), PublicError> {
+) -> Result<(), ApiError> {
     let count = envelopes.len();
     let body = CommandBody::KekEpoch { domain: domain.clone(), epoch, step: KekStep::AddEnvelopes { envelopes } };
     core.propose_own(body).await?;

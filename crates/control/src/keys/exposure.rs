@@ -16,9 +16,9 @@ use state::{
     record::{SecretRecord, ValueRecord},
 };
 use types::{KeyDomain, NodeId, SecretId, UnixMillis, ValueId, Version};
-use wire::{PublicError, v1};
+use wire::v1;
 
-use crate::{cluster::runners::Runners, error::corrupt};
+use crate::{cluster::runners::Runners, error::ApiError};
 
 /// Returns a page of the secrets whose values the node could open, and the key at which the next page begins.
 pub(crate) fn list_exposed(
@@ -27,8 +27,8 @@ pub(crate) fn list_exposed(
     node: NodeId,
     after: Option<&Key>,
     limit: usize,
-) -> Result<(Vec<v1::ExposedSecret>, Option<Key>), PublicError> {
-    let held = &state.domains_held_until(node).map_err(corrupt)?;
+) -> Result<(Vec<v1::ExposedSecret>, Option<Key>), ApiError> {
+    let held = &state.domains_held_until(node)?;
     let non_empty = |versions: Vec<u64>| Some(versions).filter(|versions| !versions.is_empty());
     let deleted_cursor = after.filter(|key| matches!(key.decode(), Ok(TypedKey::Deleted { .. })));
     let mut exposed = Vec::new();
@@ -38,7 +38,7 @@ pub(crate) fn list_exposed(
         let page = state.all_secrets(after, limit, |secret, record| {
             list_exposed_versions(state, record, held, |value| state.value(secret, value)).map(non_empty)
         });
-        let page = page.map_err(corrupt)?;
+        let page = page?;
         let last =
             page.items.last().map(|(secret, record, _)| TypedKey::Secret { store: record.store, secret: *secret });
         for (secret, record, versions) in page.items {
@@ -58,7 +58,7 @@ pub(crate) fn list_exposed(
     let page = state.all_deleted_secrets(deleted_cursor, limit - exposed.len(), |secret, record| {
         list_exposed_versions(state, &record.secret, held, |value| state.deleted_value(secret, value)).map(non_empty)
     });
-    let page = page.map_err(corrupt)?;
+    let page = page?;
     for (secret, record, versions) in page.items {
         exposed.push(show_exposed(state, runners, secret, &record.secret, versions, Some(record.deleted))?);
     }
@@ -84,27 +84,20 @@ fn show_exposed(
     record: &SecretRecord,
     versions: Vec<u64>,
     deleted: Option<UnixMillis>,
-) -> Result<v1::ExposedSecret, PublicError> {
-    let store = match state.store_even_deleting(record.store).map_err(corrupt)? {
+) -> Result<v1::ExposedSecret, ApiError> {
+    let store = match state.store_even_deleting(record.store)? {
         Some(store) => Some(store),
-        None => state.deleted_store_record(record.account, record.store).map_err(corrupt)?.map(|deleted| deleted.store),
+        None => state.deleted_store_record(record.account, record.store)?.map(|deleted| deleted.store),
     };
 
     Ok(v1::ExposedSecret {
         account_id: record.account.to_string(),
-        account_name: state
-            .account(record.account)
-            .map_err(corrupt)?
-            .map(|account| account.name.to_string())
-            .unwrap_or_default(),
+        account_name: state.account(record.account)?.map(|account| account.name.to_string()).unwrap_or_default(),
         store_id: record.store.to_string(),
         store_name: store.map(|store| store.name.to_string()).unwrap_or_default(),
         secret_id: secret.to_string(),
         secret_name: record.name.to_string(),
-        current: list_in_use(state, runners, secret, record)
-            .map_err(corrupt)?
-            .iter()
-            .any(|used| versions.contains(&used.get())),
+        current: list_in_use(state, runners, secret, record)?.iter().any(|used| versions.contains(&used.get())),
         versions,
         deleted_ms: deleted.map_or(0, UnixMillis::get),
     })

@@ -9,11 +9,11 @@ use runtime::jobs::{Job, Outcome, step};
 use state::{CommandBody, Feature};
 use tokio::sync::Mutex;
 use types::Backoff;
-use wire::{ErrorKind, PublicError};
+use wire::ErrorKind;
 
 use crate::{
     core::Core,
-    error::corrupt,
+    error::ApiError,
     keys::{self, reseal, retire, rotate},
 };
 
@@ -55,10 +55,7 @@ struct KeyWork {
 
 impl KeyWork {
     /// `propose` returns whether it had something to do.
-    async fn take_step(
-        &self,
-        propose: impl Future<Output = Result<bool, PublicError>>,
-    ) -> Result<Outcome, PublicError> {
+    async fn take_step(&self, propose: impl Future<Output = Result<bool, ApiError>>) -> Result<Outcome, ApiError> {
         let _guard = self.step_lock.lock().await;
         let clock = &self.core.clock;
         let began = clock.monotonic();
@@ -74,13 +71,13 @@ impl KeyWork {
 }
 
 /// Returns false if there is nothing to delete.
-async fn delete_unused(core: &Core) -> Result<bool, PublicError> {
+async fn delete_unused(core: &Core) -> Result<bool, ApiError> {
     let state = core.consensus.local_state();
-    if !state.supports(Feature::UnusedDekDeletion).map_err(corrupt)? {
+    if !state.supports(Feature::UnusedDekDeletion)? {
         return Ok(false);
     }
 
-    let unused = keys::run_blocking(move || state.find_unused(1)).await?.map_err(corrupt)?;
+    let unused = keys::run_blocking(move || state.find_unused(1)).await??;
     if unused.deks.is_empty() && unused.origins.is_empty() {
         return Ok(false);
     }

@@ -14,9 +14,9 @@ use state::{
     record::{NodeRecord, NodeRole},
 };
 use types::NodeId;
-use wire::{PublicError, internal::KeeperReport, v1};
+use wire::{internal::KeeperReport, v1};
 
-use crate::{audit, core::Core, error::corrupt, keys::run_blocking};
+use crate::{audit, core::Core, error::ApiError, keys::run_blocking};
 
 /// An overview lists this many edges for each kind of problem.
 const TROUBLED_SHOWN_MAX: u32 = 10;
@@ -51,26 +51,26 @@ pub(crate) fn start_upkeep(core: &Arc<Core>, readiness: Readiness, root_key: Pat
 }
 
 /// Lists the nodes that are not revoked, in ascending id order. This reads the whole registry.
-pub(crate) fn list_nodes(core: &Core, state: &State) -> Result<Vec<v1::NodeKeepers>, PublicError> {
+pub(crate) fn list_nodes(core: &Core, state: &State) -> Result<Vec<v1::NodeKeepers>, ApiError> {
     describe_nodes(core, state, state.each_node())
 }
 
-pub(crate) fn list_control_nodes(core: &Core, state: &State) -> Result<Vec<v1::NodeKeepers>, PublicError> {
-    describe_nodes(core, state, state.control_nodes().map_err(corrupt)?.into_iter().map(Ok))
+pub(crate) fn list_control_nodes(core: &Core, state: &State) -> Result<Vec<v1::NodeKeepers>, ApiError> {
+    describe_nodes(core, state, state.control_nodes()?.into_iter().map(Ok))
 }
 
 fn describe_nodes(
     core: &Core,
     state: &State,
     records: impl Iterator<Item = Result<(NodeId, NodeRecord), RecordError>>,
-) -> Result<Vec<v1::NodeKeepers>, PublicError> {
-    let rotation = state.root_rotation().map_err(corrupt)?.map_or(0, |rotation| rotation.began.get());
+) -> Result<Vec<v1::NodeKeepers>, ApiError> {
+    let rotation = state.root_rotation()?.map_or(0, |rotation| rotation.began.get());
     let acks = core.publisher.acks();
     let mut nodes = Vec::new();
     let is_connected = |node| acks.row(node).is_some_and(|AckRow { connected, .. }| connected);
 
     for node in records {
-        let (node, record) = node.map_err(corrupt)?;
+        let (node, record) = node?;
         let (role, connected, report) = match record.role {
             _ if record.revoked.is_some() => continue,
             NodeRole::Control => (
@@ -82,7 +82,7 @@ fn describe_nodes(
             NodeRole::Relay => (v1::NodeRole::Relay, is_connected(node), acks.keepers(node)),
         };
 
-        let replacement = find_replacement_step(state, node, &record, report.as_deref()).map_err(corrupt)?.into();
+        let replacement = find_replacement_step(state, node, &record, report.as_deref())?.into();
         let base = v1::NodeKeepers {
             replacement,
             node_id: node.get(),
@@ -123,11 +123,7 @@ pub(crate) fn is_clear(node: &v1::NodeKeepers) -> bool {
 }
 
 /// Builds the overview on a blocking thread, because it reads every node's record.
-pub(crate) async fn take_overview(
-    core: &Arc<Core>,
-    state: &State,
-    all: bool,
-) -> Result<v1::KeeperOverview, PublicError> {
+pub(crate) async fn take_overview(core: &Arc<Core>, state: &State, all: bool) -> Result<v1::KeeperOverview, ApiError> {
     let core = core.clone();
     let state = state.clone();
     run_blocking(move || list_nodes(&core, &state).map(|nodes| summarize(nodes, all))).await?

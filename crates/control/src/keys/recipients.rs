@@ -9,9 +9,11 @@ use state::{
     record::{KekEpochRecord, NodeRole},
 };
 use types::{KekEpoch, KeyDomain, NodeId};
-use wire::PublicError;
 
-use crate::{error::corrupt, keys};
+use crate::{
+    error::{ApiError, corrupt},
+    keys,
+};
 
 /// A recipient with the key to which its envelope is sealed.
 pub(crate) type Addressee = (Recipient, NodePublicKey);
@@ -40,7 +42,7 @@ pub(super) async fn list_lacking(
     epoch: KekEpoch,
     after: Option<NodeId>,
     limit: usize,
-) -> Result<Vec<Addressee>, PublicError> {
+) -> Result<Vec<Addressee>, ApiError> {
     let state = state.clone();
     let domain = domain.clone();
     let list = move || -> Result<Vec<Addressee>, RecordError> {
@@ -64,7 +66,7 @@ pub(super) async fn list_lacking(
 }
 
 /// Returns true if every recipient of the epoch has its envelope.
-pub(super) async fn has_all_envelopes(state: &State, epoch: &KekEpochRecord) -> Result<bool, PublicError> {
+pub(super) async fn has_all_envelopes(state: &State, epoch: &KekEpochRecord) -> Result<bool, ApiError> {
     Ok(list_lacking(state, &epoch.domain, epoch.n, None, 1).await?.is_empty())
 }
 

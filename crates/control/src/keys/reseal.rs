@@ -13,11 +13,11 @@ use state::{
     record::{ResealRecord, ValueRecord},
 };
 use types::{KeyDomain, StoreId, ValueId};
-use wire::{ErrorKind, PublicError};
+use wire::ErrorKind;
 
 use crate::{
     core::Core,
-    error::{corrupt, not_sealed},
+    error::{ApiError, not_sealed},
     keys::{self, SealingKey},
 };
 
@@ -29,11 +29,10 @@ const BYTES_AT_A_TIME: usize = 1 << 20;
 const SECRETS_AT_A_TIME: u32 = 2_000;
 
 /// Proposes one command. Returns false if no job is open.
-pub(super) async fn propose_next_step(core: &Arc<Core>) -> Result<bool, PublicError> {
+pub(super) async fn propose_next_step(core: &Arc<Core>) -> Result<bool, ApiError> {
     let state = core.consensus.local_state();
     // A per-store job has priority, because the edges of the store's new domain are waiting for it.
-    let Some((within, job)) = state.reseals().map_err(corrupt)?.into_iter().rfind(|(_, job)| job.ended.is_none())
-    else {
+    let Some((within, job)) = state.reseals()?.into_iter().rfind(|(_, job)| job.ended.is_none()) else {
         return Ok(false);
     };
 
@@ -53,20 +52,15 @@ pub(super) async fn propose_next_step(core: &Arc<Core>) -> Result<bool, PublicEr
     Ok(true)
 }
 
-fn plan_step(
-    core: &Core,
-    state: &State,
-    within: Option<StoreId>,
-    job: &ResealRecord,
-) -> Result<CommandBody, PublicError> {
+fn plan_step(core: &Core, state: &State, within: Option<StoreId>, job: &ResealRecord) -> Result<CommandBody, ApiError> {
     let from = ResealCursor { job: within, id: job.id, cursor: job.cursor };
-    let Some(mut secret) = state.next_kept_secret(within, job.cursor).map_err(corrupt)? else {
+    let Some(mut secret) = state.next_kept_secret(within, job.cursor)? else {
         return Ok(CommandBody::FinishReseal(from));
     };
 
     let account = secret.record.account;
     let store = secret.record.store;
-    let domain = state.domain_of_store(store).map_err(corrupt)?;
+    let domain = state.domain_of_store(store)?;
     let key = SealingKey::choose(core, state, account, &domain, VALUES_AT_A_TIME)?;
 
     let step = ResealStep {
@@ -81,7 +75,7 @@ fn plan_step(
     };
     let mut plan = Plan { core, state, era: job.era, domain, key, step, bytes: 0 };
     while plan.add_secret(&secret)? && plan.step.secrets_done < SECRETS_AT_A_TIME {
-        let Some(next) = state.next_kept_secret(Some(store), Some((store, secret.id))).map_err(corrupt)? else { break };
+        let Some(next) = state.next_kept_secret(Some(store), Some((store, secret.id)))? else { break };
         secret = next;
     }
 
@@ -102,10 +96,10 @@ struct Plan<'a> {
 
 impl Plan<'_> {
     /// Adds a secret's values that need resealing. Returns false if the step fills up before all are added.
-    fn add_secret(&mut self, secret: &KeptSecret) -> Result<bool, PublicError> {
+    fn add_secret(&mut self, secret: &KeptSecret) -> Result<bool, ApiError> {
         let mut unreadable = 0;
         for (id, value) in &secret.values {
-            let dek = self.state.dek(secret.record.account, value.dek).map_err(corrupt)?;
+            let dek = self.state.dek(secret.record.account, value.dek)?;
             if value.domain == self.domain && dek.is_some_and(|dek| dek.era >= self.era) {
                 continue;
             }
@@ -133,7 +127,7 @@ impl Plan<'_> {
         secret: &KeptSecret,
         id: ValueId,
         value: &ValueRecord,
-    ) -> Result<Option<ResealedValue>, PublicError> {
+    ) -> Result<Option<ResealedValue>, ApiError> {
         let plaintext = match keys::open_sealed(self.core, self.state, &secret.record, id, value) {
             Ok(plaintext) => plaintext,
             Err(error) if error.kind == ErrorKind::Locked => return Err(error),
@@ -153,7 +147,7 @@ impl Plan<'_> {
         let location = (secret.record.store, secret.id, &secret.record.name);
         let sealed = self.key.seal(self.core, location, id, plaintext.expose())?;
         if self.key.open(self.core, location, &sealed).map_err(not_sealed)?.expose() != plaintext.expose() {
-            return Err(PublicError::new(
+            return Err(ApiError::new(
                 ErrorKind::Internal,
                 "a re-encrypted value does not decrypt to its original plaintext",
             ));

@@ -15,12 +15,11 @@ use state::{
     limits::{OPEN_EPOCHS_MAX, REQUEST_AGE},
     record::{DekRecord, KekEpochRecord, KekState, WrappedDek},
 };
-use wire::PublicError;
 
 use super::client_secrets;
 use crate::{
     core::Core,
-    error::{corrupt, not_sealed},
+    error::{ApiError, not_sealed},
     keys,
     keys::recipients,
 };
@@ -36,9 +35,9 @@ const RETIRED_ENVELOPES_MAX: u64 = 50_000;
 const KEYS_AT_A_TIME: usize = 500;
 
 /// Proposes one command for the oldest epoch that is due. Returns false if there is nothing to do.
-pub(super) async fn propose_next_step(core: &Core) -> Result<bool, PublicError> {
+pub(super) async fn propose_next_step(core: &Core) -> Result<bool, ApiError> {
     let state = core.consensus.local_state();
-    let epochs = keys::all_epochs(&state).map_err(corrupt)?;
+    let epochs = keys::all_epochs(&state)?;
 
     // Finish destroying an epoch first. Deleting a large fleet's envelopes takes several steps.
     if let Some(destroyed) =
@@ -61,7 +60,7 @@ pub(super) async fn propose_next_step(core: &Core) -> Result<bool, PublicError> 
     }
 
     // Rewrap the next batch of data keys, or destroy the epoch if none is left.
-    let keys = state.deks_under(&retired.domain, retired.n, KEYS_AT_A_TIME).map_err(corrupt)?;
+    let keys = state.deks_under(&retired.domain, retired.n, KEYS_AT_A_TIME)?;
     let body = if keys.is_empty() {
         CommandBody::KekEpoch { domain: retired.domain.clone(), epoch: retired.n, step: KekStep::Destroy }
     } else {
@@ -90,7 +89,7 @@ fn rewrap_dek(
     dek: &DekRecord,
     retired: &KekEpochRecord,
     active: &KekEpochRecord,
-) -> Result<Option<Rewrap>, PublicError> {
+) -> Result<Option<Rewrap>, ApiError> {
     let domain = &retired.domain;
     let Some(wrap) = dek.wrap(domain) else { return Ok(None) };
 
@@ -109,10 +108,10 @@ async fn find_due(
     core: &Core,
     state: &State,
     epochs: &[KekEpochRecord],
-) -> Result<Option<(KekEpochRecord, KekEpochRecord)>, PublicError> {
+) -> Result<Option<(KekEpochRecord, KekEpochRecord)>, ApiError> {
     let now = keys::now(core, state);
     let crowded = is_crowded(epochs);
-    let rotation = state.kek_rotation().map_err(corrupt)?.unwrap_or_default();
+    let rotation = state.kek_rotation()?.unwrap_or_default();
 
     let mut due = Vec::new();
     for epoch in epochs.iter().filter(|epoch| epoch.state == KekState::Retired) {
@@ -121,13 +120,12 @@ async fn find_due(
             .iter()
             .filter(|later| later.domain == epoch.domain && later.n > epoch.n && later.state == KekState::Retired);
         let later = later.count() as u64;
-        let is_too_costly =
-            later > 0 && later * u64::from(state.count_members().map_err(corrupt)?) > RETIRED_ENVELOPES_MAX;
+        let is_too_costly = later > 0 && later * u64::from(state.count_members()?) > RETIRED_ENVELOPES_MAX;
         let is_expired = next.is_some_and(|next| crowded || is_too_costly || next.created.plus(REQUEST_AGE) <= now);
 
         // A rotation moves the data keys at once, although their epoch is kept.
         let is_rotated = rotation.replaces_epoch(&epoch.domain, epoch.n);
-        if is_expired || is_rotated && state.epoch_uses(&epoch.domain, epoch.n).map_err(corrupt)? > 0 {
+        if is_expired || is_rotated && state.epoch_uses(&epoch.domain, epoch.n)? > 0 {
             due.push(epoch);
         }
     }
@@ -138,7 +136,7 @@ async fn find_due(
 
     let held = |epoch: &KekEpochRecord| core.ring.has_epoch(&epoch.domain, epoch.n);
     for retired in due {
-        let Some(active) = state.active_kek_epoch(&retired.domain).map_err(corrupt)? else { continue };
+        let Some(active) = state.active_kek_epoch(&retired.domain)? else { continue };
         let is_settled = now.get().saturating_sub(active.created.get()) >= SETTLED_MS;
         if is_settled && held(&active) && held(retired) && recipients::has_all_envelopes(state, &active).await? {
             return Ok(Some((retired.clone(), active)));

@@ -8,11 +8,11 @@
 
 use seal::FileRoot;
 use state::{CommandBody, Feature, Principal, State};
-use wire::{PublicError, v1};
+use wire::v1;
 
 use crate::{
     core::Core,
-    error::corrupt,
+    error::ApiError,
     keys::{self, keepers},
     operations::write::convert_judgement,
 };
@@ -26,23 +26,23 @@ pub(crate) fn open_for_sealing(core: &Core, state: &State) -> Option<FileRoot> {
 }
 
 /// Counts the epochs that a root key file opens.
-pub(crate) fn count_epochs(state: &State) -> Result<usize, PublicError> {
-    let epochs = keys::all_epochs(state).map_err(corrupt)?;
+pub(crate) fn count_epochs(state: &State) -> Result<usize, ApiError> {
+    let epochs = keys::all_epochs(state)?;
     Ok(epochs.iter().filter(|epoch| state.has_root_envelope(&epoch.domain, epoch.n)).count())
 }
 
 /// Lists the reasons why the root key cannot be retired yet.
-pub(crate) fn list_blockers(core: &Core, state: &State) -> Result<Vec<String>, PublicError> {
+pub(crate) fn list_blockers(core: &Core, state: &State) -> Result<Vec<String>, ApiError> {
     let mut blockers: Vec<_> = keepers::list_control_nodes(core, state)?.iter().filter_map(describe_blocker).collect();
 
-    let level = state.feature_level().map_err(corrupt)?;
+    let level = state.feature_level()?;
     let needed = Feature::RootKeyRetirement.level();
     if level < needed {
         blockers.push(format!("the feature level is {level}, not {needed}"));
     } else if blockers.is_empty() {
         let rehearsed =
             state.rehearse_body(Principal::Node { node: core.node }, &CommandBody::RetireRootKey, core.now());
-        blockers.extend(convert_judgement(rehearsed).err().map(|rejection| rejection.message));
+        blockers.extend(convert_judgement(rehearsed).err().map(|rejection| rejection.into_public().message));
     }
     Ok(blockers)
 }
@@ -59,7 +59,7 @@ fn describe_blocker(node: &v1::NodeKeepers) -> Option<String> {
 }
 
 /// Retires the root key if nothing blocks it. The leader calls this periodically.
-pub(crate) async fn retire_if_due(core: &Core) -> Result<(), PublicError> {
+pub(crate) async fn retire_if_due(core: &Core) -> Result<(), ApiError> {
     let state = core.consensus.local_state();
     // Do the cheap local check first, because a cluster without keepers runs this twice a second forever.
     let has_keeper = core.standings.keepers(core.node).is_some_and(|report| !report.keepers.is_empty());

@@ -20,11 +20,10 @@ use state::{
     record::{KekEpochRecord, KekRotationRecord, KekState},
 };
 use types::{KeyDomain, UnixMillis};
-use wire::PublicError;
 
 use crate::{
     core::Core,
-    error::corrupt,
+    error::ApiError,
     keys::{self, epochs::ENVELOPES_AT_A_TIME, recipients, retire},
 };
 
@@ -34,18 +33,18 @@ const ANNOUNCED_MS: u64 = 2_000;
 const PAUSE_PER_NODE: Duration = Duration::from_millis(50);
 
 /// Proposes one command. Returns false if there is nothing to do now.
-pub(super) async fn propose_next_step(core: &Core) -> Result<bool, PublicError> {
+pub(super) async fn propose_next_step(core: &Core) -> Result<bool, ApiError> {
     let state = core.consensus.local_state();
-    if !state.supports(Feature::KekRotation).map_err(corrupt)? {
+    if !state.supports(Feature::KekRotation)? {
         return Ok(false);
     }
 
-    let epochs = keys::all_epochs(&state).map_err(corrupt)?;
+    let epochs = keys::all_epochs(&state)?;
     let urgent = match advance_announced(core, &state, &epochs).await? {
         None => follow_departures(core, &state, &epochs).await?,
         step => step,
     };
-    let body = match (urgent, state.kek_rotation().map_err(corrupt)?) {
+    let body = match (urgent, state.kek_rotation()?) {
         (Some(body), _) => Some(body),
         (None, Some(rotation)) => continue_rotation(core, &state, &epochs, &rotation).await?,
         (None, None) => request_if_due(core, &state, &epochs)?,
@@ -65,7 +64,7 @@ async fn advance_announced(
     core: &Core,
     state: &State,
     epochs: &[KekEpochRecord],
-) -> Result<Option<CommandBody>, PublicError> {
+) -> Result<Option<CommandBody>, ApiError> {
     for announced in epochs.iter().filter(|epoch| epoch.state == KekState::Announced) {
         let is_superseded = epochs.iter().any(|other| other.domain == announced.domain && other.n > announced.n);
         let has_waited = keys::now(core, state).get().saturating_sub(announced.created.get()) >= ANNOUNCED_MS;
@@ -86,7 +85,7 @@ async fn follow_departures(
     core: &Core,
     state: &State,
     epochs: &[KekEpochRecord],
-) -> Result<Option<CommandBody>, PublicError> {
+) -> Result<Option<CommandBody>, ApiError> {
     for active in epochs.iter().filter(|epoch| epoch.state == KekState::Active) {
         let is_due = find_departures_due(state, &active.domain)?.is_some_and(|due| due <= keys::now(core, state));
         let is_under_way =
@@ -99,13 +98,13 @@ async fn follow_departures(
 }
 
 /// Returns when the leader will announce the shared epoch for a domain's departures, or `None` if none is pending.
-pub(crate) fn find_departures_due(state: &State, domain: &KeyDomain) -> Result<Option<UnixMillis>, PublicError> {
-    let waiting = state.list_waiting_departures(domain).map_err(corrupt)?;
+pub(crate) fn find_departures_due(state: &State, domain: &KeyDomain) -> Result<Option<UnixMillis>, ApiError> {
+    let waiting = state.list_waiting_departures(domain)?;
     Ok(waiting.iter().map(|(_, departures)| departures.first.plus(DEPARTURES_SHARED_FOR)).min())
 }
 
-async fn announce_next(core: &Core, state: &State, domain: &KeyDomain) -> Result<CommandBody, PublicError> {
-    let first = recipients::list_first(state, domain, ENVELOPES_AT_A_TIME).map_err(corrupt)?;
+async fn announce_next(core: &Core, state: &State, domain: &KeyDomain) -> Result<CommandBody, ApiError> {
+    let first = recipients::list_first(state, domain, ENVELOPES_AT_A_TIME)?;
     let (NewEpoch { domain, epoch, commitment, envelopes }, _) =
         keys::make_next_epoch(core, state, domain, first).await?;
     Ok(CommandBody::KekEpoch { domain, epoch, step: KekStep::Announce { commitment, envelopes } })
@@ -117,13 +116,13 @@ async fn continue_rotation(
     state: &State,
     epochs: &[KekEpochRecord],
     rotation: &KekRotationRecord,
-) -> Result<Option<CommandBody>, PublicError> {
+) -> Result<Option<CommandBody>, ApiError> {
     for (domain, replaces) in &rotation.replaces {
         let newest = epochs.iter().rfind(|epoch| epoch.domain == *domain);
 
         // Throttle epochs caused by node key replacements. While a whole fleet replaces its keys, each new epoch is
         // outdated at once, and costs an envelope for every node.
-        let pause = PAUSE_PER_NODE.saturating_mul(state.count_members().map_err(corrupt)?).min(DEPARTURES_SHARED_FOR);
+        let pause = PAUSE_PER_NODE.saturating_mul(state.count_members()?).min(DEPARTURES_SHARED_FOR);
         if newest.is_some_and(|newest| newest.n < *replaces && keys::now(core, state) < newest.created.plus(pause)) {
             continue;
         }
@@ -136,16 +135,16 @@ async fn continue_rotation(
         }
     }
 
-    Ok(state.find_unfinished_domain(rotation).map_err(corrupt)?.is_none().then_some(CommandBody::FinishKekRotation))
+    Ok(state.find_unfinished_domain(rotation)?.is_none().then_some(CommandBody::FinishKekRotation))
 }
 
-fn request_if_due(core: &Core, state: &State, epochs: &[KekEpochRecord]) -> Result<Option<CommandBody>, PublicError> {
+fn request_if_due(core: &Core, state: &State, epochs: &[KekEpochRecord]) -> Result<Option<CommandBody>, ApiError> {
     let now = keys::now(core, state);
     let due = list_due_times(state, epochs)?.into_iter().filter(|(_, at)| *at <= now);
     let mut domains: Vec<_> = due.map(|(domain, _)| domain).collect();
 
     // Also rotate the KEKs that the retired root key could open.
-    if let Some(retired) = state.root_key_retired().map_err(corrupt)?
+    if let Some(retired) = state.root_key_retired()?
         && domains.is_empty()
         && retired <= now
     {
@@ -160,12 +159,12 @@ fn request_if_due(core: &Core, state: &State, epochs: &[KekEpochRecord]) -> Resu
 pub(crate) fn list_due_times(
     state: &State,
     epochs: &[KekEpochRecord],
-) -> Result<Vec<(KeyDomain, UnixMillis)>, PublicError> {
-    let settings = state.key_settings().map_err(corrupt)?;
+) -> Result<Vec<(KeyDomain, UnixMillis)>, ApiError> {
+    let settings = state.key_settings()?;
     let Some(interval_ms) = settings.kek_every_ms else { return Ok(Vec::new()) };
 
     // Departures and revocations create epochs without a reseal. They must not postpone the rotation that includes one.
-    let resealed = if settings.reseal_after_rotation { find_last_reseal(state).map_err(corrupt)? } else { None };
+    let resealed = if settings.reseal_after_rotation { find_last_reseal(state)? } else { None };
     let find_due = |epoch: &KekEpochRecord| {
         let since = resealed.map_or(epoch.created, |resealed| resealed.min(epoch.created));
         (epoch.domain.clone(), UnixMillis::new(since.get().saturating_add(interval_ms)))

@@ -5,9 +5,8 @@ use std::{sync::Arc, time::Duration};
 
 use runtime::jobs::{Job, step};
 use state::CommandBody;
-use wire::PublicError;
 
-use crate::{cluster::enrol::replace, core::Core, keys::root_key};
+use crate::{cluster::enrol::replace, core::Core, error::ApiError, keys::root_key};
 
 /// How often the jobs poll for work.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -31,14 +30,14 @@ pub(crate) fn start_jobs(core: &Arc<Core>) {
 }
 
 /// The remaining work is part of the state, so none is lost.
-async fn purge_deleted(core: &Core) -> Result<(), PublicError> {
+async fn purge_deleted(core: &Core) -> Result<(), ApiError> {
     while let Some(job) = core.consensus.local_state().next_job() {
         core.propose_own(CommandBody::Step { job }).await?;
     }
     Ok(())
 }
 
-async fn continue_time_reset(core: &Core) -> Result<(), PublicError> {
+async fn continue_time_reset(core: &Core) -> Result<(), ApiError> {
     if matches!(core.consensus.local_state().time_reset(), Ok(Some(reset)) if !reset.is_complete) {
         core.propose_own(CommandBody::ContinueTimeReset).await?;
     }
@@ -56,7 +55,7 @@ fn count_overdue(core: &Core) {
 
 /// Updates this node's address and feature level in the registry if they changed, for example after an upgrade. Does
 /// nothing on an unregistered node.
-pub(crate) async fn report_address_and_level(core: &Core) -> Result<(), PublicError> {
+pub(crate) async fn report_address_and_level(core: &Core) -> Result<(), ApiError> {
     let Some(record) = core.consensus.local_state().node(core.node).ok().flatten() else { return Ok(()) };
     let node = core.node;
     let address = Some(core.advertised.clone());

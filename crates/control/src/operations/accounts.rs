@@ -5,7 +5,6 @@ use std::sync::Arc;
 use state::{AccountEdit, CommandBody, CommandKind, Feature, GrantScope, LimitsEdit, ReplyBody, Right, State};
 use types::{AccountId, KeyDomain};
 use wire::{
-    PublicError,
     parse::{self, AccountTarget},
     v1,
 };
@@ -18,20 +17,20 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::corrupt,
+    error::ApiError,
     operations::{legacy, resolve, show, write},
 };
 
-fn show_account(state: &State, id: AccountId) -> Result<v1::Account, PublicError> {
+fn show_account(state: &State, id: AccountId) -> Result<v1::Account, ApiError> {
     show::account(state, id, &resolve::account_record(state, id)?)
 }
 
 /// Returns the quota of an account, and how much of it is used.
-pub(crate) fn quota(state: &State, id: AccountId) -> Result<v1::Quota, PublicError> {
-    let quota = state.quota(id).map_err(corrupt)?;
-    let usage = state.usage(id).map_err(corrupt)?;
-    let limits = state.limits(id).map_err(corrupt)?;
-    let holdings = state.holdings(id).map_err(corrupt)?;
+pub(crate) fn quota(state: &State, id: AccountId) -> Result<v1::Quota, ApiError> {
+    let quota = state.quota(id)?;
+    let usage = state.usage(id)?;
+    let limits = state.limits(id)?;
+    let holdings = state.holdings(id)?;
 
     Ok(v1::Quota {
         stores_max: quota.stores.into(),
@@ -56,7 +55,7 @@ async fn create(
     core: Arc<Core>,
     call: Call,
     message: v1::CreateAccountRequest,
-) -> Result<v1::CreateAccountReply, PublicError> {
+) -> Result<v1::CreateAccountReply, ApiError> {
     let name: types::AccountName = parse::name("name", message.name)?;
     let requested_id: Option<AccountId> =
         if message.id.is_empty() { None } else { Some(parse::id("id", &message.id)?) };
@@ -78,11 +77,11 @@ async fn list(
     core: Arc<Core>,
     call: Call,
     message: v1::ListAccountsRequest,
-) -> Result<v1::ListAccountsReply, PublicError> {
+) -> Result<v1::ListAccountsReply, ApiError> {
     let (after, size) = parse_page(message.page)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
 
-    let found = state.accounts(after.as_ref(), size, |id| caller.sees_account(id)).map_err(corrupt)?;
+    let found = state.accounts(after.as_ref(), size, |id| caller.sees_account(id))?;
     let accounts =
         found.items.iter().map(|(id, record)| show::account(state, *id, record)).collect::<Result<_, _>>()?;
     Ok(v1::ListAccountsReply { accounts, next_page: page_token(found.next) })
@@ -91,7 +90,7 @@ async fn list(
 pub(crate) static SHOW: Operation<v1::ShowAccountRequest, v1::Account> =
     Operation::read("accounts.show", Need::Known, &show);
 
-async fn show(core: Arc<Core>, call: Call, message: v1::ShowAccountRequest) -> Result<v1::Account, PublicError> {
+async fn show(core: Arc<Core>, call: Call, message: v1::ShowAccountRequest) -> Result<v1::Account, ApiError> {
     let target = AccountTarget::parse_optional("account", message.account)?;
     core.read(&call, |state, caller| show_account(state, resolve::account(state, caller, target.as_ref())?)).await
 }
@@ -99,11 +98,7 @@ async fn show(core: Arc<Core>, call: Call, message: v1::ShowAccountRequest) -> R
 pub(crate) static EDIT: Operation<v1::EditAccountRequest, v1::EditAccountReply> =
     Operation::change("accounts.edit", Need::Everywhere(CommandKind::ChangeAccount.right()), &edit);
 
-async fn edit(
-    core: Arc<Core>,
-    call: Call,
-    message: v1::EditAccountRequest,
-) -> Result<v1::EditAccountReply, PublicError> {
+async fn edit(core: Arc<Core>, call: Call, message: v1::EditAccountRequest) -> Result<v1::EditAccountReply, ApiError> {
     let target = AccountTarget::parse_optional("account", message.account)?;
     let domain: KeyDomain = parse::name("default_domain", parse::required("default_domain", message.default_domain)?)?;
 
@@ -124,7 +119,7 @@ async fn edit(
 pub(crate) static SHOW_QUOTA: Operation<v1::ShowQuotaRequest, v1::Quota> =
     Operation::read("accounts.show_quota", Need::Of(Right::ReadMetadata), &show_quota);
 
-async fn show_quota(core: Arc<Core>, call: Call, message: v1::ShowQuotaRequest) -> Result<v1::Quota, PublicError> {
+async fn show_quota(core: Arc<Core>, call: Call, message: v1::ShowQuotaRequest) -> Result<v1::Quota, ApiError> {
     let target = AccountTarget::parse_optional("account", message.account)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let account = resolve::account(state, caller, target.as_ref())?;
@@ -135,11 +130,7 @@ async fn show_quota(core: Arc<Core>, call: Call, message: v1::ShowQuotaRequest) 
 pub(crate) static SET_QUOTA: Operation<v1::SetQuotaRequest, v1::SetQuotaReply> =
     Operation::change("accounts.set_quota", Need::Everywhere(CommandKind::EditLimits.right()), &set_quota);
 
-async fn set_quota(
-    core: Arc<Core>,
-    call: Call,
-    message: v1::SetQuotaRequest,
-) -> Result<v1::SetQuotaReply, PublicError> {
+async fn set_quota(core: Arc<Core>, call: Call, message: v1::SetQuotaRequest) -> Result<v1::SetQuotaReply, ApiError> {
     let target = AccountTarget::parse_optional("account", message.account)?;
     let to_u32 = |field: &str, number: Option<u64>| {
         let fits = |number| u32::try_from(number).map_err(|_| parse::FieldError::new(field, "is above 4294967295"));
@@ -173,7 +164,7 @@ async fn set_quota(
         if !is_quota_only {
             return Ok(CommandBody::EditLimits { account: Some(account), edit });
         }
-        if state.supports(Feature::QuotaEdits).map_err(corrupt)? {
+        if state.supports(Feature::QuotaEdits)? {
             return Ok(CommandBody::EditQuota { account, stores, secrets, value_bytes });
         }
         legacy::quotas::make_command(state, account, &edit)

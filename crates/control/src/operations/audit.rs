@@ -5,7 +5,7 @@ mod export;
 use std::sync::Arc;
 
 use state::{Right, State};
-use wire::{PAGE_MAX, PAGE_USUAL, PublicError, parse::FieldError, v1};
+use wire::{PAGE_MAX, PAGE_USUAL, parse::FieldError, v1};
 
 use crate::{
     api::{
@@ -15,7 +15,7 @@ use crate::{
     },
     audit::{Filter, Page, Sight, Span, filter, read_log, scan, show},
     core::Core,
-    error::corrupt,
+    error::ApiError,
 };
 pub(crate) use export::{EXPORT, Parts};
 
@@ -31,7 +31,7 @@ pub(crate) async fn resolve_query(
     core: &Core,
     call: &Call,
     filter: Option<v1::AuditFilter>,
-) -> Result<AuditQuery, PublicError> {
+) -> Result<AuditQuery, ApiError> {
     let unresolved = filter::UnresolvedFilter::read(filter.unwrap_or_default())?;
     let (caller, state) = &core.identify_on_newest(call).await?;
     let sight = require_sight(caller)?;
@@ -39,7 +39,7 @@ pub(crate) async fn resolve_query(
 }
 
 /// Returns the part of the log that the caller may read. Denies a caller who may read none of it.
-pub(crate) fn require_sight(caller: &Caller) -> Result<Sight, PublicError> {
+pub(crate) fn require_sight(caller: &Caller) -> Result<Sight, ApiError> {
     let sight = Sight::for_caller(caller);
     if sight.is_empty() {
         caller.require_somewhere()?;
@@ -51,7 +51,7 @@ pub(crate) static LIST: Operation<v1::ListAuditRequest, v1::ListAuditReply> =
     Operation::read("audit.list", Need::Somewhere(Right::ReadAudit), &list);
 
 /// Returns a page of the log.
-async fn list(core: Arc<Core>, call: Call, message: v1::ListAuditRequest) -> Result<v1::ListAuditReply, PublicError> {
+async fn list(core: Arc<Core>, call: Call, message: v1::ListAuditRequest) -> Result<v1::ListAuditReply, ApiError> {
     let cursor = match message.cursor.as_str() {
         "" => None,
         text => Some(
@@ -64,7 +64,7 @@ async fn list(core: Arc<Core>, call: Call, message: v1::ListAuditRequest) -> Res
     };
 
     let AuditQuery { sight, filter, state } = resolve_query(&core, &call, message.filter).await?;
-    let head = state.audit_head().map_err(corrupt)?;
+    let head = state.audit_head()?;
     let span = Span { since: filter.since, before: filter.before, cursor, newest_first: !message.oldest_first, limit };
     let Page { items, next, held_from, missing } = read_log(&core, move |log| {
         scan(log, &span, |entry, stored| {

@@ -10,7 +10,7 @@ use state::{
 };
 use types::{AccountId, BindingName, ConsumerRef};
 use wire::{
-    ErrorKind, PublicError, parse,
+    ErrorKind, parse,
     parse::{AccountTarget, ConsumerTarget, FieldError, SecretTarget, StoreTarget},
     v1,
 };
@@ -24,7 +24,7 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::{corrupt, unexpected},
+    error::{ApiError, unexpected},
     operations::{lists, resolve, resolve::parse_required, show, write},
 };
 
@@ -38,7 +38,7 @@ pub(crate) static BIND: Operation<v1::BindRequest, v1::BindReply> =
     Operation::change("bindings.bind", Need::Of(CommandKind::Bind.right()), &bind);
 
 /// Lets a consumer read a secret or a store. A lookup needs two permissions: this binding and the secret's scope.
-async fn bind(core: Arc<Core>, call: Call, message: v1::BindRequest) -> Result<v1::BindReply, PublicError> {
+async fn bind(core: Arc<Core>, call: Call, message: v1::BindRequest) -> Result<v1::BindReply, ApiError> {
     let consumer_target: ConsumerTarget = parse_required("consumer", message.consumer)?;
     let name: BindingName = parse::name("name", message.name)?;
     let target = match message.target {
@@ -79,7 +79,7 @@ async fn bind(core: Arc<Core>, call: Call, message: v1::BindRequest) -> Result<v
 
     let state = core.consensus.local_state();
     // The same binding may have existed before. Its record then has the earlier time.
-    let record = state.binding(&consumer, &name).map_err(corrupt)?.filter(|record| record.target == target);
+    let record = state.binding(&consumer, &name)?.filter(|record| record.target == target);
     let record = record.unwrap_or(BindingRecord { target, created: reply.time });
     let mut binding = show::binding(&state, &consumer, &name, &record)?;
 
@@ -89,12 +89,7 @@ async fn bind(core: Arc<Core>, call: Call, message: v1::BindRequest) -> Result<v
 }
 
 /// Explains why a binding was rejected if the caller may bind, but the secret lacks the consumer's scope.
-async fn missing_scope(
-    core: &Core,
-    call: &Call,
-    consumer: &ConsumerTarget,
-    target: &BindTarget,
-) -> Option<PublicError> {
+async fn missing_scope(core: &Core, call: &Call, consumer: &ConsumerTarget, target: &BindTarget) -> Option<ApiError> {
     let BindTarget::Secret(target) = target else { return None };
     let found = core.find(call, |state, caller| {
         let secret = resolve::secret(state, caller, target)?;
@@ -107,13 +102,13 @@ async fn missing_scope(
 pub(crate) static UNBIND: Operation<v1::UnbindRequest, v1::UnbindReply> =
     Operation::change("bindings.unbind", Need::Of(CommandKind::Unbind.right()), &unbind);
 
-async fn unbind(core: Arc<Core>, call: Call, message: v1::UnbindRequest) -> Result<v1::UnbindReply, PublicError> {
+async fn unbind(core: Arc<Core>, call: Call, message: v1::UnbindRequest) -> Result<v1::UnbindReply, ApiError> {
     let target: ConsumerTarget = parse_required("consumer", message.consumer)?;
     let name: BindingName = parse::name("name", message.name)?;
 
     let plan = |state: &State, caller: &Caller| {
         let consumer = resolve::consumer(state, caller, &target)?;
-        caller.require(state.reach_of_binding(&consumer, &name).map_err(corrupt)?)?;
+        caller.require(state.reach_of_binding(&consumer, &name)?)?;
         Ok(CommandBody::Unbind { consumer, name: name.clone() })
     };
 
@@ -131,7 +126,7 @@ async fn list(
     core: Arc<Core>,
     call: Call,
     message: v1::ListBindingsRequest,
-) -> Result<v1::ListBindingsReply, PublicError> {
+) -> Result<v1::ListBindingsReply, ApiError> {
     let account = AccountTarget::parse_optional("account", message.account)?;
     let consumer =
         message.consumer.map(|consumer| parse_required::<ConsumerTarget, _>("consumer", Some(consumer))).transpose()?;
@@ -139,7 +134,7 @@ async fn list(
 
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let owner = BindingOwner::resolve(state, caller, account.as_ref(), consumer.as_ref())?;
-    let found = owner.read_page(state, caller, after.as_ref(), size).map_err(corrupt)?;
+    let found = owner.read_page(state, caller, after.as_ref(), size)?;
 
     let bindings = found.items.iter().map(|(consumer, name, record)| show::binding(state, consumer, name, record));
     let mut bindings = bindings.collect::<Result<Vec<_>, _>>()?;
@@ -158,7 +153,7 @@ impl BindingOwner {
         caller: &Caller,
         account: Option<&AccountTarget>,
         consumer: Option<&ConsumerTarget>,
-    ) -> Result<Self, PublicError> {
+    ) -> Result<Self, ApiError> {
         match consumer {
             Some(target) => resolve::consumer(state, caller, target).map(Self::Consumer),
             None => resolve::account(state, caller, account).map(Self::Account),

@@ -8,7 +8,6 @@ use std::{collections::BTreeSet, sync::Arc};
 use state::{RecordError, Right, State, limits::PAGE_MAX, record::SecretRecord};
 use types::{SecretId, SecretName, StoreId, UnixMillis};
 use wire::{
-    PublicError,
     parse::{AccountTarget, FieldError, IdOrName, StoreTarget},
     v1,
 };
@@ -27,7 +26,7 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::corrupt,
+    error::ApiError,
 };
 
 fn parse_window(skip: u64, take: u32) -> Result<Window, FieldError> {
@@ -50,7 +49,7 @@ struct Conditions {
 }
 
 impl Conditions {
-    fn parse(core: &Core, state: &State, message: v1::BrowseSecretsRequest) -> Result<Self, PublicError> {
+    fn parse(core: &Core, state: &State, message: v1::BrowseSecretsRequest) -> Result<Self, ApiError> {
         let v1::SecretFilter { search, unused_for_ms } = message.filter.unwrap_or_default();
         if message.deleted && (unused_for_ms.is_some() || message.due_within_ms.is_some()) {
             return Err(
@@ -98,7 +97,7 @@ async fn browse(
     core: Arc<Core>,
     call: Call,
     mut message: v1::BrowseSecretsRequest,
-) -> Result<v1::BrowseSecretsReply, PublicError> {
+) -> Result<v1::BrowseSecretsReply, ApiError> {
     // Without a store name, search the whole account.
     if let Some(whole) = message.store.take_if(|named| named.store.is_empty() && !message.deleted) {
         return search_account(core, &call, AccountTarget::parse_optional("store.account", whole.account)?, message)
@@ -113,7 +112,7 @@ async fn browse(
         core.read(&call, |state, caller| Ok((state.clone(), resolve::store(state, caller, &target)?.id))).await?;
     let conditions = Conditions::parse(&core, &state, message)?;
     core.refresh_receipts(state.position()).await;
-    let readers_since_ms = state.readers_since().map_err(corrupt)?.map_or(0, UnixMillis::get);
+    let readers_since_ms = state.readers_since()?.map_or(0, UnixMillis::get);
 
     let page = if deleted {
         lists::run_scan(move || select_deleted(&state, store, &conditions, &window)).await?
@@ -132,7 +131,7 @@ async fn search_account(
     call: &Call,
     account: Option<AccountTarget>,
     message: v1::BrowseSecretsRequest,
-) -> Result<v1::BrowseSecretsReply, PublicError> {
+) -> Result<v1::BrowseSecretsReply, ApiError> {
     let window = parse_window(message.skip, message.take)?;
     let (caller, state) = core.identify_on_newest(call).await?;
     let account = resolve::account(&state, &caller, account.as_ref())?;
@@ -141,7 +140,7 @@ async fn search_account(
 
     lists::run_scan(move || {
         let mut reply = v1::BrowseSecretsReply {
-            readers_since_ms: state.readers_since().map_err(corrupt)?.map_or(0, UnixMillis::get),
+            readers_since_ms: state.readers_since()?.map_or(0, UnixMillis::get),
             ..Default::default()
         };
 
@@ -152,7 +151,7 @@ async fn search_account(
                 take: window.take - reply.secrets.len() as u64,
                 ..Window::default()
             };
-            let page = select_matching(&core, &state, store.map_err(corrupt)?.0, &conditions, &remaining)?;
+            let page = select_matching(&core, &state, store?.0, &conditions, &remaining)?;
             reply.secrets.extend(page.items);
             reply.total += page.total;
         }
@@ -167,7 +166,7 @@ fn select_matching(
     store: StoreId,
     conditions: &Conditions,
     window: &Window,
-) -> Result<CountedPage<v1::Secret>, PublicError> {
+) -> Result<CountedPage<v1::Secret>, ApiError> {
     let keep = |found: Result<(SecretId, SecretRecord), RecordError>| {
         found
             .and_then(|(id, record)| Ok(conditions.matches_secret(state, id, &record)?.then_some((id, record))))
@@ -191,11 +190,11 @@ fn select_deleted(
     store: StoreId,
     conditions: &Conditions,
     window: &Window,
-) -> Result<CountedPage<v1::Secret>, PublicError> {
+) -> Result<CountedPage<v1::Secret>, ApiError> {
     let all = state::read_all_pages(|after| {
         state.deleted_secrets(store, after, PAGE_MAX, |found| conditions.matches_text(&found.secret))
     });
-    let mut all = all.collect::<Result<Vec<_>, _>>().map_err(corrupt)?;
+    let mut all = all.collect::<Result<Vec<_>, _>>()?;
     all.sort_by(|(_, one), (_, other)| one.secret.name.cmp(&other.secret.name).then(other.deleted.cmp(&one.deleted)));
     window.select(all.into_iter().map(Ok), |(id, record)| show::deleted(state, id, &record))
 }
@@ -207,7 +206,7 @@ async fn compare(
     core: Arc<Core>,
     call: Call,
     message: v1::CompareStoresRequest,
-) -> Result<v1::CompareStoresReply, PublicError> {
+) -> Result<v1::CompareStoresReply, ApiError> {
     let left: StoreTarget = parse_required("left", message.left)?;
     let right: StoreTarget = parse_required("right", message.right)?;
     let window = parse_window(message.skip, message.take)?;
@@ -252,7 +251,7 @@ async fn compare_many(
     core: Arc<Core>,
     call: Call,
     message: v1::CompareManyStoresRequest,
-) -> Result<v1::CompareManyStoresReply, PublicError> {
+) -> Result<v1::CompareManyStoresReply, ApiError> {
     if !(1..=8).contains(&message.stores.len()) {
         return Err(FieldError::new("stores", "must have one to eight entries").into());
     }
@@ -264,7 +263,7 @@ async fn compare_many(
         let target = StoreTarget { account: account.clone(), store: IdOrName::parse("stores", store)? };
         Ok(resolve::store(&state, &caller, &target)?.id)
     };
-    let stores = message.stores.into_iter().map(find).collect::<Result<_, PublicError>>()?;
+    let stores = message.stores.into_iter().map(find).collect::<Result<_, ApiError>>()?;
 
     lists::run_scan(move || {
         let rows = join_by_name(&state, stores)

@@ -14,7 +14,7 @@ use consensus::{ChangeError, Membership, Overview};
 use seams::timeout;
 use state::{CommandKind, GrantScope, MemberChange, Right, State, record::NodeRole};
 use types::{LogIndex, NodeId, to_millis};
-use wire::{ErrorKind, PublicError, reason, v1};
+use wire::{ErrorKind, reason, v1};
 
 pub(crate) use self::authority::{FINISH_AUTHORITY, ROTATE_AUTHORITY, SHOW_AUTHORITY};
 use self::notes::note_change;
@@ -26,33 +26,33 @@ use crate::{
     },
     cluster::{doctor, enrol::signers, hand_over},
     core::Core,
-    error::{corrupt, not_read},
+    error::{ApiError, not_read},
 };
 
 /// `status` waits this long for an election before it reports that there is no leader.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(3);
 
-fn from_change_error(error: ChangeError) -> PublicError {
+fn from_change_error(error: ChangeError) -> ApiError {
     let message = error.to_string();
     match error {
         ChangeError::Rejected { .. } => {
-            PublicError::new(ErrorKind::Precondition, message).with_reason(reason::MEMBERSHIP_REFUSED)
+            ApiError::new(ErrorKind::Precondition, message).with_reason(reason::MEMBERSHIP_REFUSED)
         }
-        ChangeError::Behind { .. } => PublicError::new(ErrorKind::Unavailable, message),
+        ChangeError::Behind { .. } => ApiError::new(ErrorKind::Unavailable, message),
         ChangeError::Unavailable { .. } => crate::error::no_quorum(message),
-        ChangeError::Unknown { .. } => PublicError::new(ErrorKind::DeadlineExceeded, message),
+        ChangeError::Unknown { .. } => ApiError::new(ErrorKind::DeadlineExceeded, message),
     }
 }
 
 /// Finds a node by number or name. Revoked nodes count, too, because they may still have to be removed.
-fn find_node(state: &State, text: &str) -> Result<NodeId, PublicError> {
+fn find_node(state: &State, text: &str) -> Result<NodeId, ApiError> {
     if let Ok(node) = text.parse::<NodeId>() {
         return Ok(node);
     }
 
     let mut found = None;
     for node in state.each_node() {
-        let (node, record) = node.map_err(corrupt)?;
+        let (node, record) = node?;
         // Prefer an active node to a revoked one with the same name.
         if record.name.as_str() == text && (found.is_none() || record.revoked.is_none()) {
             found = Some(node);
@@ -60,7 +60,7 @@ fn find_node(state: &State, text: &str) -> Result<NodeId, PublicError> {
     }
 
     found.ok_or_else(|| {
-        PublicError::new(ErrorKind::NotFound, "no node has this name or id").with_reason(reason::UNKNOWN_NODE)
+        ApiError::new(ErrorKind::NotFound, "no node has this name or id").with_reason(reason::UNKNOWN_NODE)
     })
 }
 
@@ -88,10 +88,10 @@ fn show_changed_member(core: &Core, node: NodeId) -> v1::ClusterChangeReply {
 
 /// Fetches each member's replication progress from the leader. Returns `None` if the leader does not respond, or if
 /// there has been no leader for longer than an election takes.
-async fn fetch_overview(core: &Core) -> Result<Option<Overview>, PublicError> {
+async fn fetch_overview(core: &Core) -> Result<Option<Overview>, ApiError> {
     // This node may not even know that it no longer leads.
     if core.consensus.health().is_sidelined {
-        return Err(PublicError::new(ErrorKind::Unavailable, "this node's disk has stalled: use another control node"));
+        return Err(ApiError::new(ErrorKind::Unavailable, "this node's disk has stalled: use another control node"));
     }
     if core.leader().await.is_none() && core.time_without_leader() >= ELECTION_TIMEOUT {
         return Ok(None);
@@ -102,7 +102,7 @@ async fn fetch_overview(core: &Core) -> Result<Option<Overview>, PublicError> {
 
 /// Removes a node from the Raft cluster, and then from the signer set. If an earlier command stopped halfway, for
 /// example because the node that ran it died, this one finishes it.
-async fn remove_member(core: &Core, call: &Call, node: NodeId, force: bool) -> Result<(), PublicError> {
+async fn remove_member(core: &Core, call: &Call, node: NodeId, force: bool) -> Result<(), ApiError> {
     let rejected = match core.consensus.remove(node, force).await {
         Ok(()) => None,
         Err(error @ ChangeError::Rejected { .. }) => {
@@ -137,7 +137,7 @@ async fn members(
     core: Arc<Core>,
     call: Call,
     _: v1::ClusterMembersRequest,
-) -> Result<v1::ClusterMembersReply, PublicError> {
+) -> Result<v1::ClusterMembersReply, ApiError> {
     // Use this node's own view: the command is needed most when there is no quorum.
     let (caller, state) = core.identify_here(&call).await?;
     caller.require(GrantScope::Cluster)?;
@@ -151,11 +151,7 @@ async fn members(
 pub(crate) static STATUS: Operation<v1::ClusterStatusRequest, v1::ClusterStatusReply> =
     Operation::read("cluster.status", Need::Everywhere(Right::ReadCluster), &status);
 
-async fn status(
-    core: Arc<Core>,
-    call: Call,
-    _: v1::ClusterStatusRequest,
-) -> Result<v1::ClusterStatusReply, PublicError> {
+async fn status(core: Arc<Core>, call: Call, _: v1::ClusterStatusRequest) -> Result<v1::ClusterStatusReply, ApiError> {
     let (caller, state) = core.identify_here(&call).await?;
     caller.require(GrantScope::Cluster)?;
 
@@ -195,16 +191,12 @@ async fn status(
 pub(crate) static ADD: Operation<v1::ClusterAddRequest, v1::ClusterChangeReply> =
     Operation::repeatable_change("cluster.add", Need::Everywhere(CommandKind::NoteMembership.right()), &add);
 
-async fn add(
-    core: Arc<Core>,
-    call: Call,
-    message: v1::ClusterAddRequest,
-) -> Result<v1::ClusterChangeReply, PublicError> {
+async fn add(core: Arc<Core>, call: Call, message: v1::ClusterAddRequest) -> Result<v1::ClusterChangeReply, ApiError> {
     let (_, state) = core.require_everywhere(&call).await?;
     let node = find_node(&state, &message.node)?;
 
-    let precondition = |text: String| PublicError::new(ErrorKind::Precondition, text);
-    let record = state.node(node).map_err(corrupt)?;
+    let precondition = |text: String| ApiError::new(ErrorKind::Precondition, text);
+    let record = state.node(node)?;
     let record = record.ok_or_else(|| precondition(format!("node {node} is not registered: it has to join first")))?;
     if record.role != NodeRole::Control || record.revoked.is_some() {
         return Err(precondition(format!(
@@ -214,11 +206,11 @@ async fn add(
 
     let known_address = Some(message.address).filter(|address| !address.is_empty()).or(record.address);
     let address = known_address.ok_or_else(|| {
-        PublicError::new(ErrorKind::InvalidArgument, "the node's address is unknown: specify it as HOST:PORT")
+        ApiError::new(ErrorKind::InvalidArgument, "the node's address is unknown: specify it as HOST:PORT")
     })?;
     let address: runtime::config::HostPort = address
         .parse()
-        .map_err(|error: runtime::config::UnitError| PublicError::new(ErrorKind::InvalidArgument, error.to_string()))?;
+        .map_err(|error: runtime::config::UnitError| ApiError::new(ErrorKind::InvalidArgument, error.to_string()))?;
 
     let change = MemberChange::Add { address: address.to_string() };
     let to = address.to_string();
@@ -241,7 +233,7 @@ async fn promote(
     core: Arc<Core>,
     call: Call,
     message: v1::ClusterPromoteRequest,
-) -> Result<v1::ClusterChangeReply, PublicError> {
+) -> Result<v1::ClusterChangeReply, ApiError> {
     let (_, state) = core.require_everywhere(&call).await?;
     let node = find_node(&state, &message.node)?;
 
@@ -259,7 +251,7 @@ pub(crate) async fn add_on_own_request(
     call: &Call,
     node: NodeId,
     address: String,
-) -> Result<(), PublicError> {
+) -> Result<(), ApiError> {
     let consensus = core.consensus.clone();
     let change = MemberChange::Add { address: address.clone() };
     notes::note_own_change(core, call, node, change, async move {
@@ -268,7 +260,7 @@ pub(crate) async fn add_on_own_request(
     .await
 }
 
-pub(crate) async fn promote_on_own_request(core: &Arc<Core>, call: &Call, node: NodeId) -> Result<(), PublicError> {
+pub(crate) async fn promote_on_own_request(core: &Arc<Core>, call: &Call, node: NodeId) -> Result<(), ApiError> {
     let consensus = core.consensus.clone();
     notes::note_own_change(core, call, node, MemberChange::Promote, async move {
         consensus.promote(node).await.map_err(from_change_error)
@@ -300,7 +292,7 @@ async fn remove(
     core: Arc<Core>,
     call: Call,
     message: v1::ClusterRemoveRequest,
-) -> Result<v1::ClusterChangeReply, PublicError> {
+) -> Result<v1::ClusterChangeReply, ApiError> {
     let (_, state) = core.require_everywhere(&call).await?;
     let node = find_node(&state, &message.node)?;
     let force = message.force;
@@ -324,7 +316,7 @@ async fn transfer(
     core: Arc<Core>,
     call: Call,
     message: v1::ClusterTransferRequest,
-) -> Result<v1::ClusterChangeReply, PublicError> {
+) -> Result<v1::ClusterChangeReply, ApiError> {
     let (_, state) = core.require_everywhere(&call).await?;
     let to = if message.node.is_empty() { None } else { Some(find_node(&state, &message.node)?) };
 

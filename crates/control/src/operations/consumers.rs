@@ -9,7 +9,6 @@ use seal::ConsumerToken;
 use state::{CommandBody, CommandKind, GrantScope, Right, State, record::ConsumerRecord};
 use types::{ConsumerRef, TokenId, UnixMillis};
 use wire::{
-    PublicError,
     parse::{self, AccountTarget, ConsumerTarget},
     v1,
 };
@@ -23,7 +22,7 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::{corrupt, unexpected},
+    error::{ApiError, unexpected},
     keys,
     operations::{
         resolve::{self, parse_required},
@@ -32,7 +31,7 @@ use crate::{
 };
 
 /// Finds the consumer. Rejects callers who may not manage the consumers of its account.
-fn find_managed(state: &State, caller: &Caller, target: &ConsumerTarget) -> Result<ConsumerRef, PublicError> {
+fn find_managed(state: &State, caller: &Caller, target: &ConsumerTarget) -> Result<ConsumerRef, ApiError> {
     let consumer = resolve::consumer(state, caller, target)?;
     caller.require(GrantScope::Account(consumer.account))?;
     Ok(consumer)
@@ -45,7 +44,7 @@ async fn create(
     core: Arc<Core>,
     call: Call,
     message: v1::CreateConsumerRequest,
-) -> Result<v1::CreateConsumerReply, PublicError> {
+) -> Result<v1::CreateConsumerReply, ApiError> {
     let target: ConsumerTarget = parse_required("consumer", message.consumer)?;
 
     let plan = |state: &State, caller: &Caller| {
@@ -70,7 +69,7 @@ async fn list(
     core: Arc<Core>,
     call: Call,
     message: v1::ListConsumersRequest,
-) -> Result<v1::ListConsumersReply, PublicError> {
+) -> Result<v1::ListConsumersReply, ApiError> {
     let account = AccountTarget::parse_optional("account", message.account)?;
     let (after, size) = parse_page(message.page)?;
 
@@ -78,7 +77,7 @@ async fn list(
     let account = resolve::account(state, caller, account.as_ref())?;
     caller.require(GrantScope::Account(account))?;
 
-    let found = state.consumers(account, after.as_ref(), size).map_err(corrupt)?;
+    let found = state.consumers(account, after.as_ref(), size)?;
     let consumers = found.items.iter().map(|(consumer, record)| show::consumer(consumer, record)).collect();
     Ok(v1::ListConsumersReply { consumers, next_page: page_token(found.next) })
 }
@@ -90,7 +89,7 @@ async fn delete(
     core: Arc<Core>,
     call: Call,
     message: v1::DeleteConsumerRequest,
-) -> Result<v1::DeleteConsumerReply, PublicError> {
+) -> Result<v1::DeleteConsumerReply, ApiError> {
     let target: ConsumerTarget = parse_required("consumer", message.consumer)?;
 
     let plan = |state: &State, caller: &Caller| {
@@ -108,7 +107,7 @@ async fn create_token(
     core: Arc<Core>,
     call: Call,
     message: v1::CreateConsumerTokenRequest,
-) -> Result<v1::ConsumerTokenReply, PublicError> {
+) -> Result<v1::ConsumerTokenReply, ApiError> {
     let target: ConsumerTarget = parse_required("consumer", message.consumer)?;
     let token = ConsumerToken::generate(&*core.entropy);
     let id = TokenId::from_bytes(core.entropy.id());
@@ -131,7 +130,7 @@ async fn roll_token(
     core: Arc<Core>,
     call: Call,
     message: v1::RollConsumerTokenRequest,
-) -> Result<v1::ConsumerTokenReply, PublicError> {
+) -> Result<v1::ConsumerTokenReply, ApiError> {
     let target: ConsumerTarget = parse_required("consumer", message.consumer)?;
     let replaces: TokenId = parse::id("token_id", &message.token_id)?;
     let token = ConsumerToken::generate(&*core.entropy);
@@ -157,7 +156,7 @@ async fn revoke_token(
     core: Arc<Core>,
     call: Call,
     message: v1::RevokeConsumerTokenRequest,
-) -> Result<v1::RevokeConsumerTokenReply, PublicError> {
+) -> Result<v1::RevokeConsumerTokenReply, ApiError> {
     let target: ConsumerTarget = parse_required("consumer", message.consumer)?;
     let token: TokenId = parse::id("token_id", &message.token_id)?;
 
@@ -176,13 +175,13 @@ async fn list_tokens(
     core: Arc<Core>,
     call: Call,
     message: v1::ListConsumerTokensRequest,
-) -> Result<v1::ListConsumerTokensReply, PublicError> {
+) -> Result<v1::ListConsumerTokensReply, ApiError> {
     let target: ConsumerTarget = parse_required("consumer", message.consumer)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let consumer = resolve::consumer(state, caller, &target)?;
     caller.require(GrantScope::Account(consumer.account))?;
 
-    let tokens = state.consumer_tokens(&consumer).map_err(corrupt)?;
+    let tokens = state.consumer_tokens(&consumer)?;
     let show_token = |token: &state::record::ConsumerTokenRecord| v1::ConsumerToken {
         token_id: token.token_id.to_string(),
         created_ms: token.created.get(),
@@ -199,7 +198,7 @@ fn token_reply(
     id: TokenId,
     body: Option<CommandBody>,
     reply: &state::Reply,
-) -> Result<v1::ConsumerTokenReply, PublicError> {
+) -> Result<v1::ConsumerTokenReply, ApiError> {
     let state::ReplyBody::ConsumerTokenCreated { token: stored } = &reply.body else { return Err(unexpected()) };
     let is_first_attempt = *stored == id;
 
@@ -210,7 +209,7 @@ fn token_reply(
             expires
         }
         Some(CommandBody::CreateConsumerToken { consumer, .. } | CommandBody::RollConsumerToken { consumer, .. }) => {
-            let tokens = core.consensus.local_state().consumer_tokens(&consumer).map_err(corrupt)?;
+            let tokens = core.consensus.local_state().consumer_tokens(&consumer)?;
             tokens.into_iter().find(|token| token.token_id == *stored).and_then(|token| token.expires)
         }
         _ => None,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use state::{GrantScope, Right};
-use wire::{PublicError, v1};
+use wire::v1;
 
 use crate::{
     api::{
@@ -12,12 +12,13 @@ use crate::{
     },
     cluster::doctor,
     core::Core,
+    error::ApiError,
 };
 
 pub(crate) static DIAGNOSE: Operation<v1::DiagnoseRequest, v1::DiagnoseReply> =
     Operation::read("doctor.diagnose", Need::Everywhere(Right::ReadCluster), &diagnose).polled();
 
-async fn diagnose(core: Arc<Core>, call: Call, _: v1::DiagnoseRequest) -> Result<v1::DiagnoseReply, PublicError> {
+async fn diagnose(core: Arc<Core>, call: Call, _: v1::DiagnoseRequest) -> Result<v1::DiagnoseReply, ApiError> {
     // Use this node's own view: the command is needed most when there is no quorum.
     let (caller, state) = core.identify_here(&call).await?;
     caller.require(GrantScope::Cluster)?;

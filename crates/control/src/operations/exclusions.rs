@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 
 use state::State;
 use types::StoreId;
-use wire::{PublicError, parse, v1};
+use wire::{parse, v1};
 
 use super::lists::run_scan;
-use crate::error::corrupt;
+use crate::error::{ApiError, corrupt};
 
 /// Scans each store once for each kind of consumer.
-pub(super) async fn add_exclusions(state: &State, bindings: &mut [v1::Binding]) -> Result<(), PublicError> {
+pub(super) async fn add_exclusions(state: &State, bindings: &mut [v1::Binding]) -> Result<(), ApiError> {
     let read_target = |binding: &v1::Binding| {
         if !binding.secret_id.is_empty() {
             return None;

@@ -8,7 +8,7 @@ use state::{
     record::{NodeRecord, NodeRole},
 };
 use types::{NodeId, Position, UnixMillis, to_millis};
-use wire::{PublicError, v1};
+use wire::v1;
 
 use super::{nodes::show_role, page_token, parse_page, show, status::last_seen_ms};
 use crate::{
@@ -17,7 +17,7 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::corrupt,
+    error::ApiError,
 };
 
 /// Shown as the leader's upstream, instead of a node name.
@@ -26,7 +26,7 @@ const LEADER: &str = "leader";
 pub(crate) static LIST: Operation<v1::ListFleetRequest, v1::ListFleetReply> =
     Operation::read("fleet.list", Need::Everywhere(Right::ReadMetadata), &list).polled();
 
-async fn list(core: Arc<Core>, call: Call, message: v1::ListFleetRequest) -> Result<v1::ListFleetReply, PublicError> {
+async fn list(core: Arc<Core>, call: Call, message: v1::ListFleetRequest) -> Result<v1::ListFleetReply, ApiError> {
     let (after, size) = parse_page(message.page)?;
     // Use this node's own view: the command is needed most when there is no quorum.
     let (caller, state) = core.identify_here(&call).await?;
@@ -35,11 +35,11 @@ async fn list(core: Arc<Core>, call: Call, message: v1::ListFleetRequest) -> Res
     core.refresh_receipts(state.position()).await;
     let leader = core.leader().await;
 
-    let found = state.nodes(after.as_ref(), size).map_err(corrupt)?;
+    let found = state.nodes(after.as_ref(), size)?;
     let active = found.items.iter().filter(|(_, record)| record.revoked.is_none());
     let nodes = active
         .map(|(node, record)| show_node(&core, &state, leader, *node, record))
-        .collect::<Result<_, PublicError>>()?;
+        .collect::<Result<_, ApiError>>()?;
     let unregistered =
         if after.is_none() { core.unregistered.list_unknown_to(&state, core.clock.wall()) } else { Vec::new() };
 
@@ -57,7 +57,7 @@ fn show_node(
     leader: Option<NodeId>,
     node: NodeId,
     record: &NodeRecord,
-) -> Result<v1::FleetNode, PublicError> {
+) -> Result<v1::FleetNode, ApiError> {
     let condition = core.find_condition(node, record.role).unwrap_or_default();
     let mut shown = v1::FleetNode {
         node_id: node.get(),
@@ -69,7 +69,7 @@ fn show_node(
             .map_or(0, UnixMillis::get)
             .max(condition.certificate_ends_ms),
         version: condition.version,
-        domains: show::domains(state.domains_of_node(node).map_err(corrupt)?),
+        domains: show::domains(state.domains_of_node(node)?),
         ..Default::default()
     };
 
@@ -114,7 +114,7 @@ fn describe_subscriber(
     state: &State,
     node: NodeId,
     shown: &mut v1::FleetNode,
-) -> Result<Option<Position>, PublicError> {
+) -> Result<Option<Position>, ApiError> {
     let Some(row) = core.publisher.acks().row(node) else { return Ok(None) };
     shown.seen_ms = last_seen_ms(core, &row);
     shown.feature_level = row.level.get();
@@ -129,10 +129,8 @@ fn describe_subscriber(
     if row.connected
         && let Some(upstream) = upstream
     {
-        shown.connected_to = state
-            .node(upstream)
-            .map_err(corrupt)?
-            .map_or_else(|| upstream.to_string(), |record| record.name.to_string());
+        shown.connected_to =
+            state.node(upstream)?.map_or_else(|| upstream.to_string(), |record| record.name.to_string());
     }
 
     Ok(row.durable)

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use state::{GrantScope, Right, State, limits::PAGE_MAX, record::AccountRecord};
 use types::{AccountId, UnixMillis};
-use wire::PublicError;
 
 use super::{
     accounts,
@@ -17,7 +16,7 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::corrupt,
+    error::{ApiError, corrupt},
     operations::{resolve, show},
 };
 
@@ -32,7 +31,7 @@ pub(crate) struct Identity {
 pub(crate) static USER: Operation<(), Identity> = Operation::read("identity.user", Need::Known, &identity);
 pub(crate) static VERIFY_TOKEN: Operation<(), Identity> = Operation::read("tokens.verify", Need::Known, &identity);
 
-async fn identity(core: Arc<Core>, call: Call, (): ()) -> Result<Identity, PublicError> {
+async fn identity(core: Arc<Core>, call: Call, (): ()) -> Result<Identity, ApiError> {
     let (caller, _) = core.identify_on_newest(&call).await?;
     Ok(match caller.identity() {
         CallerIdentity::Operator { token, expires, .. } => {
@@ -64,7 +63,7 @@ async fn accounts(
     core: Arc<Core>,
     call: Call,
     AccountsQuery { name, window }: AccountsQuery,
-) -> Result<CountedPage<VisibleAccount>, PublicError> {
+) -> Result<CountedPage<VisibleAccount>, ApiError> {
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let mut all = visible_accounts(state, caller)?;
     all.retain(|(_, record)| name.as_ref().is_none_or(|name| record.name.as_str() == name));
@@ -79,7 +78,7 @@ async fn accounts(
 
 pub(crate) static ACCOUNT: Operation<String, VisibleAccount> = super::accounts::SHOW.variant(&account);
 
-async fn account(core: Arc<Core>, call: Call, account: String) -> Result<VisibleAccount, PublicError> {
+async fn account(core: Arc<Core>, call: Call, account: String) -> Result<VisibleAccount, ApiError> {
     let target = wire::parse::AccountTarget::parse_optional("account", account)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let id = resolve::account(state, caller, target.as_ref())?;
@@ -91,7 +90,7 @@ fn show_account(
     caller: &Caller,
     id: AccountId,
     record: &AccountRecord,
-) -> Result<VisibleAccount, PublicError> {
+) -> Result<VisibleAccount, ApiError> {
     let mut roles: Vec<String> = caller
         .grants()
         .iter()
@@ -106,7 +105,7 @@ fn show_account(
     Ok(VisibleAccount { account: show::account(state, id, record)?, roles, quota })
 }
 
-fn visible_accounts(state: &State, caller: &Caller) -> Result<Vec<(AccountId, AccountRecord)>, PublicError> {
+fn visible_accounts(state: &State, caller: &Caller) -> Result<Vec<(AccountId, AccountRecord)>, ApiError> {
     state::read_all_pages(|after| state.accounts(after, PAGE_MAX, |id| caller.sees_account(id)))
         .collect::<Result<_, _>>()
         .map_err(corrupt)

@@ -10,7 +10,7 @@ use state::{
     record::{IssuerKeys, IssuerRecord, IssuerSettings, Preset, name_claim},
 };
 use types::IssuerName;
-use wire::{PublicError, parse, parse::FieldError, v1};
+use wire::{parse, parse::FieldError, v1};
 
 pub(crate) use self::rules::{CREATE_RULE, DELETE_RULE, LIST_RULES, TEST};
 use crate::{
@@ -20,7 +20,7 @@ use crate::{
     },
     cluster::issuers::provider,
     core::Core,
-    error::corrupt,
+    error::ApiError,
     keys::client_secrets,
     operations::{nodes, write},
 };
@@ -30,9 +30,9 @@ const CA_BYTES_MAX: usize = 16 << 10;
 const WORD_BYTES_MAX: usize = 255;
 const SCOPES_MAX: usize = 16;
 
-fn show_issuer(state: &State, name: &IssuerName, record: IssuerRecord) -> Result<v1::Issuer, PublicError> {
+fn show_issuer(state: &State, name: &IssuerName, record: IssuerRecord) -> Result<v1::Issuer, ApiError> {
     let IssuerRecord { settings, published, modified } = record;
-    let options = state.issuer_options(name).map_err(corrupt)?;
+    let options = state.issuer_options(name)?;
     Ok(v1::Issuer {
         name: name.to_string(),
         has_client_secret: options.client_secret.is_some(),
@@ -47,7 +47,7 @@ fn show_issuer(state: &State, name: &IssuerName, record: IssuerRecord) -> Result
         fetches_keys: settings.fetches_keys,
         key_ids: published.keys.into_iter().map(|key| key.id).collect(),
         modified_ms: modified.get(),
-        rules: u32::try_from(state.rules_of(name).map_err(corrupt)?.len()).unwrap_or(u32::MAX),
+        rules: u32::try_from(state.rules_of(name)?.len()).unwrap_or(u32::MAX),
     })
 }
 
@@ -124,12 +124,12 @@ fn parse_settings(message: &v1::CreateIssuerRequest) -> Result<IssuerSettings, F
 pub(crate) static CREATE: Operation<v1::CreateIssuerRequest, v1::IssuerReply> =
     Operation::change("issuers.create", Need::Everywhere(CommandKind::PutIssuer.right()), &create);
 
-async fn create(core: Arc<Core>, call: Call, message: v1::CreateIssuerRequest) -> Result<v1::IssuerReply, PublicError> {
+async fn create(core: Arc<Core>, call: Call, message: v1::CreateIssuerRequest) -> Result<v1::IssuerReply, ApiError> {
     let issuer: IssuerName = parse::name("name", message.name.clone())?;
     let mut settings = Box::new(parse_settings(&message)?);
 
     // Only an administrator may make this node call a URL.
-    let existing = core.require_everywhere(&call).await?.1.issuer(&issuer).map_err(corrupt)?;
+    let existing = core.require_everywhere(&call).await?.1.issuer(&issuer)?;
 
     // A retry must not depend on the provider being up.
     if let Some(reply) = core.first_response(&call).await? {
@@ -170,7 +170,7 @@ pub(crate) static EDIT: Operation<v1::EditIssuerRequest, v1::IssuerReply> =
     Operation::change("issuers.edit", Need::Everywhere(CommandKind::EditIssuer.right()), &edit)
         .with_keys(|_| KeyUse::SEALS_VALUE);
 
-async fn edit(core: Arc<Core>, call: Call, message: v1::EditIssuerRequest) -> Result<v1::IssuerReply, PublicError> {
+async fn edit(core: Arc<Core>, call: Call, message: v1::EditIssuerRequest) -> Result<v1::IssuerReply, ApiError> {
     let issuer: IssuerName = parse::name("name", message.name.clone())?;
     let edits = parse_edits(&core, &core.require_everywhere(&call).await?.1, &issuer, &message)?;
 
@@ -192,7 +192,7 @@ fn parse_edits(
     state: &State,
     issuer: &IssuerName,
     message: &v1::EditIssuerRequest,
-) -> Result<Vec<IssuerEdit>, PublicError> {
+) -> Result<Vec<IssuerEdit>, ApiError> {
     for (field, text) in
         [("client_secret", message.client_secret.as_str()), ("identifying_claims", message.identifying_claims())]
     {
@@ -219,9 +219,9 @@ fn parse_edits(
     Ok(edits.into_iter().flatten().collect())
 }
 
-fn show_created(core: &Core, issuer: &IssuerName, reply: &state::Reply) -> Result<v1::IssuerReply, PublicError> {
+fn show_created(core: &Core, issuer: &IssuerName, reply: &state::Reply) -> Result<v1::IssuerReply, ApiError> {
     let state = core.consensus.local_state();
-    let shown = state.issuer(issuer).map_err(corrupt)?.map(|record| show_issuer(&state, issuer, record)).transpose()?;
+    let shown = state.issuer(issuer)?.map(|record| show_issuer(&state, issuer, record)).transpose()?;
     let shown = shown.unwrap_or_else(|| v1::Issuer { name: issuer.to_string(), ..Default::default() });
     Ok(v1::IssuerReply { issuer: Some(shown), receipt: Some(reply.position.into()), unlisted_scopes: Vec::new() })
 }
@@ -229,9 +229,9 @@ fn show_created(core: &Core, issuer: &IssuerName, reply: &state::Reply) -> Resul
 pub(crate) static LIST: Operation<v1::ListIssuersRequest, v1::ListIssuersReply> =
     Operation::read("issuers.list", Need::Everywhere(Right::ReadTokens), &list);
 
-async fn list(core: Arc<Core>, call: Call, _: v1::ListIssuersRequest) -> Result<v1::ListIssuersReply, PublicError> {
+async fn list(core: Arc<Core>, call: Call, _: v1::ListIssuersRequest) -> Result<v1::ListIssuersReply, ApiError> {
     let (_, state) = &core.require_everywhere(&call).await?;
-    let issuers = state.issuers().map_err(corrupt)?.into_iter().map(|(name, record)| show_issuer(state, &name, record));
+    let issuers = state.issuers()?.into_iter().map(|(name, record)| show_issuer(state, &name, record));
     let (authority, signers) = nodes::read_pins(&core, state)?;
 
     Ok(v1::ListIssuersReply {
@@ -250,7 +250,7 @@ async fn delete(
     core: Arc<Core>,
     call: Call,
     message: v1::DeleteIssuerRequest,
-) -> Result<v1::DeleteIssuerReply, PublicError> {
+) -> Result<v1::DeleteIssuerReply, ApiError> {
     let issuer: IssuerName = parse::name("name", message.name)?;
     let (_, reply) =
         write::commit_command(&core, &call, |_, _| Ok(CommandBody::DeleteIssuer { issuer: issuer.clone() })).await?;

@@ -12,7 +12,7 @@ use state::{
     GrantScope, RecordError, Right, State,
     record::{KekEpochRecord, KekState},
 };
-use wire::{PublicError, v1};
+use wire::v1;
 
 pub(crate) use self::{
     domains::{CREATE_DOMAIN, LIST_DOMAINS},
@@ -26,14 +26,14 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::corrupt,
+    error::ApiError,
     keys::{self, keepers},
 };
 
 pub(crate) static STATUS: Operation<v1::KeyStatusRequest, v1::KeyStatusReply> =
     Operation::read("keys.status", Need::Everywhere(Right::ReadCluster), &status).polled();
 
-async fn status(core: Arc<Core>, call: Call, message: v1::KeyStatusRequest) -> Result<v1::KeyStatusReply, PublicError> {
+async fn status(core: Arc<Core>, call: Call, message: v1::KeyStatusRequest) -> Result<v1::KeyStatusReply, ApiError> {
     // By default, use this node's own view: a failed keeper may be the reason that there is no quorum.
     let (caller, state) =
         if message.newest { core.identify_on_newest(&call).await? } else { core.identify_here(&call).await? };
@@ -41,7 +41,7 @@ async fn status(core: Arc<Core>, call: Call, message: v1::KeyStatusRequest) -> R
 
     let keepers = keepers::take_overview(&core, &state, message.all_nodes).await?;
     Ok(v1::KeyStatusReply {
-        domains: list_domains(&state).map_err(corrupt)?,
+        domains: list_domains(&state)?,
         keepers: Some(keepers),
         root: Some(root::show_status(&core, &state)?),
         rotation: Some(kek_rotation::show_status(&state)?),

@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use state::{CommandBody, CommandKind, GrantScope, ReplyBody, Right, State, record::NodeRole};
 use types::{FeatureLevel, NodeId};
-use wire::{ErrorKind, PublicError, v1};
+use wire::{ErrorKind, v1};
 
 use super::nodes::show_role;
 use crate::{
@@ -18,7 +18,7 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::{corrupt, unexpected},
+    error::{ApiError, unexpected},
     operations::write,
 };
 
@@ -26,13 +26,13 @@ use crate::{
 const NAMED_MAX: usize = 8;
 
 /// Lists the level that each node supports. Revoked nodes are left out.
-fn list_node_levels(core: &Core, state: &State) -> Result<Vec<v1::NodeFeatureLevel>, PublicError> {
+fn list_node_levels(core: &Core, state: &State) -> Result<Vec<v1::NodeFeatureLevel>, ApiError> {
     let rows: BTreeMap<NodeId, feed::AckRow> =
         core.publisher.acks().rows().into_iter().map(|row| (row.node, row)).collect();
 
     let mut levels = Vec::new();
     for node in state.each_node() {
-        let (node, record) = node.map_err(corrupt)?;
+        let (node, record) = node?;
         if record.revoked.is_some() {
             continue;
         }
@@ -89,9 +89,9 @@ fn next_level(level: FeatureLevel) -> FeatureLevel {
 pub(crate) static SHOW: Operation<v1::ShowLevelRequest, v1::ShowLevelReply> =
     Operation::read("levels.show", Need::Everywhere(Right::ReadMetadata), &show).polled();
 
-async fn show(core: Arc<Core>, call: Call, _: v1::ShowLevelRequest) -> Result<v1::ShowLevelReply, PublicError> {
+async fn show(core: Arc<Core>, call: Call, _: v1::ShowLevelRequest) -> Result<v1::ShowLevelReply, ApiError> {
     let (_, state) = &core.require_everywhere(&call).await?;
-    let in_force = state.feature_level().map_err(corrupt)?;
+    let in_force = state.feature_level()?;
     let nodes = list_node_levels(&core, state)?;
     let blockers = list_blockers(&core, &nodes, next_level(in_force));
     Ok(v1::ShowLevelReply { in_force: in_force.get(), nodes, blockers })
@@ -100,21 +100,17 @@ async fn show(core: Arc<Core>, call: Call, _: v1::ShowLevelRequest) -> Result<v1
 pub(crate) static RAISE: Operation<v1::RaiseLevelRequest, v1::RaiseLevelReply> =
     Operation::change("levels.raise", Need::Everywhere(CommandKind::RaiseFeatureLevel.right()), &raise);
 
-async fn raise(
-    core: Arc<Core>,
-    call: Call,
-    message: v1::RaiseLevelRequest,
-) -> Result<v1::RaiseLevelReply, PublicError> {
+async fn raise(core: Arc<Core>, call: Call, message: v1::RaiseLevelRequest) -> Result<v1::RaiseLevelReply, ApiError> {
     let plan = |state: &State, caller: &Caller| {
         // Check the caller first, because the blockers contain names of nodes.
         caller.require(GrantScope::Cluster)?;
 
-        let in_force = state.feature_level().map_err(corrupt)?;
+        let in_force = state.feature_level()?;
         let to = message.to.map_or(next_level(in_force), FeatureLevel::new);
         if to == next_level(in_force) {
             let blockers = list_blockers(&core, &list_node_levels(&core, state)?, to);
             if !blockers.is_empty() {
-                return Err(PublicError::new(ErrorKind::Level, blockers.join("; ")));
+                return Err(ApiError::new(ErrorKind::Level, blockers.join("; ")));
             }
         }
         Ok(CommandBody::RaiseFeatureLevel { to })
@@ -123,6 +119,6 @@ async fn raise(
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
     let ReplyBody::LevelRaised = reply.body else { return Err(unexpected()) };
 
-    let in_force = core.consensus.local_state().feature_level().map_err(corrupt)?;
+    let in_force = core.consensus.local_state().feature_level()?;
     Ok(v1::RaiseLevelReply { in_force: message.to.unwrap_or(in_force.get()), receipt: Some(reply.position.into()) })
 }

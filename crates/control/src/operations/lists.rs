@@ -22,7 +22,7 @@ use state::{
 use tokio::sync::Semaphore;
 use types::{AccountId, Position, Scope, SecretId, SecretName, StoreId, StoreName};
 use wire::{
-    ErrorKind, PublicError,
+    ErrorKind,
     parse::{AccountTarget, ConsumerTarget, FieldError, StoreTarget},
     v1,
 };
@@ -32,7 +32,7 @@ use crate::{
     api::{call::Call, caller::Caller, limits::acquire_permit},
     cluster::live::find_counted_domain,
     core::Core,
-    error::corrupt,
+    error::{ApiError, corrupt},
     operations::{
         resolve::{self, parse_required},
         search::Search,
@@ -66,11 +66,11 @@ impl Window {
     pub(super) fn select<E, T>(
         &self,
         entries: impl Iterator<Item = Result<E, state::RecordError>>,
-        show: impl Fn(E) -> Result<T, PublicError>,
-    ) -> Result<CountedPage<T>, PublicError> {
+        show: impl Fn(E) -> Result<T, ApiError>,
+    ) -> Result<CountedPage<T>, ApiError> {
         let mut list = CountedPage { items: Vec::new(), total: 0 };
         for entry in entries {
-            let entry = entry.map_err(corrupt)?;
+            let entry = entry?;
             if (self.skip..self.skip.saturating_add(self.take)).contains(&list.total) {
                 list.items.push(show(entry)?);
             }
@@ -96,7 +96,7 @@ pub(super) async fn stores(
     core: Arc<Core>,
     call: Call,
     query: StoresQuery,
-) -> Result<CountedPage<v1::Store>, PublicError> {
+) -> Result<CountedPage<v1::Store>, ApiError> {
     let target = AccountTarget::parse_optional("account", query.account)?;
     let order: fn(&StoreRecord) -> types::UnixMillis = match query.window.order.as_str() {
         "" | "name" => |_| types::UnixMillis::default(),
@@ -115,7 +115,7 @@ pub(super) async fn stores(
     query.window.select(all.into_iter().map(Ok), |(id, record)| Ok(show::store(id, &record)))
 }
 
-fn all_stores(state: &State, caller: &Caller, account: AccountId) -> Result<Vec<(StoreId, StoreRecord)>, PublicError> {
+fn all_stores(state: &State, caller: &Caller, account: AccountId) -> Result<Vec<(StoreId, StoreRecord)>, ApiError> {
     let is_visible = |id| caller.sees_store(account, id);
     state::read_all_pages(|after| state.stores(account, after, PAGE_MAX, is_visible))
         .collect::<Result<_, _>>()
@@ -129,12 +129,11 @@ pub(crate) async fn list_with_default_store<T: Send>(
     core: &Core,
     call: &Call,
     target: Option<&AccountTarget>,
-    list: impl Fn(&State, &Caller, AccountId) -> Result<T, PublicError> + Sync,
-) -> Result<T, PublicError> {
+    list: impl Fn(&State, &Caller, AccountId) -> Result<T, ApiError> + Sync,
+) -> Result<T, ApiError> {
     let read = |state: &State, caller: &Caller| {
         let account = resolve::account(state, caller, target)?;
-        let lacks_store =
-            state.usage(account).map_err(corrupt)?.stores == 0 && state.quota(account).map_err(corrupt)?.stores > 0;
+        let lacks_store = state.usage(account)?.stores == 0 && state.quota(account)?.stores > 0;
         let should_create = lacks_store
             && call.session().is_none()
             && caller.may(CommandKind::CreateStore.right(), GrantScope::Account(account));
@@ -150,7 +149,7 @@ pub(crate) async fn list_with_default_store<T: Send>(
     }
 }
 
-async fn create_default_store(core: &Core, call: &Call, account: AccountId) -> Result<(), PublicError> {
+async fn create_default_store(core: &Core, call: &Call, account: AccountId) -> Result<(), ApiError> {
     // This write counts against the caller's rate limit, even though the request was only a read.
     call.count_change(core)?;
 
@@ -179,7 +178,7 @@ pub(super) async fn secrets(
     core: Arc<Core>,
     call: Call,
     query: SecretsQuery,
-) -> Result<CountedPage<v1::Secret>, PublicError> {
+) -> Result<CountedPage<v1::Secret>, ApiError> {
     let target: StoreTarget = parse_required("store", Some(query.store))?;
     let order = match query.window.order.as_str() {
         "" | "name" => Order::Name,
@@ -225,14 +224,14 @@ pub(super) async fn secrets(
 
 /// Runs an expensive read on a blocking thread, once a scan permit is available.
 pub(super) async fn run_scan<T: Send + 'static>(
-    list: impl FnOnce() -> Result<T, PublicError> + Send + 'static,
-) -> Result<T, PublicError> {
+    list: impl FnOnce() -> Result<T, ApiError> + Send + 'static,
+) -> Result<T, ApiError> {
     static ADMITTED: LazyLock<Arc<Semaphore>> = LazyLock::new(|| Arc::new(Semaphore::new(SCANS_MAX + WAITING_MAX)));
     static SCANS: LazyLock<Arc<Semaphore>> = LazyLock::new(|| Arc::new(Semaphore::new(SCANS_MAX)));
 
     let busy = "this node is busy with other searches and sorted lists: try again in a moment, or list by name without \
          a search";
-    let shutting_down = || PublicError::new(ErrorKind::Unavailable, "the node is shutting down: try another node");
+    let shutting_down = || ApiError::new(ErrorKind::Unavailable, "the node is shutting down: try another node");
 
     let queue_permit = acquire_permit(&ADMITTED, busy, Duration::from_secs(1))?;
     let scan_permit = SCANS.clone().acquire_owned().await.map_err(|_| shutting_down())?;
@@ -255,7 +254,7 @@ pub(super) async fn deleted(
     core: Arc<Core>,
     call: Call,
     query: DeletedQuery,
-) -> Result<CountedPage<v1::Secret>, PublicError> {
+) -> Result<CountedPage<v1::Secret>, ApiError> {
     let target: StoreTarget = parse_required("store", Some(query.store))?;
     let window = query.window;
     let (state, store) =
@@ -282,7 +281,7 @@ pub(super) async fn bindings(
     core: Arc<Core>,
     call: Call,
     query: BindingsQuery,
-) -> Result<CountedPage<v1::Binding>, PublicError> {
+) -> Result<CountedPage<v1::Binding>, ApiError> {
     let account = AccountTarget::parse_optional("account", query.account)?;
     let consumer =
         query.consumer.map(|consumer| parse_required::<ConsumerTarget, _>("consumer", Some(consumer))).transpose()?;
@@ -303,12 +302,12 @@ fn select_bindings(
     caller: &Caller,
     owner: &BindingOwner,
     window: &Window,
-) -> Result<CountedPage<v1::Binding>, PublicError> {
+) -> Result<CountedPage<v1::Binding>, ApiError> {
     if let BindingOwner::Account(account) = owner
         && caller.may_call(GrantScope::Account(*account))
     {
         // The caller sees all of them, so those before the page need not be read.
-        let found = state.bindings_from(*account, to_usize(window.skip), to_usize(window.take)).map_err(corrupt)?;
+        let found = state.bindings_from(*account, to_usize(window.skip), to_usize(window.take))?;
         let items = found
             .iter()
             .map(|(consumer, name, record)| show::binding(state, consumer, name, record))
@@ -325,14 +324,14 @@ pub(super) fn select_by_name(
     state: &State,
     store: StoreId,
     window: &Window,
-) -> Result<CountedPage<v1::Secret>, PublicError> {
-    let total = state.count_secrets(store).map_err(corrupt)?;
+) -> Result<CountedPage<v1::Secret>, ApiError> {
+    let total = state.count_secrets(store)?;
     let skip = to_usize(window.skip).min(total);
     let take = to_usize(window.take);
     let (skip, take) =
         if window.descending { ((total - skip).saturating_sub(take), take.min(total - skip)) } else { (skip, take) };
 
-    let mut found = if take == 0 { Vec::new() } else { state.secrets_from(store, skip, take).map_err(corrupt)? };
+    let mut found = if take == 0 { Vec::new() } else { state.secrets_from(store, skip, take)? };
     if window.descending {
         found.reverse();
     }
@@ -344,7 +343,7 @@ pub(super) fn show_secrets(
     core: &Core,
     state: &State,
     found: &[(SecretId, SecretRecord)],
-) -> Result<Vec<v1::Secret>, PublicError> {
+) -> Result<Vec<v1::Secret>, ApiError> {
     let domain = found.first().and_then(|(_, record)| find_counted_domain(state, record.store));
     let live = core.live_everywhere(state, domain.as_ref());
     found.iter().map(|(id, record)| show::secret(core, state, *id, record, live, Position::default())).collect()
@@ -384,7 +383,7 @@ fn select_by_scan(
     state: &State,
     window: &Window,
     query: SortQuery,
-) -> Result<CountedPage<v1::Secret>, PublicError> {
+) -> Result<CountedPage<v1::Secret>, ApiError> {
     let store = query.store;
     let last = window.skip.saturating_add(window.take);
     let ids = match core.sorted.find(&query) {
@@ -407,7 +406,7 @@ fn select_by_scan(
 
     let mut found = Vec::new();
     for id in ids.first.iter().skip(to_usize(window.skip)).take(to_usize(window.take)) {
-        if let Some(record) = state.secret(store, *id).map_err(corrupt)? {
+        if let Some(record) = state.secret(store, *id)? {
             found.push((*id, record));
         }
     }
@@ -415,13 +414,13 @@ fn select_by_scan(
 }
 
 /// Reads every secret of the store. Returns the first `limit` that match, in their order, and counts all that match.
-fn sort_secrets(core: &Core, state: &State, query: &SortQuery, limit: usize) -> Result<SortedIds, PublicError> {
+fn sort_secrets(core: &Core, state: &State, query: &SortQuery, limit: usize) -> Result<SortedIds, ApiError> {
     let SortQuery { live, store, order, descending, exact, filter, .. } = query;
     // A max-heap of the `limit` smallest entries so far.
     let mut first: BinaryHeap<SortEntry> = BinaryHeap::new();
     let mut total = 0_u64;
     for secret in state::read_all_pages(|after| state.secrets(*store, after, PAGE_MAX)) {
-        let (id, record) = secret.map_err(corrupt)?;
+        let (id, record) = secret?;
         if !filter.matches(state, &record)? {
             continue;
         }

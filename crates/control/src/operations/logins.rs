@@ -12,7 +12,7 @@ use oidc::{Purpose, SignedToken, TokenError, ValidToken};
 use seal::OperatorToken;
 use state::{CommandBody, CommandKind, Modifier, NewLogin, Principal, ReplyBody, State, record::RuleResult};
 use types::{IssuerName, PrincipalName, RuleName, TokenId};
-use wire::{ErrorKind, PublicError, parse, parse::FieldError, v1};
+use wire::{ErrorKind, parse, parse::FieldError, v1};
 
 use crate::{
     api::{
@@ -23,7 +23,7 @@ use crate::{
     },
     cluster::issuers::{Identified, identify_holder, name_login, provider},
     core::Core,
-    error::{corrupt, unexpected},
+    error::{ApiError, unexpected},
     keys,
     operations::{members, write},
 };
@@ -32,13 +32,9 @@ pub(crate) static DESCRIBE: Operation<v1::DescribeLoginRequest, v1::DescribeLogi
     Operation::read("logins.describe", Need::OwnProof, &describe).polled();
 
 /// Reads only the local state, so that an unauthenticated client causes no work on other nodes.
-async fn describe(
-    core: Arc<Core>,
-    _: Call,
-    _: v1::DescribeLoginRequest,
-) -> Result<v1::DescribeLoginReply, PublicError> {
+async fn describe(core: Arc<Core>, _: Call, _: v1::DescribeLoginRequest) -> Result<v1::DescribeLoginReply, ApiError> {
     let state = core.consensus.local_state();
-    let issuers = state.issuers().map_err(corrupt)?;
+    let issuers = state.issuers()?;
     let providers = issuers.into_iter().filter_map(|(issuer, record)| {
         Some(v1::LoginProvider {
             redirect_uri: state.issuer_options(&issuer).ok()?.redirect_uri,
@@ -56,7 +52,7 @@ async fn describe(
 pub(crate) static CREATE: Operation<v1::LoginRequest, v1::LoginReply> =
     Operation::repeatable_change("logins.create", Need::OwnProof, &create);
 
-async fn create(core: Arc<Core>, call: Call, message: v1::LoginRequest) -> Result<v1::LoginReply, PublicError> {
+async fn create(core: Arc<Core>, call: Call, message: v1::LoginRequest) -> Result<v1::LoginReply, ApiError> {
     let requested_rule: Option<RuleName> =
         if message.rule.is_empty() { None } else { Some(parse::name("rule", message.rule.clone())?) };
     let (identified, warning) = match (message.token.trim(), message.code.is_empty()) {
@@ -75,7 +71,7 @@ async fn create(core: Arc<Core>, call: Call, message: v1::LoginRequest) -> Resul
         .find(|(rule, _)| requested_rule.as_ref().is_none_or(|requested_rule| rule.name == *requested_rule));
     let chosen = chosen.ok_or_else(|| {
         let names: Vec<_> = identified.rules.iter().map(|(rule, _)| rule.name.as_str()).collect();
-        PublicError::new(
+        ApiError::new(
             ErrorKind::Unauthenticated,
             format!("the token does not match this rule; it matches only {}", names.join(", ")),
         )
@@ -87,8 +83,7 @@ async fn create(core: Arc<Core>, call: Call, message: v1::LoginRequest) -> Resul
     let token = OperatorToken::generate(&*core.entropy);
 
     // With the issuer's `all_rules` option, the login combines every matching rule.
-    let all_rules = requested_rule.is_none()
-        && core.consensus.local_state().issuer_options(&rule.issuer).map_err(corrupt)?.all_rules;
+    let all_rules = requested_rule.is_none() && core.consensus.local_state().issuer_options(&rule.issuer)?.all_rules;
     let is_other_account = |result: &RuleResult| {
         matches!(
             result,
@@ -139,7 +134,7 @@ async fn identify_person(
     core: &Arc<Core>,
     call: &Call,
     sign_in: &v1::LoginRequest,
-) -> Result<(Identified, Option<String>), PublicError> {
+) -> Result<(Identified, Option<String>), ApiError> {
     let issuer: IssuerName = parse::name("issuer", sign_in.issuer.clone())?;
     let required_fields =
         [("code_verifier", &sign_in.code_verifier), ("redirect_uri", &sign_in.redirect_uri), ("nonce", &sign_in.nonce)];
@@ -147,14 +142,14 @@ async fn identify_person(
         return Err(FieldError::missing(field).into());
     }
 
-    let record = core.consensus.local_state().issuer(&issuer).map_err(corrupt)?;
-    let record = record.ok_or_else(|| PublicError::new(ErrorKind::NotFound, format!("no issuer {issuer}")))?;
+    let record = core.consensus.local_state().issuer(&issuer)?;
+    let record = record.ok_or_else(|| ApiError::new(ErrorKind::NotFound, format!("no issuer {issuer}")))?;
 
     // The caller counts as unauthenticated until the provider has responded.
     core.limits.count_unknown_token(call.address)?;
     let permit = core.limits.acquire_sign_in_permit()?;
-    let options = core.consensus.local_state().issuer_options(&issuer).map_err(corrupt)?;
-    let log_denial = |error: &PublicError| {
+    let options = core.consensus.local_state().issuer_options(&issuer)?;
+    let log_denial = |error: &ApiError| {
         tracing::warn!(
             %issuer,
             peer = call.origin.peer,
@@ -206,7 +201,7 @@ fn complete_claims<'a>(token: &mut ValidToken, redeemed: &'a provider::Redeemed)
 }
 
 /// Rehearses the login first, so that one that exceeds its rule's limits adds nothing to the log.
-async fn propose_login(core: &Core, call: &Call, login: NewLogin) -> Result<ReplyBody, PublicError> {
+async fn propose_login(core: &Core, call: &Call, login: NewLogin) -> Result<ReplyBody, ApiError> {
     let principal = Principal::Node { node: core.node };
     let body = CommandBody::LogIn(Box::new(login));
     let _permit = acquire_permit(
@@ -229,7 +224,7 @@ async fn revoke_logins(
     core: Arc<Core>,
     call: Call,
     message: v1::RevokeLoginsRequest,
-) -> Result<v1::RevokeLoginsReply, PublicError> {
+) -> Result<v1::RevokeLoginsReply, ApiError> {
     let user = parse::name("user", message.user.replace(' ', "_"))?;
     commit_revocation(&core, &call, CommandBody::RevokeLogins { user }).await
 }
@@ -237,12 +232,12 @@ async fn revoke_logins(
 pub(crate) static LOG_OUT: Operation<v1::LogOutRequest, v1::RevokeLoginsReply> =
     Operation::repeatable_change("tokens.log_out", Need::Known, &log_out);
 
-async fn log_out(core: Arc<Core>, call: Call, _: v1::LogOutRequest) -> Result<v1::RevokeLoginsReply, PublicError> {
+async fn log_out(core: Arc<Core>, call: Call, _: v1::LogOutRequest) -> Result<v1::RevokeLoginsReply, ApiError> {
     commit_revocation(&core, &call, CommandBody::LogOut).await
 }
 
 /// Rehearses the command first, to keep an unknown name out of the audit log: it may be a pasted token.
-async fn commit_revocation(core: &Core, call: &Call, body: CommandBody) -> Result<v1::RevokeLoginsReply, PublicError> {
+async fn commit_revocation(core: &Core, call: &Call, body: CommandBody) -> Result<v1::RevokeLoginsReply, ApiError> {
     let plan =
         |state: &State, caller: &Caller| write::rehearse_command(core, state, caller, &body).map(|()| body.clone());
     let ReplyBody::LoginsRevoked { count } = write::commit_command(core, call, plan).await?.1.body else {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use state::{CommandBody, CommandKind, Grant, GrantScope, MemberRef, Right, State};
 use types::{AccountId, PrincipalName};
 use wire::{
-    ErrorKind, PublicError,
+    ErrorKind,
     parse::{self, AccountTarget, FieldError, IdOrName, StoreTarget},
     reason, v1,
 };
@@ -22,7 +22,7 @@ use crate::{
         rpcs::rpcs,
     },
     core::Core,
-    error::corrupt,
+    error::ApiError,
     operations::{resolve, write},
 };
 
@@ -44,7 +44,7 @@ impl MemberTarget {
 
     /// Resolves the member, and checks the call's permission in the member's home. The default home is the cluster for
     /// cluster administrators, and otherwise the caller's only account.
-    pub(super) fn resolve(&self, state: &State, caller: &Caller) -> Result<MemberRef, PublicError> {
+    pub(super) fn resolve(&self, state: &State, caller: &Caller) -> Result<MemberRef, ApiError> {
         let account = match &self.account {
             None if caller.may(Right::ReadTokens, GrantScope::Cluster) => None,
             account => Some(resolve::account(state, caller, account.as_ref())?),
@@ -60,7 +60,7 @@ pub(super) fn show_ref(member: &MemberRef) -> v1::MemberRef {
 }
 
 /// Like [`show_ref`], but with the home account's name instead of its id.
-pub(super) fn show_named_ref(state: &State, member: &MemberRef) -> Result<v1::MemberRef, PublicError> {
+pub(super) fn show_named_ref(state: &State, member: &MemberRef) -> Result<v1::MemberRef, ApiError> {
     Ok(v1::MemberRef { account: show_reach(state, member.home())?.account_name, name: member.name.to_string() })
 }
 
@@ -69,8 +69,8 @@ fn show_home(account: Option<AccountId>) -> String {
 }
 
 /// Shows a member as it is now. Returns `None` if it has been deleted.
-fn show_member(state: &State, member: &MemberRef) -> Result<Option<v1::RoleMember>, PublicError> {
-    let Some(record) = state.member(member).map_err(corrupt)? else { return Ok(None) };
+fn show_member(state: &State, member: &MemberRef) -> Result<Option<v1::RoleMember>, ApiError> {
+    let Some(record) = state.member(member)? else { return Ok(None) };
     Ok(Some(v1::RoleMember {
         account_id: show_home(member.account),
         account_name: show_reach(state, member.home())?.account_name,
@@ -87,8 +87,8 @@ async fn change_member(
     core: &Core,
     call: &Call,
     target: &MemberTarget,
-    command: impl Fn(&State, &Caller, MemberRef) -> Result<CommandBody, PublicError> + Sync,
-) -> Result<v1::MemberReply, PublicError> {
+    command: impl Fn(&State, &Caller, MemberRef) -> Result<CommandBody, ApiError> + Sync,
+) -> Result<v1::MemberReply, ApiError> {
     let plan = |state: &State, caller: &Caller| {
         let member = target.resolve(state, caller)?;
         command(state, caller, member)
@@ -116,7 +116,7 @@ async fn change_member(
 pub(crate) static CREATE: Operation<v1::CreateMemberRequest, v1::MemberReply> =
     Operation::change("members.create", Need::Of(CommandKind::CreateMember.right()), &create);
 
-async fn create(core: Arc<Core>, call: Call, message: v1::CreateMemberRequest) -> Result<v1::MemberReply, PublicError> {
+async fn create(core: Arc<Core>, call: Call, message: v1::CreateMemberRequest) -> Result<v1::MemberReply, ApiError> {
     let target = MemberTarget::required("member", message.member)?;
     parse::new_principal("member.name", target.name.to_string())?;
     let roles = GrantTarget::read_all("roles", message.roles, true)?;
@@ -133,11 +133,7 @@ pub(crate) static LIST: Operation<v1::ListMembersRequest, v1::ListMembersReply> 
     Operation::read("members.list", Need::Somewhere(Right::ReadTokens), &list);
 
 /// Lists the members that the caller may see.
-async fn list(
-    core: Arc<Core>,
-    call: Call,
-    message: v1::ListMembersRequest,
-) -> Result<v1::ListMembersReply, PublicError> {
+async fn list(core: Arc<Core>, call: Call, message: v1::ListMembersRequest) -> Result<v1::ListMembersReply, ApiError> {
     let account = AccountTarget::parse_optional("account", message.account)?;
     let (after, size) = parse_page(message.page)?;
 
@@ -146,7 +142,7 @@ async fn list(
     let home = account.as_ref().map(|account| resolve::account(state, caller, Some(account))).transpose()?;
 
     let is_visible = |member: &MemberRef| caller.may_call(member.home());
-    let found = state.members(home, after.as_ref(), size, is_visible).map_err(corrupt)?;
+    let found = state.members(home, after.as_ref(), size, is_visible)?;
     let members = found.items.iter().map(|(member, _)| show_member(state, member));
     let members = members.filter_map(Result::transpose).collect::<Result<_, _>>()?;
     Ok(v1::ListMembersReply { members, next_page: page_token(found.next) })
@@ -155,21 +151,20 @@ async fn list(
 pub(crate) static SHOW: Operation<v1::ShowMemberRequest, v1::RoleMember> =
     Operation::read("members.show", Need::Of(Right::ReadTokens), &show);
 
-async fn show(core: Arc<Core>, call: Call, message: v1::ShowMemberRequest) -> Result<v1::RoleMember, PublicError> {
+async fn show(core: Arc<Core>, call: Call, message: v1::ShowMemberRequest) -> Result<v1::RoleMember, ApiError> {
     let target = MemberTarget::required("member", message.member)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let member = target.resolve(state, caller)?;
 
-    let missing = || {
-        PublicError::new(ErrorKind::NotFound, format!("no member {}", target.name)).with_reason(reason::UNKNOWN_MEMBER)
-    };
+    let missing =
+        || ApiError::new(ErrorKind::NotFound, format!("no member {}", target.name)).with_reason(reason::UNKNOWN_MEMBER);
     show_member(state, &member)?.ok_or_else(missing)
 }
 
 pub(crate) static GRANT: Operation<v1::GrantRoleRequest, v1::MemberReply> =
     Operation::change("members.grant", Need::Of(CommandKind::GrantRole.right()), &grant);
 
-async fn grant(core: Arc<Core>, call: Call, message: v1::GrantRoleRequest) -> Result<v1::MemberReply, PublicError> {
+async fn grant(core: Arc<Core>, call: Call, message: v1::GrantRoleRequest) -> Result<v1::MemberReply, ApiError> {
     let target = MemberTarget::required("member", message.member)?;
     let role = GrantTarget::read("role", parse::required("role", message.role)?, true)?;
 
@@ -183,7 +178,7 @@ async fn grant(core: Arc<Core>, call: Call, message: v1::GrantRoleRequest) -> Re
 pub(crate) static REVOKE: Operation<v1::RevokeRoleRequest, v1::MemberReply> =
     Operation::change("members.revoke", Need::Of(CommandKind::RevokeRole.right()), &revoke);
 
-async fn revoke(core: Arc<Core>, call: Call, message: v1::RevokeRoleRequest) -> Result<v1::MemberReply, PublicError> {
+async fn revoke(core: Arc<Core>, call: Call, message: v1::RevokeRoleRequest) -> Result<v1::MemberReply, ApiError> {
     let target = MemberTarget::required("member", message.member)?;
     let role = GrantTarget::read("role", parse::required("role", message.role)?, true)?;
 
@@ -202,7 +197,7 @@ async fn delete(
     core: Arc<Core>,
     call: Call,
     message: v1::DeleteMemberRequest,
-) -> Result<v1::DeleteMemberReply, PublicError> {
+) -> Result<v1::DeleteMemberReply, ApiError> {
     let target = MemberTarget::required("member", message.member)?;
     let plan = |state: &State, caller: &Caller| {
         let member = target.resolve(state, caller)?;
@@ -223,7 +218,7 @@ async fn allowed(
     core: Arc<Core>,
     call: Call,
     message: v1::ListAllowedRequest,
-) -> Result<v1::ListAllowedReply, PublicError> {
+) -> Result<v1::ListAllowedReply, ApiError> {
     let account = AccountTarget::parse_optional("account", message.account)?;
     let store = if message.store.is_empty() { None } else { Some(IdOrName::parse("store", message.store)?) };
 

@@ -21,7 +21,7 @@ use state::{
 };
 use types::{Hash, KeyDomain, NodeId, TokenId, UnixMillis};
 use wire::{
-    ErrorKind, PublicError,
+    ErrorKind,
     parse::{self, FieldError, IdOrName},
     v1,
 };
@@ -39,7 +39,7 @@ use crate::{
     },
     cluster::enrol::replace,
     core::Core,
-    error::{corrupt, unexpected},
+    error::{ApiError, unexpected},
     keys::{self, exposure},
     operations::{show, write},
 };
@@ -59,7 +59,7 @@ pub(super) const fn show_role(record: NodeRole) -> v1::NodeRole {
     }
 }
 
-fn parse_role(number: i32) -> Result<NodeRole, PublicError> {
+fn parse_role(number: i32) -> Result<NodeRole, ApiError> {
     match v1::NodeRole::try_from(number) {
         Ok(v1::NodeRole::Control) => Ok(NodeRole::Control),
         Ok(v1::NodeRole::Edge) => Ok(NodeRole::Edge),
@@ -68,7 +68,7 @@ fn parse_role(number: i32) -> Result<NodeRole, PublicError> {
     }
 }
 
-fn show_node(state: &State, node: NodeId, record: NodeRecord) -> Result<v1::Node, PublicError> {
+fn show_node(state: &State, node: NodeId, record: NodeRecord) -> Result<v1::Node, ApiError> {
     Ok(v1::Node {
         node_id: node.get(),
         name: record.name.to_string(),
@@ -78,13 +78,13 @@ fn show_node(state: &State, node: NodeId, record: NodeRecord) -> Result<v1::Node
         labels: record.labels.into_iter().collect(),
         created_ms: record.created.get(),
         revoked_ms: record.revoked.map_or(0, UnixMillis::get),
-        domains: show::domains(state.domains_held_until(node).map_err(corrupt)?.into_keys().collect::<DomainSet>()),
-        left: state.has_left(node).map_err(corrupt)?,
+        domains: show::domains(state.domains_held_until(node)?.into_keys().collect::<DomainSet>()),
+        left: state.has_left(node)?,
     })
 }
 
-fn show_token(state: &State, token: JoinTokenRecord, now: UnixMillis) -> Result<v1::JoinToken, PublicError> {
-    let domains = show::domains(state.domains_of_join_token(&token).map_err(corrupt)?);
+fn show_token(state: &State, token: JoinTokenRecord, now: UnixMillis) -> Result<v1::JoinToken, ApiError> {
+    let domains = show::domains(state.domains_of_join_token(&token)?);
     let state = if token.revoked.is_some() {
         v1::JoinTokenState::Revoked
     } else if token.uses_left == 0 {
@@ -115,15 +115,14 @@ fn show_token(state: &State, token: JoinTokenRecord, now: UnixMillis) -> Result<
 /// A join token names that CA, and a joining node must find it at this control node. After a control node was revoked,
 /// this node needs some seconds to get a certificate from the new CA. If the CA is about to be replaced, for example
 /// after a restore, it is replaced first, because the replacement voids all join tokens.
-async fn wait_for_current_certificate(core: &Core) -> Result<State, PublicError> {
+async fn wait_for_current_certificate(core: &Core) -> Result<State, ApiError> {
     replace::rotate_if_exposed(core).await?;
 
     let deadline = core.clock.monotonic() + CERTIFICATE_TIMEOUT;
     loop {
         let state = core.newest_state().await?;
-        let issuing = state.trust().map_err(corrupt)?.map_or(0, |trust| trust.issuing);
-        let certified_by =
-            state.certified_by(core.node).map_err(corrupt)?.max(core.enrolment.certified_by.load(Ordering::Relaxed));
+        let issuing = state.trust()?.map_or(0, |trust| trust.issuing);
+        let certified_by = state.certified_by(core.node)?.max(core.enrolment.certified_by.load(Ordering::Relaxed));
         if certified_by >= issuing {
             return Ok(state);
         }
@@ -131,7 +130,7 @@ async fn wait_for_current_certificate(core: &Core) -> Result<State, PublicError>
         if core.clock.monotonic() >= deadline {
             let message = "the CA was just rotated, and this node is still waiting for its new certificate: try again \
                  in a few seconds";
-            return Err(PublicError::new(ErrorKind::Unavailable, message));
+            return Err(ApiError::new(ErrorKind::Unavailable, message));
         }
         core.clock.sleep(POLL_INTERVAL).await;
     }
@@ -139,29 +138,29 @@ async fn wait_for_current_certificate(core: &Core) -> Result<State, PublicError>
 
 /// Returns the CA fingerprint and the hash of the first signer set, with which a joining node authenticates the
 /// cluster.
-pub(super) fn read_pins(core: &Core, state: &State) -> Result<(Hash, Hash), PublicError> {
-    let unavailable = || PublicError::new(ErrorKind::Unavailable, "the cluster is not initialised yet");
-    let authority = state.authority().map_err(corrupt)?.ok_or_else(unavailable)?;
+pub(super) fn read_pins(core: &Core, state: &State) -> Result<(Hash, Hash), ApiError> {
+    let unavailable = || ApiError::new(ErrorKind::Unavailable, "the cluster is not initialised yet");
+    let authority = state.authority()?.ok_or_else(unavailable)?;
     let ca = runtime::tls::authority_fingerprint(&authority.certificate).ok_or_else(|| {
         tracing::error!("cannot read the stored CA certificate");
-        PublicError::new(ErrorKind::Internal, "cannot read the CA certificate; see this node's log")
+        ApiError::new(ErrorKind::Internal, "cannot read the CA certificate; see this node's log")
     })?;
 
-    let first: Hash = state.first_signer_set().map_err(corrupt)?.ok_or_else(unavailable)?.hash(core.cluster);
+    let first: Hash = state.first_signer_set()?.ok_or_else(unavailable)?.hash(core.cluster);
     Ok((ca, first))
 }
 
 pub(crate) static LIST: Operation<v1::ListNodesRequest, v1::ListNodesReply> =
     Operation::read("nodes.list", Need::Everywhere(Right::ReadCluster), &list);
 
-async fn list(core: Arc<Core>, call: Call, message: v1::ListNodesRequest) -> Result<v1::ListNodesReply, PublicError> {
+async fn list(core: Arc<Core>, call: Call, message: v1::ListNodesRequest) -> Result<v1::ListNodesReply, ApiError> {
     let (after, size) = parse_page(message.page)?;
     let (_, state) = core.require_everywhere(&call).await?;
 
     let read_page = if message.former { State::unlisted_nodes } else { State::nodes_with_all_revoked };
     // A page may have to skip very many nodes that have left.
     keys::run_blocking(move || {
-        let found = read_page(&state, after.as_ref(), size).map_err(corrupt)?;
+        let found = read_page(&state, after.as_ref(), size)?;
         let nodes =
             found.items.into_iter().map(|(node, record)| show_node(&state, node, record)).collect::<Result<_, _>>()?;
         Ok(v1::ListNodesReply { nodes, next_page: page_token(found.next) })
@@ -180,7 +179,7 @@ async fn create_join_token(
     core: Arc<Core>,
     call: Call,
     message: v1::CreateJoinTokenRequest,
-) -> Result<v1::JoinTokenReply, PublicError> {
+) -> Result<v1::JoinTokenReply, ApiError> {
     let role = parse_role(message.role)?;
     let name = if message.name.is_empty() { None } else { Some(parse::name("name", message.name)?) };
     let labels: BTreeMap<String, String> = message.labels.into_iter().collect();
@@ -218,9 +217,7 @@ async fn create_join_token(
     // This is a retry. The token was returned only in the first response and is not stored, so it cannot be shown
     // again.
     let state = core.consensus.local_state();
-    let tokens = state::read_all_pages(|after| state.join_tokens(after, PAGE_MAX))
-        .collect::<Result<Vec<_>, _>>()
-        .map_err(corrupt)?;
+    let tokens = state::read_all_pages(|after| state.join_tokens(after, PAGE_MAX)).collect::<Result<Vec<_>, _>>()?;
     let expires_ms = tokens.iter().find(|token| token.token_id == stored_id).map_or(0, |token| token.expires.get());
     Ok(v1::JoinTokenReply { token_id: stored_id.to_string(), token: String::new(), expires_ms })
 }
@@ -232,11 +229,11 @@ async fn list_join_tokens(
     core: Arc<Core>,
     call: Call,
     message: v1::ListJoinTokensRequest,
-) -> Result<v1::ListJoinTokensReply, PublicError> {
+) -> Result<v1::ListJoinTokensReply, ApiError> {
     let (after, size) = parse_page(message.page)?;
     let (_, state) = &core.require_everywhere(&call).await?;
 
-    let found = state.join_tokens(after.as_ref(), size).map_err(corrupt)?;
+    let found = state.join_tokens(after.as_ref(), size)?;
     let now = keys::now(&core, state);
     let tokens = found.items.into_iter().map(|token| show_token(state, token, now)).collect::<Result<_, _>>()?;
     Ok(v1::ListJoinTokensReply { tokens, next_page: page_token(found.next) })
@@ -253,7 +250,7 @@ async fn revoke_join_token(
     core: Arc<Core>,
     call: Call,
     message: v1::RevokeJoinTokenRequest,
-) -> Result<v1::RevokeJoinTokenReply, PublicError> {
+) -> Result<v1::RevokeJoinTokenReply, ApiError> {
     let token: TokenId = parse::id("token_id", &message.token_id)?;
     let plan = |_: &State, caller: &Caller| {
         caller.require(GrantScope::Cluster)?;
@@ -266,22 +263,17 @@ async fn revoke_join_token(
 pub(crate) static REVOKE: Operation<v1::RevokeNodeRequest, v1::RevokeNodeReply> =
     Operation::change("nodes.revoke", Need::Everywhere(CommandKind::RevokeNode.right()), &revoke);
 
-async fn revoke(
-    core: Arc<Core>,
-    call: Call,
-    message: v1::RevokeNodeRequest,
-) -> Result<v1::RevokeNodeReply, PublicError> {
+async fn revoke(core: Arc<Core>, call: Call, message: v1::RevokeNodeRequest) -> Result<v1::RevokeNodeReply, ApiError> {
     let (node, reply) =
         revoke::revoke(&core, &call, &IdOrName::parse("node", message.node)?, message.keep_authority).await?;
     let successor_id = Box::pin(revoke::revoke_successor(&core, &call, node)).await?.map_or(0, NodeId::get);
 
     let state = core.consensus.local_state();
-    let record = state.node_even_former(node).map_err(corrupt)?.ok_or_else(unexpected)?;
+    let record = state.node_even_former(node)?.ok_or_else(unexpected)?;
     let revoked_tokens =
         revoke::list_join_tokens(&state, node, &record)?.into_iter().filter(|token| token.revoked.is_some());
     let join_tokens = revoked_tokens.map(|token| token.token_id.to_string()).collect();
-    let open_rules =
-        if record.role == NodeRole::Edge { state.list_rules_open_to(node).map_err(corrupt)? } else { Vec::new() };
+    let open_rules = if record.role == NodeRole::Edge { state.list_rules_open_to(node)? } else { Vec::new() };
     let open_rules = open_rules.iter().map(ToString::to_string).collect();
 
     Ok(v1::RevokeNodeReply {
@@ -296,7 +288,7 @@ async fn revoke(
 pub(crate) static EXPOSURE: Operation<v1::ExposureRequest, v1::ExposureReply> =
     Operation::read("nodes.exposure", Need::Everywhere(Right::ReadCluster), &exposure);
 
-async fn exposure(core: Arc<Core>, call: Call, message: v1::ExposureRequest) -> Result<v1::ExposureReply, PublicError> {
+async fn exposure(core: Arc<Core>, call: Call, message: v1::ExposureRequest) -> Result<v1::ExposureReply, ApiError> {
     let target = IdOrName::parse("node", message.node)?;
     let (after, size) = parse_page(message.page)?;
 

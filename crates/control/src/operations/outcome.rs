@@ -10,28 +10,28 @@ use state::{
     record::{OutcomeRecord, SecretOutcome},
 };
 use types::{SecretId, StoreId, Version};
-use wire::{PublicError, v1};
+use wire::v1;
 
 use super::show;
 use crate::{
     api::{call::Call, caller::Caller},
     core::Core,
-    error::corrupt,
+    error::ApiError,
 };
 
 /// Returns the outcome that `apply` stored for this call. Use it only after the write has succeeded.
-pub(super) fn recall(core: &Core, call: &Call) -> Result<Option<OutcomeRecord>, PublicError> {
+pub(super) fn recall(core: &Core, call: &Call) -> Result<Option<OutcomeRecord>, ApiError> {
     Ok(recall_with_caller(core, &core.consensus.local_state(), call)?.map(|(outcome, _)| outcome))
 }
 
-fn recall_with_caller(core: &Core, state: &State, call: &Call) -> Result<Option<(OutcomeRecord, Caller)>, PublicError> {
+fn recall_with_caller(core: &Core, state: &State, call: &Call) -> Result<Option<(OutcomeRecord, Caller)>, ApiError> {
     let Some(sent) = &call.sent else { return Ok(None) };
     let Ok(caller) = Caller::identify(state, call, core.now()) else { return Ok(None) };
-    Ok(state.request_outcome(caller.owner(), sent.id).map_err(corrupt)?.map(|outcome| (outcome, caller)))
+    Ok(state.request_outcome(caller.owner(), sent.id)?.map(|outcome| (outcome, caller)))
 }
 
 /// Shows the secrets that a change has written, in the order of its command. Returns `None` if no outcome is stored.
-pub(super) fn recall_secrets(core: &Core, call: &Call, reply: &Reply) -> Result<Option<Vec<v1::Secret>>, PublicError> {
+pub(super) fn recall_secrets(core: &Core, call: &Call, reply: &Reply) -> Result<Option<Vec<v1::Secret>>, ApiError> {
     let stored = recall_with_caller(core, &core.consensus.local_state(), call)?;
     let Some((OutcomeRecord::Secrets { account, store, secrets }, caller)) = stored else { return Ok(None) };
 
@@ -65,7 +65,7 @@ pub(super) fn show_secret(
     reply: &Reply,
     found: Option<(StoreId, SecretId)>,
     mut current: Option<Version>,
-) -> Result<Option<v1::Secret>, PublicError> {
+) -> Result<Option<v1::Secret>, ApiError> {
     if let Some(mut secrets) = recall_secrets(core, call, reply)? {
         return Ok(secrets.pop());
     }
@@ -74,8 +74,8 @@ pub(super) fn show_secret(
     let Some((store, id)) = found else { return Ok(None) };
 
     // Without a stored outcome, timestamps keep later secrets and versions out of the response.
-    if !state.supports(Feature::RequestOutcomes).map_err(corrupt)?
-        && let Some(record) = state.secret(store, id).map_err(corrupt)?
+    if !state.supports(Feature::RequestOutcomes)?
+        && let Some(record) = state.secret(store, id)?
     {
         if record.created > reply.time {
             return Ok(None);

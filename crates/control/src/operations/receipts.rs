@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use state::{GrantScope, Right};
 use types::Position;
 use wire::{
-    ErrorKind, PublicError,
+    ErrorKind,
     parse::{FieldError, StoreTarget, required},
     v1,
 };
@@ -17,6 +17,7 @@ use crate::{
     },
     cluster::live::find_counted_domain,
     core::Core,
+    error::ApiError,
     operations::resolve,
 };
 
@@ -29,11 +30,7 @@ pub(crate) static WAIT_LIVE: Operation<v1::WaitLiveRequest, v1::WaitLiveReply> =
     Operation::read("receipts.wait_live", Need::Known, &wait_live).polled();
 
 /// Waits until a position is live on all counted edges, or until the deadline.
-async fn wait_live(
-    core: Arc<Core>,
-    call: Call,
-    message: v1::WaitLiveRequest,
-) -> Result<v1::WaitLiveReply, PublicError> {
+async fn wait_live(core: Arc<Core>, call: Call, message: v1::WaitLiveRequest) -> Result<v1::WaitLiveReply, ApiError> {
     let position = Position::from(required("position", message.position)?);
     let store: Option<StoreTarget> =
         message.store.map(|store| resolve::parse_required("store", Some(store))).transpose()?;
@@ -65,7 +62,7 @@ async fn wait_live(
         live = core.wait_live(position, domain) => (live, Vec::new()),
         () = core.clock.sleep(wait) => (core.count_live(position, domain), core.heard_elsewhere()),
         () = core.tasks.token().cancelled() => {
-            return Err(PublicError::new(ErrorKind::Unavailable, "the node is shutting down: try another node"));
+            return Err(ApiError::new(ErrorKind::Unavailable, "the node is shutting down: try another node"));
         }
     };
 

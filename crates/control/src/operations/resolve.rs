@@ -11,12 +11,15 @@ use state::{
 };
 use types::{AccountId, AccountName, ConsumerKind, ConsumerRef, Scope, SecretId, SecretName, StoreId, StoreName};
 use wire::{
-    ErrorKind, PublicError,
+    ErrorKind,
     parse::{AccountTarget, ConsumerTarget, FieldError, IdOrName, SecretTarget, StoreTarget},
     reason,
 };
 
-use crate::{api::caller::Caller, error::corrupt};
+use crate::{
+    api::caller::Caller,
+    error::{ApiError, corrupt},
+};
 
 pub(crate) struct ResolvedStore {
     pub(crate) account: AccountId,
@@ -38,7 +41,7 @@ pub(crate) struct ResolvedSecret {
 }
 
 /// Parses a field that the message must have.
-pub(crate) fn parse_required<T, M>(field: &str, message: Option<M>) -> Result<T, PublicError>
+pub(crate) fn parse_required<T, M>(field: &str, message: Option<M>) -> Result<T, ApiError>
 where
     T: TryFrom<M, Error = FieldError>,
 {
@@ -48,15 +51,15 @@ where
 
 /// The error for a caller who may see all resources of this kind. The reason is the one that `apply` would give:
 /// `no_account`, `no_store` or `no_secret`.
-fn does_not_exist(subject: &'static str, what: impl std::fmt::Display) -> PublicError {
-    PublicError::new(ErrorKind::NotFound, format!("there is no {what}"))
+fn does_not_exist(subject: &'static str, what: impl std::fmt::Display) -> ApiError {
+    ApiError::new(ErrorKind::NotFound, format!("there is no {what}"))
         .with_subject(subject)
         .with_reason(format!("no_{subject}"))
 }
 
 /// The error for a missing or hidden resource. `sees_all` is whether the caller would see the resource if it existed,
 /// and must depend only on the caller.
-fn not_found(subject: &'static str, what: impl std::fmt::Display, sees_all: bool) -> PublicError {
+fn not_found(subject: &'static str, what: impl std::fmt::Display, sees_all: bool) -> ApiError {
     if sees_all {
         return does_not_exist(subject, what);
     }
@@ -68,11 +71,7 @@ fn sees_all_stores(caller: &Caller, account: AccountId) -> bool {
 }
 
 /// Finds the account that the request names. If it names none, this is the only account that the caller sees.
-pub(crate) fn account(
-    state: &State,
-    caller: &Caller,
-    target: Option<&AccountTarget>,
-) -> Result<AccountId, PublicError> {
+pub(crate) fn account(state: &State, caller: &Caller, target: Option<&AccountTarget>) -> Result<AccountId, ApiError> {
     let Some(target) = target else { return only_account(state, caller) };
 
     let by_id = |id: AccountId| {
@@ -80,7 +79,7 @@ pub(crate) fn account(
         if caller.sees_account(id) { Some(found.map(|_| id)) } else { None }
     };
     let by_name = |name: &AccountName| account_by_name(state, caller, name).transpose();
-    let found = target.resolve(by_id, by_name).transpose().map_err(corrupt)?;
+    let found = target.resolve(by_id, by_name).transpose()?;
 
     let missing = || not_found("account", format_args!("account {target}"), caller.visible_accounts().is_none());
     let found = found.filter(|id| caller.sees_account(*id)).ok_or_else(missing)?;
@@ -114,10 +113,10 @@ fn account_by_name(
     Ok(if let [one] = found[..] { Some(one) } else { None })
 }
 
-fn only_account(state: &State, caller: &Caller) -> Result<AccountId, PublicError> {
+fn only_account(state: &State, caller: &Caller) -> Result<AccountId, ApiError> {
     let visible: Vec<AccountId> = match caller.visible_accounts() {
         Some(granted) => granted.into_iter().collect(),
-        None => state.accounts(None, 2, |_| true).map_err(corrupt)?.items.iter().map(|(id, _)| *id).collect(),
+        None => state.accounts(None, 2, |_| true)?.items.iter().map(|(id, _)| *id).collect(),
     };
 
     match visible.as_slice() {
@@ -126,19 +125,17 @@ fn only_account(state: &State, caller: &Caller) -> Result<AccountId, PublicError
             Ok(*account)
         }
         [] => Err(not_found("account", "account", caller.visible_accounts().is_none())),
-        _ => {
-            Err(PublicError::new(ErrorKind::InvalidArgument, "this token has access to several accounts: specify one")
-                .with_reason(reason::ACCOUNT_AMBIGUOUS))
-        }
+        _ => Err(ApiError::new(ErrorKind::InvalidArgument, "this token has access to several accounts: specify one")
+            .with_reason(reason::ACCOUNT_AMBIGUOUS)),
     }
 }
 
-pub(crate) fn account_record(state: &State, id: AccountId) -> Result<AccountRecord, PublicError> {
-    state.account(id).map_err(corrupt)?.ok_or_else(|| does_not_exist("account", format_args!("account {id}")))
+pub(crate) fn account_record(state: &State, id: AccountId) -> Result<AccountRecord, ApiError> {
+    state.account(id)?.ok_or_else(|| does_not_exist("account", format_args!("account {id}")))
 }
 
 /// Finds the store, if the caller may read its metadata.
-pub(crate) fn store(state: &State, caller: &Caller, target: &StoreTarget) -> Result<ResolvedStore, PublicError> {
+pub(crate) fn store(state: &State, caller: &Caller, target: &StoreTarget) -> Result<ResolvedStore, ApiError> {
     let account = account(state, caller, target.account.as_ref())?;
 
     // Ignore other accounts' stores. Otherwise the id of one could shadow a store in this account with that name.
@@ -147,7 +144,7 @@ pub(crate) fn store(state: &State, caller: &Caller, target: &StoreTarget) -> Res
         Err(error) => Some(Err(error)),
     };
     let by_name = |name: &StoreName| state.store_by_name(account, name).transpose();
-    let found = target.store.resolve(by_id, by_name).transpose().map_err(corrupt)?;
+    let found = target.store.resolve(by_id, by_name).transpose()?;
 
     let found = found.filter(|(id, record)| record.account == account && caller.sees_store(account, *id));
     let missing = || not_found("store", format_args!("store {}", target.store), sees_all_stores(caller, account));
@@ -159,7 +156,7 @@ pub(crate) fn store(state: &State, caller: &Caller, target: &StoreTarget) -> Res
 }
 
 /// Finds the secret, if the caller may read its metadata.
-pub(crate) fn secret(state: &State, caller: &Caller, target: &SecretTarget) -> Result<ResolvedSecret, PublicError> {
+pub(crate) fn secret(state: &State, caller: &Caller, target: &SecretTarget) -> Result<ResolvedSecret, ApiError> {
     if let Some(named) = &target.store {
         let store = store(state, caller, &StoreTarget { account: target.account.clone(), store: named.clone() })?;
         let missing = || does_not_exist("secret", format_args!("secret {} in store {named}", target.secret));
@@ -173,7 +170,7 @@ pub(crate) fn secret(state: &State, caller: &Caller, target: &SecretTarget) -> R
     let account = account(state, caller, target.account.as_ref())?;
     let is_visible = |id| caller.sees_store(account, id);
     for store in state::read_all_pages(|after| state.stores(account, after, PAGE_MAX, is_visible)) {
-        let (id, record) = store.map_err(corrupt)?;
+        let (id, record) = store?;
         let store = ResolvedStore { account, id, record };
         if let Some((id, record)) = find_in_store(state, store.id, &by_id_alone)? {
             return Ok(ResolvedSecret { store, id, record });
@@ -187,7 +184,7 @@ pub(super) fn find_in_store(
     state: &State,
     store: StoreId,
     secret: &IdOrName<SecretId, SecretName>,
-) -> Result<Option<(SecretId, SecretRecord)>, PublicError> {
+) -> Result<Option<(SecretId, SecretRecord)>, ApiError> {
     let by_id = |id: SecretId| state.secret(store, id).transpose().map(|found| found.map(|record| (id, record)));
     let by_name = |name: &SecretName| state.secret_by_name(store, name).transpose();
     secret.resolve(by_id, by_name).transpose().map_err(corrupt)
@@ -199,9 +196,9 @@ pub(crate) fn deleted(
     state: &State,
     caller: &Caller,
     target: &SecretTarget,
-) -> Result<(ResolvedStore, SecretId), PublicError> {
+) -> Result<(ResolvedStore, SecretId), ApiError> {
     let Some(named) = &target.store else {
-        return Err(PublicError::new(
+        return Err(ApiError::new(
             ErrorKind::InvalidArgument,
             "specify the deleted secret with its store, as STORE/NAME",
         ));
@@ -209,14 +206,14 @@ pub(crate) fn deleted(
     let store = store(state, caller, &StoreTarget { account: target.account.clone(), store: named.clone() })?;
 
     if let Some(id) = target.secret.id
-        && state.deleted_secret(store.id, id).map_err(corrupt)?.is_some()
+        && state.deleted_secret(store.id, id)?.is_some()
     {
         return Ok((store, id));
     }
 
     let mut found = Vec::new();
     for deleted in state::read_all_pages(|after| state.deleted_secrets(store.id, after, PAGE_MAX, |_| true)) {
-        let (id, record) = deleted.map_err(corrupt)?;
+        let (id, record) = deleted?;
         if target.secret.name.as_ref() == Some(&record.secret.name) {
             found.push(id);
         }
@@ -227,7 +224,7 @@ pub(crate) fn deleted(
         [] => Err(does_not_exist("secret", format_args!("deleted secret {} in store {named}", target.secret))),
         [first, ..] => {
             let message = format!("{} deleted secrets have this name: specify one by id, such as {first}", found.len());
-            Err(PublicError::new(ErrorKind::Precondition, message))
+            Err(ApiError::new(ErrorKind::Precondition, message))
         }
     }
 }
@@ -238,13 +235,13 @@ pub(crate) fn deleted_store(
     state: &State,
     caller: &Caller,
     target: &StoreTarget,
-) -> Result<(AccountId, StoreId), PublicError> {
+) -> Result<(AccountId, StoreId), ApiError> {
     let account = account(state, caller, target.account.as_ref())?;
     let is_visible = |id| caller.sees_store(account, id);
 
     if let Some(id) = target.store.id
         && is_visible(id)
-        && state.deleted_store_record(account, id).map_err(corrupt)?.is_some()
+        && state.deleted_store_record(account, id)?.is_some()
     {
         caller.trace_reach(GrantScope::Store(account, id));
         return Ok((account, id));
@@ -252,7 +249,7 @@ pub(crate) fn deleted_store(
 
     let mut found = Vec::new();
     for deleted in state::read_all_pages(|after| state.deleted_stores(account, after, PAGE_MAX, is_visible)) {
-        let (id, deleted) = deleted.map_err(corrupt)?;
+        let (id, deleted) = deleted?;
         if target.store.name.as_ref() == Some(&deleted.record.store.name) {
             found.push(id);
         }
@@ -266,7 +263,7 @@ pub(crate) fn deleted_store(
         [] => Err(not_found("store", format_args!("deleted store {}", target.store), sees_all_stores(caller, account))),
         [first, ..] => {
             let message = format!("{} deleted stores have this name: specify one by id, such as {first}", found.len());
-            Err(PublicError::new(ErrorKind::Precondition, message))
+            Err(ApiError::new(ErrorKind::Precondition, message))
         }
     }
 }
@@ -276,7 +273,7 @@ pub(crate) fn id_in_store(
     state: &State,
     store: &ResolvedStore,
     secret: &IdOrName<SecretId, SecretName>,
-) -> Result<SecretId, PublicError> {
+) -> Result<SecretId, ApiError> {
     secret_in_store(state, store, secret).map(|(id, _)| id)
 }
 
@@ -285,13 +282,13 @@ pub(crate) fn secret_in_store(
     state: &State,
     store: &ResolvedStore,
     secret: &IdOrName<SecretId, SecretName>,
-) -> Result<(SecretId, SecretRecord), PublicError> {
+) -> Result<(SecretId, SecretRecord), ApiError> {
     let found = find_in_store(state, store.id, secret)?;
     found.ok_or_else(|| does_not_exist("secret", format_args!("secret {secret} in store {}", store.record.name)))
 }
 
 /// Finds the account of a consumer. `apply` checks whether the consumer exists.
-pub(crate) fn consumer(state: &State, caller: &Caller, target: &ConsumerTarget) -> Result<ConsumerRef, PublicError> {
+pub(crate) fn consumer(state: &State, caller: &Caller, target: &ConsumerTarget) -> Result<ConsumerRef, ApiError> {
     let account = account(state, caller, target.account.as_ref())?;
     Ok(ConsumerRef { account, kind: target.kind, name: target.name.clone() })
 }
@@ -301,8 +298,8 @@ pub(crate) fn missing_scope(
     state: &State,
     secret: &ResolvedSecret,
     kind: ConsumerKind,
-) -> Result<Option<PublicError>, PublicError> {
-    if state.scopes_of(&secret.record).map_err(corrupt)?.admits(kind) {
+) -> Result<Option<ApiError>, ApiError> {
+    if state.scopes_of(&secret.record)?.admits(kind) {
         return Ok(None);
     }
 
@@ -310,7 +307,7 @@ pub(crate) fn missing_scope(
     let store = &secret.store.record.name;
     let secret = &secret.record.name;
     let message = format!("{scope} may not read {store}/{secret} yet: the secret lacks that scope");
-    let error = PublicError::new(ErrorKind::ScopeNotAllowed, message).with_reason(reason::SCOPE_NEEDED);
+    let error = ApiError::new(ErrorKind::ScopeNotAllowed, message).with_reason(reason::SCOPE_NEEDED);
     Ok(Some(error.with_argument("store", store).with_argument("secret", secret).with_argument("scope", scope)))
 }
 

@@ -31,7 +31,7 @@ use state::{
 };
 use types::{BindingName, RequestId, StoreId, UnixMillis, Version, to_millis};
 use wire::{
-    ErrorKind, PublicError,
+    ErrorKind,
     parse::{self, ConsumerTarget, IdOrName, SecretTarget, StoreTarget},
     v1,
 };
@@ -43,7 +43,7 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::corrupt,
+    error::ApiError,
     operations::resolve::{self, parse_required},
 };
 
@@ -109,11 +109,7 @@ pub(crate) static FIND_REQUEST_ID: Operation<CountedRequest, Option<RequestId>> 
     Operation::read("requests.find", Need::Known, &find_request_id);
 
 /// Returns the id under which the request is or will be recorded, or `None` if it is not to be recorded.
-async fn find_request_id(
-    core: Arc<Core>,
-    call: Call,
-    counted: CountedRequest,
-) -> Result<Option<RequestId>, PublicError> {
+async fn find_request_id(core: Arc<Core>, call: Call, counted: CountedRequest) -> Result<Option<RequestId>, ApiError> {
     let (caller, state) = &core.identify_on_newest(&call).await?;
     // If the target does not exist, the operation itself rejects the request.
     let Ok(evidence) = counted.effect.read_evidence(state, caller) else { return Ok(None) };
@@ -122,7 +118,7 @@ async fn find_request_id(
     let mut latest_match = None;
     let mut is_superseded = false;
     for (number, id) in counted.ids() {
-        let Some(record) = state.request(caller.owner(), id).map_err(corrupt)? else {
+        let Some(record) = state.request(caller.owner(), id)? else {
             unused_id = unused_id.or(Some(id));
             continue;
         };
@@ -143,14 +139,14 @@ async fn find_request_id(
     if latest_match.is_none() && is_superseded {
         let message = "an identical request succeeded a moment ago, and the secret has changed since. This may be a \
              retry, so it was not applied: check the secret, and send a new request if needed";
-        return Err(PublicError::new(ErrorKind::Precondition, message));
+        return Err(ApiError::new(ErrorKind::Precondition, message));
     }
     Ok(latest_match.map(|(.., id)| id).or(unused_id))
 }
 
 impl Effect {
-    fn read_evidence(&self, state: &State, caller: &Caller) -> Result<Evidence, PublicError> {
-        let is_not_found = |error: PublicError| error.kind == ErrorKind::NotFound;
+    fn read_evidence(&self, state: &State, caller: &Caller) -> Result<Evidence, ApiError> {
+        let is_not_found = |error: ApiError| error.kind == ErrorKind::NotFound;
         let parse_store = |named: &v1::StoreRef| parse_required::<StoreTarget, _>("store", Some(named.clone()));
 
         Ok(match self {
@@ -184,7 +180,7 @@ impl Effect {
                 let target: ConsumerTarget = parse_required("consumer", Some(consumer.clone()))?;
                 let name: BindingName = parse::name("name", name.clone())?;
                 let Ok(consumer) = resolve::consumer(state, caller, &target) else { return Ok(Evidence::Gone(false)) };
-                Evidence::Gone(state.binding(&consumer, &name).map_err(corrupt)?.is_none())
+                Evidence::Gone(state.binding(&consumer, &name)?.is_none())
             }
             Self::Versions(named) => {
                 let target: SecretTarget = parse_required("secret", Some(named.clone()))?;
@@ -210,16 +206,14 @@ fn recorded_at(record: &RequestRecord) -> UnixMillis {
 }
 
 /// Returns true if the effect of a recorded request still holds. A rejected request has none, so it is evaluated again.
-fn effect_holds(state: &State, evidence: &Evidence, record: &RequestRecord) -> Result<bool, PublicError> {
+fn effect_holds(state: &State, evidence: &Evidence, record: &RequestRecord) -> Result<bool, ApiError> {
     let Ok(reply) = &record.result else { return Ok(false) };
 
     match (&reply.body, evidence) {
-        (ReplyBody::StoreCreated { store }, Evidence::Created(_)) => {
-            Ok(state.store(*store).map_err(corrupt)?.is_some())
-        }
+        (ReplyBody::StoreCreated { store }, Evidence::Created(_)) => Ok(state.store(*store)?.is_some()),
         (ReplyBody::SecretsCreated { secrets }, Evidence::Created(Some(store))) => {
             let Some((first, _)) = secrets.first() else { return Ok(false) };
-            Ok(state.secret(*store, *first).map_err(corrupt)?.is_some())
+            Ok(state.secret(*store, *first)?.is_some())
         }
         (
             ReplyBody::SecretsDeleted { .. }
@@ -236,8 +230,7 @@ fn effect_holds(state: &State, evidence: &Evidence, record: &RequestRecord) -> R
         }
         (ReplyBody::RolloutStarted { values, .. }, Evidence::Versions(Some((current, _)))) => {
             let Some((secret, version)) = values.first() else { return Ok(false) };
-            Ok(current == version
-                || state.staged(*secret).map_err(corrupt)?.is_some_and(|staged| staged.version == *version))
+            Ok(current == version || state.staged(*secret)?.is_some_and(|staged| staged.version == *version))
         }
         (ReplyBody::SecretUndeleted { .. }, Evidence::Versions(now)) => Ok(now.is_some()),
         _ => Ok(false),

@@ -14,7 +14,7 @@ use state::{
 };
 use types::{AccountId, Position, SecretId, UnixMillis, Version};
 use wire::{
-    ErrorKind, PublicError,
+    ErrorKind,
     parse::{self, AccountTarget, FieldError, SecretTarget, StoreTarget},
     v1,
 };
@@ -27,7 +27,7 @@ use crate::{
     },
     cluster::usage,
     core::Core,
-    error::{corrupt, unexpected},
+    error::{ApiError, unexpected},
     keys,
     operations::{
         lists,
@@ -47,7 +47,7 @@ async fn list(
     core: Arc<Core>,
     call: Call,
     message: v1::ListRolloutsRequest,
-) -> Result<v1::ListRolloutsReply, PublicError> {
+) -> Result<v1::ListRolloutsReply, ApiError> {
     let target = AccountTarget::parse_optional("account", message.account)?;
     let only_running = message.only_running;
     let (caller, state) = core.identify_on_newest(&call).await?;
@@ -57,7 +57,7 @@ async fn list(
     lists::run_scan(move || {
         let mut reply = v1::ListRolloutsReply::default();
         for id in state.list_rollouts(account) {
-            let Some(record) = state.rollout(account, id).map_err(corrupt)? else { continue };
+            let Some(record) = state.rollout(account, id)? else { continue };
             if !caller.sees_store(account, record.store) || (only_running && record.end.is_some()) {
                 continue;
             }
@@ -78,7 +78,7 @@ async fn list(
 pub(crate) static SHOW: Operation<v1::ShowRolloutRequest, v1::Rollout> =
     Operation::read("rollouts.show", Need::Of(Right::ReadMetadata), &show);
 
-async fn show(core: Arc<Core>, call: Call, message: v1::ShowRolloutRequest) -> Result<v1::Rollout, PublicError> {
+async fn show(core: Arc<Core>, call: Call, message: v1::ShowRolloutRequest) -> Result<v1::Rollout, ApiError> {
     let target: SecretTarget = parse_required("secret", message.secret)?;
     let (caller, state) = core.identify_on_newest(&call).await?;
 
@@ -87,8 +87,7 @@ async fn show(core: Arc<Core>, call: Call, message: v1::ShowRolloutRequest) -> R
         None => find_newest(&state, &resolve::secret(&state, &caller, &target)?)?,
     };
     let missing = || {
-        PublicError::new(ErrorKind::NotFound, format!("there is no rollout of {}", target.secret))
-            .with_subject("rollout")
+        ApiError::new(ErrorKind::NotFound, format!("there is no rollout of {}", target.secret)).with_subject("rollout")
     };
     let (id, record) = found.ok_or_else(missing)?;
 
@@ -98,20 +97,15 @@ async fn show(core: Arc<Core>, call: Call, message: v1::ShowRolloutRequest) -> R
 
 type FoundRollout = Option<(Position, RolloutRecord)>;
 
-fn find_by_id(
-    state: &State,
-    caller: &Caller,
-    target: &SecretTarget,
-    id: Position,
-) -> Result<FoundRollout, PublicError> {
+fn find_by_id(state: &State, caller: &Caller, target: &SecretTarget, id: Position) -> Result<FoundRollout, ApiError> {
     let account = resolve::account(state, caller, target.account.as_ref())?;
-    let record = state.rollout(account, id).map_err(corrupt)?;
+    let record = state.rollout(account, id)?;
     Ok(record.filter(|record| caller.sees_store(account, record.store)).map(|record| (id, record)))
 }
 
-fn find_newest(state: &State, secret: &ResolvedSecret) -> Result<FoundRollout, PublicError> {
+fn find_newest(state: &State, secret: &ResolvedSecret) -> Result<FoundRollout, ApiError> {
     for id in state.list_rollouts(secret.store.account) {
-        let record = state.rollout(secret.store.account, id).map_err(corrupt)?;
+        let record = state.rollout(secret.store.account, id)?;
         if let Some(record) = record.filter(|record| record.secrets.iter().any(|(member, _)| *member == secret.id)) {
             return Ok(Some((id, record)));
         }
@@ -126,7 +120,7 @@ async fn steer(
     core: Arc<Core>,
     call: Call,
     message: v1::SteerRolloutRequest,
-) -> Result<v1::SteerRolloutReply, PublicError> {
+) -> Result<v1::SteerRolloutReply, ApiError> {
     let target: SecretTarget = parse_required("secret", message.secret)?;
     let action = match v1::RolloutAction::try_from(message.action) {
         Ok(v1::RolloutAction::Pause) => RolloutAction::Pause,
@@ -154,12 +148,12 @@ async fn steer(
 
     let plan = |state: &State, _: Principal, secret: &ResolvedSecret| {
         let not_running =
-            || PublicError::new(ErrorKind::Precondition, format!("{} has no running rollout", secret.record.name));
-        let staged = state.staged(secret.id).map_err(corrupt)?.ok_or_else(not_running)?;
+            || ApiError::new(ErrorKind::Precondition, format!("{} has no running rollout", secret.record.name));
+        let staged = state.staged(secret.id)?.ok_or_else(not_running)?;
         if expected.is_some_and(|id| id != staged.rollout) {
             let message =
                 format!("that rollout has ended, and a newer value of {} is being rolled out", secret.record.name);
-            return Err(PublicError::new(ErrorKind::Precondition, message));
+            return Err(ApiError::new(ErrorKind::Precondition, message));
         }
 
         Ok(CommandBody::SteerRollout {
@@ -196,9 +190,9 @@ async fn show_after_change(
     core: &Arc<Core>,
     account: AccountId,
     id: Position,
-) -> Result<Option<v1::Rollout>, PublicError> {
+) -> Result<Option<v1::Rollout>, ApiError> {
     let state = core.consensus.local_state();
-    let record = state.rollout(account, id).map_err(corrupt)?;
+    let record = state.rollout(account, id)?;
     let now = keys::now(core, &state);
     let core = core.clone();
     keys::run_blocking(move || record.map(|record| show_rollout(&core, &state, id, &record, now)).transpose()).await?
@@ -211,7 +205,7 @@ async fn retry(
     core: Arc<Core>,
     call: Call,
     message: v1::RetryRolloutRequest,
-) -> Result<v1::RetryRolloutReply, PublicError> {
+) -> Result<v1::RetryRolloutReply, ApiError> {
     let target: SecretTarget = parse_required("secret", message.secret)?;
     let version = (message.version > 0).then(|| Version::new(message.version));
     let plan = message.plan.map(plans::parse_plan).transpose()?;
@@ -238,7 +232,7 @@ async fn set_default(
     core: Arc<Core>,
     call: Call,
     message: v1::SetDefaultPlanRequest,
-) -> Result<v1::SetDefaultPlanReply, PublicError> {
+) -> Result<v1::SetDefaultPlanReply, ApiError> {
     let target: StoreTarget = parse_required("store", message.store)?;
     let plan = plans::parse_plan(parse::required("plan", message.plan)?)?;
 
@@ -257,10 +251,10 @@ pub(crate) fn show_rollout(
     id: Position,
     record: &RolloutRecord,
     now: UnixMillis,
-) -> Result<v1::Rollout, PublicError> {
-    let show_secret = |&(secret, version): &(SecretId, Version)| -> Result<v1::RolloutSecret, PublicError> {
-        let found = match state.secret_even_deleting(record.store, secret).map_err(corrupt)? {
-            None => state.deleted_secret(record.store, secret).map_err(corrupt)?.map(|deleted| deleted.secret),
+) -> Result<v1::Rollout, ApiError> {
+    let show_secret = |&(secret, version): &(SecretId, Version)| -> Result<v1::RolloutSecret, ApiError> {
+        let found = match state.secret_even_deleting(record.store, secret)? {
+            None => state.deleted_secret(record.store, secret)?.map(|deleted| deleted.secret),
             found => found,
         };
         let name = found.map_or_else(|| secret.to_string(), |found| found.name.to_string());
@@ -270,10 +264,7 @@ pub(crate) fn show_rollout(
     let mut shown = v1::Rollout {
         id: Some(id.into()),
         store_id: record.store.to_string(),
-        store_name: state
-            .store(record.store)
-            .map_err(corrupt)?
-            .map_or_else(|| record.store.to_string(), |store| store.name.to_string()),
+        store_name: state.store(record.store)?.map_or_else(|| record.store.to_string(), |store| store.name.to_string()),
         secrets: record.secrets.iter().map(show_secret).collect::<Result<_, _>>()?,
         plan: Some(plans::show_plan(&record.plan)),
         stage: record.reach.stage(),
@@ -296,7 +287,7 @@ pub(crate) fn show_rollout(
 
     let show_stage =
         |count: &StageCount| v1::RolloutStage { edges: count.edges, healthy: count.healthy, failed: count.failed };
-    if let Some(judgement) = usage::judge_rollout(core, state, id, record, now).map_err(corrupt)? {
+    if let Some(judgement) = usage::judge_rollout(core, state, id, record, now)? {
         shown.set_state(match judgement.next {
             Err(Obstacle::Paused) => v1::RolloutState::Paused,
             _ if now < record.soak_end() => v1::RolloutState::Soaking,
@@ -314,14 +305,14 @@ pub(crate) fn show_rollout(
         return Ok(v1::Rollout { reason, warning, gathering, stages, edges: judgement.edges, ..shown });
     }
 
-    let step = state.find_rollout_step(id, record, now).map_err(corrupt)?;
+    let step = state.find_rollout_step(id, record, now)?;
     shown.set_state(match step {
         RolloutStep::Paused => v1::RolloutState::Paused,
         RolloutStep::Soaking => v1::RolloutState::Soaking,
         _ => v1::RolloutState::Waiting,
     });
 
-    let survey = state.survey_rollout(id, record).map_err(corrupt)?;
+    let survey = state.survey_rollout(id, record)?;
     let stages = survey.stages.iter().map(show_stage);
     Ok(v1::Rollout {
         reason: wording::describe_step(&step, record, now),

@@ -10,7 +10,7 @@ use state::{
 };
 use types::{ValueId, escape_invisible};
 use wire::{
-    PublicError, parse,
+    parse,
     parse::{FieldError, IdOrName, SecretTarget},
     v1,
     v1::{change_rotator_request::Change, step_rotator_request::Step},
@@ -31,7 +31,7 @@ use crate::{
     },
     cluster::rotators::Rotation,
     core::Core,
-    error::{corrupt, from_rejection},
+    error::{ApiError, from_rejection},
     keys::SealingKey,
 };
 
@@ -47,7 +47,7 @@ async fn list(
     core: Arc<Core>,
     call: Call,
     message: v1::ListRotatorsRequest,
-) -> Result<v1::ListRotatorsReply, PublicError> {
+) -> Result<v1::ListRotatorsReply, ApiError> {
     let (caller, state) = core.identify_on_newest(&call).await?;
     let groups = if message.secret.is_some() {
         let secret = resolve::secret(&state, &caller, &parse_required("secret", message.secret)?)?;
@@ -64,8 +64,7 @@ async fn list(
 
     run_scan(move || {
         let found = groups.into_iter().filter_map(|group| Rotation::find(&core, &state, group).transpose());
-        let mut rotators: Vec<_> =
-            found.map(|rotation| rotation?.describe()).collect::<Result<_, _>>().map_err(corrupt)?;
+        let mut rotators: Vec<_> = found.map(|rotation| rotation?.describe()).collect::<Result<_, _>>()?;
         rotators.sort_by(|one, other| (&one.store_name, &one.secrets).cmp(&(&other.store_name, &other.secrets)));
         Ok(v1::ListRotatorsReply { rotators, receipt: Some(state.position().into()) })
     })
@@ -75,11 +74,7 @@ async fn list(
 pub(crate) static CHANGE: Operation<v1::ChangeRotatorRequest, v1::RotatorReply> =
     Operation::change("rotators.change", Need::Of(CommandKind::ChangeRotator.right()), &change);
 
-async fn change(
-    core: Arc<Core>,
-    call: Call,
-    message: v1::ChangeRotatorRequest,
-) -> Result<v1::RotatorReply, PublicError> {
+async fn change(core: Arc<Core>, call: Call, message: v1::ChangeRotatorRequest) -> Result<v1::RotatorReply, ApiError> {
     let target: SecretTarget = parse_required("secret", message.secret)?;
     let change = parse::required("change", message.change)?;
 
@@ -107,11 +102,7 @@ async fn change(
     Ok(v1::RotatorReply { receipt: Some(reply.position.into()) })
 }
 
-fn plan_enable(
-    state: &State,
-    secret: &ResolvedSecret,
-    enable: &v1::EnableRotator,
-) -> Result<RotatorChange, PublicError> {
+fn plan_enable(state: &State, secret: &ResolvedSecret, enable: &v1::EnableRotator) -> Result<RotatorChange, ApiError> {
     let v1::RotatorSchedule { every_ms, overlap_ms, deadline_ms } = parse::required("schedule", enable.schedule)?;
     if deadline_ms.is_some_and(|deadline| deadline < overlap_ms) {
         return Err(FieldError::new("deadline", "is shorter than the overlap").into());
@@ -130,7 +121,7 @@ fn plan_enable(
         .iter()
         .map(|name| Ok(resolve::secret_in_store(state, &secret.store, &IdOrName::parse("others", name.clone())?)?.0));
     Ok(RotatorChange::Enable {
-        others: others.collect::<Result<_, PublicError>>()?,
+        others: others.collect::<Result<_, ApiError>>()?,
         schedule: RotatorSchedule { every_ms, overlap_ms, deadline_ms },
     })
 }
@@ -140,7 +131,7 @@ pub(crate) static STEP: Operation<v1::StepRotatorRequest, v1::RotatorReply> =
         if matches!(message.step, Some(Step::Publish(_))) { KeyUse::SEALS_VALUE } else { KeyUse::default() }
     });
 
-async fn step(core: Arc<Core>, call: Call, message: v1::StepRotatorRequest) -> Result<v1::RotatorReply, PublicError> {
+async fn step(core: Arc<Core>, call: Call, message: v1::StepRotatorRequest) -> Result<v1::RotatorReply, ApiError> {
     let target: SecretTarget = parse_required("secret", message.secret)?;
     let step = parse::required("step", message.step)?;
 
@@ -153,8 +144,7 @@ async fn step(core: Arc<Core>, call: Call, message: v1::StepRotatorRequest) -> R
             Step::Abandon(abandon) => {
                 RotatorStep::Abandon { user: parse_user(&abandon.user)?, error: shorten(&abandon.error) }
             }
-            Step::Retire(user) => plan_retirement(&core, state, secret, user)
-                .map_err(corrupt)?
+            Step::Retire(user) => plan_retirement(&core, state, secret, user)?
                 .ok_or_else(|| from_rejection(Reason::RotationOvertaken.into()))?,
             Step::Forget(user) => RotatorStep::Forget { user: parse_user(user)? },
             Step::Survey(survey) => RotatorStep::Survey(UserSurvey {
@@ -177,7 +167,7 @@ fn plan_publish(
     state: &State,
     secret: &ResolvedSecret,
     publish: &v1::PublishUser,
-) -> Result<RotatorStep, PublicError> {
+) -> Result<RotatorStep, ApiError> {
     check_group_size(publish.values.len())?;
 
     let store = &secret.store;

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use state::{RecordError, State, record::SecretRecord};
 use types::{SecretId, UnixMillis};
-use wire::{ErrorKind, PublicError};
+use wire::ErrorKind;
 
-use crate::error::corrupt;
+use crate::error::ApiError;
 
 /// Matches secrets whose name or comment contains a string, ignoring case. An empty string matches all.
 #[derive(Debug, PartialEq, Eq)]
@@ -34,9 +34,9 @@ pub(super) struct UnusedSince(UnixMillis);
 impl UnusedSince {
     /// Fails if the cluster has not recorded reads for that long, because an operator may delete secrets based on this
     /// list.
-    pub(super) fn new(state: &State, now: UnixMillis, unused_for_ms: u64) -> Result<Self, PublicError> {
+    pub(super) fn new(state: &State, now: UnixMillis, unused_for_ms: u64) -> Result<Self, ApiError> {
         let time = UnixMillis::new(now.get().saturating_sub(unused_for_ms));
-        let message = match state.readers_since().map_err(corrupt)? {
+        let message = match state.readers_since()? {
             Some(since) if since <= time => return Ok(Self(time)),
             Some(since) => format!(
                 "this cluster has recorded reads only since {}: specify a shorter period",
@@ -44,7 +44,7 @@ impl UnusedSince {
             ),
             None => "recording secret reads needs feature level 6: run `cinnabar cluster level raise`".into(),
         };
-        Err(PublicError::new(ErrorKind::Precondition, message))
+        Err(ApiError::new(ErrorKind::Precondition, message))
     }
 
     pub(super) fn matches(self, state: &State, id: SecretId, record: &SecretRecord) -> Result<bool, RecordError> {

@@ -20,7 +20,7 @@ use state::{
 };
 use types::{Comment, Position, SecretId, SecretName, SecretScopes, StoreId, UnixMillis, ValueId, Version};
 use wire::{
-    ErrorKind, PublicError, parse,
+    ErrorKind, parse,
     parse::{FieldError, IdOrName, SecretTarget, StoreTarget},
     v1,
 };
@@ -48,7 +48,7 @@ use crate::{
         operation::{KeyUse, Need, Operation},
     },
     core::Core,
-    error::{corrupt, unexpected},
+    error::{ApiError, unexpected},
     keys::{self, SealingKey},
     operations::{
         legacy::{self, scopes::scopes_for_level},
@@ -86,7 +86,7 @@ impl NewItem {
         key: &SealingKey,
         store: StoreId,
         writer: Principal,
-    ) -> Result<NewSecret, PublicError> {
+    ) -> Result<NewSecret, ApiError> {
         let id = SecretId::from_bytes(core.entropy.id());
         let value_id = value_ids::generate(core, state, id, writer);
         let value = key.seal(core, (store, id, &self.name), value_id, &self.value)?;
@@ -106,14 +106,14 @@ impl NewItem {
         store: StoreId,
         id: SecretId,
         written: Position,
-    ) -> Result<v1::Secret, PublicError> {
+    ) -> Result<v1::Secret, ApiError> {
         let requested = show::RequestedSecret { id, name: &self.name, scopes: self.scopes, comment: &self.comment };
         show::created(core, store, &requested, written)
     }
 }
 
 /// Finds the store, if the caller may change secrets in it.
-fn find_writable_store(state: &State, caller: &Caller, target: &StoreTarget) -> Result<ResolvedStore, PublicError> {
+fn find_writable_store(state: &State, caller: &Caller, target: &StoreTarget) -> Result<ResolvedStore, ApiError> {
     let store = resolve::store(state, caller, target)?;
     caller.require(store.reach())?;
     Ok(store)
@@ -124,7 +124,7 @@ pub(super) fn find_writable_secret(
     state: &State,
     caller: &Caller,
     target: &SecretTarget,
-) -> Result<ResolvedSecret, PublicError> {
+) -> Result<ResolvedSecret, ApiError> {
     let secret = resolve::secret(state, caller, target)?;
     caller.require(secret.store.reach())?;
     Ok(secret)
@@ -147,8 +147,8 @@ async fn with_subject(
     call: &Call,
     target: &StoreTarget,
     names: &[SecretName],
-    error: PublicError,
-) -> PublicError {
+    error: ApiError,
+) -> ApiError {
     if !error.subject.is_empty() || !matches!(error.kind, ErrorKind::AlreadyExists | ErrorKind::QuotaExceeded) {
         return error;
     }
@@ -157,12 +157,12 @@ async fn with_subject(
     let found = core.find(call, |state, caller| {
         let store = resolve::store(state, caller, target)?;
         if kind == ErrorKind::QuotaExceeded {
-            return Ok(Some(state.quota(store.account).map_err(corrupt)?.secrets.to_string()));
+            return Ok(Some(state.quota(store.account)?.secrets.to_string()));
         }
 
         let mut seen = BTreeSet::new();
         for name in names {
-            if !seen.insert(name) || state.secret_by_name(store.id, name).map_err(corrupt)?.is_some() {
+            if !seen.insert(name) || state.secret_by_name(store.id, name)?.is_some() {
                 return Ok(Some(name.to_string()));
             }
         }
@@ -184,7 +184,7 @@ async fn create(
     core: Arc<Core>,
     call: Call,
     message: v1::CreateSecretsRequest,
-) -> Result<v1::CreateSecretsReply, PublicError> {
+) -> Result<v1::CreateSecretsReply, ApiError> {
     let target: StoreTarget = parse_required("store", message.store)?;
     check_count("secrets", message.secrets.len(), "is empty: specify at least one secret")?;
     let items = NewItem::parse_all("secrets", message.secrets)?;
@@ -230,11 +230,7 @@ pub(crate) static SET_VALUE: Operation<v1::SetValueRequest, v1::SetValueReply> =
         .with_keys(|_| KeyUse::SEALS_VALUE);
 
 /// Sets a secret's value. If the value is unchanged, only the scopes and comment are updated.
-async fn set_value(
-    core: Arc<Core>,
-    call: Call,
-    message: v1::SetValueRequest,
-) -> Result<v1::SetValueReply, PublicError> {
+async fn set_value(core: Arc<Core>, call: Call, message: v1::SetValueRequest) -> Result<v1::SetValueReply, ApiError> {
     let write = ValueWrite::parse(message)?;
     let _permit = legacy::secret_edits::acquire_scope_edit_permit(&core, &call, &write.metadata_edits).await?;
 
@@ -270,7 +266,7 @@ struct ValueTarget {
 }
 
 impl ValueWrite {
-    fn parse(message: v1::SetValueRequest) -> Result<Self, PublicError> {
+    fn parse(message: v1::SetValueRequest) -> Result<Self, ApiError> {
         let value = Zeroizing::new(message.value);
         parse::value("value", &value)?;
         let secret: SecretTarget = parse_required("secret", message.secret)?;
@@ -287,11 +283,11 @@ impl ValueWrite {
     }
 
     /// Resolves the secret, authorizes the caller, and checks whether the value is unchanged.
-    fn find_target(&self, core: &Core, state: &State, caller: &Caller) -> Result<ValueTarget, PublicError> {
+    fn find_target(&self, core: &Core, state: &State, caller: &Caller) -> Result<ValueTarget, ApiError> {
         let secret = find_writable_secret(state, caller, &self.secret)?;
 
         // During a rollout, only `apply` checks the expected version.
-        let is_staged = state.staged(secret.id).map_err(corrupt)?.is_some();
+        let is_staged = state.staged(secret.id)?.is_some();
         let is_expected = is_staged || self.expect.is_none_or(|expect| expect == secret.record.current);
 
         let same_as = if self.stage == Stage::Current && is_expected {
@@ -309,7 +305,7 @@ impl ValueWrite {
         state: &State,
         writer: Principal,
         target: &ValueTarget,
-    ) -> Result<CommandBody, PublicError> {
+    ) -> Result<CommandBody, ApiError> {
         let found = &target.secret;
         let same_as = target.same_as;
 
@@ -317,11 +313,8 @@ impl ValueWrite {
         // - During a rollout, some edges serve another value, so the write must stop the rollout.
         // - An edit's stored outcome could name the version of a concurrent write. So if outcomes are stored, `apply`
         //   must compare the versions.
-        let stores_outcomes = state.supports(Feature::RequestOutcomes).map_err(corrupt)?;
-        if same_as == Some(found.record.current)
-            && state.staged(found.id).map_err(corrupt)?.is_none()
-            && !stores_outcomes
-        {
+        let stores_outcomes = state.supports(Feature::RequestOutcomes)?;
+        if same_as == Some(found.record.current) && state.staged(found.id)?.is_none() && !stores_outcomes {
             return edits::make_command(state, found, &self.metadata_edits);
         }
 
@@ -338,7 +331,7 @@ impl ValueWrite {
         let value = key.seal(core, (store, secret, &found.record.name), value_id, &self.value)?;
 
         // At feature levels without rollouts, every value becomes current at once, so an empty plan is redundant.
-        let has_rollouts = state.supports(Feature::Rollouts).map_err(corrupt)?;
+        let has_rollouts = state.supports(Feature::Rollouts)?;
         let rollout_plan = self.rollout_plan.as_ref().filter(|plan| has_rollouts || !plan.stages.is_empty());
 
         // Only the multi-value commands can carry a plan or `same_as`.
@@ -365,7 +358,7 @@ impl ValueWrite {
         call: &Call,
         target: Option<ValueTarget>,
         reply: &Reply,
-    ) -> Result<v1::SetValueReply, PublicError> {
+    ) -> Result<v1::SetValueReply, ApiError> {
         let same_as = target.as_ref().and_then(|target| target.same_as);
         let found = target.map(|target| (target.secret.store.id, target.secret.id));
 
@@ -454,11 +447,7 @@ pub(crate) static LIST_NUMBERED: Operation<lists::SecretsQuery, lists::CountedPa
     LIST.variant(&lists::secrets);
 
 /// Lists the secrets of a store, sorted by name.
-async fn list(
-    core: Arc<Core>,
-    call: Call,
-    message: v1::ListSecretsRequest,
-) -> Result<v1::ListSecretsReply, PublicError> {
+async fn list(core: Arc<Core>, call: Call, message: v1::ListSecretsRequest) -> Result<v1::ListSecretsReply, ApiError> {
     let target: StoreTarget = parse_required("store", message.store)?;
     let (after, size) = parse_page(message.page)?;
     let v1::SecretFilter { search, unused_for_ms } = message.filter.clone().unwrap_or_default();
@@ -474,11 +463,11 @@ async fn list(
         let keep = |id, record: &SecretRecord| {
             Ok(search.matches(record) && unused.map_or(Ok(true), |unused| unused.matches(&state, id, record))?)
         };
-        let found = state.secrets_where(store, after.as_ref(), size, keep).map_err(corrupt)?;
+        let found = state.secrets_where(store, after.as_ref(), size, keep)?;
         Ok(v1::ListSecretsReply {
             secrets: lists::show_secrets(&core, &state, &found.items)?,
             next_page: page_token(found.next),
-            readers_since_ms: state.readers_since().map_err(corrupt)?.map_or(0, UnixMillis::get),
+            readers_since_ms: state.readers_since()?.map_or(0, UnixMillis::get),
             filter: message.filter,
         })
     };
@@ -489,7 +478,7 @@ pub(crate) static SHOW: Operation<v1::ShowSecretRequest, v1::Secret> =
     Operation::read("secrets.show", Need::Of(Right::ReadMetadata), &show);
 
 /// Shows a secret without its value.
-async fn show(core: Arc<Core>, call: Call, message: v1::ShowSecretRequest) -> Result<v1::Secret, PublicError> {
+async fn show(core: Arc<Core>, call: Call, message: v1::ShowSecretRequest) -> Result<v1::Secret, ApiError> {
     let target: SecretTarget = parse_required("secret", message.secret)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let secret = resolve::secret(state, caller, &target)?;
@@ -504,7 +493,7 @@ async fn versions(
     core: Arc<Core>,
     call: Call,
     message: v1::ListVersionsRequest,
-) -> Result<v1::ListVersionsReply, PublicError> {
+) -> Result<v1::ListVersionsReply, ApiError> {
     let target: SecretTarget = parse_required("secret", message.secret)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let secret = resolve::secret(state, caller, &target)?;
@@ -519,14 +508,14 @@ async fn readers(
     core: Arc<Core>,
     call: Call,
     message: v1::ListReadersRequest,
-) -> Result<v1::ListReadersReply, PublicError> {
+) -> Result<v1::ListReadersReply, ApiError> {
     let target: SecretTarget = parse_required("secret", message.secret)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let secret = resolve::secret(state, caller, &target)?;
 
-    let readers = state.readers(secret.store.id, secret.id).map_err(corrupt)?;
+    let readers = state.readers(secret.store.id, secret.id)?;
     let readers = readers.iter().map(|reader| show::reader(state, reader)).collect::<Result<_, _>>()?;
-    Ok(v1::ListReadersReply { readers, since_ms: state.readers_since().map_err(corrupt)?.map_or(0, UnixMillis::get) })
+    Ok(v1::ListReadersReply { readers, since_ms: state.readers_since()?.map_or(0, UnixMillis::get) })
 }
 
 pub(crate) static DELETE: Operation<v1::DeleteSecretsRequest, v1::DeleteSecretsReply> =
@@ -537,7 +526,7 @@ async fn delete(
     core: Arc<Core>,
     call: Call,
     message: v1::DeleteSecretsRequest,
-) -> Result<v1::DeleteSecretsReply, PublicError> {
+) -> Result<v1::DeleteSecretsReply, ApiError> {
     let target: StoreTarget = parse_required("store", message.store)?;
     check_count("secrets", message.secrets.len(), "is empty: specify the secrets to delete")?;
     let secrets = parse_secret_refs(message.secrets)?;
@@ -564,7 +553,7 @@ async fn delete_as_previewed(
     core: Arc<Core>,
     call: Call,
     message: v1::DeleteAsPreviewedRequest,
-) -> Result<v1::DeleteSecretsReply, PublicError> {
+) -> Result<v1::DeleteSecretsReply, ApiError> {
     let forced =
         v1::DeleteSecretsRequest { store: message.store, secrets: message.secrets, force: true, ..Default::default() };
     delete(core, call.with_modifier(Modifier::ExpectLostAccess(message.tag)), forced).await
@@ -583,7 +572,7 @@ async fn move_pointer(
     core: Arc<Core>,
     call: Call,
     message: v1::MovePointerRequest,
-) -> Result<v1::MovePointerReply, PublicError> {
+) -> Result<v1::MovePointerReply, ApiError> {
     let target: SecretTarget = parse_required("secret", message.secret)?;
     let to = match v1::PointerMove::try_from(message.r#move) {
         Ok(v1::PointerMove::Rollback) => PointerMove::Rollback { to: Version::new(message.version) },

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use seal::{SessionToken, SignInCode};
 use state::{CommandBody, Principal, Reason, ReplyBody, State, record::SessionStage};
-use wire::{ErrorKind, PublicError, v1};
+use wire::{ErrorKind, v1};
 
 use crate::{
     api::{
@@ -16,20 +16,16 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::{corrupt, from_rejection, unexpected},
+    error::{ApiError, corrupt, from_rejection, unexpected},
     operations::write,
 };
 
 pub(crate) static CREATE_CODE: Operation<v1::CreateSignInCodeRequest, v1::SignInCode> =
     Operation::repeatable_change("sessions.create_code", Need::Known, &create_code);
 
-async fn create_code(
-    core: Arc<Core>,
-    call: Call,
-    _: v1::CreateSignInCodeRequest,
-) -> Result<v1::SignInCode, PublicError> {
+async fn create_code(core: Arc<Core>, call: Call, _: v1::CreateSignInCodeRequest) -> Result<v1::SignInCode, ApiError> {
     if call.session().is_some() {
-        return Err(PublicError::new(ErrorKind::Denied, "a session cannot start another one: sign in with a token"));
+        return Err(ApiError::new(ErrorKind::Denied, "a session cannot start another one: sign in with a token"));
     }
     call.count_change(&core)?;
 
@@ -50,13 +46,9 @@ async fn create_code(
 pub(crate) static START: Operation<v1::StartSessionRequest, v1::StartedSession> =
     Operation::repeatable_change("sessions.start", Need::OwnProof, &start);
 
-async fn start(
-    core: Arc<Core>,
-    call: Call,
-    message: v1::StartSessionRequest,
-) -> Result<v1::StartedSession, PublicError> {
+async fn start(core: Arc<Core>, call: Call, message: v1::StartSessionRequest) -> Result<v1::StartedSession, ApiError> {
     if call.browser.is_none() {
-        return Err(PublicError::new(
+        return Err(ApiError::new(
             ErrorKind::Precondition,
             "only the dashboard starts sessions: open the link in a browser",
         ));
@@ -80,7 +72,7 @@ async fn start(
 /// Finds the token that requested a sign-in code. An unknown code is treated like an unknown token: it counts against
 /// the client address's rate limit, and the node catches up, in case another node has just created it. It never reaches
 /// the log.
-async fn find_token_of_code(core: &Core, call: &Call, code: Option<[u8; 32]>) -> Result<Option<[u8; 32]>, PublicError> {
+async fn find_token_of_code(core: &Core, call: &Call, code: Option<[u8; 32]>) -> Result<Option<[u8; 32]>, ApiError> {
     let find = |state: &State| {
         code.map_or(Ok(None), |code| state.token_of_session(SessionStage::Code, code, core.now()).map_err(corrupt))
     };
@@ -99,9 +91,9 @@ pub(crate) static END: Operation<v1::EndSessionRequest, v1::EndSessionReply> =
     Operation::repeatable_change("sessions.end", Need::Known, &end);
 
 /// Exempt from rate limits: signing out must always work, and a session can do it only once.
-async fn end(core: Arc<Core>, call: Call, _: v1::EndSessionRequest) -> Result<v1::EndSessionReply, PublicError> {
+async fn end(core: Arc<Core>, call: Call, _: v1::EndSessionRequest) -> Result<v1::EndSessionReply, ApiError> {
     let Some(session) = call.session() else {
-        return Err(PublicError::new(ErrorKind::Precondition, "this request has no session to sign out of"));
+        return Err(ApiError::new(ErrorKind::Precondition, "this request has no session to sign out of"));
     };
     write::commit_command(&core, &call, |_, _| Ok(CommandBody::EndSession { session })).await?;
     Ok(v1::EndSessionReply {})

@@ -11,12 +11,12 @@ use types::{
     AccountId, BindingName, Comment, ConsumerRef, NodeId, Position, ScopeSet, SecretId, SecretName, SecretScopes,
     StoreId, UnixMillis, Version,
 };
-use wire::{PublicError, v1};
+use wire::v1;
 
-use crate::{cluster::live::find_counted_domain, core::Core, error::corrupt, operations::rollouts::plans::show_plan};
+use crate::{cluster::live::find_counted_domain, core::Core, error::ApiError, operations::rollouts::plans::show_plan};
 
-pub(crate) fn account(state: &State, id: AccountId, record: &AccountRecord) -> Result<v1::Account, PublicError> {
-    let default_domain = state.default_domain(id).map_err(corrupt)?.to_string();
+pub(crate) fn account(state: &State, id: AccountId, record: &AccountRecord) -> Result<v1::Account, ApiError> {
+    let default_domain = state.default_domain(id)?.to_string();
     Ok(v1::Account {
         id: id.to_string(),
         name: record.name.to_string(),
@@ -34,10 +34,10 @@ fn scope_names(scopes: ScopeSet) -> Vec<String> {
 }
 
 /// Shows an existing store with its scopes, its key domain and its default plan.
-pub(crate) fn present_store(state: &State, id: StoreId, record: &StoreRecord) -> Result<v1::Store, PublicError> {
-    let scopes = state.store_scopes(id).map_err(corrupt)?.unwrap_or(ScopeSet::WORKERS);
-    let domain = state.domain_of_store(id).map_err(corrupt)?.to_string();
-    let default_plan = state.default_plan(id).map_err(corrupt)?.as_ref().map(show_plan);
+pub(crate) fn present_store(state: &State, id: StoreId, record: &StoreRecord) -> Result<v1::Store, ApiError> {
+    let scopes = state.store_scopes(id)?.unwrap_or(ScopeSet::WORKERS);
+    let domain = state.domain_of_store(id)?.to_string();
+    let default_plan = state.default_plan(id)?.as_ref().map(show_plan);
     Ok(v1::Store { scopes: scope_names(scopes), domain, default_plan, ..store(id, record) })
 }
 
@@ -54,9 +54,9 @@ pub(crate) fn store(id: StoreId, record: &StoreRecord) -> v1::Store {
 }
 
 /// Shows a deleted store that can still be restored.
-pub(crate) fn deleted_store(state: &State, id: StoreId, found: &DeletedStore) -> Result<v1::Store, PublicError> {
+pub(crate) fn deleted_store(state: &State, id: StoreId, found: &DeletedStore) -> Result<v1::Store, ApiError> {
     Ok(v1::Store {
-        domain: state.domain_of_store(id).map_err(corrupt)?.to_string(),
+        domain: state.domain_of_store(id)?.to_string(),
         deleted_ms: found.record.deleted.get(),
         deleted_secrets: found.secrets as u64,
         undelete_until_ms: found.until.get(),
@@ -76,8 +76,8 @@ pub(crate) fn secret(
     record: &SecretRecord,
     live: Option<Position>,
     written: Position,
-) -> Result<v1::Secret, PublicError> {
-    let store = state.store_even_deleting(record.store).map_err(corrupt)?;
+) -> Result<v1::Secret, ApiError> {
+    let store = state.store_even_deleting(record.store)?;
     let is_active = is_active(core, state, id, live, written);
     let status = if record.deleting {
         v1::SecretStatus::Deleted
@@ -87,18 +87,14 @@ pub(crate) fn secret(
         v1::SecretStatus::Pending
     };
 
-    let reminder = state.reminder(record.store, id).map_err(corrupt)?;
+    let reminder = state.reminder(record.store, id)?;
     let due = reminder.as_ref().and_then(|record| record.due());
 
     Ok(v1::Secret {
-        rollout: name_rollout_state(state, id, record).map_err(corrupt)?.to_owned(),
+        rollout: name_rollout_state(state, id, record)?.to_owned(),
         status: status.into(),
         changed: if record.deleting { None } else { Some(core.recent.changed_at(id).max(written).into()) },
-        last_read_ms: state
-            .readers(record.store, id)
-            .map_err(corrupt)?
-            .first()
-            .map_or(0, |reader| reader.last_read().get()),
+        last_read_ms: state.readers(record.store, id)?.first().map_or(0, |reader| reader.last_read().get()),
         due_ms: due.map_or(0, UnixMillis::get),
         overdue: due.is_some_and(|due| due <= state.last_time()),
         ..common_fields(state, id, record, store, reminder.map(|record| record.reminder).unwrap_or_default())?
@@ -123,14 +119,14 @@ fn common_fields(
     record: &SecretRecord,
     store: Option<StoreRecord>,
     reminder: Reminder,
-) -> Result<v1::Secret, PublicError> {
-    let staged = if record.candidate.is_some() { state.staged(id).map_err(corrupt)? } else { None };
+) -> Result<v1::Secret, ApiError> {
+    let staged = if record.candidate.is_some() { state.staged(id)? } else { None };
 
     Ok(v1::Secret {
         id: id.to_string(),
         store_id: record.store.to_string(),
         name: record.name.to_string(),
-        scopes: scope_names(state.scopes_of(record).map_err(corrupt)?),
+        scopes: scope_names(state.scopes_of(record)?),
         scopes_of_store: record.scopes == SecretScopes::OfStore,
         comment: record.comment.as_str().to_owned(),
         created_ms: record.created.get(),
@@ -150,8 +146,8 @@ fn common_fields(
 }
 
 /// Shows a deleted secret that can still be restored.
-pub(crate) fn deleted(state: &State, id: SecretId, record: &DeletedRecord) -> Result<v1::Secret, PublicError> {
-    let store = state.store(record.secret.store).map_err(corrupt)?;
+pub(crate) fn deleted(state: &State, id: SecretId, record: &DeletedRecord) -> Result<v1::Secret, ApiError> {
+    let store = state.store(record.secret.store)?;
     Ok(v1::Secret {
         status: v1::SecretStatus::Deleted.into(),
         deleted_ms: record.deleted.get(),
@@ -172,7 +168,7 @@ pub(crate) fn secret_now(
     state: &State,
     id: SecretId,
     record: &SecretRecord,
-) -> Result<v1::Secret, PublicError> {
+) -> Result<v1::Secret, ApiError> {
     let live = core.live_since(state, core.recent.changed_at(id), find_counted_domain(state, record.store).as_ref());
     secret(core, state, id, record, live, Position::default())
 }
@@ -183,9 +179,9 @@ pub(crate) fn secret_after(
     store: StoreId,
     id: SecretId,
     written: Position,
-) -> Result<v1::Secret, PublicError> {
+) -> Result<v1::Secret, ApiError> {
     let state = core.consensus.local_state();
-    let Some(record) = state.secret_even_deleting(store, id).map_err(corrupt)? else {
+    let Some(record) = state.secret_even_deleting(store, id)? else {
         return absent_secret(&state, store, id, written);
     };
 
@@ -195,9 +191,9 @@ pub(crate) fn secret_after(
 }
 
 /// Shows a secret that was written at `written`, but is not among the live secrets in `state`.
-fn absent_secret(state: &State, store: StoreId, id: SecretId, written: Position) -> Result<v1::Secret, PublicError> {
+fn absent_secret(state: &State, store: StoreId, id: SecretId, written: Position) -> Result<v1::Secret, ApiError> {
     let is_applied = state.position() >= written;
-    if let Some(record) = state.deleted_secret(store, id).map_err(corrupt)?
+    if let Some(record) = state.deleted_secret(store, id)?
         && is_applied
     {
         return deleted(state, id, &record);
@@ -217,13 +213,13 @@ pub(crate) fn secret_at_version(
     id: SecretId,
     written: Position,
     version: Version,
-) -> Result<v1::Secret, PublicError> {
+) -> Result<v1::Secret, ApiError> {
     let shown = secret_after(core, store, id, written)?;
     if shown.current_version == version.get() {
         return Ok(shown);
     }
 
-    let record = core.consensus.local_state().secret_even_deleting(store, id).map_err(corrupt)?;
+    let record = core.consensus.local_state().secret_even_deleting(store, id)?;
     let entry = record.as_ref().and_then(|record| record.version(version));
     let (tag, modified_ms) = entry.map_or((0, shown.modified_ms), |entry| (entry.value_id.tag(), entry.created.get()));
     Ok(v1::Secret { current_version: version.get(), tag, modified_ms, ..shown })
@@ -236,13 +232,13 @@ pub(crate) fn created(
     store: StoreId,
     new: &RequestedSecret<'_>,
     written: Position,
-) -> Result<v1::Secret, PublicError> {
+) -> Result<v1::Secret, ApiError> {
     let state = core.consensus.local_state();
     if state.position() >= written {
         return secret_at_version(core, store, new.id, written, Version::new(1));
     }
 
-    let store_scopes = state.store_scopes(store).map_err(corrupt)?.unwrap_or(ScopeSet::WORKERS);
+    let store_scopes = state.store_scopes(store)?.unwrap_or(ScopeSet::WORKERS);
     Ok(v1::Secret { changed: Some(written.into()), ..new.to_message(store, store_scopes, core.now()) })
 }
 
@@ -273,12 +269,8 @@ impl RequestedSecret<'_> {
 }
 
 /// Lists a secret's versions, newest first.
-pub(crate) fn versions(
-    state: &State,
-    id: SecretId,
-    record: &SecretRecord,
-) -> Result<Vec<v1::SecretVersion>, PublicError> {
-    let authors = state.authors(id).map_err(corrupt)?;
+pub(crate) fn versions(state: &State, id: SecretId, record: &SecretRecord) -> Result<Vec<v1::SecretVersion>, ApiError> {
+    let authors = state.authors(id)?;
     let show_version = |entry: &state::record::VersionEntry| {
         Ok(v1::SecretVersion {
             version: entry.version.get(),
@@ -288,10 +280,7 @@ pub(crate) fn versions(
             candidate: record.candidate == Some(entry.version),
             tag: entry.value_id.tag(),
             author: authors.find_run(entry.version).map(|(_, name)| name.to_string()).unwrap_or_default(),
-            dropped_until_ms: state
-                .dropped(id, entry.version)
-                .map_err(corrupt)?
-                .map_or(0, |dropped| dropped.until.get()),
+            dropped_until_ms: state.dropped(id, entry.version)?.map_or(0, |dropped| dropped.until.get()),
         })
     };
 
@@ -299,14 +288,14 @@ pub(crate) fn versions(
 }
 
 /// Shows a consumer that read a secret recently.
-pub(crate) fn reader(state: &State, reader: &ReaderRecord) -> Result<v1::SecretReader, PublicError> {
+pub(crate) fn reader(state: &State, reader: &ReaderRecord) -> Result<v1::SecretReader, ApiError> {
     let name = |node: &NodeId| {
-        let record = state.node_even_former(*node).map_err(corrupt)?;
+        let record = state.node_even_former(*node)?;
         Ok(record.map_or_else(|| node.to_string(), |record| record.name.to_string()))
     };
 
     // An edge that has rejoined has a new id, but may have the same name.
-    let mut nodes: Vec<String> = reader.nodes.iter().map(name).collect::<Result<_, PublicError>>()?;
+    let mut nodes: Vec<String> = reader.nodes.iter().map(name).collect::<Result<_, ApiError>>()?;
     let mut seen = std::collections::BTreeSet::new();
     nodes.retain(|name| seen.insert(name.clone()));
 
@@ -333,12 +322,12 @@ pub(crate) fn binding(
     consumer: &ConsumerRef,
     name: &BindingName,
     record: &BindingRecord,
-) -> Result<v1::Binding, PublicError> {
+) -> Result<v1::Binding, ApiError> {
     let store_id = record.target.store();
-    let store = state.store(store_id).map_err(corrupt)?;
+    let store = state.store(store_id)?;
     let (secret_id, secret_name, is_deleted) = match &record.target {
         BindingTarget::Secret { secret, name, .. } => {
-            let found = state.secret(store_id, *secret).map_err(corrupt)?;
+            let found = state.secret(store_id, *secret)?;
             (secret.to_string(), name.to_string(), found.is_none())
         }
         BindingTarget::Store { .. } => (String::new(), String::new(), store.is_none()),

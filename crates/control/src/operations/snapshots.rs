@@ -8,7 +8,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use types::LogIndex;
-use wire::{ErrorKind, PublicError, v1, v1::save_snapshot_reply::Part};
+use wire::{ErrorKind, v1, v1::save_snapshot_reply::Part};
 
 use super::send_part;
 use crate::{
@@ -19,6 +19,7 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
+    error::ApiError,
     node::snapshots::{draft_backup, note_saved},
 };
 
@@ -34,7 +35,7 @@ pub(crate) static SAVE: Operation<v1::SaveSnapshotRequest, Parts> =
 
 /// Starts a backup and returns its stream. However slowly the stream is read, it stops at the next part if the receiver
 /// disconnects, or if the caller's token is revoked, expires or loses the permission to save backups.
-async fn save(core: Arc<Core>, call: Call, message: v1::SaveSnapshotRequest) -> Result<Parts, PublicError> {
+async fn save(core: Arc<Core>, call: Call, message: v1::SaveSnapshotRequest) -> Result<Parts, ApiError> {
     // A backup must contain everything that was acknowledged before the request, so it needs the newest state.
     let (caller, state) = core.require_everywhere(&call).await?;
 
@@ -81,7 +82,7 @@ async fn save(core: Arc<Core>, call: Call, message: v1::SaveSnapshotRequest) -> 
                     BackupError::NoSigner | BackupError::Empty => ErrorKind::Unavailable,
                     _ => ErrorKind::Internal,
                 };
-                let _ = emit(Err(PublicError::new(kind, error.to_string()).with_request_id(request_id.clone()).into()));
+                let _ = emit(Err(ApiError::new(kind, error.to_string()).with_request_id(request_id.clone()).into()));
             }
         }
     });
@@ -127,13 +128,10 @@ async fn confirm(
     core: Arc<Core>,
     call: Call,
     message: v1::ConfirmSnapshotRequest,
-) -> Result<v1::ConfirmSnapshotReply, PublicError> {
+) -> Result<v1::ConfirmSnapshotReply, ApiError> {
     let (_, state) = core.require_everywhere(&call).await?;
     if !(1..=state.applied_index().get()).contains(&message.index) {
-        return Err(PublicError::new(
-            ErrorKind::InvalidArgument,
-            "index: no backup of this cluster ends at this index",
-        ));
+        return Err(ApiError::new(ErrorKind::InvalidArgument, "index: no backup of this cluster ends at this index"));
     }
 
     note_saved(&core, LogIndex::new(message.index));

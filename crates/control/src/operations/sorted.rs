@@ -5,10 +5,9 @@ use std::{collections::VecDeque, sync::Arc};
 use parking_lot::Mutex;
 use state::{State, record::SecretRecord};
 use types::{Position, Scope, SecretId, StoreId};
-use wire::PublicError;
 
 use super::search::Search;
-use crate::error::corrupt;
+use crate::error::ApiError;
 
 /// How many lists a node caches. Each takes up to 1.6 MB.
 const CACHED_LISTS_MAX: usize = 8;
@@ -74,11 +73,11 @@ impl Filter {
         self.search.matches_all() && self.scopes.is_empty()
     }
 
-    pub(crate) fn matches(&self, state: &State, record: &SecretRecord) -> Result<bool, PublicError> {
+    pub(crate) fn matches(&self, state: &State, record: &SecretRecord) -> Result<bool, ApiError> {
         if !self.search.matches(record) {
             return Ok(false);
         }
-        let scopes = state.scopes_of(record).map_err(corrupt)?;
+        let scopes = state.scopes_of(record)?;
         Ok(self.scopes.is_empty() || self.scopes.iter().any(|scope| scopes.contains(*scope)))
     }
 }

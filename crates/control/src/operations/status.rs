@@ -8,7 +8,7 @@ use std::{
 
 use state::{Grant, GrantScope, Right, State, record::NodeRole};
 use types::{AccountId, LogIndex, NodeId, UnixMillis, to_millis};
-use wire::{PublicError, v1};
+use wire::v1;
 
 use super::{fleet::lag, tokens};
 use crate::{
@@ -18,7 +18,7 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::corrupt,
+    error::ApiError,
     keys::{keepers, run_blocking},
     node::snapshots,
 };
@@ -26,7 +26,7 @@ use crate::{
 /// A status names at most this many edges and relays. `Fleet` lists all of them.
 const EDGES_SHOWN_MAX: usize = 10_000;
 
-fn list_edges(core: &Core) -> Result<Vec<v1::EdgeStatus>, PublicError> {
+fn list_edges(core: &Core) -> Result<Vec<v1::EdgeStatus>, ApiError> {
     let state = core.consensus.local_state();
     let head = state.position();
     let rows: BTreeMap<NodeId, feed::AckRow> =
@@ -34,7 +34,7 @@ fn list_edges(core: &Core) -> Result<Vec<v1::EdgeStatus>, PublicError> {
 
     let mut shown = Vec::new();
     for node in state.each_node() {
-        let (node, record) = node.map_err(corrupt)?;
+        let (node, record) = node?;
         if record.revoked.is_some() || record.role == NodeRole::Control {
             continue;
         }
@@ -65,7 +65,7 @@ pub(super) fn last_seen_ms(core: &Core, row: &feed::AckRow) -> u64 {
 pub(crate) static SHOW: Operation<v1::ShowStatusRequest, v1::NodeStatus> =
     Operation::read("status.show", Need::Known, &show).polled();
 
-async fn show(core: Arc<Core>, call: Call, _: v1::ShowStatusRequest) -> Result<v1::NodeStatus, PublicError> {
+async fn show(core: Arc<Core>, call: Call, _: v1::ShowStatusRequest) -> Result<v1::NodeStatus, ApiError> {
     // Use this node's own view, which works without a quorum, too.
     let (caller, state) = core.identify_here(&call).await?;
 
@@ -93,7 +93,7 @@ async fn show(core: Arc<Core>, call: Call, _: v1::ShowStatusRequest) -> Result<v
         applied_index: raft.applied.map_or(0, LogIndex::get),
         leader: leader.unwrap_or_default(),
         unlocked: !crate::keys::is_locked(&core),
-        feature_level: state.settings().map_err(corrupt)?.map_or(0, |settings| settings.feature_level.get()),
+        feature_level: state.settings()?.map_or(0, |settings| settings.feature_level.get()),
         edges,
         keepers,
         archives: if may_read_cluster { Some(snapshots::describe(&core, &state)?) } else { None },
@@ -115,7 +115,7 @@ async fn show(core: Arc<Core>, call: Call, _: v1::ShowStatusRequest) -> Result<v
 pub(crate) static WHO_AM_I: Operation<v1::WhoAmIRequest, v1::WhoAmIReply> =
     Operation::read("status.who_am_i", Need::Known, &who_am_i).polled();
 
-async fn who_am_i(core: Arc<Core>, call: Call, _: v1::WhoAmIRequest) -> Result<v1::WhoAmIReply, PublicError> {
+async fn who_am_i(core: Arc<Core>, call: Call, _: v1::WhoAmIRequest) -> Result<v1::WhoAmIReply, ApiError> {
     // Every dashboard page calls this, and the fleet page is needed most when there is no quorum.
     let (caller, state) = &if call.session().is_some() {
         core.identify_here(&call).await?
@@ -143,7 +143,7 @@ async fn who_am_i(core: Arc<Core>, call: Call, _: v1::WhoAmIRequest) -> Result<v
 }
 
 /// Shows a role with the names of its account and store, which people know better than the ids.
-fn named_grant(state: &State, grant: &Grant) -> Result<v1::TokenGrant, PublicError> {
+fn named_grant(state: &State, grant: &Grant) -> Result<v1::TokenGrant, ApiError> {
     let shown = tokens::show_grant(state, grant)?;
     let name_or_id = |name: &String, id: &String| if name.is_empty() { id.clone() } else { name.clone() };
     Ok(v1::TokenGrant {

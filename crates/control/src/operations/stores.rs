@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use state::{CommandBody, CommandKind, DeletionPreview, ReplyBody, Right, State, record::OutcomeRecord};
 use types::{KeyDomain, StoreId, StoreName};
 use wire::{
-    PublicError, parse,
+    parse,
     parse::{AccountTarget, StoreTarget},
     v1,
 };
@@ -22,7 +22,7 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::corrupt,
+    error::{ApiError, corrupt},
     operations::{outcome, resolve, resolve::parse_required, show, write},
 };
 
@@ -33,7 +33,7 @@ async fn create(
     core: Arc<Core>,
     call: Call,
     message: v1::CreateStoreRequest,
-) -> Result<v1::CreateStoreReply, PublicError> {
+) -> Result<v1::CreateStoreReply, ApiError> {
     let account = AccountTarget::parse_optional("account", message.account)?;
     let name: StoreName = parse::name("name", message.name)?;
     let domain: Option<KeyDomain> =
@@ -79,14 +79,14 @@ const CLEAR_POLLS_MAX: u32 = 100;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Shows a store as it is after a change. Returns `None` if it is gone by now.
-fn show_changed_store(core: &Core, store: StoreId) -> Result<Option<v1::Store>, PublicError> {
+fn show_changed_store(core: &Core, store: StoreId) -> Result<Option<v1::Store>, ApiError> {
     let state = core.consensus.local_state();
-    let record = state.store_even_deleting(store).map_err(corrupt)?;
+    let record = state.store_even_deleting(store)?;
     record.map(|record| show::present_store(&state, store, &record)).transpose()
 }
 
 /// `planned` is the command that the request resolves to now. On a retry, it may target another store of the same name.
-fn show_edited_store(core: &Core, call: &Call, planned: Option<CommandBody>) -> Result<Option<v1::Store>, PublicError> {
+fn show_edited_store(core: &Core, call: &Call, planned: Option<CommandBody>) -> Result<Option<v1::Store>, ApiError> {
     let named = match planned {
         Some(CommandBody::EditStore { store, .. } | CommandBody::MoveStore { store, .. }) => Some(store),
         _ => None,
@@ -103,7 +103,7 @@ fn show_edited_store(core: &Core, call: &Call, planned: Option<CommandBody>) -> 
 pub(crate) static EDIT: Operation<v1::EditStoreRequest, v1::EditStoreReply> =
     Operation::change("stores.edit", Need::Of(CommandKind::EditStore.right()), &edit);
 
-async fn edit(core: Arc<Core>, call: Call, message: v1::EditStoreRequest) -> Result<v1::EditStoreReply, PublicError> {
+async fn edit(core: Arc<Core>, call: Call, message: v1::EditStoreRequest) -> Result<v1::EditStoreReply, ApiError> {
     let target: StoreTarget = parse_required("store", message.store)?;
     let scopes = parse::store_scopes("scopes", &message.scopes)?;
 
@@ -124,7 +124,7 @@ async fn move_store(
     core: Arc<Core>,
     call: Call,
     message: v1::MoveStoreRequest,
-) -> Result<v1::MoveStoreReply, PublicError> {
+) -> Result<v1::MoveStoreReply, ApiError> {
     let target: StoreTarget = parse_required("store", message.store)?;
     let domain: KeyDomain = parse::name("domain", message.domain)?;
 
@@ -144,13 +144,13 @@ pub(crate) static LIST_NUMBERED: Operation<lists::StoresQuery, lists::CountedPag
     LIST.variant(&lists::stores);
 
 /// Lists the stores that the caller may see, sorted by name.
-async fn list(core: Arc<Core>, call: Call, message: v1::ListStoresRequest) -> Result<v1::ListStoresReply, PublicError> {
+async fn list(core: Arc<Core>, call: Call, message: v1::ListStoresRequest) -> Result<v1::ListStoresReply, ApiError> {
     let account = AccountTarget::parse_optional("account", message.account)?;
     let (after, size) = parse_page(message.page)?;
 
     lists::list_with_default_store(&core, &call, account.as_ref(), |state, caller, account| {
         let is_visible = |id| caller.sees_store(account, id);
-        let found = state.stores(account, after.as_ref(), size, is_visible).map_err(corrupt)?;
+        let found = state.stores(account, after.as_ref(), size, is_visible)?;
         let stores =
             found.items.iter().map(|(id, record)| show::present_store(state, *id, record)).collect::<Result<_, _>>()?;
         Ok(v1::ListStoresReply { stores, next_page: page_token(found.next) })
@@ -161,7 +161,7 @@ async fn list(core: Arc<Core>, call: Call, message: v1::ListStoresRequest) -> Re
 pub(crate) static SHOW: Operation<v1::ShowStoreRequest, v1::Store> =
     Operation::read("stores.show", Need::Of(Right::ReadMetadata), &show);
 
-async fn show(core: Arc<Core>, call: Call, message: v1::ShowStoreRequest) -> Result<v1::Store, PublicError> {
+async fn show(core: Arc<Core>, call: Call, message: v1::ShowStoreRequest) -> Result<v1::Store, ApiError> {
     let target: StoreTarget = parse_required("store", message.store)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let store = resolve::store(state, caller, &target)?;
@@ -176,7 +176,7 @@ async fn delete(
     core: Arc<Core>,
     call: Call,
     message: v1::DeleteStoreRequest,
-) -> Result<v1::DeleteStoreReply, PublicError> {
+) -> Result<v1::DeleteStoreReply, ApiError> {
     let target: StoreTarget = parse_required("store", message.store)?;
     let force = message.force;
 
@@ -188,11 +188,7 @@ async fn delete(
     let ReplyBody::StoreDeleted { store, .. } = reply.body else { return Err(crate::error::unexpected()) };
 
     let state = core.consensus.local_state();
-    let kept = state
-        .deleted_store(store)
-        .map_err(corrupt)?
-        .map(|found| show::deleted_store(&state, store, &found))
-        .transpose()?;
+    let kept = state.deleted_store(store)?.map(|found| show::deleted_store(&state, store, &found)).transpose()?;
     Ok(v1::DeleteStoreReply { receipt: Some(reply.position.into()), kept })
 }
 
@@ -204,7 +200,7 @@ async fn preview_delete(
     core: Arc<Core>,
     call: Call,
     message: v1::PreviewDeleteRequest,
-) -> Result<v1::PreviewDeleteReply, PublicError> {
+) -> Result<v1::PreviewDeleteReply, ApiError> {
     let target: StoreTarget = parse_required("store", message.store)?;
     let secrets = secrets::parse_secret_refs(message.secrets)?;
     let (state, store) =
@@ -221,7 +217,7 @@ async fn preview_delete(
 
     let preview = move || {
         let DeletionPreview { secrets, kept, displaced } =
-            state.preview_deletion(store.account, store.id, ids.as_deref()).map_err(corrupt)?;
+            state.preview_deletion(store.account, store.id, ids.as_deref())?;
         let dependents = match ids {
             None => usage::find_dependents(&state, store.id, usage::each_secret(&state, store.id), true)?,
             Some(_) => usage::find_dependents(&state, store.id, found.into_iter().map(Ok), false)?,
@@ -244,14 +240,14 @@ async fn list_deleted(
     core: Arc<Core>,
     call: Call,
     message: v1::ListDeletedStoresRequest,
-) -> Result<v1::ListStoresReply, PublicError> {
+) -> Result<v1::ListStoresReply, ApiError> {
     let account = AccountTarget::parse_optional("account", message.account)?;
     let (after, size) = parse_page(message.page)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let account = resolve::account(state, caller, account.as_ref())?;
 
     let is_visible = |id| caller.sees_store(account, id);
-    let found = state.deleted_stores(account, after.as_ref(), size, is_visible).map_err(corrupt)?;
+    let found = state.deleted_stores(account, after.as_ref(), size, is_visible)?;
     let stores =
         found.items.iter().map(|(id, found)| show::deleted_store(state, *id, found)).collect::<Result<_, _>>()?;
     Ok(v1::ListStoresReply { stores, next_page: page_token(found.next) })
@@ -279,7 +275,7 @@ async fn undelete(
     core: Arc<Core>,
     call: Call,
     message: v1::UndeleteStoreRequest,
-) -> Result<v1::UndeleteStoreReply, PublicError> {
+) -> Result<v1::UndeleteStoreReply, ApiError> {
     let target: StoreTarget = parse_required("store", message.store)?;
     let name: Option<StoreName> = if message.name.is_empty() { None } else { Some(parse::name("name", message.name)?) };
 

@@ -9,7 +9,7 @@ use state::{
 };
 use types::{PrincipalName, StoreId, StoreName, TokenId, UnixMillis};
 use wire::{
-    ErrorKind, PublicError, parse,
+    ErrorKind, parse,
     parse::{AccountTarget, FieldError, IdOrName, StoreTarget},
     reason, v1,
 };
@@ -23,7 +23,7 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::{corrupt, unexpected},
+    error::{ApiError, unexpected},
     keys,
     operations::{resolve, write},
 };
@@ -48,7 +48,7 @@ impl ReachTarget {
     }
 
     /// Resolves the account or store. Those hidden from the caller count as missing. The account defaults to `home`.
-    fn resolve(&self, state: &State, caller: &Caller, home: GrantScope) -> Result<GrantScope, PublicError> {
+    fn resolve(&self, state: &State, caller: &Caller, home: GrantScope) -> Result<GrantScope, ApiError> {
         let account = match (&self.account, home.account()) {
             (None, None) => return Ok(GrantScope::Cluster),
             (None, Some(home)) => Some(IdOrName { id: Some(home), name: None }),
@@ -89,9 +89,9 @@ impl GrantTarget {
     }
 
     /// Resolves the grant's account or store among those that the caller can see.
-    pub(super) fn resolve(&self, state: &State, caller: &Caller, home: GrantScope) -> Result<Grant, PublicError> {
+    pub(super) fn resolve(&self, state: &State, caller: &Caller, home: GrantScope) -> Result<Grant, ApiError> {
         let needed = self.role.level();
-        let level = state.feature_level().map_err(corrupt)?;
+        let level = state.feature_level()?;
         if level < needed {
             let reason = state::Reason::CommandNeedsLevel { command: "rotator grant", needed, level };
             return Err(crate::error::from_rejection(reason.into()));
@@ -111,28 +111,26 @@ impl GrantTarget {
 
 /// Shows a role with the names of its account and store. Whoever may see a role sees these too: it is their own role,
 /// or they administer everything that it reaches.
-pub(super) fn show_grant(state: &State, grant: &Grant) -> Result<v1::TokenGrant, PublicError> {
+pub(super) fn show_grant(state: &State, grant: &Grant) -> Result<v1::TokenGrant, ApiError> {
     let v1::TokenReach { account, store, account_name, store_name } = show_reach(state, grant.scope)?;
     Ok(v1::TokenGrant { role: grant.role.name().to_owned(), account, store, account_name, store_name })
 }
 
-pub(super) fn show_reach(state: &State, scope: GrantScope) -> Result<v1::TokenReach, PublicError> {
+pub(super) fn show_reach(state: &State, scope: GrantScope) -> Result<v1::TokenReach, ApiError> {
     let mut shown = v1::TokenReach::default();
     if let Some(account) = scope.account() {
         shown.account = account.to_string();
-        shown.account_name =
-            state.account(account).map_err(corrupt)?.map(|record| record.name.to_string()).unwrap_or_default();
+        shown.account_name = state.account(account)?.map(|record| record.name.to_string()).unwrap_or_default();
     }
     if let GrantScope::Store(_, store) = scope {
         shown.store = store.to_string();
-        shown.store_name =
-            state.store(store).map_err(corrupt)?.map(|record| record.name.to_string()).unwrap_or_default();
+        shown.store_name = state.store(store)?.map(|record| record.name.to_string()).unwrap_or_default();
     }
     Ok(shown)
 }
 
 /// A token's reach may extend beyond its roles, so hide the names of accounts and stores that the caller cannot see.
-fn show_visible_reach(state: &State, caller: &Caller, scope: GrantScope) -> Result<v1::TokenReach, PublicError> {
+fn show_visible_reach(state: &State, caller: &Caller, scope: GrantScope) -> Result<v1::TokenReach, ApiError> {
     let mut shown = show_reach(state, scope)?;
     if scope.account().is_some_and(|account| !caller.sees_account(account)) {
         shown.account_name.clear();
@@ -143,7 +141,7 @@ fn show_visible_reach(state: &State, caller: &Caller, scope: GrantScope) -> Resu
     Ok(shown)
 }
 
-fn show_token(state: &State, caller: &Caller, operator: &Operator) -> Result<v1::OperatorToken, PublicError> {
+fn show_token(state: &State, caller: &Caller, operator: &Operator) -> Result<v1::OperatorToken, ApiError> {
     let Operator { token, terms, rights, .. } = operator;
     let reach = terms.iter().flat_map(|terms| &terms.reach).map(|scope| show_visible_reach(state, caller, *scope));
 
@@ -170,28 +168,26 @@ fn may_call_on(caller: &Caller, token: &Operator) -> bool {
 }
 
 /// Finds the token with this name among those that the caller may change.
-fn token_by_name(state: &State, caller: &Caller, name: &PrincipalName) -> Result<TokenId, PublicError> {
+fn token_by_name(state: &State, caller: &Caller, name: &PrincipalName) -> Result<TokenId, ApiError> {
     let is_match = |token: &Operator| {
         (token.token.name == *name
             || PrincipalName::split_label(token.token.name.as_str()).is_some_and(|(_, login)| login == name.as_str()))
             && may_call_on(caller, token)
     };
     let tokens = state::read_all_pages(|after| state.operators(after, PAGE_MAX, is_match));
-    let found: Vec<TokenId> =
-        tokens.map(|token| token.map(|token| token.token.token_id)).collect::<Result<_, _>>().map_err(corrupt)?;
+    let found: Vec<TokenId> = tokens.map(|token| token.map(|token| token.token.token_id)).collect::<Result<_, _>>()?;
 
     match found[..] {
         [token] => Ok(token),
         // Do not echo the input: it may be a pasted token instead of an id.
         [] => {
-            Err(PublicError::new(ErrorKind::NotFound, "no token has this id or name")
-                .with_reason(reason::UNKNOWN_TOKEN))
+            Err(ApiError::new(ErrorKind::NotFound, "no token has this id or name").with_reason(reason::UNKNOWN_TOKEN))
         }
         _ => {
             let shown: Vec<String> = found.iter().take(AMBIGUOUS_SHOWN).map(ToString::to_string).collect();
             let text =
                 format!("{} tokens are named {name}: specify one by id, such as {}", found.len(), shown.join(", "));
-            Err(PublicError::new(ErrorKind::Precondition, text))
+            Err(ApiError::new(ErrorKind::Precondition, text))
         }
     }
 }
@@ -199,7 +195,7 @@ fn token_by_name(state: &State, caller: &Caller, name: &PrincipalName) -> Result
 pub(crate) static CREATE: Operation<v1::CreateTokenRequest, v1::TokenReply> =
     Operation::change("tokens.create", Need::Of(CommandKind::CreateToken.right()), &create);
 
-async fn create(core: Arc<Core>, call: Call, message: v1::CreateTokenRequest) -> Result<v1::TokenReply, PublicError> {
+async fn create(core: Arc<Core>, call: Call, message: v1::CreateTokenRequest) -> Result<v1::TokenReply, ApiError> {
     let member = message.member.map(|member| members::MemberTarget::read("member", member)).transpose()?;
     if member.is_some() && !(message.name.is_empty() && message.grants.is_empty()) {
         return Err(FieldError::new(
@@ -263,12 +259,7 @@ async fn create(core: Arc<Core>, call: Call, message: v1::CreateTokenRequest) ->
 
 /// Builds the reply for a new token, which is revealed only once. On a retry, the token generated now is not the stored
 /// one, and the stored one cannot be recovered.
-fn show_new_token(
-    core: &Core,
-    token: &OperatorToken,
-    id: TokenId,
-    reply: &Reply,
-) -> Result<v1::TokenReply, PublicError> {
+fn show_new_token(core: &Core, token: &OperatorToken, id: TokenId, reply: &Reply) -> Result<v1::TokenReply, ApiError> {
     let (stored_id, is_first_attempt) = match reply.body {
         ReplyBody::OperatorTokenCreated { token: stored_id } => (stored_id, stored_id == id),
         ReplyBody::OperatorTokenRolled { token: stored_id, check } => {
@@ -277,7 +268,7 @@ fn show_new_token(
         _ => return Err(unexpected()),
     };
 
-    let record = core.consensus.local_state().operator_by_id(stored_id).map_err(corrupt)?;
+    let record = core.consensus.local_state().operator_by_id(stored_id)?;
     Ok(v1::TokenReply {
         token_id: stored_id.to_string(),
         token: if is_first_attempt { token.text().expose().to_owned() } else { String::new() },
@@ -289,20 +280,20 @@ pub(crate) static LIST: Operation<v1::ListTokensRequest, v1::ListTokensReply> =
     Operation::read("tokens.list", Need::Somewhere(Right::ReadTokens), &list);
 
 /// Lists the tokens that the caller may see.
-async fn list(core: Arc<Core>, call: Call, message: v1::ListTokensRequest) -> Result<v1::ListTokensReply, PublicError> {
+async fn list(core: Arc<Core>, call: Call, message: v1::ListTokensRequest) -> Result<v1::ListTokensReply, ApiError> {
     let (after, size) = parse_page(message.page)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
     caller.require_somewhere()?;
 
     let is_visible = |token: &Operator| may_call_on(caller, token);
-    let found = state.operators(after.as_ref(), size, is_visible).map_err(corrupt)?;
+    let found = state.operators(after.as_ref(), size, is_visible)?;
     let tokens = found.items.iter().map(|token| show_token(state, caller, token)).collect::<Result<_, _>>()?;
     Ok(v1::ListTokensReply { tokens, next_page: page_token(found.next) })
 }
 
 /// Finds the token that the request names. Returns `None` for a retry by name that was already applied, because no
 /// token may have that name any more.
-async fn find_token(core: &Core, call: &Call, text: String) -> Result<Option<TokenId>, PublicError> {
+async fn find_token(core: &Core, call: &Call, text: String) -> Result<Option<TokenId>, ApiError> {
     let target: IdOrName<TokenId, PrincipalName> = IdOrName::parse("token_id", text)?;
     match (target.id, &target.name) {
         (Some(id), _) => Ok(Some(id)),
@@ -314,16 +305,16 @@ async fn find_token(core: &Core, call: &Call, text: String) -> Result<Option<Tok
 }
 
 /// Rejects an unknown token id. `apply` returns the same error for tokens that the caller may not see.
-fn check_exists(state: &State, token: TokenId) -> Result<(), PublicError> {
-    let found = state.operator_by_id(token).map_err(corrupt)?;
-    found.map(drop).ok_or_else(|| PublicError::new(ErrorKind::NotFound, format!("no token {token}")))
+fn check_exists(state: &State, token: TokenId) -> Result<(), ApiError> {
+    let found = state.operator_by_id(token)?;
+    found.map(drop).ok_or_else(|| ApiError::new(ErrorKind::NotFound, format!("no token {token}")))
 }
 
 pub(crate) static ROLL: Operation<v1::RollTokenRequest, v1::TokenReply> =
     Operation::change("tokens.roll", Need::OfSeen(Right::ReadTokens, CommandKind::RollOperatorToken.right()), &roll);
 
 /// Replaces a token by a new one.
-async fn roll(core: Arc<Core>, call: Call, message: v1::RollTokenRequest) -> Result<v1::TokenReply, PublicError> {
+async fn roll(core: Arc<Core>, call: Call, message: v1::RollTokenRequest) -> Result<v1::TokenReply, ApiError> {
     let old_id = find_token(&core, &call, message.token_id).await?;
 
     let token = OperatorToken::generate(&*core.entropy);
@@ -356,7 +347,7 @@ async fn revoke(
     core: Arc<Core>,
     call: Call,
     message: v1::RevokeTokenRequest,
-) -> Result<v1::RevokeTokenReply, PublicError> {
+) -> Result<v1::RevokeTokenReply, ApiError> {
     let Some(token) = find_token(&core, &call, message.token_id).await? else { return Ok(v1::RevokeTokenReply {}) };
     let plan = |state: &State, _: &Caller| {
         check_exists(state, token)?;

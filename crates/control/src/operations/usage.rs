@@ -18,7 +18,7 @@ use state::{
 };
 use types::{BindingName, ConsumerKind, ConsumerRef, Scope, ScopeSet, SecretId, SecretScopes, StoreId};
 use wire::{
-    PublicError, parse,
+    parse,
     parse::{SecretTarget, StoreTarget},
     v1,
 };
@@ -33,7 +33,7 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::corrupt,
+    error::{ApiError, corrupt},
 };
 
 /// A preview names at most this many uses or consumers, and counts the others.
@@ -66,14 +66,9 @@ fn each_bound(state: &State, target: BoundTo) -> impl Iterator<Item = Bound> {
     std::iter::successors(Some(read_bound(state, target, None, PAGE_MAX)), next_page).flatten()
 }
 
-fn show_use(
-    state: &State,
-    secret: SecretId,
-    record: &SecretRecord,
-    bound: &Bound,
-) -> Result<v1::SecretUse, PublicError> {
+fn show_use(state: &State, secret: SecretId, record: &SecretRecord, bound: &Bound) -> Result<v1::SecretUse, ApiError> {
     let ConsumerRef { kind, name, .. } = &bound.consumer;
-    let readers = state.readers(record.store, secret).map_err(corrupt)?;
+    let readers = state.readers(record.store, secret)?;
     let read = readers.iter().find(|reader| reader.kind == *kind && reader.name == *name);
     let read = read.map(|reader| show::reader(state, reader)).transpose()?.unwrap_or_default();
 
@@ -84,7 +79,7 @@ fn show_use(
         secret_name: record.name.to_string(),
         via_store: bound.via_store,
         scope: Scope::of_kind(*kind).to_string(),
-        allowed: state.scopes_of(record).map_err(corrupt)?.admits(*kind),
+        allowed: state.scopes_of(record)?.admits(*kind),
         last_read_ms: read.last_read_ms,
         nodes: read.nodes,
     })
@@ -93,7 +88,7 @@ fn show_use(
 pub(crate) static USAGE: Operation<v1::ListUsageRequest, v1::ListUsageReply> =
     Operation::read("secrets.usage", Need::Of(Right::ReadMetadata), &list);
 
-async fn list(core: Arc<Core>, call: Call, message: v1::ListUsageRequest) -> Result<v1::ListUsageReply, PublicError> {
+async fn list(core: Arc<Core>, call: Call, message: v1::ListUsageRequest) -> Result<v1::ListUsageReply, ApiError> {
     let target: SecretTarget = parse_required("secret", message.secret)?;
     let (after, size) = parse_page(message.page)?;
     let after = match after.map(|key| key.decode()) {
@@ -126,14 +121,14 @@ async fn preview_secret_change(
     core: Arc<Core>,
     call: Call,
     message: v1::PreviewSecretChangeRequest,
-) -> Result<v1::LostAccess, PublicError> {
+) -> Result<v1::LostAccess, ApiError> {
     let target: SecretTarget = parse_required("secret", message.secret)?;
     let edits = parse_edits(message.edits)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let secret = resolve::secret(state, caller, &target)?;
 
     let scopes = convert_judgement(state.scopes_after(secret.id, &secret.record, &edits))?;
-    let before = state.scopes_of(&secret.record).map_err(corrupt)?;
+    let before = state.scopes_of(&secret.record)?;
     let after = scopes.within(read_store_scopes(state, secret.store.id)?);
     let removed = before.without(after);
 
@@ -149,7 +144,7 @@ async fn preview_store_edit(
     core: Arc<Core>,
     call: Call,
     message: v1::PreviewStoreEditRequest,
-) -> Result<v1::LostAccess, PublicError> {
+) -> Result<v1::LostAccess, ApiError> {
     let target: StoreTarget = parse_required("store", message.store)?;
     let after = parse::store_scopes("scopes", &message.scopes)?;
     let (state, store) =
@@ -164,11 +159,11 @@ async fn preview_store_edit(
     .await
 }
 
-fn read_store_scopes(state: &State, store: StoreId) -> Result<ScopeSet, PublicError> {
-    Ok(state.store_scopes(store).map_err(corrupt)?.unwrap_or(ScopeSet::WORKERS))
+fn read_store_scopes(state: &State, store: StoreId) -> Result<ScopeSet, ApiError> {
+    Ok(state.store_scopes(store)?.unwrap_or(ScopeSet::WORKERS))
 }
 
-type FoundSecret = Result<(SecretId, SecretRecord), PublicError>;
+type FoundSecret = Result<(SecretId, SecretRecord), ApiError>;
 
 pub(super) fn each_secret(state: &State, store: StoreId) -> impl Iterator<Item = FoundSecret> {
     state::read_all_pages(move |after| state.secrets(store, after, PAGE_MAX)).map(|secret| secret.map_err(corrupt))
@@ -180,7 +175,7 @@ fn find_lost_access(
     store: StoreId,
     removed: ScopeSet,
     secrets: impl Iterator<Item = FoundSecret>,
-) -> Result<v1::LostAccess, PublicError> {
+) -> Result<v1::LostAccess, ApiError> {
     let mut lost = v1::LostAccess::default();
     if removed.is_empty() {
         return Ok(lost);
@@ -217,13 +212,13 @@ pub(super) fn find_dependents(
     store: StoreId,
     secrets: impl Iterator<Item = FoundSecret>,
     with_store: bool,
-) -> Result<v1::Dependents, PublicError> {
+) -> Result<v1::Dependents, ApiError> {
     let mut consumers = BTreeSet::new();
     let mut removed = Vec::new();
     for secret in secrets {
         let (id, record) = secret?;
         consumers.extend(each_bound(state, BoundTo::Secret(id)).map(|bound| bound.consumer));
-        removed.push((id, state.scopes_of(&record).map_err(corrupt)?));
+        removed.push((id, state.scopes_of(&record)?));
     }
 
     let scopes = removed.iter().fold(ScopeSet::default(), |all, (_, scopes)| all.with(*scopes));

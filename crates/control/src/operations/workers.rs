@@ -13,7 +13,7 @@ use state::{
 };
 use types::{AccountId, DeploymentId, RoutePattern, WorkerName, WorkerVersionId};
 use wire::{
-    ErrorKind, PublicError, parse,
+    ErrorKind, parse,
     parse::{AccountTarget, FieldError, required},
     reason, v1,
 };
@@ -27,7 +27,7 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::{corrupt, level_needed},
+    error::{ApiError, level_needed},
     operations::{outcome, resolve, write},
 };
 
@@ -36,7 +36,7 @@ pub(crate) struct NamedWorker {
     pub(crate) name: WorkerName,
 }
 
-fn parse_worker(worker: Option<v1::WorkerRef>) -> Result<NamedWorker, PublicError> {
+fn parse_worker(worker: Option<v1::WorkerRef>) -> Result<NamedWorker, ApiError> {
     let v1::WorkerRef { account, name } = required("worker", worker)?;
     Ok(NamedWorker {
         account: AccountTarget::parse_optional("worker.account", account)?,
@@ -44,22 +44,21 @@ fn parse_worker(worker: Option<v1::WorkerRef>) -> Result<NamedWorker, PublicErro
     })
 }
 
-fn not_found(name: &WorkerName) -> PublicError {
-    PublicError::new(ErrorKind::NotFound, format!("there is no Worker {name}, or this token may not see it"))
+fn not_found(name: &WorkerName) -> ApiError {
+    ApiError::new(ErrorKind::NotFound, format!("there is no Worker {name}, or this token may not see it"))
         .with_subject("worker")
 }
 
-fn no_version(name: &WorkerName) -> PublicError {
-    let error =
-        PublicError::new(ErrorKind::NotFound, format!("{name} has no such version, or it is no longer retained"));
+fn no_version(name: &WorkerName) -> ApiError {
+    let error = ApiError::new(ErrorKind::NotFound, format!("{name} has no such version, or it is no longer retained"));
     error.with_subject("worker").with_reason(reason::UNKNOWN_WORKER_VERSION).with_argument("worker", name)
 }
 
 /// Finds a worker, and checks the call's permission in the worker's account.
-fn find_worker(state: &State, caller: &Caller, target: &NamedWorker) -> Result<(AccountId, WorkerRecord), PublicError> {
+fn find_worker(state: &State, caller: &Caller, target: &NamedWorker) -> Result<(AccountId, WorkerRecord), ApiError> {
     let account = resolve::account(state, caller, target.account.as_ref())?;
     caller.require(GrantScope::Account(account))?;
-    let record = state.worker(account, &target.name).map_err(corrupt)?.ok_or_else(|| not_found(&target.name))?;
+    let record = state.worker(account, &target.name)?.ok_or_else(|| not_found(&target.name))?;
     Ok((account, record))
 }
 
@@ -67,7 +66,7 @@ pub(crate) static ADMIT: Operation<String, ()> =
     Operation::read("workers.admit", Need::Of(CommandKind::UploadWorker.right()), &check_deployer);
 
 /// Rejects callers who may not deploy workers, before anything else is done for them.
-async fn check_deployer(core: Arc<Core>, call: Call, account: String) -> Result<(), PublicError> {
+async fn check_deployer(core: Arc<Core>, call: Call, account: String) -> Result<(), ApiError> {
     let account = AccountTarget::parse_optional("account", account)?;
     let check = |state: &State, caller: &Caller| {
         caller.require(GrantScope::Account(resolve::account(state, caller, account.as_ref())?))
@@ -80,8 +79,8 @@ fn list_versions(
     state: &State,
     account: AccountId,
     worker: &WorkerName,
-) -> Result<Vec<(WorkerVersionId, WorkerVersionRecord)>, PublicError> {
-    let mut all = state.worker_versions(account, worker).map_err(corrupt)?;
+) -> Result<Vec<(WorkerVersionId, WorkerVersionRecord)>, ApiError> {
+    let mut all = state.worker_versions(account, worker)?;
     all.sort_by_key(|(_, record)| std::cmp::Reverse(record.number));
     Ok(all)
 }
@@ -94,7 +93,7 @@ async fn deploy(
     core: Arc<Core>,
     call: Call,
     message: v1::DeployWorkerRequest,
-) -> Result<v1::DeployWorkerReply, PublicError> {
+) -> Result<v1::DeployWorkerReply, ApiError> {
     let target = parse_worker(message.worker)?;
     let shares = message.shares.iter().enumerate().map(|(index, share)| parse_share(index, share));
     let shares = shares.collect::<Result<Vec<_>, FieldError>>()?;
@@ -112,7 +111,7 @@ async fn deploy(
         };
 
         let worker = target.name.clone();
-        Ok(if message.force || !state.supports(Feature::AtomicWorkerChanges).map_err(corrupt)? {
+        Ok(if message.force || !state.supports(Feature::AtomicWorkerChanges)? {
             CommandBody::DeployWorker { account, worker, deployment: new }
         } else {
             CommandBody::DeployKeepingSecrets { account, worker, deployment: new }
@@ -130,7 +129,7 @@ async fn deploy(
             CommandBody::DeployWorker { account, worker, deployment }
             | CommandBody::DeployKeepingSecrets { account, worker, deployment },
         ) => {
-            let record = core.consensus.local_state().worker(account, &worker).map_err(corrupt)?;
+            let record = core.consensus.local_state().worker(account, &worker)?;
             record.and_then(|record| {
                 record
                     .deployments
@@ -165,7 +164,7 @@ pub(crate) static EDIT: Operation<v1::EditWorkerRequest, v1::EditWorkerReply> =
     Operation::change("workers.edit", Need::Of(CommandKind::EditWorker.right()), &edit);
 
 /// Changes a worker's tags and routing. Omitted fields keep their values.
-async fn edit(core: Arc<Core>, call: Call, message: v1::EditWorkerRequest) -> Result<v1::EditWorkerReply, PublicError> {
+async fn edit(core: Arc<Core>, call: Call, message: v1::EditWorkerRequest) -> Result<v1::EditWorkerReply, ApiError> {
     let target = parse_worker(message.worker)?;
     let labels = |list: Option<v1::WorkerLabels>| list.map(|list| list.labels);
     let routes = labels(message.routes);
@@ -185,7 +184,7 @@ async fn edit(core: Arc<Core>, call: Call, message: v1::EditWorkerRequest) -> Re
     let plan = |state: &State, caller: &Caller| {
         let (account, record) = find_worker(state, caller, &target)?;
         let worker = target.name.clone();
-        if is_partial && state.supports(Feature::AtomicWorkerChanges).map_err(corrupt)? {
+        if is_partial && state.supports(Feature::AtomicWorkerChanges)? {
             return Ok(CommandBody::ConfigureWorker { account, worker, edit: edit.clone() });
         }
 
@@ -211,7 +210,7 @@ async fn edit(core: Arc<Core>, call: Call, message: v1::EditWorkerRequest) -> Re
     ) = body
     {
         let state = core.consensus.local_state();
-        if let Some(record) = state.worker(account, &worker).map_err(corrupt)? {
+        if let Some(record) = state.worker(account, &worker)? {
             shown = Some(show_worker(&state, &core.runners.of_account(account), account, &worker, &record)?);
         }
     }
@@ -244,7 +243,7 @@ fn check_routes(field: &str, routes: Option<&Vec<String>>, domains: Option<bool>
 }
 
 /// Lists the other workers whose deployed versions have a service binding to this one.
-fn list_callers(state: &State, account: AccountId, callee: &WorkerName) -> Result<Vec<String>, PublicError> {
+fn list_callers(state: &State, account: AccountId, callee: &WorkerName) -> Result<Vec<String>, ApiError> {
     let calls = |target: &WorkerTarget| {
         matches!(
             target,
@@ -253,10 +252,9 @@ fn list_callers(state: &State, account: AccountId, callee: &WorkerName) -> Resul
     };
 
     let mut callers = Vec::new();
-    for (worker, record) in state.workers(account).map_err(corrupt)?.into_iter().filter(|(worker, _)| worker != callee)
-    {
+    for (worker, record) in state.workers(account)?.into_iter().filter(|(worker, _)| worker != callee) {
         let deployed = record.deployed().map(|version| state.worker_version(account, &worker, version));
-        let deployed = deployed.collect::<Result<Vec<_>, _>>().map_err(corrupt)?;
+        let deployed = deployed.collect::<Result<Vec<_>, _>>()?;
         if deployed.iter().flatten().flat_map(|version| &version.content.bindings).any(|binding| calls(&binding.target))
         {
             callers.push(worker.to_string());
@@ -273,7 +271,7 @@ async fn delete(
     core: Arc<Core>,
     call: Call,
     message: v1::DeleteWorkerRequest,
-) -> Result<v1::DeleteWorkerReply, PublicError> {
+) -> Result<v1::DeleteWorkerReply, ApiError> {
     let target = parse_worker(message.worker)?;
     let plan = |state: &State, caller: &Caller| {
         let (account, _) = find_worker(state, caller, &target)?;
@@ -284,7 +282,7 @@ async fn delete(
                 target.name,
                 callers.join(", ")
             );
-            return Err(PublicError::new(ErrorKind::Precondition, message));
+            return Err(ApiError::new(ErrorKind::Precondition, message));
         }
         Ok(CommandBody::DeleteWorker { account, worker: target.name.clone() })
     };
@@ -301,7 +299,7 @@ async fn edit_limits(
     core: Arc<Core>,
     call: Call,
     message: v1::EditWorkerLimitsRequest,
-) -> Result<v1::EditWorkerLimitsReply, PublicError> {
+) -> Result<v1::EditWorkerLimitsReply, ApiError> {
     let account = AccountTarget::parse_optional("account", message.account)?;
     let edit = WorkerLimitsEdit { version_bytes: message.version_bytes, versions: message.versions };
 
@@ -329,17 +327,13 @@ async fn edit_limits(
 pub(crate) static LIST: Operation<v1::ListWorkersRequest, v1::ListWorkersReply> =
     Operation::read("workers.list", Need::Of(Right::ReadMetadata), &list);
 
-async fn list(
-    core: Arc<Core>,
-    call: Call,
-    message: v1::ListWorkersRequest,
-) -> Result<v1::ListWorkersReply, PublicError> {
+async fn list(core: Arc<Core>, call: Call, message: v1::ListWorkersRequest) -> Result<v1::ListWorkersReply, ApiError> {
     let account = AccountTarget::parse_optional("account", message.account)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let account = resolve::account(state, caller, account.as_ref())?;
     caller.require(GrantScope::Account(account))?;
 
-    let workers = state.workers(account).map_err(corrupt)?;
+    let workers = state.workers(account)?;
     let runners = core.runners.of_account(account);
     let workers = workers
         .iter()
@@ -351,7 +345,7 @@ async fn list(
 pub(crate) static SHOW: Operation<v1::ShowWorkerRequest, v1::Worker> =
     Operation::read("workers.show", Need::Of(Right::ReadMetadata), &show);
 
-async fn show(core: Arc<Core>, call: Call, message: v1::ShowWorkerRequest) -> Result<v1::Worker, PublicError> {
+async fn show(core: Arc<Core>, call: Call, message: v1::ShowWorkerRequest) -> Result<v1::Worker, ApiError> {
     let target = parse_worker(message.worker)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let (account, record) = find_worker(state, caller, &target)?;
@@ -366,17 +360,14 @@ async fn versions(
     core: Arc<Core>,
     call: Call,
     message: v1::ListWorkerVersionsRequest,
-) -> Result<v1::ListWorkerVersionsReply, PublicError> {
+) -> Result<v1::ListWorkerVersionsReply, ApiError> {
     let target = parse_worker(message.worker)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let (account, _) = find_worker(state, caller, &target)?;
 
     let versions = list_versions(state, account, &target.name)?;
-    let newest_id = state
-        .newest_worker_version(account, &target.name)
-        .map_err(corrupt)?
-        .map(|(id, _)| id.to_string())
-        .unwrap_or_default();
+    let newest_id =
+        state.newest_worker_version(account, &target.name)?.map(|(id, _)| id.to_string()).unwrap_or_default();
     Ok(v1::ListWorkerVersionsReply {
         newest_id,
         versions: versions.iter().map(|(id, record)| show_version(*id, record)).collect(),
@@ -392,7 +383,7 @@ async fn script(
     core: Arc<Core>,
     call: Call,
     (worker, version_id): (Option<v1::WorkerRef>, String),
-) -> Result<v1::WorkerScript, PublicError> {
+) -> Result<v1::WorkerScript, ApiError> {
     let worker = parse_worker(worker)?;
     let found = core.read(&call, |state, caller| {
         let (account, _) = find_worker(state, caller, &worker)?;

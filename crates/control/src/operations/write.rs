@@ -17,7 +17,7 @@
 use futures::future::BoxFuture;
 use state::{Command, CommandBody, Feature, Modifier, Principal, Reason, Reply, ReplyBody, RequestKey, State};
 use types::{KeyDomain, RequestId};
-use wire::{ErrorKind, PublicError};
+use wire::ErrorKind;
 
 use crate::{
     api::{
@@ -25,7 +25,8 @@ use crate::{
         caller::Caller,
     },
     core::Core,
-    error, keys,
+    error::{self, ApiError},
+    keys,
     operations::legacy,
 };
 
@@ -57,9 +58,9 @@ struct FoundTarget<T> {
 pub(crate) async fn commit<T: Send>(
     core: &Core,
     call: &Call,
-    find: impl Fn(&State, &Caller) -> Result<T, PublicError> + Send + Sync,
-    plan: impl Fn(&State, Principal, &T) -> Result<CommandBody, PublicError> + Send + Sync,
-) -> Result<Written<T>, PublicError> {
+    find: impl Fn(&State, &Caller) -> Result<T, ApiError> + Send + Sync,
+    plan: impl Fn(&State, Principal, &T) -> Result<CommandBody, ApiError> + Send + Sync,
+) -> Result<Written<T>, ApiError> {
     commit_confirmed(core, call, find, |_| false, plan).await
 }
 
@@ -68,10 +69,10 @@ pub(crate) async fn commit<T: Send>(
 pub(crate) async fn commit_confirmed<T: Send>(
     core: &Core,
     call: &Call,
-    find: impl Fn(&State, &Caller) -> Result<T, PublicError> + Send + Sync,
+    find: impl Fn(&State, &Caller) -> Result<T, ApiError> + Send + Sync,
     needs_newest: fn(&T) -> bool,
-    plan: impl Fn(&State, Principal, &T) -> Result<CommandBody, PublicError> + Send + Sync,
-) -> Result<Written<T>, PublicError> {
+    plan: impl Fn(&State, Principal, &T) -> Result<CommandBody, ApiError> + Send + Sync,
+) -> Result<Written<T>, ApiError> {
     let mut freshness = Freshness::LocalFirst;
     for round in 0..PLANS_MAX {
         // Only the first round checks for a recorded response. Later rounds leave deduplication to `apply`.
@@ -104,7 +105,7 @@ pub(crate) async fn commit_confirmed<T: Send>(
         }
     }
 
-    Err(PublicError::new(
+    Err(ApiError::new(
         ErrorKind::Reseal,
         "the account's data key was rotated repeatedly while the value was being encrypted: try again",
     ))
@@ -118,12 +119,12 @@ async fn find_target<T: Send>(
     call: &Call,
     retry_of: Option<RequestId>,
     freshness: Freshness,
-    find: &(impl Fn(&State, &Caller) -> Result<T, PublicError> + Send + Sync),
+    find: &(impl Fn(&State, &Caller) -> Result<T, ApiError> + Send + Sync),
     needs_newest: fn(&T) -> bool,
-) -> Result<Option<FoundTarget<T>>, PublicError> {
+) -> Result<Option<FoundTarget<T>>, ApiError> {
     let find_unless_recorded = |state: &State, caller: &Caller| {
         if let Some(id) = retry_of
-            && state.request(caller.owner(), id).map_err(error::corrupt)?.is_some()
+            && state.request(caller.owner(), id)?.is_some()
         {
             return Ok(None);
         }
@@ -145,8 +146,8 @@ async fn find_target<T: Send>(
 async fn replay_if_retried<T: Send>(
     core: &Core,
     call: &Call,
-    find: &(impl Fn(&State, &Caller) -> Result<T, PublicError> + Send + Sync),
-) -> Result<Option<Written<T>>, PublicError> {
+    find: &(impl Fn(&State, &Caller) -> Result<T, ApiError> + Send + Sync),
+) -> Result<Option<Written<T>>, ApiError> {
     let Some(reply) = core.first_response(call).await? else { return Ok(None) };
 
     let target = match core.find(call, find).await {
@@ -163,8 +164,8 @@ async fn replay_if_retried<T: Send>(
 pub(crate) async fn commit_command(
     core: &Core,
     call: &Call,
-    plan: impl Fn(&State, &Caller) -> Result<CommandBody, PublicError> + Send + Sync,
-) -> Result<Written<CommandBody>, PublicError> {
+    plan: impl Fn(&State, &Caller) -> Result<CommandBody, ApiError> + Send + Sync,
+) -> Result<Written<CommandBody>, ApiError> {
     let find = |state: &State, caller: &Caller| {
         let body = plan(state, caller)?;
         authorize_command(core, state, caller, &body)?;
@@ -179,7 +180,7 @@ pub(crate) fn authorize_command(
     state: &State,
     caller: &Caller,
     body: &CommandBody,
-) -> Result<(), PublicError> {
+) -> Result<(), ApiError> {
     convert_judgement(state.authorize_body(caller.principal(), body, core.now()))
 }
 
@@ -190,23 +191,23 @@ pub(crate) fn rehearse_command(
     state: &State,
     caller: &Caller,
     body: &CommandBody,
-) -> Result<(), PublicError> {
+) -> Result<(), ApiError> {
     convert_judgement(state.rehearse_body(caller.principal(), body, core.now()))
 }
 
 /// Rejects `what` unless `feature` is enabled. This keeps a command out of the log while some nodes cannot decode it.
-pub(super) fn require_feature(state: &State, feature: Feature, what: &str) -> Result<(), PublicError> {
-    if !state.supports(feature).map_err(error::corrupt)? {
+pub(super) fn require_feature(state: &State, feature: Feature, what: &str) -> Result<(), ApiError> {
+    if !state.supports(feature)? {
         return Err(error::level_needed(ErrorKind::Level, what, feature));
     }
     Ok(())
 }
 
 /// Converts the result of a state machine check. A `Halt` means that the state is corrupt.
-pub(crate) fn convert_judgement<T>(result: Result<Result<T, state::Rejection>, state::Halt>) -> Result<T, PublicError> {
+pub(crate) fn convert_judgement<T>(result: Result<Result<T, state::Rejection>, state::Halt>) -> Result<T, ApiError> {
     let result = result.map_err(|halt| {
         tracing::error!(%halt, "cannot check a command");
-        PublicError::new(ErrorKind::Internal, "this node's state is corrupt; see its log")
+        ApiError::new(ErrorKind::Internal, "this node's state is corrupt; see its log")
     })?;
     result.map_err(error::from_rejection)
 }
@@ -218,12 +219,12 @@ impl Core {
         call: &'a Call,
         principal: Principal,
         body: CommandBody,
-    ) -> BoxFuture<'a, Result<Reply, PublicError>> {
+    ) -> BoxFuture<'a, Result<Reply, ApiError>> {
         Box::pin(async move {
             let state = self.state_at_level_for(&body, &call.modifiers).await?;
             let request = call.sent.as_ref().map(|sent| self.make_request_key(&state, sent));
             let mut command = Command {
-                level: state.feature_level().map_err(error::corrupt)?,
+                level: state.feature_level()?,
                 principal,
                 stamp: self.clock.wall(),
                 request: request.transpose()?,
@@ -246,7 +247,7 @@ impl Core {
             // If a first attempt gets back an id that it did not plan, `apply` has replayed another request's reply.
             if call.first_try && planned != first_created_id(&reply.body) {
                 let message = "an identical concurrent request has already created this";
-                return Err(PublicError::new(ErrorKind::AlreadyExists, message));
+                return Err(ApiError::new(ErrorKind::AlreadyExists, message));
             }
             Ok(reply)
         })
@@ -254,7 +255,7 @@ impl Core {
 
     /// Returns a state whose feature level allows the command, or rejects the command. `apply` would reject it too, but
     /// a node that runs an older version cannot decode it, and would halt.
-    async fn state_at_level_for(&self, body: &CommandBody, modifiers: &[Modifier]) -> Result<State, PublicError> {
+    async fn state_at_level_for(&self, body: &CommandBody, modifiers: &[Modifier]) -> Result<State, ApiError> {
         let command = body.kind().name();
         let mut needed = body.kind().level();
         if !modifiers.iter().all(Modifier::is_precondition) {
@@ -263,11 +264,11 @@ impl Core {
 
         // The level may have just been raised, so check the newest state before rejecting.
         let mut state = self.consensus.local_state();
-        if state.feature_level().map_err(error::corrupt)? < needed {
+        if state.feature_level()? < needed {
             state = self.newest_state().await?;
         }
 
-        let level = state.feature_level().map_err(error::corrupt)?;
+        let level = state.feature_level()?;
         if level < needed {
             return Err(error::from_rejection(Reason::CommandNeedsLevel { command, needed, level }.into()));
         }
@@ -275,12 +276,12 @@ impl Core {
     }
 
     /// Proposes a command with this node as the principal.
-    pub(crate) async fn propose_own(&self, body: CommandBody) -> Result<Reply, PublicError> {
+    pub(crate) async fn propose_own(&self, body: CommandBody) -> Result<Reply, ApiError> {
         self.propose(&own_call(self), Principal::Node { node: self.node }, body).await
     }
 
     /// Returns the recorded response to an earlier request with the same id and content, if there is one.
-    pub(crate) fn first_response<'a>(&'a self, call: &'a Call) -> BoxFuture<'a, Result<Option<Reply>, PublicError>> {
+    pub(crate) fn first_response<'a>(&'a self, call: &'a Call) -> BoxFuture<'a, Result<Option<Reply>, ApiError>> {
         Box::pin(async move {
             let Some(sent) = &call.sent else { return Ok(None) };
             let Some(id) = call.retried_request_id() else { return Ok(None) };
@@ -292,7 +293,7 @@ impl Core {
             self.identify_on_newest(call).await?;
 
             if self.fingerprint_like(&recorded.fingerprint, sent)? != Some(recorded.fingerprint) {
-                return Err(PublicError::new(
+                return Err(ApiError::new(
                     ErrorKind::RequestReused,
                     "the request id was already used for a different request; use a new id",
                 ));
@@ -302,14 +303,14 @@ impl Core {
         })
     }
 
-    fn make_request_key(&self, state: &State, sent: &IdempotentRequest) -> Result<RequestKey, PublicError> {
+    fn make_request_key(&self, state: &State, sent: &IdempotentRequest) -> Result<RequestKey, ApiError> {
         Ok(RequestKey { id: sent.id, fingerprint: self.fingerprint(state, sent)? })
     }
 
     /// Computes the fingerprint that distinguishes requests with the same id. If the request contains a value, the
     /// fingerprint is keyed, so that the value cannot be brute-forced from the log. Otherwise it is unkeyed, so that a
     /// locked node can accept the request too.
-    fn fingerprint(&self, state: &State, sent: &IdempotentRequest) -> Result<[u8; 32], PublicError> {
+    fn fingerprint(&self, state: &State, sent: &IdempotentRequest) -> Result<[u8; 32], ApiError> {
         if !sent.holds_value {
             return Ok(seal::unkeyed_fingerprint(&[&sent.content]));
         }
@@ -322,7 +323,7 @@ impl Core {
 
     /// Computes the fingerprint under the key epoch of a recorded one, because the epoch may have changed between two
     /// attempts. Returns `None` if only one of the two requests holds a value.
-    fn fingerprint_like(&self, recorded: &[u8; 32], sent: &IdempotentRequest) -> Result<Option<[u8; 32]>, PublicError> {
+    fn fingerprint_like(&self, recorded: &[u8; 32], sent: &IdempotentRequest) -> Result<Option<[u8; 32]>, ApiError> {
         let epoch = seal::fingerprint_epoch(recorded);
         match (epoch == seal::UNKEYED, sent.holds_value) {
             (true, false) => Ok(Some(seal::unkeyed_fingerprint(&[&sent.content]))),

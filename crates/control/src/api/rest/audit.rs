@@ -11,7 +11,7 @@ use serde_json::{Map, Value, json};
 use state::{AuditEntry, AuditOutcome, AuditPrincipal, CallRow, State};
 use types::{AccountId, UnixMillis};
 use utoipa::ToSchema;
-use wire::{ErrorKind, PublicError, parse::FieldError, v1};
+use wire::{ErrorKind, parse::FieldError, v1};
 
 use super::{
     codes::ErrorEntry,
@@ -25,7 +25,7 @@ use crate::{
     audit,
     audit::{Page, SearchResult, Sight, Span},
     core::Core,
-    error::corrupt,
+    error::ApiError,
     operations::audit::{AuditQuery, LIST, resolve_query},
 };
 
@@ -122,14 +122,14 @@ const FIELDS_V1: [(&str, &str); 4] =
 static SEARCH_EVENTS: Operation<EventQuery, SearchResult<Value>> = LIST.variant(&search_events);
 static CHECK_FILTER: Operation<v1::AuditFilter, ()> = LIST.variant(&check_filter);
 
-async fn check_filter(core: Arc<Core>, call: Call, filter: v1::AuditFilter) -> Result<(), PublicError> {
+async fn check_filter(core: Arc<Core>, call: Call, filter: v1::AuditFilter) -> Result<(), ApiError> {
     resolve_query(&core, &call, Some(filter)).await.map(drop)
 }
 
-async fn search_events(core: Arc<Core>, call: Call, query: EventQuery) -> Result<SearchResult<Value>, PublicError> {
+async fn search_events(core: Arc<Core>, call: Call, query: EventQuery) -> Result<SearchResult<Value>, ApiError> {
     let account_filter = v1::AuditFilter { account: query.account.clone(), ..Default::default() };
     let AuditQuery { sight, filter, state } = resolve_query(&core, &call, Some(account_filter)).await?;
-    let account = filter.account.ok_or_else(|| PublicError::new(ErrorKind::NotFound, "no account"))?;
+    let account = filter.account.ok_or_else(|| ApiError::new(ErrorKind::NotFound, "no account"))?;
     let renderer = Arc::new(AccountEvents { account, name: account_name(&state, account)? });
     drop(state);
 
@@ -171,12 +171,12 @@ async fn search_events(core: Arc<Core>, call: Call, query: EventQuery) -> Result
     .await
 }
 
-fn no_event(id: &str) -> PublicError {
-    PublicError::new(ErrorKind::NotFound, format!("no audit log {id}"))
+fn no_event(id: &str) -> ApiError {
+    ApiError::new(ErrorKind::NotFound, format!("no audit log {id}"))
 }
 
-fn account_name(state: &State, account: AccountId) -> Result<String, PublicError> {
-    Ok(state.account(account).map_err(corrupt)?.map(|record| record.name.to_string()).unwrap_or_default())
+fn account_name(state: &State, account: AccountId) -> Result<String, ApiError> {
+    Ok(state.account(account)?.map(|record| record.name.to_string()).unwrap_or_default())
 }
 
 /// Renders the events of one account.
@@ -539,7 +539,7 @@ pub(super) async fn list(request: RestRequest) -> Result<Response, Failure> {
     Ok(respond_with_cursor(request.run(&SEARCH_EVENTS, query).await?))
 }
 
-fn is_newest_first(request: &RestRequest) -> Result<bool, PublicError> {
+fn is_newest_first(request: &RestRequest) -> Result<bool, ApiError> {
     Ok(request.query.get("direction").is_none() || request.query.is_descending()?)
 }
 
@@ -550,7 +550,7 @@ fn parse_cursor(request: &RestRequest) -> Result<Option<u64>, FieldError> {
     request.query.get("cursor").map(parse).transpose()
 }
 
-fn parse_limit(request: &RestRequest) -> Result<usize, PublicError> {
+fn parse_limit(request: &RestRequest) -> Result<usize, ApiError> {
     let limit = request.query.number("limit")?.unwrap_or(LIMIT).clamp(1, LIMIT_MAX);
     Ok(usize::try_from(limit).unwrap_or(1))
 }

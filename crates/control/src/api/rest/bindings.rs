@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 use types::ConsumerKind;
 use utoipa::ToSchema;
-use wire::{PublicError, parse::FieldError, v1};
+use wire::{parse::FieldError, v1};
 
 use super::{
     body,
@@ -12,7 +12,10 @@ use super::{
     request::RestRequest,
     response::{Envelope, Failure, Nothing, RestResponse},
 };
-use crate::operations::{self, lists, retries::Effect};
+use crate::{
+    error::ApiError,
+    operations::{self, lists, retries::Effect},
+};
 
 /// A service that reads secrets.
 #[derive(Serialize, Deserialize, ToSchema)]
@@ -127,7 +130,7 @@ pub(super) async fn create(request: RestRequest) -> Result<RestResponse<Binding>
     Ok(RestResponse::new(reply.binding.unwrap_or_default().into()).with_receipt(reply.receipt))
 }
 
-pub(super) fn read_binding(account: String, body: &[u8]) -> Result<v1::BindRequest, PublicError> {
+pub(super) fn read_binding(account: String, body: &[u8]) -> Result<v1::BindRequest, ApiError> {
     let NewBinding { consumer, name, store_id: store, secret_name } = body::json(body)?;
     let target = match secret_name {
         Some(secret) => v1::bind_request::Target::Secret(v1::SecretRef { account: account.clone(), store, secret }),

@@ -11,17 +11,16 @@ use serde::{
 };
 use state::limits::ITEMS_MAX;
 use utoipa::ToSchema;
-use wire::{ErrorKind, PublicError};
+use wire::ErrorKind;
 use zeroize::Zeroizing;
 
-use crate::core::Core;
+use crate::{core::Core, error::ApiError};
 
 /// A body must arrive within this time. A slower client can send less at once.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-pub(super) fn malformed(reason: impl std::fmt::Display) -> PublicError {
-    PublicError::new(ErrorKind::InvalidArgument, format!("the request body is not valid: {reason}"))
-        .with_subject("body")
+pub(super) fn malformed(reason: impl std::fmt::Display) -> ApiError {
+    ApiError::new(ErrorKind::InvalidArgument, format!("the request body is not valid: {reason}")).with_subject("body")
 }
 
 /// How much more of an oversized body is drained.
@@ -31,17 +30,13 @@ const UNROUTED_DRAIN_BYTES_MAX: usize = 64 << 10;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Reads a whole body, with a timeout and a size limit. The buffer is wiped on drop.
-pub(super) async fn read(
-    core: &Arc<Core>,
-    mut body: Body,
-    bytes_max: usize,
-) -> Result<Zeroizing<Vec<u8>>, PublicError> {
+pub(super) async fn read(core: &Arc<Core>, mut body: Body, bytes_max: usize) -> Result<Zeroizing<Vec<u8>>, ApiError> {
     let Some(read) = timeout(&*core.clock, TIMEOUT, collect_body(&mut body, bytes_max)).await else {
         let message = format!(
             "the request body was not received within {TIMEOUT:?}, so nothing was changed: try again, or send a \
              smaller request"
         );
-        return Err(PublicError::new(ErrorKind::DeadlineExceeded, message));
+        return Err(ApiError::new(ErrorKind::DeadlineExceeded, message));
     };
 
     if read.as_ref().is_err_and(|error| error.kind == ErrorKind::TooLarge) {
@@ -71,12 +66,9 @@ async fn drain(body: &mut Body, bytes_max: usize) {
     }
 }
 
-async fn collect_body(body: &mut Body, bytes_max: usize) -> Result<Zeroizing<Vec<u8>>, PublicError> {
+async fn collect_body(body: &mut Body, bytes_max: usize) -> Result<Zeroizing<Vec<u8>>, ApiError> {
     let too_large = || {
-        PublicError::new(
-            ErrorKind::TooLarge,
-            format!("the body is larger than {bytes_max} bytes: send a smaller request"),
-        )
+        ApiError::new(ErrorKind::TooLarge, format!("the body is larger than {bytes_max} bytes: send a smaller request"))
     };
     let announced = HttpBody::size_hint(&*body).lower();
     if announced > bytes_max as u64 {
@@ -87,7 +79,7 @@ async fn collect_body(body: &mut Body, bytes_max: usize) -> Result<Zeroizing<Vec
     let mut bytes = Zeroizing::new(Vec::with_capacity(usize::try_from(announced).unwrap_or_default()));
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|_| {
-            PublicError::new(
+            ApiError::new(
                 ErrorKind::InvalidArgument,
                 "the connection closed before the whole body was received: retry the request",
             )
@@ -103,7 +95,7 @@ async fn collect_body(body: &mut Body, bytes_max: usize) -> Result<Zeroizing<Vec
     Ok(bytes)
 }
 
-pub(super) fn json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, PublicError> {
+pub(super) fn json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ApiError> {
     if is_empty(bytes) {
         return Err(malformed("it is empty"));
     }
@@ -137,7 +129,7 @@ fn describe_parse_error(path: &str, error: &serde_json::Error) -> String {
 }
 
 /// Parses an optional body. Returns the default if it is empty or `null`.
-pub(super) fn json_if_any<T: DeserializeOwned + Default>(bytes: &[u8]) -> Result<T, PublicError> {
+pub(super) fn json_if_any<T: DeserializeOwned + Default>(bytes: &[u8]) -> Result<T, ApiError> {
     if is_empty(bytes) {
         return Ok(T::default());
     }
@@ -146,7 +138,7 @@ pub(super) fn json_if_any<T: DeserializeOwned + Default>(bytes: &[u8]) -> Result
 
 /// Parses a list of at most `ITEMS_MAX` entries. They are counted first, because an empty entry takes three bytes in a
 /// body, but a hundred in memory.
-pub(super) fn list<T: DeserializeOwned>(bytes: &[u8]) -> Result<Vec<T>, PublicError> {
+pub(super) fn list<T: DeserializeOwned>(bytes: &[u8]) -> Result<Vec<T>, ApiError> {
     let entries = json::<Vec<IgnoredAny>>(bytes)?.len();
     if entries > ITEMS_MAX {
         return Err(malformed(format_args!("it lists {entries} entries, but the limit per request is {ITEMS_MAX}")));
@@ -198,7 +190,7 @@ pub(super) enum IdsInAnyForm {
 }
 
 /// Parses the ids to delete. A body without ids never means "delete all".
-pub(super) fn ids(bytes: &[u8]) -> Result<Ids, PublicError> {
+pub(super) fn ids(bytes: &[u8]) -> Result<Ids, ApiError> {
     if !is_list(bytes) {
         return json(bytes);
     }

@@ -5,7 +5,6 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use types::{BindingName, Comment, SecretName, SecretScopes, StoreName};
 use wire::{
-    PublicError,
     parse::{self, ConsumerTarget, SecretTarget, StoreTarget},
     v1,
 };
@@ -17,6 +16,7 @@ use super::{
 };
 use crate::{
     api::call::{Credential, read_token},
+    error::ApiError,
     operations::resolve::parse_required,
 };
 
@@ -53,8 +53,8 @@ pub const fn forms() -> &'static [Form] {
     FORMS
 }
 
-fn into_message(error: PublicError) -> String {
-    error.message
+fn into_message(error: ApiError) -> String {
+    error.into_public().message
 }
 
 fn to_json(response: impl Serialize) -> Value {
@@ -65,7 +65,7 @@ fn read(said: String, again: &Value) -> Read {
     Read { said, again: Some(again.to_string().into_bytes()) }
 }
 
-fn store(bytes: &[u8]) -> Result<Read, PublicError> {
+fn store(bytes: &[u8]) -> Result<Read, ApiError> {
     let (_, parsed) = stores::read_new_store(bytes)?;
     let name: StoreName = parse::name("name", parsed.name)?;
     let response = objects::Store::from(v1::Store { name: name.to_string(), ..Default::default() });
@@ -88,7 +88,7 @@ fn json_scopes(scopes: SecretScopes) -> Value {
     }
 }
 
-fn new_secrets(bytes: &[u8]) -> Result<Read, PublicError> {
+fn new_secrets(bytes: &[u8]) -> Result<Read, ApiError> {
     let (_, parsed) = secrets::read_new_secrets(bytes)?;
 
     let mut all = String::new();
@@ -104,7 +104,7 @@ fn new_secrets(bytes: &[u8]) -> Result<Read, PublicError> {
     Ok(read(all, &Value::Array(again)))
 }
 
-fn edits(bytes: &[u8]) -> Result<Read, PublicError> {
+fn edits(bytes: &[u8]) -> Result<Read, ApiError> {
     let secrets::Edits { scopes, comment, expect_version, expires, rotate_every_ms, .. } = body::json(bytes)?;
     let scopes = scopes.map(|names| parse::scopes("scopes", &names)).transpose()?;
     let comment: Option<Comment> = comment.map(|text| parse::name("comment", text)).transpose()?;
@@ -127,7 +127,7 @@ fn edits(bytes: &[u8]) -> Result<Read, PublicError> {
     Ok(read(said, &again))
 }
 
-fn copy(bytes: &[u8]) -> Result<Read, PublicError> {
+fn copy(bytes: &[u8]) -> Result<Read, ApiError> {
     let secrets::DuplicateBody { name, scopes, comment } = body::json(bytes)?;
     let name: SecretName = parse::name("name", name)?;
     let comment: Comment = parse::name("comment", comment.unwrap_or_default())?;
@@ -135,12 +135,12 @@ fn copy(bytes: &[u8]) -> Result<Read, PublicError> {
     Ok(read(said, &response))
 }
 
-fn ids(bytes: &[u8]) -> Result<Read, PublicError> {
+fn ids(bytes: &[u8]) -> Result<Read, ApiError> {
     let body::Ids { ids } = body::ids(bytes)?;
     Ok(read(format!("{ids:?}"), &json!({ "ids": ids })))
 }
 
-fn binding(bytes: &[u8]) -> Result<Read, PublicError> {
+fn binding(bytes: &[u8]) -> Result<Read, ApiError> {
     let v1::BindRequest { consumer, name, target, .. } = bindings::read_binding("acme".to_owned(), bytes)?;
     let consumer: ConsumerTarget = parse_required("consumer", consumer)?;
     let name: BindingName = parse::name("name", name)?;
@@ -167,13 +167,13 @@ fn binding(bytes: &[u8]) -> Result<Read, PublicError> {
     Ok(read(said, &response))
 }
 
-fn rollback(bytes: &[u8]) -> Result<Read, PublicError> {
+fn rollback(bytes: &[u8]) -> Result<Read, ApiError> {
     let parsed: versions::Rollback = body::json_if_any(bytes)?;
     Ok(read(format!("{parsed:?}"), &json!({ "version": parsed.version })))
 }
 
 /// Parses every query parameter that any route uses.
-fn query(bytes: &[u8]) -> Result<Read, PublicError> {
+fn query(bytes: &[u8]) -> Result<Read, ApiError> {
     let query = Query::from_text(&String::from_utf8_lossy(bytes))?;
     let descending = query.is_descending()?;
     let force = query.flag("force")?;
@@ -221,7 +221,7 @@ fn query(bytes: &[u8]) -> Result<Read, PublicError> {
 }
 
 /// Reads headers from lines with a name, a colon and a value.
-fn headers(bytes: &[u8]) -> Result<Read, PublicError> {
+fn headers(bytes: &[u8]) -> Result<Read, ApiError> {
     let mut map = HeaderMap::new();
     for line in bytes.split(|byte| *byte == b'\n') {
         let mut parts = line.splitn(2, |byte| *byte == b':');

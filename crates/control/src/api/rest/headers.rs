@@ -3,7 +3,9 @@
 use axum::http::{HeaderMap, HeaderValue};
 use sha2::{Digest, Sha256};
 use types::RequestId;
-use wire::{PublicError, parse::FieldError};
+use wire::parse::FieldError;
+
+use crate::error::ApiError;
 
 /// The maximum size of an `Idempotency-Key`.
 pub(super) const KEY_BYTES_MAX: usize = 255;
@@ -17,7 +19,7 @@ pub(super) struct RetryHeaders {
 }
 
 impl RetryHeaders {
-    pub(super) fn from_headers(headers: &HeaderMap) -> Result<Self, PublicError> {
+    pub(super) fn from_headers(headers: &HeaderMap) -> Result<Self, ApiError> {
         let id = headers.get("idempotency-key").map(parse_idempotency_key).transpose()?;
         let count = headers.get("x-stainless-retry-count").and_then(|count| count.to_str().ok()?.parse().ok());
         Ok(Self { id, count })

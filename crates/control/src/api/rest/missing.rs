@@ -1,9 +1,10 @@
 //! Rejects Cloudflare features that Cinnabar lacks. Each error names the feature and a workaround.
 
 use serde_json::Value;
-use wire::{ErrorKind, PublicError};
+use wire::ErrorKind;
 
 use super::response::Failure;
+use crate::error::ApiError;
 
 /// The paths that wrangler requests for these features, below `/accounts/ID/`. A `*` matches a Worker's name.
 const PATHS: [(&str, &str); 13] = [
@@ -26,7 +27,7 @@ pub(super) const WORKAROUND: &str =
     "run this Worker in your own workerd, and connect it to your secrets with `cinnabar worker config`";
 
 pub(super) fn unsupported(message: String) -> Failure {
-    Failure::for_operation(crate::operations::workers::UPLOAD.name(), PublicError::new(ErrorKind::Unsupported, message))
+    Failure::for_operation(crate::operations::workers::UPLOAD.name(), ApiError::new(ErrorKind::Unsupported, message))
 }
 
 pub(super) fn reject_feature(feature: &str) -> Failure {

@@ -1,6 +1,8 @@
 //! Parses the query string of a request.
 
-use wire::{PublicError, parse::FieldError};
+use wire::parse::FieldError;
+
+use crate::error::ApiError;
 
 /// The default page size.
 const PER_PAGE: u64 = 20;
@@ -16,7 +18,7 @@ pub(super) struct Query {
 }
 
 impl Query {
-    pub(super) fn from_text(text: &str) -> Result<Self, PublicError> {
+    pub(super) fn from_text(text: &str) -> Result<Self, ApiError> {
         let pairs: Vec<(String, String)> = form_urlencoded::parse(text.as_bytes()).into_owned().collect();
         let mut query = Self { pairs, page: 1, per_page: PER_PAGE };
         query.page = query.number("page")?.unwrap_or(1).max(1);
@@ -46,7 +48,7 @@ impl Query {
     }
 
     /// Parses a boolean parameter, which defaults to false.
-    pub(super) fn flag(&self, key: &str) -> Result<bool, PublicError> {
+    pub(super) fn flag(&self, key: &str) -> Result<bool, ApiError> {
         match self.get(key) {
             None | Some("false" | "0") => Ok(false),
             Some("true" | "1") => Ok(true),
@@ -55,7 +57,7 @@ impl Query {
     }
 
     /// Parses a number, saturating at `u64::MAX`: such a page is past the end, and such a size is above all limits.
-    pub(super) fn number(&self, key: &str) -> Result<Option<u64>, PublicError> {
+    pub(super) fn number(&self, key: &str) -> Result<Option<u64>, ApiError> {
         let Some(text) = self.get(key) else { return Ok(None) };
         if !text.bytes().all(|byte| byte.is_ascii_digit()) {
             return Err(FieldError::new(key, "must be a non-negative integer").into());
@@ -63,7 +65,7 @@ impl Query {
         Ok(Some(text.parse().unwrap_or(u64::MAX)))
     }
 
-    pub(super) fn is_descending(&self) -> Result<bool, PublicError> {
+    pub(super) fn is_descending(&self) -> Result<bool, ApiError> {
         match self.get("direction") {
             None | Some("asc") => Ok(false),
             Some("desc") => Ok(true),

@@ -4,6 +4,7 @@ use crate::{
     api::{admission, call::Call, large, operation::Operation},
     cluster::scripts,
     core::Core,
+    error::ApiError,
     operations::{
         identity,
         lists::Window,
@@ -19,7 +20,7 @@ use axum::{
 };
 use runtime::listen::Peer;
 use tokio::sync::OwnedSemaphorePermit;
-use wire::{ErrorKind, PublicError, REQUEST_BYTES_MAX, v1};
+use wire::{ErrorKind, REQUEST_BYTES_MAX, v1};
 use zeroize::Zeroizing;
 
 use super::{body, headers::RetryHeaders, query::Query, response::Failure};
@@ -48,7 +49,8 @@ impl RestRequest {
         let request_id = if changes { self.retry.id } else { None };
         let call = Call { request_id, ..self.call.clone() };
 
-        operation.run(&self.core, call, message).await.map_err(|mut error| {
+        operation.run(&self.core, call, message).await.map_err(|error| {
+            let mut error = error.into_public();
             if changes && error.kind == ErrorKind::DeadlineExceeded {
                 error.message.push_str(match self.retry.id {
                     Some(_) => {
@@ -62,13 +64,9 @@ impl RestRequest {
     }
 
     /// Whether a change was already applied under this request's id.
-    pub(super) async fn is_remembered(&self) -> Result<bool, PublicError> {
+    pub(super) async fn is_remembered(&self) -> Result<bool, ApiError> {
         let Some(id) = self.retry.id else { return Ok(false) };
-        self.core
-            .read(&self.call, |state, caller| {
-                Ok(state.request(caller.owner(), id).map_err(crate::error::corrupt)?.is_some())
-            })
-            .await
+        self.core.read(&self.call, |state, caller| Ok(state.request(caller.owner(), id)?.is_some())).await
     }
 
     /// Some clients send a retry count instead of a request id. For a change that must not be applied twice, this
@@ -110,7 +108,7 @@ impl RestRequest {
     }
 
     /// Returns the page and sort order that the query selects.
-    pub(super) fn window(&self) -> Result<Window, PublicError> {
+    pub(super) fn window(&self) -> Result<Window, ApiError> {
         let Query { page, per_page, .. } = self.query;
         let descending = self.query.is_descending()?;
         let order = self.query.get("order").unwrap_or_default().to_owned();
@@ -182,7 +180,7 @@ impl RestRequest {
         let label = call.origin.request.clone();
         let operation =
             if parts.uri.path().ends_with("/user/tokens/verify") { identity::VERIFY_TOKEN.name() } else { "" };
-        let labelled = |error: PublicError| Failure::for_operation(operation, error.with_request_id(label.clone()));
+        let labelled = |error: ApiError| Failure::for_operation(operation, error.with_request_id(label.clone()));
 
         // Reject unauthenticated clients before parsing anything else.
         admission::check_caller(core, &call, &parts.extensions).map_err(labelled)?;

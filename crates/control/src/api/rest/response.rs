@@ -14,13 +14,13 @@ use utoipa::{
         schema::{ObjectBuilder, Schema, Type},
     },
 };
-use wire::{PublicError, v1};
+use wire::v1;
 
 use super::{
     codes::{self, ErrorEntry},
     query::Query,
 };
-use crate::operations::lists::CountedPage;
+use crate::{error::ApiError, operations::lists::CountedPage};
 
 /// This header names the position at which a change was made: see `docs/reference/rest.md`.
 const RECEIPT_HEADER: &str = "cinnabar-receipt";
@@ -153,12 +153,12 @@ impl<T: Serialize> IntoResponse for RestResponse<T> {
 /// An error response.
 #[derive(Debug)]
 pub(super) struct Failure {
-    error: PublicError,
+    error: ApiError,
     row: codes::RestCode,
 }
 
 impl Failure {
-    pub(super) const fn new(error: PublicError, row: codes::RestCode) -> Self {
+    pub(super) const fn new(error: ApiError, row: codes::RestCode) -> Self {
         Self { error, row }
     }
 
@@ -171,12 +171,12 @@ impl Failure {
         let message = format!(
             "{method} is not supported on this path: docs/reference/permissions.md#rest-routes lists the methods"
         );
-        Self::new(PublicError::new(wire::ErrorKind::InvalidArgument, message), codes::no_method())
+        Self::new(ApiError::new(wire::ErrorKind::InvalidArgument, message), codes::no_method())
     }
 
     /// No route has this path.
     pub(super) fn no_route(path: &str) -> Self {
-        let error = PublicError::new(
+        let error = ApiError::new(
             wire::ErrorKind::NotFound,
             format!("no route {path}: the paths are in docs/reference/permissions.md#rest-routes"),
         );
@@ -184,22 +184,22 @@ impl Failure {
     }
 
     /// Looks up how an error of `operation` is reported.
-    pub(super) fn for_operation(operation: &str, error: impl Into<PublicError>) -> Self {
+    pub(super) fn for_operation(operation: &str, error: impl Into<ApiError>) -> Self {
         let error = error.into();
         let row = codes::classify_error(operation, &error);
         Self::new(error, row)
     }
 }
 
-impl From<PublicError> for Failure {
-    fn from(error: PublicError) -> Self {
+impl From<ApiError> for Failure {
+    fn from(error: ApiError) -> Self {
         Self::for_operation("", error)
     }
 }
 
 impl From<wire::parse::FieldError> for Failure {
     fn from(error: wire::parse::FieldError) -> Self {
-        PublicError::from(error).into()
+        ApiError::from(error).into()
     }
 }
 

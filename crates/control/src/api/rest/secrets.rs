@@ -4,7 +4,6 @@ use axum::http::StatusCode;
 use serde::{Deserialize, Deserializer};
 use utoipa::ToSchema;
 use wire::{
-    PublicError,
     parse::{FieldError, SCOPES_NONE, SCOPES_OF_STORE},
     v1,
 };
@@ -18,7 +17,10 @@ use super::{
     response::{Envelope, Failure, Nothing, RestResponse},
     stores::InKind,
 };
-use crate::operations::{self, lists, retries::Effect};
+use crate::{
+    error::ApiError,
+    operations::{self, lists, retries::Effect},
+};
 
 /// A secret's value, as text. It is wiped on drop and cannot be printed.
 struct PlaintextValue(Zeroizing<String>);
@@ -188,7 +190,7 @@ pub(super) async fn create(mut request: RestRequest) -> Result<RestResponse<InKi
 }
 
 /// Parses the secrets to create. The flag is true if the body is a list.
-pub(super) fn read_new_secrets(body: &[u8]) -> Result<(bool, Vec<NewSecret>), PublicError> {
+pub(super) fn read_new_secrets(body: &[u8]) -> Result<(bool, Vec<NewSecret>), ApiError> {
     let is_list = body::is_list(body);
     Ok((is_list, if is_list { body::list(body)? } else { vec![body::json(body)?] }))
 }

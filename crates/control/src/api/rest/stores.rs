@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
-use wire::{PublicError, v1};
+use wire::v1;
 
 use super::{
     body,
@@ -10,7 +10,10 @@ use super::{
     request::RestRequest,
     response::{Envelope, Failure, Nothing, RestResponse},
 };
-use crate::operations::{self, lists, retries::Effect};
+use crate::{
+    error::ApiError,
+    operations::{self, lists, retries::Effect},
+};
 
 /// A new store.
 #[derive(Deserialize, ToSchema)]
@@ -78,7 +81,7 @@ pub(super) async fn create(mut request: RestRequest) -> Result<RestResponse<InKi
 }
 
 /// Parses the store to create. The flag is true if the body is a list.
-pub(super) fn read_new_store(body: &[u8]) -> Result<(bool, NewStore), PublicError> {
+pub(super) fn read_new_store(body: &[u8]) -> Result<(bool, NewStore), ApiError> {
     if !body::is_list(body) {
         return Ok((false, body::json(body)?));
     }

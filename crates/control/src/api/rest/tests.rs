@@ -1,7 +1,10 @@
 use serde_json::json;
 
 use super::*;
-use crate::api::rest::{query::Query, response::Failure};
+use crate::{
+    api::rest::{query::Query, response::Failure},
+    error::ApiError,
+};
 
 #[test]
 fn openapi_json_matches_served_description() {
@@ -92,15 +95,14 @@ fn invalid_body_error_names_field_without_quoting_content() {
         (r#"[{"name":"A","value":"s3cret"},]"#, "it is not valid JSON"),
         (r#"[{"name":"A","value":"s3cret"}] s3cret"#, "it is not valid JSON"),
     ] {
-        let message = secrets::read_new_secrets(text.as_bytes()).map(drop).unwrap_err().message;
+        let message = secrets::read_new_secrets(text.as_bytes()).map(drop).unwrap_err().into_public().message;
         assert!(message.contains(expected) && !message.contains("s3cret"), "{text}: {message}");
     }
 }
 
 #[tokio::test]
 async fn error_response_headers_match_retryability() {
-    let kinds =
-        wire::ErrorKind::all().map(|kind| (kind, Failure::from(wire::PublicError::new(kind, "text")).into_response()));
+    let kinds = wire::ErrorKind::all().map(|kind| (kind, Failure::from(ApiError::new(kind, "text")).into_response()));
 
     for (kind, response) in kinds {
         let status = response.status().as_u16();

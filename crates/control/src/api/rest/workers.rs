@@ -19,7 +19,7 @@ use utoipa::{
     openapi::{ObjectBuilder, RefOr, Schema, schema::SchemaType},
 };
 use utoipa_axum::{router::OpenApiRouter, routes};
-use wire::{ErrorKind, PublicError, parse::FieldError, v1};
+use wire::{ErrorKind, parse::FieldError, v1};
 
 use self::bindings::render_bindings;
 use super::{
@@ -28,7 +28,7 @@ use super::{
     request::RestRequest,
     response::{Envelope, Failure, Nothing, RestResponse},
 };
-use crate::{core::Core, operations::workers};
+use crate::{core::Core, error::ApiError, operations::workers};
 
 /// Holds any JSON that Cloudflare's clients expect.
 #[derive(Serialize)]
@@ -247,7 +247,7 @@ async fn show_version(request: RestRequest) -> JsonResult {
     let id = request.param("version").replace('-', "");
     let found = read_versions(&request).await?.into_iter().find(|version| version.id == id);
     let found = found.ok_or_else(|| {
-        let error = PublicError::new(
+        let error = ApiError::new(
             ErrorKind::NotFound,
             "this Worker has no such version: `wrangler versions list` shows the retained versions",
         );

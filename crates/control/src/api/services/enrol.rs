@@ -7,7 +7,6 @@ use runtime::listen::Peer;
 use seal::JoinToken;
 use tonic::{Request, Response, Status, async_trait};
 use wire::{
-    PublicError,
     internal::{
         BecomeMemberReply, BecomeMemberRequest, DescribeJoinReply, DescribeJoinRequest, EnrolledRole, JoinReply,
         JoinRequest, LeaveReply, LeaveRequest, RecoverReply, RecoverRequest, RegisterKeysReply, RegisterKeysRequest,
@@ -28,11 +27,12 @@ use crate::{
         terms::{Proof, no_token},
     },
     core::Core,
+    error::ApiError,
 };
 
 static JOIN: Operation<JoinRequest, JoinReply> = Operation::repeatable_change("enrol.join", Need::OwnProof, &join);
 
-async fn join(core: Arc<Core>, call: Call, mut message: JoinRequest) -> Result<JoinReply, PublicError> {
+async fn join(core: Arc<Core>, call: Call, mut message: JoinRequest) -> Result<JoinReply, ApiError> {
     let proof = match message.pod_token.trim() {
         "" => JoinToken::hash_of_secret(&message.token).map(Proof::from_join_token),
         _ if message.role() != EnrolledRole::Edge => {
@@ -61,7 +61,7 @@ fn is_usable(core: &Core, token: [u8; 32]) -> bool {
 static DESCRIBE: Operation<DescribeJoinRequest, DescribeJoinReply> =
     Operation::read("enrol.describe", Need::OwnProof, &describe);
 
-async fn describe(core: Arc<Core>, call: Call, message: DescribeJoinRequest) -> Result<DescribeJoinReply, PublicError> {
+async fn describe(core: Arc<Core>, call: Call, message: DescribeJoinRequest) -> Result<DescribeJoinReply, ApiError> {
     let token = JoinToken::hash_of_secret(&message.token);
     let visitors = &core.enrolment.visitors;
     let now = core.clock.monotonic();
@@ -80,14 +80,14 @@ async fn become_member(
     core: Arc<Core>,
     call: Call,
     (peer, message): (Option<Peer>, BecomeMemberRequest),
-) -> Result<BecomeMemberReply, PublicError> {
+) -> Result<BecomeMemberReply, ApiError> {
     enrol::voting::admit(&core, &call, peer.as_ref(), message).await.map(|()| BecomeMemberReply {})
 }
 
 static RECOVER: Operation<RecoverRequest, RecoverReply> =
     Operation::repeatable_change("enrol.recover", Need::OwnProof, &recover);
 
-async fn recover(core: Arc<Core>, call: Call, message: RecoverRequest) -> Result<RecoverReply, PublicError> {
+async fn recover(core: Arc<Core>, call: Call, message: RecoverRequest) -> Result<RecoverReply, ApiError> {
     let _permit = core.enrolment.visitors.enter(call.address, core.clock.monotonic())?;
     enrol::recover::recover(&core, &call, message).await
 }
@@ -99,7 +99,7 @@ async fn renew(
     core: Arc<Core>,
     call: Call,
     (peer, message): (Option<Peer>, RenewRequest),
-) -> Result<RenewReply, PublicError> {
+) -> Result<RenewReply, ApiError> {
     enrol::renew::renew(&core, &call, peer.as_ref(), message).await
 }
 
@@ -110,13 +110,13 @@ async fn register_keys(
     core: Arc<Core>,
     call: Call,
     (peer, message): (Option<Peer>, RegisterKeysRequest),
-) -> Result<RegisterKeysReply, PublicError> {
+) -> Result<RegisterKeysReply, ApiError> {
     enrol::node_keys::register(&core, &call, peer.as_ref(), &message.envelope_key).await.map(|()| RegisterKeysReply {})
 }
 
 static LEAVE: Operation<Option<Peer>, LeaveReply> = Operation::repeatable_change("enrol.leave", Need::OwnProof, &leave);
 
-async fn leave(core: Arc<Core>, call: Call, peer: Option<Peer>) -> Result<LeaveReply, PublicError> {
+async fn leave(core: Arc<Core>, call: Call, peer: Option<Peer>) -> Result<LeaveReply, ApiError> {
     enrol::leave::leave(&core, &call, peer.as_ref()).await
 }
 

@@ -16,13 +16,14 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming, async_trait};
 use types::{NodeId, UnixMillis};
 use wire::{
-    ErrorKind, PublicError,
+    ErrorKind,
     internal::{RefusedKind, SubscribeDown, SubscribeUp, feed_server::Feed},
 };
 
 use super::Services;
 use crate::{
     api::admission::check_open, cluster::peers::GrpcReceiver, cluster::subscribers::identify_subscriber, core::Core,
+    error::ApiError,
 };
 
 /// A subscriber must send its first message within this time.
@@ -58,7 +59,7 @@ async fn serve_connection(core: Arc<Core>, connection: TlsConnection) {
                 ErrorKind::Denied => RefusedKind::NotRegistered,
                 _ => RefusedKind::Unavailable,
             };
-            server.reject(kind, error.message).await;
+            server.reject(kind, error.into_public().message).await;
         }
     }
 }
@@ -90,7 +91,7 @@ impl Feed for Services {
 }
 
 /// Authenticates a subscriber. Returns its session and its certificate's expiry time.
-async fn admit(core: &Arc<Core>, peer: Option<&Peer>) -> Result<(Session, UnixMillis), PublicError> {
+async fn admit(core: &Arc<Core>, peer: Option<&Peer>) -> Result<(Session, UnixMillis), ApiError> {
     check_open(core)?;
     let (node, key, expires) = identify_subscriber(core, peer).await?;
     core.standings.record_certificate(node, Some(expires));

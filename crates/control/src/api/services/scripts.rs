@@ -4,19 +4,19 @@ use state::record::NodeRole;
 use tonic::{Request, Response, Status, async_trait};
 use types::Hash;
 use wire::{
-    ErrorKind, PublicError,
+    ErrorKind,
     internal::{FetchScriptRequest, ScriptFile, ScriptKept, scripts_server::Scripts},
 };
 
 use super::Services;
-use crate::api::admission::CallingNode;
+use crate::{api::admission::CallingNode, error::ApiError};
 
 #[async_trait]
 impl Scripts for Services {
     async fn fetch(&self, request: Request<FetchScriptRequest>) -> Result<Response<ScriptFile>, Status> {
         let is_control = CallingNode::from_request(&request)?.role == NodeRole::Control;
         let hash = <[u8; 32]>::try_from(&request.get_ref().hash[..]).map(Hash::from_bytes);
-        let hash = hash.map_err(|_| PublicError::new(ErrorKind::InvalidArgument, "the hash must be 32 bytes long"))?;
+        let hash = hash.map_err(|_| ApiError::new(ErrorKind::InvalidArgument, "the hash must be 32 bytes long"))?;
 
         // A control node queries each peer itself, so it gets only local files. That prevents request loops.
         let content = if is_control { self.0.scripts.read_local(hash).await? } else { self.0.script(hash).await? };
@@ -25,7 +25,7 @@ impl Scripts for Services {
 
     async fn keep(&self, request: Request<ScriptFile>) -> Result<Response<ScriptKept>, Status> {
         if CallingNode::from_request(&request)?.role != NodeRole::Control {
-            return Err(PublicError::new(ErrorKind::Denied, "only control nodes may replicate scripts").into());
+            return Err(ApiError::new(ErrorKind::Denied, "only control nodes may replicate scripts").into());
         }
         self.0.scripts.store(request.into_inner().content).await?;
         Ok(Response::new(ScriptKept {}))

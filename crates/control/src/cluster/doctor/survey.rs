@@ -8,14 +8,14 @@ use runtime::tls::Validity;
 use state::{Feature, State, record::NodeRole};
 use types::{FeatureLevel, IssuerName, NodeId, Position, UnixMillis};
 use wire::{
-    PublicError,
     internal::{KeeperReport, NodeCondition, SetupReport},
     v1,
 };
 
 use super::memory::{FetchFailure, Progress, Scan};
 use crate::{
-    cluster::progress::STALLED_AFTER, core::Core, error::corrupt, keys::keepers::find_replacement_step, node::snapshots,
+    cluster::progress::STALLED_AFTER, core::Core, error::ApiError, keys::keepers::find_replacement_step,
+    node::snapshots,
 };
 
 #[derive(Default)]
@@ -123,7 +123,7 @@ impl Core {
     }
 }
 
-pub(super) fn take(core: &Core, state: &State, leader: Option<NodeId>) -> Result<Survey, PublicError> {
+pub(super) fn take(core: &Core, state: &State, leader: Option<NodeId>) -> Result<Survey, ApiError> {
     let surveyor = Surveyor {
         core,
         now: core.now(),
@@ -136,7 +136,7 @@ pub(super) fn take(core: &Core, state: &State, leader: Option<NodeId>) -> Result
 
     let mut nodes = Vec::new();
     for node in state.each_node() {
-        let (id, record) = node.map_err(corrupt)?;
+        let (id, record) = node?;
         if record.revoked.is_some() {
             continue;
         }
@@ -152,15 +152,14 @@ pub(super) fn take(core: &Core, state: &State, leader: Option<NodeId>) -> Result
         }
 
         node.certificate_begins_in = UnixMillis::new(node.machine.certificate_begins_ms).since(surveyor.now);
-        node.replacement = find_replacement_step(state, id, &record, node.keepers.as_deref()).map_err(corrupt)?;
-        node.old_key_seen_ago =
-            state.replaced_keys(id).map_err(corrupt)?.and_then(|keys| Some(surveyor.now.since(keys.old_key_seen?)));
+        node.replacement = find_replacement_step(state, id, &record, node.keepers.as_deref())?;
+        node.old_key_seen_ago = state.replaced_keys(id)?.and_then(|keys| Some(surveyor.now.since(keys.old_key_seen?)));
         nodes.push(node);
     }
 
     let scan = core.doctor.scan();
     let name = |node: NodeId| core.name_nodes([node]).concat();
-    let level = state.feature_level().map_err(corrupt)?;
+    let level = state.feature_level()?;
     let backup = snapshots::describe(core, state)?;
     // Below this feature level, a node knows only of its own backups. Scheduled backups run on the leader.
     let has_backup_status = Feature::BackupTracking.is_enabled_at(level) || leader == Some(core.node);
@@ -168,12 +167,12 @@ pub(super) fn take(core: &Core, state: &State, leader: Option<NodeId>) -> Result
     let mut failing_issuers = Vec::new();
     for (issuer, FetchFailure { modified, reason }) in core.doctor.fetch_failures() {
         // Ignore the failure if the issuer has since been replaced or deleted.
-        if state.issuer(&issuer).map_err(corrupt)?.is_some_and(|record| record.modified == modified) {
+        if state.issuer(&issuer)?.is_some_and(|record| record.modified == modified) {
             failing_issuers.push((issuer, reason));
         }
     }
 
-    let authority = state.authority().map_err(corrupt)?.and_then(|authority| Validity::read(&authority.certificate));
+    let authority = state.authority()?.and_then(|authority| Validity::read(&authority.certificate));
     Ok(Survey {
         authority_expires_in: authority.map(|validity| validity.not_after.since(surveyor.now)),
         failing_issuers,
@@ -196,7 +195,7 @@ pub(super) fn take(core: &Core, state: &State, leader: Option<NodeId>) -> Result
             .collect(),
         level,
         certificate_lifetime: core.enrolment.lifetime,
-        is_authority_exposed: state.trust().map_err(corrupt)?.is_some_and(|trust| trust.exposed.is_some()),
+        is_authority_exposed: state.trust()?.is_some_and(|trust| trust.exposed.is_some()),
         exposed: scan.exposed.iter().map(|(node, count)| (*node, name(*node), *count)).collect(),
         scan,
     })

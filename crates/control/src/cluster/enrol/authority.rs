@@ -10,11 +10,11 @@ use state::{
     record::{AuthorityRecord, EnvelopeRecord, NodeRole, TrustRecord},
 };
 use types::NodeId;
-use wire::{ErrorKind, PublicError, reason};
+use wire::{ErrorKind, reason};
 
 use crate::{
     core::Core,
-    error::{corrupt, unexpected},
+    error::{ApiError, unexpected},
     keys,
 };
 
@@ -22,9 +22,9 @@ use crate::{
 const DEVELOPMENT_CA_PREFIX: &str = "cinnabar development CA ";
 
 /// Returns the CA's record and its decrypted private key.
-fn open(core: &Core, state: &State) -> Result<(AuthorityRecord, Plaintext), PublicError> {
-    let unavailable = |message: &str| PublicError::new(ErrorKind::Unavailable, message);
-    let record = state.authority().map_err(corrupt)?.ok_or_else(|| unavailable("the cluster has no CA yet"))?;
+fn open(core: &Core, state: &State) -> Result<(AuthorityRecord, Plaintext), ApiError> {
+    let unavailable = |message: &str| ApiError::new(ErrorKind::Unavailable, message);
+    let record = state.authority()?.ok_or_else(|| unavailable("the cluster has no CA yet"))?;
     let envelope = record.envelope(EnvelopeHolder::Node(core.node));
     let envelope =
         envelope.ok_or_else(|| unavailable("this control node may not issue certificates: try another node"))?;
@@ -38,13 +38,13 @@ fn open(core: &Core, state: &State) -> Result<(AuthorityRecord, Plaintext), Publ
 }
 
 /// Opens the CA for one certificate. Drop the result afterwards, so that the key does not stay in memory.
-fn open_issuer(core: &Core, state: &State) -> Result<Issuer, PublicError> {
+fn open_issuer(core: &Core, state: &State) -> Result<Issuer, ApiError> {
     let (record, pkcs8) = open(core, state)?;
     Issuer::open(&record.certificate, pkcs8.expose()).map_err(not_issued)
 }
 
-pub(crate) fn issuing_number(state: &State) -> Result<u32, PublicError> {
-    Ok(state.trust().map_err(corrupt)?.map_or(1, |trust| trust.issuing))
+pub(crate) fn issuing_number(state: &State) -> Result<u32, ApiError> {
+    Ok(state.trust()?.map_or(1, |trust| trust.issuing))
 }
 
 /// Seals the CA's key for another control node.
@@ -53,19 +53,19 @@ pub(super) fn share_key(
     state: &State,
     node: NodeId,
     key: &NodePublicKey,
-) -> Result<AuthorityShare, PublicError> {
+) -> Result<AuthorityShare, ApiError> {
     let (_, pkcs8) = open(core, state)?;
     let bytes = seal_authority(&*core.entropy, core.cluster, node, key, pkcs8.expose()).map_err(not_issued)?;
     Ok(AuthorityShare { number: issuing_number(state)?, envelope: EnvelopeRecord { bytes } })
 }
 
 /// Creates the CA that replaces the current one. The command is valid only for `state`.
-pub(super) fn make_successor(core: &Core, state: &State, terms: Terms) -> Result<RotateAuthority, PublicError> {
+pub(super) fn make_successor(core: &Core, state: &State, terms: Terms) -> Result<RotateAuthority, ApiError> {
     let (record, pkcs8) = open(core, state)?;
     let current = Issuer::open(&record.certificate, pkcs8.expose()).map_err(not_issued)?;
     if current.name().starts_with(DEVELOPMENT_CA_PREFIX) {
         let message = "this CA was created by an older development cluster and cannot be rotated";
-        return Err(PublicError::new(ErrorKind::Precondition, message).with_reason(reason::DEVELOPMENT_AUTHORITY));
+        return Err(ApiError::new(ErrorKind::Precondition, message).with_reason(reason::DEVELOPMENT_AUTHORITY));
     }
 
     let number = issuing_number(state)?.checked_add(1).ok_or_else(unexpected)?;
@@ -77,7 +77,7 @@ pub(super) fn make_successor(core: &Core, state: &State, terms: Terms) -> Result
 
     // The recovery key receives the new CA's key only if it held the current one.
     let mut envelopes = Vec::new();
-    for (recipient, key) in keys::recipients::list_first(state, &types::KeyDomain::global(), 0).map_err(corrupt)? {
+    for (recipient, key) in keys::recipients::list_first(state, &types::KeyDomain::global(), 0)? {
         if recipient != seal::Recipient::Recovery || record.envelope(EnvelopeHolder::Recovery).is_some() {
             let bytes =
                 seal_authority(&*core.entropy, core.cluster, recipient, &key, pkcs8.expose()).map_err(not_issued)?;
@@ -118,7 +118,7 @@ pub(super) fn certify(
     public_key: &[u8],
     endorsements: Endorsements,
     names: &[String],
-) -> Result<Issued, PublicError> {
+) -> Result<Issued, ApiError> {
     let issuer = open_issuer(core, state)?;
     let identity = PeerIdentity::Node { cluster: core.cluster, node };
     let validity = Validity::lease(core.now(), core.enrolment.lifetime);
@@ -130,8 +130,7 @@ pub(super) fn certify(
 
     // The serving certificate outlasts the node certificate by the time that an edge may stay offline.
     let offline_max = state
-        .settings()
-        .map_err(corrupt)?
+        .settings()?
         .and_then(|settings| settings.edge_offline_max_ms)
         .map_or(Duration::MAX, Duration::from_millis);
     let not_after =
@@ -141,7 +140,7 @@ pub(super) fn certify(
     tracing::info!(%node, not_after = validity.not_after.get(), "issued a certificate");
     metrics::counter!("cinnabar_control_certificates_issued_total").increment(1);
 
-    let trust = state.trust().map_err(corrupt)?;
+    let trust = state.trust()?;
     let crossed = trust.iter().flat_map(TrustRecord::crossed).map(bytes::Bytes::copy_from_slice);
     let own = bytes::Bytes::copy_from_slice(issuer.certificate());
     Ok(Issued { chain: std::iter::once(leaf.into()).chain(crossed).chain([own]).collect(), serving: serving.into() })
@@ -155,7 +154,7 @@ const fn certified_role(role: NodeRole) -> CertifiedRole {
     }
 }
 
-fn not_issued(error: impl std::error::Error + 'static) -> PublicError {
+fn not_issued(error: impl std::error::Error + 'static) -> ApiError {
     tracing::error!(error = &error as &dyn std::error::Error, "cannot issue a certificate");
-    PublicError::new(ErrorKind::Internal, "cannot issue a certificate; see this node's log")
+    ApiError::new(ErrorKind::Internal, "cannot issue a certificate; see this node's log")
 }

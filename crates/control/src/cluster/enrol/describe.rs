@@ -2,15 +2,15 @@
 //! settings returned by `Describe`.
 
 use state::{Feature, State, record::NodeRole};
-use wire::{PublicError, internal::DescribeJoinReply};
+use wire::internal::DescribeJoinReply;
 
 use super::{join::role_name, terms::no_token};
-use crate::{core::Core, error::corrupt, keys};
+use crate::{core::Core, error::ApiError, keys};
 
 /// Returns the `@role@address…` suffix of a join token. It is empty below feature level 9, because the new node may run
 /// a release that cannot parse it.
-pub(crate) fn format_hints(core: &Core, state: &State, role: NodeRole) -> Result<String, PublicError> {
-    if !state.supports(Feature::JoinHints).map_err(corrupt)? {
+pub(crate) fn format_hints(core: &Core, state: &State, role: NodeRole) -> Result<String, ApiError> {
+    if !state.supports(Feature::JoinHints)? {
         return Ok(String::new());
     }
 
@@ -20,13 +20,10 @@ pub(crate) fn format_hints(core: &Core, state: &State, role: NodeRole) -> Result
     Ok(voters.iter().fold(format!("@{}", role_name(role)), |hints, (_, address)| format!("{hints}@{address}")))
 }
 
-pub(crate) async fn describe(core: &Core, token: [u8; 32]) -> Result<DescribeJoinReply, PublicError> {
+pub(crate) async fn describe(core: &Core, token: [u8; 32]) -> Result<DescribeJoinReply, ApiError> {
     let state = core.newest_state().await?;
-    let token = state
-        .join_token(token)
-        .map_err(corrupt)?
-        .filter(|token| token.is_usable(keys::now(core, &state)))
-        .ok_or_else(no_token)?;
+    let token =
+        state.join_token(token)?.filter(|token| token.is_usable(keys::now(core, &state))).ok_or_else(no_token)?;
 
     Ok(DescribeJoinReply {
         name: token.name.map(|name| name.to_string()).unwrap_or_default(),

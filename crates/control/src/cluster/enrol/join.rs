@@ -9,7 +9,7 @@ use state::{
 };
 use types::{FeatureLevel, NodeId, NodeName};
 use wire::{
-    ErrorKind, PublicError,
+    ErrorKind,
     internal::{EnrolledRole, JoinReply, JoinRequest},
     parse::{self, FieldError},
 };
@@ -23,7 +23,7 @@ use super::{
 use crate::{
     api::call::Call,
     core::Core,
-    error::{corrupt, not_sealed, unexpected},
+    error::{ApiError, not_sealed, unexpected},
     keys,
 };
 
@@ -50,12 +50,7 @@ struct JoiningNode {
 }
 
 /// Admits a node that presents a valid proof. A retry by an admitted node gets the response again.
-pub(crate) async fn join(
-    core: &Core,
-    call: &Call,
-    proof: &Proof,
-    message: JoinRequest,
-) -> Result<JoinReply, PublicError> {
+pub(crate) async fn join(core: &Core, call: &Call, proof: &Proof, message: JoinRequest) -> Result<JoinReply, ApiError> {
     let joining = JoiningNode::read(message)?;
 
     for _ in 0..ATTEMPTS_MAX {
@@ -98,18 +93,18 @@ pub(crate) async fn join(
         }
     }
 
-    Err(PublicError::new(ErrorKind::Busy, "too many nodes are joining concurrently: try again"))
+    Err(ApiError::new(ErrorKind::Busy, "too many nodes are joining concurrently: try again"))
 }
 
 /// Builds the error, with advice, for a node whose name or key is already registered.
-fn explain_conflict(state: &State, name: &NodeName, role: NodeRole) -> Result<PublicError, PublicError> {
-    if state.member_named(name).map_err(corrupt)?.is_none() {
+fn explain_conflict(state: &State, name: &NodeName, role: NodeRole) -> Result<ApiError, ApiError> {
+    if state.member_named(name)?.is_none() {
         let message =
             "this node's key was registered before and cannot be reused: empty its data directory and restart it";
-        return Ok(PublicError::new(ErrorKind::AlreadyExists, message));
+        return Ok(ApiError::new(ErrorKind::AlreadyExists, message));
     }
 
-    let can_be_removed = role != NodeRole::Control && state.supports(Feature::NodeRemoval).map_err(corrupt)?;
+    let can_be_removed = role != NodeRole::Control && state.supports(Feature::NodeRemoval)?;
     let step = if can_be_removed {
         format!("`cinnabar node remove {name}`, and restart this node")
     } else {
@@ -126,11 +121,11 @@ fn explain_conflict(state: &State, name: &NodeName, role: NodeRole) -> Result<Pu
         "a node named {name} is already registered. If this node replaces it, run {step}. Otherwise give this \
          node another name (`--name` or `node.name`)"
     );
-    Ok(PublicError::new(ErrorKind::AlreadyExists, message))
+    Ok(ApiError::new(ErrorKind::AlreadyExists, message))
 }
 
 impl JoiningNode {
-    fn read(message: JoinRequest) -> Result<Self, PublicError> {
+    fn read(message: JoinRequest) -> Result<Self, ApiError> {
         let role = match message.role() {
             EnrolledRole::Control => Some(NodeRole::Control),
             EnrolledRole::Edge => Some(NodeRole::Edge),
@@ -172,9 +167,9 @@ impl JoiningNode {
 }
 
 /// Rejects a token whose role differs from the server's. Otherwise a node that cannot start would consume the token.
-fn check_role(terms: &JoinTerms, joining: &JoiningNode) -> Result<(), PublicError> {
+fn check_role(terms: &JoinTerms, joining: &JoiningNode) -> Result<(), ApiError> {
     match joining.role {
-        Some(role) if role != terms.role => Err(PublicError::new(
+        Some(role) if role != terms.role => Err(ApiError::new(
             ErrorKind::InvalidArgument,
             format!(
                 "the join token is for the role `{}`, but this server has the role `{wanted}`. Create another \
@@ -194,20 +189,19 @@ fn plan_enrolment(
     token: [u8; 32],
     terms: &JoinTerms,
     joining: &JoiningNode,
-) -> Result<EnrolNode, PublicError> {
-    let cluster_level =
-        state.settings().map_err(corrupt)?.map_or(FeatureLevel::new(1), |settings| settings.feature_level);
+) -> Result<EnrolNode, ApiError> {
+    let cluster_level = state.settings()?.map_or(FeatureLevel::new(1), |settings| settings.feature_level);
     if joining.feature_level < cluster_level {
         let message = format!(
             "the cluster is at feature level {cluster_level}, but this node supports only {}: upgrade it, then \
              join again",
             joining.feature_level
         );
-        return Err(PublicError::new(ErrorKind::Level, message));
+        return Err(ApiError::new(ErrorKind::Level, message));
     }
 
     let id = next_id(state)?;
-    let missing = |field: &str, what: &str| PublicError::from(FieldError::new(field, format!("is missing: {what}")));
+    let missing = |field: &str, what: &str| ApiError::from(FieldError::new(field, format!("is missing: {what}")));
     let envelope_key = match terms.role {
         NodeRole::Relay => None,
         _ => Some(
@@ -270,17 +264,17 @@ fn seal_envelopes(
     domains: &DomainSet,
     node: NodeId,
     key: &NodePublicKey,
-) -> Result<Vec<NodeEnvelope>, PublicError> {
+) -> Result<Vec<NodeEnvelope>, ApiError> {
     keys::refresh_ring(core, state);
 
     let mut envelopes = Vec::new();
-    for epoch in keys::all_epochs(state).map_err(corrupt)? {
+    for epoch in keys::all_epochs(state)? {
         if epoch.state == KekState::Destroyed || !domains.contains(&epoch.domain) {
             continue;
         }
         if !core.ring.has_epoch(&epoch.domain, epoch.n) {
             if epoch.state == KekState::Active {
-                return Err(PublicError::new(
+                return Err(ApiError::new(
                     ErrorKind::Locked,
                     "this control node is locked and cannot provide the keys: join through another one",
                 ));
@@ -294,9 +288,9 @@ fn seal_envelopes(
     Ok(envelopes)
 }
 
-fn build_reply(core: &Core, state: &State, node: NodeId, joining: &JoiningNode) -> Result<JoinReply, PublicError> {
-    let record = state.node(node).map_err(corrupt)?.ok_or_else(unexpected)?;
-    let first = state.first_signer_set().map_err(corrupt)?.ok_or_else(unexpected)?;
+fn build_reply(core: &Core, state: &State, node: NodeId, joining: &JoiningNode) -> Result<JoinReply, ApiError> {
+    let record = state.node(node)?.ok_or_else(unexpected)?;
+    let first = state.first_signer_set()?.ok_or_else(unexpected)?;
 
     let mut names = Vec::new();
     if record.role == NodeRole::Control

@@ -6,35 +6,32 @@ use std::time::Duration;
 use runtime::listen::Peer;
 use state::{CommandBody, Feature, Principal, State, record::NodeRole};
 use types::NodeName;
-use wire::{ErrorKind, PublicError, internal::LeaveReply};
+use wire::{ErrorKind, internal::LeaveReply};
 
 use super::terms::{JoinTerms, Proof};
-use crate::{api::call::Call, core::Core, error::corrupt};
+use crate::{api::call::Call, core::Core, error::ApiError};
 
 /// An edge that was seen within this time may just be restarting.
 const SILENCE_MIN: Duration = Duration::from_secs(60);
 
-pub(crate) async fn leave(core: &Core, call: &Call, peer: Option<&Peer>) -> Result<LeaveReply, PublicError> {
+pub(crate) async fn leave(core: &Core, call: &Call, peer: Option<&Peer>) -> Result<LeaveReply, ApiError> {
     // The handshake has proved the key, even if the certificate has expired.
     let Some((node, certificate)) = core.certified_node(peer) else {
-        return Err(PublicError::new(
+        return Err(ApiError::new(
             ErrorKind::Unauthenticated,
             "only nodes can leave: connect with a node certificate (an expired one is accepted)",
         ));
     };
 
     let find_own_record = |state: &State| {
-        let record = state.node_even_former(node).map_err(corrupt)?;
-        Ok::<_, PublicError>(record.filter(|record| certificate.continues(&record.public_key)))
+        let record = state.node_even_former(node)?;
+        Ok::<_, ApiError>(record.filter(|record| certificate.continues(&record.public_key)))
     };
     let is_known = find_own_record(&core.consensus.local_state())?.is_some();
     core.enrolment.renewals.enter(is_known.then_some(node), core.clock.monotonic())?;
 
     let Some(record) = find_own_record(&core.newest_state().await?)? else {
-        return Err(PublicError::new(
-            ErrorKind::Denied,
-            "no node is registered with this certificate's node id and key",
-        ));
+        return Err(ApiError::new(ErrorKind::Denied, "no node is registered with this certificate's node id and key"));
     };
     if record.revoked.is_none() {
         core.propose(call, Principal::Node { node: core.node }, CommandBody::LeaveCluster { node }).await?;
@@ -52,16 +49,14 @@ pub(super) async fn remove_predecessor(
     proof: &Proof,
     terms: &JoinTerms,
     name: &NodeName,
-) -> Result<(), PublicError> {
-    let Some((node, record)) = state.member_named(name).map_err(corrupt)? else { return Ok(()) };
+) -> Result<(), ApiError> {
+    let Some((node, record)) = state.member_named(name)? else { return Ok(()) };
 
     // Labels are ignored for a pod: rules assign none, so an operator has added them. A pod's token can claim only the
     // name of its own machine.
-    let matches_terms = (proof.is_of_pod() || record.labels == terms.labels)
-        && state.domains_of_node(node).map_err(corrupt)? == terms.domains;
-    if (terms.role, record.role) != (NodeRole::Edge, NodeRole::Edge)
-        || !state.supports(Feature::NodeRemoval).map_err(corrupt)?
-    {
+    let matches_terms =
+        (proof.is_of_pod() || record.labels == terms.labels) && state.domains_of_node(node)? == terms.domains;
+    if (terms.role, record.role) != (NodeRole::Edge, NodeRole::Edge) || !state.supports(Feature::NodeRemoval)? {
         return Ok(());
     }
     if !matches_terms {
@@ -69,7 +64,7 @@ pub(super) async fn remove_predecessor(
             "the edge {name} is already registered with different labels or key domains. If it no longer exists, \
              run `cinnabar node remove {name}`"
         );
-        return Err(PublicError::new(ErrorKind::AlreadyExists, message));
+        return Err(ApiError::new(ErrorKind::AlreadyExists, message));
     }
 
     // Right after the control nodes start, an edge counts as active even though it has not been seen yet.
@@ -82,7 +77,7 @@ pub(super) async fn remove_predecessor(
         let message = format!(
             "the edge {name} may still be running. This node will replace it once it has been unreachable for a minute"
         );
-        return Err(PublicError::new(ErrorKind::Busy, message));
+        return Err(ApiError::new(ErrorKind::Busy, message));
     }
 
     core.propose(call, Principal::Node { node: core.node }, CommandBody::RemoveNode { node }).await?;

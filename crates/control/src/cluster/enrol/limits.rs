@@ -7,7 +7,9 @@ use parking_lot::Mutex;
 use runtime::listen::network;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use types::NodeId;
-use wire::{ErrorKind, PublicError};
+use wire::ErrorKind;
+
+use crate::error::ApiError;
 
 /// At most this many requests run at the same time. Each costs about a millisecond of cryptography and one entry in the
 /// log.
@@ -47,18 +49,18 @@ impl Default for Visitors {
 
 impl Visitors {
     /// Admits a request. The caller keeps the permit until the response is ready.
-    pub(crate) fn enter(&self, from: Option<IpAddr>, now: Duration) -> Result<OwnedSemaphorePermit, PublicError> {
+    pub(crate) fn enter(&self, from: Option<IpAddr>, now: Duration) -> Result<OwnedSemaphorePermit, ApiError> {
         self.acquire_permit(from.is_some_and(|address| self.addresses.count(network(address), now).is_err()))
     }
 
     /// Admits a request that presents a usable join token, identified by its hash.
-    pub(crate) fn enter_with_token(&self, token: [u8; 32], now: Duration) -> Result<OwnedSemaphorePermit, PublicError> {
+    pub(crate) fn enter_with_token(&self, token: [u8; 32], now: Duration) -> Result<OwnedSemaphorePermit, ApiError> {
         self.acquire_permit(self.tokens.count(token, now).is_err())
     }
 
-    fn acquire_permit(&self, is_over_limit: bool) -> Result<OwnedSemaphorePermit, PublicError> {
+    fn acquire_permit(&self, is_over_limit: bool) -> Result<OwnedSemaphorePermit, ApiError> {
         let busy = |wait| {
-            PublicError::new(ErrorKind::Busy, "too many nodes are trying to join: wait, then try again")
+            ApiError::new(ErrorKind::Busy, "too many nodes are trying to join: wait, then try again")
                 .with_retry_after(wait)
         };
 
@@ -80,13 +82,13 @@ impl Default for Renewals {
 impl Renewals {
     /// Counts an attempt. `node` is set if the caller has proved that it holds the node's registered key. All other
     /// callers share one limit.
-    pub(crate) fn enter(&self, node: Option<NodeId>, now: Duration) -> Result<(), PublicError> {
+    pub(crate) fn enter(&self, node: Option<NodeId>, now: Duration) -> Result<(), ApiError> {
         self.0.count(node, now).map_err(|wait| {
             let seconds = RENEWALS_WINDOW.as_secs();
             let message = format!(
                 "certificate renewal rate limit reached for this node ({RENEWALS_MAX} in {seconds} s): try again later"
             );
-            PublicError::new(ErrorKind::Busy, message).with_retry_after(wait)
+            ApiError::new(ErrorKind::Busy, message).with_retry_after(wait)
         })
     }
 }

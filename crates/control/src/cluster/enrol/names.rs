@@ -4,10 +4,9 @@ use std::{collections::BTreeSet, net::IpAddr, str::FromStr};
 
 use runtime::config::HostPort;
 use state::{State, record::NodeRole};
-use wire::PublicError;
 
 use super::registry::control_nodes;
-use crate::core::Core;
+use crate::{core::Core, error::ApiError};
 
 /// Filters the requested names. A control node gets all of them, because it can issue certificates itself. Other nodes
 /// must not get a control node's name, or clients that check only the name would send them their tokens.
@@ -16,7 +15,7 @@ pub(super) fn select_allowed(
     state: &State,
     role: NodeRole,
     requested: &[String],
-) -> Result<Vec<String>, PublicError> {
+) -> Result<Vec<String>, ApiError> {
     if role == NodeRole::Control {
         return Ok(requested.to_vec());
     }

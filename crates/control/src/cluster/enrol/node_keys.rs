@@ -8,13 +8,13 @@ use keeper::KeyName;
 use runtime::{listen::Peer, tls::PeerCertificate};
 use seal::NodePublicKey;
 use state::{CommandBody, Principal, record::NodeRole};
-use wire::{PublicError, parse::FieldError};
+use wire::parse::FieldError;
 
 use super::{renew::identify_member, signers};
 use crate::{
     api::call::{Call, own_call},
     core::Core,
-    error::{corrupt, unexpected},
+    error::{ApiError, unexpected},
     keys,
 };
 
@@ -29,7 +29,7 @@ pub(crate) async fn register(
     call: &Call,
     peer: Option<&Peer>,
     envelope_key: &[u8],
-) -> Result<(), PublicError> {
+) -> Result<(), ApiError> {
     NodePublicKey::decode(envelope_key).map_err(|error| FieldError::malformed("envelope_key", error))?;
     let (node, record, certificate, _) = identify_member(core, call, peer).await?;
     let public_key = certificate.public_key.clone();
@@ -48,10 +48,10 @@ pub(super) async fn register_own(
     core: &Core,
     certificate: PeerCertificate,
     envelope_key: Vec<u8>,
-) -> Result<(), PublicError> {
+) -> Result<(), ApiError> {
     let state = core.newest_state().await?;
     let node = core.node;
-    let replaces = state.node(node).map_err(corrupt)?.ok_or_else(unexpected)?.public_key;
+    let replaces = state.node(node)?.ok_or_else(unexpected)?.public_key;
     if replaces == certificate.public_key || !certificate.continues(&replaces) {
         return Ok(());
     }

@@ -14,13 +14,12 @@ use runtime::{
 };
 use state::record::NodeRole;
 use tonic::transport::Channel;
-use wire::PublicError;
 
 use super::{
     authority, node_keys,
     registry::{certificate_request, control_nodes},
 };
-use crate::core::Core;
+use crate::{core::Core, error::ApiError};
 
 /// Sets up the renewal of this node's certificate, for its server and for its calls to other nodes. `peers_at_join`
 /// lists the control nodes that it knew when it joined.
@@ -123,7 +122,7 @@ struct CertificateSource {
 impl CertificateSource {
     /// Issues the certificate locally, if this node can decrypt the CA key. This lets a cluster restart after all of
     /// its certificates have expired.
-    fn issue_locally(&self, request: &[u8], endorsements: Endorsements) -> Result<Vec<Vec<u8>>, PublicError> {
+    fn issue_locally(&self, request: &[u8], endorsements: Endorsements) -> Result<Vec<Vec<u8>>, ApiError> {
         let core = &*self.core;
         let request = certificate_request(request)?;
         let state = core.consensus.local_state();
@@ -151,7 +150,7 @@ impl Source for CertificateSource {
             let registered = node_keys::register_own(&self.core, self.layout.certificate()?, envelope_key).await;
             registered.map_err(|error| EnrolError::Rejected {
                 endpoint: self.core.advertised.clone(),
-                message: error.message,
+                message: error.into_public().message,
             })
         })
     }

@@ -7,12 +7,12 @@ use std::time::Duration;
 use state::{AccessStatement, CommandBody, Principal, Statement};
 use types::{Hash, TokenId, UnixMillis};
 use wire::{
-    ErrorKind, PublicError,
+    ErrorKind,
     internal::{RecoverReply, RecoverRequest},
     parse, reason,
 };
 
-use crate::{api::call::Call, core::Core, error::corrupt};
+use crate::{api::call::Call, core::Core, error::ApiError};
 
 /// How far the signing time may differ from this node's clock, in either direction. This limits replays.
 const SIGNATURE_AGE_MAX: Duration = Duration::from_secs(300);
@@ -20,7 +20,7 @@ const SIGNATURE_AGE_MAX: Duration = Duration::from_secs(300);
 const LIFETIME_MAX: Duration = Duration::from_secs(86_400);
 
 /// Adds the token, if the recovery key has signed the statement.
-pub(crate) async fn recover(core: &Core, call: &Call, message: RecoverRequest) -> Result<RecoverReply, PublicError> {
+pub(crate) async fn recover(core: &Core, call: &Call, message: RecoverRequest) -> Result<RecoverReply, ApiError> {
     let statement = AccessStatement {
         token: TokenId::from_bytes(parse::fixed("token_id", &message.token_id)?),
         hash: Hash::from_bytes(parse::fixed("token_hash", &message.token_hash)?),
@@ -29,8 +29,8 @@ pub(crate) async fn recover(core: &Core, call: &Call, message: RecoverRequest) -
     };
 
     let state = core.newest_state().await?;
-    let reject = |kind, message: &str| Err(PublicError::new(kind, message));
-    let Some(recovery) = state.recovery().map_err(corrupt)? else {
+    let reject = |kind, message: &str| Err(ApiError::new(kind, message));
+    let Some(recovery) = state.recovery()? else {
         return reject(ErrorKind::Precondition, "this cluster was bootstrapped without a recovery key");
     };
     if !feed::is_valid_signature(&recovery.signing_key, &statement.signing_bytes(), &message.signature) {
@@ -46,7 +46,7 @@ pub(crate) async fn recover(core: &Core, call: &Call, message: RecoverRequest) -
     }
     if statement.expires.since(now) > LIFETIME_MAX + SIGNATURE_AGE_MAX {
         let message = "a recovery token is valid for at most one day: use it to create a permanent token";
-        return Err(PublicError::new(ErrorKind::InvalidArgument, message).with_reason(reason::RECOVERY_TOKEN_TOO_LONG));
+        return Err(ApiError::new(ErrorKind::InvalidArgument, message).with_reason(reason::RECOVERY_TOKEN_TOO_LONG));
     }
 
     // The token must work even while cluster time is days ahead.

@@ -2,33 +2,33 @@
 
 use state::{State, record::NodeRecord};
 use types::NodeId;
-use wire::{ErrorKind, PublicError, internal::ControlNode};
+use wire::{ErrorKind, internal::ControlNode};
 
-use crate::error::corrupt;
+use crate::error::ApiError;
 
 /// The most control nodes in a response. Each is a signer, so the same limit applies.
 const CONTROL_NODES_MAX: usize = state::limits::SIGNERS_MAX;
 
 /// Lists the control nodes that are not revoked.
-pub(super) fn control_nodes(state: &State) -> Result<Vec<ControlNode>, PublicError> {
+pub(super) fn control_nodes(state: &State) -> Result<Vec<ControlNode>, ApiError> {
     let to_message = |(node, record): (NodeId, NodeRecord)| ControlNode {
         node: node.get(),
         name: record.name.to_string(),
         public_key: record.public_key.into(),
         address: record.address.unwrap_or_default(),
     };
-    Ok(state.control_nodes().map_err(corrupt)?.into_iter().take(CONTROL_NODES_MAX).map(to_message).collect())
+    Ok(state.control_nodes()?.into_iter().take(CONTROL_NODES_MAX).map(to_message).collect())
 }
 
 /// Returns the next node id: one more than the highest ever used.
-pub(super) fn next_id(state: &State) -> Result<NodeId, PublicError> {
-    let highest = state.highest_node().map_err(corrupt)?.get();
-    let full = || PublicError::new(ErrorKind::Precondition, "node ids are exhausted");
+pub(super) fn next_id(state: &State) -> Result<NodeId, ApiError> {
+    let highest = state.highest_node()?.get();
+    let full = || ApiError::new(ErrorKind::Precondition, "node ids are exhausted");
     highest.checked_add(1).map(NodeId::new).ok_or_else(full)
 }
 
 /// Reads a certificate request. Its signature proves that the caller holds the key.
-pub(super) fn certificate_request(der: &[u8]) -> Result<::enrol::CertificateRequest, PublicError> {
+pub(super) fn certificate_request(der: &[u8]) -> Result<::enrol::CertificateRequest, ApiError> {
     ::enrol::CertificateRequest::read(der)
-        .map_err(|error| PublicError::new(ErrorKind::InvalidArgument, format!("field `certificate_request`: {error}")))
+        .map_err(|error| ApiError::new(ErrorKind::InvalidArgument, format!("field `certificate_request`: {error}")))
 }

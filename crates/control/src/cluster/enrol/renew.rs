@@ -13,7 +13,7 @@ use state::{
 };
 use types::{FeatureLevel, NodeId};
 use wire::{
-    ErrorKind, PublicError,
+    ErrorKind,
     internal::{RenewReply, RenewRequest},
 };
 
@@ -22,46 +22,42 @@ use super::{
     registry::{certificate_request, control_nodes},
     replace,
 };
-use crate::{api::call::Call, core::Core, error::corrupt};
+use crate::{api::call::Call, core::Core, error::ApiError};
 
 /// Authenticates a registered, unrevoked node against the newest state, which is also returned.
 pub(super) async fn identify_member<'a>(
     core: &Arc<Core>,
     call: &Call,
     peer: Option<&'a Peer>,
-) -> Result<(NodeId, NodeRecord, &'a PeerCertificate, State), PublicError> {
+) -> Result<(NodeId, NodeRecord, &'a PeerCertificate, State), ApiError> {
     // The handshake has proved the key, even if the certificate has expired.
     let Some((node, certificate)) = core.certified_node(peer) else {
         let message = "only nodes can renew certificates: connect with a node certificate (an expired one is accepted)";
-        return Err(PublicError::new(ErrorKind::Unauthenticated, message));
+        return Err(ApiError::new(ErrorKind::Unauthenticated, message));
     };
 
     // Count this against the node only if the caller has the registered key. Otherwise someone with a stolen CA key
     // could stop the node from renewing.
-    let registered = core
-        .consensus
-        .local_state()
-        .node(node)
-        .map_err(corrupt)?
-        .is_some_and(|record| certificate.continues(&record.public_key));
+    let registered =
+        core.consensus.local_state().node(node)?.is_some_and(|record| certificate.continues(&record.public_key));
     core.enrolment.renewals.enter(registered.then_some(node), core.clock.monotonic())?;
 
     // Use the newest state. A node that was revoked a moment ago must not get a certificate from a control node that is
     // behind.
     let state = core.newest_state().await?;
-    let record = match state.node_even_former(node).map_err(corrupt)? {
+    let record = match state.node_even_former(node)? {
         None => {
-            return Err(PublicError::new(
+            return Err(ApiError::new(
                 ErrorKind::Denied,
                 "this node is not registered: join it to the cluster with a join token",
             ));
         }
         Some(record) if record.revoked.is_some() => {
-            return Err(PublicError::new(ErrorKind::Revoked, "this node was revoked or removed"));
+            return Err(ApiError::new(ErrorKind::Revoked, "this node was revoked or removed"));
         }
         Some(record) if !certificate.continues(&record.public_key) => {
             node_keys::report_old_key(core, certificate, &call.origin.peer);
-            return Err(PublicError::new(
+            return Err(ApiError::new(
                 ErrorKind::Denied,
                 "the certificate's key does not match the key registered for this node",
             ));
@@ -76,7 +72,7 @@ pub(crate) async fn renew(
     call: &Call,
     peer: Option<&Peer>,
     message: RenewRequest,
-) -> Result<RenewReply, PublicError> {
+) -> Result<RenewReply, ApiError> {
     let (node, record, _, state) = identify_member(core, call, peer).await?;
 
     let request = certificate_request(&message.certificate_request)?;
@@ -84,7 +80,7 @@ pub(crate) async fn renew(
     if !endorsements.link(&record.public_key, &request.public_key) {
         let message =
             "the key in the request is neither the registered key nor signed by it: rejoin the node with a join token";
-        return Err(PublicError::new(ErrorKind::Denied, message));
+        return Err(ApiError::new(ErrorKind::Denied, message));
     }
 
     let level = FeatureLevel::new(message.feature_level);
@@ -114,7 +110,7 @@ pub(crate) async fn renew(
     replace::note_certificate(core, call, &state, node).await?;
     let issued = authority::certify(core, &state, node, record.role, &request.public_key, endorsements, &names)?;
 
-    let trust = state.trust().map_err(corrupt)?;
+    let trust = state.trust()?;
     let authorities = trust.iter().flat_map(TrustRecord::certificates).map(bytes::Bytes::copy_from_slice).collect();
     let trust_version = trust.as_ref().map_or(0, |trust| trust.version);
     Ok(RenewReply {

@@ -9,13 +9,13 @@ use std::sync::atomic::Ordering;
 
 use state::{CommandBody, Principal, State};
 use types::NodeId;
-use wire::{ErrorKind, PublicError};
+use wire::ErrorKind;
 
 use super::authority::{self, Terms};
 use crate::{
     api::call::{Call, own_call},
     core::Core,
-    error::corrupt,
+    error::ApiError,
     keys,
 };
 
@@ -26,16 +26,16 @@ pub(crate) const ATTEMPTS_MAX: u32 = 4;
 const EXPOSED_FOR_MS: u64 = 10 * 60 * 1000;
 
 /// Replaces the CA if a revoked node has had its key.
-pub(crate) async fn rotate_if_exposed(core: &Core) -> Result<(), PublicError> {
+pub(crate) async fn rotate_if_exposed(core: &Core) -> Result<(), ApiError> {
     let terms = Terms { keep_ms: 0, drop_after_ms: Some(EXPOSED_FOR_MS) };
     for _ in 0..ATTEMPTS_MAX {
         let state = core.newest_state().await?;
-        let is_exposed = state.trust().map_err(corrupt)?.is_some_and(|trust| trust.exposed.is_some());
+        let is_exposed = state.trust()?.is_some_and(|trust| trust.exposed.is_some());
         if !is_exposed || try_rotate(core, &own_call(core), Principal::Node { node: core.node }, &state, terms).await? {
             return Ok(());
         }
     }
-    Err(PublicError::new(ErrorKind::Busy, "the set of control nodes kept changing"))
+    Err(ApiError::new(ErrorKind::Busy, "the set of control nodes kept changing"))
 }
 
 /// Makes one attempt. Returns false if the state has changed meanwhile, so that another attempt may succeed.
@@ -45,7 +45,7 @@ pub(crate) async fn try_rotate(
     principal: Principal,
     state: &State,
     terms: Terms,
-) -> Result<bool, PublicError> {
+) -> Result<bool, ApiError> {
     let new = authority::make_successor(core, state, terms)?;
     let number = new.number;
 
@@ -60,9 +60,9 @@ pub(crate) async fn try_rotate(
 }
 
 /// Runs only on the leader. Rotates the CA if its key was exposed, and drops former CAs whose overlap has expired.
-pub(crate) async fn maintain_authorities(core: &Core) -> Result<(), PublicError> {
+pub(crate) async fn maintain_authorities(core: &Core) -> Result<(), ApiError> {
     let state = core.consensus.local_state();
-    let Some(trust) = state.trust().map_err(corrupt)? else { return Ok(()) };
+    let Some(trust) = state.trust()? else { return Ok(()) };
     if trust.exposed.is_some() {
         rotate_if_exposed(core).await?;
     }
@@ -78,7 +78,7 @@ pub(crate) async fn maintain_authorities(core: &Core) -> Result<(), PublicError>
 }
 
 /// Records that the current CA issued this node's certificate, unless that is already in the state.
-pub(crate) async fn note_own_certificate(core: &Core) -> Result<(), PublicError> {
+pub(crate) async fn note_own_certificate(core: &Core) -> Result<(), ApiError> {
     let authority = core.enrolment.certified_by.load(Ordering::Relaxed);
     let recorded = core.consensus.local_state().certified_by(core.node).unwrap_or(authority);
     if authority > recorded {
@@ -88,9 +88,9 @@ pub(crate) async fn note_own_certificate(core: &Core) -> Result<(), PublicError>
 }
 
 /// Records that the current CA is issuing a certificate to `node`.
-pub(super) async fn note_certificate(core: &Core, call: &Call, state: &State, node: NodeId) -> Result<(), PublicError> {
+pub(super) async fn note_certificate(core: &Core, call: &Call, state: &State, node: NodeId) -> Result<(), ApiError> {
     let authority = authority::issuing_number(state)?;
-    if state.certified_by(node).map_err(corrupt)? >= authority {
+    if state.certified_by(node)? >= authority {
         return Ok(());
     }
 
@@ -106,16 +106,16 @@ pub(crate) struct RenewalProgress {
     pub(crate) names: Vec<String>,
 }
 
-pub(crate) fn nodes_behind(state: &State, issuing: u32) -> Result<RenewalProgress, PublicError> {
+pub(crate) fn nodes_behind(state: &State, issuing: u32) -> Result<RenewalProgress, ApiError> {
     let mut progress = RenewalProgress { all: 0, names: Vec::new() };
     for node in state.each_node() {
-        let (node, record) = node.map_err(corrupt)?;
+        let (node, record) = node?;
         if record.revoked.is_some() {
             continue;
         }
 
         progress.all += 1;
-        if state.certified_by(node).map_err(corrupt)? < issuing {
+        if state.certified_by(node)? < issuing {
             progress.names.push(record.name.to_string());
         }
     }

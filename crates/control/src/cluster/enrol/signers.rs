@@ -8,7 +8,7 @@ use state::{
 use types::NodeId;
 use wire::{ErrorKind, PublicError};
 
-use crate::{api::call::Call, core::Core, error::corrupt};
+use crate::{api::call::Call, core::Core, error::ApiError};
 
 /// A concurrent change invalidates the new signer set, which must then be rebuilt.
 const ATTEMPTS_MAX: u32 = 4;
@@ -18,9 +18,9 @@ pub(crate) fn sign_next_set(
     core: &Core,
     state: &State,
     change: impl FnOnce(&mut Vec<MemberKey>),
-) -> Result<NewSignerSet, PublicError> {
-    let unavailable = |message: &str| PublicError::new(ErrorKind::Unavailable, message);
-    let set = state.signer_set().map_err(corrupt)?.ok_or_else(|| unavailable("the cluster has no signer set yet"))?;
+) -> Result<NewSignerSet, ApiError> {
+    let unavailable = |message: &str| ApiError::new(ErrorKind::Unavailable, message);
+    let set = state.signer_set()?.ok_or_else(|| unavailable("the cluster has no signer set yet"))?;
     if set.threshold != 1 || set.key_of(core.node).is_none() {
         return Err(unavailable("this control node may not sign the next signer set alone: try another node"));
     }
@@ -41,7 +41,7 @@ pub(crate) fn sign_next_set(
 }
 
 /// Removes a former member from the signer set. Returns true if it was a signer.
-pub(crate) async fn remove_signer(core: &Core, call: &Call, node: NodeId) -> Result<bool, PublicError> {
+pub(crate) async fn remove_signer(core: &Core, call: &Call, node: NodeId) -> Result<bool, ApiError> {
     let find_key = |set: &SignerSetRecord| set.key_of(node).map(|key| MemberKey { node, key: *key });
     let result =
         adopt_set(core, call, |_, set| Ok(find_key(set)), |keys, removed| keys.retain(|member| *member != removed))
@@ -55,7 +55,7 @@ pub(crate) async fn remove_signer(core: &Core, call: &Call, node: NodeId) -> Res
 }
 
 /// Returns a previously removed node to the signer set. A node that has just joined is already a signer.
-pub(crate) async fn restore_signer(core: &Core, call: &Call, node: NodeId) -> Result<(), PublicError> {
+pub(crate) async fn restore_signer(core: &Core, call: &Call, node: NodeId) -> Result<(), ApiError> {
     let result = adopt_set(core, call, |state, set| find_former_key(state, set, node), Vec::push).await;
     result.map(drop).map_err(|error| {
         partial_failure(
@@ -68,13 +68,13 @@ pub(crate) async fn restore_signer(core: &Core, call: &Call, node: NodeId) -> Re
 }
 
 /// Returns the node's last key in an earlier signer set, unless the node is in the current `set`.
-fn find_former_key(state: &State, set: &SignerSetRecord, node: NodeId) -> Result<Option<MemberKey>, PublicError> {
+fn find_former_key(state: &State, set: &SignerSetRecord, node: NodeId) -> Result<Option<MemberKey>, ApiError> {
     if set.key_of(node).is_some() {
         return Ok(None);
     }
 
     for version in (1..set.version).rev() {
-        if let Some(former) = state.signer_set_by_version(version).map_err(corrupt)?
+        if let Some(former) = state.signer_set_by_version(version)?
             && let Some(key) = former.key_of(node)
         {
             return Ok(Some(MemberKey { node, key: *key }));
@@ -84,20 +84,20 @@ fn find_former_key(state: &State, set: &SignerSetRecord, node: NodeId) -> Result
 }
 
 /// Reports that the membership has changed but the signer set has not, which must not look like a success.
-fn partial_failure(error: &PublicError, progress: &str) -> PublicError {
-    PublicError::new(error.kind, format!("{progress} ({}): run the same command again to finish", error.message))
+fn partial_failure(error: &PublicError, progress: &str) -> ApiError {
+    ApiError::new(error.kind, format!("{progress} ({}): run the same command again to finish", error.message))
 }
 
 /// Proposes the next signer set, if `find_member` finds a member to remove or to add. Returns true if there was one.
 async fn adopt_set(
     core: &Core,
     call: &Call,
-    find_member: impl Fn(&State, &SignerSetRecord) -> Result<Option<MemberKey>, PublicError>,
+    find_member: impl Fn(&State, &SignerSetRecord) -> Result<Option<MemberKey>, ApiError>,
     change: impl Fn(&mut Vec<MemberKey>, MemberKey),
-) -> Result<bool, PublicError> {
+) -> Result<bool, ApiError> {
     for _ in 0..ATTEMPTS_MAX {
         let state = core.newest_state().await?;
-        let Some(set) = state.signer_set().map_err(corrupt)? else { return Ok(false) };
+        let Some(set) = state.signer_set()? else { return Ok(false) };
         let Some(member) = find_member(&state, &set)? else { return Ok(false) };
 
         let set = sign_next_set(core, &state, |keys| change(keys, member))?;
@@ -106,5 +106,5 @@ async fn adopt_set(
             result => return result.map(|_| true),
         }
     }
-    Err(PublicError::new(ErrorKind::Busy, "the signer set kept changing"))
+    Err(ApiError::new(ErrorKind::Busy, "the signer set kept changing"))
 }

@@ -10,13 +10,13 @@ use state::{
     record::{DomainSet, NodeRole, RuleResult},
 };
 use types::{NodeId, NodeName, to_hex};
-use wire::{ErrorKind, PublicError, parse};
+use wire::{ErrorKind, parse};
 
 use crate::{
     api::call::Call,
     cluster::issuers,
     core::Core,
-    error::{corrupt, unexpected},
+    error::{ApiError, unexpected},
     keys,
     operations::write::convert_judgement,
 };
@@ -48,7 +48,7 @@ impl Proof {
         Self { hash, pod: None }
     }
 
-    pub(crate) async fn from_pod_token(core: &Arc<Core>, call: &Call, text: &str) -> Result<Self, PublicError> {
+    pub(crate) async fn from_pod_token(core: &Arc<Core>, call: &Call, text: &str) -> Result<Self, ApiError> {
         let accept = |token: SignedToken| token.accept_for(Purpose::Admission, core.cluster, core.now());
         let identified = issuers::identify_holder(core, call, text, accept).await?;
         let rule = identified.rules.first().ok_or_else(unexpected)?;
@@ -71,24 +71,24 @@ impl Proof {
     }
 
     /// Checks whether the node with this identity key has already joined, and otherwise on which terms it may.
-    pub(super) fn find_status(&self, core: &Core, state: &State, public_key: &[u8]) -> Result<JoinStatus, PublicError> {
+    pub(super) fn find_status(&self, core: &Core, state: &State, public_key: &[u8]) -> Result<JoinStatus, ApiError> {
         if let Some((admission, terms)) = &self.pod {
-            if let Some(node) = state.find_admitted_node(admission.machine, public_key).map_err(corrupt)? {
+            if let Some(node) = state.find_admitted_node(admission.machine, public_key)? {
                 return Ok(JoinStatus::Member(node));
             }
             convert_judgement(state.judge_admission(admission, self.hash))?;
             return Ok(JoinStatus::New(terms.clone()));
         }
 
-        let token = state.join_token(self.hash).map_err(corrupt)?.ok_or_else(no_token)?;
-        if let Some(node) = state.find_enrolled_node(&token, public_key).map_err(corrupt)? {
+        let token = state.join_token(self.hash)?.ok_or_else(no_token)?;
+        if let Some(node) = state.find_enrolled_node(&token, public_key)? {
             return Ok(JoinStatus::Member(node));
         }
         if !token.is_usable(keys::now(core, state)) {
             return Err(no_token());
         }
 
-        let domains = state.domains_of_join_token(&token).map_err(corrupt)?;
+        let domains = state.domains_of_join_token(&token)?;
         Ok(JoinStatus::New(JoinTerms { role: token.role, name: token.name, labels: token.labels, domains }))
     }
 
@@ -104,8 +104,8 @@ impl Proof {
 
 /// Returns the same error for an unknown, used up, expired or revoked token, so that an unauthenticated client learns
 /// nothing from it.
-pub(crate) fn no_token() -> PublicError {
-    PublicError::new(
+pub(crate) fn no_token() -> ApiError {
+    ApiError::new(
         ErrorKind::Unauthenticated,
         "the join token is not valid: it may be used up, expired or revoked. Create another with `cinnabar node \
          token create`",

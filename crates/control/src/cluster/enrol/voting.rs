@@ -23,7 +23,7 @@ use wire::{
 };
 
 use super::renew::identify_member;
-use crate::{api::call::Call, core::Core, error::corrupt, operations::cluster};
+use crate::{api::call::Call, core::Core, error::ApiError, operations::cluster};
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -89,19 +89,19 @@ pub(crate) async fn admit(
     call: &Call,
     peer: Option<&Peer>,
     request: BecomeMemberRequest,
-) -> Result<(), PublicError> {
+) -> Result<(), ApiError> {
     let (node, _, _, state) = identify_member(core, call, peer).await?;
-    let reject = |message: &str| Err(PublicError::new(ErrorKind::Precondition, message));
+    let reject = |message: &str| Err(ApiError::new(ErrorKind::Precondition, message));
     let address = request
         .address
         .parse::<runtime::config::HostPort>()
         .map_err(|error| wire::parse::FieldError::malformed("address", error))?
         .to_string();
 
-    if state.signer_set().map_err(corrupt)?.is_none_or(|set| set.key_of(node).is_none()) {
+    if state.signer_set()?.is_none_or(|set| set.key_of(node).is_none()) {
         return reject("this node was removed from the cluster, or is not a control node");
     }
-    if !state.supports(Feature::JoinAsVoter).map_err(corrupt)? {
+    if !state.supports(Feature::JoinAsVoter)? {
         return reject(
             "`join.voter` requires feature level 9: use `cinnabar cluster add` and `cinnabar cluster promote`",
         );

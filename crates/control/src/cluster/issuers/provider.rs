@@ -14,9 +14,9 @@ use runtime::{
 use seams::timeout;
 use state::record::{IssuerKey, IssuerKeys, IssuerOptions, IssuerRecord, IssuerSettings};
 use types::{IssuerName, with_causes};
-use wire::{ErrorKind, PublicError, parse::FieldError, v1};
+use wire::{ErrorKind, parse::FieldError, v1};
 
-use crate::{core::Core, keys::client_secrets};
+use crate::{core::Core, error::ApiError, keys::client_secrets};
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(4);
 /// A code works only once, and a provider may query a directory for the token and for userinfo.
@@ -24,13 +24,13 @@ const REDEEM_TIMEOUT: Duration = Duration::from_secs(15);
 const RESPONSE_BYTES_MAX: usize = 256 << 10;
 
 pub(crate) struct FetchError {
-    pub(crate) error: PublicError,
+    pub(crate) error: ApiError,
     /// Set if the key set was well-formed. The issuer has withdrawn all other keys.
     pub(crate) still_published: Option<Vec<IssuerKey>>,
 }
 
-impl From<PublicError> for FetchError {
-    fn from(error: PublicError) -> Self {
+impl From<ApiError> for FetchError {
+    fn from(error: ApiError) -> Self {
         Self { error, still_published: None }
     }
 }
@@ -79,7 +79,7 @@ async fn fetch_from_source(
 pub(crate) struct Redeemed {
     pub(crate) id_token: String,
     /// An error here does not fail the sign-in, because the ID token may be enough.
-    pub(crate) userinfo: Result<Option<Bytes>, PublicError>,
+    pub(crate) userinfo: Result<Option<Bytes>, ApiError>,
 }
 
 /// Exchanges an authorization code for an ID token. The provider checks the PKCE verifier.
@@ -88,7 +88,7 @@ pub(crate) async fn redeem_code(
     (name, issuer): (&IssuerName, &IssuerRecord),
     options: &IssuerOptions,
     sign_in: &v1::LoginRequest,
-) -> Result<Redeemed, PublicError> {
+) -> Result<Redeemed, ApiError> {
     let (Some(client_id), Some(endpoints)) = (&issuer.settings.client_id, &issuer.published.endpoints) else {
         return Err(FieldError::new("issuer", "does not support SSO sign-in, because it has no client id").into());
     };
@@ -102,7 +102,7 @@ pub(crate) async fn redeem_code(
 
     // The code is still unused, so the client can try an unlocked node.
     let secret = options.client_secret.clone().map(|secret| client_secrets::decrypt(core, name, secret)).transpose();
-    let secret = secret.map_err(|error| PublicError::new(ErrorKind::Unavailable, error.message))?;
+    let secret = secret.map_err(|error| ApiError::new(ErrorKind::Unavailable, error.into_public().message))?;
 
     let provider = Provider::new(core, &issuer.settings)?;
     let discovery = if secret.is_some() || options.userinfo {
@@ -130,8 +130,8 @@ pub(crate) async fn redeem_code(
 }
 
 /// The error is not `Unavailable`, because clients would then try the other control nodes, which call the same server.
-fn request_error(url: &str, reason: impl std::fmt::Display) -> PublicError {
-    PublicError::new(ErrorKind::Precondition, format!("the control node's request to {url} failed: {reason}"))
+fn request_error(url: &str, reason: impl std::fmt::Display) -> ApiError {
+    ApiError::new(ErrorKind::Precondition, format!("the control node's request to {url} failed: {reason}"))
 }
 
 struct Provider<'a> {
@@ -140,13 +140,13 @@ struct Provider<'a> {
 }
 
 impl<'a> Provider<'a> {
-    fn new(core: &'a Core, settings: &IssuerSettings) -> Result<Self, PublicError> {
+    fn new(core: &'a Core, settings: &IssuerSettings) -> Result<Self, ApiError> {
         let client = pooled_client_from_pem(settings.ca_pem.as_deref())
             .map_err(|error| FieldError::malformed("ca_pem", error))?;
         Ok(Self { core, client })
     }
 
-    async fn discover(&self, settings: &IssuerSettings) -> Result<Discovery, PublicError> {
+    async fn discover(&self, settings: &IssuerSettings) -> Result<Discovery, ApiError> {
         let url = Discovery::locate(&settings.url);
         Discovery::read(&settings.url, &self.get(&url, None).await?).map_err(|error| request_error(&url, error))
     }
@@ -160,7 +160,7 @@ impl<'a> Provider<'a> {
         client_id: &str,
         secret: Option<&[u8]>,
         mut tries_basic: bool,
-    ) -> Result<(String, String), PublicError> {
+    ) -> Result<(String, String), ApiError> {
         let encode = |text: &[u8]| form_urlencoded::byte_serialize(text).collect::<String>();
         let client_id = encode(client_id.as_bytes());
         let basic = |secret: &[u8]| BASE64_STANDARD.encode(format!("{client_id}:{}", encode(secret)));
@@ -207,26 +207,21 @@ impl<'a> Provider<'a> {
                     return Err(request_error(url, format_args!("it returned {status} without an ID token")));
                 }
                 Err(error) if !first_error.is_empty() && first_error != error.to_string() => {
-                    return Err(PublicError::new(
+                    return Err(ApiError::new(
                         ErrorKind::Unauthenticated,
                         format!("{first_error}. With the secret in the form instead: {error}"),
                     ));
                 }
-                Err(error) => return Err(PublicError::new(ErrorKind::Unauthenticated, error.to_string())),
+                Err(error) => return Err(ApiError::new(ErrorKind::Unauthenticated, error.to_string())),
             }
         }
     }
 
-    async fn get(&self, url: &str, token: Option<&str>) -> Result<Bytes, PublicError> {
+    async fn get(&self, url: &str, token: Option<&str>) -> Result<Bytes, ApiError> {
         self.get_with_timeout(url, token, RESPONSE_TIMEOUT).await
     }
 
-    async fn get_with_timeout(
-        &self,
-        url: &str,
-        token: Option<&str>,
-        time_limit: Duration,
-    ) -> Result<Bytes, PublicError> {
+    async fn get_with_timeout(&self, url: &str, token: Option<&str>, time_limit: Duration) -> Result<Bytes, ApiError> {
         let mut request = Request::get(url);
         if let Some(token) = token {
             request = request.header(header::AUTHORIZATION, format!("Bearer {token}"));
@@ -246,7 +241,7 @@ impl<'a> Provider<'a> {
         request: http::request::Builder,
         body: Bytes,
         time_limit: Duration,
-    ) -> Result<(StatusCode, Bytes), PublicError> {
+    ) -> Result<(StatusCode, Bytes), ApiError> {
         let request = request.header(header::USER_AGENT, "cinnabar");
         let request = request.body(Full::new(body)).map_err(|error| request_error(url, error))?;
 
@@ -256,7 +251,7 @@ impl<'a> Provider<'a> {
                 // The code is still unused, and another control node may have a working route or proxy.
                 let kind =
                     if redeems_code && error.is_connect() { ErrorKind::Unavailable } else { ErrorKind::Precondition };
-                PublicError::new(kind, request_error(url, runtime::http::describe_error(&error)).message)
+                ApiError::new(kind, request_error(url, runtime::http::describe_error(&error)).into_public().message)
             })?;
             let status = response.status();
             let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await;

@@ -11,7 +11,7 @@ use tonic::{
 };
 use types::{NodeId, to_millis};
 use wire::{
-    ErrorKind, PublicError,
+    ErrorKind,
     internal::{
         HandOverReply, HandOverRequest, ReadAuditReply, ReadAuditRequest, SeenReply, SeenRequest, Sight,
         WatermarksReply, WatermarksRequest,
@@ -20,7 +20,7 @@ use wire::{
 };
 
 use super::{Exchange, ROWS_MAX, Reporter};
-use crate::{api::handed_over, audit, cluster::hand_over, core::Core};
+use crate::{api::handed_over, audit, cluster::hand_over, core::Core, error::ApiError};
 
 #[derive(Clone)]
 pub(crate) struct PeersService {
@@ -63,7 +63,7 @@ impl Peers for PeersService {
         let message = request.into_inner();
         self.check_addressee(&message.cluster, message.from, message.to, node)?;
         if !self.core.is_open() {
-            return Err(PublicError::new(ErrorKind::Denied, "this control node is not ready yet").into());
+            return Err(ApiError::new(ErrorKind::Denied, "this control node is not ready yet").into());
         }
 
         Ok(Response::new(handed_over::take_over(&self.core, message).await?))
@@ -81,7 +81,7 @@ impl Peers for PeersService {
         self.check_addressee(&message.cluster, message.from, message.to, node)?;
 
         if message.nodes.len() > ROWS_MAX {
-            return Err(PublicError::new(
+            return Err(ApiError::new(
                 ErrorKind::InvalidArgument,
                 format!("a request may list at most {ROWS_MAX} nodes"),
             )
@@ -90,7 +90,7 @@ impl Peers for PeersService {
         if !self.core.is_open() {
             // Until it is open, this node does not know which edges to expect, and would report each of them as never
             // seen.
-            return Err(PublicError::new(ErrorKind::Unavailable, "this control node is not ready yet").into());
+            return Err(ApiError::new(ErrorKind::Unavailable, "this control node is not ready yet").into());
         }
 
         let sights = self.exchange.acks.list_last_seen(message.nodes.into_iter().map(NodeId::new));
@@ -113,7 +113,7 @@ impl PeersService {
     }
 
     /// Checks that a message is for this node, and that the certificate of the connection belongs to its sender.
-    fn check_addressee(&self, cluster: &[u8], from: u64, to: u64, caller: NodeId) -> Result<(), PublicError> {
+    fn check_addressee(&self, cluster: &[u8], from: u64, to: u64, caller: NodeId) -> Result<(), ApiError> {
         if cluster == &self.core.cluster.as_bytes()[..] && to == self.core.node.get() && from == caller.get() {
             return Ok(());
         }
@@ -122,13 +122,13 @@ impl PeersService {
             "this is node {} of cluster {}: the address now belongs to another node",
             self.core.node, self.core.cluster
         );
-        Err(PublicError::new(ErrorKind::Denied, message))
+        Err(ApiError::new(ErrorKind::Denied, message))
     }
 
     /// Returns the control node that calls, and its public key.
-    fn identify_caller<M>(&self, request: &Request<M>) -> Result<(NodeId, Vec<u8>), PublicError> {
+    fn identify_caller<M>(&self, request: &Request<M>) -> Result<(NodeId, Vec<u8>), ApiError> {
         let Some((node, certificate)) = self.core.certified_node(request.extensions().get()) else {
-            return Err(PublicError::new(
+            return Err(ApiError::new(
                 ErrorKind::Unauthenticated,
                 "only control nodes may call this method: connect with a node certificate",
             ));
@@ -139,13 +139,11 @@ impl PeersService {
     }
 
     /// Checks that the registry has this key for the node, and that it is a control node that is not revoked.
-    fn admit(&self, node: NodeId, key: &[u8]) -> Result<(), PublicError> {
-        match self.core.consensus.local_state().node(node).map_err(crate::error::corrupt)? {
-            Some(record) if record.revoked.is_some() => {
-                Err(PublicError::new(ErrorKind::Revoked, "this node was revoked"))
-            }
+    fn admit(&self, node: NodeId, key: &[u8]) -> Result<(), ApiError> {
+        match self.core.consensus.local_state().node(node)? {
+            Some(record) if record.revoked.is_some() => Err(ApiError::new(ErrorKind::Revoked, "this node was revoked")),
             Some(record) if record.role == NodeRole::Control && record.public_key == key => Ok(()),
-            _ => Err(PublicError::new(ErrorKind::Denied, "only registered control nodes may call this method")),
+            _ => Err(ApiError::new(ErrorKind::Denied, "only registered control nodes may call this method")),
         }
     }
 }

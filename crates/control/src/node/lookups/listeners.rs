@@ -14,10 +14,9 @@ use runtime::{
 };
 use state::ReportedRead;
 use types::ConsumerRef;
-use wire::PublicError;
 
 use super::Lookups;
-use crate::{audit::reads, cluster::usage, core::Core};
+use crate::{audit::reads, cluster::usage, core::Core, error::ApiError};
 
 /// How often readiness and metrics are updated. This matches the tick interval.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
@@ -73,7 +72,9 @@ pub(crate) fn open(
 
         let state = (core.clone(), HolderReports::new(serving.clone(), interval));
         core.jobs.start(Job::new("report_holders", WATCH_INTERVAL), state, |(core, reports)| {
-            step(reports.send_if_due(|report| usage::publish(core, core.node, report).map_err(|error| error.message)))
+            step(reports.send_if_due(|report| {
+                usage::publish(core, core.node, report).map_err(|error| error.into_public().message)
+            }))
         });
     }
 
@@ -88,7 +89,7 @@ pub(crate) fn open(
 }
 
 /// Records the secret reads on this node, as edges do with their reports.
-async fn report_reads(core: &Core, lookup: &Arc<Lookup>, waiting: &mut Vec<SecretReader>) -> Result<(), PublicError> {
+async fn report_reads(core: &Core, lookup: &Arc<Lookup>, waiting: &mut Vec<SecretReader>) -> Result<(), ApiError> {
     lookup.queue_readers(waiting).await;
     let read = |row: &SecretReader| {
         let ConsumerRef { kind, name, .. } = row.reader.clone();

@@ -5,9 +5,9 @@ use std::{sync::Arc, time::Duration};
 
 use state::{CommandBody, Feature, State, record::LastBackupRecord};
 use types::{LogIndex, UnixMillis, to_millis};
-use wire::{PublicError, v1};
+use wire::v1;
 
-use crate::{core::Core, error::corrupt};
+use crate::{core::Core, error::ApiError};
 
 /// Without a schedule, a backup is overdue at this age.
 const UNSCHEDULED_AGE_MAX: Duration = Duration::from_secs(7 * 86_400);
@@ -33,12 +33,10 @@ pub(crate) fn note_saved(core: &Arc<Core>, index: LogIndex) {
 }
 
 /// Describes the newest backup that this node knows of. It needs no quorum.
-pub(crate) fn describe(core: &Core, state: &State) -> Result<v1::ArchiveStatus, PublicError> {
+pub(crate) fn describe(core: &Core, state: &State) -> Result<v1::ArchiveStatus, ApiError> {
     let backups = &core.backups;
-    let known = [
-        state.last_backup().map_err(corrupt)?,
-        backups.last_own().filter(|own| own.saved <= core.now().plus(SCHEDULED_AGE_MIN)),
-    ];
+    let known =
+        [state.last_backup()?, backups.last_own().filter(|own| own.saved <= core.now().plus(SCHEDULED_AGE_MIN))];
     let saved = known.iter().flatten().map(|backup| backup.saved).max();
     let index = known.iter().flatten().map(|backup| backup.index).max();
     let age_max = backups.every.map_or(UNSCHEDULED_AGE_MAX, |every| (2 * every).max(SCHEDULED_AGE_MIN));
@@ -47,8 +45,6 @@ pub(crate) fn describe(core: &Core, state: &State) -> Result<v1::ArchiveStatus, 
         saved_ms: saved.map_or(0, UnixMillis::get),
         every_ms: backups.every.map_or(0, to_millis),
         overdue: saved.is_none_or(|saved| core.now().since(saved) > age_max),
-        outdated: index
-            .zip(state.last_outdating().map_err(corrupt)?)
-            .is_some_and(|(index, change)| index < change.index),
+        outdated: index.zip(state.last_outdating()?).is_some_and(|(index, change)| index < change.index),
     })
 }

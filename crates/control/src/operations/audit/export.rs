@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use types::{Hash, to_hex};
-use wire::{ErrorKind, PublicError, reason, v1};
+use wire::{ErrorKind, reason, v1};
 
 use super::{AuditQuery, require_sight, resolve_query};
 use crate::{
@@ -23,7 +23,7 @@ use crate::{
     },
     audit::{acquire_reader_permit, filter::reach, peers::fetch_entries, prepare_log, show, unread},
     core::Core,
-    error::corrupt,
+    error::{ApiError, corrupt},
     operations::send_part,
 };
 
@@ -36,11 +36,11 @@ pub(crate) type Parts = ReceiverStream<Result<v1::ExportAuditReply, Status>>;
 enum ExportError {
     /// The receiver has disconnected, or the node is shutting down.
     Closed,
-    Rejected(PublicError),
+    Rejected(ApiError),
 }
 
-impl From<PublicError> for ExportError {
-    fn from(error: PublicError) -> Self {
+impl From<ApiError> for ExportError {
+    fn from(error: ApiError) -> Self {
         Self::Rejected(error)
     }
 }
@@ -73,7 +73,7 @@ pub(crate) static EXPORT: Operation<v1::ExportAuditRequest, Parts> =
 
 /// Starts an export and returns its stream. If the receiver disconnects, the export stops at the next part. If the
 /// caller's token is revoked, expires or loses an audit permission, it stops at the next read of the log.
-async fn export(core: Arc<Core>, call: Call, message: v1::ExportAuditRequest) -> Result<Parts, PublicError> {
+async fn export(core: Arc<Core>, call: Call, message: v1::ExportAuditRequest) -> Result<Parts, ApiError> {
     let query = resolve_query(&core, &call, message.filter).await?;
     let permits = (acquire_reader_permit(&core.audit.long)?, acquire_reader_permit(&core.audit.readers)?);
     tracing::info!(request = call.origin.request, peer = call.origin.peer, "exporting the audit log");
@@ -100,19 +100,19 @@ async fn export(core: Arc<Core>, call: Call, message: v1::ExportAuditRequest) ->
 
 /// The error for entries missing from the middle or the end of the log. An export without them would look tampered
 /// with.
-fn missing_entries(from: u64, end: u64) -> PublicError {
+fn missing_entries(from: u64, end: u64) -> ApiError {
     let message = format!(
         "this node never received audit entries {from} to {}, and no other control node returned them: start any \
          nodes that are down, or export from a later time",
         end - 1
     );
-    PublicError::new(ErrorKind::Unavailable, message).with_reason(reason::AUDIT_ENTRIES_MISSING)
+    ApiError::new(ErrorKind::Unavailable, message).with_reason(reason::AUDIT_ENTRIES_MISSING)
 }
 
 fn broken_chain(sequence: u64) -> ExportError {
     let message =
         format!("the control nodes' audit logs differ at entry {sequence}: export from each node and compare");
-    PublicError::new(ErrorKind::Precondition, message).into()
+    ApiError::new(ErrorKind::Precondition, message).into()
 }
 
 fn send_all(
@@ -128,10 +128,7 @@ fn send_all(
     let log = prepare_log(core);
     log.store_waiting().map_err(|error| {
         tracing::error!(%error, "cannot write this node's audit log");
-        PublicError::new(
-            ErrorKind::Unavailable,
-            "this node can no longer write its audit log: use another control node",
-        )
+        ApiError::new(ErrorKind::Unavailable, "this node can no longer write its audit log: use another control node")
     })?;
 
     let unread = |error: Arc<storage::LogError>| ExportError::Rejected(unread(&error));
@@ -178,7 +175,7 @@ fn send_all(
         let mut entries = log.read(cursor..end, READ_CHUNK_BYTES).map_err(unread)?;
         if log.cut().map(|cut| cut.sequence) > initial_cut.map(|cut| cut.sequence) && log.bounds().0 > cursor {
             let message = "retention limits removed old entries during the export: start the export again";
-            return Err(PublicError::new(ErrorKind::Unavailable, message).into());
+            return Err(ApiError::new(ErrorKind::Unavailable, message).into());
         }
         let gap = cursor..entries.first().map_or(end, |(sequence, _)| *sequence);
         if !gap.is_empty() {
@@ -190,7 +187,7 @@ fn send_all(
         let caller = Caller::identify(&core.consensus.local_state(), call, core.now())?;
         if !require_sight(&caller)?.includes(sight) {
             let message = "this token's audit log permissions were reduced during the export: start the export again";
-            return Err(PublicError::new(ErrorKind::Denied, message).into());
+            return Err(ApiError::new(ErrorKind::Denied, message).into());
         }
 
         let available = entries.first().map_or(gap.end, |(sequence, _)| *sequence);
@@ -206,7 +203,7 @@ fn send_all(
 
             let entry = AuditEntry::decode(&stored).map_err(|error| {
                 tracing::error!(sequence, %error, "cannot read an audit log entry");
-                PublicError::new(
+                ApiError::new(
                     ErrorKind::Unavailable,
                     format!("this node cannot read entry {sequence}: try another control node"),
                 )

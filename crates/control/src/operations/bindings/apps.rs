@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use state::{CommandBody, GrantScope, Reason, Right, State, limits::PAGE_MAX, record::BoundTo};
 use types::{BindingName, Scope, ScopeSet, StoreId, StoreName};
-use wire::{ErrorKind, PublicError, parse, parse::ConsumerTarget, v1};
+use wire::{ErrorKind, parse, parse::ConsumerTarget, v1};
 
 use crate::{
     api::{
@@ -16,7 +16,7 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::{corrupt, from_rejection},
+    error::{ApiError, corrupt, from_rejection},
     operations::{
         resolve::{self, parse_required},
         show, write,
@@ -30,7 +30,7 @@ async fn create_app(
     core: Arc<Core>,
     call: Call,
     message: v1::CreateAppRequest,
-) -> Result<v1::CreateAppReply, PublicError> {
+) -> Result<v1::CreateAppReply, ApiError> {
     let target: ConsumerTarget = parse_required("consumer", message.consumer)?;
     let name: StoreName = parse::name("name", target.name.to_string())?;
     call.count_change(&core)?;
@@ -43,7 +43,7 @@ async fn create_app(
         let (principal, (mut reply, steps)) = core.read(&call, plan).await?;
 
         if reply.name_in_use && !message.reuse && !message.dry_run {
-            return Err(PublicError::new(
+            return Err(ApiError::new(
                 ErrorKind::AlreadyExists,
                 format!("a store or consumer named {name} is already in use"),
             ));
@@ -61,7 +61,7 @@ async fn create_app(
         return Ok(reply);
     }
 
-    Err(PublicError::new(ErrorKind::Busy, "the app is being changed concurrently: try again"))
+    Err(ApiError::new(ErrorKind::Busy, "the app is being changed concurrently: try again"))
 }
 
 fn plan_steps(
@@ -70,33 +70,33 @@ fn plan_steps(
     caller: &Caller,
     target: &ConsumerTarget,
     name: &StoreName,
-) -> Result<(v1::CreateAppReply, Vec<CommandBody>), PublicError> {
+) -> Result<(v1::CreateAppReply, Vec<CommandBody>), ApiError> {
     let consumer = resolve::consumer(state, caller, target)?;
     let account = consumer.account;
     let scope = Scope::of_kind(consumer.kind);
     caller.require(GrantScope::Account(account))?;
 
-    let existing = state.store_by_name(account, name).map_err(corrupt)?.map(|(id, _)| id);
+    let existing = state.store_by_name(account, name)?.map(|(id, _)| id);
     let store = existing.unwrap_or_else(|| StoreId::from_bytes(core.entropy.id()));
     let mut steps = Vec::new();
     if existing.is_none() {
         steps.push(CommandBody::CreateStore { account, store, name: name.clone() });
     }
 
-    let scopes = state.store_scopes(store).map_err(corrupt)?.unwrap_or(ScopeSet::WORKERS);
+    let scopes = state.store_scopes(store)?.unwrap_or(ScopeSet::WORKERS);
     let has_secrets = state.has_secrets(store);
     if !scopes.contains(scope) && has_secrets {
         let message = format!(
             "the store {name} exists without the scope {scope}: choose another name, or edit the store's scopes"
         );
-        return Err(PublicError::new(ErrorKind::AlreadyExists, message));
+        return Err(ApiError::new(ErrorKind::AlreadyExists, message));
     } else if !scopes.contains(scope) {
         // An existing store keeps its scopes. A new one gets only the consumer's.
         let kept = if existing.is_some() { scopes } else { ScopeSet::default() };
         steps.push(CommandBody::EditStore { account, store, scopes: kept.iter().chain([scope]).collect() });
     }
 
-    if state.consumer(&consumer).map_err(corrupt)?.is_none() {
+    if state.consumer(&consumer)?.is_none() {
         steps.push(CommandBody::CreateConsumer { consumer: consumer.clone() });
     }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use state::{CommandBody, CommandKind, GrantScope, State, record::TrustRecord};
 use types::UnixMillis;
-use wire::{ErrorKind, PublicError, v1};
+use wire::{ErrorKind, v1};
 
 use crate::{
     api::{
@@ -17,7 +17,7 @@ use crate::{
         replace::{self, RenewalProgress, nodes_behind},
     },
     core::Core,
-    error::{corrupt, unexpected},
+    error::{ApiError, unexpected},
     operations::write,
 };
 
@@ -29,7 +29,7 @@ const NAMED_MAX: usize = 1000;
 pub(crate) static SHOW_AUTHORITY: Operation<v1::ShowAuthorityRequest, v1::ShowAuthorityReply> =
     Operation::read("cluster.show_authority", Need::Known, &show);
 
-async fn show(core: Arc<Core>, call: Call, _: v1::ShowAuthorityRequest) -> Result<v1::ShowAuthorityReply, PublicError> {
+async fn show(core: Arc<Core>, call: Call, _: v1::ShowAuthorityRequest) -> Result<v1::ShowAuthorityReply, ApiError> {
     let (caller, state) = core.identify_on_newest(&call).await?;
     show_authorities(&state, caller.may(CommandKind::RotateAuthority.right(), GrantScope::Cluster))
 }
@@ -41,7 +41,7 @@ async fn rotate(
     core: Arc<Core>,
     call: Call,
     message: v1::RotateAuthorityRequest,
-) -> Result<v1::ShowAuthorityReply, PublicError> {
+) -> Result<v1::ShowAuthorityReply, ApiError> {
     if core.first_response(&call).await?.is_some() {
         return show_authorities(&core.newest_state().await?, true);
     }
@@ -54,7 +54,7 @@ async fn rotate(
         }
     }
 
-    Err(PublicError::new(ErrorKind::Busy, "the set of control nodes kept changing: try again"))
+    Err(ApiError::new(ErrorKind::Busy, "the set of control nodes kept changing: try again"))
 }
 
 pub(crate) static FINISH_AUTHORITY: Operation<v1::FinishAuthorityRequest, v1::ShowAuthorityReply> =
@@ -65,7 +65,7 @@ async fn finish(
     core: Arc<Core>,
     call: Call,
     message: v1::FinishAuthorityRequest,
-) -> Result<v1::ShowAuthorityReply, PublicError> {
+) -> Result<v1::ShowAuthorityReply, ApiError> {
     let plan = |state: &State, caller: &Caller| {
         caller.require(GrantScope::Cluster)?;
         Ok(CommandBody::FinishAuthority { number: authority::issuing_number(state)?, force: message.force })
@@ -75,14 +75,14 @@ async fn finish(
 }
 
 /// Shows the CAs. If `is_admin` is true, the response also names the nodes that still need a new certificate.
-fn show_authorities(state: &State, is_admin: bool) -> Result<v1::ShowAuthorityReply, PublicError> {
-    let unavailable = || PublicError::new(ErrorKind::Unavailable, "the cluster is not initialised yet");
-    let first = state.authority().map_err(corrupt)?.ok_or_else(unavailable)?.certificate;
-    let trust = state.trust().map_err(corrupt)?.unwrap_or_else(|| TrustRecord::first(first));
+fn show_authorities(state: &State, is_admin: bool) -> Result<v1::ShowAuthorityReply, ApiError> {
+    let unavailable = || ApiError::new(ErrorKind::Unavailable, "the cluster is not initialised yet");
+    let first = state.authority()?.ok_or_else(unavailable)?.certificate;
+    let trust = state.trust()?.unwrap_or_else(|| TrustRecord::first(first));
 
     let authority = |number: u32, certificate: &[u8]| {
         let fingerprint = runtime::tls::authority_fingerprint(certificate).ok_or_else(unexpected)?.to_string();
-        Ok::<_, PublicError>(v1::Authority {
+        Ok::<_, ApiError>(v1::Authority {
             number,
             certificate: certificate.to_vec().into(),
             fingerprint,

@@ -13,11 +13,11 @@ use std::{future::Future, sync::Arc, time::Duration};
 use seams::timeout;
 use state::{ChangePhase, CommandBody, MemberChange, MemberNote, Principal};
 use types::NodeId;
-use wire::PublicError;
 
 use crate::{
     api::{call::Call, operation::run_detached},
     core::Core,
+    error::ApiError,
 };
 
 /// A note keeps at most this many bytes of a reason.
@@ -32,8 +32,8 @@ pub(super) async fn note_change<T: Send + 'static>(
     call: &Call,
     node: Option<NodeId>,
     change: MemberChange,
-    work: impl Future<Output = Result<T, PublicError>> + Send + 'static,
-) -> Result<T, PublicError> {
+    work: impl Future<Output = Result<T, ApiError>> + Send + 'static,
+) -> Result<T, ApiError> {
     let note = MemberNote { node, change, phase: ChangePhase::Asked };
     let task_core = core.clone();
     let call = call.clone();
@@ -51,8 +51,8 @@ pub(super) async fn note_own_change(
     call: &Call,
     node: NodeId,
     change: MemberChange,
-    work: impl Future<Output = Result<(), PublicError>> + Send + 'static,
-) -> Result<(), PublicError> {
+    work: impl Future<Output = Result<(), ApiError>> + Send + 'static,
+) -> Result<(), ApiError> {
     let note = MemberNote { node: Some(node), change, phase: ChangePhase::Asked };
     let task_core = core.clone();
     let call = call.clone();
@@ -69,8 +69,8 @@ async fn run_between_notes<T>(
     call: &Call,
     by_node: Option<NodeId>,
     request_note: MemberNote,
-    work: impl Future<Output = Result<T, PublicError>>,
-) -> Result<T, PublicError> {
+    work: impl Future<Output = Result<T, ApiError>>,
+) -> Result<T, ApiError> {
     propose_note(core, call, by_node, request_note.clone()).await?;
 
     let result = work.await;
@@ -101,7 +101,7 @@ async fn run_between_notes<T>(
     result
 }
 
-async fn propose_note(core: &Core, call: &Call, by_node: Option<NodeId>, note: MemberNote) -> Result<(), PublicError> {
+async fn propose_note(core: &Core, call: &Call, by_node: Option<NodeId>, note: MemberNote) -> Result<(), ApiError> {
     let caller = match by_node {
         Some(node) => Principal::Node { node },
         // Identify the caller again, because its token may have been revoked by now. `apply` checks its grants.

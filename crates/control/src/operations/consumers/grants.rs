@@ -6,7 +6,7 @@ use seal::ConsumerToken;
 use state::{CommandBody, CommandKind, MemberRef, Principal, Reason, ReplyBody, Right, State};
 use types::{ConsumerRef, PrincipalName, UnixMillis};
 use wire::{
-    PublicError, parse,
+    parse,
     parse::{ConsumerTarget, FieldError},
     v1,
 };
@@ -19,18 +19,17 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::{corrupt, from_rejection, unexpected},
+    error::{ApiError, from_rejection, unexpected},
     keys,
     operations::{compute_expiry, members::show_named_ref, resolve::parse_required, write},
 };
 
 /// Resolves a member name. Prefers the member in the consumer's account, unless the cluster-wide member of that name
 /// has a grant.
-fn choose_member(state: &State, consumer: &ConsumerRef, name: &PrincipalName) -> Result<MemberRef, PublicError> {
+fn choose_member(state: &State, consumer: &ConsumerRef, name: &PrincipalName) -> Result<MemberRef, ApiError> {
     let local = MemberRef { account: Some(consumer.account), name: name.clone() };
     let global = MemberRef { account: None, name: name.clone() };
-    let is_local = state.member(&local).map_err(corrupt)?.is_some()
-        && state.read_grant(consumer, &global).map_err(corrupt)?.is_none();
+    let is_local = state.member(&local)?.is_some() && state.read_grant(consumer, &global)?.is_none();
     Ok(if is_local { local } else { global })
 }
 
@@ -41,7 +40,7 @@ async fn create_grant(
     core: Arc<Core>,
     call: Call,
     message: v1::CreateReadGrantRequest,
-) -> Result<v1::ReadGrantReply, PublicError> {
+) -> Result<v1::ReadGrantReply, ApiError> {
     let target = parse_required("consumer", message.consumer)?;
     let name = parse::name("member", message.member)?;
 
@@ -60,7 +59,7 @@ async fn revoke_grant(
     core: Arc<Core>,
     call: Call,
     message: v1::RevokeReadGrantRequest,
-) -> Result<v1::ReadGrantReply, PublicError> {
+) -> Result<v1::ReadGrantReply, ApiError> {
     let target = parse_required("consumer", message.consumer)?;
     let name = parse::name("member", message.member)?;
 
@@ -71,7 +70,7 @@ async fn revoke_grant(
     show_change(&core, &write::commit_command(&core, &call, plan).await?.1)
 }
 
-fn show_change(core: &Core, reply: &state::Reply) -> Result<v1::ReadGrantReply, PublicError> {
+fn show_change(core: &Core, reply: &state::Reply) -> Result<v1::ReadGrantReply, ApiError> {
     let ReplyBody::ReadGrantChanged { member } = &reply.body else { return Err(unexpected()) };
     Ok(v1::ReadGrantReply {
         member: Some(show_named_ref(&core.consensus.local_state(), member)?),
@@ -86,22 +85,22 @@ async fn list_grants(
     core: Arc<Core>,
     call: Call,
     message: v1::ListReadGrantsRequest,
-) -> Result<v1::ListReadGrantsReply, PublicError> {
+) -> Result<v1::ListReadGrantsReply, ApiError> {
     let target = parse_required("consumer", message.consumer)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let consumer = find_managed(state, caller, &target)?;
-    if state.consumer(&consumer).map_err(corrupt)?.is_none() {
+    if state.consumer(&consumer)?.is_none() {
         return Err(from_rejection(Reason::NoConsumer { consumer }.into()));
     }
 
     let show = |(consumer, member)| {
-        let grant = state.read_grant(&consumer, &member).map_err(corrupt)?.ok_or_else(unexpected)?;
+        let grant = state.read_grant(&consumer, &member)?.ok_or_else(unexpected)?;
         let created_ms = grant.created.get();
         let expires_ms = grant.expires.map_or(0, UnixMillis::get);
         Ok(v1::ReadGrant { member: Some(show_named_ref(state, &member)?), created_ms, expires_ms })
     };
     Ok(v1::ListReadGrantsReply {
-        grants: state.list_read_grants(Some(&consumer)).into_iter().map(show).collect::<Result<_, PublicError>>()?,
+        grants: state.list_read_grants(Some(&consumer)).into_iter().map(show).collect::<Result<_, ApiError>>()?,
     })
 }
 
@@ -112,7 +111,7 @@ async fn create_read_token(
     core: Arc<Core>,
     call: Call,
     message: v1::CreateReadTokenRequest,
-) -> Result<v1::ReadTokenReply, PublicError> {
+) -> Result<v1::ReadTokenReply, ApiError> {
     let target = parse_required("consumer", message.consumer)?;
     let token = ConsumerToken::generate(&*core.entropy);
 
@@ -134,10 +133,10 @@ async fn create_read_token(
 
 /// Finds the consumer through the member's grants, because the member may have no role that lets it see the account.
 /// The error does not reveal what exists.
-fn find_granted(state: &State, caller: &Caller, target: &ConsumerTarget) -> Result<ConsumerRef, PublicError> {
+fn find_granted(state: &State, caller: &Caller, target: &ConsumerTarget) -> Result<ConsumerRef, ApiError> {
     let needs_login = || from_rejection(Reason::ReadNeedsLogin.into());
     let Principal::Operator { token } = caller.principal() else { return Err(needs_login()) };
-    let operator = state.operator(token).map_err(corrupt)?.ok_or_else(needs_login)?;
+    let operator = state.operator(token)?.ok_or_else(needs_login)?;
     let member = operator.member().cloned().ok_or_else(needs_login)?;
 
     let mut found = None;

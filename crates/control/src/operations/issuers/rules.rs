@@ -9,7 +9,7 @@ use state::{
 };
 use types::{IssuerName, KeyDomain};
 use wire::{
-    PublicError, parse,
+    parse,
     parse::{ConsumerTarget, FieldError},
     v1,
     v1::rule::Gives,
@@ -23,7 +23,7 @@ use crate::{
     },
     cluster::issuers::verify_with_newest_keys,
     core::Core,
-    error::{corrupt, from_rejection},
+    error::{ApiError, from_rejection},
     operations::{members, members::MemberTarget, page_token, parse_page, resolve, show, tokens::show_reach, write},
 };
 
@@ -55,15 +55,10 @@ fn parse_claims(claims: Vec<v1::Claim>) -> Result<Claims, FieldError> {
     Ok(parsed)
 }
 
-fn resolve_result(
-    state: &State,
-    caller: &Caller,
-    issuer: &IssuerName,
-    gives: Gives,
-) -> Result<RuleResult, PublicError> {
+fn resolve_result(state: &State, caller: &Caller, issuer: &IssuerName, gives: Gives) -> Result<RuleResult, ApiError> {
     Ok(match gives {
         Gives::Login(login) => {
-            let record = state.issuer(issuer).map_err(corrupt)?.ok_or_else(|| no_such_issuer(issuer))?;
+            let record = state.issuer(issuer)?.ok_or_else(|| no_such_issuer(issuer))?;
             let is_for_people = record.settings.client_id.is_some();
             let default_ms = if is_for_people { PERSON_LOGIN_MS } else { PIPELINE_LOGIN_MS };
 
@@ -94,7 +89,7 @@ fn resolve_result(
     })
 }
 
-fn no_such_issuer(issuer: &IssuerName) -> PublicError {
+fn no_such_issuer(issuer: &IssuerName) -> ApiError {
     from_rejection(Reason::NoIssuer { issuer: issuer.clone() }.into())
 }
 
@@ -102,7 +97,7 @@ fn show_claims(claims: Claims) -> Vec<v1::Claim> {
     claims.into_iter().map(|(pointer, value)| v1::Claim { name: name_claim(&pointer).to_owned(), value }).collect()
 }
 
-fn show_rule(state: &State, rule: &RuleRef, record: RuleRecord) -> Result<v1::Rule, PublicError> {
+fn show_rule(state: &State, rule: &RuleRef, record: RuleRecord) -> Result<v1::Rule, ApiError> {
     let gives = match record.result {
         RuleResult::Login(LoginTerms { member, lifetime_ms, logins_max, logins_per_minute }) => {
             Gives::Login(v1::LoginRule {
@@ -125,18 +120,14 @@ fn show_rule(state: &State, rule: &RuleRef, record: RuleRecord) -> Result<v1::Ru
         claims: show_claims(record.claims),
         gives: Some(gives),
         created_ms: record.created.get(),
-        logins: state.count_logins(rule).map_err(corrupt)?,
+        logins: state.count_logins(rule)?,
     })
 }
 
 pub(crate) static CREATE_RULE: Operation<v1::CreateRuleRequest, v1::RuleReply> =
     Operation::change("issuers.create_rule", Need::Everywhere(CommandKind::CreateRule.right()), &create_rule);
 
-async fn create_rule(
-    core: Arc<Core>,
-    call: Call,
-    message: v1::CreateRuleRequest,
-) -> Result<v1::RuleReply, PublicError> {
+async fn create_rule(core: Arc<Core>, call: Call, message: v1::CreateRuleRequest) -> Result<v1::RuleReply, ApiError> {
     let requested = parse::required("rule", message.rule.clone())?;
     let rule = parse_rule_ref(requested.issuer, requested.name)?;
     let claims = parse_claims(requested.claims)?;
@@ -151,7 +142,7 @@ async fn create_rule(
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
 
     let state = core.consensus.local_state();
-    let shown = state.rule(&rule).map_err(corrupt)?.map(|record| show_rule(&state, &rule, record)).transpose()?;
+    let shown = state.rule(&rule)?.map(|record| show_rule(&state, &rule, record)).transpose()?;
     Ok(v1::RuleReply { rule: shown.or(message.rule), receipt: Some(reply.position.into()) })
 }
 
@@ -162,17 +153,17 @@ async fn list_rules(
     core: Arc<Core>,
     call: Call,
     message: v1::ListRulesRequest,
-) -> Result<v1::ListRulesReply, PublicError> {
+) -> Result<v1::ListRulesReply, ApiError> {
     let issuer: Option<IssuerName> =
         if message.issuer.is_empty() { None } else { Some(parse::name("issuer", message.issuer)?) };
     let (after, size) = parse_page(message.page)?;
 
     let (_, state) = &core.require_everywhere(&call).await?;
     if let Some(issuer) = &issuer {
-        state.issuer(issuer).map_err(corrupt)?.ok_or_else(|| no_such_issuer(issuer))?;
+        state.issuer(issuer)?.ok_or_else(|| no_such_issuer(issuer))?;
     }
 
-    let found = state.rules(issuer.as_ref(), after.as_ref(), size).map_err(corrupt)?;
+    let found = state.rules(issuer.as_ref(), after.as_ref(), size)?;
     let rules =
         found.items.into_iter().map(|(rule, record)| show_rule(state, &rule, record)).collect::<Result<_, _>>()?;
     Ok(v1::ListRulesReply { rules, next_page: page_token(found.next) })
@@ -185,7 +176,7 @@ async fn delete_rule(
     core: Arc<Core>,
     call: Call,
     message: v1::DeleteRuleRequest,
-) -> Result<v1::DeleteRuleReply, PublicError> {
+) -> Result<v1::DeleteRuleReply, ApiError> {
     let rule = parse_rule_ref(message.issuer, message.name)?;
     let (_, reply) =
         write::commit_command(&core, &call, |_, _| Ok(CommandBody::DeleteRule { rule: rule.clone() })).await?;
@@ -199,7 +190,7 @@ async fn test_token(
     core: Arc<Core>,
     call: Call,
     message: v1::TestTokenRequest,
-) -> Result<v1::TestTokenReply, PublicError> {
+) -> Result<v1::TestTokenReply, ApiError> {
     core.require_everywhere(&call).await?;
     let (token, state) = match verify_with_newest_keys(&core, message.token.trim()).await? {
         (Ok(token), state) => (token, state),
@@ -218,11 +209,6 @@ async fn test_token(
         issuer: token.issuer.to_string(),
         purpose: purpose.map(Purpose::name).unwrap_or_default().to_owned(),
         claims: show_claims(token.audited_claims()),
-        rules: state
-            .rules_of(&token.issuer)
-            .map_err(corrupt)?
-            .into_iter()
-            .map(evaluate_rule)
-            .collect::<Result<_, PublicError>>()?,
+        rules: state.rules_of(&token.issuer)?.into_iter().map(evaluate_rule).collect::<Result<_, ApiError>>()?,
     })
 }

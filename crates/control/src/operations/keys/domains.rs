@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use state::{CommandBody, CommandKind, RecordError, Right, State, record::NodeRole};
 use types::{KekEpoch, KeyDomain};
-use wire::{PublicError, parse, v1};
+use wire::{parse, v1};
 
 use crate::{
     api::{
@@ -12,7 +12,7 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::corrupt,
+    error::ApiError,
     keys,
     operations::{lists, write},
 };
@@ -24,17 +24,14 @@ async fn create(
     core: Arc<Core>,
     call: Call,
     message: v1::CreateDomainRequest,
-) -> Result<v1::CreateDomainReply, PublicError> {
+) -> Result<v1::CreateDomainReply, ApiError> {
     let domain: KeyDomain = parse::name("name", message.name)?;
     let (_, state) = core.require_everywhere(&call).await?;
 
     // No edge holds a new domain. If the name is taken, `apply` rejects the command or replays the first response, so
     // no envelopes are needed.
-    let recipients = if state.has_domain(&domain) {
-        Vec::new()
-    } else {
-        keys::recipients::list_first(&state, &domain, 0).map_err(corrupt)?
-    };
+    let recipients =
+        if state.has_domain(&domain) { Vec::new() } else { keys::recipients::list_first(&state, &domain, 0)? };
     let (epoch, _) = keys::make_next_epoch(&core, &state, &domain, recipients).await?;
     let (_, reply) =
         write::commit_command(&core, &call, |_, _| Ok(CommandBody::CreateDomain { epoch: epoch.clone() })).await?;
@@ -47,9 +44,9 @@ async fn create(
 pub(crate) static LIST_DOMAINS: Operation<v1::ListDomainsRequest, v1::ListDomainsReply> =
     Operation::read("keys.list_domains", Need::Everywhere(Right::ReadCluster), &list);
 
-async fn list(core: Arc<Core>, call: Call, _: v1::ListDomainsRequest) -> Result<v1::ListDomainsReply, PublicError> {
+async fn list(core: Arc<Core>, call: Call, _: v1::ListDomainsRequest) -> Result<v1::ListDomainsReply, ApiError> {
     let (_, state) = core.require_everywhere(&call).await?;
-    lists::run_scan(move || Ok(v1::ListDomainsReply { domains: show_domains(&state).map_err(corrupt)? })).await
+    lists::run_scan(move || Ok(v1::ListDomainsReply { domains: show_domains(&state)? })).await
 }
 
 fn show_domains(state: &State) -> Result<Vec<v1::Domain>, RecordError> {

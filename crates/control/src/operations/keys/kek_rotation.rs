@@ -10,7 +10,6 @@ use state::{
 };
 use types::{KeyDomain, StoreId, UnixMillis};
 use wire::{
-    PublicError,
     parse::{self, FieldError},
     v1,
 };
@@ -21,28 +20,24 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::corrupt,
+    error::ApiError,
     keys::{self, rotate},
     operations::write,
 };
 
-pub(super) fn show_status(state: &State) -> Result<v1::RotationStatus, PublicError> {
-    let settings = state.key_settings().map_err(corrupt)?;
-    let epochs = keys::all_epochs(state).map_err(corrupt)?;
-    let is_available = state.supports(Feature::KekRotation).map_err(corrupt)?;
+pub(super) fn show_status(state: &State) -> Result<v1::RotationStatus, ApiError> {
+    let settings = state.key_settings()?;
+    let epochs = keys::all_epochs(state)?;
+    let is_available = state.supports(Feature::KekRotation)?;
     let next = rotate::list_due_times(state, &epochs)?.into_iter().map(|(_, at)| at).min();
-    let reseals = state.reseals().map_err(corrupt)?.into_iter().map(|(store, job)| show_reseal(state, store, &job));
+    let reseals = state.reseals()?.into_iter().map(|(store, job)| show_reseal(state, store, &job));
 
     Ok(v1::RotationStatus {
         available: is_available,
         kek_every_ms: settings.kek_every_ms.unwrap_or(0),
         reseal_after_rotation: settings.reseal_after_rotation,
         next_rotation_ms: if is_available { next.map_or(0, UnixMillis::get) } else { 0 },
-        in_progress: state
-            .kek_rotation()
-            .map_err(corrupt)?
-            .map(|rotation| show_rotation(state, &epochs, &rotation))
-            .transpose()?,
+        in_progress: state.kek_rotation()?.map(|rotation| show_rotation(state, &epochs, &rotation)).transpose()?,
         reseals: reseals.collect::<Result<_, _>>()?,
     })
 }
@@ -51,12 +46,12 @@ fn show_rotation(
     state: &State,
     epochs: &[KekEpochRecord],
     rotation: &KekRotationRecord,
-) -> Result<v1::KekRotation, PublicError> {
+) -> Result<v1::KekRotation, ApiError> {
     let mut shown = v1::KekRotation { began_ms: rotation.began.get(), reseal: rotation.reseal, ..Default::default() };
     for (domain, replaces) in &rotation.replaces {
         shown.domains.push(domain.to_string());
         for epoch in epochs.iter().filter(|epoch| epoch.domain == *domain && epoch.state != KekState::Destroyed) {
-            let count = state.epoch_uses(domain, epoch.n).map_err(corrupt)?;
+            let count = state.epoch_uses(domain, epoch.n)?;
             shown.data_keys += count;
             shown.data_keys_done += if epoch.n > *replaces { count } else { 0 };
         }
@@ -64,8 +59,8 @@ fn show_rotation(
     Ok(shown)
 }
 
-fn show_reseal(state: &State, store: Option<StoreId>, job: &ResealRecord) -> Result<v1::ResealStatus, PublicError> {
-    let record = store.map(|store| state.store_even_deleting(store)).transpose().map_err(corrupt)?.flatten();
+fn show_reseal(state: &State, store: Option<StoreId>, job: &ResealRecord) -> Result<v1::ResealStatus, ApiError> {
+    let record = store.map(|store| state.store_even_deleting(store)).transpose()?.flatten();
     Ok(v1::ResealStatus {
         store_id: store.map(|store| store.to_string()).unwrap_or_default(),
         store_name: record.map(|record| record.name.to_string()).unwrap_or_default(),
@@ -86,7 +81,7 @@ async fn rotate_kek(
     core: Arc<Core>,
     call: Call,
     message: v1::RotateKekRequest,
-) -> Result<v1::RotateKekReply, PublicError> {
+) -> Result<v1::RotateKekReply, ApiError> {
     if message.domains.len() > DOMAINS_MAX {
         return Err(FieldError::new("domains", format!("has more than {DOMAINS_MAX} names")).into());
     }
@@ -101,7 +96,7 @@ async fn rotate_kek(
 pub(crate) static RESEAL: Operation<v1::ResealRequest, v1::ResealReply> =
     Operation::change("keys.reseal", Need::Everywhere(CommandKind::StartReseal.right()), &reseal);
 
-async fn reseal(core: Arc<Core>, call: Call, _: v1::ResealRequest) -> Result<v1::ResealReply, PublicError> {
+async fn reseal(core: Arc<Core>, call: Call, _: v1::ResealRequest) -> Result<v1::ResealReply, ApiError> {
     let (_, reply) = write::commit_command(&core, &call, |_, _| Ok(CommandBody::StartReseal)).await?;
     Ok(v1::ResealReply { receipt: Some(reply.position.into()) })
 }
@@ -117,7 +112,7 @@ async fn change_settings(
     core: Arc<Core>,
     call: Call,
     message: v1::ChangeKeySettingsRequest,
-) -> Result<v1::ChangeKeySettingsReply, PublicError> {
+) -> Result<v1::ChangeKeySettingsReply, ApiError> {
     let interval =
         message.kek_every_ms.map(|interval| KeyEdit::KekEvery(Some(interval).filter(|interval| *interval > 0)));
     let edits: Vec<_> =

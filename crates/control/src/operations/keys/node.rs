@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use state::{CommandBody, CommandKind, GrantScope, ReplyBody, State};
-use wire::{PublicError, parse::IdOrName, v1};
+use wire::{parse::IdOrName, v1};
 
 use crate::{
     api::{
@@ -12,7 +12,7 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::unexpected,
+    error::{ApiError, unexpected},
     operations::{nodes::revoke::find_node, write},
 };
 
@@ -26,7 +26,7 @@ async fn rotate_node_keys(
     core: Arc<Core>,
     call: Call,
     message: v1::RotateNodeKeysRequest,
-) -> Result<v1::RotateNodeKeysReply, PublicError> {
+) -> Result<v1::RotateNodeKeysReply, ApiError> {
     let target = IdOrName::parse("node", message.node)?;
     let plan = |state: &State, caller: &Caller| {
         caller.require(GrantScope::Cluster)?;

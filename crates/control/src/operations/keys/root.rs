@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use state::{CommandBody, CommandKind, GrantScope, ReplyBody, State};
 use types::UnixMillis;
-use wire::{ErrorKind, PublicError, v1};
+use wire::{ErrorKind, v1};
 
 use crate::{
     api::{
@@ -13,15 +13,15 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::{corrupt, unexpected},
+    error::{ApiError, unexpected},
     keys::{keepers, root_key},
     operations::write,
 };
 
-pub(super) fn show_status(core: &Core, state: &State) -> Result<v1::RootStatus, PublicError> {
-    let retired = state.root_key_retired().map_err(corrupt)?;
+pub(super) fn show_status(core: &Core, state: &State) -> Result<v1::RootStatus, ApiError> {
+    let retired = state.root_key_retired()?;
     Ok(v1::RootStatus {
-        rotation_ms: state.root_rotation().map_err(corrupt)?.map_or(0, |rotation| rotation.began.get()),
+        rotation_ms: state.root_rotation()?.map_or(0, |rotation| rotation.began.get()),
         root_key_epochs: root_key::count_epochs(state)? as u32,
         root_key_retired_ms: retired.map_or(0, UnixMillis::get),
         root_key_blockers: if retired.is_none() { root_key::list_blockers(core, state)? } else { Vec::new() },
@@ -31,18 +31,14 @@ pub(super) fn show_status(core: &Core, state: &State) -> Result<v1::RootStatus, 
 pub(crate) static ROTATE_ROOT: Operation<v1::RotateRootRequest, v1::RotateRootReply> =
     Operation::change("keys.rotate_root", Need::Everywhere(CommandKind::RotateRoot.right()), &rotate_root);
 
-async fn rotate_root(
-    core: Arc<Core>,
-    call: Call,
-    _: v1::RotateRootRequest,
-) -> Result<v1::RotateRootReply, PublicError> {
+async fn rotate_root(core: Arc<Core>, call: Call, _: v1::RotateRootRequest) -> Result<v1::RotateRootReply, ApiError> {
     let plan = |state: &State, caller: &Caller| {
         caller.require(GrantScope::Cluster)?;
         // The rotation would be complete at once, and the operator would believe that a root was replaced.
         if keepers::list_nodes(&core, state)?.iter().all(keepers::is_clear) {
             let message =
                 "no node has a keeper, so there is no root to rotate: add a [[keeper]] to each node, and restart it";
-            return Err(PublicError::new(ErrorKind::Precondition, message));
+            return Err(ApiError::new(ErrorKind::Precondition, message));
         }
         Ok(CommandBody::RotateRoot)
     };

@@ -1,11 +1,10 @@
 //! Checks that the proposer runs on its own state at feature levels where `apply` does not run them yet.
 
 use state::{Command, Feature, Halt, Rejection, State};
-use wire::PublicError;
 
 use crate::{
     core::Core,
-    error::{corrupt, from_rejection},
+    error::{ApiError, from_rejection},
 };
 
 /// Before [`Feature::Modifiers`], checks the command's preconditions and removes them: older nodes cannot decode them.
@@ -23,11 +22,11 @@ pub(crate) fn check_and_strip_preconditions(
 }
 
 /// Before [`Feature::OwnedSecretGuard`], rejects a direct write to a worker's own secret.
-pub(crate) fn reject_own_secret_write(state: &State, command: &Command) -> Result<(), PublicError> {
+pub(crate) fn reject_own_secret_write(state: &State, command: &Command) -> Result<(), ApiError> {
     // Before workers own their secrets, an upload itself writes those secrets with ordinary commands.
     if Feature::WorkerOwnedSecrets.is_enabled_at(command.level)
         && !Feature::OwnedSecretGuard.is_enabled_at(command.level)
-        && let Some(reason) = state.check_own_secret_write(&command.body).map_err(corrupt)?
+        && let Some(reason) = state.check_own_secret_write(&command.body)?
     {
         return Err(from_rejection(reason.into()));
     }

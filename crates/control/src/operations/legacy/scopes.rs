@@ -2,14 +2,14 @@
 
 use state::{Feature, State};
 use types::{ScopeSet, SecretScopes};
-use wire::{ErrorKind, PublicError};
+use wire::ErrorKind;
 
-use crate::error::{corrupt, level_needed};
+use crate::error::{ApiError, level_needed};
 
 /// Converts scopes to a form that the cluster's feature level can store. Older levels have no store scopes: a secret
 /// that would inherit them gets `workers`, which every store has, and a secret without any scope is rejected.
-pub(crate) fn scopes_for_level(state: &State, scopes: SecretScopes) -> Result<SecretScopes, PublicError> {
-    if state.supports(Feature::StoreScopes).map_err(corrupt)? {
+pub(crate) fn scopes_for_level(state: &State, scopes: SecretScopes) -> Result<SecretScopes, ApiError> {
+    if state.supports(Feature::StoreScopes)? {
         return Ok(scopes);
     }
 

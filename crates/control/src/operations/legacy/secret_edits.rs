@@ -7,17 +7,17 @@
 use state::{CommandBody, Feature, ReminderEdit, SecretEdit, State};
 use tokio::sync::SemaphorePermit;
 use types::NodeId;
-use wire::{ErrorKind, PublicError};
+use wire::ErrorKind;
 
 use super::scopes::scopes_for_level;
 use crate::{
     api::call::Call,
     core::Core,
-    error::corrupt,
+    error::{ApiError, corrupt},
     operations::{resolve::ResolvedSecret, write::convert_judgement},
 };
 
-fn has_edit_lists(state: &State) -> Result<bool, PublicError> {
+fn has_edit_lists(state: &State) -> Result<bool, ApiError> {
     state.supports(Feature::SecretEditLists).map_err(corrupt)
 }
 
@@ -26,7 +26,7 @@ pub(crate) async fn find_leader_to_forward_to(
     core: &Core,
     call: &Call,
     edits: &[SecretEdit],
-) -> Result<Option<NodeId>, PublicError> {
+) -> Result<Option<NodeId>, ApiError> {
     if !edits.iter().any(depends_on_scopes) || call.handed_over || has_edit_lists(&core.consensus.local_state())? {
         return Ok(None);
     }
@@ -38,7 +38,7 @@ pub(crate) fn make_command(
     state: &State,
     found: &ResolvedSecret,
     edits: &[SecretEdit],
-) -> Result<CommandBody, PublicError> {
+) -> Result<CommandBody, ApiError> {
     let account = found.store.account;
     let store = found.store.id;
     let secret = found.id;
@@ -78,7 +78,7 @@ pub(crate) async fn acquire_scope_edit_permit<'a>(
     core: &'a Core,
     call: &Call,
     edits: &[SecretEdit],
-) -> Result<Option<SemaphorePermit<'a>>, PublicError> {
+) -> Result<Option<SemaphorePermit<'a>>, ApiError> {
     let changes_scopes = edits.iter().any(|edit| depends_on_scopes(edit) || matches!(edit, SecretEdit::SetScopes(_)));
     if !changes_scopes || has_edit_lists(&core.consensus.local_state())? {
         return Ok(None);
@@ -90,7 +90,7 @@ pub(crate) async fn acquire_scope_edit_permit<'a>(
     let permit =
         seams::timeout(&*core.clock, call.time_left(core), core.scope_edits.acquire()).await.and_then(Result::ok);
     let permit = permit.ok_or_else(|| {
-        PublicError::new(ErrorKind::Unavailable, "timed out waiting for other scope edits, so nothing was changed")
+        ApiError::new(ErrorKind::Unavailable, "timed out waiting for other scope edits, so nothing was changed")
     })?;
 
     core.identify_on_newest(call).await?;

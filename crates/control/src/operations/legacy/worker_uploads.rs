@@ -11,14 +11,14 @@ use state::{
 };
 use types::{RequestId, Version};
 use wire::{
-    ErrorKind, PublicError,
+    ErrorKind,
     v1::{self, worker_binding::Target},
 };
 
 use crate::{
     api::{call::Call, caller::Caller},
     core::Core,
-    error::{corrupt, from_rejection, level_needed, unexpected},
+    error::{ApiError, from_rejection, level_needed, unexpected},
     operations::{
         resolve, secrets, stores,
         workers::{
@@ -34,7 +34,7 @@ pub(crate) async fn upload(
     call: &Call,
     mut upload: Upload,
     contents: Vec<Bytes>,
-) -> Result<v1::UploadWorkerReply, PublicError> {
+) -> Result<v1::UploadWorkerReply, ApiError> {
     let account =
         core.find(call, |state, caller| resolve::account(state, caller, upload.target.account.as_ref())).await?;
     let worker = v1::WorkerRef { account: account.to_string(), name: upload.target.name.to_string() };
@@ -79,13 +79,13 @@ pub(crate) async fn upload(
 }
 
 /// Builds the new version on top of the newest one. Own secrets whose values are not stored yet are omitted.
-fn plan_version(core: &Core, state: &State, caller: &Caller, upload: &Upload) -> Result<CommandBody, PublicError> {
+fn plan_version(core: &Core, state: &State, caller: &Caller, upload: &Upload) -> Result<CommandBody, ApiError> {
     let (account, planned) = upload.plan(core, state, caller)?;
     let worker = upload.target.name.clone();
-    let newest = state.newest_worker_version(account, &worker).map_err(corrupt)?;
+    let newest = state.newest_worker_version(account, &worker)?;
     let mut content = planned.build_on(newest.as_ref().map(|(_, newest)| &newest.content)).map_err(from_rejection)?;
 
-    if let (Some((newest, _)), Some(record)) = (&newest, state.worker(account, &worker).map_err(corrupt)?)
+    if let (Some((newest, _)), Some(record)) = (&newest, state.worker(account, &worker)?)
         && planned.code.is_none()
         && planned.deploy.is_some()
     {
@@ -113,7 +113,7 @@ async fn store_value(
     binding: &str,
     name: String,
     value: &[u8],
-) -> Result<u64, PublicError> {
+) -> Result<u64, ApiError> {
     let account = worker.account.clone();
     let store = OWN_SECRETS_STORE.to_owned();
     let secret = v1::SecretRef { account: account.clone(), store: store.clone(), secret: name.clone() };

@@ -4,7 +4,6 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use state::{CommandBody, CommandKind, GrantScope, State, limits::LABELS_MAX};
 use wire::{
-    PublicError,
     parse::{FieldError, IdOrName},
     v1,
 };
@@ -17,6 +16,7 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
+    error::ApiError,
     operations::write,
 };
 
@@ -24,7 +24,7 @@ pub(crate) static LABEL: Operation<v1::LabelNodeRequest, v1::LabelNodeReply> =
     Operation::change("nodes.label", Need::Everywhere(CommandKind::LabelNode.right()), &label)
         .with_map(|message| Some(&mut message.set));
 
-async fn label(core: Arc<Core>, call: Call, message: v1::LabelNodeRequest) -> Result<v1::LabelNodeReply, PublicError> {
+async fn label(core: Arc<Core>, call: Call, message: v1::LabelNodeRequest) -> Result<v1::LabelNodeReply, ApiError> {
     let target = IdOrName::parse("node", message.node)?;
     let set: BTreeMap<String, String> = message.set.into_iter().collect();
     let remove = message.remove;

@@ -9,7 +9,7 @@ use state::{
 };
 use types::{NodeId, UnixMillis};
 use wire::{
-    ErrorKind, PublicError,
+    ErrorKind,
     parse::{FieldError, IdOrName},
     v1,
 };
@@ -22,7 +22,7 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::{corrupt, unexpected},
+    error::{ApiError, unexpected},
     keys::rotate,
     operations::write,
 };
@@ -35,11 +35,7 @@ const REMOVALS_PER_CALL_MAX: usize = 100;
 pub(crate) static REMOVE: Operation<v1::RemoveNodeRequest, v1::RemoveNodeReply> =
     Operation::change("nodes.remove", Need::Everywhere(CommandKind::RemoveNode.right()), &remove);
 
-async fn remove(
-    core: Arc<Core>,
-    call: Call,
-    message: v1::RemoveNodeRequest,
-) -> Result<v1::RemoveNodeReply, PublicError> {
+async fn remove(core: Arc<Core>, call: Call, message: v1::RemoveNodeRequest) -> Result<v1::RemoveNodeReply, ApiError> {
     let target = IdOrName::parse("node", message.node)?;
     // Wait for the newest state. In an older one, the name may still belong to the machine's predecessor.
     core.require_everywhere(&call).await?;
@@ -52,7 +48,7 @@ async fn remove(
     let ReplyBody::NodeRemoved { node } = reply.body else { return Err(unexpected()) };
 
     let state = core.consensus.local_state();
-    let record = state.node_even_former(node).map_err(corrupt)?.ok_or_else(unexpected)?;
+    let record = state.node_even_former(node)?.ok_or_else(unexpected)?;
     let new_keys_ms = find_new_keys_ms(&state, node)?;
     Ok(v1::RemoveNodeReply {
         node: Some(show_node(&state, node, record)?),
@@ -63,10 +59,10 @@ async fn remove(
 
 /// Returns when the leader will start rotating the last of the key epochs that a node held when it left, or 0 if none
 /// is still in use.
-pub(super) fn find_new_keys_ms(state: &State, node: NodeId) -> Result<u64, PublicError> {
+pub(super) fn find_new_keys_ms(state: &State, node: NodeId) -> Result<u64, ApiError> {
     let mut latest = None;
-    if state.has_left(node).map_err(corrupt)? {
-        for domain in state.domains_still_held(node).map_err(corrupt)? {
+    if state.has_left(node)? {
+        for domain in state.domains_still_held(node)? {
             latest = latest.max(rotate::find_departures_due(state, &domain)?);
         }
     }
@@ -84,7 +80,7 @@ async fn remove_unseen(
     core: Arc<Core>,
     call: Call,
     message: v1::RemoveUnseenNodesRequest,
-) -> Result<v1::RemoveUnseenNodesReply, PublicError> {
+) -> Result<v1::RemoveUnseenNodesReply, ApiError> {
     let unseen_for = Duration::from_millis(message.unseen_for_ms);
     if unseen_for < UNSEEN_MIN {
         return Err(FieldError::new("unseen_for_ms", "must be at least ten minutes").into());
@@ -93,7 +89,7 @@ async fn remove_unseen(
     let (caller, state) = core.require_everywhere(&call).await?;
     if !core.heard_elsewhere().is_empty() {
         let message = "this control node cannot reach all its peers to check which edges are connected: try again";
-        return Err(PublicError::new(ErrorKind::Unavailable, message));
+        return Err(ApiError::new(ErrorKind::Unavailable, message));
     }
 
     let mut unseen = list_unseen(&core, &state, unseen_for)?;
@@ -110,17 +106,17 @@ async fn remove_unseen(
     }
 
     let state = core.consensus.local_state();
-    let show = |node| show_node(&state, node, state.node_even_former(node).map_err(corrupt)?.ok_or_else(unexpected)?);
+    let show = |node| show_node(&state, node, state.node_even_former(node)?.ok_or_else(unexpected)?);
     Ok(v1::RemoveUnseenNodesReply { nodes: unseen.into_iter().map(show).collect::<Result<_, _>>()?, remaining })
 }
 
-fn list_unseen(core: &Core, state: &State, at_least: Duration) -> Result<Vec<NodeId>, PublicError> {
+fn list_unseen(core: &Core, state: &State, at_least: Duration) -> Result<Vec<NodeId>, ApiError> {
     let mut unseen = Vec::new();
     let now = core.now();
     let running_for = core.clock.monotonic();
 
     for node in state.each_node() {
-        let (node, record) = node.map_err(corrupt)?;
+        let (node, record) = node?;
         let row = core.publisher.acks().row(node);
         if row.as_ref().is_none_or(|row| !row.active) {
             let absence = measure_absence(&record, row.and_then(|row| row.unseen_for), now, running_for);

@@ -7,13 +7,13 @@ use state::{
     record::{JoinTokenRecord, KekState, NodeRecord, NodeRole, OutcomeRecord},
 };
 use types::{Hash, KekEpoch, KeyDomain, NodeId, NodeName};
-use wire::{ErrorKind, PublicError, parse::IdOrName, reason};
+use wire::{ErrorKind, parse::IdOrName, reason};
 
 use crate::{
     api::call::Call,
     cluster::enrol::{replace, signers},
     core::Core,
-    error::corrupt,
+    error::{ApiError, corrupt},
     keys,
     operations::outcome,
 };
@@ -38,7 +38,7 @@ pub(crate) async fn revoke(
     call: &Call,
     target: &IdOrName<NodeId, NodeName>,
     keep_authority: bool,
-) -> Result<(NodeId, state::Reply), PublicError> {
+) -> Result<(NodeId, state::Reply), ApiError> {
     if let Some(reply) = core.first_response(call).await? {
         let (node, _) = core.read(call, |state, _| find_changed_node(core, call, state, target)).await?;
         return Ok((node, reply));
@@ -51,7 +51,7 @@ pub(crate) async fn revoke(
         if keep_authority && record.role != NodeRole::Control {
             let message = format!("{} is not a control node, so it never had the CA key", record.name);
             return Err(
-                PublicError::new(ErrorKind::InvalidArgument, message).with_reason(reason::NODE_NEVER_HAD_AUTHORITY)
+                ApiError::new(ErrorKind::InvalidArgument, message).with_reason(reason::NODE_NEVER_HAD_AUTHORITY)
             );
         }
 
@@ -96,7 +96,7 @@ pub(crate) async fn revoke(
         return Ok((node, reply));
     }
 
-    Err(PublicError::new(ErrorKind::Busy, "repeated conflicts with concurrent key or node changes: try again"))
+    Err(ApiError::new(ErrorKind::Busy, "repeated conflicts with concurrent key or node changes: try again"))
 }
 
 /// Adds the new KEKs to the key ring. A failure does not affect the revocation: this node loads the key from its
@@ -111,10 +111,10 @@ fn install_keks(core: &Core, pending_keks: Vec<PendingKek>) {
 
 /// If a revoked node's machine has rejoined as a new edge since its removal, revokes that edge too. The machine is
 /// barred by now, so it cannot rejoin again.
-pub(crate) async fn revoke_successor(core: &Core, call: &Call, former: NodeId) -> Result<Option<NodeId>, PublicError> {
+pub(crate) async fn revoke_successor(core: &Core, call: &Call, former: NodeId) -> Result<Option<NodeId>, ApiError> {
     let state = core.newest_state().await?;
-    let Some(record) = state.node_even_former(former).map_err(corrupt)? else { return Ok(None) };
-    let Some(successor) = state.find_successor(former, &record.name).map_err(corrupt)? else { return Ok(None) };
+    let Some(record) = state.node_even_former(former)? else { return Ok(None) };
+    let Some(successor) = state.find_successor(former, &record.name)? else { return Ok(None) };
     drop(state);
 
     // The request id belongs to the first revocation.
@@ -127,11 +127,11 @@ pub(crate) fn list_join_tokens(
     state: &State,
     node: NodeId,
     record: &NodeRecord,
-) -> Result<Vec<JoinTokenRecord>, PublicError> {
+) -> Result<Vec<JoinTokenRecord>, ApiError> {
     let mut found = Vec::new();
     for token in state::read_all_pages(|after| state.join_tokens(after, PAGE_MAX)) {
-        let token = token.map_err(corrupt)?;
-        if state.has_joined_with(node, &record.public_key, &token).map_err(corrupt)? {
+        let token = token?;
+        if state.has_joined_with(node, &record.public_key, &token)? {
             found.push(token);
         }
     }
@@ -140,22 +140,19 @@ pub(crate) fn list_join_tokens(
 
 /// Finds a current or former node by id or name. If several nodes have had the name, returns the active one, or else
 /// the newest.
-pub(crate) fn find_node(
-    state: &State,
-    target: &IdOrName<NodeId, NodeName>,
-) -> Result<(NodeId, NodeRecord), PublicError> {
+pub(crate) fn find_node(state: &State, target: &IdOrName<NodeId, NodeName>) -> Result<(NodeId, NodeRecord), ApiError> {
     let read = |node| state.node_even_former(node).map_err(corrupt).map(|record| record.map(|record| (node, record)));
     let mut found = target.id.map(read).transpose()?.flatten();
     if found.is_none()
         && let Some(name) = &target.name
     {
-        found = match state.member_named(name).map_err(corrupt)? {
+        found = match state.member_named(name)? {
             None => list_former_named(state, name)?.pop().map(read).transpose()?.flatten(),
             member => member,
         };
     }
 
-    found.ok_or_else(|| PublicError::new(ErrorKind::NotFound, "no such node").with_reason(reason::UNKNOWN_NODE))
+    found.ok_or_else(|| ApiError::new(ErrorKind::NotFound, "no such node").with_reason(reason::UNKNOWN_NODE))
 }
 
 /// Finds the node that a call has changed. By the time of a retry, its name may belong to a successor.
@@ -164,16 +161,16 @@ pub(super) fn find_changed_node(
     call: &Call,
     state: &State,
     target: &IdOrName<NodeId, NodeName>,
-) -> Result<(NodeId, NodeRecord), PublicError> {
+) -> Result<(NodeId, NodeRecord), ApiError> {
     let Some(OutcomeRecord::Node(node)) = outcome::recall(core, call)? else { return find_node(state, target) };
-    Ok((node, state.node_even_former(node).map_err(corrupt)?.ok_or_else(crate::error::unexpected)?))
+    Ok((node, state.node_even_former(node)?.ok_or_else(crate::error::unexpected)?))
 }
 
 /// Lists the removed or revoked nodes that had this name, in ascending id order. Scans every node that ever joined.
-pub(super) fn list_former_named(state: &State, name: &NodeName) -> Result<Vec<NodeId>, PublicError> {
+pub(super) fn list_former_named(state: &State, name: &NodeName) -> Result<Vec<NodeId>, ApiError> {
     let mut found = Vec::new();
     for node in state.each_node().chain(state::read_all_pages(|after| state.unlisted_nodes(after, PAGE_MAX))) {
-        let (node, record) = node.map_err(corrupt)?;
+        let (node, record) = node?;
         if record.name == *name && record.revoked.is_some() {
             found.push(node);
         }
@@ -185,11 +182,11 @@ pub(super) fn list_former_named(state: &State, name: &NodeName) -> Result<Vec<No
 
 /// Rejects the revocation of a control node that is still a Raft member. A voter would still count towards the quorum
 /// size, but never respond.
-fn check_revocable(core: &Core, node: NodeId, record: &NodeRecord) -> Result<(), PublicError> {
+fn check_revocable(core: &Core, node: NodeId, record: &NodeRecord) -> Result<(), ApiError> {
     if record.role == NodeRole::Control && core.consensus.membership().is_member(node) {
         let name = &record.name;
         let message = format!("{name} is still a member of the cluster: remove it first, then revoke it");
-        return Err(PublicError::new(ErrorKind::Precondition, message)
+        return Err(ApiError::new(ErrorKind::Precondition, message)
             .with_reason(reason::NODE_IS_MEMBER)
             .with_argument("node", name));
     }
@@ -197,26 +194,20 @@ fn check_revocable(core: &Core, node: NodeId, record: &NodeRecord) -> Result<(),
 }
 
 /// Creates a new epoch for each domain whose new values the node can decrypt.
-async fn make_epochs(
-    core: &Core,
-    state: &State,
-    node: NodeId,
-) -> Result<(Vec<NewEpoch>, Vec<PendingKek>), PublicError> {
-    let domains = state.domains_still_held(node).map_err(corrupt)?;
-    let open =
-        keys::all_epochs(state).map_err(corrupt)?.iter().filter(|epoch| epoch.state != KekState::Destroyed).count();
+async fn make_epochs(core: &Core, state: &State, node: NodeId) -> Result<(Vec<NewEpoch>, Vec<PendingKek>), ApiError> {
+    let domains = state.domains_still_held(node)?;
+    let open = keys::all_epochs(state)?.iter().filter(|epoch| epoch.state != KekState::Destroyed).count();
     // The leader destroys old epochs within seconds. A rejection from `apply` would be final, so return `Busy`, which
     // clients retry.
     if open + domains.len() > OPEN_EPOCHS_MAX {
         let message = "too many key epochs are in use, and the leader is removing old ones: try again";
-        return Err(PublicError::new(ErrorKind::Busy, message).with_retry_after(std::time::Duration::from_secs(5)));
+        return Err(ApiError::new(ErrorKind::Busy, message).with_retry_after(std::time::Duration::from_secs(5)));
     }
 
     let mut epochs = Vec::new();
     let mut pending_keks = Vec::new();
     for domain in &domains {
-        let mut recipients =
-            keys::recipients::list_first(state, domain, EDGE_ENVELOPES_MAX / domains.len()).map_err(corrupt)?;
+        let mut recipients = keys::recipients::list_first(state, domain, EDGE_ENVELOPES_MAX / domains.len())?;
         recipients.retain(|(recipient, _)| *recipient != seal::Recipient::Node(node));
         let (new, kek) = keys::make_next_epoch(core, state, domain, recipients).await?;
         pending_keks.push(PendingKek { domain: domain.clone(), epoch: new.epoch, commitment: new.commitment, kek });
@@ -226,8 +217,8 @@ async fn make_epochs(
 }
 
 /// Creates a signer set without the node. Returns `None` if the node is not a signer.
-fn signer_set_without(core: &Core, state: &State, node: NodeId) -> Result<Option<NewSignerSet>, PublicError> {
-    let is_signer = state.signer_set().map_err(corrupt)?.is_some_and(|set| set.key_of(node).is_some());
+fn signer_set_without(core: &Core, state: &State, node: NodeId) -> Result<Option<NewSignerSet>, ApiError> {
+    let is_signer = state.signer_set()?.is_some_and(|set| set.key_of(node).is_some());
     if !is_signer {
         return Ok(None);
     }
@@ -235,15 +226,12 @@ fn signer_set_without(core: &Core, state: &State, node: NodeId) -> Result<Option
 }
 
 /// Returns true if the rejection may be due to a change in the meantime, so that another attempt may succeed.
-fn has_concurrent_change(now: &State, before: &State, node: NodeId) -> Result<bool, PublicError> {
+fn has_concurrent_change(now: &State, before: &State, node: NodeId) -> Result<bool, ApiError> {
     let epochs = |state: &State| keys::all_epochs(state).map_err(corrupt);
     let signers =
         |state: &State| state.settings().map_err(corrupt).map(|settings| settings.map(|settings| settings.signer_set));
-    let is_revocable = now.node(node).map_err(corrupt)?.is_some_and(|record| record.revoked.is_none())
-        || now.has_left(node).map_err(corrupt)?;
-    let nodes = |state: &State| {
-        Ok::<_, PublicError>((state.totals().map_err(corrupt)?.nodes, state.count_members().map_err(corrupt)?))
-    };
+    let is_revocable = now.node(node)?.is_some_and(|record| record.revoked.is_none()) || now.has_left(node)?;
+    let nodes = |state: &State| Ok::<_, ApiError>((state.totals()?.nodes, state.count_members()?));
 
     Ok(is_revocable
         && (epochs(now)? != epochs(before)? || signers(now)? != signers(before)? || nodes(now)? != nodes(before)?))

@@ -7,7 +7,7 @@ use state::{
 };
 use types::{Comment, ScopeSet, SecretId, SecretName, SecretScopes, StoreId, ValueId};
 use wire::{
-    ErrorKind, PublicError, parse,
+    ErrorKind, parse,
     parse::{FieldError, IdOrName, SecretTarget, StoreTarget},
     v1,
 };
@@ -20,7 +20,7 @@ use crate::{
         operation::{KeyUse, Need, Operation},
     },
     core::Core,
-    error::{corrupt, unexpected},
+    error::{ApiError, corrupt, unexpected},
     keys::{self, SealingKey},
     operations::{
         legacy::scopes::scopes_for_level,
@@ -42,7 +42,7 @@ fn seal_copy(
     source: SecretId,
     record: &SecretRecord,
     name: &SecretName,
-) -> Result<CopiedSecret, PublicError> {
+) -> Result<CopiedSecret, ApiError> {
     let current = record.current_entry().ok_or_else(unexpected)?;
     let id = SecretId::from_bytes(core.entropy.id());
     let plaintext = keys::open_value(core, state, source, record, current.value_id)?;
@@ -62,7 +62,7 @@ async fn duplicate(
     core: Arc<Core>,
     call: Call,
     message: v1::DuplicateSecretRequest,
-) -> Result<v1::DuplicateSecretReply, PublicError> {
+) -> Result<v1::DuplicateSecretReply, ApiError> {
     let source: SecretTarget = parse_required("source", message.source)?;
     let name: SecretName = parse::name("name", message.name)?;
     let scopes = parse::new_scopes("scopes", &message.scopes)?;
@@ -106,7 +106,7 @@ async fn copy_across(
     core: Arc<Core>,
     call: Call,
     message: v1::CopySecretsRequest,
-) -> Result<v1::CreateSecretsReply, PublicError> {
+) -> Result<v1::CreateSecretsReply, ApiError> {
     let source: StoreTarget = parse_required("source", message.source)?;
     let target = StoreTarget { account: source.account.clone(), store: IdOrName::parse("target", message.target)? };
     check_count("secrets", message.secrets.len(), "is empty: select at least one secret")?;
@@ -119,7 +119,7 @@ async fn copy_across(
         let to = find_writable_store(state, caller, &target)?;
         let from = resolve::store(state, caller, &source)?;
         caller.require_right(Right::Bind, from.reach()).map_err(|error| {
-            PublicError::new(error.kind, format!("cannot copy from {}: {}", from.record.name, error.message))
+            ApiError::new(error.kind, format!("cannot copy from {}: {}", from.record.name, error.message))
         })?;
 
         let mut found = Vec::new();
@@ -129,7 +129,7 @@ async fn copy_across(
                 result => result?,
             };
             let copy_name = name.as_ref().unwrap_or(&record.name);
-            if message.only_missing && state.secret_by_name(to.id, copy_name).map_err(corrupt)?.is_some() {
+            if message.only_missing && state.secret_by_name(to.id, copy_name)?.is_some() {
                 continue;
             }
             found.push((id, record));
@@ -138,7 +138,7 @@ async fn copy_across(
         if found.is_empty() {
             let message =
                 format!("none of these secrets is in {} and missing from {}", from.record.name, to.record.name);
-            return Err(PublicError::new(ErrorKind::Precondition, message));
+            return Err(ApiError::new(ErrorKind::Precondition, message));
         }
         Ok(ResolvedCopy { from: from.id, to, secrets: found })
     };
@@ -171,7 +171,7 @@ fn plan_copy(
     copy: &ResolvedCopy,
     name: Option<&SecretName>,
     scopes: Option<SecretScopes>,
-) -> Result<CommandBody, PublicError> {
+) -> Result<CommandBody, ApiError> {
     let ResolvedCopy { from, to, secrets } = copy;
     let key = SealingKey::for_store(core, state, to.account, to.id, secrets.len())?;
     let read_scopes =

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use state::{CommandBody, CommandKind, Right, State, record::DeletedRecord};
 use types::{SecretId, Version};
 use wire::{
-    PublicError,
     parse::{FieldError, SecretTarget, StoreTarget},
     v1,
 };
@@ -17,7 +16,7 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::corrupt,
+    error::ApiError,
     operations::{
         lists, outcome, page_token, parse_page,
         resolve::{self, parse_required},
@@ -36,7 +35,7 @@ async fn list(
     core: Arc<Core>,
     call: Call,
     message: v1::ListDeletedSecretsRequest,
-) -> Result<v1::ListSecretsReply, PublicError> {
+) -> Result<v1::ListSecretsReply, ApiError> {
     let target: StoreTarget = parse_required("store", message.store)?;
     let (after, size) = parse_page(message.page)?;
     let v1::SecretFilter { search, unused_for_ms: None } = message.filter.clone().unwrap_or_default() else {
@@ -49,9 +48,7 @@ async fn list(
     let search = Search::new(&search);
     let reads_one_page = search.matches_all();
     let list = move || {
-        let found = state
-            .deleted_secrets(store, after.as_ref(), size, |deleted| search.matches(&deleted.secret))
-            .map_err(corrupt)?;
+        let found = state.deleted_secrets(store, after.as_ref(), size, |deleted| search.matches(&deleted.secret))?;
         let show_deleted = |(id, record): &(SecretId, DeletedRecord)| show::deleted(&state, *id, record);
         Ok(v1::ListSecretsReply {
             secrets: found.items.iter().map(show_deleted).collect::<Result<_, _>>()?,
@@ -70,7 +67,7 @@ async fn undelete(
     core: Arc<Core>,
     call: Call,
     message: v1::UndeleteSecretRequest,
-) -> Result<v1::UndeleteSecretReply, PublicError> {
+) -> Result<v1::UndeleteSecretReply, ApiError> {
     let target: SecretTarget = parse_required("secret", message.secret)?;
     let plan = |state: &State, caller: &Caller| {
         let (store, secret) = resolve::deleted(state, caller, &target)?;
@@ -101,7 +98,7 @@ async fn destroy(
     core: Arc<Core>,
     call: Call,
     message: v1::DestroySecretRequest,
-) -> Result<v1::DestroySecretReply, PublicError> {
+) -> Result<v1::DestroySecretReply, ApiError> {
     let target: SecretTarget = parse_required("secret", message.secret)?;
     let version = (message.version > 0).then(|| Version::new(message.version));
 
@@ -110,13 +107,11 @@ async fn destroy(
             None => resolve::deleted(state, caller, &target)?,
             Some(version) => {
                 let found = resolve::secret(state, caller, &target)?;
-                if !message.force
-                    && state.values_needed_by_worker(found.store.account, found.id).map_err(corrupt)?.contains(&version)
-                {
+                if !message.force && state.values_needed_by_worker(found.store.account, found.id)?.contains(&version) {
                     let message = format!(
                         "a retained Worker version needs version {version} of this secret; keep it, or use force"
                     );
-                    return Err(PublicError::new(wire::ErrorKind::Precondition, message));
+                    return Err(ApiError::new(wire::ErrorKind::Precondition, message));
                 }
                 (found.store, found.id)
             }

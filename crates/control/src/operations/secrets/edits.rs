@@ -7,7 +7,7 @@ use std::sync::Arc;
 use state::{CommandBody, CommandKind, Feature, Modifier, Principal, Reminder, SecretEdit, State, limits::ITEMS_MAX};
 use types::{ScopeSet, SecretScopes, UnixMillis};
 use wire::{
-    ErrorKind, PublicError, parse,
+    ErrorKind, parse,
     parse::{FieldError, SecretTarget},
     v1,
     v1::secret_edit::Edit,
@@ -22,7 +22,7 @@ use crate::{
     },
     cluster::hand_over::hand_to_leader,
     core::Core,
-    error::corrupt,
+    error::{ApiError, corrupt},
     operations::{
         legacy, outcome,
         resolve::{ResolvedSecret, parse_required},
@@ -33,7 +33,7 @@ use crate::{
 pub(crate) static EDIT: Operation<v1::EditSecretRequest, v1::EditSecretReply> =
     Operation::change("secrets.edit", Need::Of(CommandKind::EditSecret.right()), &edit);
 
-async fn edit(core: Arc<Core>, call: Call, message: v1::EditSecretRequest) -> Result<v1::EditSecretReply, PublicError> {
+async fn edit(core: Arc<Core>, call: Call, message: v1::EditSecretRequest) -> Result<v1::EditSecretReply, ApiError> {
     let message = v1::ChangeSecretRequest::from(message);
     commit_edits(&core, &call, &parse_required("secret", message.secret)?, &parse_edits(message.edits)?).await
 }
@@ -45,7 +45,7 @@ async fn change(
     core: Arc<Core>,
     call: Call,
     message: v1::ChangeSecretRequest,
-) -> Result<v1::EditSecretReply, PublicError> {
+) -> Result<v1::EditSecretReply, ApiError> {
     let target = parse_required("secret", message.secret.clone())?;
     let edits = parse_edits(message.edits.clone())?;
 
@@ -66,7 +66,7 @@ async fn change_as_previewed(
     core: Arc<Core>,
     call: Call,
     message: v1::ChangeAsPreviewedRequest,
-) -> Result<v1::EditSecretReply, PublicError> {
+) -> Result<v1::EditSecretReply, ApiError> {
     let target = parse_required("secret", message.secret)?;
     let edits = parse_edits(message.edits)?;
     if !core.read(&call, |state, _| state.supports(Feature::SecretEditLists).map_err(corrupt)).await? {
@@ -82,7 +82,7 @@ async fn commit_edits(
     call: &Call,
     target: &SecretTarget,
     edits: &[SecretEdit],
-) -> Result<v1::EditSecretReply, PublicError> {
+) -> Result<v1::EditSecretReply, ApiError> {
     let find = |state: &State, caller: &Caller| find_writable_secret(state, caller, target);
     let _permit = legacy::secret_edits::acquire_scope_edit_permit(core, call, edits).await?;
     let plan = |state: &State, _: Principal, secret: &ResolvedSecret| make_command(state, secret, edits);
@@ -144,11 +144,11 @@ pub(super) fn make_command(
     state: &State,
     found: &ResolvedSecret,
     edits: &[SecretEdit],
-) -> Result<CommandBody, PublicError> {
+) -> Result<CommandBody, ApiError> {
     if edits.iter().any(|edit| matches!(edit, SecretEdit::SetPlanExempt(_))) {
         require_feature(state, Feature::PlanExemptions, "exempting a secret from the default plan")?;
     }
-    if !state.supports(Feature::SecretEditLists).map_err(corrupt)? {
+    if !state.supports(Feature::SecretEditLists)? {
         return legacy::secret_edits::make_command(state, found, edits);
     }
 

@@ -10,7 +10,7 @@ use state::{
 };
 use types::{Comment, SecretId, SecretName, SecretScopes, StoreId, Version};
 use wire::{
-    ErrorKind, PublicError, parse,
+    ErrorKind, parse,
     parse::{FieldError, IdOrName, StoreTarget},
     v1,
 };
@@ -24,7 +24,7 @@ use crate::{
         operation::{KeyUse, Need, Operation},
     },
     core::Core,
-    error::{corrupt, unexpected},
+    error::{ApiError, unexpected},
     keys::SealingKey,
     operations::{
         outcome,
@@ -61,7 +61,7 @@ pub(super) async fn set_values(
     core: Arc<Core>,
     call: Call,
     message: v1::SetValuesRequest,
-) -> Result<v1::SetValuesReply, PublicError> {
+) -> Result<v1::SetValuesReply, ApiError> {
     let target: StoreTarget = parse_required("store", message.store)?;
     check_count("values", message.values.len() + message.create.len(), "is empty: specify at least one secret")?;
     let parse = |(index, new)| parse_value(new).map_err(|error| error.under(format_args!("values[{index}]")));
@@ -94,7 +94,7 @@ pub(super) async fn set_values(
             })
         };
 
-        let values = requested.iter().zip(found).map(seal).collect::<Result<_, PublicError>>()?;
+        let values = requested.iter().zip(found).map(seal).collect::<Result<_, ApiError>>()?;
         let create =
             items.iter().map(|item| item.seal(&core, state, &key, store.id, writer)).collect::<Result<_, _>>()?;
         Ok(make_command(store, values, create, key.new_dek, own_plan.as_ref()))
@@ -167,13 +167,13 @@ fn parse_value(message: v1::NewValue) -> Result<RequestedValue, FieldError> {
 }
 
 /// Keeps the command out of the log while older nodes may be running, because they halt on an unknown command.
-fn check_level(state: &State) -> Result<(), PublicError> {
+fn check_level(state: &State) -> Result<(), ApiError> {
     let needed = Feature::AtomicSecretWrites.level();
-    let level = state.feature_level().map_err(corrupt)?;
+    let level = state.feature_level()?;
     if level < needed {
         let message =
             format!("changing secrets together needs feature level {needed}, but the cluster is at level {level}");
-        return Err(PublicError::new(ErrorKind::Level, message));
+        return Err(ApiError::new(ErrorKind::Level, message));
     }
     Ok(())
 }
@@ -184,7 +184,7 @@ fn find_secret(
     caller: &Caller,
     store: &ResolvedStore,
     new: &RequestedValue,
-) -> Result<FoundSecret, PublicError> {
+) -> Result<FoundSecret, ApiError> {
     let (id, record) = resolve::secret_in_store(state, store, &new.secret)?;
     let same_as = find_same_version(core, state, caller, store, id, &record, &new.value);
     Ok(FoundSecret { id, name: record.name, same_as })

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use state::{CommandKind, Modifier, Right};
-use wire::{PublicError, parse, parse::FieldError, v1};
+use wire::{parse, parse::FieldError, v1};
 
 use super::{parse_secret_refs, together};
 use crate::{
@@ -13,7 +13,7 @@ use crate::{
     },
     cluster::hand_over::hand_over,
     core::Core,
-    error::unexpected,
+    error::{ApiError, unexpected},
     keys,
     operations::{resolve, resolve::parse_required},
 };
@@ -29,7 +29,7 @@ async fn set_variables(
     core: Arc<Core>,
     call: Call,
     message: v1::SetVariablesRequest,
-) -> Result<v1::SetValuesReply, PublicError> {
+) -> Result<v1::SetValuesReply, ApiError> {
     super::check_count("plain", message.plain.len(), "is empty: specify the names of the variables")?;
     let names = message.plain.into_iter().map(|name| parse::name("plain", name)).collect::<Result<_, _>>()?;
     together::set_values(core, call.with_modifier(Modifier::Plain(names)), parse::required("write", message.write)?)
@@ -43,7 +43,7 @@ async fn read_variables(
     core: Arc<Core>,
     call: Call,
     message: v1::ReadVariablesRequest,
-) -> Result<v1::ReadVariablesReply, PublicError> {
+) -> Result<v1::ReadVariablesReply, ApiError> {
     if message.variables.len() > READ_MAX {
         return Err(FieldError::too_large("variables", format_args!("has more than {READ_MAX} entries")).into());
     }

@@ -4,19 +4,18 @@
 use std::sync::Arc;
 
 use state::Right;
-use wire::{PublicError, parse::SecretTarget, v1};
+use wire::{parse::SecretTarget, v1};
 
 use super::{Call, Core, Need, Operation, corrupt, parse_required, resolve, run_scan};
-use crate::cluster::{holders::collect_holders, live::find_counted_domain};
+use crate::{
+    cluster::{holders::collect_holders, live::find_counted_domain},
+    error::ApiError,
+};
 
 pub(crate) static HOLDERS: Operation<v1::ListHoldersRequest, v1::ListHoldersReply> =
     Operation::read("secrets.holders", Need::Of(Right::ReadMetadata), &list);
 
-async fn list(
-    core: Arc<Core>,
-    call: Call,
-    message: v1::ListHoldersRequest,
-) -> Result<v1::ListHoldersReply, PublicError> {
+async fn list(core: Arc<Core>, call: Call, message: v1::ListHoldersRequest) -> Result<v1::ListHoldersReply, ApiError> {
     let target: SecretTarget = parse_required("secret", message.secret.clone())?;
     let (caller, state) = core.identify_on_newest(&call).await?;
     let secret = resolve::secret(&state, &caller, &target)?;

@@ -9,17 +9,14 @@ use state::{
     },
 };
 use types::{AccountId, Hash, WorkerName, WorkerVersionId};
-use wire::{
-    PublicError,
-    v1::{self, worker_binding::Target},
-};
+use wire::v1::{self, worker_binding::Target};
 
-use crate::{cluster::runners::AccountRunners, error::corrupt};
+use crate::{cluster::runners::AccountRunners, error::ApiError};
 
-pub(super) fn show_limits(state: &State, account: AccountId) -> Result<v1::WorkerLimits, PublicError> {
-    let WorkerLimitsRecord { version_bytes, versions } = state.worker_limits(account).map_err(corrupt)?;
-    let account_bytes = state.script_quota(account).map_err(corrupt)?;
-    let usage = state.worker_usage(account).map_err(corrupt)?;
+pub(super) fn show_limits(state: &State, account: AccountId) -> Result<v1::WorkerLimits, ApiError> {
+    let WorkerLimitsRecord { version_bytes, versions } = state.worker_limits(account)?;
+    let account_bytes = state.script_quota(account)?;
+    let usage = state.worker_usage(account)?;
     Ok(v1::WorkerLimits { version_bytes, versions, account_bytes, used_bytes: usage.script_bytes })
 }
 
@@ -29,8 +26,8 @@ pub(super) fn show_worker(
     account: AccountId,
     name: &WorkerName,
     record: &WorkerRecord,
-) -> Result<v1::Worker, PublicError> {
-    let serving = state.worker_serving(account, name, record).map_err(corrupt)?;
+) -> Result<v1::Worker, ApiError> {
+    let serving = state.worker_serving(account, name, record)?;
     let may_run = record.deployed().chain(serving.replaced.iter().map(|replaced| replaced.version));
 
     Ok(v1::Worker {

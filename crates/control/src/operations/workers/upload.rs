@@ -32,7 +32,7 @@ use crate::{
         operation::{KeyUse, Need, Operation},
     },
     core::Core,
-    error::{corrupt, unexpected},
+    error::{ApiError, unexpected},
     keys::{self, SealingKey},
     operations::{
         legacy,
@@ -72,11 +72,11 @@ async fn upload(
     core: Arc<Core>,
     call: Call,
     message: v1::UploadWorkerRequest,
-) -> Result<v1::UploadWorkerReply, PublicError> {
+) -> Result<v1::UploadWorkerReply, ApiError> {
     let (upload, contents) = parse_upload(&core, message)?;
 
     let (_, state) = core.identify_on_newest(&call).await?;
-    let is_one_command = state.supports(Feature::AtomicWorkerChanges).map_err(corrupt)?;
+    let is_one_command = state.supports(Feature::AtomicWorkerChanges)?;
     drop(state);
     if !is_one_command {
         return legacy::worker_uploads::upload(&core, &call, upload, contents).await;
@@ -111,16 +111,16 @@ pub(crate) async fn show_uploaded(
     call: &Call,
     target: &NamedWorker,
     number: u32,
-) -> Result<Option<v1::WorkerVersion>, PublicError> {
+) -> Result<Option<v1::WorkerVersion>, ApiError> {
     let show = |state: &State, caller: &Caller| {
         let account = resolve::account(state, caller, target.account.as_ref())?;
-        let versions = state.worker_versions(account, &target.name).map_err(corrupt)?;
+        let versions = state.worker_versions(account, &target.name)?;
         Ok(versions.iter().find(|(_, record)| record.number == number).map(|(id, record)| show_version(*id, record)))
     };
     core.find(call, show).await
 }
 
-fn parse_upload(core: &Core, message: v1::UploadWorkerRequest) -> Result<(Upload, Vec<Bytes>), PublicError> {
+fn parse_upload(core: &Core, message: v1::UploadWorkerRequest) -> Result<(Upload, Vec<Bytes>), ApiError> {
     let target = parse_worker(message.worker)?;
     let script = required("script", message.script)?;
     if script.bindings.len().max(message.removed_bindings.len()).max(message.removed_own_secrets.len())
@@ -174,7 +174,7 @@ fn generate_version_id(core: &Core) -> WorkerVersionId {
     WorkerVersionId::from_bytes(id)
 }
 
-fn parse_modules(modules: Vec<v1::WorkerModule>) -> Result<(Vec<WorkerModule>, Vec<Bytes>), PublicError> {
+fn parse_modules(modules: Vec<v1::WorkerModule>) -> Result<(Vec<WorkerModule>, Vec<Bytes>), ApiError> {
     let bytes: u64 = modules.iter().map(|module| module.content.len() as u64).sum();
     if bytes > WORKER_VERSION_BYTES_MAX {
         return Err(FieldError::too_large(
@@ -215,12 +215,12 @@ impl Upload {
         core: &Core,
         state: &State,
         caller: &Caller,
-    ) -> Result<(AccountId, WorkerUpload), PublicError> {
+    ) -> Result<(AccountId, WorkerUpload), ApiError> {
         let account = resolve::account(state, caller, self.target.account.as_ref())?;
         let worker = &self.target.name;
         caller.require(GrantScope::Account(account))?;
 
-        let newest = state.newest_worker_version(account, worker).map_err(corrupt)?.map(|(_, newest)| newest.content);
+        let newest = state.newest_worker_version(account, worker)?.map(|(_, newest)| newest.content);
         if newest.is_none() && self.template.code.is_none() {
             return Err(not_found(worker));
         }
@@ -229,9 +229,9 @@ impl Upload {
         let value_count =
             self.bindings.iter().filter(|(_, requested)| matches!(requested, RequestedBinding::Value(_))).count();
         let store_name: StoreName = parse::name("store", OWN_SECRETS_STORE.to_owned())?;
-        let (store, domain) = match state.store_id(account, &store_name).map_err(corrupt)? {
-            Some(store) => (store, state.domain_of_store(store).map_err(corrupt)?),
-            None => (StoreId::from_bytes(core.entropy.id()), state.default_domain(account).map_err(corrupt)?),
+        let (store, domain) = match state.store_id(account, &store_name)? {
+            Some(store) => (store, state.domain_of_store(store)?),
+            None => (StoreId::from_bytes(core.entropy.id()), state.default_domain(account)?),
         };
 
         if value_count > 0 {
@@ -254,9 +254,9 @@ impl Upload {
                 (RequestedBinding::Value(_), None) => Err(unexpected()),
                 (RequestedBinding::Other(target), _) => planner.resolve_target(name, target.clone()),
             };
-            let add_context = |error: PublicError| PublicError {
+            let add_context = |error: ApiError| PublicError {
                 message: format!("the binding {}: {}", name.escape_debug(), error.message),
-                ..error
+                ..error.into_public()
             };
             planned.bindings.push(NewBinding { name: name.clone(), source: source.map_err(add_context)? });
         }
@@ -268,13 +268,13 @@ impl Upload {
 
 /// Rejects a change of own secrets that would only add another version that fails. `apply` cannot decide this, because
 /// the reports of runners are not in the state.
-fn check_code_starts(core: &Core, state: &State, account: AccountId, worker: &WorkerName) -> Result<(), PublicError> {
-    if core.runners.of_account(account).find_stand_in(state, account, worker).map_err(corrupt)?.is_none() {
+fn check_code_starts(core: &Core, state: &State, account: AccountId, worker: &WorkerName) -> Result<(), ApiError> {
+    if core.runners.of_account(account).find_stand_in(state, account, worker)?.is_none() {
         return Ok(());
     }
     let message =
         format!("the deployed version of {worker} fails to start, and the running version would keep its old secrets");
-    Err(PublicError::new(ErrorKind::Precondition, message)
+    Err(ApiError::new(ErrorKind::Precondition, message)
         .with_reason(reason::WORKER_NOT_STARTING)
         .with_argument("worker", worker))
 }
@@ -290,19 +290,19 @@ struct Planner<'a> {
     newest: Option<WorkerContent>,
 }
 
-fn invalid(reason: impl ToString) -> PublicError {
-    PublicError::new(ErrorKind::InvalidArgument, reason.to_string())
+fn invalid(reason: impl ToString) -> ApiError {
+    ApiError::new(ErrorKind::InvalidArgument, reason.to_string())
 }
 
 impl Planner<'_> {
-    fn seal_value(&self, key: &SealingKey, binding: &str, value: &[u8]) -> Result<BindingSource, PublicError> {
+    fn seal_value(&self, key: &SealingKey, binding: &str, value: &[u8]) -> Result<BindingSource, ApiError> {
         parse::value("value", value)?;
         if let Some(same) = self.find_equal_value(binding, value) {
             return Ok(BindingSource::Target(same));
         }
 
         let name = name_own_secret(self.worker, binding)?;
-        let known = self.state.secret_id(self.store, &name).map_err(corrupt)?;
+        let known = self.state.secret_id(self.store, &name)?;
         let secret = known.unwrap_or_else(|| SecretId::from_bytes(self.core.entropy.id()));
 
         let value_id = value_ids::generate(self.core, self.state, secret, self.caller.principal());
@@ -322,7 +322,7 @@ impl Planner<'_> {
         is_unchanged.then_some(WorkerTarget::OwnSecret { store, secret, version })
     }
 
-    fn resolve_target(&self, binding: &str, target: Option<Target>) -> Result<BindingSource, PublicError> {
+    fn resolve_target(&self, binding: &str, target: Option<Target>) -> Result<BindingSource, ApiError> {
         Ok(BindingSource::Target(match target {
             Some(Target::Secret(secret)) => {
                 let target: SecretTarget = parse_required("secret", Some(secret))?;
@@ -359,12 +359,12 @@ impl Planner<'_> {
         }))
     }
 
-    fn find_own_secret(&self, binding: &str) -> Result<(SecretId, SecretRecord), PublicError> {
+    fn find_own_secret(&self, binding: &str) -> Result<(SecretId, SecretRecord), ApiError> {
         // Below feature level 8, each `$` of a binding became a `-` in the name of its secret.
         let legacy_name = SecretName::new(format!("{}--{}", self.worker, binding.replace('$', "-"))).ok();
         for name in [name_own_secret(self.worker, binding)?].into_iter().chain(legacy_name) {
-            if let Some((secret, record)) = self.state.secret_by_name(self.store, &name).map_err(corrupt)?
-                && self.state.secret_owner(secret).map_err(corrupt)?.is_none_or(|owner| owner == *self.worker)
+            if let Some((secret, record)) = self.state.secret_by_name(self.store, &name)?
+                && self.state.secret_owner(secret)?.is_none_or(|owner| owner == *self.worker)
             {
                 return Ok((secret, record));
             }
@@ -376,7 +376,7 @@ impl Planner<'_> {
 
 /// Returns the name of an own secret in its store: `WORKER--BINDING`. If that is not a valid name, it is sanitised and
 /// made unique with a single `-` and a hash. Binding names contain no `-`, so the two forms never collide.
-pub(crate) fn name_own_secret(worker: &WorkerName, binding: &str) -> Result<SecretName, PublicError> {
+pub(crate) fn name_own_secret(worker: &WorkerName, binding: &str) -> Result<SecretName, ApiError> {
     let plain = format!("{worker}--{}", BindingName::new(binding).map_err(invalid)?);
     SecretName::new(plain.clone()).or_else(|_| {
         let readable: String = plain.replace('$', "_").chars().take(230).collect();
@@ -391,7 +391,7 @@ async fn add_binding(
     core: Arc<Core>,
     call: Call,
     message: v1::AddWorkerBindingRequest,
-) -> Result<v1::UploadWorkerReply, PublicError> {
+) -> Result<v1::UploadWorkerReply, ApiError> {
     let binding =
         v1::WorkerBinding { name: message.name, target: message.secret.map(v1::worker_binding::Target::Secret) };
     let script = Some(v1::WorkerScript { bindings: vec![binding], ..Default::default() });

@@ -7,9 +7,12 @@ use http::{HeaderName, HeaderValue, Response, header};
 use multer::Multipart;
 use serde::de::DeserializeOwned;
 use state::limits::WORKER_MODULES_MAX;
-use wire::{ErrorKind, PublicError};
+use wire::ErrorKind;
 
-use crate::api::rest::{body, request::RestRequest, response::Failure};
+use crate::{
+    api::rest::{body, request::RestRequest, response::Failure},
+    error::ApiError,
+};
 
 /// Separates the parts of a response. A script is very unlikely to contain it.
 const BOUNDARY: &str = "cinnabar-5f1d0e7bb5c44a2f9c8e2f1f6f0a7d35";
@@ -35,7 +38,7 @@ pub(super) async fn read<T: DeserializeOwned>(
     head: &str,
 ) -> Result<(T, Vec<Part>), Failure> {
     let invalid = |error: multer::Error| Failure::from(body::malformed(error));
-    let too_large = |message: String| Failure::from(PublicError::new(ErrorKind::TooLarge, message));
+    let too_large = |message: String| Failure::from(ApiError::new(ErrorKind::TooLarge, message));
 
     let boundary = multer::parse_boundary(&request.content_type).map_err(invalid)?;
     let content = Bytes::from_owner(std::mem::take(&mut request.body));

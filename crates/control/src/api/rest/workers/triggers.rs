@@ -8,7 +8,7 @@ use serde::{Deserialize, de::IgnoredAny};
 use serde_json::{Value, json};
 use state::WorkerEdit;
 use utoipa::ToSchema;
-use wire::{ErrorKind, PublicError, v1};
+use wire::{ErrorKind, v1};
 
 use super::{JsonResult, json_response, list_response, read_worker, worker_in_path};
 use crate::{
@@ -18,6 +18,7 @@ use crate::{
         request::RestRequest,
         response::{Envelope, Failure},
     },
+    error::ApiError,
     operations::{accounts, workers},
 };
 
@@ -269,7 +270,7 @@ pub(super) async fn tail(request: RestRequest) -> JsonResult {
     respond_if_account_visible(&request, Value::Null).await?;
     let message =
         "`wrangler tail` does not work with Cinnabar: Worker output is in the `cinnabar worker run` log on each edge";
-    Err(Failure::for_operation("workers.tail", PublicError::new(ErrorKind::Unsupported, message)))
+    Err(Failure::for_operation("workers.tail", ApiError::new(ErrorKind::Unsupported, message)))
 }
 
 /// Lists Durable Object namespaces. Always empty.
