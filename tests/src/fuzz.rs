@@ -1,22 +1,20 @@
-//! Feeds every decoder of stored, sent or configured bytes with changed copies of valid inputs.
+//! A mutation fuzzer for every decoder of files, messages and configuration.
 //!
-//! A [`Target`] names the files whose decoders it feeds, has valid inputs to start from, and runs one input. [`fuzz`]
-//! changes these inputs: it flips bits, changes lengths and numbers, cuts, and splices. A checksum would hide most
-//! changes from the decoder behind it, so targets can correct their checksums afterwards ([`Target::repair`]). An input
-//! that shows new behaviour, such as another error or outcome, is kept and changed further. This guides the search
-//! without an instrumented build.
+//! A [`Target`] lists the source files that it covers, provides valid seeds, and runs one input. [`fuzz`] mutates the
+//! seeds by flipping bits, changing lengths and numbers, truncating and splicing. Checksums would stop most mutations
+//! before the decoder, so a target can recompute them ([`Target::repair`]). An input that triggers new behaviour, such
+//! as a different error, is kept for further mutation. This guides the search without coverage instrumentation.
 //!
-//! **Invariants** of each input
-//! 1. It causes no panic.
-//! 2. It allocates at most [`BYTES_PER_BYTE`] times its own length and [`Target::extra_bytes`]. This counts everything
-//!    that is allocated, even if it is freed at once, so it also bounds the work. A large length in a short input must
-//!    not cost more than the input itself.
-//! 3. Reading it, writing the result and reading that again gives the same (`reread`).
+//! **Invariants** for every input
+//! 1. The decoder does not panic.
+//! 2. It allocates at most [`BYTES_PER_BYTE`] times the input length, plus [`Target::extra_bytes`]. Freed allocations
+//!    count too, so this also bounds the work. A large length field in a short input must stay cheap.
+//! 3. The decoded value survives encoding and decoding again (`round_trip`).
 //!
-//! The same seed makes the same inputs in the same order. The clock only decides when to stop. An input that fails is
-//! made smaller and printed as hex. Once the fault is fixed, add it as a line to `tests/corpus/TARGET.txt`. Every run
-//! begins with the inputs in that file.
-#![allow(clippy::expect_used, clippy::panic, reason = "this is a test: it fails where it stands, and says so")]
+//! The random seed determines the inputs and their order; the clock only decides when to stop. A failing input is
+//! minimised and printed as hex. After fixing the bug, add that line to `tests/corpus/TARGET.txt`, which every run
+//! replays first.
+#![allow(clippy::expect_used, clippy::panic, reason = "a test fails by panicking")]
 
 mod audits;
 mod backups;
@@ -41,7 +39,7 @@ pub use corpus::{committed, file as corpus_file, hex};
 pub use engine::{Plan, Report, fuzz};
 pub use protocol::{descriptors, messages};
 pub use rest::end_node;
-use target::reread;
+use target::round_trip;
 pub use target::{BYTES_PER_BYTE, Seen, Target};
 
 pub fn targets() -> Vec<&'static Target> {

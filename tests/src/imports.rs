@@ -1,12 +1,12 @@
-//! Finds files of a crate that import each other in a circle.
+//! Finds import cycles between the files of a crate.
 //!
 //! An import goes from the file that names an item to the file that defines it. These do not count as imports:
 //!
-//! - A `pub use` only passes an item on.
+//! - A `pub use` only re-exports an item.
 //! - A `mod` only declares a child.
 //! - A method call names no item.
 
-#![allow(clippy::expect_used, reason = "this is for tests: they fail where they stand, and say so")]
+#![allow(clippy::expect_used, reason = "a test fails by panicking")]
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,21 +21,21 @@ use syn::{
 };
 
 /// The path of a module from the root of its crate. The root itself has an empty path.
-type Name = Vec<String>;
+type ModulePath = Vec<String>;
 
 pub struct Sources {
-    modules: BTreeMap<Name, Module>,
+    modules: BTreeMap<ModulePath, Module>,
 }
 
 #[derive(Default)]
 struct Module {
-    /// The names that `use` brings in, each with the full path that it stands for.
-    uses: BTreeMap<String, Name>,
-    /// The names of `uses` that are only passed on by a `pub use`.
-    passed_on: BTreeSet<String>,
+    /// Maps each imported name to its full path.
+    uses: BTreeMap<String, ModulePath>,
+    /// The names in `uses` that come from a `pub use`.
+    reexports: BTreeSet<String>,
     /// The paths in the code itself, such as `crate::One`.
-    paths: Vec<Name>,
-    /// The modules that it declares in files of their own.
+    paths: Vec<ModulePath>,
+    /// Submodules that live in separate files.
     children: Vec<String>,
 }
 
@@ -52,84 +52,96 @@ impl Sources {
         sources
     }
 
-    fn add(&mut self, name: Name, file: &Path, children: &Path) {
+    fn add(&mut self, name: ModulePath, file: &Path, children: &Path) {
         let text = fs::read_to_string(file).expect("a source can be read");
         let mut module = Module::parse(&text);
         let declared = mem::take(&mut module.children);
         self.modules.insert(name.clone(), module);
+
         for child in declared {
             let file = children.join(format!("{child}.rs"));
             if file.exists() {
-                self.add(joined(&name, &child), &file, &children.join(&child));
+                self.add(child_path(&name, &child), &file, &children.join(&child));
             }
         }
     }
 
-    /// Returns the modules of each circle.
+    /// Returns the modules of each cycle.
     pub fn circles(&self) -> Vec<Vec<String>> {
-        let imports: BTreeMap<&Name, BTreeSet<&Name>> =
+        let imports: BTreeMap<&ModulePath, BTreeSet<&ModulePath>> =
             self.modules.keys().map(|name| (name, self.imports(name))).collect();
-        let reached: BTreeMap<&Name, BTreeSet<&Name>> =
-            imports.keys().map(|name| (*name, reach(&imports, name))).collect();
+        let reached: BTreeMap<&ModulePath, BTreeSet<&ModulePath>> =
+            imports.keys().map(|name| (*name, reachable_from(&imports, name))).collect();
+
         let mut circles = BTreeSet::new();
         for (name, others) in &reached {
-            let circle: BTreeSet<String> =
+            let cycle: BTreeSet<String> =
                 others.iter().filter(|other| reached[**other].contains(name)).map(|one| one.join("::")).collect();
-            if circle.len() > 1 {
-                circles.insert(circle);
+            if cycle.len() > 1 {
+                circles.insert(cycle);
             }
         }
-        circles.into_iter().map(|circle| circle.into_iter().collect()).collect()
+        circles.into_iter().map(|cycle| cycle.into_iter().collect()).collect()
     }
 
-    fn imports(&self, name: &Name) -> BTreeSet<&Name> {
+    fn imports(&self, name: &ModulePath) -> BTreeSet<&ModulePath> {
         let module = &self.modules[name];
-        let brought = module
+        let imported = module
             .uses
             .iter()
-            .filter(|(as_name, _)| !module.passed_on.contains(*as_name))
+            .filter(|(as_name, _)| !module.reexports.contains(*as_name))
             .map(|(_, path)| path.clone());
-        let written = module.paths.iter().map(|path| match module.uses.get(&path[0]) {
+        let inline = module.paths.iter().map(|path| match module.uses.get(&path[0]) {
             Some(start) => start.iter().chain(&path[1..]).cloned().collect(),
             None => path.clone(),
         });
-        brought.chain(written).filter_map(|path| self.definer(name, &path, 0)).filter(|found| *found != name).collect()
+
+        imported.chain(inline).filter_map(|path| self.resolve(name, &path, 0)).filter(|found| *found != name).collect()
     }
 
-    /// Returns the module that defines the item behind a path in the module `from`. Items of other crates have none.
-    fn definer(&self, from: &Name, path: &[String], depth: usize) -> Option<&Name> {
+    /// Resolves `path` from the module `from` to the module that defines the item. Returns `None` for external items.
+    fn resolve(&self, from: &ModulePath, path: &[String], depth: usize) -> Option<&ModulePath> {
         let above = path.iter().take_while(|segment| *segment == "super").count();
         let (mut at, mut rest) = match path.first()?.as_str() {
             "crate" => (Vec::new(), &path[1..]),
             "self" => (from.clone(), &path[1..]),
             "super" => (from[..from.len().saturating_sub(above)].to_vec(), &path[above..]),
-            child if self.modules.contains_key(&joined(from, child)) => (from.clone(), path),
+            child if self.modules.contains_key(&child_path(from, child)) => (from.clone(), path),
             _ => return None,
         };
+
         while let Some((next, after)) = rest.split_first()
-            && self.modules.contains_key(&joined(&at, next))
+            && self.modules.contains_key(&child_path(&at, next))
         {
             at.push(next.clone());
             rest = after;
         }
-        let passed_on = rest.split_first().and_then(|(item, after)| {
-            let path: Name = self.modules.get(&at)?.uses.get(item)?.iter().chain(after).cloned().collect();
-            (depth < 8).then(|| self.definer(&at, &path, depth + 1))
-        });
-        // If a module passes on an item of another crate, that item has no definer here.
-        passed_on.unwrap_or_else(|| self.modules.get_key_value(&at).map(|(name, _)| name))
+
+        // Follow re-exports. One of an external item resolves to `None`.
+        let (name, module) = self.modules.get_key_value(&at)?;
+        if let Some((item, after)) = rest.split_first()
+            && let Some(target) = module.uses.get(item)
+            && depth < 8
+        {
+            let path: ModulePath = target.iter().chain(after).cloned().collect();
+            return self.resolve(&at, &path, depth + 1);
+        }
+        Some(name)
     }
 }
 
-fn joined(name: &Name, child: &str) -> Name {
+fn child_path(name: &ModulePath, child: &str) -> ModulePath {
     name.iter().cloned().chain([child.to_owned()]).collect()
 }
 
-fn reach<'a>(imports: &BTreeMap<&'a Name, BTreeSet<&'a Name>>, from: &'a Name) -> BTreeSet<&'a Name> {
+fn reachable_from<'a>(
+    imports: &BTreeMap<&'a ModulePath, BTreeSet<&'a ModulePath>>,
+    from: &'a ModulePath,
+) -> BTreeSet<&'a ModulePath> {
     let mut reached = BTreeSet::new();
-    let mut open = vec![from];
-    while let Some(name) = open.pop() {
-        open.extend(imports[name].iter().filter(|next| reached.insert(**next)));
+    let mut pending = vec![from];
+    while let Some(name) = pending.pop() {
+        pending.extend(imports[name].iter().filter(|next| reached.insert(**next)));
     }
     reached
 }
@@ -141,42 +153,51 @@ impl Module {
         module
     }
 
-    /// Notes the names that a `use` brings in below `path`.
-    fn add_uses(&mut self, path: &Name, tree: &UseTree, passes_on: bool) {
+    /// Records the names that a `use` imports under `path`.
+    fn add_uses(&mut self, path: &ModulePath, tree: &UseTree, is_reexport: bool) {
         let (item, alias) = match tree {
-            UseTree::Path(step) => return self.add_uses(&joined(path, &step.ident.to_string()), &step.tree, passes_on),
-            UseTree::Group(group) => return group.items.iter().for_each(|tree| self.add_uses(path, tree, passes_on)),
+            UseTree::Path(step) => {
+                return self.add_uses(&child_path(path, &step.ident.to_string()), &step.tree, is_reexport);
+            }
+            UseTree::Group(group) => {
+                for tree in &group.items {
+                    self.add_uses(path, tree, is_reexport);
+                }
+                return;
+            }
             UseTree::Name(leaf) => (leaf.ident.to_string(), None),
             UseTree::Rename(leaf) => (leaf.ident.to_string(), Some(leaf.rename.to_string())),
             UseTree::Glob(_) => ("*".to_owned(), None),
         };
-        let path = if item == "self" { path.clone() } else { joined(path, &item) };
+
+        let path = if item == "self" { path.clone() } else { child_path(path, &item) };
         let name = alias.or_else(|| path.last().cloned()).expect("a `use` names something");
-        if passes_on {
-            self.passed_on.insert(name.clone());
+        if is_reexport {
+            self.reexports.insert(name.clone());
         }
         self.uses.insert(name, path);
     }
 
-    fn add_path(&mut self, path: Name) {
+    fn add_path(&mut self, path: ModulePath) {
         // A single name is a local one, or is in `uses` already.
         if path.len() > 1 {
             self.paths.push(path);
         }
     }
 
-    /// Notes the paths in the input of a macro, which `syn` does not parse.
+    /// Records the paths in a macro's input, which `syn` does not parse.
     fn add_paths_in(&mut self, tokens: TokenStream) {
-        let mut path = Name::new();
+        let mut path = ModulePath::new();
         let mut colons = 0;
         for token in tokens {
-            if matches!(&token, TokenTree::Punct(sign) if sign.as_char() == ':') {
+            if matches!(&token, TokenTree::Punct(punct) if punct.as_char() == ':') {
                 colons += 1;
                 continue;
             }
             if mem::take(&mut colons) != 2 {
                 self.add_path(mem::take(&mut path));
             }
+
             match token {
                 TokenTree::Ident(name) => path.push(name.to_string()),
                 TokenTree::Group(group) => self.add_paths_in(group.stream()),
@@ -198,6 +219,7 @@ impl Visit<'_> for Module {
         if item.attrs.iter().any(|attribute| is_cfg_test(&attribute.meta)) {
             return;
         }
+
         match item.content {
             Some(_) => visit::visit_item_mod(self, item),
             None => self.children.push(item.ident.to_string()),
@@ -205,7 +227,7 @@ impl Visit<'_> for Module {
     }
 
     fn visit_item_use(&mut self, item: &ItemUse) {
-        self.add_uses(&Name::new(), &item.tree, !matches!(item.vis, Visibility::Inherited));
+        self.add_uses(&ModulePath::new(), &item.tree, !matches!(item.vis, Visibility::Inherited));
     }
 
     fn visit_path(&mut self, path: &syn::Path) {
@@ -230,12 +252,14 @@ mod tests {
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, text).unwrap();
         }
+
         Sources::read(dir.path()).circles()
     }
 
     #[test]
-    fn files_that_import_each_other_are_a_circle_also_through_what_a_parent_passes_on() {
+    fn cycle_is_detected_through_reexports() {
         let root = ("lib.rs", "mod a;\nmod b;\npub use a::One;\n");
+
         assert_eq!(
             circles(&[root, ("a.rs", "use crate::b::Two;"), ("b.rs", "use crate::{\n    One, a,\n};")]),
             [["a", "b"]]
@@ -252,9 +276,10 @@ mod tests {
     }
 
     #[test]
-    fn parent_that_declares_children_and_passes_them_on_imports_nothing() {
+    fn mod_declarations_and_reexports_are_not_imports() {
         let root = ("lib.rs", "mod a;\n");
         let child = ("a/b.rs", "use super::Shared;\npub struct Two(Shared);\n");
+
         assert_eq!(circles(&[root, ("a.rs", "mod b;\npub use b::Two;\npub struct Shared;\n"), child]), [[""; 0]; 0]);
         assert_eq!(circles(&[root, ("a.rs", "mod b;\nuse b::Two;\npub struct Shared;\n"), child]), [["a", "a::b"]]);
     }

@@ -1,5 +1,4 @@
-//! Code that the tests of the whole product share. The tests themselves are in `tests/tests`, with one file for each
-//! promise or topic.
+//! The shared harness for end-to-end tests. The tests themselves are in `tests/tests`, one file per guarantee or topic.
 
 pub mod canary;
 pub mod clients;
@@ -9,13 +8,13 @@ pub mod linear;
 pub mod process;
 pub mod support;
 
-/// Returns a size of a heavy test, which an environment variable can change. `scripts/drill` lists them.
+/// Reads a heavy test's size parameter from the environment. `scripts/drill` lists the variables.
 ///
 /// # Panics
 /// If the variable is not a number.
-#[expect(clippy::panic, reason = "this is a test: it fails where it stands, and says so")]
-pub fn drill_number<N: std::str::FromStr>(variable: &str, otherwise: N) -> N {
-    let Ok(text) = std::env::var(variable) else { return otherwise };
+#[expect(clippy::panic, reason = "a test fails by panicking")]
+pub fn drill_number<N: std::str::FromStr>(variable: &str, default: N) -> N {
+    let Ok(text) = std::env::var(variable) else { return default };
     let Ok(number) = text.parse() else { panic!("{variable} is not a number: {text}") };
     number
 }

@@ -1,25 +1,22 @@
-//! Checks whether a correct store could have given the responses that concurrent clients received.
+//! A linearizability checker: could a correct store have returned the responses that concurrent clients received?
 //!
-//! A [`Recorder`] writes down when each request began and when its response came. All clients share one counter as
-//! their clock, so an operation that ended before another began really came first. Two independent checks then judge
-//! the [`History`]:
+//! A [`Recorder`] logs the start and end of each request. All clients share one counter as a logical clock, so its
+//! timestamps respect real-time order. Two independent checks then run on the [`History`]:
 //!
-//! - [`History::linearizable`] looks at each key alone. It searches for an order of all operations, each between its
-//!   beginning and its end, that explains every answer. The search is exact (Wing and Gong 1993, with Lowe's memory of
-//!   tried states, 2017). Its cost grows with the number of operations that overlap, and up to eight clients on one key
-//!   are affordable. An operation without a response may have happened at any time after its beginning, or never.
-//! - [`History::ordered`] looks at all keys together and takes little more time than sorting. Every value is unique and
-//!   every write has a position, so the order of the writes is known. This order must agree with real time and with
-//!   each key's versions. An edge must show the state at the position that it names, must never go back, and must have
-//!   reached the position that was demanded.
+//! - [`History::linearizable`] checks each key separately. It searches for an order in which every operation takes
+//!   effect between its start and its end, and which explains every response. The search is exact (Wing and Gong 1993,
+//!   with Lowe's memoisation, 2017). Its cost grows with concurrency; up to eight clients per key are practical. An
+//!   operation without a response may have taken effect at any time after its start, or never.
+//! - [`History::ordered`] checks all keys together, at about the cost of a sort. Values are unique and every write has
+//!   a position, so the write order is known. It must agree with real time and with each key's versions. An edge must
+//!   return the state at the position that it reports, never regress, and honour the requested minimum position.
 //!
 //! **Invariants**
-//! 1. A history is rejected only if no correct store could have given it. A missing answer, or a rejection that says
-//!    nothing about the key, never counts against the store.
-//! 2. This module does not depend on the product. It uses only its [`Position`].
+//! 1. There are no false positives. A missing response, or an error unrelated to the key, is never a violation.
+//! 2. This module uses nothing from the product except [`Position`].
 //!
-//! **Limit**: a history may create each key only once. A test that deletes a name and creates it again must use another
-//! key for the new secret, because it is another secret to the product too.
+//! **Limit**: a history may create each key only once. A test that recreates a deleted name must use a new key,
+//! because the product also treats it as a different secret.
 
 mod order;
 #[cfg(test)]
@@ -33,7 +30,7 @@ use std::sync::{
 
 use types::Position;
 
-/// The end of an operation that was never answered.
+/// The end time of an operation that got no response.
 pub const NEVER: u64 = u64::MAX;
 
 /// A request to a control node.
@@ -48,11 +45,11 @@ pub enum Op {
     Set {
         /// Unique among all values of the history.
         value: u64,
-        /// With a version, this is a check-and-set: the write is done only if this version is current.
+        /// If set, the write is a check-and-set against this version.
         expect: Option<u64>,
     },
     Delete,
-    /// Reads the current version. Control nodes never show values.
+    /// Reads the current version. Control nodes never return values.
     Read,
 }
 
@@ -60,13 +57,10 @@ pub enum Op {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
     Written {
-        /// The version that the new value got.
         version: u64,
-        /// Its place in the order of all changes.
         position: Position,
     },
     Deleted {
-        /// Its place in the order of all changes.
         position: Position,
     },
     /// The read returned this version.
@@ -77,7 +71,7 @@ pub enum Outcome {
     Exists,
     /// The check-and-set expected a version that is not the current one.
     Mismatch,
-    /// No response came, or the response leaves open whether the operation happened.
+    /// There was no response, or an indeterminate one.
     Unknown,
 }
 
@@ -89,7 +83,7 @@ pub struct Call {
     pub op: Op,
     pub outcome: Outcome,
     pub began: u64,
-    /// It is [`NEVER`] if the outcome is unknown.
+    /// [`NEVER`] if the outcome is unknown.
     pub ended: u64,
 }
 
@@ -102,19 +96,19 @@ pub enum Shown {
         /// The position of the state that the value was read from.
         position: Position,
     },
-    /// The edge said that nothing is bound under the key, or that the secret was deleted.
+    /// The key is not bound, or its secret was deleted.
     Absent,
 }
 
 /// One lookup at an edge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lookup {
-    /// The position of an edge must never go back, whichever client asks.
+    /// An edge's position must be monotonic across all clients.
     pub edge: u32,
     pub key: u32,
-    /// The edge may answer only if it has reached this position.
+    /// The position that the edge must have reached to serve this lookup.
     pub demanded: Option<Position>,
-    /// Rejections that say nothing about the key are not recorded.
+    /// Errors unrelated to the key are not recorded.
     pub shown: Shown,
     pub began: u64,
     pub ended: u64,
@@ -124,18 +118,18 @@ pub struct Lookup {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Began(u64);
 
-/// All requests and their answers.
+/// All requests and their responses.
 #[derive(Clone, Debug, Default)]
 pub struct History {
     /// Operations at control nodes.
     pub calls: Vec<Call>,
     /// Lookups at edges.
     pub lookups: Vec<Lookup>,
-    /// For each key, in the order of their numbers: the position from which on an edge can look it up.
+    /// The position at which each key was bound, indexed by key.
     pub bound: Vec<Position>,
 }
 
-/// The reason why no correct store could have given a history.
+/// Describes why no correct store could have produced a history.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation(pub String);
 
@@ -152,17 +146,19 @@ impl History {
         self.linearizable()
     }
 
-    /// Checks that some order of each key's operations explains all answers. The error names the key and a call that no
-    /// order explains.
+    /// Checks that some order of each key's operations explains all responses. The error names a key and an offending
+    /// call.
     pub fn linearizable(&self) -> Result<(), Violation> {
         let mut keys: Vec<u32> = self.calls.iter().map(|call| call.key).collect();
         keys.sort_unstable();
         keys.dedup();
-        keys.into_iter().try_for_each(|key| {
+
+        for key in keys {
             let calls: Vec<Call> = self.calls.iter().filter(|call| call.key == key).copied().collect();
             wgl::check(&calls)
-                .map_err(|stuck| Violation(format!("key {key} is not linearizable: nothing explains {stuck:?}")))
-        })
+                .map_err(|stuck| Violation(format!("key {key} is not linearizable: nothing explains {stuck:?}")))?;
+        }
+        Ok(())
     }
 
     /// Checks that positions, versions, real time and the responses of edges agree. The error names operations that
@@ -192,32 +188,31 @@ impl Recorder {
     /// Records the response of a control node, or that none came.
     pub fn answered(&self, client: u32, key: u32, op: Op, Began(began): Began, outcome: Outcome) {
         let ended = if outcome == Outcome::Unknown { NEVER } else { self.tick() };
-        self.with(|history| history.calls.push(Call { client, key, op, outcome, began, ended }));
+        self.with_history(|history| history.calls.push(Call { client, key, op, outcome, began, ended }));
     }
 
     /// Records the response of an edge.
     pub fn shown(&self, edge: u32, key: u32, demanded: Option<Position>, Began(began): Began, shown: Shown) {
         let ended = self.tick();
-        self.with(|history| history.lookups.push(Lookup { edge, key, demanded, shown, began, ended }));
+        self.with_history(|history| history.lookups.push(Lookup { edge, key, demanded, shown, began, ended }));
     }
 
-    /// Records the position from which on the next key can be looked up. Call this once for each key, in the order of
-    /// their numbers.
+    /// Records the position at which the next key was bound. Call this once per key, in key order.
     pub fn bound(&self, position: Position) {
-        self.with(|history| history.bound.push(position));
+        self.with_history(|history| history.bound.push(position));
     }
 
-    /// Counts the operations at control nodes that were answered or given up.
+    /// Counts the completed or abandoned operations at control nodes.
     pub fn calls(&self) -> usize {
-        self.with(|history| history.calls.len())
+        self.with_history(|history| history.calls.len())
     }
 
     /// Returns a copy of the history so far.
     pub fn history(&self) -> History {
-        self.with(|history| history.clone())
+        self.with_history(|history| history.clone())
     }
 
-    fn with<T>(&self, work: impl FnOnce(&mut History) -> T) -> T {
+    fn with_history<T>(&self, work: impl FnOnce(&mut History) -> T) -> T {
         work(&mut self.history.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }

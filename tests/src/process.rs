@@ -1,30 +1,25 @@
-//! Tests of whole processes: the real binary runs on real sockets and disks, in temporary directories, and is used as
-//! its users use it.
+//! The harness for process-level tests, which run the real binary on real sockets and disks in temporary directories.
 //!
-//! - [`Cluster`] starts a control node and edges from a directory that `cinnabar dev --prepare` has written. Each is a
-//!   [`Server`], which can be killed, stopped and started again.
-//! - [`Fleet`] grows a cluster as an operator does: a command bootstraps it, and further nodes join with tokens. Its
-//!   connections can be cut ([`Net`]) or lose packets ([`Namespaces`]), and its disks can forget what was not synced
-//!   ([`Disks`]).
-//! - [`Writers`] and [`Readers`] are clients that remember what they saw.
-//! - [`Cli`] runs operator commands as a shell does. [`Operator`] and [`Reader`] are typed clients. [`raw`] sends
-//!   requests that no well-behaved client sends.
+//! - [`Cluster`] starts a control node and edges from a directory written by `cinnabar dev --prepare`. Each is a
+//!   [`Server`], which can be killed, stopped and restarted.
+//! - [`Fleet`] builds a cluster as an operator would: one node is bootstrapped, and the rest join with tokens. It
+//!   supports partitions ([`Net`]), packet loss ([`Namespaces`]) and the loss of unsynced writes ([`Disks`]).
+//! - [`Writers`] and [`Readers`] generate background load and record the results.
+//! - [`Cli`] runs operator commands. [`Operator`] and [`Reader`] are typed clients. [`raw`] sends malformed requests.
 //!
 //! **Invariants**
-//! 1. Nothing waits for time. [`until`] looks for a value until it is there, and fails the test at its deadline.
-//! 2. Every process is ended by its own id when its owner is dropped. If the test has failed, the end of its log is
-//!    printed.
-//! 3. Every cluster carries a marked secret ([`crate::canary::Canary`]). A test fails at its end if the secret was left
-//!    behind somewhere.
-//! 4. A port stays claimed as long as its cluster lives ([`Ports`]), so no other test's server can answer in its place.
-//! 5. A function that does not return a `Result` panics when something fails, which fails the test.
+//! 1. There are no fixed sleeps. [`until`] polls for a condition, and fails the test on timeout.
+//! 2. Every process is killed by pid when its owner is dropped. If the test has failed, the tail of its log is printed.
+//! 3. Every cluster stores a [`crate::canary::Canary`]. The test fails at teardown if that secret has leaked.
+//! 4. A port stays reserved while its cluster exists ([`Ports`]), so another test's server cannot respond on it.
+//! 5. Functions that do not return a `Result` panic on failure.
 #![allow(
     clippy::expect_used,
     clippy::unwrap_used,
     clippy::panic,
     clippy::print_stderr,
     clippy::print_stdout,
-    reason = "this is a test: it fails where it stands, and says so"
+    reason = "a test fails by panicking"
 )]
 
 mod binary;
@@ -42,7 +37,7 @@ pub mod raw;
 mod runner;
 mod server;
 mod wait;
-mod witness;
+mod workload;
 
 pub use bench::launcher::Ports;
 pub use binary::binary;
@@ -57,4 +52,4 @@ pub use power::{Lost, Power};
 pub use runner::{Runner, Visited, Visitor};
 pub use server::{Server, command, http};
 pub use wait::{TIMEOUT, until, until_within};
-pub use witness::{Readers, Writers, Written, agree};
+pub use workload::{Readers, Writers, Written, until_converged};

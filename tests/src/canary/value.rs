@@ -1,14 +1,11 @@
-//! The canary of one cluster: a value that is written when the cluster begins to take writes, and searched for when it
-//! ends.
+//! A cluster's canary secret: written once the cluster accepts writes, and searched for at shutdown.
 //!
-//! It has an account of its own, so that it disturbs no test. It is written over TLS, and read at an edge's socket.
-//! When the search begins, everybody who wrote or read it has hung up. It must then be in nothing that was printed or
-//! logged, in no response that rejected something, on no page of a health port, in no file, and in no node's arguments,
-//! environment or memory.
+//! The canary lives in its own account, so it does not interfere with the test. It is written over TLS and read through
+//! an edge's socket, and these clients disconnect before the search. The value must not appear in any output, log,
+//! error response, health page or file, nor in any node's arguments, environment or memory.
 //!
-//! **Left out**: Without root, the kernel shows neither the memory nor the environment of a hardened process. The
-//! search at the end of a test then leaves them out. The tests that are about them (`process::canary`)
-//! are marked as needing root.
+//! **Limit**: only root can read the memory and environment of a hardened process, so the search skips them otherwise.
+//! The tests that depend on them (`process::canary`) are marked as needing root.
 
 use std::{
     collections::BTreeSet,
@@ -24,16 +21,16 @@ use seams::Entropy;
 use types::Position;
 use wire::v1;
 
-use super::{Memory, Needle, Search, Sighting, places};
+use super::{Leak, Memory, Needle, Search, places};
 use crate::process::{Server, until};
 
-/// The name of its account. No test creates an account of this name.
+/// Reserved for the canary: no test creates an account with this name.
 const ACCOUNT: &str = "canary";
 /// The name of the secret and of its binding. The worker that reads it has the same name in lower case.
 const NAME: &str = "CANARY";
-/// A process may take this long to free the buffers of closed connections, because the machine is busy.
-const FREED_TIMEOUT: Duration = Duration::from_secs(10);
-/// The deadline for a response during the search. A node answers at once, or is in no state to answer.
+/// How long a process on a busy machine may take to free the buffers of closed connections.
+const FREE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout for health requests during the search. A node responds immediately or not at all.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Returns random letters and digits.
@@ -44,22 +41,21 @@ pub fn letters(count: usize) -> String {
     bytes.iter().map(|byte| char::from(LETTERS[usize::from(*byte) % LETTERS.len()])).collect()
 }
 
-/// Everything that clients in this process were told: the output of commands and of other people's programs, and the
-/// responses of servers.
-static HEARD: Mutex<Vec<String>> = Mutex::new(Vec::new());
+/// All command output and server responses that clients in this process have recorded.
+static CLIENT_OUTPUT: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
-/// Keeps what a client was told, so that every [`Canary`] of this process is searched for in it.
-pub fn hear(told: &str) {
-    HEARD.lock().unwrap_or_else(PoisonError::into_inner).push(told.to_owned());
+/// Records output that a client received. Every [`Canary`] in this process searches it.
+pub fn hear(output: &str) {
+    CLIENT_OUTPUT.lock().unwrap_or_else(PoisonError::into_inner).push(output.to_owned());
 }
 
-/// The marked value of one cluster.
 pub struct Canary {
     value: String,
     search: Search,
-    /// The entries of [`HEARD`] that predate the value, such as those of earlier tests. The search skips them.
-    heard_before: usize,
-    /// The reader's token, and the position at which the value was bound. It is none until the value is written.
+    /// Number of [`CLIENT_OUTPUT`] entries that predate the value, such as those of earlier tests. The search skips
+    /// them.
+    earlier_outputs: usize,
+    /// The reader's token and the binding's position, or `None` until the value is written.
     written: Option<(String, Position)>,
 }
 
@@ -68,8 +64,8 @@ impl Canary {
     pub fn random() -> Self {
         let value = letters(40);
         let search = Search::new(&[&Needle::of("the canary", value.as_bytes())]);
-        let heard_before = HEARD.lock().unwrap_or_else(PoisonError::into_inner).len();
-        Self { value, search, heard_before, written: None }
+        let earlier_outputs = CLIENT_OUTPUT.lock().unwrap_or_else(PoisonError::into_inner).len();
+        Self { value, search, earlier_outputs, written: None }
     }
 
     pub fn is_written(&self) -> bool {
@@ -89,23 +85,24 @@ impl Canary {
         self.write(Config::tls([context.control], tls).token(Token::new(context.token).expect("a token"))).await;
     }
 
-    /// Writes and binds the value. The operator must be allowed to do everything.
+    /// Writes and binds the value. `operator` needs full permissions.
     pub async fn write(&mut self, operator: Config) {
         let value = self.value.clone();
-        self.written = Some(and_hang_up(async move || written(operator, value).await).await);
+        self.written = Some(run_and_disconnect(async move || create_and_bind(operator, value).await).await);
     }
 
-    /// Reads the value at an edge's socket, as soon as the edge has it. If the value is not written yet, this does
-    /// nothing.
+    /// Polls an edge's socket until it returns the value. Does nothing if the value has not been written.
     pub async fn read(&self, socket: &Path) {
         let Some((token, bound)) = self.written.clone() else { return };
         let socket = socket.to_owned();
         let value = self.value.clone();
-        and_hang_up(async move || {
+
+        run_and_disconnect(async move || {
             let token = Token::new(token).expect("a token");
             let client = Client::new(Config::unix(socket).token(token).retries(Retries::NONE)).expect("a client");
             let wanted = Some(v1::Wanted { binding: NAME.into(), ..Default::default() });
             let freshness = Some(v1::Freshness { min_position: Some(bound.into()), max_age_ms: None });
+
             until("an edge to know the canary", async || {
                 let found = client.get(v1::GetRequest { consumer: None, wanted: wanted.clone(), freshness }).await;
                 let found = found.map_err(|error| error.error.to_string())?;
@@ -117,60 +114,66 @@ impl Canary {
         .await;
     }
 
-    /// Searches for the value as [`finds`](Self::finds) does. The test fails if it is found.
+    /// Runs [`finds`](Self::finds), and panics if the value has leaked.
     pub fn ends(&self, nodes: impl IntoIterator<Item = Server>, dir: &Path) {
-        let found = self.finds(nodes.into_iter().collect(), dir, FREED_TIMEOUT);
+        let found = self.finds(nodes.into_iter().collect(), dir, FREE_TIMEOUT);
         assert!(found.is_empty(), "P2: a secret's value was left behind:{}", places(&found));
     }
 
-    /// Searches for the value at these nodes, in all that clients were told, and in every file below `dir`. The nodes
-    /// get the time `freed_within` to free the memory that their callers used. Then they are killed.
+    /// Searches `nodes`, the recorded client output and every file under `dir` for the value. The nodes get
+    /// `free_timeout` to free their connection buffers, and are then killed.
     ///
-    /// If the value was never written, the test fails, because there was nothing to find.
-    pub fn finds(&self, nodes: Vec<Server>, dir: &Path, freed_within: Duration) -> BTreeSet<Sighting> {
+    /// Panics if the value was never written, because the search would pass vacuously.
+    pub fn finds(&self, nodes: Vec<Server>, dir: &Path, free_timeout: Duration) -> BTreeSet<Leak> {
         assert!(
             self.is_written(),
             "the canary was never written: this test would find nothing, whatever is left behind"
         );
+
         let mut found = BTreeSet::new();
         for node in &nodes {
-            // A node that the test has frozen must go on, to answer and to close the connections that its callers have
-            // closed.
-            node.wakes();
-            found.extend(node_shows(node, &self.search));
+            // Resume a frozen node, so that it can respond and clean up closed connections.
+            node.resume();
+            found.extend(search_node(node, &self.search));
             if let Ok(mut memory) = Memory::of(node.pid()) {
-                found.extend(memory.stays(&self.search, node.name(), freed_within));
+                found.extend(memory.search_until_freed(&self.search, node.name(), free_timeout));
             }
         }
-        // Kill the nodes before the files are searched, so that nobody changes them.
-        nodes.into_iter().for_each(Server::kill);
-        for told in HEARD.lock().unwrap_or_else(PoisonError::into_inner).iter().skip(self.heard_before) {
-            found.extend(self.search.bytes("what a client was told", told.as_bytes()));
+
+        // Kill the nodes, so that their files do not change during the search.
+        for node in nodes {
+            node.kill();
         }
-        let (files, sightings) = self.search.dir(dir, &[]);
+
+        for output in CLIENT_OUTPUT.lock().unwrap_or_else(PoisonError::into_inner).iter().skip(self.earlier_outputs) {
+            found.extend(self.search.bytes("what a client was told", output.as_bytes()));
+        }
+
+        let (files, leaks) = self.search.dir(dir, &[]);
         assert!(files > 0, "no file was searched");
-        found.extend(sightings);
+        found.extend(leaks);
         found
     }
 }
 
-/// Runs a client in a runtime of its own, and closes its connections at the end. A node frees what a caller has sent or
-/// read only when the caller hangs up. The test's own runtime may stand still during the search, so it could not close
-/// the connections.
-async fn and_hang_up<T: Send + 'static>(client: impl AsyncFnOnce() -> T + Send + 'static) -> T {
+/// Runs `client` on a dedicated runtime, whose shutdown closes the connections. A node frees a connection's buffers
+/// only on disconnect, and the test's own runtime may be blocked during the search.
+async fn run_and_disconnect<T: Send + 'static>(client: impl AsyncFnOnce() -> T + Send + 'static) -> T {
     let run =
         || tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime").block_on(client());
     tokio::task::spawn_blocking(run).await.expect("the canary is written and read")
 }
 
 /// Writes and binds the value. Returns the reader's token, and the position at which the value was bound.
-async fn written(operator: Config, value: String) -> (String, Position) {
+async fn create_and_bind(operator: Config, value: String) -> (String, Position) {
     let client = Client::new(operator).expect("a client");
     let account = v1::CreateAccountRequest { name: ACCOUNT.into(), ..Default::default() };
     let account = client.create_account(account).await.expect("an account").account.expect("an account").id;
+
     let store = v1::StoreRef { account: account.clone(), store: "default".into() };
     let new = v1::CreateStoreRequest { account: account.clone(), name: store.store.clone(), ..Default::default() };
     client.create_store(new).await.expect("a store");
+
     let secret = v1::NewSecret {
         name: NAME.into(),
         value: value.into_bytes(),
@@ -179,27 +182,31 @@ async fn written(operator: Config, value: String) -> (String, Position) {
     };
     let create = v1::CreateSecretsRequest { store: Some(store.clone()), secrets: vec![secret], ..Default::default() };
     client.create_secrets(create).await.expect("a secret");
+
     let consumer = Some(v1::ConsumerRef { account, kind: v1::ConsumerKind::Worker.into(), name: NAME.to_lowercase() });
     let new = v1::CreateConsumerRequest { consumer: consumer.clone(), ..Default::default() };
     client.create_consumer(new).await.expect("a consumer");
     let new = v1::CreateConsumerTokenRequest { consumer: consumer.clone(), ..Default::default() };
     let token = client.create_consumer_token(new).await.expect("a token").token;
+
     let secret = v1::SecretRef { account: store.account, store: store.store, secret: NAME.into() };
     let target = Some(v1::bind_request::Target::Secret(secret));
     let bind = v1::BindRequest { consumer, name: NAME.into(), target, ..Default::default() };
     let bound =
         client.bind(bind).await.expect("a binding").receipt.and_then(|receipt| receipt.position).expect("a position");
+
     (token, bound.into())
 }
 
 /// Searches the pages of a node's health port, its arguments and its environment.
-fn node_shows(node: &Server, search: &Search) -> BTreeSet<Sighting> {
+fn search_node(node: &Server, search: &Search) -> BTreeSet<Leak> {
     let mut found = BTreeSet::new();
     for path in ["/metrics", "/readyz", "/livez"] {
-        // A node that is ending, or has no descriptors left, cannot answer.
+        // A node cannot respond while it is exiting or out of file descriptors.
         let Ok((_, page)) = node.health_within(path, RESPONSE_TIMEOUT) else { break };
         found.extend(search.bytes(&format!("{path} of {}", node.name()), page.as_bytes()));
     }
+
     for file in ["cmdline", "environ"] {
         if let Ok(bytes) = fs::read(format!("/proc/{}/{file}", node.pid())) {
             found.extend(search.bytes(&format!("{file} of {}", node.name()), &bytes));

@@ -1,5 +1,4 @@
-//! The devices that keep a node's keys in tests: tokens of SoftHSM2, and TPMs of swtpm. `scripts/clients` installs
-//! both.
+//! Emulated keepers: SoftHSM2 tokens and swtpm TPMs. `scripts/clients` installs both.
 
 use std::{
     fs,
@@ -20,23 +19,25 @@ fn module() -> PathBuf {
     installed("keepers").join("files/usr/lib/softhsm/libsofthsm2.so")
 }
 
-/// An HSM with one token. All its files are in one directory, and so is the file `pin`.
+/// An HSM with one token. Its state and the `pin` file are in one directory.
 pub struct SoftHsm {
     dir: PathBuf,
 }
 
 impl SoftHsm {
-    /// Makes the token, and the key `root-1` in it.
+    /// Initialises the token and creates the key `root-1`.
     pub fn new(dir: &Path) -> Self {
         let hsm = Self { dir: dir.to_owned() };
-        fs::create_dir_all(dir.join("tokens")).expect("a folder");
+        fs::create_dir_all(dir.join("tokens")).expect("a directory");
         fs::write(dir.join("conf"), format!("directories.tokendir = {}/tokens\n", dir.display())).expect("a file");
         hsm.write_pin(None);
-        let made = hsm.run(
+
+        let output = hsm.run(
             "softhsm2-util",
             &["--init-token", "--free", "--label", "cinnabar", "--pin", PIN, "--so-pin", "271828"],
         );
-        assert!(made.status.success(), "{made:?}");
+        assert!(output.status.success(), "{output:?}");
+
         hsm.make_key("root-1", "--sensitive");
         hsm
     }
@@ -52,7 +53,7 @@ impl SoftHsm {
         )
     }
 
-    /// Puts the right PIN into the file, or a wrong one.
+    /// Writes `wrong` to the PIN file, or the correct PIN if `None`.
     pub fn write_pin(&self, wrong: Option<&str>) {
         runtime::write_secret_file(&self.dir.join("pin"), format!("{}\n", wrong.unwrap_or(PIN)).as_bytes())
             .expect("a file");
@@ -60,22 +61,22 @@ impl SoftHsm {
 
     /// `protection` is `--sensitive` or `--extractable`.
     pub fn make_key(&self, label: &str, protection: &str) {
-        let made = self.tool(&["--keygen", "--key-type", "aes:32", "--label", label, "--private", protection]);
-        assert!(made.status.success(), "{made:?}");
+        let output = self.pkcs11_tool(&["--keygen", "--key-type", "aes:32", "--label", label, "--private", protection]);
+        assert!(output.status.success(), "{output:?}");
     }
 
     pub fn delete_key(&self, label: &str) {
-        let deleted = self.tool(&["--delete-object", "--type", "secrkey", "--label", label]);
+        let deleted = self.pkcs11_tool(&["--delete-object", "--type", "secrkey", "--label", label]);
         assert!(deleted.status.success(), "{deleted:?}");
     }
 
-    /// Asks for a key's bytes, with the right PIN.
+    /// Tries to extract a key, using the correct PIN.
     pub fn read_key(&self, label: &str) -> Option<Vec<u8>> {
-        let read = self.tool(&["--read-object", "--type", "secrkey", "--label", label]);
+        let read = self.pkcs11_tool(&["--read-object", "--type", "secrkey", "--label", label]);
         read.status.success().then_some(read.stdout)
     }
 
-    fn tool(&self, arguments: &[&str]) -> Output {
+    fn pkcs11_tool(&self, arguments: &[&str]) -> Output {
         self.run("pkcs11-tool", &[&["--token-label", "cinnabar", "--login", "--pin", PIN], arguments].concat())
     }
 
@@ -95,9 +96,12 @@ pub struct SoftTpm(Child);
 
 impl SoftTpm {
     pub async fn start(dir: &Path) -> Self {
-        fs::create_dir_all(dir).expect("a folder");
+        fs::create_dir_all(dir).expect("a directory");
         let sockets = [dir.join("s"), dir.join("s.ctrl")];
-        sockets.iter().for_each(|socket| drop(fs::remove_file(socket)));
+        for socket in &sockets {
+            let _ = fs::remove_file(socket);
+        }
+
         let mut command = program("swtpm");
         command.args([
             "socket",
@@ -110,6 +114,7 @@ impl SoftTpm {
         for (option, socket) in ["--server", "--ctrl"].into_iter().zip(&sockets) {
             command.args([option, &format!("type=unixio,path={}", socket.display())]);
         }
+
         let tpm = Self(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("swtpm starts"));
         until("swtpm to listen", async || {
             sockets.iter().all(|socket| socket.exists()).then_some(()).ok_or_else(String::new)

@@ -1,4 +1,4 @@
-//! Asks the dashboard for pages and sends its forms over plain HTTP, as a browser without scripts would.
+//! A plain HTTP client that fetches dashboard pages and submits forms, like a browser without JavaScript.
 
 use std::net::SocketAddr;
 
@@ -10,13 +10,13 @@ use tokio::{
 
 use super::rest::{RESPONSE_TIMEOUT, RestResponse, read_response};
 
-/// A session at the dashboard. Each request has a connection of its own.
+/// A dashboard session. Each request opens a new connection.
 #[derive(Clone)]
 pub struct Pages {
     address: SocketAddr,
     /// The dashboard's `url`. Behind a proxy, it differs from `address`.
     pub origin: String,
-    /// The paths of the session begin with this.
+    /// The session's path prefix.
     pub base: String,
     cookie: String,
 }
@@ -26,17 +26,18 @@ impl Pages {
         Self { address, origin: origin.to_owned(), base: String::new(), cookie: String::new() }
     }
 
-    /// Pastes a token into the form for signing in.
+    /// Submits the sign-in form with `token`.
     pub async fn sign_in(address: SocketAddr, origin: &str, token: &str) -> Self {
-        let stranger = Self::stranger(address, origin);
-        let response = stranger.post("/sign-in", &[("token", token)]).await;
+        let signed_out = Self::stranger(address, origin);
+        let response = signed_out.post("/sign-in", &[("token", token)]).await;
         assert_eq!(response.status, 303, "{}", response.text());
+
         let cookie =
             response.header("set-cookie").and_then(|line| line.split(';').next()).expect("a cookie").to_owned();
         Self {
             base: response.header("location").expect("a first page").trim_end_matches('/').to_owned(),
             cookie,
-            ..stranger
+            ..signed_out
         }
     }
 
@@ -58,7 +59,7 @@ impl Pages {
         self.origin.split_once("://").expect("an origin has a scheme").1
     }
 
-    /// Sends the session's cookie and a form, and no other headers than these.
+    /// Submits a form with the session cookie. Adds only the cookie and content headers to `headers`.
     pub async fn send(
         &self,
         method: &str,
@@ -68,15 +69,21 @@ impl Pages {
     ) -> RestResponse {
         let encode = |text: &str| text.bytes().map(|byte| format!("%{byte:02X}")).collect::<Vec<_>>().concat();
         let body = fields.iter().map(|(name, value)| format!("{name}={}", encode(value))).collect::<Vec<_>>().join("&");
+
         let length = body.len().to_string();
-        let own = [
+        let base_headers = [
             ("Cookie", &*self.cookie),
             ("Content-Type", "application/x-www-form-urlencoded"),
             ("Content-Length", &*length),
         ];
-        let head =
-            headers.iter().chain(&own).map(|(name, value)| format!("{name}: {value}\r\n")).collect::<Vec<_>>().concat();
+        let head = headers
+            .iter()
+            .chain(&base_headers)
+            .map(|(name, value)| format!("{name}: {value}\r\n"))
+            .collect::<Vec<_>>()
+            .concat();
         let request = format!("{method} {}{path} HTTP/1.1\r\n{head}\r\n{body}", self.base);
+
         let exchange = async {
             let mut stream = BufStream::new(TcpStream::connect(self.address).await?);
             stream.write_all(request.as_bytes()).await?;
@@ -85,7 +92,7 @@ impl Pages {
         };
         timeout(RESPONSE_TIMEOUT, exchange)
             .await
-            .expect("an answer in time")
+            .expect("a response in time")
             .unwrap_or_else(|error| panic!("{method} {path}: {error}"))
     }
 }

@@ -9,7 +9,7 @@ use std::{
 
 use crate::process::{Run, TIMEOUT, run_within};
 
-/// Starting Node or Python with a large library takes seconds of processor time, which the other tests compete for.
+/// Starting Node or Python with a large library takes seconds of CPU time, shared with the other tests.
 const SLOW_START_TIMEOUT: Duration = TIMEOUT.saturating_mul(4);
 
 /// The versions of wrangler that `scripts/clients` installs.
@@ -35,29 +35,30 @@ impl Wrangler {
     }
 }
 
-/// Runs programs for a user who has only one directory. The programs get no variables of this process except `PATH`.
+/// Runs programs in an isolated home directory. They inherit only `PATH` from this process.
 pub struct Programs {
     home: PathBuf,
     environment: Vec<(String, String)>,
 }
 
 impl Programs {
-    /// Creates the directory `home`. Programs run there and trust the authority `ca_pem`.
+    /// Creates `home`. Programs run there and trust the CA `ca_pem`.
     pub fn new(home: &Path, ca_pem: &str) -> Self {
-        fs::create_dir_all(home).expect("a folder");
+        fs::create_dir_all(home).expect("a directory");
         let ca = home.join("ca.pem");
         fs::write(&ca, ca_pem).expect("a file");
-        let text = home.display().to_string();
+
+        let home_text = home.display().to_string();
         let ca = ca.display().to_string();
-        let cache = clients().join("cache").display().to_string();
+        let cache = clients_dir().join("cache").display().to_string();
         let path = std::env::var("PATH").expect("programs are found by PATH");
-        let own = [
+        let variables = [
             ("PATH", path.as_str()),
-            ("HOME", &text),
-            ("XDG_CONFIG_HOME", &text),
-            ("XDG_CACHE_HOME", &text),
-            ("WRANGLER_CACHE_DIR", &text),
-            // Send nothing to anyone but the cluster, and ask no questions.
+            ("HOME", &home_text),
+            ("XDG_CONFIG_HOME", &home_text),
+            ("XDG_CACHE_HOME", &home_text),
+            ("WRANGLER_CACHE_DIR", &home_text),
+            // Disable telemetry and prompts.
             ("WRANGLER_SEND_METRICS", "false"),
             ("WRANGLER_SEND_ERROR_REPORTS", "false"),
             ("WRANGLER_HIDE_BANNER", "true"),
@@ -69,13 +70,14 @@ impl Programs {
             ("HTTP_PROXY", "http://127.0.0.1:1"),
             ("HTTPS_PROXY", "http://127.0.0.1:1"),
             ("NO_PROXY", "127.0.0.1,localhost"),
-            // Newer versions of Node start in two thirds of the time if they find the code that they compiled before.
+            // The compile cache cuts the startup time of newer Node versions by a third.
             ("NODE_COMPILE_CACHE", &cache),
             ("NODE_EXTRA_CA_CERTS", &ca),
             ("SSL_CERT_FILE", &ca),
             ("CURL_CA_BUNDLE", &ca),
         ];
-        let environment = own.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+
+        let environment = variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
         Self { home: home.to_owned(), environment }
     }
 
@@ -86,7 +88,7 @@ impl Programs {
         self
     }
 
-    /// Adds variables to the environment. If a name is there already, the new value counts.
+    /// Adds environment variables, overriding existing ones.
     #[must_use]
     pub fn with(mut self, environment: &[(&str, &str)]) -> Self {
         self.environment.extend(environment.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())));
@@ -119,14 +121,15 @@ impl Programs {
 
     /// Runs a script in bash. In it, `wrangler` and `npx wrangler` run `program` with `arguments`.
     pub async fn shell(&self, (program, arguments): &(PathBuf, Vec<String>), stdin: &[u8], script: &str) -> Run {
-        let shims = tempfile::tempdir_in(&self.home).expect("a folder");
+        let shims = tempfile::tempdir_in(&self.home).expect("a directory");
         let words: Vec<_> = arguments.iter().map(|argument| format!(" '{argument}'")).collect();
         let call = format!("exec '{}'{}", program.display(), words.concat());
-        put(&shims.path().join("wrangler"), &format!("#!/usr/bin/env bash\n{call} \"$@\"\n"));
-        put(
+        write_executable(&shims.path().join("wrangler"), &format!("#!/usr/bin/env bash\n{call} \"$@\"\n"));
+        write_executable(
             &shims.path().join("npx"),
             &format!("#!/usr/bin/env bash\n[[ $1 == wrangler ]] || exit 64\n{call} \"${{@:2}}\"\n"),
         );
+
         let mut command = self.command(Path::new("bash"));
         let path = std::env::var("PATH").expect("programs are found by PATH");
         command.env("PATH", format!("{}:{path}", shims.path().display())).args(["-euo", "pipefail", "-c", script]);
@@ -143,21 +146,22 @@ impl Programs {
         let dir = installed(&format!("node-{library}"));
         let file = self.home.join("script.mjs");
         fs::write(&file, script).expect("a script");
+
         // Node looks for a module beside the script that imports it.
         let modules = self.home.join("node_modules");
         if !modules.exists() {
             std::os::unix::fs::symlink(dir.join("node_modules"), &modules).expect("a link");
         }
+
         run_within(SLOW_START_TIMEOUT, self.command(Path::new("node")).arg(&file), "node", b"", &self.home).await
     }
 
-    /// Runs a program of `tests/browser`, which drives Chromium. It takes dozens of steps, and each has a deadline of
-    /// its own.
+    /// Runs a script from `tests/browser`, which drives Chromium through dozens of steps with individual timeouts.
     pub async fn browser(&self, file: &str, arguments: &[&str]) -> Run {
         installed("browser");
         let mut command = self.command(Path::new("node"));
         command
-            .env("CINNABAR_CLIENTS", clients())
+            .env("CINNABAR_CLIENTS", clients_dir())
             .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("browser").join(file))
             .args(arguments);
         run_within(8 * TIMEOUT, &mut command, file, b"", &self.home).await
@@ -169,6 +173,7 @@ impl Programs {
         let dir = installed(&format!("python-{library}"));
         let file = self.home.join(format!("script-{library}.py"));
         fs::write(&file, script).expect("a script");
+
         let mut command = self.command(Path::new("python3"));
         run_within(SLOW_START_TIMEOUT, command.env("PYTHONPATH", dir).arg(&file), "python3", b"", &self.home).await
     }
@@ -186,27 +191,27 @@ fn wrangler(which: Wrangler) -> PathBuf {
     installed(which.dir()).join("node_modules/wrangler/bin/wrangler.js")
 }
 
-/// Returns the `workerd` that comes with the newest wrangler. It panics if that is not installed.
+/// Returns the `workerd` bundled with the newest wrangler. Panics if it is not installed.
 pub fn workerd() -> PathBuf {
     let packages = installed(Wrangler::New.dir()).join("node_modules/@cloudflare");
     let packages =
-        fs::read_dir(&packages).expect("a folder").map(|entry| entry.expect("an entry").path().join("bin/workerd"));
+        fs::read_dir(&packages).expect("a directory").map(|entry| entry.expect("an entry").path().join("bin/workerd"));
     packages.into_iter().find(|program| program.is_file()).expect("wrangler brings workerd for this machine")
 }
 
-/// Returns the script for Node that checks OpenAPI documents. It panics if that is not installed.
+/// Returns the Node script that lints OpenAPI documents. Panics if it is not installed.
 pub fn redocly() -> PathBuf {
     installed("redocly").join("node_modules/@redocly/cli/bin/cli.js")
 }
 
-/// Returns the program that tests rules for Prometheus. It panics if that is not installed.
+/// Returns the Prometheus rule tester. Panics if it is not installed.
 pub fn promtool() -> PathBuf {
     installed("prometheus").join("bin/promtool")
 }
 
-/// Returns the directory `target/clients/NAME`, which `scripts/clients` fills. It panics if that has not happened.
+/// Returns `target/clients/NAME`. Panics if `scripts/clients` has not installed it.
 pub fn installed(name: &str) -> PathBuf {
-    let dir = clients().join(name);
+    let dir = clients_dir().join(name);
     assert!(
         dir.join("installed").is_file(),
         "{} is missing: run scripts/clients, then run the test again",
@@ -216,12 +221,12 @@ pub fn installed(name: &str) -> PathBuf {
 }
 
 /// Returns `target/clients`. This test runs from `target/PROFILE/deps`.
-fn clients() -> PathBuf {
-    let own = std::env::current_exe().expect("the system knows this test's executable");
-    own.ancestors().nth(3).expect("a test lies in target/PROFILE/deps").join("clients")
+fn clients_dir() -> PathBuf {
+    let executable = std::env::current_exe().expect("the system knows this test's executable");
+    executable.ancestors().nth(3).expect("a test is in target/PROFILE/deps").join("clients")
 }
 
-fn put(file: &Path, script: &str) {
+fn write_executable(file: &Path, script: &str) {
     fs::write(file, script).expect("a script");
     fs::set_permissions(file, std::os::unix::fs::PermissionsExt::from_mode(0o755)).expect("a script can be run");
 }

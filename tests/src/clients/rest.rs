@@ -1,4 +1,4 @@
-//! Sends REST requests over TLS. It writes HTTP/1.1 byte by byte, and keeps the connection for the next request.
+//! A REST client that writes raw HTTP/1.1 over TLS and reuses its connection.
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -17,15 +17,14 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 
 use crate::canary::hear;
 
-/// A response may take this long, because a failover may come in between.
+/// Long enough to cover a failover.
 pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
-/// A longer answer is an error.
 const RESPONSE_BYTES_MAX: u64 = 16 << 20;
 
 #[derive(Clone, Debug)]
 pub struct RestResponse {
     pub status: u16,
-    /// The names are in lower case, and the headers in the order in which they came.
+    /// In the order received, with lower-case names.
     pub headers: Vec<(String, String)>,
     pub body: Vec<u8>,
 }
@@ -39,27 +38,28 @@ impl RestResponse {
         String::from_utf8_lossy(&self.body).into_owned()
     }
 
-    /// Returns the envelope of the response. It panics if the body is no valid envelope, or contradicts the status.
+    /// Returns the JSON envelope. Panics if it is malformed or contradicts the status.
     pub fn envelope(&self) -> Value {
         let text = String::from_utf8_lossy(&self.body);
         let envelope: Value =
             serde_json::from_slice(&self.body).unwrap_or_else(|error| panic!("{error}: {}: {text}", self.status));
-        let good = (200..300).contains(&self.status);
-        assert_eq!(envelope["success"], good, "{}: {text}", self.status);
+
+        let is_success = (200..300).contains(&self.status);
+        assert_eq!(envelope["success"], is_success, "{}: {text}", self.status);
         assert!(envelope["messages"].is_array() && envelope.get("result").is_some(), "{text}");
-        assert_eq!(envelope["errors"].as_array().map(Vec::is_empty), Some(good), "{text}");
-        assert!(self.header("cf-ray").is_some(), "an answer can be named: {:?}", self.headers);
+        assert_eq!(envelope["errors"].as_array().map(Vec::is_empty), Some(is_success), "{text}");
+        assert!(self.header("cf-ray").is_some(), "no cf-ray header: {:?}", self.headers);
         envelope
     }
 
-    /// Returns the `result` in the envelope. It panics if the request was rejected.
+    /// Returns the `result` in the envelope. Panics if the request was rejected.
     pub fn result(&self) -> Value {
         let envelope = self.envelope();
         assert_eq!(envelope["success"], true, "{}: {envelope}", self.status);
         envelope["result"].clone()
     }
 
-    /// Returns the status, and the code and message of the first error. It panics if there is no error.
+    /// Returns the status, and the code and message of the first error. Panics if there is no error.
     pub fn rejection(&self) -> (u16, i64, String) {
         let envelope = self.envelope();
         let error = &envelope["errors"][0];
@@ -83,28 +83,30 @@ impl Clone for Rest {
 }
 
 impl Rest {
-    /// Makes a client that trusts the authority `ca_pem` and sends `token`.
+    /// Creates a client that trusts the CA `ca_pem` and authenticates with `token`.
     pub fn new(address: SocketAddr, ca_pem: &str, token: &str) -> Self {
         let mut roots = RootCertStore::empty();
         for certificate in CertificateDer::pem_slice_iter(ca_pem.as_bytes()) {
             roots.add(certificate.expect("a certificate")).expect("a CA");
         }
+
         let builder = ClientConfig::builder_with_provider(aws_lc_rs::default_provider().into());
         let builder = builder.with_protocol_versions(&[&rustls::version::TLS13]).expect("TLS 1.3");
         let mut config = builder.with_root_certificates(roots).with_no_client_auth();
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
+
         Self { address, tls: Arc::new(config), credentials: Vec::new(), stream: None }.token(token)
     }
 
     /// Returns the same client with another token.
     #[must_use]
     pub fn token(&self, token: &str) -> Self {
-        self.showing(&[("Authorization", &format!("Bearer {token}"))])
+        self.with_credentials(&[("Authorization", &format!("Bearer {token}"))])
     }
 
     /// Returns the same client with these headers instead of the token.
     #[must_use]
-    pub fn showing(&self, headers: &[(&str, &str)]) -> Self {
+    pub fn with_credentials(&self, headers: &[(&str, &str)]) -> Self {
         let credentials = headers.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
         Self { credentials, ..self.clone() }
     }
@@ -115,13 +117,13 @@ impl Rest {
         Self { address, ..self.clone() }
     }
 
-    /// Sends a GET request. It panics if no response comes.
+    /// Sends a GET request. Panics if there is no response.
     pub async fn get(&mut self, path: &str) -> RestResponse {
         self.drop_closed_connection();
         self.send("GET", path, &[], b"").await.unwrap_or_else(|error| panic!("GET {path}: {error}"))
     }
 
-    /// Sends a request with a JSON body. It panics if no response comes.
+    /// Sends a request with a JSON body. Panics if there is no response.
     pub async fn ask(&mut self, method: &str, path: &str, body: &Value) -> RestResponse {
         self.drop_closed_connection();
         let sent = self.send(method, path, &[("Content-Type", "application/json")], body.to_string().as_bytes()).await;
@@ -134,7 +136,7 @@ impl Rest {
             .take_if(|stream| futures::FutureExt::now_or_never(stream.get_ref().get_ref().0.peek(&mut [0])).is_some());
     }
 
-    /// Sends the request at most once. The error says why no complete answer came.
+    /// Sends a request without retrying. Fails if no complete response arrives.
     pub async fn send(
         &mut self,
         method: &str,
@@ -155,8 +157,8 @@ impl Rest {
     ) -> io::Result<RestResponse> {
         let mut request = [method, b" ", path, b" HTTP/1.1\r\nHost: "].concat();
         request.extend_from_slice(format!("{}\r\n", self.address).as_bytes());
-        let own = self.credentials.iter().map(|(name, value)| (name.as_str(), value.as_str()));
-        for (name, value) in own.chain(headers.iter().copied()) {
+        let credentials = self.credentials.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+        for (name, value) in credentials.chain(headers.iter().copied()) {
             request.extend_from_slice(format!("{name}: {value}\r\n").as_bytes());
         }
         if !body.is_empty() || method != b"GET" {
@@ -164,10 +166,11 @@ impl Rest {
         }
         request.extend_from_slice(b"\r\n");
         request.extend_from_slice(body);
-        // Take the connection out of `self`. If this call is given up halfway, the connection must not be used again.
-        let kept = self.stream.take();
+
+        // Take the connection out of `self`, so that it is not reused if this future is cancelled.
+        let idle_stream = self.stream.take();
         let exchange = async {
-            let mut stream = match kept {
+            let mut stream = match idle_stream {
                 Some(stream) => stream,
                 None => self.connect().await?,
             };
@@ -177,6 +180,7 @@ impl Rest {
             Ok::<_, io::Error>((response, stream))
         };
         let (response, stream) = timeout(RESPONSE_TIMEOUT, exchange).await.map_err(io::Error::other)??;
+
         if response.status >= 400 {
             hear(&format!("{:?} {}", response.headers, String::from_utf8_lossy(&response.body)));
         }
@@ -193,24 +197,29 @@ impl Rest {
     }
 }
 
-/// Reads the head and the body of a response. With `bare` there is no body, whatever the head says.
-pub(super) async fn read_response(stream: &mut (impl AsyncBufRead + Unpin), bare: bool) -> io::Result<RestResponse> {
-    let broken = |what: &str| io::Error::other(what.to_owned());
+/// Reads one response. With `head_only`, no body is read regardless of the headers.
+pub(super) async fn read_response(
+    stream: &mut (impl AsyncBufRead + Unpin),
+    head_only: bool,
+) -> io::Result<RestResponse> {
+    let malformed = |what: &str| io::Error::other(what.to_owned());
     let line = read_line(stream).await?;
     let status = line
         .split(' ')
         .nth(1)
         .and_then(|status| status.parse().ok())
-        .ok_or_else(|| broken(&format!("no answer: {line:?}")))?;
+        .ok_or_else(|| malformed(&format!("no response: {line:?}")))?;
+
     let mut response = RestResponse { status, headers: Vec::new(), body: Vec::new() };
     loop {
         let line = read_line(stream).await?;
         let Some((name, value)) = line.split_once(':') else { break };
         response.headers.push((name.to_ascii_lowercase(), value.trim().to_owned()));
     }
-    if bare || status == 204 {
+    if head_only || status == 204 {
         return Ok(response);
     }
+
     if let Some(length) = response.header("content-length") {
         let length: u64 = length.parse().map_err(io::Error::other)?;
         read_exactly(stream, length, &mut response.body).await?;
@@ -232,7 +241,7 @@ pub(super) async fn read_response(stream: &mut (impl AsyncBufRead + Unpin), bare
 
 async fn read_exactly(stream: &mut (impl AsyncBufRead + Unpin), length: u64, into: &mut Vec<u8>) -> io::Result<()> {
     if length > RESPONSE_BYTES_MAX {
-        return Err(io::Error::other(format!("an answer of {length} bytes")));
+        return Err(io::Error::other(format!("a response of {length} bytes")));
     }
     let read = stream.take(length).read_to_end(into).await?;
     if read as u64 == length { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }

@@ -10,7 +10,7 @@ use std::{
 use super::installed;
 use crate::process::until;
 
-/// It is killed when this is dropped.
+/// A server process that is killed on drop.
 pub struct Daemon {
     child: Child,
     log: PathBuf,
@@ -25,6 +25,7 @@ impl Daemon {
             .stderr(output)
             .spawn()
             .expect("the server starts");
+
         let daemon = Self { child, log };
         until("the server to listen", async || TcpStream::connect(address).map_err(|_| daemon.read_log())).await;
         daemon
@@ -40,6 +41,7 @@ impl Daemon {
     ) -> Self {
         let file = directory.join(format!("{name}.conf"));
         fs::write(&file, config).unwrap();
+
         let mut command = Command::new(installed("proxies").join("bin").join(name));
         Self::start(
             command.args(options).arg("-c").arg(&file).current_dir(directory),
@@ -63,15 +65,16 @@ impl Drop for Daemon {
 
 /// Writes a self-signed certificate for `localhost` and its key, and returns their paths.
 pub fn make_certificate(directory: &Path) -> [String; 2] {
-    let [cert, key] = ["pem", "key"].map(|ending| format!("{}/localhost.{ending}", directory.display()));
+    let [cert, key] = ["pem", "key"].map(|extension| format!("{}/localhost.{extension}", directory.display()));
     let arguments =
         "req -config /dev/null -x509 -newkey rsa:2048 -nodes -subj /CN=localhost -addext subjectAltName=DNS:localhost"
             .split(' ');
-    let made = Command::new(installed("proxies").join("bin/openssl"))
+
+    let output = Command::new(installed("proxies").join("bin/openssl"))
         .args(arguments)
         .args(["-out", &cert, "-keyout", &key])
         .output()
         .unwrap();
-    assert!(made.status.success(), "{made:?}");
+    assert!(output.status.success(), "{output:?}");
     [cert, key]
 }

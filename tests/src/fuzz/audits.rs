@@ -1,7 +1,6 @@
-//! Feeds `cinnabar audit verify` with exported audit logs. Such a file may come from someone who has something to hide.
+//! Fuzzes `cinnabar audit verify` with exported audit logs, which may have been tampered with.
 //!
-//! **Invariant** of each input, beside those of all targets: if no fault is found in a file, it has exactly the entries
-//! that a node signed.
+//! **Additional invariant**: a file that passes verification contains exactly the entries that a node signed.
 
 use std::sync::OnceLock;
 
@@ -16,10 +15,10 @@ use types::{Hash, LogIndex, NodeId, Position, UnixMillis};
 use super::{Seen, Target, hex, replicated::CLUSTER};
 
 pub(super) const TARGETS: &[Target] =
-    &[Target::new("audit_export", &["node_admin/src/audit/check.rs"], exports, export)
+    &[Target::new("audit_export", &["node_admin/src/audit/check.rs"], export_seeds, fuzz_export)
         .with_words(WORDS)
-        // Every line may have a fault, and each fault gets a sentence.
-        .up_to(8 << 10, 8 << 20)];
+        // Every line may produce an error message.
+        .with_limits(8 << 10, 8 << 20)];
 
 const NODE: NodeId = NodeId::new(7);
 
@@ -51,7 +50,7 @@ fn key() -> &'static SigningKey {
     KEY.get_or_init(|| SigningKey::generate(&SimEntropy::new(7)))
 }
 
-/// Makes a chain of entries that continues from the hash `previous`.
+/// Builds a hash chain of entries that follows `previous`.
 fn chain(sequences: std::ops::RangeInclusive<u64>, mut previous: Hash) -> Vec<AuditEntryLine> {
     let entry = |sequence| {
         let entry = AuditEntry {
@@ -74,42 +73,41 @@ fn chain(sequences: std::ops::RangeInclusive<u64>, mut previous: Hash) -> Vec<Au
     sequences.map(entry).collect()
 }
 
-/// Two logs of entries that a node signed: a complete one, and one whose oldest entries were removed because of their
-/// age.
-fn signed() -> &'static [Vec<AuditEntryLine>; 2] {
+/// Two signed logs: a complete one, and one whose oldest entries have expired.
+fn signed_logs() -> &'static [Vec<AuditEntryLine>; 2] {
     static SIGNED: OnceLock<[Vec<AuditEntryLine>; 2]> = OnceLock::new();
     SIGNED.get_or_init(|| [chain(1..=3, Hash::ZERO), chain(9..=10, Hash::from_bytes([8; 32]))])
 }
 
-fn exports() -> Vec<Vec<u8>> {
-    signed().iter().map(|entries| written(entries)).collect()
+fn export_seeds() -> Vec<Vec<u8>> {
+    signed_logs().iter().map(|entries| encode_export(entries)).collect()
 }
 
-/// Writes the file that a node exports for these entries.
-fn written(entries: &[AuditEntryLine]) -> Vec<u8> {
+/// Builds the signed marker for the expired entries before `first`.
+fn signed_cut(first: &AuditEntryLine) -> AuditCutLine {
+    let sequence = first.sequence - 1;
+    let hash = first.previous.parse::<Hash>().expect("a hash");
+    let cut =
+        AuditCut { sequence, hash, index: LogIndex::new(sequence + 100), time: UnixMillis::new(5), signature: None };
+
+    let signature = hex(&key().sign_bytes(&cut.signing_bytes(CLUSTER, NODE)));
+    AuditCutLine {
+        sequence,
+        hash: hash.to_string(),
+        index: cut.index.get(),
+        time_ms: cut.time.get(),
+        node: NODE.get(),
+        signature,
+    }
+}
+
+/// Encodes `entries` as a node exports them.
+fn encode_export(entries: &[AuditEntryLine]) -> Vec<u8> {
     let first = entries.first().expect("entries");
     let last = entries.last().expect("entries");
     let hash = |text: &str| text.parse::<Hash>().expect("a hash");
-    let cut = (first.sequence > 1).then(|| {
-        let sequence = first.sequence - 1;
-        let hash = hash(&first.previous);
-        let cut = AuditCut {
-            sequence,
-            hash,
-            index: LogIndex::new(sequence + 100),
-            time: UnixMillis::new(5),
-            signature: None,
-        };
-        let signature = hex(&key().sign_bytes(&cut.signing_bytes(CLUSTER, NODE)));
-        AuditCutLine {
-            sequence,
-            hash: hash.to_string(),
-            index: cut.index.get(),
-            time_ms: cut.time.get(),
-            node: NODE.get(),
-            signature,
-        }
-    });
+
+    let cut = (first.sequence > 1).then(|| signed_cut(first));
     let begin = AuditBegin {
         format: AUDIT_EXPORT_FORMAT,
         cluster: CLUSTER.to_string(),
@@ -120,13 +118,16 @@ fn written(entries: &[AuditEntryLine]) -> Vec<u8> {
         cut,
         signers: vec![AuditSignerLine { node: NODE.get(), key: hex(&key().public()) }],
     };
-    let ends = ((first.sequence, hash(&first.previous)), (last.sequence, hash(&last.hash)));
+
+    let from = (first.sequence, hash(&first.previous));
+    let to = (last.sequence, hash(&last.hash));
     let end = AuditEnd {
         sequence: last.sequence,
         hash: last.hash.clone(),
-        signature: hex(&key().sign_bytes(&audit_head_signing_bytes(CLUSTER, NODE, ends.0, ends.1))),
+        signature: hex(&key().sign_bytes(&audit_head_signing_bytes(CLUSTER, NODE, from, to))),
         entries: entries.len() as u64,
     };
+
     let lines = [AuditLine::Begin(begin)]
         .into_iter()
         .chain(entries.iter().cloned().map(AuditLine::Entry))
@@ -135,29 +136,33 @@ fn written(entries: &[AuditEntryLine]) -> Vec<u8> {
     text.join("\n").into_bytes()
 }
 
-fn export(bytes: &[u8]) -> Seen {
+fn fuzz_export(bytes: &[u8]) -> Seen {
     let mut checker = Checker::new(None, vec![(NODE, key().public())]);
     let lines = || bytes.split_inclusive(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
-    let taken = lines().try_for_each(|line| checker.check_line(line));
+    let result = lines().try_for_each(|line| checker.check_line(line));
     let Checked { begin, entries, first, last, signed_by, checked, not_checked, faults, faults_more } =
-        match taken.and_then(|()| checker.end()) {
+        match result.and_then(|()| checker.end()) {
             Ok(checked) => checked,
             Err(failure) => return Seen::Rejected(failure.to_string()),
         };
+
     assert_eq!(begin.format, AUDIT_EXPORT_FORMAT);
     if let Some(fault) = faults.last() {
         let count = (faults.len() as u64 + faults_more).min(3);
         return Seen::Read(format!("{count} faults, {fault}; {} checked, {} not", checked.len(), not_checked.len()));
     }
+
+    // Verification passed, so the entries must be the signed ones.
     let read = lines().filter_map(|line| match serde_json::from_slice(line) {
         Ok(AuditLine::Entry(entry)) => Some(entry),
         _ => None,
     });
     let read: Vec<AuditEntryLine> = read.collect();
-    assert!(signed_by.is_some() && signed().contains(&read), "no fault is found in what nobody signed: {read:?}");
+    assert!(signed_by.is_some() && signed_logs().contains(&read), "no fault is found in what nobody signed: {read:?}");
     assert_eq!(
         (entries, first, last.map(|(last, _)| last)),
         (read.len() as u64, read[0].sequence, read.last().map(|entry| entry.sequence))
     );
+
     Seen::Read(format!("no fault, {} checked, {} not", checked.len(), not_checked.len()))
 }

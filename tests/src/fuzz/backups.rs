@@ -1,5 +1,5 @@
-//! Feeds the reader of backups, which `snapshot save` writes. One target checks a backup from outside, without a key.
-//! The other one changes the content and then seals it properly, so that the reader opens it.
+//! Fuzzes the backup reader. One target mutates the file's framing, which is checked without a key. The other mutates
+//! the plaintext and then seals it correctly, so that the mutation reaches the record decoder.
 
 use std::sync::OnceLock;
 
@@ -13,40 +13,47 @@ use super::{
 };
 
 pub(super) const TARGETS: &[Target] = &[
-    Target::new("backup", &["backup/src/format.rs", "backup/src/read.rs"], || vec![backup(&[record()])], outside)
-        .repaired(repair)
-        .up_to(8 << 10, 4 << 20),
-    Target::new("backup_content", &["backup/src/format.rs", "backup/src/verify.rs"], contents, inside)
-        .up_to(8 << 10, 4 << 20)
+    Target::new("backup", &["backup/src/format.rs", "backup/src/read.rs"], || vec![backup(&[record()])], fuzz_framing)
+        .with_repair(repair)
+        .with_limits(8 << 10, 4 << 20),
+    Target::new("backup_content", &["backup/src/format.rs", "backup/src/verify.rs"], content_seeds, fuzz_content)
+        .with_limits(8 << 10, 4 << 20)
         .suite_inputs(200),
 ];
 
 const ID: [u8; 16] = [4; 16];
 
-fn recovery() -> &'static (RecoveryKey, BackupKey, Vec<u8>) {
-    static KEYS: OnceLock<(RecoveryKey, BackupKey, Vec<u8>)> = OnceLock::new();
+struct Keys {
+    recovery: RecoveryKey,
+    backup: BackupKey,
+    /// The backup key, wrapped for the recovery key.
+    envelope: Vec<u8>,
+}
+
+fn keys() -> &'static Keys {
+    static KEYS: OnceLock<Keys> = OnceLock::new();
     KEYS.get_or_init(|| {
         let entropy = SimEntropy::new(3);
         let recovery = RecoveryKey::generate(&entropy).expect("a key");
         let key = BackupKey::generate(&entropy);
         let envelope =
             seal::seal_backup_key(&entropy, CLUSTER, ID, seal::Recipient::Recovery, &recovery.public().opening, &key);
-        (recovery, key, envelope.expect("sealed"))
+        Keys { recovery, backup: key, envelope: envelope.expect("sealed") }
     })
 }
 
-/// Makes a record in the form that it has in a chunk: lengths of key and value (4 bytes each, big-endian), key, value.
 fn record() -> Vec<u8> {
-    in_chunk(b"\x01key", b"value")
+    encode_record(b"\x01key", b"value")
 }
 
-fn in_chunk(key: &[u8], value: &[u8]) -> Vec<u8> {
+/// Encodes a chunk record: key length and value length (4 bytes each, big-endian), key, value.
+fn encode_record(key: &[u8], value: &[u8]) -> Vec<u8> {
     [&(key.len() as u32).to_be_bytes()[..], &(value.len() as u32).to_be_bytes(), key, value].concat()
 }
 
-/// Makes a header in the layout that crate `backup` documents. Fields that do not matter here are zero.
+/// Builds a header in the layout documented in the `backup` crate. Irrelevant fields are zero.
 fn header() -> Vec<u8> {
-    let envelope = &recovery().2;
+    let envelope = &keys().envelope;
     let mut bytes = [&ID[..], CLUSTER.as_bytes(), &[0; 8 + 4 + 12 + 32 + 32 + 8 + 8 + 4 + 8 + 8 + 32]].concat();
     bytes.extend_from_slice(&1_u64.to_be_bytes());
     bytes.extend_from_slice(&[4, b't', b'e', b's', b't', 0, 1, 1, 0, 0, 0, 0, 0, 0, 0, 0]);
@@ -55,26 +62,31 @@ fn header() -> Vec<u8> {
     bytes
 }
 
-/// Makes a backup of these chunks. Everything in it is right except the signature.
+/// Builds a backup that is valid except for its signature.
 fn backup(chunks: &[Vec<u8>]) -> Vec<u8> {
+    // Prefix, header and a zeroed signature.
     let header = header();
     let mut bytes = [&b"CBARCHIV"[..], &1_u32.to_be_bytes(), &(header.len() as u32).to_be_bytes()].concat();
-    crc(&mut bytes, 0);
+    append_crc(&mut bytes, 0);
     bytes.extend_from_slice(&header);
-    let mut sealer = BackupSealer::new(&recovery().1, Sha256::digest(&bytes).into());
+    let mut sealer = BackupSealer::new(&keys().backup, Sha256::digest(&bytes).into());
     let after_prefix = bytes.len() - header.len();
     bytes.extend_from_slice(&[0; 68]);
-    crc(&mut bytes, after_prefix);
+    append_crc(&mut bytes, after_prefix);
+
     for (number, chunk) in chunks.iter().enumerate() {
         let at = bytes.len();
         let last = number + 1 == chunks.len();
         let mut sealed = Vec::new();
         sealer.seal(last, chunk, &mut sealed).expect("sealed");
+
         bytes.push(if last { 2 } else { 1 });
         bytes.extend_from_slice(&(sealed.len() as u32).to_be_bytes());
         bytes.extend_from_slice(&sealed);
-        crc(&mut bytes, at);
+        append_crc(&mut bytes, at);
     }
+
+    // Footer.
     let length = bytes.len() as u64;
     bytes.push(3);
     bytes.extend_from_slice(&(chunks.len() as u32).to_be_bytes());
@@ -85,27 +97,28 @@ fn backup(chunks: &[Vec<u8>]) -> Vec<u8> {
     bytes
 }
 
-/// Appends the CRC of the bytes from `from` on.
-fn crc(bytes: &mut Vec<u8>, from: usize) {
+/// Appends the CRC of `bytes[from..]`.
+fn append_crc(bytes: &mut Vec<u8>, from: usize) {
     let crc = crc32c::crc32c(&bytes[from..]);
     bytes.extend_from_slice(&crc.to_be_bytes());
 }
 
-fn outside(bytes: &[u8]) -> Seen {
+fn fuzz_framing(bytes: &[u8]) -> Seen {
     let checked = match backup::check(bytes) {
         Ok(checked) => checked,
         Err(error) => return Seen::Rejected(error.to_string()),
     };
-    assert_eq!(checked.length, bytes.len() as u64, "an archive is its whole file");
-    match backup::open(bytes, recovery().0.opening(), backup::Origin::Unproven) {
-        Ok(_) => panic!("an archive that nobody has signed is taken"),
+    assert_eq!(checked.length, bytes.len() as u64, "a backup spans the whole file");
+
+    match backup::open(bytes, keys().recovery.opening(), backup::Origin::Unproven) {
+        Ok(_) => panic!("an unsigned backup was accepted"),
         Err(error) => Seen::Read(format!("{} chunks; {error}", checked.chunks)),
     }
 }
 
 /// Corrects the CRCs of the prefix, the signed header and each chunk, and the length and hash in the footer.
 fn repair(input: &mut [u8]) {
-    let put = |bytes: &mut [u8], from: usize, at: usize| {
+    let put_crc = |bytes: &mut [u8], from: usize, at: usize| {
         if at >= from && at + 4 <= bytes.len() {
             let crc = crc32c::crc32c(&bytes[from..at]);
             bytes[at..at + 4].copy_from_slice(&crc.to_be_bytes());
@@ -114,15 +127,18 @@ fn repair(input: &mut [u8]) {
     let length = |bytes: &[u8], at: usize| {
         bytes.get(at..).and_then(<[u8]>::first_chunk).map_or(0, |length| u32::from_be_bytes(*length))
     };
-    put(input, 0, 16);
+
+    put_crc(input, 0, 16);
     let header = length(input, 12) as usize;
-    put(input, 20, 20_usize.saturating_add(header).saturating_add(68));
+    put_crc(input, 20, 20_usize.saturating_add(header).saturating_add(68));
+
     let mut at = 20_usize.saturating_add(header).saturating_add(72);
     while matches!(input.get(at), Some(1 | 2)) {
         let end = at.saturating_add(5).saturating_add(length(input, at + 1) as usize);
-        put(input, at, end);
+        put_crc(input, at, end);
         at = end.saturating_add(4);
     }
+
     if input.get(at) == Some(&3) && at + 53 <= input.len() {
         input[at + 13..at + 21].copy_from_slice(&(at as u64).to_be_bytes());
         let hash = Sha256::digest(&input[..at + 21]);
@@ -130,19 +146,19 @@ fn repair(input: &mut [u8]) {
     }
 }
 
-fn contents() -> Vec<Vec<u8>> {
+fn content_seeds() -> Vec<Vec<u8>> {
     let mut chunk = Vec::new();
     for (number, set) in (1_u8..4).zip(&history().change_sets) {
-        chunk.extend_from_slice(&in_chunk(&[number], &set[..40]));
+        chunk.extend_from_slice(&encode_record(&[number], &set[..40]));
     }
     vec![record(), chunk]
 }
 
-fn inside(bytes: &[u8]) -> Seen {
+fn fuzz_content(bytes: &[u8]) -> Seen {
     let backup = backup(&[bytes.to_vec()]);
-    match backup::open(&backup[..], recovery().0.opening(), backup::Origin::Unproven) {
-        Ok(_) => panic!("an archive that nobody has signed is taken"),
-        // The header says that there are no records, so every backup whose records can be read fails at this check.
+    match backup::open(&backup[..], keys().recovery.opening(), backup::Origin::Unproven) {
+        Ok(_) => panic!("an unsigned backup was accepted"),
+        // The header declares zero records, so this error means that all records were decoded.
         Err(error @ backup::BackupError::Differs { what: "record count" }) => Seen::Read(error.to_string()),
         Err(error) => Seen::Rejected(error.to_string()),
     }

@@ -1,5 +1,4 @@
-//! Inputs that are kept with the sources. Each target has a file with one input per line, in hex. A `#` begins a
-//! remark.
+//! The checked-in corpus. Each target has a file with one hex-encoded input per line. `#` starts a comment.
 
 use std::{
     fmt::Write as _,
@@ -11,10 +10,11 @@ pub fn file(target: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus").join(format!("{target}.txt"))
 }
 
-/// Reads the committed inputs of a target. There are none if it has no file. It panics at a line that is not hex.
+/// Loads a target's corpus, which is empty if the file is missing. Panics on invalid hex.
 pub fn committed(target: &str) -> Vec<Vec<u8>> {
     let path = file(target);
     let Ok(text) = fs::read_to_string(&path) else { return Vec::new() };
+
     let lines = text.lines().map(|line| line.split('#').next().unwrap_or_default().trim());
     lines
         .filter(|line| !line.is_empty())
@@ -33,5 +33,8 @@ pub fn hex(bytes: &[u8]) -> String {
 fn unhex(text: &str) -> Option<Vec<u8>> {
     let digits: Vec<u8> =
         text.chars().map(|digit| digit.to_digit(16).map(|digit| digit as u8)).collect::<Option<_>>()?;
-    digits.len().is_multiple_of(2).then(|| digits.chunks_exact(2).map(|pair| pair[0] << 4 | pair[1]).collect())
+    if !digits.len().is_multiple_of(2) {
+        return None;
+    }
+    Some(digits.chunks_exact(2).map(|pair| pair[0] << 4 | pair[1]).collect())
 }

@@ -1,4 +1,4 @@
-//! The main loop: it takes an input, changes it, runs it, and keeps it if it shows new behaviour.
+//! The fuzzing loop: pick an input, mutate it, run it, and keep it if it triggers new behaviour.
 
 use std::{
     collections::BTreeMap,
@@ -16,14 +16,14 @@ use super::{
     random::Random,
 };
 
-/// Keep at most this many inputs to change them further.
+/// Maximum number of inputs kept for further mutation.
 const KEPT_MAX: usize = 1024;
-/// Tell at most this many behaviours apart. After that, nothing counts as new.
+/// Maximum number of distinct behaviours. Beyond it, nothing counts as new.
 const BEHAVIOURS_MAX: usize = 4096;
-/// Read the clock once in this many inputs.
-const POLL_INTERVAL: u64 = 64;
-/// Run at most this many inputs to make a failing one smaller.
-const SMALLER_TRIES: usize = 4000;
+/// Number of inputs between deadline checks.
+const INPUTS_PER_CLOCK_CHECK: u64 = 64;
+/// Maximum number of runs spent on minimising a failing input.
+const SHRINK_ATTEMPTS_MAX: usize = 4000;
 
 pub struct Plan {
     /// The same seed gives the same inputs.
@@ -39,48 +39,54 @@ pub struct Plan {
 #[derive(Debug)]
 pub struct Report {
     pub inputs: u64,
-    /// This many inputs were read and not rejected.
+    /// Number of inputs that the decoder accepted.
     pub read: u64,
-    /// Each new behaviour, with the shortest changed input that shows it.
+    /// Each new behaviour, with the shortest mutated input that triggers it.
     pub found: BTreeMap<String, Vec<u8>>,
-    /// The seeds and the corpus show this many behaviours.
+    /// Number of behaviours that the seeds and the corpus trigger.
     pub known: usize,
-    /// No input allocated more bytes than this.
+    /// The most bytes that a single input allocated.
     pub allocated_max: usize,
 }
 
-/// Runs the seeds and the corpus, then changes them until the plan's time or number of inputs is used up.
+/// Runs the seeds and the corpus, then mutates them until the plan's time or input limit is reached.
 ///
 /// # Panics
-/// It panics with the input if one breaks an invariant, or if a seed is rejected.
+/// If an input violates an invariant, or a seed is rejected. The message includes the input.
 pub fn fuzz(target: &'static Target, plan: &Plan) -> Report {
     let clock = RealClock::new();
-    let end = clock.monotonic() + plan.time;
+    let deadline = clock.monotonic() + plan.time;
     let mut random = Random::new(plan.seed, target.name);
     let mut report = Report { inputs: 0, read: 0, found: BTreeMap::new(), known: 0, allocated_max: 0 };
     let mut kept = Vec::new();
-    let mut seen = std::collections::BTreeSet::new();
+    let mut behaviours = std::collections::BTreeSet::new();
+
+    // Establish the known behaviours.
     for seed in (target.seeds)() {
         let (behaviour, read) = report.run(target, plan, &seed);
-        assert!(read, "{}: a seed is refused: {behaviour}: {}", target.name, hex(&seed));
-        seen.insert(behaviour);
+        assert!(read, "{}: a seed is rejected: {behaviour}: {}", target.name, hex(&seed));
+        behaviours.insert(behaviour);
         kept.push(seed);
     }
     assert!(!kept.is_empty(), "{}: no seeds", target.name);
     for input in committed(target.name) {
-        seen.insert(report.run(target, plan, &input).0);
+        behaviours.insert(report.run(target, plan, &input).0);
         kept.push(input);
     }
-    report.known = seen.len();
-    while report.inputs < plan.inputs_max && (!report.inputs.is_multiple_of(POLL_INTERVAL) || clock.monotonic() < end) {
-        // Change the newest inputs more often. Their last change led somewhere new, so the next one may lead further.
+    report.known = behaviours.len();
+
+    while report.inputs < plan.inputs_max
+        && (!report.inputs.is_multiple_of(INPUTS_PER_CLOCK_CHECK) || clock.monotonic() < deadline)
+    {
+        // Favour the newest inputs: they have just reached new code, so another mutation may get further.
         let newest = kept.len().saturating_sub(16);
-        let place =
+        let index =
             if random.one_in(3) { newest + random.below(kept.len() - newest) } else { random.below(kept.len()) };
-        let mut input = kept[place].clone();
-        mutate::change(&mut random, target, &mut input, &kept);
+        let mut input = kept[index].clone();
+        mutate::mutate(&mut random, target, &mut input, &kept);
+
         let (behaviour, _) = report.run(target, plan, &input);
-        if seen.len() < BEHAVIOURS_MAX && seen.insert(behaviour.clone()) {
+        if behaviours.len() < BEHAVIOURS_MAX && behaviours.insert(behaviour.clone()) {
             report.found.insert(behaviour, input.clone());
             if kept.len() < KEPT_MAX {
                 kept.push(input);
@@ -91,34 +97,37 @@ pub fn fuzz(target: &'static Target, plan: &Plan) -> Report {
             *longer = input;
         }
     }
+
     report
 }
 
 impl Report {
-    /// Runs one input and checks the invariants. Returns the behaviour, and whether the decoder read the input.
+    /// Runs one input and checks the invariants. Returns the behaviour, and whether the decoder accepted the input.
     fn run(&mut self, target: &'static Target, plan: &Plan, input: &[u8]) -> (String, bool) {
         self.inputs += 1;
-        match once(target, plan, input) {
+        match run_input(target, plan, input) {
             Ok((seen, allocated)) => {
                 self.allocated_max = self.allocated_max.max(allocated);
                 let (word, text, read) = match seen {
-                    Seen::Rejected(text) => ("refused", text, false),
+                    Seen::Rejected(text) => ("rejected", text, false),
                     Seen::Read(text) => ("read", text, true),
                 };
                 self.read += u64::from(read);
-                // The allocated bytes, in powers of four, are a part of the behaviour. Another amount hints at another
-                // path in the decoder.
-                (format!("{word}: {} ({})", masked(&text), allocated.checked_ilog2().unwrap_or_default() / 2), read)
+
+                // The allocation size, bucketed by powers of four, approximates which path the decoder took.
+                let bucket = allocated.checked_ilog2().unwrap_or_default() / 2;
+                (format!("{word}: {} ({bucket})", normalise(&text)), read)
             }
-            Err(why) => fail(target, plan, input, &why),
+            Err(reason) => shrink_and_panic(target, plan, input, &reason),
         }
     }
 }
 
 /// Runs one input. The error names the invariant that it breaks.
-fn once(target: &Target, plan: &Plan, input: &[u8]) -> Result<(Seen, usize), String> {
+fn run_input(target: &Target, plan: &Plan, input: &[u8]) -> Result<(Seen, usize), String> {
     let before = (plan.allocated)();
-    let seen = panic::catch_unwind(AssertUnwindSafe(|| (target.run)(input))).map_err(|panic| said(&*panic))?;
+    let seen = panic::catch_unwind(AssertUnwindSafe(|| (target.run)(input))).map_err(|panic| panic_message(&*panic))?;
+
     let allocated = (plan.allocated)() - before;
     let allowed = BYTES_PER_BYTE * input.len() + target.extra_bytes;
     if allocated > allowed {
@@ -127,47 +136,49 @@ fn once(target: &Target, plan: &Plan, input: &[u8]) -> Result<(Seen, usize), Str
     Ok((seen, allocated))
 }
 
-fn said(panic: &(dyn std::any::Any + Send)) -> String {
+fn panic_message(panic: &(dyn std::any::Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().map(String::as_str).or_else(|| panic.downcast_ref::<&str>().copied());
     format!("it panics: {}", text.unwrap_or("without a word"))
 }
 
-/// Removes pieces of the input for as long as it still fails, and then panics with the rest.
-fn fail(target: &'static Target, plan: &Plan, input: &[u8], why: &str) -> ! {
-    // Silence the panics meanwhile. Otherwise every smaller input that still fails would print its own.
-    let loud = panic::take_hook();
+/// Minimises a failing input by removing ever smaller pieces, then panics with the result.
+fn shrink_and_panic(target: &'static Target, plan: &Plan, input: &[u8], reason: &str) -> ! {
+    // Silence the panic hook, or every failing attempt would print a message.
+    let previous_hook = panic::take_hook();
     panic::set_hook(Box::new(|_| {}));
-    let mut small = input.to_vec();
-    let mut piece = small.len() / 2;
+
+    let mut smallest = input.to_vec();
+    let mut piece = smallest.len() / 2;
     let mut tries = 0;
-    while piece > 0 && tries < SMALLER_TRIES {
+    while piece > 0 && tries < SHRINK_ATTEMPTS_MAX {
         let mut at = 0;
-        while at < small.len() && tries < SMALLER_TRIES {
-            let mut without = small.clone();
-            without.drain(at..(at + piece).min(small.len()));
+        while at < smallest.len() && tries < SHRINK_ATTEMPTS_MAX {
+            let mut candidate = smallest.clone();
+            candidate.drain(at..(at + piece).min(smallest.len()));
             tries += 1;
-            if once(target, plan, &without).is_err() {
-                small = without;
+            if run_input(target, plan, &candidate).is_err() {
+                smallest = candidate;
             } else {
                 at += piece;
             }
         }
         piece /= 2;
     }
-    let last = once(target, plan, &small).err().unwrap_or_else(|| why.to_owned());
-    panic::set_hook(loud);
+
+    let last = run_input(target, plan, &smallest).err().unwrap_or_else(|| reason.to_owned());
+    panic::set_hook(previous_hook);
     panic!(
-        "{}: {last}\nthe input, {} bytes (seed {}):\n{}\nonce it is mended, add this line to {}",
+        "{}: {last}\nthe input, {} bytes (seed {}):\n{}\nonce it is fixed, add this line to {}",
         target.name,
-        small.len(),
+        smallest.len(),
         plan.seed,
-        hex(&small),
+        hex(&smallest),
         file(target.name).display()
     );
 }
 
-/// Replaces numbers and removes quoted text. They differ from input to input, but do not show another behaviour.
-fn masked(text: &str) -> String {
+/// Masks numbers and quoted text, which vary between inputs without indicating different behaviour.
+fn normalise(text: &str) -> String {
     let mut out = String::new();
     let mut quoted = None;
     for c in text.chars().take(400) {

@@ -1,5 +1,4 @@
-//! Feeds the readers of identities: names in certificates, whole certificates, requests for certificates, and the files
-//! of a joining node.
+//! Fuzzes identity parsing: SPIFFE names, certificates, certificate requests, and the files of a joining node.
 
 use std::{path::Path, sync::OnceLock};
 
@@ -11,19 +10,19 @@ pub(super) const TARGETS: &[Target] = &[
     Target::new(
         "spiffe_name",
         &["runtime/src/tls/identity.rs", "types/src/consumer.rs", "types/src/route.rs"],
-        names,
-        name,
+        name_seeds,
+        fuzz_name,
     )
     .with_words(&["spiffe://", "/node/", "/account/", "/", "%2f"]),
     Target::new("certificate", &["runtime/src/tls/identity.rs"], || vec![material().certificate.clone()], certificate)
-        .up_to(4096, 1 << 20),
+        .with_limits(4096, 1 << 20),
     Target::new("certificate_request", &["enrol/src/keys.rs"], || vec![material().request.clone()], request)
-        .up_to(4096, 1 << 20),
+        .with_limits(4096, 1 << 20),
     Target::new(
         "joining_files",
         &["enrol/src/peers.rs", "enrol/src/bootstrap.rs", "keeper/src/format.rs"],
         || material().files.clone(),
-        file,
+        fuzz_file,
     ),
 ];
 
@@ -33,27 +32,30 @@ struct Material {
     files: Vec<Vec<u8>>,
 }
 
-fn names() -> Vec<Vec<u8>> {
-    let c = "00112233445566778899aabbccddeeff";
+fn name_seeds() -> Vec<Vec<u8>> {
+    let id = "00112233445566778899aabbccddeeff";
     let texts = [
-        format!("spiffe://{c}/node/7"),
-        format!("spiffe://{c}/account/{c}/worker/web"),
-        format!("spiffe://{c}/account/{c}/container/a.b_c-d"),
+        format!("spiffe://{id}/node/7"),
+        format!("spiffe://{id}/account/{id}/worker/web"),
+        format!("spiffe://{id}/account/{id}/container/a.b_c-d"),
     ];
     texts.into_iter().chain(["worker/web".to_owned()]).map(String::into_bytes).collect()
 }
 
-fn name(bytes: &[u8]) -> Seen {
+fn fuzz_name(bytes: &[u8]) -> Seen {
     let text = String::from_utf8_lossy(bytes);
-    // Routes look like these names, so the same inputs serve their parser.
+
+    // Route patterns resemble these names, so the same inputs exercise their parser.
     if let Ok(route) = text.parse::<types::RoutePattern>() {
         route.matches(&text, &text);
     }
+
     let account = types::AccountId::from_bytes([1; 16]);
     if let Ok(consumer) = types::ConsumerRef::parse(account, &text) {
         assert_eq!(types::ConsumerRef::parse(account, &format!("{}/{}", consumer.kind, consumer.name)), Ok(consumer));
         return Seen::Read("consumer of an account".into());
     }
+
     match PeerIdentity::parse(&text) {
         Ok(identity) => {
             assert_eq!(identity.to_string(), text, "an identity has one name");
@@ -70,11 +72,13 @@ fn material() -> &'static Material {
         use rustls::pki_types::{CertificateDer, pem::PemObject};
         use seams::Clock;
         use types::{ClusterId, NodeId};
-        let dir = tempfile::tempdir().expect("a folder");
+
+        let dir = tempfile::tempdir().expect("a directory");
         let pki = TestPki::ensure(&dir.path().join("pki"), ClusterId::from_bytes([1; 16]), RealClock::new().wall())
             .expect("a CA");
         let files = pki.node(NodeId::new(7)).expect("a certificate");
         let key = enrol::NodeKey::generate().expect("a key");
+
         let peers = enrol::Peers(vec![enrol::Peer {
             node: NodeId::new(2),
             address: "control-2:7400".into(),
@@ -83,6 +87,7 @@ fn material() -> &'static Material {
         let path = dir.path().join("file");
         peers.write(&path).expect("written");
         let peers = runtime::read_checked_file(&path).expect("the file");
+
         Material {
             certificate: CertificateDer::from_pem_file(&files.cert).expect("a certificate").to_vec(),
             request: key.request(&["edge-1.example".to_owned(), "10.0.0.7".to_owned()]).expect("a request"),
@@ -108,10 +113,11 @@ fn request(bytes: &[u8]) -> Seen {
     }
 }
 
-fn file(bytes: &[u8]) -> Seen {
-    let Some((which, bytes)) = bytes.split_first() else { return Seen::Rejected("empty".into()) };
+fn fuzz_file(bytes: &[u8]) -> Seen {
+    let Some((tag, bytes)) = bytes.split_first() else { return Seen::Rejected("empty".into()) };
     let path = Path::new("file");
-    let read = if which % 2 == 0 {
+
+    let read = if tag % 2 == 0 {
         enrol::Peers::decode(path, bytes).map(|peers| format!("{} peers", peers.0.len()))
     } else if bytes.starts_with(b"CBN-LCK") {
         return keeper::LockedFile::decode(path, bytes)

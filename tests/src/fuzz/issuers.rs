@@ -1,4 +1,4 @@
-//! Feeds the readers of what issuers and strangers send: signed tokens, sets of keys, and a provider's other documents.
+//! Fuzzes input from issuers and unauthenticated clients: JWTs, key sets, and a provider's other documents.
 
 use oidc::{Discovery, SignedToken, TokenError};
 use state::record::{IssuerKeys, IssuerRecord, IssuerSettings, Preset};
@@ -9,13 +9,13 @@ use super::{Seen, Target};
 pub(super) const TARGETS: &[Target] =
     &[Target::new("issuer_text", &["oidc/src/token.rs", "oidc/src/keys.rs"], seeds, read)
         .with_words(&[".", "=", "\"", "null", "[", "http://", "\"d\":1,", "RSA"])
-        .up_to(2048, 1 << 20)];
+        .with_limits(2048, 1 << 20)];
 
 const URL: &str = "https://a.example";
-/// This key is no point of the curve, so it verifies nothing.
+/// This key is not on the curve, so no signature verifies.
 const KEYS: &str = r#"{"keys":[{"kty":"EC","crv":"P-256","kid":"one",
     "x":"AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA","y":"AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA"}]}"#;
-/// This token names that key and the issuer.
+/// A JWT that refers to that key and issuer.
 const TOKEN: &str = "eyJhbGciOiJFUzI1NiIsImtpZCI6Im9uZSJ9.eyJpc3MiOiJodHRwczovL2EuZXhhbXBsZSJ9.c2ln";
 
 fn seeds() -> Vec<Vec<u8>> {
@@ -31,6 +31,7 @@ fn read(bytes: &[u8]) -> Seen {
         let read = oidc::read_tokens(bytes).map(|_| "answer").or(discovery).or(keys);
         return read.map_or_else(|error| Seen::Rejected(error.to_string()), |what| Seen::Read(what.to_owned()));
     }
+
     let settings = IssuerSettings {
         url: URL.into(),
         preset: Preset::Generic,
@@ -41,6 +42,7 @@ fn read(bytes: &[u8]) -> Seen {
     };
     let published = IssuerKeys { keys: oidc::read_keys(KEYS.as_bytes()).expect("a set of keys"), endpoints: None };
     let issuer = ("a".parse().expect("a name"), IssuerRecord { settings, published, modified: UnixMillis::new(0) });
+
     match SignedToken::verify(&String::from_utf8_lossy(bytes), &[issuer]).err().expect("no token has a valid signature")
     {
         TokenError::Signature => Seen::Read("token".to_owned()),

@@ -1,11 +1,10 @@
-//! Feeds the decoders of the files that `storage` writes: segments and marks of the log, snapshot files, files of large
-//! values, and records of the table.
+//! Fuzzes the `storage` file formats: log segments and marks, snapshot files, large-value files and table records.
 //!
-//! An input of `segment_log` is a whole directory. Each file has the length of its name (1 byte), its name, the length
-//! of its content (4 bytes), and its content.
+//! A `segment_log` input is a whole directory. Each file is encoded as name length (1 byte), name, content length
+//! (4 bytes), content.
 //!
-//! After a change, the `repair` functions correct the checksums, so that the change reaches the code behind them. The
-//! modules of these formats document the layouts.
+//! The `repair` functions recompute checksums, so that a mutation reaches the decoder. The layouts are documented in
+//! each format's module.
 
 use std::{
     path::Path,
@@ -19,32 +18,32 @@ use seams::{Disk, OpenMode, sim::SimDisk};
 use sha2::{Digest, Sha256};
 use storage::{Drive, LogOptions, LogWriter, Slot, SnapshotDir, SnapshotReader, SplitTable, ValueFiles, completion};
 
-use super::{Seen, Target, reread};
+use super::{Seen, Target, round_trip};
 
 pub(super) const TARGETS: &[Target] = &[
     Target::new(
         "segment_log",
         &["storage/src/log/format.rs", "storage/src/log/marks.rs", "storage/src/log/recover.rs"],
-        logs,
-        log,
+        log_seeds,
+        fuzz_log,
     )
-    .repaired(repair_log)
-    .up_to(40 << 10, 4 << 20),
+    .with_repair(repair_log)
+    .with_limits(40 << 10, 4 << 20),
     Target::new(
         "snapshot_file",
         &["storage/src/snapshot/format.rs", "storage/src/snapshot/read.rs"],
-        snapshots,
-        snapshot,
+        snapshot_seeds,
+        fuzz_snapshot,
     )
-    .repaired(repair_snapshot)
-    .up_to(LENGTH_MAX, 4 << 20),
-    Target::new("value_file", &["storage/src/values.rs"], values, value).repaired(repair_value),
-    Target::new("table_record", &["storage/src/table/sled.rs"], table_records, table_record)
-        .repaired(repair_table_record),
-    Target::new("chain_points", &["feed/src/chain_points.rs"], chain_points, |bytes| {
-        reread(bytes, feed::decode_chain_points, |points| feed::encode_chain_points(points).to_vec(), "marks")
+    .with_repair(repair_snapshot)
+    .with_limits(LENGTH_MAX, 4 << 20),
+    Target::new("value_file", &["storage/src/values.rs"], value_seeds, fuzz_value).with_repair(repair_value),
+    Target::new("table_record", &["storage/src/table/sled.rs"], table_record_seeds, fuzz_table_record)
+        .with_repair(repair_table_record),
+    Target::new("chain_points", &["feed/src/chain_points.rs"], chain_point_seeds, |bytes| {
+        round_trip(bytes, feed::decode_chain_points, |points| feed::encode_chain_points(points).to_vec(), "marks")
     })
-    .repaired(repair_last),
+    .with_repair(repair_trailing_crc),
 ];
 
 const LENGTH_MAX: usize = 8 << 10;
@@ -60,36 +59,39 @@ fn options() -> LogOptions {
     }
 }
 
-/// Returns the result of a future that is ready at once. The log does its work inside the call here, so nothing has to
-/// wait.
-fn now<F: Future>(future: F) -> F::Output {
+/// Polls a future that must be ready immediately. With `Drive::Inline`, the log never waits.
+fn expect_ready<F: Future>(future: F) -> F::Output {
     match pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(output) => output,
         Poll::Pending => panic!("a log that is driven inline waits"),
     }
 }
 
-fn logs() -> Vec<Vec<u8>> {
+fn log_seeds() -> Vec<Vec<u8>> {
     let mut seeds = Vec::new();
     let disk = SimDisk::new();
     let (log, _) = LogWriter::open(Arc::new(disk.clone()), options(), Drive::Inline).expect("a new log");
     let append = |first, entries: Vec<Bytes>| {
         let (done, durable) = completion();
-        now(log.append(first, entries, done)).expect("appended");
-        now(durable).expect("durable");
+        expect_ready(log.append(first, entries, done)).expect("appended");
+        expect_ready(durable).expect("durable");
     };
     seeds.push(pack(&disk));
+
     append(0, vec!["first".into(), "second".into()]);
-    now(log.write_slot(Slot::Vote, "vote".into(), Box::new(|_| {}))).expect("written");
+    expect_ready(log.write_slot(Slot::Vote, "vote".into(), Box::new(|_| {}))).expect("written");
     seeds.push(pack(&disk));
-    now(log.truncate_from(1, Box::new(|_| {}))).expect("truncated");
+
+    expect_ready(log.truncate_from(1, Box::new(|_| {}))).expect("truncated");
     append(1, vec!["third".into(), Bytes::new()]);
-    now(log.write_slot(Slot::Committed, "1".into(), Box::new(|_| {}))).expect("written");
+    expect_ready(log.write_slot(Slot::Committed, "1".into(), Box::new(|_| {}))).expect("written");
     seeds.push(pack(&disk));
+
     append(3, vec![vec![7; 1000].into()]);
     append(4, vec!["last".into(), vec![9; 1900].into()]);
     log.close().expect("closed");
     seeds.push(pack(&disk));
+
     seeds
 }
 
@@ -106,26 +108,26 @@ fn pack(disk: &SimDisk) -> Vec<u8> {
     bytes
 }
 
-/// Finds the ranges of the name and the content of each file.
-fn parts(input: &[u8]) -> Vec<(std::ops::Range<usize>, std::ops::Range<usize>)> {
-    let mut parts = Vec::new();
+/// Returns the byte ranges of each file's name and content.
+fn file_ranges(input: &[u8]) -> Vec<(std::ops::Range<usize>, std::ops::Range<usize>)> {
+    let mut file_ranges = Vec::new();
     let mut at = 0;
     while let Some(length) = input.get(at) {
         let name = at + 1..at + 1 + usize::from(*length);
         let Some(length) = input.get(name.end..).and_then(<[u8]>::first_chunk) else { break };
         let start = name.end + 4;
         let end = start + (u32::from_le_bytes(*length) as usize).min(input.len() - start);
-        parts.push((name, start..end));
+        file_ranges.push((name, start..end));
         at = end;
     }
-    parts
+    file_ranges
 }
 
-/// Makes a disk with one directory that holds the files of the input.
+/// Creates a disk with the input's files in `dir`.
 fn unpack(input: &[u8], dir: &str) -> SimDisk {
     let disk = SimDisk::new();
-    disk.create_dir_all(Path::new(dir)).expect("a folder");
-    for (name, content) in parts(input) {
+    disk.create_dir_all(Path::new(dir)).expect("a directory");
+    for (name, content) in file_ranges(input) {
         let name = String::from_utf8_lossy(&input[name]).replace(['/', '\0'], "_");
         if let Ok(file) = disk.open(&Path::new(dir).join(name), OpenMode::CreateNew) {
             file.write_all_at(&input[content], 0).expect("written");
@@ -134,20 +136,22 @@ fn unpack(input: &[u8], dir: &str) -> SimDisk {
     disk
 }
 
-fn log(input: &[u8]) -> Seen {
+fn fuzz_log(input: &[u8]) -> Seen {
     let disk = unpack(input, DIR);
     let open = || LogWriter::open(Arc::new(disk.clone()), options(), Drive::Inline);
     let (writer, reader) = match open() {
         Ok(opened) => opened,
         Err(error) => return Seen::Rejected(error.to_string()),
     };
+
     let (bounds, _) = reader.bounds();
     let read = |reader: &storage::LogReader| reader.read(bounds.clone(), 1 << 16).map_err(|error| error.to_string());
     let entries = read(&reader);
     let slots = (reader.slot(Slot::Vote), reader.slot(Slot::Committed));
     let cut = writer.torn_end().is_some();
     writer.close().expect("a log that opened closes");
-    // The first opening may have mended the log. The second one must find the same entries.
+
+    // The first open may have repaired the log. Reopening must find the same entries.
     let (_again, reader) = open().expect("a log that opened opens again");
     assert_eq!(reader.bounds().0, bounds, "a log opens with other bounds the second time");
     assert_eq!(read(&reader), entries, "a log opens with other entries the second time");
@@ -156,12 +160,13 @@ fn log(input: &[u8]) -> Seen {
         slots,
         "a log opens with other slots the second time"
     );
+
     Seen::Read(format!("{} entries, cut {cut}, {}", bounds.end - bounds.start, entries.err().unwrap_or_default()))
 }
 
 fn put_crc(bytes: &mut [u8], at: usize, crc: u32) {
-    if let Some(place) = bytes.get_mut(at..at + 4) {
-        place.copy_from_slice(&crc.to_le_bytes());
+    if let Some(field) = bytes.get_mut(at..at + 4) {
+        field.copy_from_slice(&crc.to_le_bytes());
     }
 }
 
@@ -170,12 +175,12 @@ fn u32_at(bytes: &[u8], at: usize) -> Option<u32> {
 }
 
 fn repair_log(input: &mut [u8]) {
-    for (name, content) in parts(input) {
+    for (name, content) in file_ranges(input) {
         let is_marks = &input[name] == b"marks";
         let file = &mut input[content];
         if is_marks {
-            for (place, bytes) in file.chunks_exact_mut(4096).enumerate() {
-                let crc = crc32c::crc32c_append(crc32c::crc32c(&(place as u64).to_le_bytes()), &bytes[..4092]);
+            for (index, bytes) in file.chunks_exact_mut(4096).enumerate() {
+                let crc = crc32c::crc32c_append(crc32c::crc32c(&(index as u64).to_le_bytes()), &bytes[..4092]);
                 put_crc(bytes, 4092, crc);
             }
         } else {
@@ -184,14 +189,15 @@ fn repair_log(input: &mut [u8]) {
     }
 }
 
-/// Corrects the checksum of the segment's header. Then it corrects the checksums of each block, and its link to the one
-/// before.
+/// Recomputes the segment header's checksum, then each block's checksums and its link to the previous block.
 fn repair_segment(file: &mut [u8]) {
     if file.len() < 512 {
         return;
     }
+
     let crc = crc32c::crc32c(&file[..508]);
     put_crc(file, 508, crc);
+
     let segment: [u8; 8] = file[16..24].try_into().expect("eight bytes");
     let mut at = 512;
     let mut chain = crc;
@@ -201,6 +207,7 @@ fn repair_segment(file: &mut [u8]) {
         let payload = file.get(at + 24..end).map_or(0, crc32c::crc32c);
         put_crc(file, at + 12, chain);
         put_crc(file, at + 16, payload);
+
         let header = file.get(at..at + 20).unwrap_or_default();
         let seed = crc32c::crc32c_append(crc32c::crc32c(&segment), &(at as u64).to_le_bytes());
         chain = crc32c::crc32c_append(seed, header);
@@ -211,10 +218,10 @@ fn repair_segment(file: &mut [u8]) {
 
 const SNAPSHOT: &str = "snapshots";
 
-fn snapshots() -> Vec<Vec<u8>> {
+fn snapshot_seeds() -> Vec<Vec<u8>> {
     let file = |records: usize, length: usize| {
         let disk = SimDisk::new();
-        let dir = SnapshotDir::open(Arc::new(disk.clone()), SNAPSHOT).expect("a folder");
+        let dir = SnapshotDir::open(Arc::new(disk.clone()), SNAPSHOT).expect("a directory");
         let mut writer = dir.create(7, b"meta").expect("a writer");
         for number in 0..records {
             writer.put(format!("key {number}").as_bytes(), &vec![number as u8; length]).expect("put");
@@ -222,13 +229,15 @@ fn snapshots() -> Vec<Vec<u8>> {
         let info = writer.finish().expect("finished");
         disk.read(&info.path).expect("the file")
     };
+
     vec![file(0, 0), file(1, 3), file(20, 40)]
 }
 
-fn snapshot(bytes: &[u8]) -> Seen {
+fn fuzz_snapshot(bytes: &[u8]) -> Seen {
     let disk = SimDisk::new();
     let path = Path::new("file.snap");
     disk.open(path, OpenMode::CreateNew).expect("a new file").write_all_at(bytes, 0).expect("written");
+
     match SnapshotReader::open(&disk, path).and_then(SnapshotReader::verify) {
         Ok(info) => {
             assert_eq!(info.bytes, bytes.len() as u64);
@@ -241,18 +250,25 @@ fn snapshot(bytes: &[u8]) -> Seen {
 fn repair_snapshot(input: &mut [u8]) {
     let Some(meta) = u32_at(input, 12).map(|length| length as usize) else { return };
     let Some(footer) = input.len().checked_sub(60) else { return };
+
+    // Header.
     let chunks_at = 36 + meta.min(footer.saturating_sub(36));
     let Some(head) = input.get(..32) else { return };
     let crc = crc32c::crc32c_append(crc32c::crc32c(head), input.get(36..chunks_at).unwrap_or_default());
     put_crc(input, 32, crc);
+
+    // Chunks.
     let mut at = chunks_at;
     let mut chunks = 0_u32;
     while at + 20 <= footer {
         let end = (at + 20 + u32_at(input, at + 8).unwrap_or_default() as usize).min(footer);
         let crc = crc32c::crc32c_append(crc32c::crc32c(&input[at..at + 16]), &input[at + 20..end]);
         put_crc(input, at + 16, crc);
-        (at, chunks) = (end, chunks + 1);
+        at = end;
+        chunks += 1;
     }
+
+    // Footer.
     let hash = Sha256::digest(&input[..footer]);
     input[footer + 4..footer + 8].copy_from_slice(&chunks.to_le_bytes());
     input[footer + 16..footer + 24].copy_from_slice(&(footer as u64).to_le_bytes());
@@ -263,7 +279,7 @@ fn repair_snapshot(input: &mut [u8]) {
 
 const KEY: [u8; 33] = [9; 33];
 
-fn split(disk: &SimDisk) -> SplitTable {
+fn split_table(disk: &SimDisk) -> SplitTable {
     SplitTable::new(Box::new(storage::MemTable::default()), ValueFiles::new(Arc::new(disk.clone()), "values", KEY[0]))
 }
 
@@ -271,26 +287,27 @@ fn value_path(disk: &SimDisk) -> std::path::PathBuf {
     disk.files().into_iter().find(|path| path.starts_with("values")).expect("the value's file")
 }
 
-fn with_value() -> SimDisk {
+fn disk_with_value() -> SimDisk {
     use seams::{Table, TableBatch};
     let disk = SimDisk::new();
     let mut batch = TableBatch::default();
     batch.put(KEY.to_vec(), b"a value".to_vec());
-    split(&disk).write(&batch).expect("written");
+    split_table(&disk).write(&batch).expect("written");
     disk
 }
 
-fn values() -> Vec<Vec<u8>> {
-    let disk = with_value();
+fn value_seeds() -> Vec<Vec<u8>> {
+    let disk = disk_with_value();
     vec![disk.read(&value_path(&disk)).expect("the file")]
 }
 
-fn value(bytes: &[u8]) -> Seen {
+fn fuzz_value(bytes: &[u8]) -> Seen {
     use seams::Table;
-    let disk = with_value();
+    let disk = disk_with_value();
     let file = disk.open(&value_path(&disk), OpenMode::Write).expect("the file");
     file.set_len(bytes.len() as u64).and_then(|()| file.write_all_at(bytes, 0)).expect("written");
-    match split(&disk).get(&KEY) {
+
+    match split_table(&disk).get(&KEY) {
         Ok(Some(value)) => {
             assert!(bytes.ends_with(&value), "a value that was never there");
             Seen::Read("value".into())
@@ -307,8 +324,8 @@ fn repair_value(input: &mut [u8]) {
     put_crc(input, 5, crc);
 }
 
-/// Makes records as sled stores them. An input has the length of the key (1 byte), the key, and the stored bytes.
-fn table_records() -> Vec<Vec<u8>> {
+/// Input layout: key length (1 byte), key, and the record as stored in sled.
+fn table_record_seeds() -> Vec<Vec<u8>> {
     let record =
         |key: &[u8], value: &[u8]| [&[key.len() as u8][..], key, &storage::table::encode_record(key, value)].concat();
     vec![record(b"a", b""), record(&KEY, b"a value"), record(&[0; 200], &[7; 3000])]
@@ -319,7 +336,7 @@ fn table_record_parts(input: &[u8]) -> Option<(&[u8], &[u8])> {
     rest.split_at_checked(usize::from(*length))
 }
 
-fn table_record(input: &[u8]) -> Seen {
+fn fuzz_table_record(input: &[u8]) -> Seen {
     let Some((key, stored)) = table_record_parts(input) else { return Seen::Rejected("no record".into()) };
     match storage::table::decode_record("get", key, stored) {
         Ok(value) => {
@@ -332,13 +349,15 @@ fn table_record(input: &[u8]) -> Seen {
 
 fn repair_table_record(input: &mut [u8]) {
     let Some((key, stored)) = table_record_parts(input) else { return };
-    let (at, Some(value)) = (1 + key.len(), stored.get(5..)) else { return };
+    let Some(value) = stored.get(5..) else { return };
+
+    let at = 1 + key.len();
     let crc =
         crc32c::crc32c_append(crc32c::crc32c_append(crc32c::crc32c(&(key.len() as u32).to_le_bytes()), key), value);
     put_crc(input, at + 1, crc);
 }
 
-fn chain_points() -> Vec<Vec<u8>> {
+fn chain_point_seeds() -> Vec<Vec<u8>> {
     use types::{Generation, Hash, Position, Revision};
     let mark =
         |n: u8| (Position::new(Generation::new(3), Revision::new(u64::from(n) * 1024)), Hash::from_bytes([n; 32]));
@@ -349,7 +368,7 @@ fn chain_points() -> Vec<Vec<u8>> {
 }
 
 /// Corrects the CRC-32C at the end of the input, which covers everything before it.
-pub(super) fn repair_last(input: &mut [u8]) {
+pub(super) fn repair_trailing_crc(input: &mut [u8]) {
     if let Some((content, crc)) = input.split_last_chunk_mut::<4>() {
         *crc = crc32c::crc32c(content).to_le_bytes();
     }

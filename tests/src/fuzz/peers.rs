@@ -1,25 +1,24 @@
-//! Feeds the decoders of `consensus`: records of the Raft log, its slots, the labels of states, and all messages
-//! between voters.
+//! Fuzzes the `consensus` decoders: Raft log records, slots, state labels, and all messages between voters.
 
 use std::sync::OnceLock;
 
 use consensus::Form;
 use openraft_rt_tokio::TokioRuntime;
 
-use super::{Seen, Target, replicated::history, target::reread_form};
+use super::{Seen, Target, replicated::history, target::round_trip_form};
 
 pub(super) const TARGETS: &[Target] = &[
     Target::new(
         "raft_stored",
         &["consensus/src/format.rs", "consensus/src/snapshot.rs"],
         || seeds(0..4),
-        |bytes| read(bytes, 0..4),
+        |bytes| fuzz_format(bytes, 0..4),
     ),
     Target::new(
         "raft_sent",
         &["consensus/src/network/calls.rs", "consensus/src/network/forwards.rs"],
         || seeds(4..forms().len()),
-        |bytes| read(bytes, 4..forms().len()),
+        |bytes| fuzz_format(bytes, 4..forms().len()),
     ),
 ];
 
@@ -29,10 +28,10 @@ fn forms() -> &'static [Form] {
 }
 
 /// The first byte selects the format.
-fn read(bytes: &[u8], of: std::ops::Range<usize>) -> Seen {
+fn fuzz_format(bytes: &[u8], range: std::ops::Range<usize>) -> Seen {
     let Some((form, bytes)) = bytes.split_first() else { return Seen::Rejected("empty".into()) };
-    let form = &forms()[of.start + usize::from(*form) % of.len()];
-    reread_form(form.name, form.reread, bytes)
+    let form = &forms()[range.start + usize::from(*form) % range.len()];
+    round_trip_form(form.name, form.reread, bytes)
 }
 
 const VOTE: [u8; 17] = [3, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 1];
@@ -69,15 +68,16 @@ fn append(records: &[Vec<u8>]) -> Vec<u8> {
     bytes
 }
 
-/// Makes valid bytes of all formats, in no order. [`seeds`] finds out which format can read which of them.
+/// Returns valid encodings of all formats, in any order. [`seeds`] matches them to the formats that accept them.
 fn samples() -> Vec<Vec<u8>> {
     let id = some_log_id();
     let mut samples = records();
     samples.push([&[1][..], &VOTE].concat());
     samples.push([&[1][..], &LOG_ID].concat());
-    // A state label. It has the last applied log id, the membership with the log id that set it, and the count of
-    // records.
+
+    // A state label: last applied log id, the membership's log id, the membership, and the record count.
     samples.push([&[1][..], &id, &id, &membership(), &[9, 0, 0, 0, 0, 0, 0, 0]].concat());
+
     samples.push(append(&[]));
     samples.push(append(&records()));
     samples.extend([vec![1, 0], [&[1, 1][..], &id].concat(), vec![1, 2], [&[1, 3][..], &VOTE].concat()]);
@@ -92,8 +92,8 @@ fn samples() -> Vec<Vec<u8>> {
     samples.push([&[1][..], &VOTE, &[2, 0, 0, 0, 0, 0, 0, 0], &id].concat());
     samples.extend([[&[1, 1][..], &VOTE, &VOTE].concat(), [&[1, 2][..], &id, &id].concat()]);
     samples.push([&[1, 0x88, 0x13, 0, 0][..], b"command"].concat());
-    // These are in postcard: a call to add node 4 at "c:3" within 5 s, one to remove node 4, a question, and answers of
-    // all kinds.
+
+    // Postcard messages: add node 4 at "c:3" within 5 s, remove node 4, a query, and each kind of response.
     samples.extend([vec![1, 0x88, 0x27, 0, 4, 3, b'c', b':', b'3'], vec![1, 0x88, 0x27, 2, 4, 1], vec![1, 0x88, 0x27]]);
     samples.extend([
         vec![1, 0, 9],
@@ -102,18 +102,19 @@ fn samples() -> Vec<Vec<u8>> {
         vec![1, 5, 1, 3, 0],
     ]);
     samples.push(vec![1, 0, 2, 3, 1, 9, 2, 1, 1, 9, 1, 0, 2, 0, 1, 7]);
+
     // A report from node 2, with a generation, a fault and one log end.
     samples.push(vec![1, 2, 1, 1, 1, 0, 1, b'x', 1, 2, 9, 0, 1, 8, 77, 1, 8, 0, 99, 0, 0]);
     samples
 }
 
-fn seeds(of: std::ops::Range<usize>) -> Vec<Vec<u8>> {
+fn seeds(range: std::ops::Range<usize>) -> Vec<Vec<u8>> {
     let mut seeds = Vec::new();
-    for form in 0..of.len() {
-        let fitting = samples().into_iter().map(|sample| [vec![form as u8], sample].concat());
+    for form in 0..range.len() {
+        let candidates = samples().into_iter().map(|sample| [vec![form as u8], sample].concat());
         let before = seeds.len();
-        seeds.extend(fitting.filter(|seed| matches!(read(seed, of.clone()), Seen::Read(_))));
-        assert!(seeds.len() > before, "no sample of {}", forms()[of.start + form].name);
+        seeds.extend(candidates.filter(|seed| matches!(fuzz_format(seed, range.clone()), Seen::Read(_))));
+        assert!(seeds.len() > before, "no sample of {}", forms()[range.start + form].name);
     }
     seeds
 }

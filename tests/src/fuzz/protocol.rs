@@ -1,8 +1,7 @@
-//! Feeds every gRPC message of both packages. Some messages name accounts, secrets and the like, and then go on to the
-//! parsers of `wire`.
+//! Fuzzes every gRPC message of both packages. Messages that refer to accounts, secrets and the like also go through
+//! the `wire` parsers.
 //!
-//! The first inputs are made from the protocol's descriptors, with every field filled. So a new field is fuzzed without
-//! a change here.
+//! Seeds are generated from the protobuf descriptors with every field set, so new fields are fuzzed automatically.
 
 use std::sync::OnceLock;
 
@@ -19,15 +18,15 @@ pub(super) const TARGETS: &[Target] = &[
     Target::new(
         "requests",
         &["wire/src/parse.rs"],
-        || seeds(&[REQUESTS, CALLS]),
-        |bytes| read(&[REQUESTS, CALLS], bytes),
+        || seeds(&[REQUESTS, OPERATION_REQUESTS]),
+        |bytes| read(&[REQUESTS, OPERATION_REQUESTS], bytes),
     )
     .with_words(WORDS),
     Target::new(
         "replies",
         &["wire/src/error.rs"],
-        || seeds(&[REPLIES, ANSWERS]),
-        |bytes| read(&[REPLIES, ANSWERS], bytes),
+        || seeds(&[REPLIES, OPERATION_REPLIES]),
+        |bytes| read(&[REPLIES, OPERATION_REPLIES], bytes),
     )
     .with_words(WORDS),
     Target::new("frames", &["wire/src/frames.rs"], frames, frame).with_words(WORDS),
@@ -40,8 +39,7 @@ const WORDS: &[&str] =
 /// The name of a message in the descriptors, and the function that reads it.
 type Kind = (&'static str, fn(&[u8]) -> Result<String, String>);
 
-/// Decodes a message, encodes it, and decodes that again. Then it calls `then`, which does with the message what a
-/// server would.
+/// Checks that a message round-trips, then passes it to `then`, which processes it as a server would.
 fn message<M: Message + Default + PartialEq + Clone>(
     bytes: &[u8],
     then: impl Fn(M) -> Option<String>,
@@ -49,36 +47,42 @@ fn message<M: Message + Default + PartialEq + Clone>(
     let read = M::decode(bytes).map_err(|error| error.to_string())?;
     let written = read.encode_to_vec();
     // Compare the decoded messages and not the bytes, because a map has no fixed order.
-    assert!(M::decode(&written[..]).is_ok_and(|again| again == read), "a message is another when read again");
+    assert!(M::decode(&written[..]).is_ok_and(|again| again == read), "round trip changed the message");
     Ok(then(read).unwrap_or_else(|| "whole".to_owned()))
 }
 
 macro_rules! messages {
     ($name:ident, $package:ident: $($kind:ident $(=> $then:expr)?,)*) => {
         const $name: &[Kind] = &[
-            $((concat!(stringify!($package), ".", stringify!($kind)), |bytes| message::<$package::$kind>(bytes, messages!(@ $($then)?))),)*
+            $((
+                concat!(stringify!($package), ".", stringify!($kind)),
+                |bytes| message::<$package::$kind>(bytes, messages!(@ $($then)?)),
+            ),)*
         ];
     };
     (@) => { |_| None };
     (@ $then:expr) => { $then };
 }
 
-fn said<T>(result: Result<T, parse::FieldError>) -> Option<String> {
+fn describe<T>(result: Result<T, parse::FieldError>) -> Option<String> {
     Some(match result {
         Ok(_) => "parsed".to_owned(),
         Err(error) => error.to_string(),
     })
 }
 
-/// Lists the messages of all operations. The lists below add those that go on to a parser, and those of lookups.
+/// Lists the messages of all operations. The lists below add lookup messages and those that have a parser.
 macro_rules! public_messages {
     ($($_service:ident $_module:ident $_server:ident $_client:path {
-        $($_doc:literal $_retry:ident $_method:ident = $_rpc:ident $_function:ident $_operation:ident($request:ident) -> $reply:ident;)*
+        $(
+            $_doc:literal $_retry:ident $_method:ident =
+                $_rpc:ident $_function:ident $_operation:ident($request:ident) -> $reply:ident;
+        )*
     } streams {
         $($_stream:ident = $_stream_rpc:ident $_start:ident $_stream_operation:ident($first:ident) -> $part:ident;)*
     })*) => {
-        messages! { CALLS, v1: $($($request,)* $($first,)*)* }
-        messages! { ANSWERS, v1: $($($reply,)* $($part,)*)* }
+        messages! { OPERATION_REQUESTS, v1: $($($request,)* $($first,)*)* }
+        messages! { OPERATION_REPLIES, v1: $($($reply,)* $($part,)*)* }
     };
 }
 
@@ -86,21 +90,33 @@ wire::with_services!(public_messages);
 
 messages! {
     REQUESTS, v1:
-    GetRequest => |message| said(parse::GetTarget::try_from(message)),
-    GetManyRequest => |message| said(parse::GetManyTarget::try_from(message)),
+    GetRequest => |message| describe(parse::GetTarget::try_from(message)),
+    GetManyRequest => |message| describe(parse::GetManyTarget::try_from(message)),
     StreamRequest,
-    StoreRef => |message| said(parse::StoreTarget::try_from(message)),
-    SecretRef => |message| said(parse::SecretTarget::try_from(message)),
-    ConsumerRef => |message| said(parse::ConsumerTarget::try_from(message)),
-    Wanted => |message| said(parse::LookupTarget::try_from(message)),
-    NewSecret => |message| said(parse::new_secret(message)),
-    SetValueRequest => |message: v1::SetValueRequest| said(parse::request_id(&message.request_id).and(parse::value("value", &message.value))),
-    EditSecretRequest => |message: v1::EditSecretRequest| said(parse::scopes("scopes", &message.scopes.unwrap_or_default().scopes)),
-    ListSecretsRequest => |message: v1::ListSecretsRequest| Some(parse::PageTarget::from(message.page).size.to_string()),
-    CreateAccountRequest => |message: v1::CreateAccountRequest| said(parse::id::<types::AccountId>("id", &message.id)),
-    EditStoreRequest => |message: v1::EditStoreRequest| said(parse::scopes("scopes", &message.scopes)),
-    CreateStoreRequest => |message: v1::CreateStoreRequest| said(parse::AccountTarget::parse_optional("account", message.account)),
-    RevokeNodeRequest => |message: v1::RevokeNodeRequest| said(parse::IdOrName::<types::NodeId, types::NodeName>::parse("node", message.node)),
+    StoreRef => |message| describe(parse::StoreTarget::try_from(message)),
+    SecretRef => |message| describe(parse::SecretTarget::try_from(message)),
+    ConsumerRef => |message| describe(parse::ConsumerTarget::try_from(message)),
+    Wanted => |message| describe(parse::LookupTarget::try_from(message)),
+    NewSecret => |message| describe(parse::new_secret(message)),
+    SetValueRequest => |message: v1::SetValueRequest| {
+        describe(parse::request_id(&message.request_id).and(parse::value("value", &message.value)))
+    },
+    EditSecretRequest => |message: v1::EditSecretRequest| {
+        describe(parse::scopes("scopes", &message.scopes.unwrap_or_default().scopes))
+    },
+    ListSecretsRequest => |message: v1::ListSecretsRequest| {
+        Some(parse::PageTarget::from(message.page).size.to_string())
+    },
+    CreateAccountRequest => |message: v1::CreateAccountRequest| {
+        describe(parse::id::<types::AccountId>("id", &message.id))
+    },
+    EditStoreRequest => |message: v1::EditStoreRequest| describe(parse::scopes("scopes", &message.scopes)),
+    CreateStoreRequest => |message: v1::CreateStoreRequest| {
+        describe(parse::AccountTarget::parse_optional("account", message.account))
+    },
+    RevokeNodeRequest => |message: v1::RevokeNodeRequest| {
+        describe(parse::IdOrName::<types::NodeId, types::NodeName>::parse("node", message.node))
+    },
     ListBoundRequest, ReportUseRequest,
 }
 
@@ -113,22 +129,27 @@ messages! {
 messages! {
     FEED, internal:
     SubscribeUp => |message: internal::SubscribeUp| match message.message {
-        Some(internal::subscribe_up::Message::Hello(hello)) => said(parse::HelloTarget::try_from(&hello)),
+        Some(internal::subscribe_up::Message::Hello(hello)) => describe(parse::HelloTarget::try_from(&hello)),
         _ => None,
     },
-    Hello => |message| said(parse::HelloTarget::try_from(&message)),
-    SubscribeDown, ReadsReport, ReadsReported, TrialsReport, JoinRequest, JoinReply, RenewRequest, RenewReply, LeaveRequest, LeaveReply,
+    Hello => |message| describe(parse::HelloTarget::try_from(&message)),
+    SubscribeDown, ReadsReport, ReadsReported, TrialsReport,
+    JoinRequest, JoinReply, RenewRequest, RenewReply, LeaveRequest, LeaveReply,
     DescribeJoinRequest, DescribeJoinReply, BecomeMemberRequest, BecomeMemberReply,
     RegisterKeysRequest, RegisterKeysReply, ReadAuditRequest, ReadAuditReply,
     RecoverRequest, RecoverReply, WatermarksRequest, WatermarksReply, RaftRequest, RaftReply,
-    HandOverRequest, HandOverReply, SeenRequest, SeenReply, FetchScriptRequest, ScriptFile, ScriptKept, RunnerReport, RunnerReported,
+    HandOverRequest, HandOverReply, SeenRequest, SeenReply,
+    FetchScriptRequest, ScriptFile, ScriptKept, RunnerReport, RunnerReported,
     UnknownKeysReport, UsageReport, UsageReported,
 }
 
-/// Lists the messages that are fuzzed, such as `v1.GetRequest`. A test finds the messages of calls that are missing
-/// here.
+/// Lists the fuzzed messages, such as `v1.GetRequest`. A test checks that no RPC's messages are missing.
 pub fn messages() -> Vec<&'static str> {
-    [REQUESTS, CALLS, REPLIES, ANSWERS, FEED].into_iter().flatten().map(|(name, _)| *name).collect()
+    [REQUESTS, OPERATION_REQUESTS, REPLIES, OPERATION_REPLIES, FEED]
+        .into_iter()
+        .flatten()
+        .map(|(name, _)| *name)
+        .collect()
 }
 
 /// The first byte selects the message.
@@ -136,6 +157,7 @@ fn read(lists: &[&[Kind]], bytes: &[u8]) -> Seen {
     let Some((kind, bytes)) = bytes.split_first() else { return Seen::Rejected("empty".into()) };
     let (name, read) =
         lists.iter().copied().flatten().cycle().nth(usize::from(*kind)).expect("the lists are not empty");
+
     match read(bytes) {
         Ok(text) => Seen::Read(format!("{name}: {text}")),
         Err(text) => Seen::Rejected(text),
@@ -150,33 +172,38 @@ pub fn descriptors() -> &'static FileDescriptorSet {
 fn seeds(lists: &[&[Kind]]) -> Vec<Vec<u8>> {
     let seed = |(number, (name, _)): (usize, &Kind)| {
         let (package, name) = name.split_once('.').expect("package and name");
-        let full =
+        let full_name =
             if package == "v1" { format!(".cinnabar.v1.{name}") } else { format!(".cinnabar.internal.v1.{name}") };
         let mut bytes = vec![number as u8];
-        fill(&full, 0, &mut bytes);
+        fill(&full_name, 0, &mut bytes);
         bytes
     };
     lists.iter().copied().flatten().enumerate().map(seed).collect()
 }
 
-fn find(full: &str) -> &'static DescriptorProto {
-    fn within(message: &'static DescriptorProto, own: &str, full: &str) -> Option<&'static DescriptorProto> {
-        let deeper =
-            || message.nested_type.iter().find_map(|nested| within(nested, &format!("{own}.{}", nested.name()), full));
-        if own == full { Some(message) } else { deeper() }
+fn find_descriptor(full_name: &str) -> &'static DescriptorProto {
+    fn within(message: &'static DescriptorProto, name: &str, full_name: &str) -> Option<&'static DescriptorProto> {
+        let deeper = || {
+            message
+                .nested_type
+                .iter()
+                .find_map(|nested| within(nested, &format!("{name}.{}", nested.name()), full_name))
+        };
+        if name == full_name { Some(message) } else { deeper() }
     }
+
     let mut all = descriptors()
         .file
         .iter()
         .flat_map(|file| file.message_type.iter().map(move |message| (file.package(), message)));
-    let found = all.find_map(|(package, message)| within(message, &format!(".{package}.{}", message.name()), full));
-    found.unwrap_or_else(|| panic!("no message {full}"))
+    let found =
+        all.find_map(|(package, message)| within(message, &format!(".{package}.{}", message.name()), full_name));
+    found.unwrap_or_else(|| panic!("no message {full_name}"))
 }
 
-/// Fills every field of a message: texts that many fields accept, small numbers, and other messages up to three levels
-/// deep.
-fn fill(full: &str, depth: usize, out: &mut Vec<u8>) {
-    for field in &find(full).field {
+/// Encodes a message with every field set: widely accepted strings, small numbers, and up to three levels of nesting.
+fn fill(full_name: &str, depth: usize, out: &mut Vec<u8>) {
+    for field in &find_descriptor(full_name).field {
         let number = field.number() as u32;
         let times = if field.label() == Label::Repeated { 2 } else { 1 };
         for _ in 0..times {
@@ -217,7 +244,7 @@ fn put_bytes(number: u32, bytes: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(bytes);
 }
 
-/// Makes one input with two requests, framed as in a pipelined stream.
+/// Builds one seed with two requests, framed as in a pipelined stream.
 fn frames() -> Vec<Vec<u8>> {
     let mut bytes = Vec::new();
     for seed in seeds(&[REQUESTS]).iter().take(2) {
@@ -226,20 +253,24 @@ fn frames() -> Vec<Vec<u8>> {
     vec![bytes]
 }
 
-/// Takes whole frames from the front until none is left.
+/// Splits off complete frames until none is left.
 fn frame(bytes: &[u8]) -> Seen {
     use wire::frames::{append_bytes, decode, split};
+
     let mut rest = bytes;
     let mut count = 0;
     let mut read = 0;
+
     loop {
         match split(rest, 4096) {
             Ok(Some((frame, left))) => {
                 let mut written = Vec::new();
                 append_bytes(frame, &mut written);
-                assert!(rest.starts_with(&written), "a frame is another when written again");
+                assert!(rest.starts_with(&written), "round trip changed the frame");
+
                 read += usize::from(decode::<v1::GetRequest>(frame).is_ok());
-                (rest, count) = (left, count + 1);
+                rest = left;
+                count += 1;
             }
             Ok(None) => return Seen::Read(format!("{} frames, {} read", count.min(3), read.min(3))),
             Err(error) => return Seen::Rejected(error.to_string()),

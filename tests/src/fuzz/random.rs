@@ -1,4 +1,4 @@
-//! The random numbers of a run (splitmix64). The same seed gives the same numbers.
+//! A deterministic random number generator (splitmix64).
 
 pub(super) struct Random(u64);
 
@@ -25,7 +25,7 @@ impl Random {
         self.below(times) == 0
     }
 
-    pub(super) fn pick<'a, T>(&mut self, of: &'a [T]) -> Option<&'a T> {
-        of.get(self.below(of.len()))
+    pub(super) fn pick<'a, T>(&mut self, items: &'a [T]) -> Option<&'a T> {
+        items.get(self.below(items.len()))
     }
 }

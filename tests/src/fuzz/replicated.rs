@@ -1,4 +1,4 @@
-//! Feeds the decoders of `state`: commands, change sets, records, keys, audit entries, statements and whole states.
+//! Fuzzes the `state` decoders: commands, change sets, records, keys, audit entries, statements and whole states.
 
 use std::sync::OnceLock;
 
@@ -9,7 +9,7 @@ use state::{
 };
 use types::{ChainId, ClusterId, Generation, Hash, LogIndex, NodeId, Position, Revision, SealedValue, UnixMillis};
 
-use super::{Seen, Target, reread};
+use super::{Seen, Target, round_trip};
 
 pub(super) const TARGETS: &[Target] = &[
     Target::new("command", &["state/src/command.rs", "state/src/format.rs"], || history().commands.clone(), command),
@@ -28,11 +28,11 @@ pub(super) const TARGETS: &[Target] = &[
         audit_entry,
     ),
     Target::new("statement", &["state/src/statement.rs", "state/src/generation.rs"], statements, statement),
-    Target::new("state", &["state/src/state/load.rs"], states, state).up_to(24 << 10, 4 << 20),
+    Target::new("state", &["state/src/state/load.rs"], states, state).with_limits(24 << 10, 4 << 20),
     Target::new("sealed_value", &["types/src/sealed.rs"], || vec![sealed()], sealed_value),
 ];
 
-/// Everything that the golden logs produce. It serves as valid input.
+/// The output of replaying the golden logs, used as seeds.
 pub(super) struct History {
     pub(super) commands: Vec<Vec<u8>>,
     pub(super) change_sets: Vec<Vec<u8>>,
@@ -53,6 +53,7 @@ pub(super) fn history() -> &'static History {
             records: Vec::new(),
             states: Vec::new(),
         };
+
         for log in [
             &include_bytes!("../../../crates/state/tests/fixtures/level-1.log")[..],
             &include_bytes!("../../../crates/state/tests/fixtures/level-2.log")[..],
@@ -76,6 +77,7 @@ impl History {
             let command = Command::decode(bytes).expect("the golden log decodes");
             index += 1;
             let applied = state.apply(LogIndex::new(index), &command).expect("the golden log applies");
+
             self.commands.push(bytes.to_vec());
             self.change_sets.extend(applied.change_set.map(|set| set.encoded().to_vec()));
             self.audit.extend(applied.audit.map(|entry| entry.encode().to_vec()));
@@ -89,13 +91,13 @@ impl History {
 }
 
 fn command(bytes: &[u8]) -> Seen {
-    let seen = reread(bytes, Command::decode, |command| command.encode().to_vec(), "command");
-    match (seen, Command::decode(bytes)) {
+    let outcome = round_trip(bytes, Command::decode, |command| command.encode().to_vec(), "command");
+    match (outcome, Command::decode(bytes)) {
         (Seen::Read(_), Ok(command)) => {
-            // Print the command too, because printing must not panic either, however strange its content is.
+            // Formatting an arbitrary command must not panic either.
             Seen::Read(format!("{} {command:?} {}", command.body.kind(), apply(&command)))
         }
-        (seen, _) => seen,
+        (outcome, _) => outcome,
     }
 }
 
@@ -113,13 +115,14 @@ fn apply(command: &Command) -> String {
 
 fn change_set(bytes: &[u8]) -> Seen {
     let decode = |bytes: &[u8]| ChangeSet::decode(Bytes::copy_from_slice(bytes));
-    let seen = reread(
+    let outcome = round_trip(
         bytes,
         decode,
         |set| ChangeSet::from_claims(set.header, set.changes.clone(), set.hash).encoded().to_vec(),
         "change set",
     );
-    let (Ok(set), Seen::Read(_)) = (decode(bytes), &seen) else { return seen };
+    let (Ok(set), Seen::Read(_)) = (decode(bytes), &outcome) else { return outcome };
+
     let mut propagated = state::Propagated::empty();
     match propagated.accept(&set) {
         Ok(_) => Seen::Read(format!("accepted, {} changes", set.changes.len())),
@@ -127,13 +130,12 @@ fn change_set(bytes: &[u8]) -> Seen {
     }
 }
 
-/// Makes up to eight inputs for each keyspace, from the stored records that it can read. The same bytes may fit several
-/// keyspaces.
+/// Picks up to eight seeds per keyspace from the records that it can decode. A record may fit several keyspaces.
 fn records() -> Vec<Vec<u8>> {
     let mut seeds: Vec<Vec<u8>> = Vec::new();
     for (number, keyspace) in Keyspace::ALL.iter().enumerate() {
-        let fitting = history().records.iter().filter(|(_, value)| keyspace.check_record(value).is_ok());
-        seeds.extend(fitting.take(8).map(|(_, value)| [&[number as u8][..], value].concat()));
+        let decodable = history().records.iter().filter(|(_, value)| keyspace.check_record(value).is_ok());
+        seeds.extend(decodable.take(8).map(|(_, value)| [&[number as u8][..], value].concat()));
     }
     seeds
 }
@@ -142,7 +144,7 @@ fn records() -> Vec<Vec<u8>> {
 fn record(bytes: &[u8]) -> Seen {
     let Some((number, bytes)) = bytes.split_first() else { return Seen::Rejected("empty".into()) };
     let keyspace = Keyspace::ALL[usize::from(*number) % Keyspace::ALL.len()];
-    reread(bytes, |bytes| keyspace.rewrite_record(bytes), |record| record.to_vec(), &format!("{keyspace:?}"))
+    round_trip(bytes, |bytes| keyspace.rewrite_record(bytes), |record| record.to_vec(), &format!("{keyspace:?}"))
 }
 
 fn keys() -> Vec<Vec<u8>> {
@@ -150,23 +152,25 @@ fn keys() -> Vec<Vec<u8>> {
 }
 
 fn key(bytes: &[u8]) -> Seen {
-    let seen = reread(bytes, |bytes| Key::from_bytes(bytes).decode(), |key| key.encode().as_bytes().to_vec(), "key");
+    let outcome =
+        round_trip(bytes, |bytes| Key::from_bytes(bytes).decode(), |key| key.encode().as_bytes().to_vec(), "key");
     if let Ok(key) = Key::from_bytes(bytes).decode() {
         assert_eq!(key.encode().as_bytes(), bytes, "a key has one form");
         return Seen::Read(format!("{:?}", Key::from_bytes(bytes).keyspace()));
     }
+
     // Errors print keys that do not decode, so printing must work for any bytes.
     let _ = format!("{:?}", Key::from_bytes(bytes));
-    seen
+    outcome
 }
 
 fn audit_entry(bytes: &[u8]) -> Seen {
     let _ = AuditEntry::hash_of(bytes);
-    reread(bytes, AuditEntry::decode, |entry| entry.encode().to_vec(), "audit entry")
+    round_trip(bytes, AuditEntry::decode, |entry| entry.encode().to_vec(), "audit entry")
 }
 
 pub(super) const CLUSTER: ClusterId = ClusterId::from_bytes([7; 16]);
-pub(super) const AT: Position = Position::new(Generation::new(1), Revision::new(9));
+pub(super) const POSITION: Position = Position::new(Generation::new(1), Revision::new(9));
 
 fn signed<T: Statement>(statement: T) -> Vec<u8> {
     Signed { statement, signer: NodeId::new(1), signer_set: 1, signature: [5; 64] }.encode().to_vec()
@@ -176,7 +180,7 @@ pub(super) fn batch_statement() -> Vec<u8> {
     signed(BatchStatement {
         cluster: CLUSTER,
         chain: ChainId::new(0),
-        position: AT,
+        position: POSITION,
         chain_hash: Hash::ZERO,
         state_root: Hash::ZERO,
     })
@@ -186,8 +190,8 @@ pub(super) fn generation() -> Vec<u8> {
     let statement = GenerationStatement {
         cluster: CLUSTER,
         chain: ChainId::new(0),
-        begins: AT,
-        restored: AT,
+        begins: POSITION,
+        restored: POSITION,
         restored_hash: Hash::ZERO,
         chain_hash: Hash::ZERO,
         state_root: Hash::ZERO,
@@ -200,7 +204,7 @@ pub(super) fn generation() -> Vec<u8> {
 fn statements() -> Vec<Vec<u8>> {
     let cluster = CLUSTER;
     let chain = ChainId::new(0);
-    let position = AT;
+    let position = POSITION;
     let chain_hash = Hash::ZERO;
     let backup = BackupStatement { cluster, chain, position, chain_hash, state_root: Hash::ZERO, header: Hash::ZERO };
     vec![batch_statement(), signed(backup), checkpoint(), generation()]
@@ -210,30 +214,38 @@ fn checkpoint() -> Vec<u8> {
     let chain_hash = Hash::ZERO;
     let state_root = Hash::ZERO;
     let time = UnixMillis::new(77);
-    signed(CheckpointStatement { cluster: CLUSTER, chain: ChainId::new(0), position: AT, chain_hash, state_root, time })
+    signed(CheckpointStatement {
+        cluster: CLUSTER,
+        chain: ChainId::new(0),
+        position: POSITION,
+        chain_hash,
+        state_root,
+        time,
+    })
 }
 
 fn statement(bytes: &[u8]) -> Seen {
-    fn of<T: Statement>(bytes: &[u8]) -> Seen {
-        reread(bytes, Signed::<T>::decode, |signed| signed.encode().to_vec(), "statement")
+    fn check<T: Statement>(bytes: &[u8]) -> Seen {
+        round_trip(bytes, Signed::<T>::decode, |signed| signed.encode().to_vec(), "statement")
     }
+
     let all = [
-        of::<BatchStatement>(bytes),
-        of::<CheckpointStatement>(bytes),
-        of::<BackupStatement>(bytes),
-        reread(bytes, SignedGeneration::decode, |signed| signed.encode().to_vec(), "generation"),
+        check::<BatchStatement>(bytes),
+        check::<CheckpointStatement>(bytes),
+        check::<BackupStatement>(bytes),
+        round_trip(bytes, SignedGeneration::decode, |signed| signed.encode().to_vec(), "generation"),
     ];
-    let read = all.iter().position(|seen| matches!(seen, Seen::Read(_)));
+
+    let read = all.iter().position(|outcome| matches!(outcome, Seen::Read(_)));
     match read {
-        Some(which) => {
-            Seen::Read(["batch", "checkpoint", "acknowledgement", "archive", "generation"][which].to_owned())
+        Some(index) => {
+            Seen::Read(["batch", "checkpoint", "acknowledgement", "archive", "generation"][index].to_owned())
         }
         None => Seen::Rejected(format!("{:?}", all[0])),
     }
 }
 
-/// Encodes whole states. Each record has the length of its key (2 bytes), its key, the length of its value (4 bytes),
-/// and its value.
+/// Encodes whole states. Record layout: key length (2 bytes), key, value length (4 bytes), value.
 fn states() -> Vec<Vec<u8>> {
     let mut seeds = Vec::new();
     for state in &history().states {
@@ -246,6 +258,7 @@ fn states() -> Vec<Vec<u8>> {
         }
         seeds.push(bytes);
     }
+
     seeds.retain(|seed| seed.len() < 24 << 10);
     seeds
 }
@@ -259,6 +272,7 @@ fn state(mut bytes: &[u8]) -> Seen {
         records.push((Key::from_bytes(key), Bytes::copy_from_slice(value)));
         bytes = rest;
     }
+
     match State::from_records(records) {
         Ok(state) => {
             let again = State::from_records(state.records()).expect("a state's own records are a state");
@@ -274,15 +288,16 @@ fn sealed() -> Vec<u8> {
 }
 
 fn sealed_value(bytes: &[u8]) -> Seen {
-    let seen = reread(
+    let outcome = round_trip(
         bytes,
         |bytes| SealedValue::from_bytes(bytes.to_vec()),
         |value| value.as_bytes().to_vec(),
         "sealed value",
     );
+
     if let Ok(value) = SealedValue::from_bytes(bytes.to_vec()) {
         assert_eq!(value.plaintext_len() + 29, bytes.len());
         assert_eq!(value.nonce().len() + value.ciphertext_and_tag().len() + 1, bytes.len());
     }
-    seen
+    outcome
 }

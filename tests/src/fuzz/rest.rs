@@ -1,11 +1,10 @@
-//! Feeds the REST interface. One target feeds the functions that read single parts of a request: bodies, queries,
-//! headers and addresses. The other one sends whole requests to a control node in this process, without a connection.
+//! Fuzzes the REST API. One target covers the parsers for bodies, queries, headers and URLs. The other passes whole
+//! requests directly to an in-process control node.
 //!
-//! **Invariants** of each whole request, beside those of all targets
-//! 1. It gets a response, and never 500 or 503. The response is in the envelope, and its `success` agrees with the
-//!    status.
-//! 2. If the request has a value only as the value of a secret, the response does not repeat it.
-//! 3. A created secret looks the same when it is read by its id or its name as it did in the first answer.
+//! **Additional invariants** for whole requests
+//! 1. Every request gets a response other than 500 or 503, in an envelope whose `success` matches the status.
+//! 2. A string that the request contains only as a secret's value never appears in the response.
+//! 3. Reading a new secret by id or name returns the same metadata as the response that created it.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -26,10 +25,12 @@ const FILES: &[&str] =
     &["control/src/api/rest/bindings.rs", "control/src/api/rest/body.rs", "control/src/api/rest/forms.rs"];
 
 pub(super) const TARGETS: &[Target] = &[
-    Target::new("rest_parts", FILES, parts, part).with_words(WORDS).up_to(16 << 10, 1 << 20),
-    // Other threads of the node allocate at the same time, and the node reads its audit log in pieces of several
-    // megabytes.
-    Target::new("rest_request", FILES, requests, whole).with_words(WORDS).up_to(8 << 10, 96 << 20).suite_inputs(200),
+    Target::new("rest_parts", FILES, part_seeds, fuzz_part).with_words(WORDS).with_limits(16 << 10, 1 << 20),
+    // The node's other threads allocate concurrently, and it reads its audit log in multi-megabyte chunks.
+    Target::new("rest_request", FILES, request_seeds, fuzz_request)
+        .with_words(WORDS)
+        .with_limits(8 << 10, 96 << 20)
+        .suite_inputs(200),
 ];
 
 /// The value of all secrets here. No response may show it.
@@ -110,9 +111,9 @@ const WORDS: &[&str] = &[
     "\u{e9}",
 ];
 
-/// Makes inputs for each part: a byte with its place in the table, then the part itself.
-fn parts() -> Vec<Vec<u8>> {
-    let of: [&[&str]; 10] = [
+/// Input layout: the parser's index in `rest_forms` (1 byte), then the request part.
+fn part_seeds() -> Vec<Vec<u8>> {
+    let samples: [&[&str]; 10] = [
         &[r#"{"name":"default"}"#, r#"[{"name":"two"}]"#],
         &[
             r#"[{"name":"KEY","value":"v","scopes":["workers"]}]"#,
@@ -145,27 +146,31 @@ fn parts() -> Vec<Vec<u8>> {
         ],
         &["/client/v4//accounts/acme///secrets_store/stores?search=//", "https://localhost:7400/client/v4/user", "*"],
     ];
-    assert_eq!(of.len(), rest_forms().len(), "a part without a seed");
-    let one = |(place, texts): (usize, &&[&str])| {
-        texts.iter().map(move |text| [&[place as u8], text.as_bytes()].concat()).collect::<Vec<_>>()
-    };
-    of.iter().enumerate().flat_map(one).collect()
+    assert_eq!(samples.len(), rest_forms().len(), "a part without a seed");
+
+    let mut seeds = Vec::new();
+    for (index, texts) in samples.iter().enumerate() {
+        seeds.extend(texts.iter().map(|text| [&[index as u8], text.as_bytes()].concat()));
+    }
+    seeds
 }
 
-/// The first byte selects the part. If a client sends back what a response shows of it, that must read as the same.
-fn part(bytes: &[u8]) -> Seen {
-    let Some((which, bytes)) = bytes.split_first() else { return Seen::Rejected("empty".into()) };
-    let RestForm { name, read } = &rest_forms()[usize::from(*which) % rest_forms().len()];
+/// The first byte selects the parser. A part that a client copies from a response must parse to the same value.
+fn fuzz_part(bytes: &[u8]) -> Seen {
+    let Some((index, bytes)) = bytes.split_first() else { return Seen::Rejected("empty".into()) };
+    let RestForm { name, read } = &rest_forms()[usize::from(*index) % rest_forms().len()];
+
     match read(bytes) {
         Ok(RestRead { said, again }) => {
             if let Some(again) = again {
                 match read(&again) {
                     Ok(RestRead { said: twice, .. }) => {
-                        assert_eq!(twice, said, "{name}: what was answered reads as another")
+                        assert_eq!(twice, said, "{name}: the echoed value parses differently")
                     }
-                    Err(error) => panic!("{name}: what was answered is refused: {error}"),
+                    Err(error) => panic!("{name}: the echoed value is rejected: {error}"),
                 }
             }
+
             // Only the length of the text counts as behaviour. If its content did, nearly every input would seem new.
             Seen::Read(format!("{name} {}", said.len().ilog2()))
         }
@@ -173,10 +178,11 @@ fn part(bytes: &[u8]) -> Seen {
     }
 }
 
-/// Makes requests in this form: `METHOD ADDRESS`, lines of headers, an empty line, and the body.
-fn requests() -> Vec<Vec<u8>> {
-    // Start the node now, because only the allocations of inputs are counted.
-    Node::of_this_process();
+/// Input layout: `METHOD URL`, header lines, an empty line, and the body.
+fn request_seeds() -> Vec<Vec<u8>> {
+    // Start the node now, so that its startup allocations are not charged to an input.
+    Node::shared();
+
     let acme = format!("{ACCOUNTS}/acme");
     let secrets = format!("{acme}/secrets_store/stores/default/secrets");
     let item = |name: &str| json!({"name": name, "value": CANARY, "scopes": ["workers"], "comment": "of the shop"});
@@ -186,6 +192,7 @@ fn requests() -> Vec<Vec<u8>> {
         "store_id": "default",
         "secret_name": "KEY"
     });
+
     let texts = [
         format!("GET {acme}/secrets_store/stores?per_page=10&page=1\n"),
         format!("POST {acme}/secrets_store/stores\n\n{}", json!({"name": "spare"})),
@@ -215,24 +222,26 @@ fn requests() -> Vec<Vec<u8>> {
         format!("GET {acme}/audit_logs?page=1&per_page=2&direction=asc&action.type=create\n"),
         "GET /client/v4//user/tokens/verify\n".to_owned(),
         "GET /client/v4/memberships?page=1\n".to_owned(),
-        // Do not add a wait: it may last as long as any request may.
+        // Do not add a wait parameter: it could block for the full request timeout.
         "GET /client/v4/receipts/1.1\n".to_owned(),
     ];
     texts.map(String::into_bytes).into()
 }
 
-/// Builds the request, or returns none if HTTP has no such request.
+/// Parses an input into a request. Returns `None` if it is not valid HTTP.
 fn request(bytes: &[u8], token: &str) -> Option<Request<Bytes>> {
-    let (head, body) = bytes
-        .windows(2)
-        .position(|two| two == b"\n\n")
-        .map_or((bytes, &b""[..]), |end| (&bytes[..end], &bytes[end + 2..]));
+    let (head, body) = match bytes.windows(2).position(|pair| pair == b"\n\n") {
+        Some(end) => (&bytes[..end], &bytes[end + 2..]),
+        None => (bytes, &b""[..]),
+    };
     let mut lines = head.split(|byte| *byte == b'\n');
     let first = lines.next()?;
     let space = first.iter().position(|byte| *byte == b' ')?;
+
     let mut request = Request::new(Bytes::copy_from_slice(body));
     *request.method_mut() = Method::from_bytes(&first[..space]).ok()?;
     *request.uri_mut() = Uri::try_from(&first[space + 1..]).ok()?;
+
     for line in lines {
         let Some(colon) = line.iter().position(|byte| *byte == b':') else { continue };
         let name = HeaderName::from_bytes(&line[..colon]);
@@ -241,8 +250,9 @@ fn request(bytes: &[u8], token: &str) -> Option<Request<Bytes>> {
             request.headers_mut().append(name, value);
         }
     }
-    let shown = ["authorization", "x-auth-key"].iter().any(|name| request.headers().contains_key(*name));
-    if !shown {
+
+    let has_credentials = ["authorization", "x-auth-key"].iter().any(|name| request.headers().contains_key(*name));
+    if !has_credentials {
         request.headers_mut().insert("authorization", HeaderValue::try_from(format!("Bearer {token}")).ok()?);
     }
     Some(request)
@@ -260,25 +270,25 @@ struct RestResponse {
     body: Value,
 }
 
-type Answering =
+type RestHandler =
     dyn Fn(Request<Bytes>) -> futures::future::BoxFuture<'static, tonic::codegen::http::Response<Bytes>> + Send + Sync;
 
-/// A control node with the account `acme` and its store `default`. When it is dropped, its tasks end before its
-/// directory goes.
+/// A control node with the account `acme` and its store `default`. The field order stops its tasks before its
+/// directory is removed.
 struct Node {
     runtime: tokio::runtime::Runtime,
-    answering: Arc<Answering>,
+    handler: Arc<RestHandler>,
     token: String,
     control: Control,
     dir: tempfile::TempDir,
 }
 
 impl Node {
-    fn of_this_process() -> Arc<Self> {
+    fn shared() -> Arc<Self> {
         let mut node = NODE.lock().unwrap_or_else(PoisonError::into_inner);
         let node = node.get_or_insert_with(|| {
             let node = Self::start();
-            node.furnish();
+            node.ensure_fixtures();
             Arc::new(node)
         });
         node.clone()
@@ -287,50 +297,65 @@ impl Node {
     fn start() -> Self {
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("a runtime");
-        let dir = tempfile::tempdir().expect("a folder");
-        let at = |name: &str| dir.path().join(name);
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = |name: &str| dir.path().join(name);
         let cluster = ClusterId::from_bytes([0xc1; 16]);
         let id = NodeId::new(1);
-        let pki = TestPki::ensure(&at("pki"), cluster, RealClock::new().wall()).expect("a CA");
-        FileRoot::create(&RealDisk, &OsEntropy, &at("root.key")).expect("a root key");
-        let write = |name: &str, bytes: &[u8]| runtime::write_secret_file(&at(name), bytes).expect("a file");
+
+        // Generate the node's keys.
+        let pki = TestPki::ensure(&path("pki"), cluster, RealClock::new().wall()).expect("a CA");
+        FileRoot::create(&RealDisk, &OsEntropy, &path("root.key")).expect("a root key");
+        let write = |name: &str, bytes: &[u8]| runtime::write_secret_file(&path(name), bytes).expect("a file");
         write("signing.key", &SigningKey::generate(&OsEntropy).to_file_bytes());
         write("node.key", &NodeKeyPair::generate(&OsEntropy).expect("a key").to_file_bytes());
+
+        // Write the bootstrap data.
         let token = OperatorToken::generate(&OsEntropy);
         let (authority_certificate, authority_key) = pki.authority().expect("an authority");
         let recovery = RecoveryKey::generate(&OsEntropy).expect("a recovery key").public();
         let recovery =
             RecoveryKeys { signing: recovery.signing, envelope: recovery.opening.encode(), first_set: Vec::new() };
-        std::fs::create_dir_all(at("data")).expect("a folder");
+        std::fs::create_dir_all(path("data")).expect("a directory");
         let bootstrap =
             BootstrapData { cluster, operator_token: token.hash(), authority_certificate, authority_key, recovery };
-        write("data/founding", &bootstrap.encode().expect("the founding"));
+        write("data/founding", &bootstrap.encode().expect("the bootstrap data"));
+
         let mut config = ControlConfig::default();
-        (config.node.id, config.node.cluster, config.node.data_dir) = (Some(id), Some(cluster), at("data"));
+        config.node.id = Some(id);
+        config.node.cluster = Some(cluster);
+        config.node.data_dir = path("data");
         config.listen.grpc = "127.0.0.1:0".parse().expect("an address");
         config.listen.health = config.listen.grpc;
         config.tls = pki.node(id).expect("a certificate");
-        (config.keys.root, config.keys.signing, config.keys.node) = (at("root.key"), at("signing.key"), at("node.key"));
+        config.keys.root = path("root.key");
+        config.keys.signing = path("signing.key");
+        config.keys.node = path("node.key");
+
         // Turn the limits off, because the test sends many requests.
-        (config.rates.writes_per_second, config.rates.failed_logins_per_minute) = (0, 0);
+        config.rates.writes_per_second = 0;
+        config.rates.failed_logins_per_minute = 0;
         config.rates.failed_logins_in_all_per_minute = 0;
+
         let metrics = runtime::telemetry::init_metrics().expect("one recorder for this process");
         let control = runtime.block_on(Control::start(ControlOptions::new(config, metrics))).expect("a control node");
-        let answering: Arc<Answering> = Arc::new(control.rest());
-        Self { runtime, answering, token: token.text().expose().to_owned(), control, dir }
+        let handler: Arc<RestHandler> = Arc::new(control.rest());
+        Self { runtime, handler, token: token.text().expose().to_owned(), control, dir }
     }
 
-    fn answer(&self, request: Request<Bytes>) -> RestResponse {
+    fn handle(&self, request: Request<Bytes>) -> RestResponse {
         let what = format!("{} {}", request.method(), request.uri());
-        let response = self.runtime.block_on((self.answering)(request));
+        let response = self.runtime.block_on((self.handler)(request));
+
         let status = response.status();
         let headers = response.headers();
         assert!(!matches!(status.as_u16(), 500 | 503), "{what}: {status}: {:?}", response.body());
         assert!(headers.contains_key("cf-ray"), "{what}: no label");
+
         let grpc = headers.get("content-type").is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
         if what.starts_with("HEAD ") || grpc {
             return RestResponse { status, body: Value::Null };
         }
+
         let body: Value =
             serde_json::from_slice(response.body()).unwrap_or_else(|error| panic!("{what}: no JSON: {error}"));
         if body.get("openapi").is_none() {
@@ -338,34 +363,37 @@ impl Node {
             let errors = body["errors"].as_array().map(Vec::len);
             assert_eq!(errors, Some(usize::from(!status.is_success())), "{what}: {status} {body}");
             assert!(status.is_success() || body["result"].is_null(), "{what}: {body}");
-            let shown = body["result"].as_array().map_or(0, Vec::len);
-            assert!(shown <= 4000, "{what}: {shown} entries");
+            let count = body["result"].as_array().map_or(0, Vec::len);
+            assert!(count <= 4000, "{what}: {count} entries");
         }
         RestResponse { status, body }
     }
 
     fn send(&self, text: &str) -> RestResponse {
-        self.answer(request(text.as_bytes(), &self.token).expect("a request"))
+        self.handle(request(text.as_bytes(), &self.token).expect("a request"))
     }
 
     /// Creates the account and its stores again if an input has deleted them.
-    fn furnish(&self) {
+    fn ensure_fixtures(&self) {
         if self.send(&format!("GET {ACCOUNTS}/acme\n")).status != 200 {
-            self.make_account();
+            self.create_account();
         }
+
         for store in ["default", "spare"] {
-            let made = self.send(&format!("POST {ACCOUNTS}/acme/secrets_store/stores\n\n{}", json!({ "name": store })));
-            assert!([200, 400, 409].contains(&made.status.as_u16()), "{}", made.body);
+            let created =
+                self.send(&format!("POST {ACCOUNTS}/acme/secrets_store/stores\n\n{}", json!({ "name": store })));
+            assert!([200, 400, 409].contains(&created.status.as_u16()), "{}", created.body);
         }
     }
 
     /// REST cannot create accounts or consumers, so this uses gRPC.
-    fn make_account(&self) {
+    fn create_account(&self) {
         use wire::v1;
         self.runtime.block_on(async {
             let client = self.client();
             let new = v1::CreateAccountRequest { name: "acme".into(), ..Default::default() };
             client.create_account(new).await.expect("an account");
+
             let shop =
                 v1::ConsumerRef { account: "acme".into(), kind: v1::ConsumerKind::Worker.into(), name: "shop".into() };
             let new = v1::CreateConsumerRequest { consumer: Some(shop), request_id: String::new() };
@@ -383,39 +411,42 @@ impl Node {
 }
 
 /// Sends one request and checks the invariants.
-fn whole(bytes: &[u8]) -> Seen {
-    let node = Node::of_this_process();
+fn fuzz_request(bytes: &[u8]) -> Seen {
+    let node = Node::shared();
     let Some(request) = request(bytes, &node.token) else { return Seen::Rejected("no HTTP".into()) };
     let method = request.method().clone();
     let path = request.uri().path().to_owned();
-    let marked = only_as_a_value(&request);
-    let answer = node.answer(request);
-    let said = answer.body.to_string();
-    assert!(!marked || !said.contains(CANARY), "a value is shown: {said}");
-    let code = &answer.body["errors"][0]["code"];
-    let message = &answer.body["errors"][0]["message"];
-    if answer.status.is_success() && method == Method::POST && path.ends_with("/secrets") {
-        same_when_shown(&node, &path, &answer);
+    let must_hide_canary = has_canary_only_as_value(&request);
+
+    let response = node.handle(request);
+    let body = response.body.to_string();
+    assert!(!must_hide_canary || !body.contains(CANARY), "a value is shown: {body}");
+
+    let code = &response.body["errors"][0]["code"];
+    let message = &response.body["errors"][0]["message"];
+    if response.status.is_success() && method == Method::POST && path.ends_with("/secrets") {
+        assert_reads_back(&node, &path, &response);
     }
-    if answer.status.is_success() && method == Method::DELETE && path.rsplit('/').nth(1) == Some("stores") {
-        node.furnish();
+    if response.status.is_success() && method == Method::DELETE && path.rsplit('/').nth(1) == Some("stores") {
+        node.ensure_fixtures();
     }
-    let entries = answer.body["result"].as_array().map_or(0, |result| result.len().min(3));
-    Seen::Read(format!("{method} {} {code} {} {entries}", answer.status, message.as_str().unwrap_or_default()))
+
+    let entries = response.body["result"].as_array().map_or(0, |result| result.len().min(3));
+    Seen::Read(format!("{method} {} {code} {} {entries}", response.status, message.as_str().unwrap_or_default()))
 }
 
-/// Returns true if the mark stands only where the body gives the value of a secret. A response may repeat other parts
-/// of a request.
-fn only_as_a_value(request: &Request<Bytes>) -> bool {
+/// Whether the canary appears only as a secret's value. A response may echo any other part of the request.
+fn has_canary_only_as_value(request: &Request<Bytes>) -> bool {
     let Ok(body) = std::str::from_utf8(request.body()) else { return false };
     let head = format!("{} {:?}", request.uri(), request.headers());
     !head.contains(CANARY) && body.matches(CANARY).count() == body.matches(&format!("\"value\":\"{CANARY}\"")).count()
 }
 
-fn same_when_shown(node: &Node, path: &str, made: &RestResponse) {
-    let result = &made.body["result"];
+fn assert_reads_back(node: &Node, path: &str, created: &RestResponse) {
+    let result = &created.body["result"];
     let all = result.as_array().cloned().unwrap_or_else(|| vec![result.clone()]);
-    // Skip deleted secrets. A repeated request gets its first answer again, even if the secret has been deleted since.
+
+    // Skip deleted secrets: a retried request gets its original response, even if the secret was deleted since.
     for secret in all.into_iter().filter(|secret| secret["status"] != "deleted").take(3) {
         for key in ["id", "name"] {
             let name = secret[key].as_str().unwrap_or_default();

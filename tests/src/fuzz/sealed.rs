@@ -1,5 +1,5 @@
-//! Feeds the decoders of `seal` and the functions that decrypt: wrapped keys, envelopes, values, public keys, key
-//! files, and the texts of tokens and recovery keys.
+//! Fuzzes decoding and decryption in `seal`: wrapped keys, envelopes, values, public keys, key files, tokens and
+//! recovery keys.
 
 use std::{path::Path, sync::OnceLock};
 
@@ -17,14 +17,14 @@ use types::{
     StoreId, ValueId,
 };
 
-use super::{Seen, Target, reread};
+use super::{Seen, Target, round_trip};
 
 pub(super) const TARGETS: &[Target] = &[
     Target::new(
         "key_wrap",
         &["seal/src/root.rs", "seal/src/deks.rs"],
         || vec![tagged(0, material().kek_wrap.clone()), tagged(1, material().dek_wrap.clone())],
-        key_wrap,
+        fuzz_key_wrap,
     ),
     Target::new(
         "envelope",
@@ -38,12 +38,12 @@ pub(super) const TARGETS: &[Target] = &[
         },
         envelope,
     ),
-    Target::new("opened_value", &["seal/src/value.rs"], || vec![material().value.clone()], opened_value),
+    Target::new("opened_value", &["seal/src/value.rs"], || vec![material().value.clone()], fuzz_value),
     Target::new(
         "node_public_key",
         &["seal/src/envelope.rs"],
         || vec![material().node.public().encode()],
-        node_public_key,
+        fuzz_public_key,
     ),
     Target::new(
         "key_file",
@@ -56,12 +56,12 @@ pub(super) const TARGETS: &[Target] = &[
                 tagged(2, signing.to_file_bytes().to_vec()),
             ]
         },
-        key_file,
+        fuzz_key_file,
     )
-    .repaired(repair_key_file),
-    Target::new("token_text", &["seal/src/token.rs", "seal/src/recovery.rs"], tokens, token)
+    .with_repair(repair_key_file),
+    Target::new("token_text", &["seal/src/token.rs", "seal/src/recovery.rs"], token_seeds, token)
         .with_words(&["cbo_", "cbc_", "cbj_", "cbr_", "aaaa", "7777", "=", " ", "\u{130}", "cbt_"])
-        .repaired(repair_token),
+        .with_repair(repair_token),
 ];
 
 struct Material {
@@ -115,14 +115,17 @@ fn material() -> &'static Material {
         let root = RootKey::generate(&entropy);
         let kek = Kek::generate(&entropy);
         let dek = Dek::generate(&entropy);
+
         let name = kek_name(&domain);
         let ring = seal::KeyRing::new(CLUSTER);
         let commitment = seal::commitment(&name, &kek).expect("a commitment");
         let copy = Kek::take(&mut kek.expose().to_owned());
         ring.install_kek(&domain, KekEpoch::new(1), &commitment, copy).expect("its own commitment");
         let minted = ring.mint_dek(&entropy, &domain, KekEpoch::new(1), ACCOUNT).expect("a data key");
+
         let disk = SimDisk::new();
         FileRoot::create(&disk, &entropy, Path::new("root")).expect("a root file");
+
         let mut material = Material {
             kek_wrap: root.wrap_kek(&entropy, ROOT, &name, &kek).expect("wrapped").as_bytes().to_vec(),
             dek_wrap: minted.wrapped.as_bytes().to_vec(),
@@ -146,71 +149,82 @@ fn material() -> &'static Material {
             node,
             dek,
         };
+
         let sealed = seal::seal_value(&entropy, &material.dek, &context(&material), b"a value").expect("sealed");
         material.value = sealed.as_bytes().to_vec();
         material
     })
 }
 
-fn ended<T, E: std::fmt::Display>(result: Result<T, E>, kind: &str) -> Seen {
+fn to_outcome<T, E: std::fmt::Display>(result: Result<T, E>, kind: &str) -> Seen {
     match result {
         Ok(_) => Seen::Read(kind.to_owned()),
         Err(error) => Seen::Rejected(error.to_string()),
     }
 }
 
-fn key_wrap(bytes: &[u8]) -> Seen {
+fn fuzz_key_wrap(bytes: &[u8]) -> Seen {
     let Some((tag, bytes)) = bytes.split_first() else { return Seen::Rejected("empty".into()) };
     let name = kek_name(&material().domain);
     if tag % 2 == 1 {
-        return reread(bytes, |bytes| WrappedDek::decode(DEK, bytes), |wrap| wrap.as_bytes().to_vec(), "data key wrap");
+        return round_trip(
+            bytes,
+            |bytes| WrappedDek::decode(DEK, bytes),
+            |wrap| wrap.as_bytes().to_vec(),
+            "data key wrap",
+        );
     }
-    let seen = reread(bytes, |bytes| WrappedKek::decode(&name, bytes), |wrap| wrap.as_bytes().to_vec(), "key wrap");
+
+    let outcome =
+        round_trip(bytes, |bytes| WrappedKek::decode(&name, bytes), |wrap| wrap.as_bytes().to_vec(), "key wrap");
     match WrappedKek::decode(&name, bytes) {
-        Ok(wrapped) => ended(material().root.unwrap_kek(ROOT, &name, &wrapped), "key wrap that opens"),
-        Err(_) => seen,
+        Ok(wrapped) => to_outcome(material().root.unwrap_kek(ROOT, &name, &wrapped), "key wrap that opens"),
+        Err(_) => outcome,
     }
 }
 
 fn envelope(bytes: &[u8]) -> Seen {
     let Some((tag, bytes)) = bytes.split_first() else { return Seen::Rejected("empty".into()) };
-    let (material, node) = (material(), &material().node);
+    let material = material();
+    let node = &material.node;
+
     match tag % 3 {
-        0 => ended(seal::open_envelope(&kek_name(&material.domain), NODE, node, bytes), "envelope"),
-        1 => ended(seal::open_authority(CLUSTER, NODE, node, bytes), "authority"),
-        _ => ended(seal::open_backup_key(CLUSTER, BACKUP, NODE, node, bytes), "archive key"),
+        0 => to_outcome(seal::open_envelope(&kek_name(&material.domain), NODE, node, bytes), "envelope"),
+        1 => to_outcome(seal::open_authority(CLUSTER, NODE, node, bytes), "authority"),
+        _ => to_outcome(seal::open_backup_key(CLUSTER, BACKUP, NODE, node, bytes), "archive key"),
     }
 }
 
-fn opened_value(bytes: &[u8]) -> Seen {
+fn fuzz_value(bytes: &[u8]) -> Seen {
     // Chunks of backups are sealed in the same way as values, but under another key.
     let mut opener = BackupOpener::new(&BackupKey::take(&mut [9; 32]), [0; 32]);
     assert!(opener.open(true, bytes, &mut Vec::new()).is_err(), "what was never sealed opens");
+
     match SealedValue::from_bytes(bytes.to_vec()) {
         Err(error) => Seen::Rejected(error.to_string()),
         Ok(sealed) => {
             let opened = seal::open_value(&material().dek, &context(material()), &sealed);
             assert!(opened.is_err() || bytes == material().value, "a changed value opens");
-            ended(opened, "value")
+            to_outcome(opened, "value")
         }
     }
 }
 
-fn node_public_key(bytes: &[u8]) -> Seen {
-    reread(bytes, NodePublicKey::decode, NodePublicKey::encode, "public key")
+fn fuzz_public_key(bytes: &[u8]) -> Seen {
+    round_trip(bytes, NodePublicKey::decode, NodePublicKey::encode, "public key")
 }
 
-fn key_file(bytes: &[u8]) -> Seen {
+fn fuzz_key_file(bytes: &[u8]) -> Seen {
     let Some((tag, bytes)) = bytes.split_first() else { return Seen::Rejected("empty".into()) };
     match tag % 3 {
-        0 => reread(bytes, NodeKeyPair::from_file_bytes, |key| key.to_file_bytes().to_vec(), "node key"),
+        0 => round_trip(bytes, NodeKeyPair::from_file_bytes, |key| key.to_file_bytes().to_vec(), "node key"),
         1 => {
             let disk = SimDisk::new();
             let file = disk.open(Path::new("root"), OpenMode::CreateNew).expect("a new file");
             file.write_all_at(bytes, 0).expect("written");
-            ended(FileRoot::open(&disk, Path::new("root")).map(|root| root.root_key_id()), "root file")
+            to_outcome(FileRoot::open(&disk, Path::new("root")).map(|root| root.root_key_id()), "root file")
         }
-        _ => reread(bytes, feed::SigningKey::from_file_bytes, |key| key.to_file_bytes().to_vec(), "signing key"),
+        _ => round_trip(bytes, feed::SigningKey::from_file_bytes, |key| key.to_file_bytes().to_vec(), "signing key"),
     }
 }
 
@@ -223,7 +237,7 @@ fn repair_key_file(input: &mut [u8]) {
     }
 }
 
-fn tokens() -> Vec<Vec<u8>> {
+fn token_seeds() -> Vec<Vec<u8>> {
     let entropy = SimEntropy::new(2);
     let recovery = RecoveryKey::generate(&entropy).expect("a key");
     let join = JoinToken::generate(&entropy, CLUSTER, Hash::ZERO, Hash::ZERO);
@@ -244,7 +258,8 @@ fn token(bytes: &[u8]) -> Seen {
         JoinToken::parse(&text).map(|token| token.text()),
         RecoveryKey::parse(&text).map(|key| key.text()),
     ];
-    let mut said = String::new();
+
+    let mut last_error = String::new();
     for (read, kind) in all.into_iter().zip(["operator", "consumer", "join", "recovery"]) {
         match read {
             Ok(again) => {
@@ -255,15 +270,15 @@ fn token(bytes: &[u8]) -> Seen {
                 let message = error.to_string();
                 // A mistyped token is nearly the right one, so an error must not repeat it.
                 assert!(bytes.len() < 12 || !message.contains(&*text), "an error repeats the token: {message}");
-                said = message;
+                last_error = message;
             }
         }
     }
-    Seen::Rejected(said)
+    Seen::Rejected(last_error)
 }
 
-/// Replaces characters that no token has, so that the parser gets as far as the checksum. The checksum in the last five
-/// characters stays wrong, and most changed tokens are still rejected.
+/// Maps characters into the token alphabet, so that the parser reaches the checksum (the last five characters). The
+/// checksum is not repaired, so most mutated tokens are still rejected.
 fn repair_token(input: &mut [u8]) {
     for byte in input.iter_mut().skip(4) {
         if !matches!(byte, b'a'..=b'z' | b'2'..=b'7') {

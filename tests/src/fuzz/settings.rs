@@ -1,5 +1,4 @@
-//! Feeds the readers of files that people write: the configuration of both servers, the contexts of `cinnabar`, and
-//! secrets to import.
+//! Fuzzes the parsers of hand-written files: server configuration, CLI contexts and secret imports.
 
 use std::{fs, path::Path};
 
@@ -12,29 +11,29 @@ pub(super) const TARGETS: &[Target] = &[
         "control_toml",
         &["runtime/src/config.rs", "runtime/src/config/units.rs", "types/src/text.rs"],
         || samples("control"),
-        parsed::<ControlConfig>,
+        fuzz_config::<ControlConfig>,
     )
     .with_words(WORDS)
-    .up_to(16 << 10, 8 << 20),
+    .with_limits(16 << 10, 8 << 20),
     Target::new(
         "edge_toml",
         &["runtime/src/config.rs", "runtime/src/config/peers.rs"],
         || samples("edge"),
-        parsed::<EdgeConfig>,
+        fuzz_config::<EdgeConfig>,
     )
     .with_words(WORDS)
-    .up_to(16 << 10, 8 << 20),
+    .with_limits(16 << 10, 8 << 20),
     Target::new("contexts_toml", &["cli_core/src/context.rs"], contexts, context)
         .with_words(WORDS)
-        .up_to(16 << 10, 8 << 20),
+        .with_limits(16 << 10, 8 << 20),
     Target::new(
         "import_file",
         &["import_file/src/lib.rs", "import_file/src/env.rs", "import_file/src/json.rs"],
-        imports,
-        import,
+        import_seeds,
+        fuzz_import,
     )
     .with_words(IMPORT_WORDS)
-    .up_to(16 << 10, 8 << 20),
+    .with_limits(16 << 10, 8 << 20),
 ];
 
 const WORDS: &[&str] = &[
@@ -106,30 +105,26 @@ const IMPORT_WORDS: &[&str] = &[
 ];
 
 /// Reads the sample configurations in `deploy` for one kind of server.
-fn samples(of: &str) -> Vec<Vec<u8>> {
+fn samples(role: &str) -> Vec<Vec<u8>> {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy");
     let mut texts = Vec::new();
     for entry in fs::read_dir(dir).expect("the samples") {
         let path = entry.expect("a sample").path();
         let name = path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
-        if name.contains(of) && name.ends_with(".toml") {
+        if name.contains(role) && name.ends_with(".toml") {
             texts.push(fs::read(path).expect("a sample"));
         }
     }
     texts
 }
 
-fn parsed<C: Checks>(bytes: &[u8]) -> Seen {
+fn fuzz_config<C: Checks>(bytes: &[u8]) -> Seen {
     let text = String::from_utf8_lossy(bytes);
     match config::parse::<C>(Path::new("file.toml"), &text) {
         Ok(config) => {
             let written = config::render(&config).expect("a configuration can be written");
             let again = config::parse::<C>(Path::new("file.toml"), &written).expect("what was rendered parses");
-            assert_eq!(
-                config::render(&again).expect("again"),
-                written,
-                "a configuration that is rendered and read again is another"
-            );
+            assert_eq!(config::render(&again).expect("again"), written, "round trip changed the configuration");
             Seen::Read(format!("{} bytes", written.len()))
         }
         Err(error) => Seen::Rejected(error.to_string()),
@@ -153,7 +148,7 @@ fn context(bytes: &[u8]) -> Seen {
     }
 }
 
-fn imports() -> Vec<Vec<u8>> {
+fn import_seeds() -> Vec<Vec<u8>> {
     let texts = [
         "# of a test\nexport A=plain\nB=\"quoted \\n twice\"\nC='several\nlines'\n",
         "{\"A\": \"1\", \"B\": \"two\"}",
@@ -162,19 +157,19 @@ fn imports() -> Vec<Vec<u8>> {
     texts.map(|text| text.as_bytes().to_vec()).into()
 }
 
-fn import(bytes: &[u8]) -> Seen {
+fn fuzz_import(bytes: &[u8]) -> Seen {
     match import_file::parse(bytes, import_file::ReadOptions::default()) {
         Ok(entries) => {
             let found: Vec<_> = entries.into_iter().map(|entry| (entry.name, entry.value.len())).collect();
-            let held: usize = found.iter().map(|(_, length)| length).sum();
+            let value_bytes: usize = found.iter().map(|(_, length)| length).sum();
             // The file may be in UTF-16. Two bytes there can become three bytes of UTF-8.
-            assert!(held <= bytes.len() * 3 / 2, "{held} bytes of values out of {}", bytes.len());
+            assert!(value_bytes <= bytes.len() * 3 / 2, "{value_bytes} bytes of values out of {}", bytes.len());
             assert!(
                 found.iter().all(|(name, length)| *length > 0 && types::SecretName::new(name.as_str()).is_ok()),
                 "{found:?}"
             );
             Seen::Read(format!("{} secrets", found.len()))
         }
-        Err(faults) => Seen::Rejected(faults.into_iter().map(|fault| fault.what).collect::<Vec<_>>().join("; ")),
+        Err(errors) => Seen::Rejected(errors.into_iter().map(|error| error.what).collect::<Vec<_>>().join("; ")),
     }
 }

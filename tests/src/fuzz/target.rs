@@ -1,18 +1,16 @@
-//! A fuzz target is a decoder with inputs to start from and the bounds that it must keep.
+//! A fuzz target: a decoder, its seeds and its resource limits.
 
 use std::fmt::Display;
 
 use bytes::Bytes;
 
-/// An input may cause this many bytes to be allocated for each of its own. This includes reading it again and
-/// comparing.
+/// Allocation budget per input byte, including the round-trip check.
 pub const BYTES_PER_BYTE: usize = 64;
-/// An input of any length may allocate this much more. serde reserves up to 1 MiB for a sequence because it believes
-/// the claimed length.
+/// Default fixed allocation budget. serde preallocates up to 1 MiB for a sequence, based on its declared length.
 const EXTRA_BYTES: usize = 1 << 20;
-/// No input is longer than this, unless a target sets its own maximum.
+/// Default maximum input length.
 const LENGTH_MAX: usize = 8 << 10;
-/// The test suite runs this many inputs, unless a target sets its own number. This takes a second at most.
+/// Default number of inputs in the test suite. Takes at most a second.
 const SUITE_INPUTS: u64 = 2000;
 
 /// The outcome of one input.
@@ -20,29 +18,28 @@ const SUITE_INPUTS: u64 = 2000;
 pub enum Seen {
     /// The decoder rejected it with this message.
     Rejected(String),
-    /// The decoder read it. The text says in a few words what it found.
+    /// The decoder accepted it. The text summarises the result.
     Read(String),
 }
 
 /// One decoder, or several of one kind.
 pub struct Target {
-    /// This also names the file of its corpus.
+    /// Also the name of the corpus file.
     pub name: &'static str,
-    /// The files of the decoders that it feeds. Paths are relative to `crates`.
+    /// The source files covered, relative to `crates`.
     pub reads: &'static [&'static str],
-    /// Makes the valid inputs to start from.
+    /// Returns valid inputs to mutate.
     pub seeds: fn() -> Vec<Vec<u8>>,
     /// Feeds one input to the decoder.
     pub run: fn(&[u8]) -> Seen,
-    /// Corrects the checksums in a changed input.
+    /// Recomputes the checksums of a mutated input.
     pub repair: Option<fn(&mut [u8])>,
-    /// Pieces of text to insert into inputs.
+    /// A dictionary of strings to insert into inputs.
     pub words: &'static [&'static str],
-    /// No input is longer than this.
     pub length_max: usize,
-    /// An input may allocate this many bytes whatever its length.
+    /// Allocation budget that is independent of the input length.
     pub extra_bytes: usize,
-    /// The test suite stops after this many inputs. `scripts/fuzz` goes on.
+    /// Input limit in the test suite. `scripts/fuzz` ignores it.
     pub suite_inputs: u64,
 }
 
@@ -66,12 +63,12 @@ impl Target {
         }
     }
 
-    /// Makes a target that is in no table, to test the engine itself.
+    /// Creates an unregistered target, for testing the engine itself.
     pub const fn for_tests(name: &'static str, run: fn(&[u8]) -> Seen) -> Self {
         Self::new(name, &[], || vec![vec![0; 16]], run)
     }
 
-    pub(super) const fn repaired(self, repair: fn(&mut [u8])) -> Self {
+    pub(super) const fn with_repair(self, repair: fn(&mut [u8])) -> Self {
         Self { repair: Some(repair), ..self }
     }
 
@@ -83,21 +80,16 @@ impl Target {
         Self { suite_inputs, ..self }
     }
 
-    pub(super) const fn up_to(self, length_max: usize, extra_bytes: usize) -> Self {
+    pub(super) const fn with_limits(self, length_max: usize, extra_bytes: usize) -> Self {
         Self { length_max, extra_bytes, ..self }
     }
 }
 
-/// Decodes an input of a format that a crate offers for this test, and encodes the result. That must be decoded and
-/// encoded to the same bytes again.
-pub(super) fn reread_form(name: &str, reread: fn(Bytes) -> Result<Bytes, String>, bytes: &[u8]) -> Seen {
+/// Like [`round_trip`], for a format whose crate exposes a combined decode-and-encode function.
+pub(super) fn round_trip_form(name: &str, reread: fn(Bytes) -> Result<Bytes, String>, bytes: &[u8]) -> Seen {
     match reread(Bytes::copy_from_slice(bytes)) {
         Ok(written) => {
-            assert_eq!(
-                reread(written.clone()).as_ref(),
-                Ok(&written),
-                "{name}: what was read and written reads as another"
-            );
+            assert_eq!(reread(written.clone()).as_ref(), Ok(&written), "{name}: round trip changed the encoding");
             Seen::Read(name.to_owned())
         }
         Err(error) => Seen::Rejected(format!("{name}: {error}")),
@@ -106,7 +98,7 @@ pub(super) fn reread_form(name: &str, reread: fn(Bytes) -> Result<Bytes, String>
 
 /// Decodes an input, encodes the result, and decodes that again. The second result must encode to the same bytes as the
 /// first.
-pub(super) fn reread<T, E: Display>(
+pub(super) fn round_trip<T, E: Display>(
     bytes: &[u8],
     decode: impl Fn(&[u8]) -> Result<T, E>,
     encode: impl Fn(&T) -> Vec<u8>,
@@ -116,10 +108,11 @@ pub(super) fn reread<T, E: Display>(
         Ok(read) => read,
         Err(error) => return Seen::Rejected(error.to_string()),
     };
+
     let written = encode(&read);
     match decode(&written) {
-        Ok(again) => assert!(encode(&again) == written, "{kind}: what was read, written and read again is another"),
-        Err(error) => panic!("{kind}: what was read and written again is refused: {error}"),
+        Ok(again) => assert!(encode(&again) == written, "{kind}: round trip changed the encoding"),
+        Err(error) => panic!("{kind}: the re-encoded value is rejected: {error}"),
     }
     Seen::Read(format!("{kind} of {}", written.len()))
 }

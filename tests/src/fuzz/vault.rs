@@ -1,4 +1,4 @@
-//! Feeds the parsers of requests from Vault's clients, and of Vault's responses to an import.
+//! Fuzzes the parsers for Vault client requests, and for Vault's responses during an import.
 
 use import_file::vault;
 use lookup_server::vault::{Login, Route};
@@ -10,17 +10,17 @@ pub(super) const TARGETS: &[Target] = &[
     Target::new(
         "vault_request",
         &["lookup_server/src/service/vault/request.rs", "types/src/vault_path.rs"],
-        list_requests,
-        read_request,
+        request_seeds,
+        fuzz_request,
     )
     .with_words(&["/", "%2F", "%FF", "..", "?list=true", "data", "metadata", "role.", "_x", "--"])
-    .up_to(8192, 1 << 20),
-    Target::new("vault_response", &["import_file/src/vault.rs"], list_responses, read_response)
+    .with_limits(8192, 1 << 20),
+    Target::new("vault_response", &["import_file/src/vault.rs"], response_seeds, fuzz_response)
         .with_words(&["\"data\":", "{", "}", "null", ",", "\\u", " "])
-        .up_to(2048, 1 << 20),
+        .with_limits(2048, 1 << 20),
 ];
 
-fn list_requests() -> Vec<Vec<u8>> {
+fn request_seeds() -> Vec<Vec<u8>> {
     [
         "GET /v1/team/kv/data/a%C3%BC?version=2",
         "LIST /v1/old/a/",
@@ -33,9 +33,10 @@ fn list_requests() -> Vec<Vec<u8>> {
     .into()
 }
 
-fn read_request(bytes: &[u8]) -> Seen {
+fn fuzz_request(bytes: &[u8]) -> Seen {
     let text = String::from_utf8_lossy(bytes);
     assert_eq!(Login::from_token(&text).to_token(), text);
+
     let mounts = VaultMounts { kv1_mounts: vec!["old".into()], kv2_mounts: vec!["team/kv".into()] };
     let parsed = match text.split_once(' ').and_then(|(method, uri)| method.parse().ok().zip(uri.parse().ok())) {
         Some((method, uri)) => Route::parse(&method, &uri, &mounts).map(|route| {
@@ -48,11 +49,12 @@ fn read_request(bytes: &[u8]) -> Seen {
         }),
         None => Login::from_body(bytes).map(|_| "login".to_owned()),
     };
+
     assert!(!parsed.as_ref().is_err_and(|rejection| rejection.status == 404), "a client would delete its copy");
     parsed.map_or_else(|rejection| Seen::Rejected(rejection.errors.concat()), Seen::Read)
 }
 
-fn list_responses() -> Vec<Vec<u8>> {
+fn response_seeds() -> Vec<Vec<u8>> {
     [
         r#"{"lease_duration":0,"data":{"data":{"a":1.10},"metadata":{"version":2}}}"#,
         r#"{"data":{"keys":["a/"],"path":"kv/","type":"kv","options":{"version":"2"}}}"#,
@@ -62,12 +64,13 @@ fn list_responses() -> Vec<Vec<u8>> {
     .into()
 }
 
-fn read_response(bytes: &[u8]) -> Seen {
+fn fuzz_response(bytes: &[u8]) -> Seen {
     let text = String::from_utf8_lossy(bytes);
     let secret = vault::read_secret(&text, true).map(|(fields, _)| fields);
     if let Some(fields) = secret {
         assert_eq!(vault::read_secret(&format!(r#"{{ "data" : {fields} }}"#), false), Some((fields, None)));
     }
+
     let found = [
         secret.is_some(),
         vault::read_mount(&text).is_some(),

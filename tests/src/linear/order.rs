@@ -10,7 +10,7 @@ use super::{Call, History, Lookup, Op, Outcome, Shown, Violation};
 #[derive(Clone, Copy)]
 struct Change {
     position: Position,
-    /// The version that the write made. A deletion makes none.
+    /// The version created, or `None` for a deletion.
     version: Option<u64>,
     call: Call,
 }
@@ -33,28 +33,31 @@ pub(super) fn check(history: &History) -> Result<(), Violation> {
     if let Some(pair) = changes.windows(2).find(|pair| pair[0].position == pair[1].position) {
         return reject(format!("two changes at one position: {:?} and {:?}", pair[0].call, pair[1].call));
     }
-    real_time(&changes)?;
+    check_real_time(&changes)?;
+
     let mut keys: BTreeMap<u32, Vec<Change>> = BTreeMap::new();
     for change in changes {
         keys.entry(change.call.key).or_default().push(change);
     }
-    keys.iter().try_for_each(|(key, changes)| versions(*key, changes, history))?;
-    edges_go_forward(&history.lookups)?;
-    let values = values(&history.calls)?;
-    let mut known = Known::of(&values);
-    history.lookups.iter().try_for_each(|lookup| look(lookup, history, &keys, &values, &mut known))
+    for (key, changes) in &keys {
+        check_versions(*key, changes, history)?;
+    }
+
+    check_edges_monotonic(&history.lookups)?;
+    let values = index_writes(&history.calls)?;
+    let mut known = KnownVersions::from_writes(&values);
+    history.lookups.iter().try_for_each(|lookup| check_lookup(lookup, history, &keys, &values, &mut known))
 }
 
-/// Checks that a change has a lower position than every change that began after it was answered. `changes` are sorted
-/// by position.
-fn real_time(changes: &[Change]) -> Result<(), Violation> {
+/// Checks that a change precedes every change that started after it was acknowledged. `changes` must be sorted by
+/// position.
+fn check_real_time(changes: &[Change]) -> Result<(), Violation> {
     let mut earliest: Option<&Change> = None;
-    // Go from the highest position down, and remember the earliest end seen so far. A change that began after this end
-    // is out of order.
+    // Scan from the highest position down, tracking the earliest end time. A change that started later is out of order.
     for change in changes.iter().rev() {
         if let Some(earlier) = earliest.filter(|earlier| earlier.call.ended < change.call.began) {
             return reject(format!(
-                "{:?} was answered before {:?} began, and lies behind it",
+                "{:?} was acknowledged before {:?} began, but has a higher position",
                 earlier.call, change.call
             ));
         }
@@ -65,9 +68,8 @@ fn real_time(changes: &[Change]) -> Result<(), Violation> {
     Ok(())
 }
 
-/// Checks that a key's versions rise with its positions, and that there are no more versions than writes that may have
-/// happened.
-fn versions(key: u32, changes: &[Change], history: &History) -> Result<(), Violation> {
+/// Checks that a key's versions increase with position, and do not outnumber the writes that may have succeeded.
+fn check_versions(key: u32, changes: &[Change], history: &History) -> Result<(), Violation> {
     let versions: Vec<(u64, &Change)> =
         changes.iter().filter_map(|change| change.version.map(|version| (version, change))).collect();
     if let Some(pair) = versions.windows(2).find(|pair| pair[0].0 >= pair[1].0) {
@@ -76,27 +78,31 @@ fn versions(key: u32, changes: &[Change], history: &History) -> Result<(), Viola
             pair[0].1.call, pair[1].1.call
         ));
     }
+
     if let Some(pair) = changes.windows(2).find(|pair| pair[0].version.is_none()) {
         return reject(format!(
             "key {key} was deleted, and changed again: {:?}, then {:?}",
             pair[0].call, pair[1].call
         ));
     }
-    let tried =
+
+    let writes =
         history.calls.iter().filter(|call| call.key == key && matches!(call.op, Op::Create { .. } | Op::Set { .. }));
-    // A rejected write made no version.
-    let made = tried.filter(|call| matches!(call.outcome, Outcome::Written { .. } | Outcome::Unknown)).count() as u64;
+    // A rejected write creates no version.
+    let writes_max =
+        writes.filter(|call| matches!(call.outcome, Outcome::Written { .. } | Outcome::Unknown)).count() as u64;
     match versions.last() {
-        Some((newest, change)) if *newest > made => reject(format!(
-            "key {key} has version {newest}, and at most {made} writes: one counts twice, at the latest {:?}",
+        Some((newest, change)) if *newest > writes_max => reject(format!(
+            "key {key} has version {newest}, and at most {writes_max} writes: one counts twice, at the latest {:?}",
             change.call
         )),
         _ => Ok(()),
     }
 }
 
-/// Checks that no edge shows a lower position than it has shown before, whichever client asks.
-fn edges_go_forward(lookups: &[Lookup]) -> Result<(), Violation> {
+/// Checks that no edge's position decreases, across all clients.
+fn check_edges_monotonic(lookups: &[Lookup]) -> Result<(), Violation> {
+    // Events per edge: time, returned position, and whether the event is the lookup's end.
     let mut edges: BTreeMap<u32, Vec<(u64, Position, bool)>> = BTreeMap::new();
     for lookup in lookups {
         if let Shown::Value { position, .. } = lookup.shown {
@@ -106,15 +112,16 @@ fn edges_go_forward(lookups: &[Lookup]) -> Result<(), Violation> {
                 .extend([(lookup.began, position, false), (lookup.ended, position, true)]);
         }
     }
+
     for (edge, mut events) in edges {
         events.sort_by_key(|(time, ..)| *time);
-        // The highest position among the lookups that have ended. A lookup that begins after them must not show less.
-        let mut seen = Position::default();
+        // The highest position returned so far, which is a lower bound for lookups that start later.
+        let mut highest = Position::default();
         for (_, position, ended) in events {
             if ended {
-                seen = seen.max(position);
-            } else if position < seen {
-                return reject(format!("edge {edge} showed {seen}, and later {position}"));
+                highest = highest.max(position);
+            } else if position < highest {
+                return reject(format!("edge {edge} showed {highest}, and later {position}"));
             }
         }
     }
@@ -122,7 +129,7 @@ fn edges_go_forward(lookups: &[Lookup]) -> Result<(), Violation> {
 }
 
 /// Maps each value to the call that wrote it.
-fn values(calls: &[Call]) -> Result<HashMap<u64, Call>, Violation> {
+fn index_writes(calls: &[Call]) -> Result<HashMap<u64, Call>, Violation> {
     let mut values = HashMap::new();
     for call in calls {
         if let Op::Create { value } | Op::Set { value, .. } = call.op
@@ -134,45 +141,45 @@ fn values(calls: &[Call]) -> Result<HashMap<u64, Call>, Violation> {
     Ok(values)
 }
 
-/// The pairs of version and value that acknowledged writes and earlier lookups have shown.
-struct Known {
+/// The version-to-value mapping established by acknowledged writes and earlier lookups.
+struct KnownVersions {
     by_version: HashMap<(u32, u64), u64>,
     by_value: HashMap<u64, u64>,
 }
 
-impl Known {
-    fn of(values: &HashMap<u64, Call>) -> Self {
+impl KnownVersions {
+    fn from_writes(values: &HashMap<u64, Call>) -> Self {
         let mut known = Self { by_version: HashMap::new(), by_value: HashMap::new() };
         for (value, call) in values {
             if let Outcome::Written { version, .. } = call.outcome {
-                known.agrees(call.key, version, *value);
+                known.record(call.key, version, *value);
             }
         }
         known
     }
 
-    /// Remembers a pair, and returns false if its version was seen with another value, or its value with another
-    /// version.
-    fn agrees(&mut self, key: u32, version: u64, value: u64) -> bool {
+    /// Records a pair. Returns false if it conflicts with an earlier one.
+    fn record(&mut self, key: u32, version: u64, value: u64) -> bool {
         *self.by_version.entry((key, version)).or_insert(value) == value
             && *self.by_value.entry(value).or_insert(version) == version
     }
 }
 
-/// Checks one lookup. It must show the key's newest value at the position that it names, and have reached the demanded
-/// position.
-fn look(
+/// Checks that a lookup returned the key's newest value at the reported position, and honoured the minimum position.
+fn check_lookup(
     lookup: &Lookup,
     history: &History,
     keys: &BTreeMap<u32, Vec<Change>>,
     values: &HashMap<u64, Call>,
-    told: &mut Known,
+    known: &mut KnownVersions,
 ) -> Result<(), Violation> {
     let changes = keys.get(&lookup.key).map_or(&[][..], Vec::as_slice);
-    let Shown::Value { value, version, position } = lookup.shown else { return absent(lookup, history, changes) };
+    let Shown::Value { value, version, position } = lookup.shown else { return check_absent(lookup, history, changes) };
     if lookup.demanded.is_some_and(|demanded| position < demanded) {
         return reject(format!("less was shown than was demanded: {lookup:?}"));
     }
+
+    // The value must come from a write that may have taken effect by then.
     let Some(write) = values.get(&value).filter(|write| write.key == lookup.key) else {
         return reject(format!("a value was shown that nobody wrote there: {lookup:?}"));
     };
@@ -180,16 +187,18 @@ fn look(
         return reject(format!("a value was shown before it was written: {lookup:?}, {write:?}"));
     }
     match write.outcome {
-        Outcome::Written { version: told, position: at } if told != version || at > position => {
+        Outcome::Written { version: acknowledged, position: at } if acknowledged != version || at > position => {
             return reject(format!("a value was shown as another version, or too early: {lookup:?}, {write:?}"));
         }
         Outcome::Written { .. } | Outcome::Unknown => {}
-        _ => return reject(format!("a value was shown that was refused: {lookup:?}, {write:?}")),
+        _ => return reject(format!("a value was shown that was rejected: {lookup:?}, {write:?}")),
     }
-    if !told.agrees(lookup.key, version, value) {
+
+    if !known.record(lookup.key, version, value) {
         return reject(format!("one version with two values, or one value as two versions: {lookup:?}"));
     }
-    let (before, behind) = changes.split_at(changes.partition_point(|change| change.position <= position));
+
+    let (before, after) = changes.split_at(changes.partition_point(|change| change.position <= position));
     // Versions rise with positions, and a deletion is the last change. It is therefore enough to check the change just
     // before this position and the one just after it.
     if let Some(newer) = before.last().filter(|change| change.version.is_none_or(|other| other > version)) {
@@ -198,7 +207,7 @@ fn look(
             newer.call
         ));
     }
-    match behind.first().filter(|change| change.version.is_some_and(|other| other <= version)) {
+    match after.first().filter(|change| change.version.is_some_and(|other| other <= version)) {
         Some(later) => {
             reject(format!("a newer state was shown than that of its position: {lookup:?}, though {:?}", later.call))
         }
@@ -206,8 +215,8 @@ fn look(
     }
 }
 
-/// Checks a response that says "absent". It is right until the key is bound, and again once a deletion has begun.
-fn absent(lookup: &Lookup, history: &History, changes: &[Change]) -> Result<(), Violation> {
+/// Checks an "absent" response, which is valid before the key is bound and after a deletion has started.
+fn check_absent(lookup: &Lookup, history: &History, changes: &[Change]) -> Result<(), Violation> {
     let bound = history.bound.get(lookup.key as usize).is_some_and(|bound| lookup.demanded >= Some(*bound));
     let deletion = |call: &&Call| call.key == lookup.key && call.op == Op::Delete && call.began < lookup.ended;
     let deleted = history
@@ -215,6 +224,7 @@ fn absent(lookup: &Lookup, history: &History, changes: &[Change]) -> Result<(), 
         .iter()
         .filter(deletion)
         .any(|call| matches!(call.outcome, Outcome::Deleted { .. } | Outcome::Unknown));
+
     match (bound, changes.first()) {
         (true, Some(first)) if !deleted => {
             reject(format!("absence was claimed of what is there: {lookup:?}, {:?}", first.call))

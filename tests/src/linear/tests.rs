@@ -1,4 +1,4 @@
-//! Both checks must reject every history that no correct store can give, and accept all others.
+//! Both checks must reject exactly the histories that no correct store can produce.
 
 use proptest::prelude::*;
 use types::{Generation, Position, Revision};
@@ -29,7 +29,7 @@ fn deleted(revision: u64) -> Outcome {
     Outcome::Deleted { position: at(revision) }
 }
 
-/// Makes a call about key 0.
+/// Builds a call on key 0.
 fn call(began: u64, ended: u64, op: Op, outcome: Outcome) -> Call {
     Call { client: 0, key: 0, op, outcome, began, ended }
 }
@@ -46,15 +46,15 @@ fn value(value: u64, version: u64, revision: u64) -> Shown {
     Shown::Value { value, version, position: at(revision) }
 }
 
-/// Asserts that the search accepts these calls if `good`, and rejects them otherwise.
-fn searched(calls: &[Call], good: bool, what: &str) {
+/// Asserts that the linearizability check accepts `calls` if and only if `valid`.
+fn assert_linearizable(calls: &[Call], valid: bool, what: &str) {
     let history = History { calls: calls.to_vec(), ..History::default() };
-    assert_eq!(history.linearizable().is_ok(), good, "{what}: {:?}", history.linearizable());
+    assert_eq!(history.linearizable().is_ok(), valid, "{what}: {:?}", history.linearizable());
 }
 
 #[test]
-fn search_takes_what_some_order_explains() {
-    let made = call(0, 1, create(10), written(1, 1));
+fn search_accepts_linearizable_histories() {
+    let creation = call(0, 1, create(10), written(1, 1));
     for (what, more) in [
         ("one after the other", vec![call(2, 3, set(11), written(2, 2)), call(4, 5, Op::Read, Outcome::Seen(2))]),
         (
@@ -94,19 +94,20 @@ fn search_takes_what_some_order_explains() {
             ],
         ),
     ] {
-        searched(&[vec![made], more].concat(), true, what);
+        assert_linearizable(&[vec![creation], more].concat(), true, what);
     }
-    searched(
+
+    assert_linearizable(
         &[call(0, 3, create(10), written(1, 1)), call(1, 2, Op::Read, Outcome::Missing)],
         true,
         "missing beside its creation",
     );
-    searched(&[], true, "nothing");
+    assert_linearizable(&[], true, "nothing");
 }
 
 #[test]
-fn search_rejects_what_no_order_explains() {
-    let made = call(0, 1, create(10), written(1, 1));
+fn search_rejects_non_linearizable_histories() {
+    let creation = call(0, 1, create(10), written(1, 1));
     for (what, more) in [
         ("a stale read", vec![call(2, 3, set(11), written(2, 2)), call(4, 5, Op::Read, Outcome::Seen(1))]),
         (
@@ -130,7 +131,7 @@ fn search_rejects_what_no_order_explains() {
             "two that expect the same, and both get it",
             vec![call(2, 5, set_after(11, 1), written(2, 2)), call(3, 6, set_after(12, 1), written(3, 3))],
         ),
-        ("an expectation that is met, and refused", vec![call(2, 3, set_after(11, 1), Outcome::Mismatch)]),
+        ("an expectation that is met, and rejected", vec![call(2, 3, set_after(11, 1), Outcome::Mismatch)]),
         ("an expectation that is not met, and ignored", vec![call(2, 3, set_after(11, 7), written(2, 2))]),
         ("two creations", vec![call(2, 3, create(11), written(1, 2))]),
         ("missing though it is there", vec![call(2, 3, Op::Read, Outcome::Missing)]),
@@ -145,20 +146,20 @@ fn search_rejects_what_no_order_explains() {
         ("a lost write that happened before it began", vec![call(2, 3, Op::Read, Outcome::Seen(2)), lost(4, set(11))]),
         ("a lost write that happened twice", vec![lost(2, set(11)), call(3, 4, Op::Read, Outcome::Seen(3))]),
     ] {
-        searched(&[vec![made], more].concat(), false, what);
+        assert_linearizable(&[vec![creation], more].concat(), false, what);
     }
-    searched(
+
+    assert_linearizable(
         &[call(0, 1, Op::Read, Outcome::Seen(1)), call(2, 3, create(10), written(1, 1))],
         false,
         "there before it was made",
     );
 }
 
-/// Asserts that the check over all keys accepts this history if `good`, and rejects it otherwise. Key 0 is bound at
-/// position 1.2.
-fn ordered(calls: &[Call], lookups: &[Lookup], good: bool, what: &str) {
+/// Asserts that the order check accepts the history if and only if `valid`. Key 0 is bound at position 1.2.
+fn assert_ordered(calls: &[Call], lookups: &[Lookup], valid: bool, what: &str) {
     let history = History { calls: calls.to_vec(), lookups: lookups.to_vec(), bound: vec![at(2)] };
-    assert_eq!(history.ordered().is_ok(), good, "{what}: {:?}", history.ordered());
+    assert_eq!(history.ordered().is_ok(), valid, "{what}: {:?}", history.ordered());
 }
 
 /// Writes version 1 with value 10 at position 1.1, and version 2 with value 11 at 1.5.
@@ -167,10 +168,10 @@ fn two_versions() -> Vec<Call> {
 }
 
 #[test]
-fn order_takes_what_agrees() {
+fn order_check_accepts_consistent_histories() {
     let calls = two_versions();
-    ordered(&calls, &[], true, "two writes");
-    ordered(
+    assert_ordered(&calls, &[], true, "two writes");
+    assert_ordered(
         &calls,
         &[
             lookup(4, 5, None, value(10, 1, 4)),
@@ -180,27 +181,30 @@ fn order_takes_what_agrees() {
         true,
         "an edge that follows",
     );
-    ordered(
+    assert_ordered(
         &calls,
         &[lookup(4, 5, None, Shown::Absent), lookup(6, 7, Some(1), Shown::Absent)],
         true,
         "absent before it is bound",
     );
+
     let more = [calls.clone(), vec![lost(4, set(12))]].concat();
-    ordered(
+    assert_ordered(
         &more,
         &[lookup(5, 6, None, value(12, 3, 8)), lookup(7, 8, None, value(12, 3, 8))],
         true,
         "a lost write that is seen",
     );
+
     let gone = [calls, vec![call(4, 7, Op::Delete, deleted(8))]].concat();
-    ordered(
+    assert_ordered(
         &gone,
         &[lookup(5, 6, Some(5), Shown::Absent), lookup(8, 9, Some(8), Shown::Absent)],
         true,
         "absent once it is deleted",
     );
-    ordered(
+
+    assert_ordered(
         &[
             call(0, 5, create(10), written(1, 1)),
             call(1, 4, set(11), written(2, 2)),
@@ -213,7 +217,7 @@ fn order_takes_what_agrees() {
 }
 
 #[test]
-fn order_rejects_what_does_not() {
+fn order_check_rejects_inconsistent_histories() {
     let first = call(0, 1, create(10), written(1, 1));
     for (what, more) in [
         ("a later write at a lower position", call(2, 3, set(11), written(2, 0))),
@@ -221,16 +225,18 @@ fn order_rejects_what_does_not() {
         ("one version twice", call(2, 3, set(11), written(1, 2))),
         ("a version too many", call(2, 3, set(11), written(3, 2))),
     ] {
-        ordered(&[first, more], &[], false, what);
+        assert_ordered(&[first, more], &[], false, what);
     }
+
     let calls = two_versions();
     let gone = [calls.clone(), vec![call(4, 5, Op::Delete, deleted(8))]].concat();
-    ordered(
+    assert_ordered(
         &[gone.clone(), vec![call(6, 7, set(12), written(3, 9))]].concat(),
         &[],
         false,
         "a version after the deletion",
     );
+
     for (what, shown) in [
         ("less than was demanded", value(10, 1, 4)),
         ("a value that nobody wrote", value(99, 2, 6)),
@@ -238,25 +244,29 @@ fn order_rejects_what_does_not() {
         ("an older version than its position has", value(10, 1, 6)),
         ("absent though it is there", Shown::Absent),
     ] {
-        ordered(&calls, &[lookup(6, 7, Some(5), shown)], false, what);
+        assert_ordered(&calls, &[lookup(6, 7, Some(5), shown)], false, what);
     }
-    ordered(&calls, &[lookup(6, 7, None, value(11, 2, 4))], false, "a newer version than its position has");
-    ordered(&gone, &[lookup(6, 7, None, value(11, 2, 8))], false, "what was deleted");
-    ordered(
+
+    assert_ordered(&calls, &[lookup(6, 7, None, value(11, 2, 4))], false, "a newer version than its position has");
+    assert_ordered(&gone, &[lookup(6, 7, None, value(11, 2, 8))], false, "what was deleted");
+    assert_ordered(
         &calls,
         &[lookup(4, 5, None, value(11, 2, 6)), lookup(6, 7, None, value(11, 2, 5))],
         false,
         "an edge that goes back",
     );
+
     let rejected = [calls.clone(), vec![call(4, 5, set_after(12, 9), Outcome::Mismatch)]].concat();
-    ordered(&rejected, &[lookup(6, 7, None, value(12, 3, 9))], false, "a value that was refused");
-    let unanswered = [calls.clone(), vec![lost(4, set(12))]].concat();
+    assert_ordered(&rejected, &[lookup(6, 7, None, value(12, 3, 9))], false, "a value that was rejected");
+
+    let with_lost_write = [calls.clone(), vec![lost(4, set(12))]].concat();
     for (what, then) in
         [("one write as two versions", value(12, 4, 10)), ("one version with two values", value(11, 3, 10))]
     {
-        ordered(&unanswered, &[lookup(5, 6, None, value(12, 3, 9)), lookup(7, 8, None, then)], false, what);
+        assert_ordered(&with_lost_write, &[lookup(5, 6, None, value(12, 3, 9)), lookup(7, 8, None, then)], false, what);
     }
-    ordered(
+
+    assert_ordered(
         &[calls, vec![lost(8, set(12))]].concat(),
         &[lookup(4, 5, None, value(12, 3, 9))],
         false,
@@ -264,8 +274,8 @@ fn order_rejects_what_does_not() {
     );
 }
 
-/// Answers `op` as a correct store does, and changes the key accordingly.
-fn answer(key: &mut Option<u64>, op: Op, revision: u64) -> Outcome {
+/// The reference model: applies `op` to `key` and returns the correct response.
+fn apply(key: &mut Option<u64>, op: Op, revision: u64) -> Outcome {
     match (op, *key) {
         (Op::Create { .. }, Some(_)) => Outcome::Exists,
         (Op::Create { .. }, None) => {
@@ -286,30 +296,32 @@ fn answer(key: &mut Option<u64>, op: Op, revision: u64) -> Outcome {
     }
 }
 
-/// Tries every order of the calls, and returns true if one explains all answers. Calls without a response may be left
-/// out.
-fn by_force(calls: &[Call], key: Option<u64>, left: &mut Vec<usize>) -> bool {
-    if left.iter().all(|number| calls[*number].outcome == Outcome::Unknown) {
+/// Returns true if any permutation of the calls explains all responses. Calls without a response may be omitted.
+fn brute_force(calls: &[Call], key: Option<u64>, remaining: &mut Vec<usize>) -> bool {
+    if remaining.iter().all(|number| calls[*number].outcome == Outcome::Unknown) {
         return true;
     }
-    for place in 0..left.len() {
-        let call = calls[left[place]];
-        // A call cannot come next if another one that is left ended before it began.
-        if left.iter().any(|other| calls[*other].ended < call.began) {
+
+    for index in 0..remaining.len() {
+        let call = calls[remaining[index]];
+        // A call cannot be next if another remaining call ended before it began.
+        if remaining.iter().any(|other| calls[*other].ended < call.began) {
             continue;
         }
+
         let mut after = key;
-        let told = call.outcome;
-        let right = answer(&mut after, call.op, 0);
-        let same = match (told, right) {
+        let observed = call.outcome;
+        let expected = apply(&mut after, call.op, 0);
+        let same = match (observed, expected) {
             (Outcome::Unknown, _) => true,
             (Outcome::Written { version, .. }, Outcome::Written { version: other, .. }) => version == other,
             (Outcome::Deleted { .. }, Outcome::Deleted { .. }) => true,
-            (told, right) => told == right,
+            (observed, expected) => observed == expected,
         };
-        let number = left.remove(place);
-        let explained = same && by_force(calls, after, left);
-        left.insert(place, number);
+
+        let number = remaining.remove(index);
+        let explained = same && brute_force(calls, after, remaining);
+        remaining.insert(index, number);
         if explained {
             return true;
         }
@@ -327,11 +339,10 @@ fn ops() -> impl Strategy<Value = Op> {
     ]
 }
 
-/// Makes calls that a correct store answers at some time between their beginning and their end. Some answers are lost,
-/// and up to two are replaced by others.
+/// Generates valid histories, then drops some responses and falsifies up to two.
 fn histories() -> impl Strategy<Value = Vec<Call>> {
     let one = (ops(), 0_u64..30, 0_u64..12, 0_u64..12, prop::bool::weighted(0.15));
-    let lie = (
+    let wrong_outcome = (
         0_usize..7,
         prop_oneof![
             Just(Outcome::Missing),
@@ -341,45 +352,49 @@ fn histories() -> impl Strategy<Value = Vec<Call>> {
             (1_u64..5).prop_map(|version| written(version, 0)),
         ],
     );
-    (prop::collection::vec(one, 1..8), prop::collection::vec(lie, 0..3)).prop_map(|(parts, lies)| {
-        let mut order: Vec<usize> = (0..parts.len()).collect();
-        order.sort_by_key(|number| parts[*number].1 + parts[*number].2);
-        let mut calls = vec![lost(0, Op::Read); parts.len()];
-        let mut key = None;
-        for number in order {
-            let (op, began, before, after, unanswered) = parts[number];
-            let outcome = answer(&mut key, op, 0);
-            // The call's number makes all times different.
-            let time = |time: u64, end: u64| time * 100 + 2 * number as u64 + end;
-            calls[number] = if unanswered {
-                lost(time(began, 0), op)
-            } else {
-                call(time(began, 0), time(began + before + after, 1), op, outcome)
-            };
-        }
-        for (number, outcome) in lies {
-            if let Some(call) = calls.get_mut(number).filter(|call| call.outcome != Outcome::Unknown) {
-                call.outcome = outcome;
+
+    (prop::collection::vec(one, 1..8), prop::collection::vec(wrong_outcome, 0..3)).prop_map(
+        |(parts, wrong_outcomes)| {
+            let mut order: Vec<usize> = (0..parts.len()).collect();
+            order.sort_by_key(|number| parts[*number].1 + parts[*number].2);
+
+            let mut calls = vec![lost(0, Op::Read); parts.len()];
+            let mut key = None;
+            for number in order {
+                let (op, began, before, after, is_lost) = parts[number];
+                let outcome = apply(&mut key, op, 0);
+                // Mix in the call's index to make all timestamps distinct.
+                let time = |time: u64, end: u64| time * 100 + 2 * number as u64 + end;
+                calls[number] = if is_lost {
+                    lost(time(began, 0), op)
+                } else {
+                    call(time(began, 0), time(began + before + after, 1), op, outcome)
+                };
             }
-        }
-        calls
-    })
+
+            for (number, outcome) in wrong_outcomes {
+                if let Some(call) = calls.get_mut(number).filter(|call| call.outcome != Outcome::Unknown) {
+                    call.outcome = outcome;
+                }
+            }
+            calls
+        },
+    )
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(2000))]
 
     #[test]
-    fn search_agrees_with_trying_everything(calls in histories()) {
+    fn search_agrees_with_brute_force(calls in histories()) {
         let mut all: Vec<usize> = (0..calls.len()).collect();
-        prop_assert_eq!(wgl::check(&calls).is_ok(), by_force(&calls, None, &mut all));
+        prop_assert_eq!(wgl::check(&calls).is_ok(), brute_force(&calls, None, &mut all));
     }
 }
 
-/// The search must end quickly even when eight clients make some hundred operations on one key and some answers are
-/// lost.
+/// Eight clients run several hundred operations on one key, and some responses are lost.
 #[test]
-fn search_of_eight_clients_ends() {
+fn search_terminates_with_eight_concurrent_clients() {
     let mut calls = Vec::new();
     let mut key = None;
     for round in 0..60_u64 {
@@ -390,15 +405,17 @@ fn search_of_eight_clients_ends() {
                 2 => set_after(0, round),
                 _ => Op::Read,
             };
-            let outcome = answer(&mut key, op, 0);
+            let outcome = apply(&mut key, op, 0);
             let began = round * 100 + client;
             let ended = round * 100 + 50 + (client * 5) % 8;
             calls.push(if (round * 8 + client) % 41 == 7 { lost(began, op) } else { call(began, ended, op, outcome) });
         }
     }
-    searched(&calls, true, "a long history");
+
+    assert_linearizable(&calls, true, "a long history");
+
     let last = calls.iter_mut().rfind(|call| call.op == Op::Read && call.outcome != Outcome::Unknown).unwrap();
     let Outcome::Seen(version) = &mut last.outcome else { panic!("a read sees a version") };
     *version -= 20;
-    searched(&calls, false, "a long history with one stale read at its end");
+    assert_linearizable(&calls, false, "a long history with one stale read at its end");
 }

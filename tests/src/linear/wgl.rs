@@ -1,29 +1,30 @@
-//! Checks by search whether one key's operations are linearizable.
+//! The Wing-Gong-Lowe linearizability search for one key.
 //!
-//! The beginnings and ends of all operations stand in one list, sorted by time. An operation may come next if it began
-//! before the first end that is left in the list. The search applies it to the key's state and removes its beginning
-//! and its end. If it reaches the end of an operation that it has not applied, it goes back and tries another one. It
-//! remembers each set of applied operations together with the state, and never tries the same combination twice.
+//! The start and end events of all operations form one list, sorted by time. An operation can be linearized next if it
+//! starts before the first remaining end event. The search applies it to the key's state and unlinks both of its
+//! events. On reaching the end of an unapplied operation, it backtracks. Each combination of applied operations and
+//! state is memoised, and never explored twice.
 
 use std::collections::HashSet;
 
 use super::{Call, NEVER, Op, Outcome};
 
-/// The state of the key: its version, or none if it does not exist.
-type Key = Option<u64>;
+/// The key's version, or `None` if it does not exist.
+type KeyState = Option<u64>;
 
-const FIRST: u64 = 1;
+const FIRST_VERSION: u64 = 1;
 
-/// Returns the state after an operation, or none if its response is wrong in the state `key`. An operation without a
-/// response that would change nothing also gives none, because the search can leave it out.
-fn step(key: Key, call: &Call) -> Option<Key> {
+/// Returns the state after `call`, or `None` if its response is impossible in state `key`. A no-op without a response
+/// also returns `None`, because the search can omit it.
+fn step(key: KeyState, call: &Call) -> Option<KeyState> {
     let written = |version: u64| match call.outcome {
-        Outcome::Written { version: told, .. } if told == version => Some(Some(version)),
+        Outcome::Written { version: returned, .. } if returned == version => Some(Some(version)),
         Outcome::Unknown => Some(Some(version)),
         _ => None,
     };
+
     match (call.op, key) {
-        (Op::Create { .. }, None) => written(FIRST),
+        (Op::Create { .. }, None) => written(FIRST_VERSION),
         (Op::Create { .. }, Some(_)) => (call.outcome == Outcome::Exists).then_some(key),
         (Op::Set { .. } | Op::Delete | Op::Read, None) => (call.outcome == Outcome::Missing).then_some(key),
         (Op::Set { expect: Some(expect), .. }, Some(current)) if expect != current => {
@@ -35,111 +36,129 @@ fn step(key: Key, call: &Call) -> Option<Key> {
     }
 }
 
-/// An entry of the list. The number is that of the call.
+/// The start or end of the call with this index.
 #[derive(Clone, Copy)]
 enum Event {
     Begin(usize),
     End(usize),
 }
 
-/// A linked list of events, so that an event can be removed and put back at once. Events have the places 1 and up.
-/// Place 0 is the start.
-struct List {
+/// A doubly linked list, so that events can be unlinked and restored in constant time. Index 0 is the head sentinel,
+/// and events start at 1.
+struct EventList {
     events: Vec<Event>,
-    before: Vec<usize>,
-    behind: Vec<usize>,
+    previous: Vec<usize>,
+    next: Vec<usize>,
 }
 
-impl List {
-    fn next(&self, place: usize) -> Option<(usize, Event)> {
-        let next = self.behind[place];
+impl EventList {
+    fn next(&self, index: usize) -> Option<(usize, Event)> {
+        let next = self.next[index];
         self.events.get(next - 1).map(|event| (next, *event))
     }
 
-    fn take_out(&mut self, place: usize) {
-        let before = self.before[place];
-        let behind = self.behind[place];
-        self.behind[before] = behind;
-        self.before[behind] = before;
+    fn unlink(&mut self, index: usize) {
+        let previous = self.previous[index];
+        let next = self.next[index];
+        self.next[previous] = next;
+        self.previous[next] = previous;
     }
 
-    fn put_back(&mut self, place: usize) {
-        let before = self.before[place];
-        let behind = self.behind[place];
-        self.behind[before] = place;
-        self.before[behind] = place;
+    fn relink(&mut self, index: usize) {
+        let previous = self.previous[index];
+        let next = self.next[index];
+        self.next[previous] = index;
+        self.previous[next] = index;
     }
 }
 
-/// Builds the list, and returns the place of each call's end with it.
-fn list(calls: &[Call]) -> (List, Vec<Option<usize>>) {
+/// An operation that the search has linearized, with the information needed to undo it.
+struct Applied {
+    call: usize,
+    /// List index of the call's start event.
+    begin: usize,
+    state_before: KeyState,
+}
+
+/// Builds the event list. Also returns the list index of each call's end event.
+fn build_list(calls: &[Call]) -> (EventList, Vec<Option<usize>>) {
     let begins = calls.iter().enumerate().map(|(number, call)| (call.began, Event::Begin(number)));
     let ends = calls.iter().enumerate().filter(|(_, call)| call.outcome != Outcome::Unknown && call.ended != NEVER);
     let mut timed: Vec<(u64, Event)> =
         begins.chain(ends.map(|(number, call)| (call.ended, Event::End(number)))).collect();
     timed.sort_by_key(|(time, _)| *time);
+
     let mut ends = vec![None; calls.len()];
-    for (place, (_, event)) in timed.iter().enumerate() {
+    for (index, (_, event)) in timed.iter().enumerate() {
         if let Event::End(number) = event {
-            ends[*number] = Some(place + 1);
+            ends[*number] = Some(index + 1);
         }
     }
+
     let events: Vec<Event> = timed.into_iter().map(|(_, event)| event).collect();
     let count = events.len();
-    // The last place marks the end of the list. It has links, but no event.
-    let list = List {
+    // The last index is the tail sentinel, which has links but no event.
+    let list = EventList {
         events,
-        before: (0..=count + 1).map(|place| place.saturating_sub(1)).collect(),
-        behind: (1..=count + 2).collect(),
+        previous: (0..=count + 1).map(|index| index.saturating_sub(1)).collect(),
+        next: (1..=count + 2).collect(),
     };
     (list, ends)
 }
 
-/// Succeeds if some order explains all answers. Otherwise the error is the call at which the longest attempt got stuck.
+/// Succeeds if some order explains all responses. Otherwise returns the call that blocked the longest attempt.
 pub(super) fn check(calls: &[Call]) -> Result<(), Call> {
-    // A read without a response says nothing.
+    // A read without a response constrains nothing.
     let calls: Vec<Call> =
         calls.iter().filter(|call| call.outcome != Outcome::Unknown || call.op != Op::Read).copied().collect();
-    let (mut list, ends) = list(&calls);
-    let mut left = ends.iter().flatten().count();
-    let mut taken = vec![0_u64; calls.len().div_ceil(64)];
-    let mut tried: HashSet<(Vec<u64>, Key)> = HashSet::new();
-    // The applied operations: the call's number, the place of its beginning, and the state before it.
-    let mut path: Vec<(usize, usize, Key)> = Vec::new();
+    let (mut list, ends) = build_list(&calls);
+
+    let mut remaining = ends.iter().flatten().count();
+    let mut applied_bits = vec![0_u64; calls.len().div_ceil(64)];
+    let mut tried: HashSet<(Vec<u64>, KeyState)> = HashSet::new();
+    let mut path: Vec<Applied> = Vec::new();
     let mut key = None;
-    let mut place = 0;
+    let mut index = 0;
     let mut furthest = 0;
     let mut stuck = None;
-    while left > 0 {
-        match list.next(place) {
+
+    while remaining > 0 {
+        match list.next(index) {
             Some((at, Event::Begin(number))) => {
-                place = at;
+                index = at;
                 let Some(after) = step(key, &calls[number]) else { continue };
-                taken[number / 64] |= 1 << (number % 64);
-                if !tried.insert((taken.clone(), after)) {
-                    taken[number / 64] &= !(1 << (number % 64));
+                applied_bits[number / 64] |= 1 << (number % 64);
+                if !tried.insert((applied_bits.clone(), after)) {
+                    applied_bits[number / 64] &= !(1 << (number % 64));
                     continue;
                 }
-                path.push((number, at, key));
-                list.take_out(at);
+
+                // Linearize this call, and rescan from the head.
+                path.push(Applied { call: number, begin: at, state_before: key });
+                list.unlink(at);
                 if let Some(end) = ends[number] {
-                    list.take_out(end);
-                    left -= 1;
+                    list.unlink(end);
+                    remaining -= 1;
                 }
-                (key, place) = (after, 0);
+                key = after;
+                index = 0;
             }
             Some((_, Event::End(number))) => {
                 if stuck.is_none() || path.len() > furthest {
-                    (furthest, stuck) = (path.len(), Some(calls[number]));
+                    furthest = path.len();
+                    stuck = Some(calls[number]);
                 }
-                let Some((last, at, before)) = path.pop() else { return Err(stuck.unwrap_or(calls[number])) };
-                if let Some(end) = ends[last] {
-                    list.put_back(end);
-                    left += 1;
+
+                // Backtrack: undo the latest call, and resume the scan after its start.
+                let Some(last) = path.pop() else { return Err(stuck.unwrap_or(calls[number])) };
+                if let Some(end) = ends[last.call] {
+                    list.relink(end);
+                    remaining += 1;
                 }
-                list.put_back(at);
-                taken[last / 64] &= !(1 << (last % 64));
-                (key, place) = (before, at);
+                list.relink(last.begin);
+                applied_bits[last.call / 64] &= !(1 << (last.call % 64));
+                key = last.state_before;
+                index = last.begin;
             }
             // Only operations without a response can be left here, and they need no explanation.
             None => return Ok(()),

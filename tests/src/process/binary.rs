@@ -2,18 +2,19 @@
 
 use std::path::PathBuf;
 
-/// Returns the binary of the profile that this test was built with, which is `target/PROFILE/cinnabar`. To test a build
-/// as it is shipped, set `CINNABAR_BINARY` to its path.
+/// Returns `target/PROFILE/cinnabar` for this test's profile. Set `CINNABAR_BINARY` to test a release artifact instead.
 ///
-/// If the binary is missing, the test fails and says how to build it.
+/// Panics with build instructions if the binary is missing.
 pub fn binary() -> PathBuf {
-    if let Some(named) = std::env::var_os("CINNABAR_BINARY") {
-        return named.into();
+    if let Some(path) = std::env::var_os("CINNABAR_BINARY") {
+        return path.into();
     }
-    let own = std::env::current_exe().expect("the system knows this test's executable");
+
+    let executable = std::env::current_exe().expect("the system knows this test's executable");
     // Tests are in `target/PROFILE/deps`, and other programs in `target/PROFILE`.
-    let dir = own.parent().expect("an executable lies in a folder");
-    let profile = if dir.ends_with("deps") { dir.parent().expect("the profile's folder") } else { dir };
+    let dir = executable.parent().expect("the executable's directory");
+    let profile = if dir.ends_with("deps") { dir.parent().expect("the profile's directory") } else { dir };
+
     let binary = profile.join("cinnabar");
     assert!(
         binary.is_file(),

@@ -1,5 +1,4 @@
-//! Typed clients with a function for each thing that tests often do as an operator or a consumer. A function that does
-//! not return a `Result` fails the test when the server rejects the request.
+//! Typed clients for common operator and consumer requests. Methods that do not return a `Result` panic on an error.
 
 use std::time::Duration;
 
@@ -17,10 +16,10 @@ pub const CONSUMER: &str = "web";
 pub(super) const ACCOUNT_NAME: &str = "shop";
 pub(super) const CONTEXT: &str = "test";
 
-/// A client of the control nodes, with the account in which it works.
+/// A control plane client for one account.
 #[derive(Clone)]
 pub struct Operator {
-    /// Sends the requests that have no function here.
+    /// For requests that have no helper method.
     pub client: Client,
     account: String,
 }
@@ -35,8 +34,10 @@ impl Operator {
         let account =
             v1::CreateAccountRequest { name: ACCOUNT_NAME.into(), id: self.account.clone(), ..Default::default() };
         self.client.create_account(account).await.expect("an account");
+
         let store = v1::CreateStoreRequest { account: self.account.clone(), name: STORE.into(), ..Default::default() };
         self.client.create_store(store).await.expect("a store");
+
         self.consumer(v1::ConsumerKind::Worker, CONSUMER).await;
     }
 
@@ -54,7 +55,7 @@ impl Operator {
         v1::SecretRef { account: self.account.clone(), store: STORE.into(), secret: name.into() }
     }
 
-    /// The usual consumer, `worker/web`.
+    /// The default consumer, `worker/web`.
     pub fn web(&self) -> v1::ConsumerRef {
         consumer_ref(&self.account, v1::ConsumerKind::Worker, CONSUMER)
     }
@@ -68,20 +69,20 @@ impl Operator {
             comment: String::new(),
         };
         let request = v1::CreateSecretsRequest { store: Some(self.store()), secrets: vec![item], ..Default::default() };
-        Ok(position(told(self.client.create_secrets(request).await)?.receipt))
+        Ok(position(record_error(self.client.create_secrets(request).await)?.receipt))
     }
 
-    /// Creates a secret that workers may read, and binds it to the usual consumer under its own name.
+    /// Creates a secret that workers may read, and binds it to the default consumer under its own name.
     pub async fn create_bound(&self, name: &str, value: &[u8]) -> Position {
         self.try_create(name, value).await.expect("a secret");
         self.bind(name, name).await
     }
 
-    /// Gives a secret a new value. Returns the new version, and the position of the change.
+    /// Sets a new value. Returns the new version and the write's position.
     pub async fn try_set(&self, name: &str, value: &[u8]) -> Result<(u64, Position), ClientError> {
         let request =
             v1::SetValueRequest { secret: Some(self.secret(name)), value: value.into(), ..Default::default() };
-        let reply = told(self.client.set_value(request).await)?;
+        let reply = record_error(self.client.set_value(request).await)?;
         Ok((reply.version, position(reply.receipt)))
     }
 
@@ -90,7 +91,7 @@ impl Operator {
         self.try_set(name, value).await.expect("a new value")
     }
 
-    /// Binds a secret to the usual consumer, under the name `variable`.
+    /// Binds a secret to the default consumer, under the name `variable`.
     pub async fn bind(&self, variable: &str, secret: &str) -> Position {
         let target = v1::bind_request::Target::Secret(self.secret(secret));
         let request = v1::BindRequest {
@@ -102,7 +103,7 @@ impl Operator {
         position(self.client.bind(request).await.expect("a binding").receipt)
     }
 
-    /// Removes a binding of the usual consumer.
+    /// Removes a binding of the default consumer.
     pub async fn unbind(&self, variable: &str) -> Position {
         let request = v1::UnbindRequest { consumer: Some(self.web()), name: variable.into(), ..Default::default() };
         position(self.client.unbind(request).await.expect("no binding").receipt)
@@ -119,7 +120,7 @@ impl Operator {
         position(self.client.delete_secrets(request).await.expect("no secret").receipt)
     }
 
-    /// Creates a token for the usual consumer. Returns its id and its text.
+    /// Creates a token for the default consumer. Returns its id and its text.
     pub async fn consumer_token(&self) -> (String, String) {
         let request = v1::CreateConsumerTokenRequest { consumer: Some(self.web()), ..Default::default() };
         let reply = self.client.create_consumer_token(request).await.expect("a token");
@@ -128,15 +129,15 @@ impl Operator {
 
     /// Waits until every edge has reached `position`.
     pub async fn live(&self, position: Position) {
-        let reply = self.client.wait_live(position, TIMEOUT).await.expect("an answer");
+        let reply = self.client.wait_live(position, TIMEOUT).await.expect("a response");
         assert_eq!(reply.edges_live, reply.edges_known, "behind {position} are: {:?}", reply.behind);
     }
 }
 
-/// A client of one edge, which reads as the usual consumer.
+/// A client of one edge, which reads as the default consumer.
 #[derive(Clone)]
 pub struct Reader {
-    /// Sends the requests that have no function here.
+    /// For requests that have no helper method.
     pub client: Client,
     account: String,
 }
@@ -157,25 +158,25 @@ impl Reader {
 
     /// Reads a binding's value.
     pub async fn get(&self, binding: &str) -> Result<v1::Found, ClientError> {
-        told(self.client.get(self.request(binding)).await)
+        record_error(self.client.get(self.request(binding)).await)
     }
 
     /// Reads a binding's value from a state at `position` or later.
     pub async fn get_at(&self, binding: &str, position: Position) -> Result<v1::Found, ClientError> {
         let freshness = v1::Freshness { min_position: Some(position.into()), max_age_ms: None };
-        told(self.client.get(v1::GetRequest { freshness: Some(freshness), ..self.request(binding) }).await)
+        record_error(self.client.get(v1::GetRequest { freshness: Some(freshness), ..self.request(binding) }).await)
     }
 
     /// Reads a binding's value from a state that is at most `max_age` old.
     pub async fn get_within(&self, binding: &str, max_age: Duration) -> Result<v1::Found, ClientError> {
         let max_age_ms = u64::try_from(max_age.as_millis()).expect("a short time");
         let freshness = v1::Freshness { min_position: None, max_age_ms: Some(max_age_ms) };
-        told(self.client.get(v1::GetRequest { freshness: Some(freshness), ..self.request(binding) }).await)
+        record_error(self.client.get(v1::GetRequest { freshness: Some(freshness), ..self.request(binding) }).await)
     }
 }
 
-/// Keeps the error of a request that was rejected, so that the canary is searched for in it.
-fn told<T>(result: Result<T, ClientError>) -> Result<T, ClientError> {
+/// Records an error for the canary search.
+fn record_error<T>(result: Result<T, ClientError>) -> Result<T, ClientError> {
     result.inspect_err(|error| hear(&format!("{error:?}")))
 }
 

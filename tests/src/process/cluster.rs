@@ -22,18 +22,18 @@ pub struct Cluster {
     edges: Vec<Option<Server>>,
     account: String,
     ports: Ports,
-    // Fields are dropped in this order. The directory is last, because all processes must have ended before it is
-    // removed.
+    // Must be the last field, so that all processes exit before the directory is removed.
     dir: TempDir,
 }
 
 impl Cluster {
     /// Writes the keys, certificates and configurations of a control node and `edges` edges, but starts nothing.
     pub fn prepare(edges: usize) -> Self {
-        let dir = TempDir::with_prefix("cinnabar-").expect("a temporary folder");
+        let dir = TempDir::with_prefix("cinnabar-").expect("a temporary directory");
         for name in ["logs", "cli"] {
-            fs::create_dir(dir.path().join(name)).expect("a folder");
+            fs::create_dir(dir.path().join(name)).expect("a directory");
         }
+
         let data = dir.path().join("data");
         let data_text = data.display().to_string();
         let count = edges.max(1).to_string();
@@ -41,6 +41,7 @@ impl Cluster {
             .output()
             .expect("the binary starts");
         assert!(prepared.status.success(), "{}", String::from_utf8_lossy(&prepared.stderr));
+
         let account = fs::read_to_string(data.join("account")).expect("the account's id").trim().to_owned();
         let mut cluster = Self {
             canary: Canary::random(),
@@ -50,22 +51,27 @@ impl Cluster {
             ports: Ports::default(),
             dir,
         };
-        cluster.move_ports();
+        cluster.assign_ports();
         cluster
     }
 
-    /// Gives the cluster ports of its own, so that they are free when a server is started again.
-    fn move_ports(&mut self) {
+    /// Assigns reserved ports, which stay free while a server restarts.
+    fn assign_ports(&mut self) {
         let grpc = self.ports.claim().expect("a free port");
         let health = self.ports.claim().expect("a free port");
-        self.configure_control(|config| (config.listen.grpc, config.listen.health) = (grpc, health));
+        self.configure_control(|config| {
+            config.listen.grpc = grpc;
+            config.listen.health = health;
+        });
+
         let control = self.control_config().listen.grpc;
         for number in 1..=self.edges.len() {
             let grpc = self.ports.claim().expect("a free port");
             let health = self.ports.claim().expect("a free port");
             self.configure_edge(number, |config| {
                 config.control.endpoints = vec![control.into()];
-                (config.listen.grpc, config.listen.health) = (grpc, health);
+                config.listen.grpc = grpc;
+                config.listen.health = health;
             });
         }
     }
@@ -81,23 +87,22 @@ impl Cluster {
         cluster
     }
 
-    /// The marked value of this cluster. It is written at the first start of the control node, and searched for when
-    /// the cluster ends.
+    /// The canary is written when the control node first starts, and searched for on drop.
     pub fn canary(&self) -> &Canary {
         &self.canary
     }
 
-    /// The directory with everything that the servers keep: data, keys, certificates, configurations and sockets.
+    /// The directory with the servers' data, keys, certificates, configuration and sockets.
     pub fn data(&self) -> PathBuf {
         self.dir.path().join("data")
     }
 
-    /// The directory with everything that the servers have printed.
+    /// The directory with the servers' output.
     pub fn logs(&self) -> PathBuf {
         self.dir.path().join("logs")
     }
 
-    /// The directory in which the command line keeps its context file.
+    /// The directory with the CLI's context file.
     pub fn cli_dir(&self) -> PathBuf {
         self.dir.path().join("cli")
     }
@@ -107,7 +112,7 @@ impl Cluster {
         self.edge_config(number).node.data_dir
     }
 
-    /// The id of the account in which this process's uid may read, at the socket of every edge.
+    /// The id of the account that this process's uid may read through any edge's socket.
     pub fn account(&self) -> &str {
         &self.account
     }
@@ -143,7 +148,8 @@ impl Cluster {
     /// Starts the control node, and waits until it is ready.
     pub async fn start_control(&mut self) {
         let health = self.control_config().listen.health;
-        self.control = Some(self.server("control", &self.control_file(), health).await);
+        self.control = Some(self.start_server("control", &self.control_file(), health).await);
+
         if !self.canary.is_written() {
             let operator = self.control_client(Some(&self.operator_token()), None);
             self.canary.write(operator).await;
@@ -153,39 +159,40 @@ impl Cluster {
     /// Starts an edge, and waits until it is ready.
     pub async fn start_edge(&mut self, number: usize) {
         let health = self.edge_config(number).listen.health;
-        self.edges[number - 1] = Some(self.server(&format!("edge-{number}"), &self.edge_file(number), health).await);
+        self.edges[number - 1] =
+            Some(self.start_server(&format!("edge-{number}"), &self.edge_file(number), health).await);
     }
 
-    async fn server(&self, name: &str, file: &Path, health: SocketAddr) -> Server {
+    async fn start_server(&self, name: &str, file: &Path, health: SocketAddr) -> Server {
         let log = self.logs().join(format!("{name}.log"));
         let role = if name == "control" { "control" } else { "edge" };
         let mut server = Server::start(name, &[role, "--config", &file.display().to_string()], &[], &log, Some(health));
-        server.becomes_ready().await;
+        server.until_ready().await;
         server
     }
 
-    /// Returns the control node's process, which must run.
+    /// Returns the control node's process. Panics if it is not running.
     pub fn control(&self) -> &Server {
         self.control.as_ref().expect("the control node runs")
     }
 
-    /// Returns the process of an edge, which must run.
+    /// Returns an edge's process. Panics if it is not running.
     pub fn edge(&self, number: usize) -> &Server {
         self.edges[number - 1].as_ref().expect("the edge runs")
     }
 
-    /// Like [`control`](Self::control), for a test that asks if the process has ended.
+    /// Like [`control`](Self::control), for checking whether the process has exited.
     pub fn control_mut(&mut self) -> &mut Server {
         self.control.as_mut().expect("the control node runs")
     }
 
-    /// Like [`edge`](Self::edge), for a test that asks if the process has ended.
+    /// Like [`edge`](Self::edge), for checking whether the process has exited.
     pub fn edge_mut(&mut self, number: usize) -> &mut Server {
         self.edges[number - 1].as_mut().expect("the edge runs")
     }
 
-    /// Takes the control node's process out of the cluster, so that a test can end it. It is then not searched for the
-    /// [`Canary`].
+    /// Takes ownership of the control node's process, so that a test can stop it. This excludes it from the [`Canary`]
+    /// search.
     pub fn take_control(&mut self) -> Server {
         self.control.take().expect("the control node runs")
     }
@@ -195,7 +202,7 @@ impl Cluster {
         self.edges[number - 1].take().expect("the edge runs")
     }
 
-    /// Returns all processes that run.
+    /// Returns all running processes.
     pub fn servers(&self) -> impl Iterator<Item = &Server> {
         self.control.iter().chain(self.edges.iter().flatten())
     }
@@ -214,19 +221,17 @@ impl Cluster {
         Operator::new(Client::new(config).expect("a client"), &self.account)
     }
 
-    /// Returns the settings of a client of the control node, with this token and certificate. The caller can still
-    /// change them.
+    /// Returns a client configuration for the control node.
     pub fn control_client(&self, token: Option<&str>, certificate: Option<&TlsFiles>) -> Config {
-        self.over_tls(self.control_config().listen.grpc, token, certificate)
+        self.tls_client(self.control_config().listen.grpc, token, certificate)
     }
 
-    /// Returns the settings of a client of an edge's TLS port, with this token and certificate. The caller can still
-    /// change them.
+    /// Returns a client configuration for an edge's TLS port.
     pub fn edge_client(&self, number: usize, token: Option<&str>, certificate: Option<&TlsFiles>) -> Config {
-        self.over_tls(self.edge_config(number).listen.grpc, token, certificate)
+        self.tls_client(self.edge_config(number).listen.grpc, token, certificate)
     }
 
-    fn over_tls(&self, address: SocketAddr, token: Option<&str>, certificate: Option<&TlsFiles>) -> Config {
+    fn tls_client(&self, address: SocketAddr, token: Option<&str>, certificate: Option<&TlsFiles>) -> Config {
         let identity =
             certificate.map(|files| Identity { certificate_pem: read(&files.cert), key_pem: read(&files.key).into() });
         with_token(
@@ -235,19 +240,19 @@ impl Cluster {
         )
     }
 
-    /// Returns the settings of a client of an edge's socket, with this token. The caller can still change them.
+    /// Returns a client configuration for an edge's Unix socket.
     pub fn socket_client(&self, number: usize, token: Option<&str>) -> Config {
         with_token(Config::unix(self.edge_config(number).listen.unix.path), token)
     }
 
-    /// Returns the usual consumer at an edge's socket. The edge knows it by this process's uid. Its client does not
-    /// retry, so a test sees the edge's first answer.
+    /// Returns the default consumer on an edge's socket, authenticated by uid. It does not retry, so a test sees the
+    /// edge's first response.
     pub fn reader(&self, number: usize) -> Reader {
         let config = self.socket_client(number, None).retries(Retries::NONE);
         Reader::new(Client::new(config).expect("a client"), &self.account)
     }
 
-    /// Returns the command line with a context of the first operator. The control node must have been started once.
+    /// Returns a CLI with the first operator's context. The control node must have been started once.
     pub async fn cli(&self) -> Cli {
         let cli = Cli::new(&self.cli_dir(), &self.cli_dir().join("contexts.toml"));
         self.add_context(&cli).await;
@@ -265,8 +270,8 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        // A test that has failed already has its own reason, and shows what its servers printed. So nothing is searched
-        // then. Without a control node that has run, the canary was never written.
+        // Skip the search if the test has already failed and is printing its logs, or if the control node never ran
+        // and so the canary was never written.
         if !std::thread::panicking() && self.canary.is_written() {
             let nodes: Vec<_> = self.control.take().into_iter().chain(self.edges.drain(..).flatten()).collect();
             self.canary.ends(nodes, self.dir.path());

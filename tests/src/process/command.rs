@@ -1,4 +1,4 @@
-//! Operator commands, run as a shell runs them.
+//! Runs CLI commands as child processes.
 
 use std::{
     fs::{self, File},
@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use super::{TIMEOUT, server::bare, wait::until_within};
+use super::{TIMEOUT, server::clean_command, wait::until_within};
 use crate::canary::hear;
 
 /// Runs `cinnabar` with a context file of its own.
@@ -16,23 +16,21 @@ pub struct Cli {
     dir: PathBuf,
     config: PathBuf,
     pub(super) program: Option<PathBuf>,
-    shown: bool,
+    echo: bool,
     environment: Vec<(String, String)>,
 }
 
 /// The exit code and the output of a command.
 #[derive(Debug)]
 pub struct Run {
-    /// The exit code, or -1 if a signal ended the command.
+    /// The exit code, or -1 if the command was killed by a signal.
     pub code: i32,
-    /// The results.
     pub stdout: String,
-    /// Messages and errors.
     pub stderr: String,
 }
 
 impl Run {
-    /// Reads the results as JSON. The command must have succeeded.
+    /// Parses stdout as JSON. The command must have succeeded.
     pub fn json(&self) -> serde_json::Value {
         assert_eq!(self.code, 0, "{self:?}");
         serde_json::from_str(&self.stdout).unwrap_or_else(|error| panic!("no JSON ({error}): {self:?}"))
@@ -40,10 +38,9 @@ impl Run {
 }
 
 impl Cli {
-    /// Prepares commands that use `config` as their context file. While they run, their output is kept in files below
-    /// `dir`.
+    /// Uses `config` as the context file, and buffers command output in files under `dir`.
     pub fn new(dir: &Path, config: &Path) -> Self {
-        Self { dir: dir.to_owned(), config: config.to_owned(), program: None, shown: false, environment: Vec::new() }
+        Self { dir: dir.to_owned(), config: config.to_owned(), program: None, echo: false, environment: Vec::new() }
     }
 
     /// Replaces the additional environment variables of later commands.
@@ -51,20 +48,20 @@ impl Cli {
         self.environment = environment.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
     }
 
-    /// With `shown`, every command that must end with a certain code is printed with its output, as on a terminal.
+    /// With `echo`, [`ok`](Self::ok) and [`expect`](Self::expect) print each command and its output.
     #[must_use]
-    pub fn shown(mut self, shown: bool) -> Self {
-        self.shown = shown;
+    pub fn with_echo(mut self, echo: bool) -> Self {
+        self.echo = echo;
         self
     }
 
-    /// Uses another binary than the current build.
+    /// Uses `program` instead of the current build.
     pub(super) fn with_program(self, program: Option<PathBuf>) -> Self {
         Self { program, ..self }
     }
 
-    pub(crate) const fn is_shown(&self) -> bool {
-        self.shown
+    pub(crate) const fn echoes(&self) -> bool {
+        self.echo
     }
 
     /// Runs a command that must succeed.
@@ -72,10 +69,10 @@ impl Cli {
         self.expect(0, arguments).await
     }
 
-    /// Runs a command that must end with the exit code `code`.
+    /// Runs a command that must exit with `code`.
     pub async fn expect(&self, code: i32, arguments: &[&str]) -> Run {
         let run = self.pipe(b"", arguments).await;
-        if self.shown {
+        if self.echo {
             println!("$ cinnabar {}\n{}{}", arguments.join(" "), run.stderr, run.stdout);
         }
         assert_eq!(run.code, code, "cinnabar {}: {run:?}", arguments.join(" "));
@@ -92,38 +89,41 @@ impl Cli {
         let config = self.config.display().to_string();
         let environment = self.environment.iter().map(|(name, value)| (name.as_str(), value.as_str()));
         let environment: Vec<_> = environment.chain([("CINNABAR_CONFIG", config.as_str())]).collect();
+
         let what = format!("cinnabar {}", arguments.join(" "));
         let program = self.program.clone().unwrap_or_else(super::binary).display().to_string();
-        let mut command = bare(&[&[program.as_str()], arguments].concat(), &environment);
+        let mut command = clean_command(&[&[program.as_str()], arguments].concat(), &environment);
         run(&mut command, &what, stdin, &self.dir).await
     }
 }
 
-/// Runs a program with `stdin` as its input, and waits until it ends. Messages call it `what`.
+/// Runs a program with `stdin` as input, and waits for it to exit. `what` names it in failure messages.
 ///
-/// Its output goes to files below `dir` first. It is then kept in memory, so that the canary is searched for in it when
-/// the test ends.
+/// The output is buffered in files under `dir`, and then recorded for the canary search.
 pub async fn run(program: &mut Command, what: &str, stdin: &[u8], dir: &Path) -> Run {
     run_within(TIMEOUT, program, what, stdin, dir).await
 }
 
 /// Like [`run`], for a program that may take longer.
-pub async fn run_within(patience: Duration, program: &mut Command, what: &str, stdin: &[u8], dir: &Path) -> Run {
-    let outputs = tempfile::tempdir_in(dir).expect("a folder for the output");
+pub async fn run_within(timeout: Duration, program: &mut Command, what: &str, stdin: &[u8], dir: &Path) -> Run {
+    let outputs = tempfile::tempdir_in(dir).expect("a directory for the output");
     let path = |name: &str| outputs.path().join(name);
     let output = |name: &str| File::create(path(name)).expect("a file for the output");
     program.stdin(Stdio::piped()).stdout(output("stdout")).stderr(output("stderr"));
     let mut child = program.spawn().unwrap_or_else(|error| panic!("`{what}` does not start: {error}"));
+
     let mut pipe = child.stdin.take().expect("stdin is piped");
     let bytes = stdin.to_vec();
     // A program may close its input without reading it, so an error is ignored.
     let writer = std::thread::spawn(move || pipe.write_all(&bytes).is_ok());
-    let end = format!("`{what}` to end");
-    let status = until_within(patience, &end, async || {
-        child.try_wait().expect("a child can be asked").ok_or_else(|| "it runs".to_owned())
+
+    let condition = format!("`{what}` to exit");
+    let status = until_within(timeout, &condition, async || {
+        child.try_wait().expect("the child's status").ok_or_else(|| "still running".to_owned())
     })
     .await;
     let _ = writer.join();
+
     let read =
         |name: &str| String::from_utf8_lossy(&fs::read(path(name)).expect("the output can be read")).into_owned();
     let run = Run { code: status.code().unwrap_or(-1), stdout: read("stdout"), stderr: read("stderr") };

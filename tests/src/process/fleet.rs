@@ -1,11 +1,10 @@
-//! A cluster of real processes that grows as an operator grows it: `cluster init` bootstraps it, and each further node
-//! joins with a token.
+//! A cluster of real processes, built as an operator would: `cluster init` bootstraps it, and other nodes join with
+//! tokens.
 //!
-//! Most of an operator's commands are sent by a client in this process, because that takes a tenth of the time. If a
-//! test wants the commands to be shown, the command line runs them instead.
+//! Most operator requests use an in-process client, which is ten times faster than the CLI. The CLI is used instead
+//! when a test wants the commands echoed.
 //!
-//! Every server tells the others the address of its relay ([`Net`]), so that a test can cut the connections between any
-//! two of them.
+//! Every server advertises the address of its proxy ([`Net`]), so a test can partition any two servers.
 
 mod faults;
 mod tree;
@@ -35,11 +34,10 @@ const ACCOUNT: &str = "5ca1ab1e5ca1ab1e5ca1ab1e5ca1ab1e";
 const READER: (&str, &str) = (ACCOUNT, "worker/*");
 const QUICK_RECONNECT: &str = "reconnect_max = \"500ms\"\n";
 
-/// The deadline for asking who leads. It covers all control nodes together.
-const ASKED_FOR: Duration = Duration::from_secs(10);
-/// The deadline for a call of the operator. It is that of the command line, because the library's is too short for a
-/// busy machine.
-const OPERATOR_WAITS: Duration = Duration::from_secs(30);
+/// Timeout for finding the leader, across all control nodes.
+const LEADER_QUERY_TIMEOUT: Duration = Duration::from_secs(10);
+/// Matches the CLI's timeout, because the library's default is too short for a busy machine.
+const OPERATOR_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
@@ -49,7 +47,7 @@ pub enum Role {
 }
 
 impl Role {
-    const fn word(self) -> &'static str {
+    const fn as_str(self) -> &'static str {
         match self {
             Self::Control => "control",
             Self::Edge => "edge",
@@ -62,14 +60,14 @@ struct Node {
     role: Role,
     grpc: SocketAddr,
     health: SocketAddr,
-    /// Other nodes are told this address. It is the relay's, or the same as `grpc` if there is no relay.
-    relay: SocketAddr,
+    /// The address given to other nodes: the proxy's, or `grpc` if there is no proxy.
+    advertised: SocketAddr,
     dashboard: Option<SocketAddr>,
     server: Option<Server>,
     frozen: bool,
-    /// Set if the data directory lies on a small disk that only this node sees.
+    /// Set if the data directory is on a private disk.
     disk: Option<SmallDisk>,
-    /// An edge has these from its first start on, with [`Extra::held_sockets`].
+    /// An edge's listening sockets, bound at its first start if [`Extra::held_sockets`] is set.
     sockets: Option<[OwnedFd; 2]>,
 }
 
@@ -78,42 +76,40 @@ struct Node {
 pub struct Fleet {
     canary: Canary,
     nodes: BTreeMap<String, Node>,
-    /// The relays in front of the nodes, which can cut and slow down connections.
+    /// The proxies in front of the nodes, which inject partitions and latency.
     pub net: Net,
-    /// The networks of the nodes, which can lose packets. They exist only in clusters with [`Extra::apart`].
+    /// The nodes' network namespaces, which inject packet loss. Only used with [`Extra::apart`].
     pub namespaces: Namespaces,
     /// Runs commands as the first operator.
     pub cli: Cli,
     ports: Ports,
     extra: Extra,
-    /// Every server that is started gets these environment variables.
+    /// Environment variables for every server.
     environment: Vec<(String, String)>,
-    /// Undoes writes that were not synced. It is none if the disks are [`Disks::Plain`].
+    /// Simulates power loss. Only set for [`Disks::Forgetful`] and [`Disks::Lying`].
     power: Option<Power>,
-    // Fields are dropped in this order. The directory is last, because all processes must have ended before it is
-    // removed.
+    // Must be the last field, so that all processes exit before the directory is removed.
     dir: TempDir,
 }
 
-/// Settings for a cluster that is to differ from the usual one.
 #[derive(Clone, Debug, Default)]
 pub struct Extra {
     /// Appended to each control node's configuration. Here and in `edge`, `{node}` is its name and `{socket}` its
     /// socket path.
     pub control: String,
-    /// These lines are added to the configuration file of each edge.
+    /// Appended to each edge's configuration.
     pub edge: String,
-    /// Leaves out the relays. Nodes then reach each other directly, and [`Net`] cannot part them.
+    /// Omits the proxies. Nodes connect directly, so [`Net`] cannot partition them.
     pub direct: bool,
     pub disks: Disks,
-    /// Gives each node a network of its own, with [`Namespaces`] in place of relays. The test must [have one
-    /// too](super::in_own_network).
+    /// Runs each node in a network namespace ([`Namespaces`]) instead of behind a proxy. The test must call
+    /// [`in_own_network`](super::in_own_network) first.
     pub apart: bool,
-    /// Holds the sockets of the edges as systemd does, so that callers wait while an edge restarts.
+    /// Keeps the edges' sockets open as systemd does, so that connections queue while an edge restarts.
     pub held_sockets: bool,
     /// Each control node serves the dashboard, with plain HTTP on loopback.
     pub dashboard: bool,
-    /// All dashboards have this `url`. Without it, each has its own address.
+    /// A shared `url` for all dashboards. By default, each uses its own address.
     pub dashboard_url: Option<String>,
     /// This binary creates the cluster and runs its nodes, until [`Fleet::use_current_build`].
     pub release: Option<PathBuf>,
@@ -135,7 +131,7 @@ pub enum Disks {
 
 impl Fleet {
     /// Starts a cluster of `controls` voters and `edges` edges, and waits until all are ready. [`Operator::found`] then
-    /// adds the usual account, store and consumer.
+    /// adds the default account, store and consumer.
     pub async fn start(controls: usize, edges: usize) -> Self {
         Self::start_with(controls, edges, Extra::default()).await
     }
@@ -150,21 +146,23 @@ impl Fleet {
         fleet
     }
 
-    /// Starts new nodes side by side, and waits until they are ready. Voters are added to the membership one after the
-    /// other.
+    /// Starts new nodes concurrently, and waits until they are ready. Voters are promoted one at a time.
     pub async fn add_all(&mut self, voters: &[String], edges: &[String]) {
         for (names, role) in [(voters, Role::Control), (edges, Role::Edge)] {
             for name in names {
-                self.place(name, role).await;
+                self.register_node(name, role).await;
             }
         }
+
         for name in voters.iter().chain(edges) {
             self.launch_with_token(name).await;
         }
+
         for name in voters {
             self.promote(name).await;
         }
-        self.tell_members();
+        self.save_members_to_context();
+
         for name in edges {
             self.until_health(name, "/readyz", 200).await;
             self.canary.read(&self.socket(name)).await;
@@ -172,48 +170,56 @@ impl Fleet {
     }
 
     /// Writes the addresses of all control nodes into the operator's context. `cinnabar cluster status` does the same.
-    fn tell_members(&self) {
+    fn save_members_to_context(&self) {
         let file = self.dir.path().join("cli/contexts.toml");
         let mut contexts = cli_core::Contexts::load(&file).expect("the context");
-        contexts.contexts.values_mut().for_each(|context| context.members = self.endpoints());
+        for context in contexts.contexts.values_mut() {
+            context.members = self.endpoints();
+        }
         contexts.save(&file).expect("the context can be written");
     }
 
-    /// Bootstraps a cluster of one voter, and waits until it is ready. It holds nothing but the [`Canary`]. All servers
-    /// get the variables in `environment`. With `shown`, operator commands and their results are printed.
-    pub async fn bootstrapped(extra: Extra, environment: &[(&str, &str)], shown: bool) -> Self {
-        let dir = TempDir::with_prefix("cinnabar-").expect("a temporary folder");
+    /// Bootstraps a single-voter cluster that holds only the [`Canary`], and waits until it is ready. All servers get
+    /// `environment`. With `echo`, operator commands and their output are printed.
+    pub async fn bootstrapped(extra: Extra, environment: &[(&str, &str)], echo: bool) -> Self {
+        let dir = TempDir::with_prefix("cinnabar-").expect("a temporary directory");
         for name in ["logs", "cli"] {
-            fs::create_dir(dir.path().join(name)).expect("a folder");
+            fs::create_dir(dir.path().join(name)).expect("a directory");
         }
+
         let contexts = dir.path().join("cli/contexts.toml");
-        let cli = Cli::new(&dir.path().join("cli"), &contexts).shown(shown).with_program(extra.release.clone());
-        let power = matches!(extra.disks, Disks::Forgetful | Disks::Lying)
-            .then(|| Power::new(dir.path(), extra.disks == Disks::Lying));
+        let cli = Cli::new(&dir.path().join("cli"), &contexts).with_echo(echo).with_program(extra.release.clone());
+        let power = match extra.disks {
+            Disks::Forgetful | Disks::Lying => Some(Power::new(dir.path(), extra.disks == Disks::Lying)),
+            Disks::Plain | Disks::Delayable => None,
+        };
         let environment = environment.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
         let environment = environment.chain(power.iter().flat_map(Power::environment)).collect();
+
         let nodes = BTreeMap::new();
         let net = Net::default();
         let namespaces = Namespaces::default();
         let ports = Ports::default();
         let mut fleet =
             Self { canary: Canary::random(), nodes, net, namespaces, cli, ports, extra, environment, power, dir };
+
         let first = "control-1";
-        fleet.place(first, Role::Control).await;
+        fleet.register_node(first, Role::Control).await;
         fleet.configure(first, None);
+
         let config = fleet.config_text(first);
         let recovery = fleet.recovery_key().display().to_string();
         let account = ["--account", ACCOUNT];
         let init = ["cluster", "init", "--config", &config, "--context", CONTEXT, "--recovery-key-file", &recovery];
         fleet.cli.ok(&[&account[..], &init[..]].concat()).await;
+
         fleet.start_node(first).await;
         let operator = fleet.operator_config(&[first]);
         fleet.canary.write(operator).await;
         fleet
     }
 
-    /// The marked value of this cluster. It is written when the cluster is bootstrapped, and searched for when it is
-    /// dropped.
+    /// The canary is written at bootstrap, and searched for on drop.
     pub fn canary(&self) -> &Canary {
         &self.canary
     }
@@ -227,7 +233,7 @@ impl Fleet {
         self.dir.path().join("cli/recovery.key")
     }
 
-    /// The directory with everything that the servers have printed.
+    /// The directory with the servers' output.
     pub fn logs(&self) -> PathBuf {
         self.dir.path().join("logs")
     }
@@ -244,9 +250,8 @@ impl Fleet {
         self.config(name).display().to_string()
     }
 
-    /// Chooses the addresses of a new node, and starts its relay. If nodes are [apart](Extra::apart), it gets a network
-    /// of its own instead.
-    async fn place(&mut self, name: &str, role: Role) {
+    /// Assigns a new node's addresses and starts its proxy, or creates its network namespace with [`Extra::apart`].
+    async fn register_node(&mut self, name: &str, role: Role) {
         let mut grpc = self.ports.claim().expect("a free port");
         let mut health = self.ports.claim().expect("a free port");
         if self.extra.apart {
@@ -254,35 +259,40 @@ impl Fleet {
             grpc.set_ip(address);
             health.set_ip(address);
         }
+
         let direct = self.extra.direct || self.extra.apart;
-        let relay = if direct { grpc } else { self.ports.claim().expect("a free port") };
+        let advertised = if direct { grpc } else { self.ports.claim().expect("a free port") };
         if !direct {
-            self.net.relay(name, relay, grpc).await;
+            self.net.start_proxy(name, advertised, grpc).await;
         }
-        let dashboard =
-            (self.extra.dashboard && role == Role::Control).then(|| self.ports.claim().expect("a free port"));
+
+        let has_dashboard = self.extra.dashboard && role == Role::Control;
+        let dashboard = if has_dashboard { Some(self.ports.claim().expect("a free port")) } else { None };
         self.nodes.insert(
             name.to_owned(),
-            Node { role, grpc, health, relay, dashboard, server: None, frozen: false, disk: None, sockets: None },
+            Node { role, grpc, health, advertised, dashboard, server: None, frozen: false, disk: None, sockets: None },
         );
     }
 
-    /// Writes a node's configuration file. A node that is to join needs `token`, the file with its join token.
+    /// Writes a node's configuration file. `token` is the join token file of a joining node.
     fn configure(&self, name: &str, token: Option<&Path>) {
         let node = &self.nodes[name];
         let controls = self.list_controls_except(name);
         let config = self.describe_node(name, token.map(|token| (token, &controls[..])));
+
         let mut text = match node.role {
-            Role::Control => config.render() + &format!("advertise = \"{}\"\n", node.relay),
+            Role::Control => config.render() + &format!("advertise = \"{}\"\n", node.advertised),
             Role::Edge => {
                 config.render_edge(&Place { controls: controls.clone(), ..Place::default() }, Some(READER))
                     + QUICK_RECONNECT
             }
         };
+
         if let Some(listen) = node.dashboard {
             text += &format!("\n[dashboard]\nlisten = \"{listen}\"\n");
             text.extend(self.extra.dashboard_url.iter().map(|url| format!("url = {url:?}\n")));
         }
+
         let extra = match node.role {
             Role::Control => &self.extra.control,
             Role::Edge => &self.extra.edge,
@@ -299,7 +309,7 @@ impl Fleet {
         self.nodes
             .iter()
             .filter(|(other, node)| node.role == Role::Control && *other != name)
-            .map(|(_, node)| node.relay)
+            .map(|(_, node)| node.advertised)
             .collect()
     }
 
@@ -310,23 +320,24 @@ impl Fleet {
     /// Creates a join token for a new node, and returns the file that holds it.
     pub async fn token(&self, name: &str, role: Role) -> PathBuf {
         let file = self.dir.path().join(format!("{name}.token"));
-        if self.cli.is_shown() {
+        if self.cli.echoes() {
             self.cli
-                .ok(&["node", "token", "create", role.word(), "--name", name, "--out", &file.display().to_string()])
+                .ok(&["node", "token", "create", role.as_str(), "--name", name, "--out", &file.display().to_string()])
                 .await;
             return file;
         }
+
         let kind = match role {
             Role::Control => v1::NodeRole::Control,
             Role::Edge => v1::NodeRole::Edge,
         };
         let request = v1::CreateJoinTokenRequest { role: kind.into(), name: name.to_owned(), ..Default::default() };
-        let made = self.operator_without(name).client.create_join_token(request).await.expect("a join token");
-        runtime::write_secret_file(&file, made.token.as_bytes()).expect("a file for the token");
+        let created = self.operator_without(name).client.create_join_token(request).await.expect("a join token");
+        runtime::write_secret_file(&file, created.token.as_bytes()).expect("a file for the token");
         file
     }
 
-    /// Returns the first operator, with a client of all control nodes except `name`, because that one is still joining.
+    /// Returns an operator for all control nodes except `name`, which is still joining.
     fn operator_without(&self, name: &str) -> Operator {
         let others: Vec<_> = self.names(Role::Control).into_iter().filter(|other| other != name).collect();
         self.operator_at(&others.iter().map(String::as_str).collect::<Vec<_>>())
@@ -342,9 +353,9 @@ impl Fleet {
         self.add_all(&[], &[name.to_owned()]).await;
     }
 
-    /// Adds a new edge that holds these key domains, given between commas, and waits until it is ready.
+    /// Adds an edge for the comma-separated key `domains`, and waits until it is ready.
     pub async fn add_edge_for_domains(&mut self, name: &str, domains: &str) {
-        self.place(name, Role::Edge).await;
+        self.register_node(name, Role::Edge).await;
         let token = self.dir.path().join(format!("{name}.token"));
         self.cli
             .ok(&[
@@ -360,6 +371,7 @@ impl Fleet {
                 &token.display().to_string(),
             ])
             .await;
+
         self.configure(name, Some(&token));
         self.start_node(name).await;
     }
@@ -371,10 +383,11 @@ impl Fleet {
         self.launch(name);
     }
 
-    /// Adds a control node that is joining to the membership, and makes it a voter.
+    /// Adds a joining control node to the membership, and promotes it to voter.
     async fn promote(&mut self, name: &str) {
         self.until_health(name, "/livez", 200).await;
-        if self.cli.is_shown() {
+
+        if self.cli.echoes() {
             until(&format!("{name} to be added"), async || {
                 let run = self.cli.quiet(&["cluster", "add", name]).await;
                 if run.code == 0 { Ok(()) } else { Err(run.stderr) }
@@ -383,19 +396,21 @@ impl Fleet {
             self.cli.ok(&["cluster", "promote", name]).await;
         } else {
             let client = self.operator_without(name).client;
-            let said = |error: ClientError| error.error.to_string();
+            let describe = |error: ClientError| error.error.to_string();
             until(&format!("{name} to be added"), async || {
                 client
                     .cluster_add(v1::ClusterAddRequest { node: name.to_owned(), address: String::new() })
                     .await
-                    .map_err(said)
+                    .map_err(describe)
             })
             .await;
+
             until(&format!("{name} to be promoted"), async || {
-                client.cluster_promote(v1::ClusterPromoteRequest { node: name.to_owned() }).await.map_err(said)
+                client.cluster_promote(v1::ClusterPromoteRequest { node: name.to_owned() }).await.map_err(describe)
             })
             .await;
         }
+
         self.until_health(name, "/readyz", 200).await;
     }
 
@@ -405,25 +420,28 @@ impl Fleet {
         self.until_health(name, "/readyz", 200).await;
     }
 
-    /// Starts a node, and returns at once.
+    /// Starts a node without waiting for it.
     pub fn launch(&mut self, name: &str) {
         if self.extra.held_sockets && self.role(name) == Role::Edge && self.nodes[name].sockets.is_none() {
             let tcp = TcpListener::bind(self.address(name)).expect("the edge's port is free");
             let unix = UnixListener::bind(self.socket(name)).expect("the edge's socket can be made");
             self.node(name).sockets = Some([tcp.into(), unix.into()]);
         }
+
         let log = self.logs().join(format!("{name}.log"));
         let file = self.config_text(name);
         let node = &self.nodes[name];
-        let as_caller = (node.relay != node.grpc).then(|| self.net.environment(self.dir(), name));
+        let is_proxied = node.advertised != node.grpc;
+        let proxy_variables = if is_proxied { Some(self.net.environment(self.dir(), name)) } else { None };
         let environment = preload::merge(
             self.environment
                 .iter()
                 .cloned()
-                .chain(as_caller.into_iter().flatten())
+                .chain(proxy_variables.into_iter().flatten())
                 .chain(self.list_sync_variables(name)),
         );
         let environment: Vec<_> = environment.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
+
         let enter_command = node
             .disk
             .as_ref()
@@ -431,56 +449,64 @@ impl Fleet {
             .or_else(|| self.namespaces.enter_command(name))
             .unwrap_or_default();
         let program = self.extra.release.clone().unwrap_or_else(super::binary);
-        let arguments = [node.role.word(), "--config", &file];
+        let arguments = [node.role.as_str(), "--config", &file];
+
         let server = match &node.sockets {
             Some(sockets) => {
                 let sockets = sockets.each_ref().map(|socket| socket.try_clone().expect("a second handle"));
                 Server::start_edge_with_sockets(
                     name,
-                    (&program, Path::new(&file), &environment),
+                    &program,
+                    Path::new(&file),
+                    &environment,
                     sockets,
                     &log,
                     Some(node.health),
                 )
             }
-            None => Server::start_behind(
-                (&enter_command, &program),
+            None => Server::start_with_prefix(
+                &enter_command,
+                &program,
                 name,
-                (&arguments, &environment),
+                &arguments,
+                &environment,
                 &log,
                 Some(node.health),
             ),
         };
+
         let node = self.node(name);
-        (node.server, node.frozen) = (Some(server), false);
+        node.server = Some(server);
+        node.frozen = false;
     }
 
     fn node(&mut self, name: &str) -> &mut Node {
         self.nodes.get_mut(name).expect("the node is known")
     }
 
-    /// Replaces the environment variables. Nodes get the new ones when they start the next time.
+    /// Replaces the environment variables. Takes effect at each node's next start.
     pub fn set_environment(&mut self, environment: &[(&str, &str)]) {
         self.environment = environment.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
     }
 
     /// Upgrades the command line, and each node at its next start.
     pub fn use_current_build(&mut self) {
-        (self.extra.release, self.cli.program) = (None, None);
+        self.extra.release = None;
+        self.cli.program = None;
     }
 
-    /// Returns the process of a node that runs.
+    /// Returns a running node's process.
     pub fn server(&mut self, name: &str) -> &mut Server {
         self.node(name).server.as_mut().expect("the node runs")
     }
 
-    /// Waits until a path of a node's health port answers with this status.
+    /// Waits until `path` on a node's health port returns `status`.
     pub async fn until_health(&mut self, name: &str, path: &str, status: u16) {
         let server = self.server(name);
-        until(&format!("{name} to answer {status} to {path}"), async || {
+        until(&format!("{name} to return {status} for {path}"), async || {
             let response = server.health(path);
-            if let Some(ended) = server.exited() {
-                panic!("{name} ended with {ended}:\n{}", server.log());
+            if let Some(exit) = server.exited() {
+                panic!("{name} exited with {exit}:\n{}", server.log());
             }
             match response {
                 Ok((got, _)) if got == status => Ok(()),
@@ -490,18 +516,17 @@ impl Fleet {
         .await;
     }
 
-    /// Ends a node with `kill -9`, if it runs.
+    /// Sends SIGKILL to a node, if it is running.
     pub fn kill(&mut self, name: &str) {
         if let Some(server) = self.node(name).server.take() {
             server.kill();
         }
     }
 
-    /// Replaces a lost control node. The cluster removes the old one for good. The new one has the same address, but a
-    /// name and keys of its own and an empty disk.
+    /// Permanently removes a lost control node, and adds one with the same address but a new name, new keys and an
+    /// empty disk.
     ///
-    /// The old node is not revoked here. That would replace the authority, but the clients of a test trust only the old
-    /// authority.
+    /// The old node is not revoked, because that would rotate the CA and the test's clients trust only the old one.
     pub async fn replace_voter(&mut self, lost: &str, new: &str) {
         self.kill(lost);
         self.cli.ok(&["cluster", "remove", lost, "--yes"]).await;
@@ -521,6 +546,7 @@ impl Fleet {
         let node = self.nodes.remove(lost).expect("the node is known");
         drop(node.server);
         self.cli.ok(&["node", "revoke", lost, "--yes"]).await;
+
         self.nodes.insert(new.to_owned(), Node { server: None, frozen: false, ..node });
         self.launch_with_token(new).await;
         self.until_health(new, "/readyz", 200).await;
@@ -532,16 +558,16 @@ impl Fleet {
 
     /// Waits until a leader is known, and returns its name.
     pub async fn leader(&self) -> String {
-        until("a leader to be known", async || self.ask_leader().await).await
+        until("a leader to be known", async || self.query_leader().await).await
     }
 
-    /// Returns the leader's name, or none if no leader is known at the moment.
+    /// Returns the leader's name, or `None` if no leader is known at the moment.
     pub async fn try_leader(&self) -> Option<String> {
-        self.ask_leader().await.ok()
+        self.query_leader().await.ok()
     }
 
-    async fn ask_leader(&self) -> Result<String, String> {
-        let client = self.operator().client.timeout(ASKED_FOR);
+    async fn query_leader(&self) -> Result<String, String> {
+        let client = self.operator().client.timeout(LEADER_QUERY_TIMEOUT);
         let status =
             client.cluster_status(v1::ClusterStatusRequest {}).await.map_err(|error| error.error.to_string())?;
         let mut members = status.members.iter().filter_map(|row| row.member.as_ref());
@@ -552,34 +578,38 @@ impl Fleet {
         self.nodes[name].role
     }
 
-    /// Returns true if a node runs, is not frozen, and is not cut off.
+    /// Whether a node is running, and neither frozen nor partitioned.
     pub fn is_well(&self, name: &str) -> bool {
-        self.nodes[name].server.is_some() && !self.nodes[name].frozen && !self.net.is_alone(name)
+        self.nodes[name].server.is_some() && !self.nodes[name].frozen && !self.net.is_isolated(name)
     }
 
-    /// Lists the nodes that are not well, each with the reason, such as `edge-1 (down)`.
+    /// Lists the unhealthy nodes with the reason, such as `edge-1 (down)`.
     pub fn away(&self) -> Vec<String> {
-        let why = |name: &str, node: &Node| match node {
+        let reason = |name: &str, node: &Node| match node {
             Node { server: None, .. } => Some("down"),
             Node { frozen: true, .. } => Some("frozen"),
-            _ if self.net.is_alone(name) => Some("cut off"),
+            _ if self.net.is_isolated(name) => Some("cut off"),
             _ => None,
         };
-        self.nodes.iter().filter_map(|(name, node)| why(name, node).map(|why| format!("{name} ({why})"))).collect()
+
+        self.nodes
+            .iter()
+            .filter_map(|(name, node)| reason(name, node).map(|reason| format!("{name} ({reason})")))
+            .collect()
     }
 
-    /// The addresses of all control nodes, as the other nodes are told.
+    /// The advertised addresses of all control nodes.
     pub fn endpoints(&self) -> Vec<String> {
-        self.nodes.values().filter(|node| node.role == Role::Control).map(|node| node.relay.to_string()).collect()
+        self.nodes.values().filter(|node| node.role == Role::Control).map(|node| node.advertised.to_string()).collect()
     }
 
-    /// Repairs whatever is wrong with a node, and waits until it is ready. This also mends all other cuts in the
-    /// network.
+    /// Thaws or restarts a node as needed, and waits until it is ready. Also heals all partitions.
     pub async fn repair(&mut self, name: &str) {
         self.net.mend();
         if self.nodes[name].frozen {
             self.thaw(name);
         }
+
         match self.node(name).server {
             None => self.start_node(name).await,
             Some(_) => self.until_health(name, "/readyz", 200).await,
@@ -589,7 +619,7 @@ impl Fleet {
     /// The id of the operator's account, which exists once [`start`](Self::start) is done.
     pub const ACCOUNT: &'static str = ACCOUNT;
 
-    /// The address at which the node itself listens. Clients that use it bypass the relay.
+    /// The node's listen address, which bypasses its proxy.
     pub fn address(&self, name: &str) -> SocketAddr {
         self.nodes[name].grpc
     }
@@ -599,7 +629,7 @@ impl Fleet {
         self.nodes[name].dashboard.expect("a control node with a dashboard")
     }
 
-    /// Returns the certificate of the authority, which a client must trust, and the first operator's token.
+    /// Returns the CA certificate and the first operator's token.
     pub fn credentials(&self) -> (String, String) {
         let contexts = cli_core::Contexts::load(&self.dir.path().join("cli/contexts.toml")).expect("the context");
         let context = &contexts.contexts[CONTEXT];
@@ -612,7 +642,7 @@ impl Fleet {
         self.operator_at(&controls.iter().map(String::as_str).collect::<Vec<_>>())
     }
 
-    /// Returns the first operator. Its client tries these control nodes in turn, and bypasses their relays.
+    /// Returns the first operator. Its client tries these control nodes in turn, bypassing their proxies.
     pub fn operator_at(&self, names: &[&str]) -> Operator {
         self.operator_over(names, 1)
     }
@@ -626,11 +656,10 @@ impl Fleet {
         let addresses = names.iter().map(|name| self.nodes[*name].grpc.to_string());
         let (ca_pem, token) = self.credentials();
         let tls = Tls { ca_pem, identity: None, server_name: None };
-        Config::tls(addresses, tls).token(Token::new(token).expect("a token")).timeout(OPERATOR_WAITS)
+        Config::tls(addresses, tls).token(Token::new(token).expect("a token")).timeout(OPERATOR_TIMEOUT)
     }
 
-    /// Returns the usual consumer at an edge's socket. The edge knows it by this process's uid. Its client does not
-    /// retry.
+    /// Returns the default consumer on an edge's socket, authenticated by uid. It does not retry.
     pub fn reader(&self, name: &str) -> Reader {
         self.reader_over(name, 1)
     }
@@ -641,8 +670,8 @@ impl Fleet {
         Reader::new(Client::new(config).expect("a client"), ACCOUNT)
     }
 
-    /// Like [`reader`](Self::reader), but the client repeats a lookup whose connection has ended. It waits longer than
-    /// usual, because a start takes long on a busy machine.
+    /// Like [`reader`](Self::reader), but retries when the connection closes. The timeout is longer, because a restart
+    /// is slow on a busy machine.
     pub fn reconnecting_reader(&self, name: &str) -> Reader {
         let config = Config::unix(self.socket(name))
             .timeout(super::TIMEOUT)
@@ -658,15 +687,13 @@ impl Fleet {
 
 impl Drop for Fleet {
     fn drop(&mut self) {
-        // A test that has failed already has its own reason, and shows what its servers printed. So nothing is searched
-        // then.
+        // Skip the search if the test has already failed and is printing its logs.
         if !std::thread::panicking() {
             let nodes: Vec<_> = self.nodes.values_mut().filter_map(|node| node.server.take()).collect();
             self.canary.ends(nodes, self.dir.path());
-            self.nodes
-                .values()
-                .filter_map(|node| node.disk.as_ref())
-                .for_each(|disk| self.canary.ends([], &disk.dir()));
+            for disk in self.nodes.values().filter_map(|node| node.disk.as_ref()) {
+                self.canary.ends([], &disk.dir());
+            }
         }
     }
 }

@@ -1,18 +1,17 @@
-//! A network between processes that a test can cut. It consists of relays on loopback, one in front of each server.
+//! Injects network partitions and latency, using a loopback TCP proxy in front of each server.
 //!
-//! Servers tell the others the addresses of their relays. Each server calls from its own address of loopback (`net.c`),
-//! and a relay knows it by that address. So a cut parts the two sides that it names and nobody else, in both directions
-//! or in one. It behaves like a broken cable: nothing arrives, and neither side is told. Bytes that are on their way
-//! arrive if the cut is mended before the two sides give up.
+//! Servers advertise their proxy's address. Each server connects from its own loopback address (`net.c`), which
+//! identifies it to the proxies. A partition therefore affects only the two servers it names, in one or both
+//! directions. It is a black hole: nothing arrives, and neither side gets an error. Bytes in flight are delivered if
+//! the partition heals before the peers time out.
 //!
-//! A test can also make the network slow ([`LinkConditions`]). Then everything arrives late, and a lost packet arrives
-//! when it was sent again.
+//! [`LinkConditions`] add latency, and model packet loss as a retransmission delay.
 //!
 //! **Invariants**
-//! 1. Nothing is forwarded from one side to another while that direction is cut, on old and on new connections. If only
-//!    one direction is cut, new connections still fail, because a handshake needs both.
-//! 2. A connection of a process that is not known here, such as a test's own client, is never cut and never slow.
-//! 3. The bytes of one direction arrive in order, whatever the weather.
+//! 1. Nothing is forwarded in a blocked direction, on existing or new connections. New connections also fail during a
+//!    one-way partition, because a handshake needs both directions.
+//! 2. Connections from unregistered processes, such as the test's own clients, are never blocked or delayed.
+//! 3. Bytes in one direction always arrive in order.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -37,87 +36,85 @@ use tokio::{
 use super::preload;
 
 const SOURCE: &str = include_str!("net.c");
-/// The first server calls from this address, and the others from those that follow.
+/// Source address of the first server. The others get consecutive addresses.
 const FIRST_CALLER: Ipv4Addr = Ipv4Addr::new(127, 1, 0, 1);
 
-/// The most bytes that are read at once.
 const CHUNK_BYTES: usize = 64 * 1024;
 
-/// The most reads that are on their way through one connection. Further reads wait, as they do when TCP's window is
-/// full.
-const ON_THE_WAY: usize = 256;
+/// Maximum number of chunks in flight per direction. Further reads wait, as with a full TCP window.
+const IN_FLIGHT_MAX: usize = 256;
 
 /// The names of the sender and the receiver.
-type Way = (String, String);
-/// Nothing arrives on these ways.
-type Cuts = BTreeSet<Way>;
+type Route = (String, String);
+type BlockedRoutes = BTreeSet<Route>;
 
-/// The delays of everything that is sent between servers.
+/// Applies to all traffic between servers.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LinkConditions {
-    /// Everything arrives this much later.
+    /// One-way latency.
     pub delay: Duration,
-    /// One in so many packets is lost. It arrives 200 ms later, and everything that was sent after it waits. With 0, no
-    /// packet is lost.
+    /// Every nth packet is lost: it arrives 200 ms late and holds up later packets. 0 disables loss.
     pub lost_one_in: u32,
 }
 
 impl LinkConditions {
-    fn is_fine(self) -> bool {
+    fn is_ideal(self) -> bool {
         self.delay.is_zero() && self.lost_one_in == 0
     }
 }
 
-/// Linux waits at least this long before TCP sends a lost packet again.
-const SENT_AGAIN: Duration = Duration::from_millis(200);
+/// Linux's minimum TCP retransmission timeout.
+const RETRANSMISSION_DELAY: Duration = Duration::from_millis(200);
 
-/// The relays, with their cuts and delays. When this is dropped, all connections through it end.
+/// The proxies and their injected faults. Dropping it closes all proxied connections.
 #[derive(Default)]
 pub struct Net {
-    cuts: watch::Sender<Cuts>,
+    blocked: watch::Sender<BlockedRoutes>,
     conditions: watch::Sender<LinkConditions>,
-    /// The address from which each server calls, by the server's name.
+    /// Each server's source address, by name.
     callers: Arc<Mutex<BTreeMap<String, IpAddr>>>,
-    /// These servers were parted from all others.
-    alone: Mutex<BTreeSet<String>>,
-    relays: Vec<AbortHandle>,
+    /// Servers that are partitioned from all others.
+    isolated: Mutex<BTreeSet<String>>,
+    proxies: Vec<AbortHandle>,
 }
 
 impl Net {
-    /// Starts a relay. Whoever connects to `from` reaches the server `name` at `to`.
-    pub async fn relay(&mut self, name: &str, from: SocketAddr, to: SocketAddr) {
+    /// Starts a proxy that listens on `from` and forwards to the server `name` at `to`.
+    pub async fn start_proxy(&mut self, name: &str, from: SocketAddr, to: SocketAddr) {
         let listener = TcpListener::bind(from).await.expect("the relay's port is free");
         let name = name.to_owned();
         let callers = self.callers.clone();
-        let cuts = self.cuts.clone();
+        let blocked = self.blocked.clone();
         let conditions = self.conditions.clone();
+
         let task = tokio::spawn(async move {
             let mut links = JoinSet::new();
             while let Ok((caller, peer)) = listener.accept().await {
-                let ends = Ends { caller: find_caller(&callers, peer.ip()), server: name.clone() };
-                let link = Link { cuts: cuts.subscribe(), conditions: conditions.subscribe(), ends: Arc::new(ends) };
-                links.spawn(async move { link.carry(caller, to).await });
+                let peers = Peers { caller: find_caller(&callers, peer.ip()), server: name.clone() };
+                let link =
+                    Link { blocked: blocked.subscribe(), conditions: conditions.subscribe(), peers: Arc::new(peers) };
+                links.spawn(async move { link.forward(caller, to).await });
                 while links.try_join_next().is_some() {}
             }
         });
-        self.relays.push(task.abort_handle());
+        self.proxies.push(task.abort_handle());
     }
 
-    /// Returns the address from which the server `name` must call to be known here.
+    /// Returns the source address that identifies the server `name`, assigning one on first use.
     fn assign_address(&self, name: &str) -> IpAddr {
         let mut callers = self.callers.lock().unwrap_or_else(PoisonError::into_inner);
         let next = Ipv4Addr::from_bits(FIRST_CALLER.to_bits() + u32::try_from(callers.len()).expect("a few servers"));
         *callers.entry(name.to_owned()).or_insert(next.into())
     }
 
-    /// Returns the environment variables that make a process known here as `name`. They load a library, which is built
-    /// in `dir`.
+    /// Returns the environment variables that identify a process as `name`. They preload a library, which is built in
+    /// `dir`.
     pub(super) fn environment(&self, dir: &Path, name: &str) -> [(String, String); 2] {
         let library = preload::library(dir, "net", SOURCE).display().to_string();
         [("LD_PRELOAD".to_owned(), library), ("TEST_CALLER".to_owned(), self.assign_address(name).to_string())]
     }
 
-    /// Parts two servers from each other.
+    /// Blocks both directions between two servers.
     pub fn part(&self, one: &str, other: &str) {
         self.part_one_way(one, other);
         self.part_one_way(other, one);
@@ -125,7 +122,7 @@ impl Net {
 
     /// Stops everything that `from` sends to `to`. The other direction still works.
     pub fn part_one_way(&self, from: &str, to: &str) {
-        self.cuts.send_modify(|cuts| _ = cuts.insert((from.to_owned(), to.to_owned())));
+        self.blocked.send_modify(|blocked| _ = blocked.insert((from.to_owned(), to.to_owned())));
     }
 
     /// Sets the delays between servers from now on.
@@ -133,27 +130,32 @@ impl Net {
         self.conditions.send_replace(conditions);
     }
 
-    /// Parts a server from all others that are known here.
+    /// Partitions a server from all other registered servers.
     pub fn part_from_all(&self, name: &str) {
         let others: Vec<String> = self.callers.lock().unwrap_or_else(PoisonError::into_inner).keys().cloned().collect();
-        others.iter().filter(|other| *other != name).for_each(|other| self.part(name, other));
-        self.alone.lock().unwrap_or_else(PoisonError::into_inner).insert(name.to_owned());
+        for other in others.iter().filter(|other| *other != name) {
+            self.part(name, other);
+        }
+        self.isolated.lock().unwrap_or_else(PoisonError::into_inner).insert(name.to_owned());
     }
 
-    /// Returns true if a server is parted from all others.
-    pub fn is_alone(&self, name: &str) -> bool {
-        self.alone.lock().unwrap_or_else(PoisonError::into_inner).contains(name)
+    /// Whether a server is partitioned from all others.
+    pub fn is_isolated(&self, name: &str) -> bool {
+        self.isolated.lock().unwrap_or_else(PoisonError::into_inner).contains(name)
     }
 
+    /// Removes all partitions.
     pub fn mend(&self) {
-        self.alone.lock().unwrap_or_else(PoisonError::into_inner).clear();
-        self.cuts.send_modify(Cuts::clear);
+        self.isolated.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        self.blocked.send_modify(BlockedRoutes::clear);
     }
 }
 
 impl Drop for Net {
     fn drop(&mut self) {
-        self.relays.iter().for_each(AbortHandle::abort);
+        for proxy in &self.proxies {
+            proxy.abort();
+        }
     }
 }
 
@@ -167,15 +169,15 @@ fn find_caller(callers: &Mutex<BTreeMap<String, IpAddr>>, address: IpAddr) -> Op
 }
 
 /// The two sides of a connection.
-struct Ends {
-    /// This is none if the caller is not known here.
+struct Peers {
+    /// `None` for an unregistered process.
     caller: Option<String>,
     server: String,
 }
 
-impl Ends {
-    /// Returns the names of sender and receiver, or none if the caller has no name.
-    fn way(&self, direction: Direction) -> Option<Way> {
+impl Peers {
+    /// Returns `None` if the caller is unregistered.
+    fn route(&self, direction: Direction) -> Option<Route> {
         let caller = self.caller.clone()?;
         Some(match direction {
             Direction::ToServer => (caller, self.server.clone()),
@@ -190,26 +192,36 @@ enum Direction {
     ToCaller,
 }
 
-/// Everything that delays or stops the bytes of one connection.
-#[derive(Clone)]
-struct Link {
-    cuts: watch::Receiver<Cuts>,
-    conditions: watch::Receiver<LinkConditions>,
-    ends: Arc<Ends>,
+/// Bytes in flight, and the monotonic time at which to deliver them.
+struct Chunk {
+    due: Duration,
+    bytes: Vec<u8>,
 }
 
-/// The [`Net`] was dropped, so cuts cannot be mended any more.
-struct Gone;
+/// One proxied connection and the faults that apply to it.
+#[derive(Clone)]
+struct Link {
+    blocked: watch::Receiver<BlockedRoutes>,
+    conditions: watch::Receiver<LinkConditions>,
+    peers: Arc<Peers>,
+}
+
+/// The [`Net`] was dropped, so the partition will never heal.
+struct NetDropped;
 
 impl Link {
-    /// Carries one connection until one side closes it. The other side learns of that only while it is not parted from
-    /// the first.
-    async fn carry(mut self, caller: TcpStream, to: SocketAddr) {
-        if self.whole(Direction::ToServer).await.is_err() || self.whole(Direction::ToCaller).await.is_err() {
+    /// Forwards a connection until one side closes it. A partition also hides the close from the other side.
+    async fn forward(mut self, caller: TcpStream, to: SocketAddr) {
+        if self.wait_until_open(Direction::ToServer).await.is_err()
+            || self.wait_until_open(Direction::ToCaller).await.is_err()
+        {
             return;
         }
+
         let Ok(server) = TcpStream::connect(to).await else { return };
-        let _ = (caller.set_nodelay(true), server.set_nodelay(true));
+        let _ = caller.set_nodelay(true);
+        let _ = server.set_nodelay(true);
+
         let (from_caller, to_caller) = caller.into_split();
         let (from_server, to_server) = server.into_split();
         tokio::select! {
@@ -219,55 +231,60 @@ impl Link {
     }
 
     async fn pump(self, from: OwnedReadHalf, to: OwnedWriteHalf, direction: Direction) {
-        let (sender, receiver) = mpsc::channel(ON_THE_WAY);
-        // When one side stops sending, the channel is closed. The bytes that are still in it arrive, and then the other
-        // half ends too.
-        tokio::join!(self.clone().send(from, direction, sender), self.arrive(to, direction, receiver));
+        let (sender, receiver) = mpsc::channel(IN_FLIGHT_MAX);
+        // EOF closes the channel. `deliver_chunks` then drains it and returns too.
+        tokio::join!(self.clone().read_chunks(from, direction, sender), self.deliver_chunks(to, direction, receiver));
     }
 
-    /// Reads what one side sends, and notes for each read when it must arrive at the other side.
-    async fn send(self, mut from: OwnedReadHalf, direction: Direction, on_the_way: mpsc::Sender<(Duration, Vec<u8>)>) {
+    /// Reads from one side, and queues each chunk with its delivery time.
+    async fn read_chunks(self, mut from: OwnedReadHalf, direction: Direction, in_flight: mpsc::Sender<Chunk>) {
         let clock = RealClock::new();
         let mut bytes = vec![0; CHUNK_BYTES];
         for count in 1_u32.. {
             let Ok(read @ 1..) = from.read(&mut bytes).await else { return };
+
             let conditions = *self.conditions.borrow();
             let mut due = clock.monotonic();
-            if !conditions.is_fine() && self.ends.way(direction).is_some() {
+            if !conditions.is_ideal() && self.peers.route(direction).is_some() {
                 due += conditions.delay;
-                due += if count.checked_rem(conditions.lost_one_in) == Some(0) { SENT_AGAIN } else { Duration::ZERO };
+                if count.checked_rem(conditions.lost_one_in) == Some(0) {
+                    due += RETRANSMISSION_DELAY;
+                }
             }
-            if on_the_way.send((due, bytes[..read].to_vec())).await.is_err() {
+
+            if in_flight.send(Chunk { due, bytes: bytes[..read].to_vec() }).await.is_err() {
                 return;
             }
         }
     }
 
-    async fn arrive(
+    async fn deliver_chunks(
         mut self,
         mut to: OwnedWriteHalf,
         direction: Direction,
-        mut on_the_way: mpsc::Receiver<(Duration, Vec<u8>)>,
+        mut in_flight: mpsc::Receiver<Chunk>,
     ) {
         let clock = RealClock::new();
-        while let Some((due, bytes)) = on_the_way.recv().await {
+        while let Some(Chunk { due, bytes }) = in_flight.recv().await {
             let left = due.saturating_sub(clock.monotonic());
             if !left.is_zero() {
                 clock.sleep(left).await;
             }
-            if self.whole(direction).await.is_err() || to.write_all(&bytes).await.is_err() {
+            if self.wait_until_open(direction).await.is_err() || to.write_all(&bytes).await.is_err() {
                 return;
             }
         }
-        // The end of the connection is held back by a cut, like all bytes before it.
-        let _ = self.whole(direction).await;
+
+        // A partition delays the close, just like the data before it.
+        let _ = self.wait_until_open(direction).await;
     }
 
-    /// Waits until nothing parts the sender from the receiver.
-    async fn whole(&mut self, direction: Direction) -> Result<(), Gone> {
-        let ends = &self.ends;
-        let whole = |cuts: &Cuts| cuts.is_empty() || ends.way(direction).is_none_or(|way| !cuts.contains(&way));
-        self.cuts.wait_for(whole).await.map(drop).map_err(|_| Gone)
+    async fn wait_until_open(&mut self, direction: Direction) -> Result<(), NetDropped> {
+        let peers = &self.peers;
+        let is_open = |blocked: &BlockedRoutes| {
+            blocked.is_empty() || peers.route(direction).is_none_or(|route| !blocked.contains(&route))
+        };
+        self.blocked.wait_for(is_open).await.map(drop).map_err(|_| NetDropped)
     }
 }
 
@@ -280,10 +297,10 @@ mod tests {
     use super::*;
     use crate::process::Ports;
 
-    async fn connect_as(net: &Net, name: &str, relay: SocketAddr) -> TcpStream {
+    async fn connect_as(net: &Net, name: &str, proxy: SocketAddr) -> TcpStream {
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind(SocketAddr::new(net.assign_address(name), 0)).unwrap();
-        socket.connect(relay).await.unwrap()
+        socket.connect(proxy).await.unwrap()
     }
 
     async fn echo(at: SocketAddr) {
@@ -299,14 +316,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn cut_between_two_sides_holds_bytes_back_until_it_is_mended_and_knows_who_calls() {
+    async fn partition_blocks_only_named_peers_until_healed() {
         let mut ports = Ports::default();
-        let relay = ports.claim().expect("a free port");
+        let proxy = ports.claim().expect("a free port");
         let server = ports.claim().expect("a free port");
         let mut net = Net::default();
         echo(server).await;
-        net.relay("server", relay, server).await;
-        let mut stream = connect_as(&net, "client", relay).await;
+        net.start_proxy("server", proxy, server).await;
+
+        let mut stream = connect_as(&net, "client", proxy).await;
         let mut byte = [1];
         stream.write_all(&byte).await.unwrap();
         stream.read_exact(&mut byte).await.unwrap();
@@ -317,49 +335,53 @@ mod tests {
 
         net.part("client", "server");
         stream.write_all(&[2]).await.unwrap();
-        // A test cannot prove that the byte never arrives. It can see that there is nothing to read, though the write
-        // was accepted.
+        // We cannot prove that the byte never arrives, only that the write succeeded and nothing is readable yet.
         tokio::task::yield_now().await;
         assert_eq!(stream.try_read(&mut byte).unwrap_err().kind(), io::ErrorKind::WouldBlock);
+
         net.mend();
         stream.read_exact(&mut byte).await.unwrap();
         assert_eq!(byte, [2]);
     }
 
     #[tokio::test]
-    async fn cut_of_one_direction_lets_the_other_through() {
+    async fn one_way_partition_holds_replies_until_healed() {
         let mut ports = Ports::default();
-        let relay = ports.claim().expect("a free port");
+        let proxy = ports.claim().expect("a free port");
         let server = ports.claim().expect("a free port");
         let mut net = Net::default();
         echo(server).await;
-        net.relay("server", relay, server).await;
-        let mut stream = connect_as(&net, "client", relay).await;
+        net.start_proxy("server", proxy, server).await;
+
+        let mut stream = connect_as(&net, "client", proxy).await;
         let mut byte = [1];
         stream.write_all(&byte).await.unwrap();
         stream.read_exact(&mut byte).await.unwrap();
 
-        // The second byte reaches the server, but its echo is held back until the cut is mended.
+        // The second byte reaches the server, but its echo is held until the partition heals.
         net.part_one_way("server", "client");
         stream.write_all(&[2]).await.unwrap();
         tokio::task::yield_now().await;
         assert_eq!(stream.try_read(&mut byte).unwrap_err().kind(), io::ErrorKind::WouldBlock);
+
         net.mend();
         stream.read_exact(&mut byte).await.unwrap();
         assert_eq!(byte, [2]);
     }
 
     #[tokio::test]
-    async fn cable_that_is_long_brings_everything_late_and_in_order() {
+    async fn slow_link_delays_bytes_and_preserves_order() {
         let mut ports = Ports::default();
-        let relay = ports.claim().expect("a free port");
+        let proxy = ports.claim().expect("a free port");
         let server = ports.claim().expect("a free port");
         let mut net = Net::default();
         echo(server).await;
-        net.relay("server", relay, server).await;
+        net.start_proxy("server", proxy, server).await;
+
         let delay = Duration::from_millis(20);
         net.set_conditions(LinkConditions { delay, lost_one_in: 3 });
-        let mut stream = connect_as(&net, "client", relay).await;
+        let mut stream = connect_as(&net, "client", proxy).await;
+
         let clock = RealClock::new();
         let mut byte = [0];
         for number in 0..5 {

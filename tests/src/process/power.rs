@@ -1,15 +1,12 @@
-//! Disks that lose everything that was not synced when a test cuts the power.
+//! Simulates power loss, which discards everything that was not synced.
 //!
-//! `kill -9` cannot show this, because the page cache outlives the process, with all that was written. So a small
-//! library (`power.c`) is loaded into each process. It notes how to undo each change, and what was synced. When all
-//! processes are dead, [`Power::cut`] reads the notes backwards, and undoes everything that is not durable: bytes,
-//! lengths, and names of files and directories.
+//! `kill -9` is not enough, because the page cache outlives the process. Instead, a preloaded library (`power.c`)
+//! writes an undo log of every change and sync. Once all processes are dead, [`Power::cut`] replays the log backwards
+//! and reverts whatever is not durable: file contents, lengths and directory entries.
 //!
 //! **Invariants**
-//! 1. A cut keeps what a sync covered, and nothing else. A real disk may keep more, in any order. The simulation covers
-//!    that.
-//! 2. A sync of a file makes its content durable, and a sync of a directory makes the names in it durable. Neither
-//!    replaces the other.
+//! 1. Exactly the synced changes survive. A real disk may keep more, in any order; the simulation covers that case.
+//! 2. Syncing a file persists its contents, and syncing a directory persists its entries. Neither implies the other.
 
 use std::{
     collections::BTreeMap,
@@ -21,31 +18,31 @@ use std::{
 use super::preload;
 
 const SOURCE: &str = include_str!("power.c");
-/// A note begins with five numbers of eight bytes each.
-const HEAD_BYTES: usize = 40;
+/// A record's header is five 8-byte integers.
+const HEADER_BYTES: usize = 40;
 
 /// The disks of all processes that run with this [`environment`](Self::environment).
 #[derive(Debug)]
 pub struct Power {
     library: PathBuf,
-    below: PathBuf,
-    notes: PathBuf,
-    lies: bool,
+    root: PathBuf,
+    log_dir: PathBuf,
+    ignore_syncs: bool,
 }
 
-/// The numbers of changes that a power cut has undone.
+/// How many changes a power cut has reverted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Lost {
     /// Changes to the bytes and lengths of files.
     pub writes: usize,
-    /// Changes to names in directories.
+    /// Changes to directory entries.
     pub names: usize,
 }
 
-/// One change or one sync, as `power.c` has noted it. The numbers are explained there.
-struct Note {
-    /// The number of the process that wrote this note, and the note's offset in its file.
-    place: (usize, u64),
+/// One change or sync in the undo log. `power.c` documents the fields.
+struct UndoRecord {
+    /// Sort key: the writing process's sequence number, and the record's offset in that process's log.
+    position: (usize, u64),
     kind: u8,
     inode: u64,
     at: u64,
@@ -54,102 +51,117 @@ struct Note {
 }
 
 impl Power {
-    /// Prepares the disks below a directory, which needs a C compiler. With `lies`, they only pretend to sync.
-    pub fn new(below: &Path, lies: bool) -> Self {
-        let notes = below.join("power");
-        fs::create_dir(&notes).expect("a folder for the notes");
-        Self { library: preload::library(below, "power", SOURCE), below: below.to_owned(), notes, lies }
+    /// Tracks the files under `root`. With `ignore_syncs`, syncs have no effect. Requires a C compiler.
+    pub fn new(root: &Path, ignore_syncs: bool) -> Self {
+        let log_dir = root.join("power");
+        fs::create_dir(&log_dir).expect("a directory for the undo log");
+        Self { library: preload::library(root, "power", SOURCE), root: root.to_owned(), log_dir, ignore_syncs }
     }
 
-    /// The environment variables that a process needs to be on these disks.
+    /// The environment variables that enable the undo log in a process.
     pub fn environment(&self) -> Vec<(String, String)> {
         let text = |path: &Path| path.display().to_string();
-        let named =
-            [("LD_PRELOAD", &self.library), ("TEST_POWER_BELOW", &self.below), ("TEST_POWER_NOTES", &self.notes)];
-        let lies = self.lies.then(|| ("TEST_POWER_LIES".to_owned(), "1".to_owned()));
-        named.into_iter().map(|(name, path)| (name.to_owned(), text(path))).chain(lies).collect()
+        let paths =
+            [("LD_PRELOAD", &self.library), ("TEST_POWER_BELOW", &self.root), ("TEST_POWER_NOTES", &self.log_dir)];
+
+        let mut variables: Vec<_> = paths.into_iter().map(|(name, path)| (name.to_owned(), text(path))).collect();
+        if self.ignore_syncs {
+            variables.push(("TEST_POWER_LIES".to_owned(), "1".to_owned()));
+        }
+        variables
     }
 
-    /// Undoes all changes since the last cut that were not synced. None of the processes may run.
+    /// Reverts all unsynced changes since the last cut. All processes must have exited.
     pub fn cut(&self) -> Lost {
         let mut lost = Lost::default();
+        // For each inode, the log position up to which it was synced.
         let mut durable = BTreeMap::new();
-        for note in self.read().iter().rev() {
-            let covered = durable.entry(note.inode).or_insert((0, 0));
-            match note.kind {
-                b'S' => *covered = (note.place.0, note.at).max(*covered),
-                _ if note.place < *covered => {}
+
+        for record in self.read().iter().rev() {
+            let covered = durable.entry(record.inode).or_insert((0, 0));
+            match record.kind {
+                b'S' => *covered = (record.position.0, record.at).max(*covered),
+                _ if record.position < *covered => {}
                 b'W' => {
-                    self.restore_content(note);
+                    self.restore_content(record);
                     lost.writes += 1;
                 }
                 b'N' => {
-                    self.restore_name(note);
+                    self.restore_name(record);
                     lost.names += 1;
                 }
-                kind => panic!("no note is of the kind {kind}"),
+                kind => panic!("unknown record kind {kind}"),
             }
         }
-        fs::remove_dir_all(&self.notes).and_then(|()| fs::create_dir(&self.notes)).expect("the notes can be removed");
+
+        fs::remove_dir_all(&self.log_dir)
+            .and_then(|()| fs::create_dir(&self.log_dir))
+            .expect("the undo log can be removed");
         lost
     }
 
-    /// Reads all notes in order. The last note of a killed process may be incomplete. It is left out, because a note is
-    /// written before its change, so that change was never made.
-    fn read(&self) -> Vec<Note> {
-        let mut notes = Vec::new();
+    /// Reads the undo log in order. A killed process may leave a partial last record. That record is skipped: logging
+    /// precedes the change, so the change never happened.
+    fn read(&self) -> Vec<UndoRecord> {
+        let mut records = Vec::new();
         for process in 0.. {
-            let Ok(bytes) = fs::read(self.notes.join(format!("{process:06}"))) else { break };
+            let Ok(bytes) = fs::read(self.log_dir.join(format!("{process:06}"))) else { break };
             let mut at = 0;
-            while let Some(head) = bytes.get(at..at + HEAD_BYTES) {
+            while let Some(header) = bytes.get(at..at + HEADER_BYTES) {
                 let mut numbers =
-                    head.chunks(8).map(|number| u64::from_ne_bytes(number.try_into().expect("eight bytes")));
+                    header.chunks(8).map(|number| u64::from_ne_bytes(number.try_into().expect("eight bytes")));
                 let [kind, inode, offset, size, length] = [(); 5].map(|()| numbers.next().expect("five numbers"));
                 let length = usize::try_from(length).expect("a length");
-                let Some(content) = bytes.get(at + HEAD_BYTES..at + HEAD_BYTES + length) else { break };
+                let Some(content) = bytes.get(at + HEADER_BYTES..at + HEADER_BYTES + length) else { break };
+
                 let kind = u8::try_from(kind).expect("a letter");
-                notes.push(Note {
-                    place: (process, at as u64),
+                records.push(UndoRecord {
+                    position: (process, at as u64),
                     kind,
                     inode,
                     at: offset,
                     size,
                     bytes: content.to_vec(),
                 });
-                at += HEAD_BYTES + length;
+                at += HEADER_BYTES + length;
             }
         }
-        notes
+        records
     }
 
-    fn kept(&self, inode: u64) -> PathBuf {
-        self.notes.join(format!("kept.{inode}"))
+    fn saved_path(&self, inode: u64) -> PathBuf {
+        self.log_dir.join(format!("kept.{inode}"))
     }
 
-    fn restore_content(&self, note: &Note) {
-        let file =
-            OpenOptions::new().write(true).open(self.kept(note.inode)).expect("what was written has a second name");
-        file.write_all_at(&note.bytes, note.at)
-            .and_then(|()| file.set_len(note.size))
+    fn restore_content(&self, record: &UndoRecord) {
+        let file = OpenOptions::new()
+            .write(true)
+            .open(self.saved_path(record.inode))
+            .expect("what was written has a second name");
+        file.write_all_at(&record.bytes, record.at)
+            .and_then(|()| file.set_len(record.size))
             .expect("old bytes can be written");
     }
 
-    fn restore_name(&self, note: &Note) {
+    fn restore_name(&self, record: &UndoRecord) {
         // If a test has removed the whole disk, this directory is gone too.
-        let Some(dir) = dir_of(&self.below, note.inode) else { return };
-        let path = dir.join(std::str::from_utf8(&note.bytes).expect("names are text"));
-        let now = fs::symlink_metadata(&path).ok();
-        if now.as_ref().map_or(0, MetadataExt::ino) == note.at {
+        let Some(dir) = find_dir(&self.root, record.inode) else { return };
+        let path = dir.join(std::str::from_utf8(&record.bytes).expect("names are text"));
+        let current = fs::symlink_metadata(&path).ok();
+        if current.as_ref().map_or(0, MetadataExt::ino) == record.at {
             return;
         }
-        if let Some(now) = now {
-            let aside = self.kept(now.ino());
-            let taken = if aside.exists() { fs::remove_file(&path) } else { fs::rename(&path, &aside) };
-            taken.expect("a name can be taken away");
+
+        // Remove the current entry, then restore the previous one.
+        if let Some(current) = current {
+            let aside = self.saved_path(current.ino());
+            let removed = if aside.exists() { fs::remove_file(&path) } else { fs::rename(&path, &aside) };
+            removed.expect("a name can be taken away");
         }
-        let before = self.kept(note.at);
+
+        let before = self.saved_path(record.at);
         if before.is_dir() {
-            fs::rename(&before, &path).expect("a folder can be put back");
+            fs::rename(&before, &path).expect("a directory can be put back");
         } else if before.exists() {
             fs::hard_link(&before, &path).expect("a file can be put back");
         }
@@ -157,12 +169,13 @@ impl Power {
 }
 
 /// Finds the directory with this inode, at or below `within`.
-fn dir_of(within: &Path, inode: u64) -> Option<PathBuf> {
+fn find_dir(within: &Path, inode: u64) -> Option<PathBuf> {
     if fs::metadata(within).ok()?.ino() == inode {
         return Some(within.to_owned());
     }
+
     let entries = fs::read_dir(within).ok()?.flatten();
     entries
         .filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()))
-        .find_map(|entry| dir_of(&entry.path(), inode))
+        .find_map(|entry| find_dir(&entry.path(), inode))
 }

@@ -1,4 +1,4 @@
-//! Small libraries that a test loads into a process before the C library. The product knows nothing of them.
+//! `LD_PRELOAD` libraries, which inject faults without any support from the product.
 
 use std::{
     collections::BTreeMap,
@@ -11,6 +11,7 @@ use std::{
 pub(super) fn library(dir: &Path, name: &str, source: &str) -> PathBuf {
     let file = dir.join(format!("{name}.c"));
     let library = dir.join(format!("{name}.so"));
+
     if !library.exists() {
         fs::write(&file, source).expect("the source can be written");
         let built = Command::new("cc")
@@ -28,7 +29,9 @@ pub(super) fn library(dir: &Path, name: &str, source: &str) -> PathBuf {
 pub(super) fn merge(variables: impl Iterator<Item = (String, String)>) -> BTreeMap<String, String> {
     let mut merged = BTreeMap::new();
     for (name, mut value) in variables {
-        if let Some(earlier) = merged.get(&name).filter(|_| name == "LD_PRELOAD") {
+        if name == "LD_PRELOAD"
+            && let Some(earlier) = merged.get(&name)
+        {
             value = format!("{earlier}:{value}");
         }
         merged.insert(name, value);

@@ -1,4 +1,4 @@
-//! gRPC by hand: any bytes to any path, for requests that no well-behaved client sends.
+//! A raw gRPC client that sends arbitrary bytes to any path, for testing malformed requests.
 
 use std::{net::SocketAddr, sync::Arc};
 
@@ -22,21 +22,22 @@ use tonic::{
 
 use crate::canary::hear;
 
-/// The end of a response.
+/// The final status of a call.
 #[derive(Debug)]
 pub struct RawResponse {
-    /// The number of the gRPC status, or -1 if there is none.
+    /// The gRPC status code, or -1 if there is none.
     pub code: i32,
-    /// The error that travels with the status.
+    /// The error details attached to the status.
     pub error: wire::PublicError,
 }
 
-/// Prepares a connection to the TLS port of a control node or an edge. It trusts this CA, and shows this certificate.
+/// Creates a lazy TLS channel to a control node or an edge. It trusts `ca_pem` and presents `certificate`.
 pub fn connect(address: SocketAddr, ca_pem: &str, certificate: Option<&TlsFiles>) -> Channel {
     let mut roots = RootCertStore::empty();
     for certificate in CertificateDer::pem_slice_iter(ca_pem.as_bytes()) {
         roots.add(certificate.expect("a certificate")).expect("a CA");
     }
+
     let builder = ClientConfig::builder_with_provider(aws_lc_rs::default_provider().into());
     let builder = builder.with_protocol_versions(&[&rustls::version::TLS13]).expect("TLS 1.3");
     let builder = builder.with_root_certificates(roots);
@@ -49,6 +50,7 @@ pub fn connect(address: SocketAddr, ca_pem: &str, certificate: Option<&TlsFiles>
         }
     };
     config.alpn_protocols = vec![b"h2".to_vec()];
+
     let tls = TlsConnector::from(Arc::new(config));
     let connector = tower::service_fn(move |_: Uri| {
         let tls = tls.clone();
@@ -64,11 +66,11 @@ pub fn connect_unix(path: &std::path::Path) -> Channel {
     tonic::transport::Endpoint::from_shared(format!("unix://{}", path.display())).unwrap().connect_lazy()
 }
 
-/// Sends `body` as it is. The caller also writes the five bytes that gRPC has before each message.
+/// Sends `body` verbatim, so it must include gRPC's five-byte message prefix.
 ///
-/// The test fails if the connection breaks, because a server must answer even what it does not understand.
+/// Panics if the connection breaks, because a server must respond even to a malformed request.
 pub async fn call(channel: &mut Channel, path: &str, token: Option<&str>, body: Vec<u8>) -> RawResponse {
-    try_call(channel, path, token, body).await.expect("an answer")
+    try_call(channel, path, token, body).await.expect("a response")
 }
 
 /// Like [`call`], but the server may also close the connection.
@@ -81,8 +83,9 @@ pub async fn try_call(
     let (head, body) = send(channel, path, token, body).await?.into_parts();
     let trailers = match body.collect().await {
         Ok(body) => body.trailers().cloned().unwrap_or_default(),
-        Err(error) => return Err(format!("the answer broke: {error}")),
+        Err(error) => return Err(format!("reading the response failed: {error}")),
     };
+
     let headers = if head.headers.contains_key("grpc-status") { head.headers } else { trailers };
     let code = headers.get("grpc-status").and_then(|code| code.to_str().ok()?.parse().ok()).unwrap_or(-1);
     let status = tonic::Status::from_header_map(&headers).unwrap_or_else(|| tonic::Status::unknown("no status"));
@@ -90,12 +93,12 @@ pub async fn try_call(
     Ok(RawResponse { code, error: wire::PublicError::from_status(&status) })
 }
 
-/// Sends a request, and returns when the head of the response is there. The caller may read the body, or leave it.
+/// Sends a request and waits for the response headers. Reading the body is up to the caller.
 pub async fn begin(channel: &mut Channel, path: &str, body: Vec<u8>) -> Result<Response<Body>, String> {
     send(channel, path, None, body).await
 }
 
-/// Sends the first bytes of a request that never ends, and returns when the head of the response is there.
+/// Sends the first bytes of a request that never completes, and waits for the response headers.
 pub async fn begin_only(
     channel: &mut Channel,
     path: &str,
@@ -107,7 +110,7 @@ pub async fn begin_only(
         .await
 }
 
-/// Begins a call that claims to be plain text, and never sends its body.
+/// Starts a call with the content type `text/plain`, and never sends its body.
 pub async fn begin_as_text(channel: &mut Channel, path: &str) -> Result<Response<Body>, String> {
     let never = stream::pending::<Result<hyper::body::Frame<bytes::Bytes>, std::io::Error>>();
     send_body(channel, path, None, "text/plain", Body::new(StreamBody::new(never))).await
@@ -121,28 +124,29 @@ async fn send_body(
     channel: &mut Channel,
     path: &str,
     token: Option<&str>,
-    kind: &str,
+    content_type: &str,
     body: Body,
 ) -> Result<Response<Body>, String> {
     let mut request =
-        Request::post(format!("http://server{path}")).header("content-type", kind).header("te", "trailers");
+        Request::post(format!("http://server{path}")).header("content-type", content_type).header("te", "trailers");
     if let Some(token) = token {
         request = request.header("authorization", format!("Bearer {token}"));
     }
     let request = request.body(body).expect("a request");
+
     futures::future::poll_fn(|context| GrpcService::<Body>::poll_ready(channel, context))
         .await
         .map_err(|error| types::with_causes(&error))?;
     GrpcService::<Body>::call(channel, request).await.map_err(|error| types::with_causes(&error))
 }
 
-/// Puts a message into a frame of gRPC.
+/// Wraps a message in a gRPC frame.
 pub fn framed(message: &[u8]) -> Vec<u8> {
     let length = u32::try_from(message.len()).expect("a small message");
     [&[0][..], &length.to_be_bytes(), message].concat()
 }
 
-/// Encodes a field of bytes or text as protobuf does. The content may be invalid.
+/// Encodes a length-delimited protobuf field. The content may be invalid.
 ///
 /// # Panics
 /// If the number is above 15, because its tag then needs more than one byte.

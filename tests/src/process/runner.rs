@@ -11,19 +11,19 @@ use tokio::net::TcpStream;
 
 use super::{Fleet, Ports, Server, until};
 
-/// Runs the workers of an edge. When this is dropped, the process is killed, and with it every `workerd`.
+/// Runs an edge's workers. Dropping it kills the process and every `workerd`.
 pub struct Runner {
     server: Server,
-    /// The workers answer at this address.
+    /// The address on which the workers serve requests.
     pub http: SocketAddr,
     // Keeps the ports claimed, so that no other test gets them.
     _ports: Ports,
 }
 
 impl Runner {
-    /// Starts the process, and waits until all deployed workers run. Its configuration has the lines in `more` in the
-    /// table `[workerd]`.
-    pub async fn start(fleet: &Fleet, edge: &str, workerd: &Path, more: &str) -> Self {
+    /// Starts the runner, and waits until all deployed workers are running. `settings` is appended to the `[workerd]`
+    /// table.
+    pub async fn start(fleet: &Fleet, edge: &str, workerd: &Path, settings: &str) -> Self {
         let name = format!("workers-{edge}");
         Self::start_at(
             &fleet.socket(edge),
@@ -31,43 +31,45 @@ impl Runner {
             &fleet.logs().join(format!("{name}.log")),
             &name,
             workerd,
-            more,
+            settings,
         )
         .await
     }
 
-    /// Like [`start`](Self::start), beside whatever answers at `socket`. Its files lie in `dir`.
-    pub async fn start_at(socket: &Path, dir: &Path, log: &Path, name: &str, workerd: &Path, more: &str) -> Self {
+    /// Like [`start`](Self::start), for any server listening on `socket`. The runner's files go in `dir`.
+    pub async fn start_at(socket: &Path, dir: &Path, log: &Path, name: &str, workerd: &Path, settings: &str) -> Self {
         let mut ports = Ports::default();
         let http = ports.claim().expect("a free port");
         let health = ports.claim().expect("a free port");
+
         let file = dir.join(format!("{name}.toml"));
         let text = format!(
             "[edge]\nsocket = {:?}\n[listen]\nhttp = \"{http}\"\nhealth = \"{health}\"\n[workerd]\nprogram = \
-             {:?}\n{more}",
+             {:?}\n{settings}",
             socket.display().to_string(),
             workerd.display().to_string()
         );
         fs::write(&file, text).expect("the configuration can be written");
+
         // The process keeps its sockets in the test's directory, so that nothing is left behind when it is killed.
         let file = file.display().to_string();
-        let place = dir.display().to_string();
-        let environment = [("RUNTIME_DIRECTORY", place.as_str())];
+        let runtime_dir = dir.display().to_string();
+        let environment = [("RUNTIME_DIRECTORY", runtime_dir.as_str())];
         let mut server = Server::start(name, &["worker", "run", "--config", &file], &environment, log, Some(health));
-        server.becomes_ready().await;
+        server.until_ready().await;
         Self { server, http, _ports: ports }
     }
 
-    /// Ends each `workerd` with `kill -9`.
+    /// Sends SIGKILL to each `workerd`.
     pub fn kill_workerds(&self) {
         for child in self.list_workerds() {
-            // One that was replaced may have ended meanwhile.
+            // A replaced process may have exited already.
             let _ = kill_process(child, Signal::KILL);
         }
     }
 
     pub fn list_workerds(&self) -> Vec<Pid> {
-        // The kernel lists children by the thread that has started them.
+        // The kernel lists children per parent thread.
         let threads = fs::read_dir(format!("/proc/{}/task", self.server.pid())).expect("it runs").flatten();
         let children: String =
             threads.filter_map(|thread| fs::read_to_string(thread.path().join("children")).ok()).collect();
@@ -76,14 +78,14 @@ impl Runner {
 
     /// Returns the status and body of `/readyz`.
     pub fn readiness(&self) -> (u16, String) {
-        self.server.health("/readyz").expect("it answers")
+        self.server.health("/readyz").expect("a response")
     }
 
     pub fn log(&self) -> String {
         self.server.log()
     }
 
-    /// Waits until the log has this text.
+    /// Waits until the log contains `text`.
     pub async fn until_logs(&self, text: &str) {
         until(&format!("{text:?} in the log"), async || {
             if self.log().contains(text) { Ok(()) } else { Err("it is not there".into()) }
@@ -100,13 +102,13 @@ impl Runner {
         Visitor { sender, host: host.to_owned() }
     }
 
-    /// Sends one request over a connection of its own, and returns the status and body of the response.
+    /// Sends one request on a new connection, and returns the status and body.
     pub async fn get(&self, host: &str, path: &str) -> (u16, String) {
         let response = self.visitor(host).await.ask(path, &[], "").await;
         (response.status, response.body)
     }
 
-    /// Waits until a worker answers with this text.
+    /// Waits until a worker responds with `text`.
     pub async fn until_says(&self, host: &str, path: &str, text: &str) {
         let wanted = format!("{host}{path} to say {text:?}");
         until(&wanted, async || match self.get(host, path).await {
@@ -117,23 +119,22 @@ impl Runner {
     }
 }
 
-/// A client with one connection, which always asks for the same host.
+/// An HTTP client with one connection and a fixed `Host` header.
 pub struct Visitor {
     sender: http1::SendRequest<Full<Bytes>>,
     host: String,
 }
 
-/// A worker's answer.
 #[derive(Debug)]
 pub struct Visited {
     pub status: u16,
-    /// The id of the version that answered.
+    /// The id of the worker version that served the request.
     pub version: String,
     pub body: String,
 }
 
 impl Visitor {
-    /// Sends a request, with POST if there is a body, and else with GET.
+    /// Sends a POST request if there is a body, and a GET request otherwise.
     pub async fn ask(&mut self, path: &str, headers: &[(&str, &str)], body: &str) -> Visited {
         let method = if body.is_empty() { "GET" } else { "POST" };
         let mut request = Request::builder().method(method).uri(path).header(header::HOST, &self.host);
@@ -141,8 +142,10 @@ impl Visitor {
             request = request.header(*name, *value);
         }
         let request = request.body(Full::new(Bytes::copy_from_slice(body.as_bytes()))).expect("a request");
+
         self.sender.ready().await.expect("the connection is open");
-        let response = self.sender.send_request(request).await.expect("an answer");
+        let response = self.sender.send_request(request).await.expect("a response");
+
         let version = response
             .headers()
             .get("cinnabar-worker-version")
@@ -150,7 +153,7 @@ impl Visitor {
             .unwrap_or_default()
             .to_owned();
         let status = response.status().as_u16();
-        let body = response.into_body().collect().await.expect("a whole answer").to_bytes();
+        let body = response.into_body().collect().await.expect("a complete response").to_bytes();
         Visited { status, version, body: String::from_utf8_lossy(&body).into_owned() }
     }
 }

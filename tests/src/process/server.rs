@@ -13,12 +13,12 @@ use rustix::process::Signal;
 
 use super::{binary, until};
 
-/// A test that fails prints so many lines from the end of each log.
+/// Number of trailing log lines printed when a test fails.
 const TAIL_LINES: usize = 60;
-/// The deadline for one answer from a health port.
+/// Timeout for a request to a health port.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A process of `cinnabar`. It is killed when this is dropped.
+/// A `cinnabar` process that is killed on drop.
 pub struct Server {
     name: String,
     process: Process,
@@ -34,15 +34,16 @@ impl Server {
         log: &Path,
         health: Option<SocketAddr>,
     ) -> Self {
-        Self::start_behind((&[], &binary()), name, (arguments, environment), log, health)
+        Self::start_with_prefix(&[], &binary(), name, arguments, environment, log, health)
     }
 
-    /// Like [`start`](Self::start), but with the words in `enter_command` before the command. They run it in another
-    /// namespace.
-    pub(super) fn start_behind(
-        (enter_command, program): (&[String], &Path),
+    /// Like [`start`](Self::start), but prefixes the command with `enter_command`, which runs it in another namespace.
+    pub(super) fn start_with_prefix(
+        enter_command: &[String],
+        program: &Path,
         name: &str,
-        (arguments, environment): (&[&str], &[(&str, &str)]),
+        arguments: &[&str],
+        environment: &[(&str, &str)],
         log: &Path,
         health: Option<SocketAddr>,
     ) -> Self {
@@ -53,42 +54,46 @@ impl Server {
             .chain([binary.as_str()])
             .chain(arguments.iter().copied())
             .collect();
-        let process = Process::start(&mut bare(&words, environment), log, None).expect("the binary starts");
+
+        let process = Process::start(&mut clean_command(&words, environment), log, None).expect("the binary starts");
         Self { name: name.to_owned(), process, health }
     }
 
-    /// Starts an edge as systemd does behind two sockets, which the caller holds on to.
+    /// Starts an edge with systemd-style socket activation. The caller keeps both sockets open.
     pub fn start_edge_with_sockets(
         name: &str,
-        (program, config, environment): (&Path, &Path, &[(&str, &str)]),
+        program: &Path,
+        config: &Path,
+        environment: &[(&str, &str)],
         sockets: [OwnedFd; 2],
         log: &Path,
         health: Option<SocketAddr>,
     ) -> Self {
-        // Without `unsafe`, a child gets only the three standard files. The shell moves them to where systemd puts
-        // sockets.
+        // Without `unsafe`, only stdio can be passed to a child. The shell moves the sockets to descriptors 3 and 4, as
+        // systemd passes them.
         let script =
             r#"exec 3<&0 4<&1 </dev/null >&2; export LISTEN_PID=$$ LISTEN_FDS=2; exec "$0" edge --config "$1""#;
 
-        let mut command = bare(&["/bin/sh", "-c", script], environment);
+        let mut command = clean_command(&["/bin/sh", "-c", script], environment);
         let process = Process::start(command.arg(program).arg(config), log, Some(sockets.map(Stdio::from)))
             .expect("the shell starts");
         Self { name: name.to_owned(), process, health }
     }
 
-    /// Waits until `/readyz` answers with 200. The test fails if the process ends before that.
-    pub(crate) async fn becomes_ready(&mut self) {
+    /// Waits until `/readyz` returns 200. Panics if the process exits first.
+    pub(crate) async fn until_ready(&mut self) {
         let health = self.health.expect("a server has a health port");
         let name = self.name.clone();
+
         until(&format!("{name} to be ready"), async || {
             let response = http(health, "/readyz");
-            // Ask this after the response has come. It is from this process only if the process still lives.
+            // Check after the request: the response came from this process only if it is still alive.
             if let Some(status) = self.exited() {
-                panic!("{name} ended with {status}:\n{}", self.log());
+                panic!("{name} exited with {status}:\n{}", self.log());
             }
             match response {
                 Ok((200, _)) => Ok(()),
-                other => Err(format!("/readyz answers {other:?}")),
+                other => Err(format!("/readyz returned {other:?}")),
             }
         })
         .await;
@@ -102,12 +107,12 @@ impl Server {
         &self.name
     }
 
-    /// Returns how the process ended, or none while it runs.
+    /// Returns the exit status, or `None` while the process is running.
     pub fn exited(&mut self) -> Option<ExitStatus> {
-        self.process.child.try_wait().expect("a child can be asked")
+        self.process.child.try_wait().expect("the child's status")
     }
 
-    /// Returns the whole log, with the output of earlier processes that had the same log.
+    /// Returns the whole log, including the output of earlier processes that used the same file.
     pub fn log(&self) -> String {
         self.process.read_log()
     }
@@ -117,27 +122,27 @@ impl Server {
         http(self.health.expect("a server has a health port"), path)
     }
 
-    /// Like [`health`](Self::health), with another deadline.
-    pub fn health_within(&self, path: &str, time: Duration) -> std::io::Result<(u16, String)> {
-        fetch_page(self.health.ok_or(std::io::ErrorKind::NotConnected)?, path, time)
+    /// Like [`health`](Self::health), with a custom timeout.
+    pub fn health_within(&self, path: &str, timeout: Duration) -> std::io::Result<(u16, String)> {
+        fetch_page(self.health.ok_or(std::io::ErrorKind::NotConnected)?, path, timeout)
     }
 
     /// Sends SIGCONT. The process may be frozen, or already gone.
-    pub(crate) fn wakes(&self) {
+    pub(crate) fn resume(&self) {
         let _ = self.process.signal(Signal::CONT);
     }
 
-    /// Ends the process with `kill -9`, and waits until it is gone.
+    /// Sends SIGKILL, and waits for the process to exit.
     pub fn kill(self) {
         drop(self);
     }
 
-    /// Sends SIGTERM, and returns at once.
+    /// Sends SIGTERM, and returns immediately.
     pub fn terminate(&self) {
         self.send(Signal::TERM);
     }
 
-    /// Sends SIGHUP, and returns at once.
+    /// Sends SIGHUP, and returns immediately.
     pub fn reload(&self) {
         self.send(Signal::HUP);
     }
@@ -146,13 +151,13 @@ impl Server {
         self.process.signal(signal).expect("the process can be signalled");
     }
 
-    /// Waits until the process ends by itself.
+    /// Waits for the process to exit on its own.
     pub async fn ended(&mut self) -> ExitStatus {
         let name = self.name.clone();
-        until(&format!("{name} to end"), async || self.exited().ok_or_else(|| "it runs".to_owned())).await
+        until(&format!("{name} to end"), async || self.exited().ok_or_else(|| "still running".to_owned())).await
     }
 
-    /// Sends SIGTERM, and returns how the process ended.
+    /// Sends SIGTERM, and returns the exit status.
     pub async fn stop(mut self) -> ExitStatus {
         self.terminate();
         self.ended().await
@@ -168,14 +173,13 @@ impl Drop for Server {
     }
 }
 
-/// Returns a command that runs the binary. It inherits no environment, so the settings of the person who runs the tests
-/// change nothing.
+/// Returns a command that runs the binary in a clean environment, so the developer's settings have no effect.
 pub fn command(arguments: &[&str], environment: &[(&str, &str)]) -> Command {
     let binary = binary().display().to_string();
-    bare(&[&[binary.as_str()], arguments].concat(), environment)
+    clean_command(&[&[binary.as_str()], arguments].concat(), environment)
 }
 
-pub(super) fn bare(words: &[&str], environment: &[(&str, &str)]) -> Command {
+pub(super) fn clean_command(words: &[&str], environment: &[(&str, &str)]) -> Command {
     let mut command = Command::new(words[0]);
     command.args(&words[1..]).env_clear().env("CINNABAR_ANY_PORT", "1").envs(environment.iter().copied());
     command

@@ -17,11 +17,13 @@ pub async fn start() -> (Cluster, PathBuf) {
     let mut cluster = Cluster::prepare(1);
     let path = cluster.logs().join("cinnabar-edge");
     cluster.configure_edge(1, |config| {
-        (config.access_log.path, config.access_log.every) = (Some(path.clone()), Duration::from_secs(1));
+        config.access_log.path = Some(path.clone());
+        config.access_log.every = Duration::from_secs(1);
         config.control.reads_every = "200ms".parse().unwrap();
     });
     cluster.start_control().await;
     cluster.start_edge(1).await;
+
     let operator = cluster.operator();
     operator.found().await;
     operator.live(operator.create_bound("DB", VALUE.as_bytes()).await).await;
@@ -31,6 +33,7 @@ pub async fn start() -> (Cluster, PathBuf) {
 pub fn read_lines(directory: &Path) -> Vec<Value> {
     let mut files: Vec<_> = fs::read_dir(directory).into_iter().flatten().map(|entry| entry.unwrap().path()).collect();
     files.sort();
+
     let text: String = files.iter().map(|file| fs::read_to_string(file).unwrap()).collect();
     text.split_inclusive('\n')
         .filter(|line| line.ends_with('\n'))

@@ -7,7 +7,7 @@ use crate::{
     process::{Fleet, Role, Run},
 };
 
-/// A cluster. Its edges can show the value of a secret.
+/// A cluster for API tests. Its edges are used to read secret values back.
 pub struct TestCluster {
     pub fleet: Fleet,
 }
@@ -24,11 +24,11 @@ impl TestCluster {
 
     /// Creates an account and returns its id.
     pub async fn account(&self, name: &str) -> String {
-        let made = self.fleet.cli.ok(&["--format", "json", "account", "create", name]).await.json();
-        text(&made, "id")
+        let created = self.fleet.cli.ok(&["--format", "json", "account", "create", name]).await.json();
+        text(&created, "id")
     }
 
-    /// Returns the id of the operator's store. Asking wrangler for it would take seconds.
+    /// Returns the id of the operator's store. Querying it through wrangler would take seconds.
     pub async fn store_id(&self) -> String {
         text(
             &self.fleet.cli.ok(&["--format", "json", "-a", Fleet::ACCOUNT, "store", "show", "default"]).await.json(),
@@ -49,16 +49,17 @@ impl TestCluster {
         Rest::new(self.fleet.address(node), &ca, &token)
     }
 
-    /// The base URL of the API that clients are given, at one of the control nodes.
+    /// The API's base URL on a control node.
     pub fn base(&self, node: &str) -> String {
         format!("https://{}/client/v4", self.fleet.address(node))
     }
 
-    /// A user of wrangler with a token, and perhaps an account. The user's directory is searched for the canary too.
+    /// Creates a wrangler user with a token and an optional account. The canary search covers the user's directory.
     pub fn user(&self, name: &str, token: &str, account: Option<&str>) -> Programs {
         let (ca, _) = self.fleet.credentials();
-        // Any node takes any request, so this does not look for the leader.
+        // Any node accepts any request, so there is no need to find the leader.
         let node = self.fleet.names(Role::Control).pop().unwrap();
+
         let programs = Programs::new(&self.fleet.dir().join(format!("user-{name}")), &ca);
         let programs =
             programs.with(&[("CLOUDFLARE_API_BASE_URL", &self.base(&node)), ("CLOUDFLARE_API_TOKEN", token)]);
@@ -86,12 +87,13 @@ pub async fn run_wrangler(which: Wrangler, user: &Programs, stdin: &str, argumen
     run
 }
 
-/// Runs a wrangler command that must be rejected with these words.
-pub async fn reject_wrangler(which: Wrangler, user: &Programs, stdin: &str, arguments: &[&str], words: &[&str]) {
+/// Runs a wrangler command that must fail and print every string in `expected`.
+pub async fn reject_wrangler(which: Wrangler, user: &Programs, stdin: &str, arguments: &[&str], expected: &[&str]) {
     let run = user.wrangler(which, stdin.as_bytes(), arguments).await;
-    let said = format!("{}{}", run.stdout, run.stderr);
-    assert_eq!(run.code, 1, "wrangler {}: {said}", arguments.join(" "));
-    for words in words {
-        assert!(said.contains(words), "wrangler {} does not say {words:?}: {said}", arguments.join(" "));
+    let output = format!("{}{}", run.stdout, run.stderr);
+
+    assert_eq!(run.code, 1, "wrangler {}: {output}", arguments.join(" "));
+    for part in expected {
+        assert!(output.contains(part), "wrangler {} did not print {part:?}: {output}", arguments.join(" "));
     }
 }

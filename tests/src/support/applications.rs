@@ -4,7 +4,7 @@ use std::process::{Child, Command};
 
 use crate::process::command;
 
-/// A process that is killed when its test ends.
+/// A process that is killed on drop.
 pub struct Service(pub Child);
 
 impl Drop for Service {
@@ -14,7 +14,7 @@ impl Drop for Service {
     }
 }
 
-/// Returns a command of Cinnabar that knows no contexts, but finds the programs that it has to run.
+/// Returns a `cinnabar` command without contexts. It inherits `PATH`, so it can start other programs.
 pub fn cinnabar(arguments: &[&str]) -> Command {
     command(arguments, &[("PATH", &std::env::var("PATH").unwrap())])
 }

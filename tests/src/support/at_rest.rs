@@ -11,11 +11,12 @@ use crate::process::Cluster;
 /// Files without secrets, which others may read.
 const PUBLIC: &[&str] = &["account", "cluster", "edge-1.node.pub", "edge-2.node.pub"];
 
-/// Checks all files of a cluster that has two edges, and a command line with a context.
-pub fn files_dirs_and_sockets_belong_to_their_owner_alone(cluster: &Cluster) {
+/// Checks the mode of every file, directory and socket. The cluster must have two edges and a CLI context.
+pub fn assert_owner_only_permissions(cluster: &Cluster) {
     let mut dirs = vec![cluster.data(), cluster.cli_dir()];
     let mut files = Vec::new();
     let mut sockets = 0;
+
     while let Some(dir) = dirs.pop() {
         for entry in fs::read_dir(dir).unwrap() {
             let path: PathBuf = entry.unwrap().path();
@@ -23,11 +24,13 @@ pub fn files_dirs_and_sockets_belong_to_their_owner_alone(cluster: &Cluster) {
             let mode = metadata.permissions().mode() & 0o7777;
             let kind = metadata.file_type();
             let name = path.file_name().unwrap().to_str().unwrap().to_owned();
+
             if kind.is_dir() {
                 assert_eq!(mode, 0o700, "{}", path.display());
                 dirs.push(path);
                 continue;
             }
+
             sockets += usize::from(kind.is_socket());
             assert!(
                 mode == 0o600 || PUBLIC.contains(&name.as_str()) && mode & 0o022 == 0,
@@ -37,7 +40,9 @@ pub fn files_dirs_and_sockets_belong_to_their_owner_alone(cluster: &Cluster) {
             files.push(name);
         }
     }
-    assert_eq!(sockets, 2, "the edges' sockets were looked at");
+
+    // Make sure that the walk covered the sensitive files.
+    assert_eq!(sockets, 2, "the edges' sockets were checked");
     for name in [
         "root.key",
         "signing.key",
@@ -50,6 +55,6 @@ pub fn files_dirs_and_sockets_belong_to_their_owner_alone(cluster: &Cluster) {
         "db",
         "marks",
     ] {
-        assert!(files.iter().any(|file| file == name), "{name} was not looked at: {files:?}");
+        assert!(files.iter().any(|file| file == name), "{name} was not checked: {files:?}");
     }
 }

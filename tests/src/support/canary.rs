@@ -8,17 +8,16 @@ use seams::{Clock, Entropy};
 use types::ConsumerRef;
 use wire::{ErrorKind, v1};
 
-use super::at_rest::files_dirs_and_sockets_belong_to_their_owner_alone;
+use super::at_rest::assert_owner_only_permissions;
 use crate::{
     canary::{Needle, letters},
     process::{Cli, Cluster, Operator, Reader, Run, TIMEOUT, raw},
 };
 
-/// Entries between two snapshot files of the voter. This is the lowest number that the configuration allows.
+/// Log entries between Raft snapshots. This is the minimum that the configuration allows.
 const SNAPSHOT_ENTRIES: u64 = 100;
 
-/// The marked values: a text that every kind of escaping changes, a word that can stand in a header, and bytes that are
-/// not UTF-8.
+/// Three values: text that every kind of escaping changes, a word that is valid in a header, and non-UTF-8 bytes.
 struct Canaries {
     text: String,
     word: String,
@@ -29,24 +28,27 @@ impl Canaries {
     fn new() -> Self {
         let mut bytes = vec![0; 32];
         OsEntropy.fill(&mut bytes);
-        bytes.iter_mut().for_each(|byte| *byte |= 0x80);
+        for byte in &mut bytes {
+            *byte |= 0x80;
+        }
+
         Self { text: format!("{}\"\\\n\tü<&%{}", letters(20), letters(20)), word: letters(40), bytes }
     }
 }
 
-/// Everything that servers and the command line have said.
+/// Collected server responses and CLI output.
 #[derive(Default)]
-pub struct Said(pub Vec<String>);
+pub struct Outputs(pub Vec<String>);
 
-impl Said {
+impl Outputs {
     fn error<T>(&mut self, what: &str, result: Result<T, ClientError>, kinds: &[ErrorKind]) {
-        let Err(error) = result else { panic!("{what} was not refused") };
+        let Err(error) = result else { panic!("{what} was not rejected") };
         assert!(kinds.contains(&error.kind()), "{what}: {}", error.error);
         self.0.push(format!("{error} {error:?} {} {:?}", error.error, error.error));
     }
 
     fn raw(&mut self, what: &str, response: &raw::RawResponse) {
-        assert_ne!(response.code, 0, "{what} was not refused");
+        assert_ne!(response.code, 0, "{what} was not rejected");
         self.0.push(format!("{response:?} {}", response.error));
     }
 
@@ -57,13 +59,13 @@ impl Said {
     }
 }
 
-/// A cluster after the marked values went through it in every way.
+/// A cluster whose interfaces have all handled the canary values.
 pub struct Used {
     pub cluster: Cluster,
     pub operator: Operator,
     /// The three values come first, and then the two tokens.
     pub needles: [Needle; 5],
-    pub said: Said,
+    pub said: Outputs,
     /// The metrics and arguments of the processes.
     pub shown: Vec<String>,
     pub token_file: PathBuf,
@@ -79,11 +81,13 @@ pub async fn use_values_everywhere() -> Used {
     for number in 1..=2 {
         cluster.configure_edge(number, |config| config.log.filter = "trace".into());
     }
+
     cluster.start_control().await;
     cluster.start_edge(1).await;
     cluster.start_edge(2).await;
+
     let canaries = Canaries::new();
-    let mut said = Said::default();
+    let mut said = Outputs::default();
     let operator = cluster.operator();
     operator.found().await;
     let (_, consumer_token) = operator.consumer_token().await;
@@ -92,16 +96,17 @@ pub async fn use_values_everywhere() -> Used {
     let token_file = cluster.cli_dir().join("consumer.token");
     write_private(&token_file, &consumer_token);
 
-    written(&cluster, &operator, &canaries).await;
-    files_dirs_and_sockets_belong_to_their_owner_alone(&cluster);
-    rejected(&cluster, &operator, &canaries, &mut said).await;
-    commands(&cli, &canaries, &token_file, &mut said).await;
-    read(&cluster, &operator, &canaries, &consumer_token, &mut said).await;
+    write_values(&cluster, &operator, &canaries).await;
+    assert_owner_only_permissions(&cluster);
+    send_invalid_requests(&cluster, &operator, &canaries, &mut said).await;
+    run_commands(&cli, &canaries, &token_file, &mut said).await;
+    read_values(&cluster, &operator, &canaries, &consumer_token, &mut said).await;
     use_environments_as_every_role(&operator, &canaries, &mut said).await;
-    let mut shown = processes(&cluster);
-    restarted(&mut cluster, &operator, &canaries).await;
-    read(&cluster, &operator, &canaries, &consumer_token, &mut said).await;
-    shown.extend(processes(&cluster));
+
+    let mut shown = collect_process_info(&cluster);
+    restart_nodes(&mut cluster, &operator, &canaries).await;
+    read_values(&cluster, &operator, &canaries, &consumer_token, &mut said).await;
+    shown.extend(collect_process_info(&cluster));
 
     let needles = [
         Needle::of("text", canaries.text.as_bytes()),
@@ -113,29 +118,32 @@ pub async fn use_values_everywhere() -> Used {
     Used { cluster, operator, needles, said, shown, token_file }
 }
 
-/// Keeps whole responses, because these operations are close to returning values.
-async fn use_environments_as_every_role(operator: &Operator, canaries: &Canaries, said: &mut Said) {
+/// Records successful responses too, because a bug in these operations could easily return a value.
+async fn use_environments_as_every_role(operator: &Operator, canaries: &Canaries, outputs: &mut Outputs) {
     fn show(response: Result<impl prost::Message, ClientError>) -> String {
         response.map_or_else(
             |error| format!("{error:?}"),
             |reply| String::from_utf8_lossy(&reply.encode_to_vec()).into_owned(),
         )
     }
+
     let root = &operator.client;
     let source = operator.store();
     let word = canaries.word.as_bytes();
     let account = source.account.clone();
     let named = |store: &str| Some(v1::StoreRef { store: store.into(), ..source.clone() });
+
     root.create_store(v1::CreateStoreRequest { account: account.clone(), name: "other".into(), ..Default::default() })
         .await
         .unwrap();
-    let create = vec![item("HIDDEN", word), item("PORT", b"port-8080")];
+    let create = vec![new_secret("HIDDEN", word), new_secret("PORT", b"port-8080")];
     root.set_variables(
         v1::SetValuesRequest { store: Some(source.clone()), create, ..Default::default() }
             .with_plain(vec!["PORT".into()]),
     )
     .await
     .unwrap();
+
     for role in state::Role::ALL {
         let grants = vec![v1::TokenGrant { role: role.name().into(), ..Default::default() }];
         let token = root
@@ -144,15 +152,16 @@ async fn use_environments_as_every_role(operator: &Operator, canaries: &Canaries
             .unwrap()
             .token;
         let client = root.token(client::Token::new(token).unwrap());
+
         let names = || vec!["HIDDEN".to_owned(), "PORT".to_owned()];
         let set = |name| v1::SetValueRequest {
             secret: Some(operator.secret(name)),
             value: word.to_vec(),
             ..Default::default()
         };
-        said.0.push(show(client.set_value(set("PORT")).await));
-        said.0.push(show(client.set_variables(set("HIDDEN").with_plain("HIDDEN".into())).await));
-        said.0.push(show(
+        outputs.0.push(show(client.set_value(set("PORT")).await));
+        outputs.0.push(show(client.set_variables(set("HIDDEN").with_plain("HIDDEN".into())).await));
+        outputs.0.push(show(
             client
                 .copy_secrets(v1::CopySecretsRequest {
                     source: Some(source.clone()),
@@ -162,14 +171,16 @@ async fn use_environments_as_every_role(operator: &Operator, canaries: &Canaries
                 })
                 .await,
         ));
+
         let stores = vec![source.store.clone(), "other".to_owned()];
         for store in &stores {
             let read =
                 show(client.read_variables(v1::ReadVariablesRequest { store: named(store), variables: names() }).await);
             assert_eq!(read.contains("port-8080"), role != state::Role::Backup, "{role:?}");
-            said.0.push(read);
+            outputs.0.push(read);
         }
-        said.0.push(show(
+
+        outputs.0.push(show(
             client
                 .compare_many_stores(v1::CompareManyStoresRequest {
                     account: account.clone(),
@@ -179,13 +190,13 @@ async fn use_environments_as_every_role(operator: &Operator, canaries: &Canaries
                 })
                 .await,
         ));
-        said.0.push(show(
+        outputs.0.push(show(
             client.browse_secrets(v1::BrowseSecretsRequest { store: named(""), take: 100, ..Default::default() }).await,
         ));
-        said.0.push(show(
+        outputs.0.push(show(
             client.list_versions(v1::ListVersionsRequest { secret: Some(operator.secret("HIDDEN")) }).await,
         ));
-        said.0.push(show(
+        outputs.0.push(show(
             client
                 .edit_issuer(v1::EditIssuerRequest {
                     name: "none".into(),
@@ -194,7 +205,7 @@ async fn use_environments_as_every_role(operator: &Operator, canaries: &Canaries
                 })
                 .await,
         ));
-        said.0.push(show(client.list_audit(v1::ListAuditRequest::default()).await));
+        outputs.0.push(show(client.list_audit(v1::ListAuditRequest::default()).await));
     }
 }
 
@@ -204,7 +215,7 @@ fn write_private(path: &PathBuf, text: &str) {
     file.write_all(text.as_bytes()).unwrap();
 }
 
-fn item(name: &str, value: &[u8]) -> v1::NewSecret {
+fn new_secret(name: &str, value: &[u8]) -> v1::NewSecret {
     v1::NewSecret {
         name: name.into(),
         value: value.into(),
@@ -213,13 +224,14 @@ fn item(name: &str, value: &[u8]) -> v1::NewSecret {
     }
 }
 
-/// Sends the marked values through every kind of write: create, set, stage, promote, revert, duplicate and delete.
-async fn written(cluster: &Cluster, operator: &Operator, canaries: &Canaries) {
+/// Sends the canary values through every kind of write: create, set, stage, promote, revert, duplicate and delete.
+async fn write_values(cluster: &Cluster, operator: &Operator, canaries: &Canaries) {
     for (name, value) in
         [("TEXT", canaries.text.as_bytes()), ("WORD", canaries.word.as_bytes()), ("BYTES", &canaries.bytes)]
     {
         operator.create_bound(name, value).await;
         operator.set(name, b"something else").await;
+
         let candidate = v1::SetValueRequest {
             secret: Some(operator.secret(name)),
             value: value.into(),
@@ -235,6 +247,7 @@ async fn written(cluster: &Cluster, operator: &Operator, canaries: &Canaries) {
             };
             operator.client.move_pointer(request).await.unwrap();
         }
+
         let copy = v1::DuplicateSecretRequest {
             source: Some(operator.secret(name)),
             name: format!("{name}_COPY"),
@@ -245,19 +258,20 @@ async fn written(cluster: &Cluster, operator: &Operator, canaries: &Canaries) {
         operator.try_create(&format!("{name}_GONE"), value).await.unwrap();
         operator.delete(&format!("{name}_GONE")).await;
     }
-    // Large values lie on the edge's disk, so they are searched there too. The loop makes enough entries for a snapshot
-    // file of the voter.
+
+    // Edges store large values on disk, so this covers those files. The loop writes enough entries for a Raft snapshot.
     let large = canaries.word.repeat(65_536 / canaries.word.len());
     operator.create_bound("LARGE", large.as_bytes()).await;
     for _ in 0..SNAPSHOT_ENTRIES {
         operator.set("TEXT", canaries.text.as_bytes()).await;
     }
+
     operator.live(operator.set("WORD", canaries.word.as_bytes()).await.1).await;
     assert_eq!(cluster.reader(1).get("LARGE").await.unwrap().value, large.as_bytes());
 }
 
 /// Sends requests that carry the needles and are rejected for many different reasons.
-async fn rejected(cluster: &Cluster, operator: &Operator, canaries: &Canaries, said: &mut Said) {
+async fn send_invalid_requests(cluster: &Cluster, operator: &Operator, canaries: &Canaries, outputs: &mut Outputs) {
     let value = canaries.text.as_bytes();
     let client =
         Client::new(cluster.control_client(Some(&cluster.operator_token()), None).retries(Retries::NONE)).unwrap();
@@ -265,28 +279,35 @@ async fn rejected(cluster: &Cluster, operator: &Operator, canaries: &Canaries, s
         let request = v1::CreateSecretsRequest { store: Some(store), secrets: items, ..Default::default() };
         client.create_secrets(request)
     };
+
     let nowhere = v1::StoreRef { store: "nowhere".into(), ..operator.store() };
-    said.error("a taken name", create(operator.store(), vec![item("TEXT", value)]).await, &[ErrorKind::AlreadyExists]);
-    said.error(
+    outputs.error(
+        "a taken name",
+        create(operator.store(), vec![new_secret("TEXT", value)]).await,
+        &[ErrorKind::AlreadyExists],
+    );
+    outputs.error(
         "a wrong name",
-        create(operator.store(), vec![item("no dots.", value)]).await,
+        create(operator.store(), vec![new_secret("no dots.", value)]).await,
         &[ErrorKind::InvalidArgument],
     );
-    said.error("no such store", create(nowhere, vec![item("X", value)]).await, &[ErrorKind::NotFound]);
+    outputs.error("no such store", create(nowhere, vec![new_secret("X", value)]).await, &[ErrorKind::NotFound]);
+
     let oversize = canaries.word.repeat(65_536 / canaries.word.len() + 1);
-    said.error(
+    outputs.error(
         "a value too large",
-        create(operator.store(), vec![item("X", oversize.as_bytes())]).await,
+        create(operator.store(), vec![new_secret("X", oversize.as_bytes())]).await,
         &[ErrorKind::TooLarge],
     );
-    let giant = vec![item("X", canaries.word.repeat(10 << 20 >> 5).as_bytes())];
-    said.error(
+    let giant = vec![new_secret("X", canaries.word.repeat(10 << 20 >> 5).as_bytes())];
+    outputs.error(
         "a message too large",
         create(operator.store(), giant).await,
         &[ErrorKind::TooLarge, ErrorKind::Busy, ErrorKind::Unavailable],
     );
-    let many = (0..100).map(|number| item(&format!("N{number}"), value)).collect();
-    said.error("over the quota", create(operator.store(), many).await, &[ErrorKind::QuotaExceeded]);
+    let many = (0..100).map(|number| new_secret(&format!("N{number}"), value)).collect();
+    outputs.error("over the quota", create(operator.store(), many).await, &[ErrorKind::QuotaExceeded]);
+
     let set = |request_id: &str, value: &[u8], expect_version| {
         let secret = Some(operator.secret("TEXT"));
         let request_id = request_id.to_owned();
@@ -298,25 +319,30 @@ async fn rejected(cluster: &Cluster, operator: &Operator, canaries: &Canaries, s
             ..Default::default()
         })
     };
-    said.error("another version", set("", value, Some(1)).await, &[ErrorKind::Precondition]);
+    outputs.error("another version", set("", value, Some(1)).await, &[ErrorKind::Precondition]);
+
     let id = "00112233445566778899aabbccddeeff";
     set(id, value, None).await.unwrap();
-    said.error(
+    outputs.error(
         "a request id with other content",
         set(id, canaries.word.as_bytes(), None).await,
         &[ErrorKind::RequestReused],
     );
 
-    // Here the needle stands in place of a token, in a name, in text that is not UTF-8, and in a message that is cut
-    // off.
+    // Send a canary as a token, in a name, in invalid UTF-8, and in a truncated message.
     for config in
         [cluster.control_client(Some(&canaries.word), None), cluster.edge_client(1, Some(&canaries.word), None)]
     {
         let client = Client::new(config.retries(Retries::NONE)).unwrap();
-        said.error("a mark for a token", client.who_am_i(v1::WhoAmIRequest {}).await, &[ErrorKind::Unauthenticated]);
+        outputs.error(
+            "a canary as the token",
+            client.who_am_i(v1::WhoAmIRequest {}).await,
+            &[ErrorKind::Unauthenticated],
+        );
         let lookup = client.get(cluster.reader(1).request("TEXT")).await;
-        said.error("a mark for a token", lookup, &[ErrorKind::Unauthenticated, ErrorKind::Unsupported]);
+        outputs.error("a canary as the token", lookup, &[ErrorKind::Unauthenticated, ErrorKind::Unsupported]);
     }
+
     let mut channel = raw::connect(cluster.control_config().listen.grpc, &cluster.ca_pem(), None);
     let token = cluster.operator_token();
     let not_text = [value, b"\xff\xfe"].concat();
@@ -328,36 +354,39 @@ async fn rejected(cluster: &Cluster, operator: &Operator, canaries: &Canaries, s
     ] {
         let response =
             raw::call(&mut channel, "/cinnabar.v1.Secrets/SetValue", Some(&token), raw::framed(&message)).await;
-        said.raw("a broken message", &response);
+        outputs.raw("a broken message", &response);
     }
-    let cut = raw::framed(&raw::field(2, value));
+
+    let frame = raw::framed(&raw::field(2, value));
     let response =
-        raw::call(&mut channel, "/cinnabar.v1.Secrets/SetValue", Some(&token), cut[..cut.len() - 9].to_vec()).await;
-    said.raw("a cut frame", &response);
+        raw::call(&mut channel, "/cinnabar.v1.Secrets/SetValue", Some(&token), frame[..frame.len() - 9].to_vec()).await;
+    outputs.raw("a cut frame", &response);
 }
 
-/// Gives values to the command line through a pipe, in commands that succeed and in commands that are rejected.
-async fn commands(cli: &Cli, canaries: &Canaries, token_file: &std::path::Path, said: &mut Said) {
+/// Pipes values into CLI commands, both successful and failing.
+async fn run_commands(cli: &Cli, canaries: &Canaries, token_file: &std::path::Path, outputs: &mut Outputs) {
     let value = canaries.text.as_bytes();
-    said.run(cli.pipe(value, &["-v", "secret", "create", "default/CLI", "--wait"]).await, 0);
-    said.run(cli.pipe(value, &["-v", "secret", "set", "default/CLI", "--raw", "--format", "json"]).await, 0);
-    said.run(cli.pipe(value, &["secret", "create", "default/CLI"]).await, 5);
-    said.run(cli.pipe(value, &["secret", "create", "nowhere/CLI"]).await, 3);
-    said.run(cli.pipe(canaries.word.repeat(2000).as_bytes(), &["secret", "create", "default/LONG"]).await, 2);
+    outputs.run(cli.pipe(value, &["-v", "secret", "create", "default/CLI", "--wait"]).await, 0);
+    outputs.run(cli.pipe(value, &["-v", "secret", "set", "default/CLI", "--raw", "--format", "json"]).await, 0);
+    outputs.run(cli.pipe(value, &["secret", "create", "default/CLI"]).await, 5);
+    outputs.run(cli.pipe(value, &["secret", "create", "nowhere/CLI"]).await, 3);
+    outputs.run(cli.pipe(canaries.word.repeat(2000).as_bytes(), &["secret", "create", "default/LONG"]).await, 2);
+
     for verb in ["show", "versions"] {
-        said.run(cli.ok(&["secret", verb, "default/CLI"]).await, 0);
+        outputs.run(cli.ok(&["secret", verb, "default/CLI"]).await, 0);
     }
-    said.run(cli.ok(&["secret", "list", "default", "--format", "json"]).await, 0);
-    said.run(cli.ok(&["context", "list", "--format", "json"]).await, 0);
-    said.run(cli.ok(&["whoami"]).await, 0);
-    said.run(cli.ok(&["status"]).await, 0);
+    outputs.run(cli.ok(&["secret", "list", "default", "--format", "json"]).await, 0);
+    outputs.run(cli.ok(&["context", "list", "--format", "json"]).await, 0);
+    outputs.run(cli.ok(&["whoami"]).await, 0);
+    outputs.run(cli.ok(&["status"]).await, 0);
+
     let token_file = token_file.display().to_string();
-    // The context names no edge, and nothing listens at the usual socket.
-    said.run(
+    // The context names no edge, and nothing listens at the default socket.
+    outputs.run(
         cli.pipe(b"", &["get", "worker/web", "NOT_BOUND", "--token-file", &token_file, "--timeout", "1s"]).await,
         6,
     );
-    said.run(
+    outputs.run(
         cli.pipe(
             canaries.word.as_bytes(),
             &["context", "add", "bad", "--control", "127.0.0.1:1", "--ca", "/nonexistent"],
@@ -367,10 +396,11 @@ async fn commands(cli: &Cli, canaries: &Canaries, token_file: &std::path::Path, 
     );
 }
 
-/// Looks the values up at both edges, with every kind of connection and call.
-async fn read(cluster: &Cluster, operator: &Operator, canaries: &Canaries, token: &str, said: &mut Said) {
+/// Reads the values from both edges, with every kind of connection and call.
+async fn read_values(cluster: &Cluster, operator: &Operator, canaries: &Canaries, token: &str, outputs: &mut Outputs) {
     let position = operator.set("TEXT", canaries.text.as_bytes()).await.1;
     operator.live(position).await;
+
     let consumer = ConsumerRef::parse(cluster.account().parse().unwrap(), "worker/web").unwrap();
     let pki = TestPki::ensure(
         &cluster.data().join("tls"),
@@ -379,6 +409,7 @@ async fn read(cluster: &Cluster, operator: &Operator, canaries: &Canaries, token
     )
     .unwrap();
     let certificate = pki.consumer(&consumer).unwrap();
+
     for number in 1..=2 {
         for config in [
             cluster.socket_client(number, None),
@@ -390,43 +421,50 @@ async fn read(cluster: &Cluster, operator: &Operator, canaries: &Canaries, token
             assert_eq!(reader.get_at("TEXT", position).await.unwrap().value, canaries.text.as_bytes());
             assert_eq!(reader.get("WORD").await.unwrap().value, canaries.word.as_bytes());
             assert_eq!(reader.get("BYTES").await.unwrap().value, canaries.bytes);
+
             let wanted =
                 ["TEXT", "WORD", "NOPE"].map(|binding| v1::Wanted { binding: binding.into(), ..Default::default() });
             let many = v1::GetManyRequest { consumer: None, wanted: wanted.into(), freshness: None };
             let many = v1::GetManyRequest { consumer: reader.request("").consumer, ..many };
             assert_eq!(reader.client.get_many(many).await.unwrap().iter().filter(|outcome| outcome.is_ok()).count(), 2);
+
             let mut watch = reader.client.watch(reader.request("WORD"));
             assert_eq!(watch.next().await.unwrap().unwrap().value, canaries.word.as_bytes());
+
             let (requests, mut replies) = reader.client.stream(4).await.unwrap();
             requests.send(1, reader.request("BYTES")).await.unwrap();
             assert!(replies.next().await.unwrap().unwrap().1.is_ok());
-            said.error("not bound", reader.get("NOPE").await, &[ErrorKind::NotBound]);
-            said.error("too stale", reader.get_within("TEXT", Duration::ZERO).await, &[ErrorKind::TooStale]);
+
+            outputs.error("not bound", reader.get("NOPE").await, &[ErrorKind::NotBound]);
+            outputs.error("too stale", reader.get_within("TEXT", Duration::ZERO).await, &[ErrorKind::TooStale]);
         }
     }
 }
 
 /// Restarts all nodes. The control node and one edge are killed and keep their disks. The other edge starts with an
 /// empty disk.
-async fn restarted(cluster: &mut Cluster, operator: &Operator, canaries: &Canaries) {
+async fn restart_nodes(cluster: &mut Cluster, operator: &Operator, canaries: &Canaries) {
     cluster.take_control().kill();
     cluster.take_edge(1).kill();
     assert_eq!(cluster.take_edge(2).stop().await.code(), Some(0));
     fs::remove_dir_all(cluster.edge_data(2)).unwrap();
+
     cluster.start_control().await;
     cluster.start_edge(1).await;
     cluster.start_edge(2).await;
+
     let (_, position) = operator.set("WORD", canaries.word.as_bytes()).await;
     assert_eq!(operator.client.wait_live(position, TIMEOUT).await.unwrap().edges_live, 2);
 }
 
 /// Returns the metrics and arguments of all processes.
-fn processes(cluster: &Cluster) -> Vec<String> {
+fn collect_process_info(cluster: &Cluster) -> Vec<String> {
     let mut shown = Vec::new();
     for server in cluster.servers() {
         let (status, metrics) = server.health("/metrics").unwrap();
         assert!(status == 200 && metrics.contains("cinnabar_"), "{metrics}");
         shown.extend([metrics, server.health("/readyz").unwrap().1]);
+
         let arguments = fs::read(format!("/proc/{}/cmdline", server.pid())).unwrap();
         assert!(String::from_utf8_lossy(&arguments).contains("--config"), "{arguments:?}");
         shown.push(String::from_utf8_lossy(&arguments).into_owned());

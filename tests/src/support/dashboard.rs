@@ -15,6 +15,7 @@ pub async fn start(controls: usize, edges: usize, url: Option<&str>) -> Fleet {
     let fleet = Fleet::start_with(controls, edges, extra).await;
     let operator = fleet.operator();
     operator.create_bound(TAKEN, b"taken").await;
+
     let module = v1::WorkerModule {
         name: "index.js".into(),
         kind: "esm".into(),
@@ -28,6 +29,7 @@ pub async fn start(controls: usize, edges: usize, url: Option<&str>) -> Fleet {
         modules: vec![module],
         ..Default::default()
     });
+
     operator
         .client
         .upload_worker(v1::UploadWorkerRequest { worker: worker(), script, deploy: true, ..Default::default() })
@@ -40,7 +42,7 @@ fn worker() -> Option<v1::WorkerRef> {
     Some(v1::WorkerRef { account: Fleet::ACCOUNT.into(), name: WORKER.into() })
 }
 
-/// Returns the worker's newest version, and whether it answers all requests.
+/// Returns the worker's newest version, and whether it receives all traffic.
 pub async fn fetch_newest(fleet: &Fleet) -> (v1::WorkerVersion, bool) {
     let client = fleet.operator().client;
     let newest = client
@@ -49,6 +51,7 @@ pub async fn fetch_newest(fleet: &Fleet) -> (v1::WorkerVersion, bool) {
         .unwrap()
         .versions
         .remove(0);
+
     let shares =
         client.show_worker(v1::ShowWorkerRequest { worker: worker() }).await.unwrap().deployments.remove(0).shares;
     let is_deployed = shares.iter().all(|share| share.version_id == newest.id);

@@ -16,7 +16,7 @@ pub const VALUE: &str = "s3cret-of-a-file";
 pub struct Dev {
     canary: Canary,
     server: Option<Server>,
-    // Fields are dropped in order. This one is last, so that the directory still exists during the search.
+    // Must be the last field, so that the directory still exists during the search.
     dir: tempfile::TempDir,
 }
 
@@ -49,17 +49,17 @@ impl Dev {
     }
 
     pub async fn once(&self) -> Run {
-        self.anew(async || {
+        self.retry_on_port_conflict(async || {
             let run = self.cli().pipe(b"", &["dev", "--once", "--data", &self.path("data")]).await;
-            let taken = run.stderr.contains("in use");
-            assert!(run.code == 0 || taken, "{run:?}");
-            (!taken).then_some(run)
+            let is_port_taken = run.stderr.contains("in use");
+            assert!(run.code == 0 || is_port_taken, "{run:?}");
+            (!is_port_taken).then_some(run)
         })
         .await
     }
 
-    /// Starts over when another process took a port after `dev` had chosen it.
-    async fn anew<T>(&self, mut start: impl AsyncFnMut() -> Option<T>) -> T {
+    /// Retries `start` from scratch if another process took a port after `dev` chose it.
+    async fn retry_on_port_conflict<T>(&self, mut start: impl AsyncFnMut() -> Option<T>) -> T {
         for _ in 0..5 {
             match start().await {
                 Some(started) => return started,
@@ -74,14 +74,14 @@ impl Dev {
         config.node.cluster.unwrap().to_string()
     }
 
-    /// Starts `dev --serve`, and returns when it has proved itself and the canary was written and read. It then runs
-    /// until `stop`, or until this value is dropped.
+    /// Starts `dev --serve`, waits for its self-test, and writes and reads the canary. It runs until `stop` or drop.
     pub async fn serve(&mut self) {
         let data = self.path("data");
         let context = self.path("contexts.toml");
         let log = self.path("dev.log");
         let environment = [("CINNABAR_CONFIG", context.as_str())];
-        let serving = self.anew(async || {
+
+        let serving = self.retry_on_port_conflict(async || {
             let mut server =
                 Server::start("dev", &["dev", "--serve", "--data", &data], &environment, Path::new(&log), None);
             let up = until("`dev --serve` to invite", async || match (server.exited(), server.log()) {
@@ -93,6 +93,7 @@ impl Dev {
             up.await.then_some(server)
         });
         self.server = Some(serving.await);
+
         if !self.canary.is_written() {
             self.canary.write_as(Path::new(&context)).await;
         }

@@ -18,7 +18,7 @@ pub async fn read(fleet: &Fleet, edge: &str, binding: &str) -> Result<String, Er
 }
 
 pub async fn until_read(fleet: &Fleet, edge: &str, binding: &str, wanted: Result<&str, ErrorKind>) {
-    until(&format!("{edge} to answer {binding} with {wanted:?}"), async || match read(fleet, edge, binding).await {
+    until(&format!("{edge} to return {wanted:?} for {binding}"), async || match read(fleet, edge, binding).await {
         found if found == wanted.map(str::to_owned) => Ok(()),
         found => Err(format!("{found:?}")),
     })

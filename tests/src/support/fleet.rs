@@ -13,14 +13,14 @@ use serde_json::Value;
 use types::Position;
 use wire::v1;
 
-use crate::process::{Fleet, Readers, Role, Writers, agree, http, until};
+use crate::process::{Fleet, Readers, Role, Writers, http, until, until_converged};
 
 /// Number of clients that write at the same time.
 const WRITERS: usize = 3;
 /// Writes that must be acknowledged after a fault.
 const WRITES: usize = 10;
 
-/// A path as text for an argument.
+/// Formats a path as a command argument.
 pub fn text(path: &Path) -> String {
     path.display().to_string()
 }
@@ -42,8 +42,7 @@ pub fn contexts(fleet: &Fleet) -> PathBuf {
     fleet.dir().join("cli/contexts.toml")
 }
 
-/// A client that reaches one control node directly, without its relay, and sends every request once. It uses the first
-/// operator's token unless `token` is another.
+/// A client that connects directly to one control node and never retries. `token` defaults to the first operator's.
 pub fn once(fleet: &Fleet, node: &str, token: Option<&str>) -> Client {
     let context = context(fleet);
     let tls = Tls { ca_pem: context.ca.clone(), identity: None, server_name: None };
@@ -52,7 +51,7 @@ pub fn once(fleet: &Fleet, node: &str, token: Option<&str>) -> Client {
     Client::new(config).unwrap()
 }
 
-/// All control nodes but one.
+/// All control nodes except `node`.
 pub fn others(fleet: &Fleet, node: &str) -> Vec<String> {
     fleet.names(Role::Control).into_iter().filter(|name| name != node).collect()
 }
@@ -76,7 +75,7 @@ pub async fn followed_by(fleet: &Fleet, edge: &str) -> Option<String> {
     row.and_then(|row| row["connected_to"].as_str().map(str::to_owned))
 }
 
-/// Returns what `doctor` sees at a node in a finding of this kind. An empty name stands for the whole cluster.
+/// Returns the observation for `node` in a `doctor` finding of this kind. An empty `node` means the whole cluster.
 pub fn find_seen<'a>(report: &'a Value, kind: &str, node: &str) -> Option<&'a str> {
     let finding = report["findings"].as_array()?.iter().find(|finding| finding["kind"] == kind)?;
     assert!(finding["causes"] != "" && finding["remedy"] != "", "{finding}");
@@ -99,14 +98,14 @@ pub async fn until_diagnosed(fleet: &Fleet, findings: &[(&str, &str)]) -> Value 
     until_reported(fleet, &format!("doctor to find {findings:?}"), has_all).await
 }
 
-/// Waits until `doctor` finds no fault, and all edges are up to date.
+/// Waits until `doctor` reports the cluster as safe and all edges as up to date.
 pub async fn until_no_fault(fleet: &Fleet) {
-    let is_well =
+    let is_healthy =
         |report: &Value| report["safe"] == true && report["summary"]["edges"] == report["summary"]["edges_up_to_date"];
-    until_reported(fleet, "doctor to find no fault", is_well).await;
+    until_reported(fleet, "doctor to find no fault", is_healthy).await;
 }
 
-/// Waits until `doctor` calls a node silent.
+/// Waits until `doctor` reports a node as silent.
 pub async fn until_silent(fleet: &Fleet, node: &str) {
     match fleet.role(node) {
         Role::Control => drop(until_diagnosed(fleet, &[("control_silent", node), ("no_spare_voter", "")]).await),
@@ -114,7 +113,7 @@ pub async fn until_silent(fleet: &Fleet, node: &str) {
     }
 }
 
-/// Waits until `doctor` says that it reaches no control node.
+/// Waits until `doctor` reports every control node as unreachable.
 pub async fn until_all_unreachable(fleet: &Fleet) {
     let addresses = fleet.endpoints();
     until_diagnosed(
@@ -124,15 +123,14 @@ pub async fn until_all_unreachable(fleet: &Fleet) {
     .await;
 }
 
-/// Starts writers, and readers at every edge that notice each rejection. The writers' secrets are live everywhere when
-/// it returns.
+/// Starts the writers, waits until their secrets reach all edges, and starts a reader on each edge.
 pub async fn clients(fleet: &Fleet) -> (Writers, Readers) {
     let writers = Writers::start((0..WRITERS).map(|_| fleet.operator()).collect()).await;
     fleet.operator().live(writers.bound()).await;
     (writers, Readers::start(fleet.readers()))
 }
 
-/// Waits until writes have gone on, and prints how long the fault has stopped them. `scripts/drill` shows this.
+/// Waits for writes to resume, and prints how long `fault` interrupted them. `scripts/drill` shows this output.
 #[expect(clippy::print_stdout, reason = "a drill shows what each fault costs")]
 pub async fn go_on(writers: &mut Writers, fault: &str) -> Duration {
     writers.go_on(WRITES).await;
@@ -141,13 +139,14 @@ pub async fn go_on(writers: &mut Writers, fault: &str) -> Duration {
     pause
 }
 
-/// The longest pauses in writes that `docs/reference/failure-modes.md` allows: when a node exits, when the leader falls
-/// silent, and when it hears nobody.
+/// The longest write outages that `docs/reference/failure-modes.md` allows: after a node exits, after the leader stops
+/// responding, and after the leader stops receiving.
 pub const AFTER_EXIT: Duration = Duration::from_secs(3);
 pub const AFTER_SILENCE: Duration = Duration::from_secs(4);
 pub const AFTER_ONE_WAY_LOSS: Duration = Duration::from_secs(6);
 
-/// Like [`go_on`], with a limit for the pause. Only tests of the part `failover` may call this, because they run alone.
+/// Like [`go_on`], but also bounds the outage. Only tests in the `failover` group may call this, because they run
+/// alone.
 pub async fn fail_over(writers: &mut Writers, fault: &str, bound: Duration) {
     let pause = go_on(writers, fault).await;
     assert!(
@@ -161,17 +160,20 @@ pub async fn fail_over(writers: &mut Writers, fault: &str, bound: Duration) {
 pub async fn judge(fleet: &Fleet, writers: Writers, readers: Readers) {
     let written = writers.end().await;
     assert!(readers.end().await > 0);
+
     let operator = fleet.operator();
     let last = operator.set("COUNTER_0", b"the last").await.1;
     operator.live(last).await;
+
     let controls: Vec<_> =
         fleet.names(Role::Control).into_iter().map(|name| (name.clone(), fleet.operator_at(&[&name]))).collect();
-    agree(&controls, last).await;
+    until_converged(&controls, last).await;
+
     let everywhere: Vec<_> = fleet.readers().into_iter().map(|(_, reader)| reader).collect();
     written.judge(&operator, &everywhere, last, &[(0, b"the last")]).await;
 }
 
-/// Waits until an edge serves this value as `DB`, from a copy whose age is known to be low.
+/// Waits until an edge serves `value` as `DB` from a recently checkpointed replica.
 pub async fn until_served_fresh(fleet: &Fleet, edge: &str, value: &[u8]) {
     until(&format!("{edge} to serve a fresh value"), async || {
         match fleet.reader(edge).get_within("DB", Duration::from_secs(10)).await {
@@ -182,25 +184,27 @@ pub async fn until_served_fresh(fleet: &Fleet, edge: &str, value: &[u8]) {
     .await;
 }
 
-pub async fn until_ready_page_says(fleet: &mut Fleet, node: &str, words: &str) {
-    until(&format!("{node} to say: {words}"), async || match fleet.server(node).health("/readyz") {
-        Ok((503, page)) if page.contains(words) => Ok(()),
+pub async fn until_ready_page_says(fleet: &mut Fleet, node: &str, expected: &str) {
+    until(&format!("{node} to say: {expected}"), async || match fleet.server(node).health("/readyz") {
+        Ok((503, page)) if page.contains(expected) => Ok(()),
         other => Err(format!("{other:?}")),
     })
     .await;
 }
 
-/// Returns the content of each file below a directory, as a hash.
+/// Returns a checksum of each file under `dir`.
 pub fn hash_files(dir: &Path) -> BTreeMap<PathBuf, u32> {
-    let entries = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
-    let hash = |path: PathBuf| {
+    let mut hashes = BTreeMap::new();
+    for entry in fs::read_dir(dir).unwrap() {
+        let path = entry.unwrap().path();
         if path.is_dir() {
-            hash_files(&path)
+            hashes.extend(hash_files(&path));
         } else {
-            [(path.clone(), crc32c::crc32c(&fs::read(path).unwrap()))].into()
+            let hash = crc32c::crc32c(&fs::read(&path).unwrap());
+            hashes.insert(path, hash);
         }
-    };
-    entries.flat_map(hash).collect()
+    }
+    hashes
 }
 
 /// Copies the data directory of a stopped node.
@@ -227,27 +231,29 @@ pub fn write_import_file(fleet: &Fleet, secrets: usize, value_bytes: usize) -> P
     file
 }
 
-/// Waits until a surviving node has taken a write and names another leader.
+/// Waits until `survivor` accepts a write and reports a leader other than `lost`.
 pub async fn takes_over(fleet: &Fleet, survivor: &str, lost: &str) {
     let writes = async {
         let operator = fleet.operator_at(&[survivor]);
         operator.set("AFTERWARDS", lost.as_bytes()).await
     };
+
     let client = once(fleet, survivor, None);
     let what = format!("{survivor} to name another leader than {lost}");
-    let names = until(&what, async || {
+    let new_leader = until(&what, async || {
         let members = client
             .cluster_members(v1::ClusterMembersRequest {})
             .await
             .map_err(|error| error.error.to_string())?
             .members;
-        let leads = members.iter().find(|member| member.leader).map(|member| member.name.clone());
-        leads.filter(|leader| leader != lost).ok_or_else(|| format!("{members:?}"))
+        let current = members.iter().find(|member| member.leader).map(|member| member.name.clone());
+        current.filter(|leader| leader != lost).ok_or_else(|| format!("{members:?}"))
     });
-    tokio::join!(writes, names);
+
+    tokio::join!(writes, new_leader);
 }
 
-/// Waits until the audit log has this many replacements, and only the CA is left to rotate.
+/// Waits until the audit log has `count` node key replacements, and only the CA is left to rotate.
 pub async fn until_replaced(fleet: &Fleet, count: usize) {
     until("the keys to be replaced", async || {
         let done = fleet.cli.quiet(&["audit", "list", "--action", "replace-node-keys", "--outcome", "done"]).await;

@@ -1,14 +1,11 @@
-//! The matrix of permissions. It tries every REST route and every gRPC call with every role and every permission, on
-//! the caller's own account and on another one. The expected results come from the two tables behind
-//! `docs/reference/permissions.md`: the right that each call needs (`control::rpcs`), and the roles that have it
-//! (`state::Right`).
+//! The permission matrix. It tries every REST route and gRPC call with every role and permission, on the caller's own
+//! account and on another one. Expected results come from the two tables behind `docs/reference/permissions.md`: what
+//! each call requires (`control::rpcs`), and which roles grant it (`state::Right`).
 //!
-//! The suite uses only the callers that tell one rule from another ([`Caller::tells`]). `scripts/drill matrix` uses all
-//! of them.
+//! The default suite uses a representative subset of callers ([`Caller::tells`]). `scripts/drill matrix` uses them all.
 //!
-//! Calls must be repeatable, so a permitted call asks for something impossible, such as a name that is taken or a node
-//! that does not exist. The test only looks at the kind of rejection: a lack of permission, or the impossible request
-//! itself.
+//! Calls must be repeatable, so they request something impossible, such as a duplicate name or a nonexistent node. The
+//! test only distinguishes authorization errors from other errors.
 
 pub mod calls;
 pub mod routes;
@@ -28,13 +25,13 @@ pub enum Verdict {
     /// The caller had the permission. The call may have failed for another reason.
     Allowed,
     /// The caller lacked the permission.
-    Rejected,
-    /// The server said that the account, or a token in it, does not exist.
+    Denied,
+    /// The server reported the account, or a token in it, as not found.
     Hidden,
     /// The token is missing or not valid.
-    Stranger,
-    /// The server does not know this call.
-    Missing,
+    Unauthenticated,
+    /// The server does not implement this call.
+    Unsupported,
 }
 
 /// An account with one object of every kind.
@@ -52,8 +49,8 @@ pub struct Tenant {
 }
 
 const TAKEN: &str = "TAKEN";
-/// A deleted store that can still be brought back.
-const GONE: &str = "gone";
+/// A deleted store that can still be restored.
+const DELETED_STORE: &str = "gone";
 
 impl Tenant {
     async fn new(fleet: &Fleet, name: &str) -> Self {
@@ -62,39 +59,52 @@ impl Tenant {
         let binding = "BOUND";
         let member = "clerk";
         let worker = "site";
-        let made =
+
+        let created =
             client.create_account(v1::CreateAccountRequest { name: name.into(), ..Default::default() }).await.unwrap();
-        let account = made.account.unwrap().id;
+        let account = created.account.unwrap().id;
         let new = v1::CreateStoreRequest { account: account.clone(), name: "store".into(), ..Default::default() };
         let store = client.create_store(new).await.unwrap().store.unwrap().id;
+
         let new = |name: &str| v1::NewSecret {
             name: name.into(),
             value: b"v".to_vec(),
             scopes: vec!["workers".into()],
             ..Default::default()
         };
-        let gone = Some(v1::StoreRef { account: account.clone(), store: GONE.into() });
+        let deleted = Some(v1::StoreRef { account: account.clone(), store: DELETED_STORE.into() });
         client
-            .create_store(v1::CreateStoreRequest { account: account.clone(), name: GONE.into(), ..Default::default() })
+            .create_store(v1::CreateStoreRequest {
+                account: account.clone(),
+                name: DELETED_STORE.into(),
+                ..Default::default()
+            })
             .await
             .unwrap();
-        let create = v1::CreateSecretsRequest { store: gone.clone(), secrets: vec![new("KEPT")], ..Default::default() };
+        let create =
+            v1::CreateSecretsRequest { store: deleted.clone(), secrets: vec![new("KEPT")], ..Default::default() };
         client.create_secrets(create).await.unwrap();
-        client.delete_store(v1::DeleteStoreRequest { store: gone, force: true, ..Default::default() }).await.unwrap();
+        client
+            .delete_store(v1::DeleteStoreRequest { store: deleted, force: true, ..Default::default() })
+            .await
+            .unwrap();
+
         let at = Some(v1::StoreRef { account: account.clone(), store: store.clone() });
         let secrets = vec![new("KEPT"), new(TAKEN)];
-        let made =
+        let created =
             client.create_secrets(v1::CreateSecretsRequest { store: at, secrets, ..Default::default() }).await.unwrap();
-        let secret = made.secrets[0].id.clone();
+        let secret = created.secrets[0].id.clone();
+
         let mut tenant = Self { account, store, secret, consumer, binding, token: String::new(), member, worker };
         client
             .create_consumer(v1::CreateConsumerRequest { consumer: tenant.consumer(), ..Default::default() })
             .await
             .unwrap();
         tenant.bind(fleet, binding).await;
+
         let new = v1::CreateMemberRequest { member: tenant.member(member), ..Default::default() };
         client.create_member(new).await.unwrap();
-        tenant.token = tenant.make_token(fleet).await;
+        tenant.token = tenant.create_token(fleet).await;
         tenant.upload(fleet, worker).await;
         tenant
     }
@@ -137,7 +147,7 @@ impl Tenant {
     }
 
     /// Creates and deletes a secret, and returns its id.
-    async fn delete_one(&self, fleet: &Fleet, name: &str) -> String {
+    async fn create_deleted_secret(&self, fleet: &Fleet, name: &str) -> String {
         let client = fleet.operator().client;
         let new = v1::NewSecret {
             name: name.into(),
@@ -146,15 +156,16 @@ impl Tenant {
             ..Default::default()
         };
         let create = v1::CreateSecretsRequest { store: self.store(), secrets: vec![new], ..Default::default() };
-        let made = client.create_secrets(create).await.unwrap().secrets[0].id.clone();
+        let created = client.create_secrets(create).await.unwrap().secrets[0].id.clone();
+
         let delete =
-            v1::DeleteSecretsRequest { store: self.store(), secrets: vec![made.clone()], ..Default::default() };
+            v1::DeleteSecretsRequest { store: self.store(), secrets: vec![created.clone()], ..Default::default() };
         client.delete_secrets(delete).await.unwrap();
-        made
+        created
     }
 
     /// Creates a token that a call may replace or revoke, and returns its id.
-    async fn make_token(&self, fleet: &Fleet) -> String {
+    async fn create_token(&self, fleet: &Fleet) -> String {
         let new = v1::CreateTokenRequest {
             name: "spare".into(),
             grants: vec![grant("reporter", &self.account)],
@@ -212,35 +223,35 @@ impl Caller {
         right.roles().contains(self.role) && self.permission >= right.permission()
     }
 
-    /// Reads from the tables what must happen to a call about an object in `account`. `named` is true if the request
-    /// names this account.
+    /// Derives the expected result of a call on an object in `account`. `named` is true if the request names the
+    /// account.
     fn expected(&self, need: Need, account: &str, named: bool) -> Verdict {
         let has = |right: Right| self.has(right);
-        let verdict = |allowed: bool| if allowed { Verdict::Allowed } else { Verdict::Rejected };
-        let beyond = self.account.as_ref().is_some_and(|own| own != account);
+        let verdict = |allowed: bool| if allowed { Verdict::Allowed } else { Verdict::Denied };
+        let is_foreign = self.account.as_ref().is_some_and(|own| own != account);
+
         match need {
-            Need::Known if named && beyond => Verdict::Hidden,
+            Need::Known if named && is_foreign => Verdict::Hidden,
             Need::Known | Need::OwnProof => Verdict::Allowed,
-            Need::Somewhere(right) if has(right) && named && beyond => Verdict::Hidden,
+            Need::Somewhere(right) if has(right) && named && is_foreign => Verdict::Hidden,
             Need::Somewhere(right) => verdict(has(right)),
-            Need::Everywhere(_) if named && beyond => Verdict::Hidden,
+            Need::Everywhere(_) if named && is_foreign => Verdict::Hidden,
             Need::Everywhere(right) => verdict(self.account.is_none() && has(right)),
             Need::OfSeen(see, _) if !has(see) => Verdict::Hidden,
-            Need::Of(_) | Need::OfSeen(..) if beyond => Verdict::Hidden,
+            Need::Of(_) | Need::OfSeen(..) if is_foreign => Verdict::Hidden,
             Need::Of(right) | Need::OfSeen(_, right) => verdict(has(right)),
         }
     }
 
-    /// Returns true if this caller is needed to tell one rule from another. Callers of the whole cluster are needed
-    /// with every role and permission, but only for the first account (`own`). Among the callers of one account, only
-    /// the most powerful one is needed.
+    /// Whether this caller is needed to distinguish the rules. That covers all cluster-wide callers, but only on the
+    /// first account (`own`), and the most privileged account-scoped caller.
     pub fn tells(&self, own: bool) -> bool {
-        let most =
+        let is_most_privileged =
             self.role == Role::SuperAdministrator && Permission::ALL.iter().all(|other| self.permission >= *other);
-        if self.account.is_some() { most } else { own }
+        if self.account.is_some() { is_most_privileged } else { own }
     }
 
-    fn shown(&self) -> String {
+    fn describe(&self) -> String {
         format!(
             "{} with {} in {}",
             self.role.name(),
@@ -259,7 +270,7 @@ pub fn need_of(call: &str) -> Need {
 }
 
 /// Starts one control node without rate limits, with two accounts and all callers.
-async fn cluster() -> (Fleet, [Tenant; 2], Vec<Caller>) {
+async fn start_cluster() -> (Fleet, [Tenant; 2], Vec<Caller>) {
     let control =
         "\n[rates]\nwrites_per_second = 0\nfailed_logins_per_minute = 0\nfailed_logins_in_all_per_minute = 0\n"
             .to_owned();
@@ -270,24 +281,31 @@ async fn cluster() -> (Fleet, [Tenant; 2], Vec<Caller>) {
 }
 
 pub async fn check_calls(select: Select) {
-    let (fleet, tenants, callers) = cluster().await;
+    let (fleet, tenants, callers) = start_cluster().await;
+
     // Both accounts are tested at the same time, because each caller spends most of its time waiting.
-    let wrong = join_all(
-        tenants
-            .iter()
-            .map(|tenant| wrong_calls(&fleet, tenant, &callers, select, tenant.account == tenants[0].account)),
-    )
-    .await
-    .concat();
-    assert!(wrong.is_empty(), "{} are wrong:\n{}", wrong.len(), wrong.join("\n"));
+    let mismatches =
+        join_all(tenants.iter().map(|tenant| {
+            find_call_mismatches(&fleet, tenant, &callers, select, tenant.account == tenants[0].account)
+        }))
+        .await
+        .concat();
+
+    assert!(mismatches.is_empty(), "{} are wrong:\n{}", mismatches.len(), mismatches.join("\n"));
 }
 
-/// Makes every call about an object in `tenant` as each selected caller, and returns the results that contradict the
-/// tables.
-async fn wrong_calls(fleet: &Fleet, tenant: &Tenant, callers: &[Caller], select: Select, own: bool) -> Vec<String> {
+/// Runs every call on `tenant` as each selected caller, and describes the results that contradict the tables.
+async fn find_call_mismatches(
+    fleet: &Fleet,
+    tenant: &Tenant,
+    callers: &[Caller],
+    select: Select,
+    own: bool,
+) -> Vec<String> {
     let (ca, _) = fleet.credentials();
     let mut channel = raw::connect(fleet.address("control-1"), &ca, None);
-    let mut wrong = Vec::new();
+    let mut mismatches = Vec::new();
+
     for call in calls::all() {
         let need = need_of(call.name);
         for caller in callers.iter().filter(|caller| select(caller, own)) {
@@ -295,73 +313,80 @@ async fn wrong_calls(fleet: &Fleet, tenant: &Tenant, callers: &[Caller], select:
             let message = (call.message)(tenant, &fresh);
             let named = message.windows(tenant.account.len()).any(|part| part == tenant.account.as_bytes());
             let response = raw::call(&mut channel, &call.path(), Some(&caller.token), raw::framed(&message)).await;
-            let got = verdict(&response);
+
+            let actual = verdict(&response);
             let expected = caller.expected(need, &tenant.account, named);
-            if got != expected {
-                let of = if own { "own" } else { "other" };
+            if actual != expected {
+                let which = if own { "own" } else { "other" };
                 let name = call.name;
-                let caller = caller.shown();
-                wrong.push(format!(
-                    "{name} of the {of} account as {caller}: {got:?}, not {expected:?}: {:?}",
+                let caller = caller.describe();
+                mismatches.push(format!(
+                    "{name} of the {which} account as {caller}: {actual:?}, not {expected:?}: {:?}",
                     response.error
                 ));
             }
         }
+
         let fresh = calls::fresh(fleet, tenant, call.fresh).await;
         let body = (call.message)(tenant, &fresh);
         for token in [None, Some("nobody")] {
             let response = raw::call(&mut channel, &call.path(), token, raw::framed(&body)).await;
-            assert_eq!(verdict(&response), Verdict::Stranger, "{}: {response:?}", call.name);
+            assert_eq!(verdict(&response), Verdict::Unauthenticated, "{}: {response:?}", call.name);
         }
     }
-    wrong
+    mismatches
 }
 
 fn verdict(response: &raw::RawResponse) -> Verdict {
-    let unseen = |error: &wire::PublicError| error.subject == "account" || error.message.starts_with("no token ");
+    let is_hidden = |error: &wire::PublicError| error.subject == "account" || error.message.starts_with("no token ");
     match (response.code, response.error.kind) {
         (0, _) => Verdict::Allowed,
-        (_, ErrorKind::Denied) => Verdict::Rejected,
-        (_, ErrorKind::Unauthenticated) => Verdict::Stranger,
-        (_, ErrorKind::NotFound) if unseen(&response.error) => Verdict::Hidden,
-        (_, ErrorKind::Unsupported) => Verdict::Missing,
+        (_, ErrorKind::Denied) => Verdict::Denied,
+        (_, ErrorKind::Unauthenticated) => Verdict::Unauthenticated,
+        (_, ErrorKind::NotFound) if is_hidden(&response.error) => Verdict::Hidden,
+        (_, ErrorKind::Unsupported) => Verdict::Unsupported,
         (_, ErrorKind::Internal | ErrorKind::Unavailable | ErrorKind::Busy) => panic!("{response:?}"),
         _ => Verdict::Allowed,
     }
 }
 
 pub async fn check_routes(select: Select) {
-    let (fleet, tenants, callers) = cluster().await;
+    let (fleet, tenants, callers) = start_cluster().await;
     let (ca, token) = fleet.credentials();
     let mut root = crate::clients::Rest::new(fleet.address("control-1"), &ca, &token);
+
     let routes = routes::all();
     let listed: BTreeSet<String> = routes.iter().map(|route| format!("{} {}", route.method, route.path)).collect();
     assert_eq!(listed, routes::declared(&mut root).await);
-    let mut wrong = Vec::new();
+
+    let mut mismatches = Vec::new();
     for route in &routes {
         let need = need_of(route.call);
         for (tenant, own) in tenants.iter().zip([true, false]) {
             for caller in callers.iter().filter(|caller| select(caller, own)) {
                 let path = route.path(tenant, &calls::fresh(&fleet, tenant, route.fresh).await);
                 let response = route.ask(&mut root.token(&caller.token), &path, tenant).await;
-                let got = routes::verdict(&response);
+
+                let actual = routes::verdict(&response);
                 let expected = match caller.expected(need, &tenant.account, route.path.contains("{account_id}")) {
-                    Verdict::Allowed if route.also.is_some_and(|also| !caller.has(also)) => Verdict::Rejected,
+                    Verdict::Allowed if route.also.is_some_and(|also| !caller.has(also)) => Verdict::Denied,
                     expected => expected,
                 };
-                if got != expected {
+                if actual != expected {
                     let body = String::from_utf8_lossy(&response.body);
-                    wrong.push(format!(
-                        "{} {path} as {}: {got:?}, not {expected:?}: {body}",
+                    mismatches.push(format!(
+                        "{} {path} as {}: {actual:?}, not {expected:?}: {body}",
                         route.method,
-                        caller.shown()
+                        caller.describe()
                     ));
                 }
             }
+
             let path = route.path(tenant, "BOUND");
-            let response = route.ask(&mut root.showing(&[]), &path, tenant).await;
-            assert_eq!(routes::verdict(&response), Verdict::Stranger, "{} {path}: {response:?}", route.method);
+            let response = route.ask(&mut root.with_credentials(&[]), &path, tenant).await;
+            assert_eq!(routes::verdict(&response), Verdict::Unauthenticated, "{} {path}: {response:?}", route.method);
         }
     }
-    assert!(wrong.is_empty(), "{} are wrong:\n{}", wrong.len(), wrong.join("\n"));
+
+    assert!(mismatches.is_empty(), "{} are wrong:\n{}", mismatches.len(), mismatches.join("\n"));
 }

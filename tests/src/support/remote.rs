@@ -66,6 +66,7 @@ impl Fixture {
         let prelude =
             format!("export CINNABAR_CONFIG=~/own.toml PATH=~:{}:$PATH\n", binary().parent().unwrap().display());
         let programs = Programs::new(&self.fleet.dir().join("machine"), "").without("CI").with(environment);
+
         let run = programs.bash(&self.expand(&format!("{prelude}{script}\nexit"))).await;
         assert_eq!(run.code, code, "{script}: {run:?}");
         run
@@ -80,7 +81,9 @@ impl Fixture {
             ("CINNABAR_CA_FILE", &ca),
             ("CINNABAR_CONSUMER_TOKEN_FILE", &token),
         ];
+
         let words = line.split(' ').collect::<Vec<_>>();
+        // Without edges, pass only `CINNABAR_CONFIG`.
         let count = if edges.is_empty() { 1 } else { environment.len() };
         Server::start(
             words[0],
@@ -101,8 +104,8 @@ impl Fixture {
     }
 }
 
-pub fn expect_text(seen: String, wanted: &str) -> Result<(), String> {
-    if seen.contains(wanted) { Ok(()) } else { Err(seen) }
+pub fn expect_text(actual: String, wanted: &str) -> Result<(), String> {
+    if actual.contains(wanted) { Ok(()) } else { Err(actual) }
 }
 
 pub async fn until_logged(server: &Server, wanted: &str) {
@@ -117,6 +120,7 @@ pub async fn serve(respond: impl Fn(&str) -> String + Clone + Send + 'static) ->
         let body = respond(request.headers()["authorization"].to_str().unwrap());
         async { Ok::<_, Infallible>(Response::new(Full::<Bytes>::from(body))) }
     });
+
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
             tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), service.clone()));

@@ -46,14 +46,15 @@ impl Machine {
     }
 
     /// Starts `render`, with its messages in the file `log`.
-    pub fn render(&self, log: &str, more: &[&str]) -> Server {
+    pub fn render(&self, log: &str, arguments: &[&str]) -> Server {
         let plan = self.path("render.toml");
         let notify = self.path("notify");
         let path = std::env::var("PATH").unwrap();
         let environment = [("PATH", path.as_str()), ("NOTIFY_SOCKET", notify.to_str().unwrap())];
+
         Server::start(
             "render",
-            &[&["render", plan.to_str().unwrap()], more].concat(),
+            &[&["render", plan.to_str().unwrap()], arguments].concat(),
             &environment,
             &self.path(log),
             None,
@@ -61,14 +62,15 @@ impl Machine {
     }
 
     pub async fn until_has(&self, name: &str, part: &str) {
-        let look = async || {
-            Some(self.read(name)).filter(|text| text.contains(part)).ok_or_else(|| self.read(name) + &self.read("log"))
-        };
-        until(&format!("{part:?} in {name}"), look).await;
+        until(&format!("{part:?} in {name}"), async || {
+            if self.read(name).contains(part) { Ok(()) } else { Err(self.read(name) + &self.read("log")) }
+        })
+        .await;
     }
 }
 
-/// The pair rotates without a pause, until the command has seen this many new pairs.
+/// Rotates a certificate and key continuously until `on_change` has run `pairs` more times, and checks that it never
+/// saw a mismatched pair.
 #[expect(clippy::print_stdout, reason = "`scripts/drill` shows the figures")]
 pub async fn rotate_pair(pairs: usize) {
     let machine = Machine::start(&[("CERT", "0"), ("KEY", "0")]).await;
@@ -77,8 +79,10 @@ pub async fn rotate_pair(pairs: usize) {
     machine.plan(&format!(
         "[[file]]\npath = 'crt'\nsecret = 'CERT'\n{reload}\n[[file]]\npath = 'key'\ntemplate = 'key.template'\n{reload}"
     ));
+
     let _render = machine.render("log", &["--watch"]);
     machine.until_has("pairs", "0 0\n").await;
+
     let cli = machine.cluster.cli().await;
     let mut rotations = 0;
     for reloads in 1..=pairs {
@@ -94,8 +98,10 @@ pub async fn rotate_pair(pairs: usize) {
         .await;
     }
     machine.until_has("pairs", &format!("{rotations} {rotations}\n")).await;
+
     let pairs = machine.read("pairs");
-    let wrong: Vec<_> = pairs.lines().filter(|pair| pair.split_once(' ').is_none_or(|(crt, key)| crt != key)).collect();
-    println!("{rotations} rotations, {} reloads, {} wrong pairs", pairs.lines().count(), wrong.len());
-    assert!(wrong.is_empty(), "{wrong:?}");
+    let mismatched: Vec<_> =
+        pairs.lines().filter(|pair| pair.split_once(' ').is_none_or(|(crt, key)| crt != key)).collect();
+    println!("{rotations} rotations, {} reloads, {} wrong pairs", pairs.lines().count(), mismatched.len());
+    assert!(mismatched.is_empty(), "{mismatched:?}");
 }

@@ -36,10 +36,10 @@ pub async fn assert_version_everywhere(fleet: &Fleet, version: u64) {
     }
 }
 
-pub async fn until_logged(fleet: &Fleet, node: &str, words: &str) {
-    until(&format!("{node} to log: {words}"), async || {
+pub async fn until_logged(fleet: &Fleet, node: &str, expected: &str) {
+    until(&format!("{node} to log: {expected}"), async || {
         let log = log(fleet, node);
-        if log.contains(words) { Ok(()) } else { Err(log) }
+        if log.contains(expected) { Ok(()) } else { Err(log) }
     })
     .await;
 }
@@ -47,8 +47,9 @@ pub async fn until_logged(fleet: &Fleet, node: &str, words: &str) {
 /// Lists the segments or the snapshot files of a node, oldest first.
 pub fn list_files(fleet: &Fleet, node: &str, dir: &str) -> Vec<PathBuf> {
     let paths = fs::read_dir(fleet.data(node).join("raft").join(dir)).unwrap().map(|entry| entry.unwrap().path());
-    let mut files: Vec<_> =
-        paths.filter(|path| path.extension().is_some_and(|end| end == "seg" || end == "snap")).collect();
+    let mut files: Vec<_> = paths
+        .filter(|path| path.extension().is_some_and(|extension| extension == "seg" || extension == "snap"))
+        .collect();
     files.sort();
     files
 }
@@ -103,6 +104,7 @@ pub async fn recover_from_the_only_intact_voter(voters: usize) {
     let corrupt = others(&fleet, &intact);
     let hash_corrupt =
         |fleet: &Fleet| corrupt.iter().map(|node| hash_files(&fleet.data(node).join("raft"))).collect::<Vec<_>>();
+
     for node in &corrupt {
         stop_and_corrupt_log(&mut fleet, node, 50).await;
     }
@@ -116,6 +118,7 @@ pub async fn recover_from_the_only_intact_voter(voters: usize) {
         until_ready_page_says(&mut fleet, node, "Recover from quorum loss").await;
         until_logged(&fleet, node, CANNOT_REPAIR).await;
     }
+
     for node in fleet.names(Role::Control) {
         fleet.stop(&node).await;
     }

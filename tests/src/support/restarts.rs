@@ -16,10 +16,10 @@ use tokio_util::sync::CancellationToken;
 
 use crate::process::{Cluster, Reader, Server, TIMEOUT, until};
 
-/// The most lookups that wait on a connection of their own. The usual limit of open files is 1,024.
+/// Maximum number of concurrent one-shot connections. The default open file limit is 1,024.
 const WAITING_MAX: usize = 900;
-/// A client that keeps its connection asks this often.
-const KEPT_INTERVAL: Duration = Duration::from_millis(20);
+/// Delay between lookups on a persistent connection.
+const LOOKUP_INTERVAL: Duration = Duration::from_millis(20);
 
 pub struct HeldSockets {
     pub unix: UnixListener,
@@ -36,7 +36,9 @@ impl HeldSockets {
         let sockets = [self.tcp.try_clone().unwrap().into(), self.unix.try_clone().unwrap().into()];
         Server::start_edge_with_sockets(
             "edge-1",
-            (&crate::process::binary(), &cluster.edge_file(1), &[]),
+            &crate::process::binary(),
+            &cluster.edge_file(1),
+            &[],
             sockets,
             &cluster.logs().join("edge-1.log"),
             None,
@@ -62,19 +64,20 @@ pub async fn ask(http: &mut Http) -> Result<Vec<u8>, String> {
 /// The outcomes of one kind of client.
 #[derive(Debug, Default)]
 struct Tally {
-    answered: usize,
+    succeeded: usize,
     failures: Vec<String>,
     slowest: Duration,
 }
 
-async fn count(tally: &Mutex<Tally>, lookup: impl Future<Output = Result<Vec<u8>, String>>) {
+async fn record_lookup(tally: &Mutex<Tally>, lookup: impl Future<Output = Result<Vec<u8>, String>>) {
     let clock = RealClock::new();
-    let began = clock.monotonic();
-    let outcome = tokio::time::timeout(TIMEOUT, lookup).await.unwrap_or_else(|_| Err("no answer".to_owned()));
+    let start = clock.monotonic();
+    let outcome = tokio::time::timeout(TIMEOUT, lookup).await.unwrap_or_else(|_| Err("no response".to_owned()));
+
     let mut tally = tally.lock().unwrap();
-    tally.slowest = tally.slowest.max(clock.monotonic() - began);
+    tally.slowest = tally.slowest.max(clock.monotonic() - start);
     match outcome {
-        Ok(value) if value == b"one" => tally.answered += 1,
+        Ok(value) if value == b"one" => tally.succeeded += 1,
         Ok(other) => tally.failures.push(String::from_utf8_lossy(&other).into_owned()),
         Err(error) => tally.failures.push(error),
     }
@@ -86,8 +89,8 @@ async fn repeat(
     mut lookup: impl AsyncFnMut() -> Result<Vec<u8>, String>,
 ) {
     while !stop.is_cancelled() {
-        count(tally, lookup()).await;
-        RealClock::new().sleep(KEPT_INTERVAL).await;
+        record_lookup(tally, lookup()).await;
+        RealClock::new().sleep(LOOKUP_INTERVAL).await;
     }
 }
 
@@ -99,10 +102,12 @@ pub async fn restart_under_lookups(restarts: u32, rate: u32) {
     let held = HeldSockets::bind(&cluster);
     let socket = cluster.edge_config(1).listen.unix.path;
     let mut edge = held.start_edge(&cluster);
+
     let operator = cluster.operator();
     operator.found().await;
     let position = operator.create_bound("DB", b"one").await;
     let (_, token) = operator.consumer_token().await;
+
     let on_socket = Reader::new(Client::new(cluster.socket_client(1, None)).unwrap(), cluster.account());
     let over_tls = Reader::new(Client::new(cluster.edge_client(1, Some(&token), None)).unwrap(), cluster.account());
     until("the edge to have the secret", async || {
@@ -113,24 +118,28 @@ pub async fn restart_under_lookups(restarts: u32, rate: u32) {
     let kinds = ["HTTP, a connection each", "HTTP, kept alive", "frames", "gRPC", "gRPC over TLS"];
     let stop = CancellationToken::new();
     let tallies = kinds.map(|_| Mutex::new(Tally::default()));
-    // These callers come at a steady rate, however long the earlier ones wait. They never try again.
+
+    // Open-loop load: one-shot clients arrive at a fixed rate regardless of latency, and never retry.
     let ticks = IntervalStream::new(tokio::time::interval(Duration::from_secs(1) / rate)).take_until(stop.cancelled());
-    let once = ticks
-        .for_each_concurrent(WAITING_MAX, |_| count(&tallies[0], async { ask(&mut connect(&socket).await?).await }));
+    let one_shot = ticks.for_each_concurrent(WAITING_MAX, |_| {
+        record_lookup(&tallies[0], async { ask(&mut connect(&socket).await?).await })
+    });
+
     let mut http = connect(&socket).await.unwrap();
-    let kept = repeat(&stop, &tallies[1], async || {
+    let keep_alive = repeat(&stop, &tallies[1], async || {
         if http.ready().await.is_err() {
             http = connect(&socket).await?;
         }
         ask(&mut http).await
     });
+
     let mut frames = Frames::open(&socket, None, TIMEOUT).await.unwrap();
-    let show = |found: Result<wire::v1::Found, client::ClientError>| {
+    let into_value = |found: Result<wire::v1::Found, client::ClientError>| {
         found.map(|found| found.value).map_err(|error| format!("{error:?}"))
     };
-    let framed = repeat(&stop, &tallies[2], async || show(frames.get(on_socket.request("DB")).await));
-    let grpc = repeat(&stop, &tallies[3], async || show(on_socket.get("DB").await));
-    let tls = repeat(&stop, &tallies[4], async || show(over_tls.get("DB").await));
+    let framed = repeat(&stop, &tallies[2], async || into_value(frames.get(on_socket.request("DB")).await));
+    let grpc = repeat(&stop, &tallies[3], async || into_value(on_socket.get("DB").await));
+    let tls = repeat(&stop, &tallies[4], async || into_value(over_tls.get("DB").await));
 
     let restarting = async {
         for restart in 0..=restarts {
@@ -139,14 +148,16 @@ pub async fn restart_under_lookups(restarts: u32, rate: u32) {
                 (starts > restart as usize).then_some(()).ok_or(format!("{starts} starts"))
             })
             .await;
-            let answered = || tallies.each_ref().map(|tally| tally.lock().unwrap().answered);
-            let before = answered();
-            until("every client to get answers", async || {
-                let now = answered();
+
+            let succeeded = || tallies.each_ref().map(|tally| tally.lock().unwrap().succeeded);
+            let before = succeeded();
+            until("every client to get responses", async || {
+                let now = succeeded();
                 let all = now.iter().zip(before).all(|(now, before)| *now > before + 20);
                 all.then_some(()).ok_or_else(|| format!("{tallies:?}"))
             })
             .await;
+
             if restart < restarts {
                 edge.terminate();
                 assert!(edge.ended().await.success());
@@ -155,16 +166,21 @@ pub async fn restart_under_lookups(restarts: u32, rate: u32) {
         }
         stop.cancel();
     };
+
     let clock = RealClock::new();
-    let began = clock.monotonic();
-    Box::pin(async { tokio::join!(restarting, once, kept, framed, grpc, tls) }).await;
-    // A busy machine may fall short of the rate that was asked for.
-    let took = clock.monotonic() - began;
-    let answered: usize = tallies.iter().map(|tally| tally.lock().unwrap().answered).sum();
-    println!("{restarts} restarts in {took:.1?}, under {:.0} lookups a second", answered as f64 / took.as_secs_f64());
+    let start = clock.monotonic();
+    Box::pin(async { tokio::join!(restarting, one_shot, keep_alive, framed, grpc, tls) }).await;
+
+    // Report the achieved rate, which may be below the target on a busy machine.
+    let elapsed = clock.monotonic() - start;
+    let succeeded: usize = tallies.iter().map(|tally| tally.lock().unwrap().succeeded).sum();
+    println!(
+        "{restarts} restarts in {elapsed:.1?}, under {:.0} lookups a second",
+        succeeded as f64 / elapsed.as_secs_f64()
+    );
     for (kind, tally) in kinds.iter().zip(tallies) {
-        let Tally { answered, failures, slowest } = tally.into_inner().unwrap();
-        println!("{kind}: {answered} answered, {} failed, the slowest after {slowest:.0?}", failures.len());
+        let Tally { succeeded, failures, slowest } = tally.into_inner().unwrap();
+        println!("{kind}: {succeeded} answered, {} failed, the slowest after {slowest:.0?}", failures.len());
         assert_eq!(failures, Vec::<String>::new(), "{kind}");
     }
 }

@@ -9,6 +9,7 @@ pub async fn start(controls: usize) -> Fleet {
     fleet.add_to_tree("relay", Tier::Relay, &[]).await;
     fleet.add_to_tree("edge-1", Tier::Edge, &["relay"]).await;
     fleet.cli.ok(&["node", "label", "edge-1", "canary=true"]).await;
+
     fleet.operator().create_bound("DB", b"old").await;
     until_read(&fleet, "edge-1", "old").await;
     fleet
@@ -31,6 +32,7 @@ pub async fn until_read(fleet: &Fleet, edge: &str, value: &str) {
 pub async fn until_rollout(fleet: &Fleet, state: RolloutState, stage: u32, reason: &str) {
     let operator = fleet.operator();
     let request = v1::ShowRolloutRequest { secret: Some(operator.secret("DB")), id: None };
+
     until(&format!("the rollout to be {state:?} at stage {stage}: {reason}"), async || {
         match operator.client.show_rollout(request.clone()).await {
             Ok(rollout) if (rollout.state(), rollout.stage) == (state, stage) && rollout.reason.contains(reason) => {

@@ -40,14 +40,16 @@ impl Shell {
     pub async fn run(&mut self, commands: &str) -> String {
         let [output, done, errors] = ["stdout", "done", "stderr"].map(|name| self.dir.join(name));
         writeln!(self.child.stdin.as_ref().unwrap(), "{{\n{commands}\n}} >{output:?} </dev/null\n: >{done:?}").unwrap();
-        // Importing the library takes seconds of processor time, which the other tests compete for.
+
+        // Importing the library takes seconds of CPU time, shared with the other tests.
         until_within(4 * TIMEOUT, commands, async || {
             assert!(self.child.try_wait().unwrap().is_none(), "{commands}\n{}", fs::read_to_string(&errors).unwrap());
-            fs::remove_file(&done).map_err(|_| "it runs".to_owned())
+            fs::remove_file(&done).map_err(|_| "still running".to_owned())
         })
         .await;
+
         let printed = fs::read_to_string(&output).unwrap();
-        // Jobs keep this file open, so the next commands get a new one.
+        // Background jobs keep this file open, so later commands need a new one.
         fs::remove_file(output).unwrap();
         printed
     }

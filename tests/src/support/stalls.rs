@@ -35,21 +35,28 @@ pub async fn stall_quorum(voters: usize) {
     let leader = fleet.leader().await;
     let hung: Vec<_> = others(&fleet, &leader).into_iter().take(1).chain([leader.clone()]).collect();
 
-    hung.iter().for_each(|node| fleet.delay_syncs(node, HUNG));
+    for node in &hung {
+        fleet.delay_syncs(node, HUNG);
+    }
+
     let report = until_diagnosed(&fleet, &[("writes_stalled", &leader), ("disk_stalled", &leader)]).await;
     assert_eq!(report["safe"], false);
     assert_eq!(find_seen(&report, "no_spare_voter", ""), None, "its advice needs a write");
+
     until("cluster status to warn", async || {
         let run = fleet.cli.quiet(&["cluster", "status"]).await;
         if run.stderr.contains("no write has completed") { Ok(()) } else { Err(format!("{run:?}")) }
     })
     .await;
+
     for node in fleet.names(Role::Control) {
         until_ready_page_says(&mut fleet, &node, "[-] progress").await;
         fleet.until_health(&node, "/livez", 200).await;
     }
     assert!(!log(&fleet, &leader).contains("giving up leadership"));
 
-    hung.iter().for_each(|node| fleet.delay_syncs(node, Duration::ZERO));
+    for node in &hung {
+        fleet.delay_syncs(node, Duration::ZERO);
+    }
     write_eventually(&fleet, b"two").await;
 }

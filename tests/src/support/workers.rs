@@ -8,7 +8,7 @@ use std::{
 
 use crate::process::TIMEOUT;
 
-/// Returns the body of the edge's answer, which must be a success.
+/// Returns the response body, or an error unless the status is 200.
 pub fn fetch(socket: &Path, path: &str) -> Result<String, String> {
     let exchange = || -> io::Result<String> {
         let mut stream = UnixStream::connect(socket)?;
@@ -18,6 +18,7 @@ pub fn fetch(socket: &Path, path: &str) -> Result<String, String> {
         stream.read_to_string(&mut response)?;
         Ok(response)
     };
+
     let response = exchange().map_err(|error| format!("\nGET {path}: {error}"))?;
     match response.split_once("\r\n\r\n") {
         Some((head, body)) if head.starts_with("HTTP/1.1 200 ") => Ok(body.to_owned()),

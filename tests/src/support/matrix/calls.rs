@@ -5,10 +5,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use prost::Message;
 use wire::v1;
 
-use super::{GONE, TAKEN, Tenant, grant};
+use super::{DELETED_STORE, TAKEN, Tenant, grant};
 use crate::process::Fleet;
 
-/// The object that is created before each call, because an allowed call uses it up.
+/// The object to create before each call, because an allowed call consumes it.
 #[derive(Clone, Copy, Debug)]
 pub enum Fresh {
     Nothing,
@@ -22,7 +22,7 @@ pub struct Call {
     /// `Service.Call`.
     pub name: &'static str,
     pub fresh: Fresh,
-    /// Builds the message for a place. The text is the name or id of the fresh object.
+    /// Builds the request for a tenant. The second argument is the fresh object's name or id.
     pub message: fn(&Tenant, &str) -> Vec<u8>,
 }
 
@@ -36,27 +36,29 @@ const fn call(name: &'static str, message: fn(&Tenant, &str) -> Vec<u8>) -> Call
     Call { name, fresh: Fresh::Nothing, message }
 }
 
-const fn using_up(fresh: Fresh, name: &'static str, message: fn(&Tenant, &str) -> Vec<u8>) -> Call {
+const fn consuming(fresh: Fresh, name: &'static str, message: fn(&Tenant, &str) -> Vec<u8>) -> Call {
     Call { name, fresh, message }
 }
 
-/// A name that nobody and nothing has.
-const NONE: &str = "nobody-of-that-name";
+/// A name that does not exist.
+const UNKNOWN: &str = "nobody-of-that-name";
 
-/// Creates the object that a call uses up, and returns its name or id.
+/// Creates the object that a call consumes, and returns its name or id.
 pub async fn fresh(fleet: &Fleet, tenant: &Tenant, what: Fresh) -> String {
-    static MADE: AtomicU64 = AtomicU64::new(0);
+    static COUNTER: AtomicU64 = AtomicU64::new(0);
     match what {
         Fresh::Nothing => String::new(),
         Fresh::Binding => {
-            let name = format!("FRESH_{}", MADE.fetch_add(1, Ordering::Relaxed));
+            let name = format!("FRESH_{}", COUNTER.fetch_add(1, Ordering::Relaxed));
             tenant.bind(fleet, &name).await;
             name
         }
-        Fresh::Deleted => tenant.delete_one(fleet, &format!("FRESH_{}", MADE.fetch_add(1, Ordering::Relaxed))).await,
-        Fresh::Token => tenant.make_token(fleet).await,
+        Fresh::Deleted => {
+            tenant.create_deleted_secret(fleet, &format!("FRESH_{}", COUNTER.fetch_add(1, Ordering::Relaxed))).await
+        }
+        Fresh::Token => tenant.create_token(fleet).await,
         Fresh::Worker => {
-            let name = format!("fresh-{}", MADE.fetch_add(1, Ordering::Relaxed));
+            let name = format!("fresh-{}", COUNTER.fetch_add(1, Ordering::Relaxed));
             tenant.upload(fleet, &name).await;
             name
         }
@@ -129,7 +131,7 @@ fn accounts() -> Vec<Call> {
         }),
         // Rejected, because the name `store` is taken.
         call("Stores.Undelete", |tenant, _| {
-            let store = tenant.store().map(|store| v1::StoreRef { store: GONE.into(), ..store });
+            let store = tenant.store().map(|store| v1::StoreRef { store: DELETED_STORE.into(), ..store });
             v1::UndeleteStoreRequest { store, name: "store".into(), ..Default::default() }.encode_to_vec()
         }),
     ]
@@ -138,12 +140,17 @@ fn accounts() -> Vec<Call> {
 fn secrets() -> Vec<Call> {
     vec![
         call("Secrets.Create", |tenant, _| {
-            let (name, value, scopes) = (TAKEN.into(), b"v".to_vec(), vec!["workers".into()]);
-            let new = v1::NewSecret { name, value, scopes, ..Default::default() };
+            let new = v1::NewSecret {
+                name: TAKEN.into(),
+                value: b"v".to_vec(),
+                scopes: vec!["workers".into()],
+                ..Default::default()
+            };
             v1::CreateSecretsRequest { store: tenant.store(), secrets: vec![new], ..Default::default() }.encode_to_vec()
         }),
         call("Secrets.SetValue", |tenant, _| {
-            let (secret, value) = (tenant.secret(), b"other".to_vec());
+            let secret = tenant.secret();
+            let value = b"other".to_vec();
             v1::SetValueRequest { secret, value, expect_version: Some(999), ..Default::default() }.encode_to_vec()
         }),
         call("Secrets.SetValues", |tenant, _| {
@@ -191,7 +198,7 @@ fn secrets() -> Vec<Call> {
         call("Secrets.ListDeleted", |tenant, _| {
             v1::ListDeletedSecretsRequest { store: tenant.store(), page: None, filter: None }.encode_to_vec()
         }),
-        using_up(Fresh::Deleted, "Secrets.Undelete", |tenant, fresh| {
+        consuming(Fresh::Deleted, "Secrets.Undelete", |tenant, fresh| {
             let secret = tenant.secret().map(|secret| v1::SecretRef { secret: fresh.into(), ..secret });
             v1::UndeleteSecretRequest { secret, ..Default::default() }.encode_to_vec()
         }),
@@ -236,7 +243,6 @@ fn environments() -> Vec<Call> {
         call("Secrets.ReadVariables", |tenant, _| {
             v1::ReadVariablesRequest { store: tenant.store(), variables: vec![TAKEN.into()] }.encode_to_vec()
         }),
-        // `environments.rs` tries the right in the source.
         call("Rotators.List", |tenant, _| {
             v1::ListRotatorsRequest { secret: tenant.secret(), ..Default::default() }.encode_to_vec()
         }),
@@ -251,13 +257,14 @@ fn environments() -> Vec<Call> {
         call("Rotators.Step", |tenant, _| {
             v1::StepRotatorRequest {
                 secret: tenant.secret(),
-                step: Some(v1::step_rotator_request::Step::Begin(NONE.into())),
+                step: Some(v1::step_rotator_request::Step::Begin(UNKNOWN.into())),
                 ..Default::default()
             }
             .encode_to_vec()
         }),
+        // `environments.rs` tests the permission on the source store.
         call("Secrets.CopyAcross", |tenant, _| {
-            let source = Some(v1::StoreRef { account: tenant.account.clone(), store: NONE.into() });
+            let source = Some(v1::StoreRef { account: tenant.account.clone(), store: UNKNOWN.into() });
             v1::CopySecretsRequest {
                 source,
                 target: tenant.store.clone(),
@@ -291,7 +298,7 @@ fn consumers() -> Vec<Call> {
             v1::BindRequest { consumer: tenant.consumer(), name: tenant.binding.into(), target, ..Default::default() }
                 .encode_to_vec()
         }),
-        using_up(Fresh::Binding, "Bindings.Unbind", |tenant, fresh| {
+        consuming(Fresh::Binding, "Bindings.Unbind", |tenant, fresh| {
             v1::UnbindRequest { consumer: tenant.consumer(), name: fresh.into(), ..Default::default() }.encode_to_vec()
         }),
         call("Bindings.List", |tenant, _| {
@@ -304,11 +311,11 @@ fn consumers() -> Vec<Call> {
             v1::ListConsumersRequest { account: tenant.account.clone(), page: None }.encode_to_vec()
         }),
         call("Consumers.Delete", |tenant, _| {
-            let consumer = tenant.consumer().map(|consumer| v1::ConsumerRef { name: NONE.into(), ..consumer });
+            let consumer = tenant.consumer().map(|consumer| v1::ConsumerRef { name: UNKNOWN.into(), ..consumer });
             v1::DeleteConsumerRequest { consumer, ..Default::default() }.encode_to_vec()
         }),
         call("Consumers.CreateToken", |tenant, _| {
-            let consumer = tenant.consumer().map(|consumer| v1::ConsumerRef { name: NONE.into(), ..consumer });
+            let consumer = tenant.consumer().map(|consumer| v1::ConsumerRef { name: UNKNOWN.into(), ..consumer });
             v1::CreateConsumerTokenRequest { consumer, ..Default::default() }.encode_to_vec()
         }),
         call("Consumers.RollToken", |tenant, _| {
@@ -324,11 +331,11 @@ fn consumers() -> Vec<Call> {
             .encode_to_vec()
         }),
         call("Consumers.CreateGrant", |tenant, _| {
-            v1::CreateReadGrantRequest { consumer: tenant.consumer(), member: NONE.into(), ..Default::default() }
+            v1::CreateReadGrantRequest { consumer: tenant.consumer(), member: UNKNOWN.into(), ..Default::default() }
                 .encode_to_vec()
         }),
         call("Consumers.RevokeGrant", |tenant, _| {
-            v1::RevokeReadGrantRequest { consumer: tenant.consumer(), member: NONE.into(), ..Default::default() }
+            v1::RevokeReadGrantRequest { consumer: tenant.consumer(), member: UNKNOWN.into(), ..Default::default() }
                 .encode_to_vec()
         }),
         call("Consumers.ListGrants", |tenant, _| {
@@ -355,7 +362,8 @@ fn workers() -> Vec<Call> {
         }),
         // The worker exists already, with the same script.
         call("Workers.Upload", |tenant, _| {
-            let (worker, script) = (tenant.worker(tenant.worker), Some(super::script()));
+            let worker = tenant.worker(tenant.worker);
+            let script = Some(super::script());
             v1::UploadWorkerRequest { worker, script, ..Default::default() }.encode_to_vec()
         }),
         // Rejected, because there is no such version.
@@ -366,7 +374,7 @@ fn workers() -> Vec<Call> {
         }),
         call("Workers.AddBinding", |tenant, _| {
             v1::AddWorkerBindingRequest {
-                worker: tenant.worker(NONE),
+                worker: tenant.worker(UNKNOWN),
                 name: TAKEN.into(),
                 secret: tenant.secret(),
                 ..Default::default()
@@ -376,7 +384,7 @@ fn workers() -> Vec<Call> {
         call("Workers.Edit", |tenant, _| {
             v1::EditWorkerRequest { worker: tenant.worker(tenant.worker), ..Default::default() }.encode_to_vec()
         }),
-        using_up(Fresh::Worker, "Workers.Delete", |tenant, fresh| {
+        consuming(Fresh::Worker, "Workers.Delete", |tenant, fresh| {
             v1::DeleteWorkerRequest { worker: tenant.worker(fresh), ..Default::default() }.encode_to_vec()
         }),
         call("Workers.EditLimits", |tenant, _| {
@@ -409,20 +417,20 @@ fn people() -> Vec<Call> {
             v1::RevokeRoleRequest { member: tenant.member(tenant.member), role, ..Default::default() }.encode_to_vec()
         }),
         call("Members.Delete", |tenant, _| {
-            v1::DeleteMemberRequest { member: tenant.member(NONE), ..Default::default() }.encode_to_vec()
+            v1::DeleteMemberRequest { member: tenant.member(UNKNOWN), ..Default::default() }.encode_to_vec()
         }),
         call("Tokens.Create", |tenant, _| {
-            v1::CreateTokenRequest { member: tenant.member(NONE), ..Default::default() }.encode_to_vec()
+            v1::CreateTokenRequest { member: tenant.member(UNKNOWN), ..Default::default() }.encode_to_vec()
         }),
         call("Tokens.List", |_, _| v1::ListTokensRequest::default().encode_to_vec()),
-        using_up(Fresh::Token, "Tokens.Roll", |_, fresh| {
+        consuming(Fresh::Token, "Tokens.Roll", |_, fresh| {
             v1::RollTokenRequest { token_id: fresh.into(), keep_id: true, ..Default::default() }.encode_to_vec()
         }),
-        using_up(Fresh::Token, "Tokens.Revoke", |_, fresh| {
+        consuming(Fresh::Token, "Tokens.Revoke", |_, fresh| {
             v1::RevokeTokenRequest { token_id: fresh.into(), ..Default::default() }.encode_to_vec()
         }),
         call("Tokens.RevokeLogins", |_, _| {
-            v1::RevokeLoginsRequest { user: NONE.into(), ..Default::default() }.encode_to_vec()
+            v1::RevokeLoginsRequest { user: UNKNOWN.into(), ..Default::default() }.encode_to_vec()
         }),
         call("Tokens.LogOut", |_, _| v1::LogOutRequest {}.encode_to_vec()),
         call("Audit.List", |_, _| v1::ListAuditRequest::default().encode_to_vec()),
@@ -436,10 +444,12 @@ fn cluster() -> Vec<Call> {
     vec![
         call("Cluster.Members", |_, _| v1::ClusterMembersRequest::default().encode_to_vec()),
         call("Cluster.Status", |_, _| v1::ClusterStatusRequest::default().encode_to_vec()),
-        call("Cluster.Add", |_, _| v1::ClusterAddRequest { node: NONE.into(), ..Default::default() }.encode_to_vec()),
-        call("Cluster.Promote", |_, _| v1::ClusterPromoteRequest { node: NONE.into() }.encode_to_vec()),
-        call("Cluster.Remove", |_, _| v1::ClusterRemoveRequest { node: NONE.into(), force: false }.encode_to_vec()),
-        call("Cluster.Transfer", |_, _| v1::ClusterTransferRequest { node: NONE.into() }.encode_to_vec()),
+        call("Cluster.Add", |_, _| {
+            v1::ClusterAddRequest { node: UNKNOWN.into(), ..Default::default() }.encode_to_vec()
+        }),
+        call("Cluster.Promote", |_, _| v1::ClusterPromoteRequest { node: UNKNOWN.into() }.encode_to_vec()),
+        call("Cluster.Remove", |_, _| v1::ClusterRemoveRequest { node: UNKNOWN.into(), force: false }.encode_to_vec()),
+        call("Cluster.Transfer", |_, _| v1::ClusterTransferRequest { node: UNKNOWN.into() }.encode_to_vec()),
         call("Cluster.ShowAuthority", |_, _| v1::ShowAuthorityRequest::default().encode_to_vec()),
         call("Cluster.RotateAuthority", |_, _| {
             v1::RotateAuthorityRequest { keep_ms: Some(u64::MAX), ..Default::default() }.encode_to_vec()
@@ -455,7 +465,7 @@ fn cluster() -> Vec<Call> {
         }),
         call("Keys.ListDomains", |_, _| v1::ListDomainsRequest {}.encode_to_vec()),
         call("Keys.RotateNodeKeys", |_, _| {
-            v1::RotateNodeKeysRequest { node: NONE.into(), ..Default::default() }.encode_to_vec()
+            v1::RotateNodeKeysRequest { node: UNKNOWN.into(), ..Default::default() }.encode_to_vec()
         }),
         call("Keys.RotateRoot", |_, _| v1::RotateRootRequest::default().encode_to_vec()),
         call("Keys.RotateKek", |_, _| v1::RotateKekRequest::default().encode_to_vec()),
@@ -472,38 +482,46 @@ fn cluster() -> Vec<Call> {
         call("Nodes.RevokeJoinToken", |_, _| {
             v1::RevokeJoinTokenRequest { token_id: "0".repeat(32), ..Default::default() }.encode_to_vec()
         }),
-        call("Nodes.Revoke", |_, _| v1::RevokeNodeRequest { node: NONE.into(), ..Default::default() }.encode_to_vec()),
-        call("Nodes.Label", |_, _| {
-            v1::LabelNodeRequest { node: NONE.into(), remove: vec![NONE.into()], ..Default::default() }.encode_to_vec()
+        call("Nodes.Revoke", |_, _| {
+            v1::RevokeNodeRequest { node: UNKNOWN.into(), ..Default::default() }.encode_to_vec()
         }),
-        call("Nodes.Remove", |_, _| v1::RemoveNodeRequest { node: NONE.into(), ..Default::default() }.encode_to_vec()),
+        call("Nodes.Label", |_, _| {
+            v1::LabelNodeRequest { node: UNKNOWN.into(), remove: vec![UNKNOWN.into()], ..Default::default() }
+                .encode_to_vec()
+        }),
+        call("Nodes.Remove", |_, _| {
+            v1::RemoveNodeRequest { node: UNKNOWN.into(), ..Default::default() }.encode_to_vec()
+        }),
         call("Nodes.RemoveUnseen", |_, _| {
             v1::RemoveUnseenNodesRequest { unseen_for_ms: 3_600_000, dry_run: true }.encode_to_vec()
         }),
-        call("Nodes.Exposure", |_, _| v1::ExposureRequest { node: NONE.into(), page: None }.encode_to_vec()),
-        // Rejected after the check of rights, because the text holds no keys.
+        call("Nodes.Exposure", |_, _| v1::ExposureRequest { node: UNKNOWN.into(), page: None }.encode_to_vec()),
+        // Rejected after authorization, because the JSON contains no keys.
         call("Issuers.Create", |_, _| {
-            let (name, preset) = (NONE.into(), "github".into());
+            let name = UNKNOWN.into();
+            let preset = "github".into();
             v1::CreateIssuerRequest { name, preset, keys_json: "{}".into(), ..Default::default() }.encode_to_vec()
         }),
-        call("Issuers.Edit", |_, _| v1::EditIssuerRequest { name: NONE.into(), ..Default::default() }.encode_to_vec()),
+        call("Issuers.Edit", |_, _| {
+            v1::EditIssuerRequest { name: UNKNOWN.into(), ..Default::default() }.encode_to_vec()
+        }),
         call("Issuers.List", |_, _| v1::ListIssuersRequest {}.encode_to_vec()),
         call("Issuers.Delete", |_, _| {
-            v1::DeleteIssuerRequest { name: NONE.into(), ..Default::default() }.encode_to_vec()
+            v1::DeleteIssuerRequest { name: UNKNOWN.into(), ..Default::default() }.encode_to_vec()
         }),
         call("Issuers.CreateRule", |_, _| {
             let gives = Some(v1::rule::Gives::Admission(v1::AdmissionRule::default()));
-            let rule = v1::Rule { issuer: NONE.into(), name: NONE.into(), gives, ..Default::default() };
+            let rule = v1::Rule { issuer: UNKNOWN.into(), name: UNKNOWN.into(), gives, ..Default::default() };
             v1::CreateRuleRequest { rule: Some(rule), ..Default::default() }.encode_to_vec()
         }),
         call("Issuers.ListRules", |_, _| v1::ListRulesRequest::default().encode_to_vec()),
         call("Issuers.DeleteRule", |_, _| {
-            v1::DeleteRuleRequest { issuer: NONE.into(), name: NONE.into(), ..Default::default() }.encode_to_vec()
+            v1::DeleteRuleRequest { issuer: UNKNOWN.into(), name: UNKNOWN.into(), ..Default::default() }.encode_to_vec()
         }),
-        call("Issuers.Test", |_, _| v1::TestTokenRequest { token: NONE.into() }.encode_to_vec()),
+        call("Issuers.Test", |_, _| v1::TestTokenRequest { token: UNKNOWN.into() }.encode_to_vec()),
         call("Sessions.CreateCode", |_, _| v1::CreateSignInCodeRequest {}.encode_to_vec()),
         // These two work only through the dashboard.
-        call("Sessions.Start", |_, _| v1::StartSessionRequest { code: NONE.into() }.encode_to_vec()),
+        call("Sessions.Start", |_, _| v1::StartSessionRequest { code: UNKNOWN.into() }.encode_to_vec()),
         call("Sessions.End", |_, _| v1::EndSessionRequest {}.encode_to_vec()),
         call("Snapshots.Save", |_, _| v1::SaveSnapshotRequest::default().encode_to_vec()),
         call("Snapshots.Confirm", |_, _| v1::ConfirmSnapshotRequest { index: 1 }.encode_to_vec()),

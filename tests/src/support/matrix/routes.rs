@@ -10,16 +10,16 @@ use crate::clients::{Rest, RestResponse};
 
 pub struct Route {
     pub method: &'static str,
-    /// The path as it stands in the OpenAPI description.
+    /// The path template from the OpenAPI document.
     pub path: &'static str,
-    /// The gRPC call that does the same. The route must need the same right.
+    /// The equivalent gRPC call. The route must require the same permission.
     pub call: &'static str,
-    /// The query string, with its question mark.
+    /// The query string, including the leading `?`.
     pub query: &'static str,
     pub fresh: Fresh,
     /// The JSON body. A string is sent as `multipart/form-data`.
     pub body: fn(&Tenant) -> Value,
-    /// Another right that the caller also needs for this request.
+    /// An additional permission that this request requires.
     pub also: Option<Right>,
 }
 
@@ -31,7 +31,7 @@ impl Route {
         Self { body, ..self }
     }
 
-    /// Sets a body with the value of a secret, for which the caller must also be allowed to manage secrets.
+    /// Sets a body that contains a secret value, which also requires permission to manage secrets.
     const fn with_value(self, body: fn(&Tenant) -> Value) -> Self {
         Self { body, also: Some(Right::ManageSecrets), ..self }
     }
@@ -40,7 +40,7 @@ impl Route {
         Self { query, ..self }
     }
 
-    const fn using_up(self, fresh: Fresh) -> Self {
+    const fn consuming(self, fresh: Fresh) -> Self {
         Self { fresh, ..self }
     }
 
@@ -69,6 +69,7 @@ impl Route {
             ("{worker}", if matches!(self.fresh, Fresh::Worker) { fresh } else { tenant.worker }),
             ("{version}", "00000000-0000-0000-0000-000000000000"),
         ];
+
         let path = ids.iter().fold(self.path.to_owned(), |path, (name, id)| path.replace(name, id));
         format!("/client/v4{path}{}", self.query)
     }
@@ -100,7 +101,7 @@ pub fn all() -> Vec<Route> {
         route("DELETE", "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets", "Secrets.Delete")
             .body(|tenant| json!({ "ids": [tenant.secret] })),
         route("GET", "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets/{secret_id}", "Secrets.Show"),
-        // With a value this is `Secrets.SetValue`, which needs the same right.
+        // With a value this is `Secrets.SetValue`, which requires the same permission.
         route("PATCH", "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets/{secret_id}", "Secrets.Edit")
             .body(|_| json!({ "comment": "the same" })),
         route("DELETE", "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets/{secret_id}", "Secrets.Delete"),
@@ -127,7 +128,7 @@ pub fn all() -> Vec<Route> {
             "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets/{secret_id}/undelete",
             "Secrets.Undelete",
         )
-        .using_up(Fresh::Deleted),
+        .consuming(Fresh::Deleted),
         route(
             "POST",
             "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets/{secret_id}/destroy",
@@ -140,27 +141,27 @@ pub fn all() -> Vec<Route> {
             json!({ "consumer": consumer, "name": tenant.binding, "store_id": tenant.store, "secret_name": "KEPT" })
         }),
         route("DELETE", "/accounts/{account_id}/secrets_store/bindings/{kind}/{consumer}/{name}", "Bindings.Unbind")
-            .using_up(Fresh::Binding),
+            .consuming(Fresh::Binding),
         route("GET", "/accounts/{account_id}/logs/audit", "Audit.List").query("?since=2026-01-01&before=2100-01-01"),
         route("GET", "/accounts/{account_id}/logs/audit/{audit_log_id}/history", "Audit.List"),
         route("GET", "/accounts/{account_id}/logs/audit/product_categories", "Audit.List"),
         route("GET", "/accounts/{account_id}/audit_logs", "Audit.List"),
         route("GET", "/receipts/{position}", "Receipts.WaitLive"),
         route("GET", "/accounts/{account_id}/workers/services/{worker}", "Workers.Show"),
-        route("DELETE", "/accounts/{account_id}/workers/services/{worker}", "Workers.Delete").using_up(Fresh::Worker),
+        route("DELETE", "/accounts/{account_id}/workers/services/{worker}", "Workers.Delete").consuming(Fresh::Worker),
         route("GET", "/accounts/{account_id}/workers/workers/{worker}", "Workers.Show"),
         route("PATCH", "/accounts/{account_id}/workers/workers/{worker}/versions/latest", "Workers.Upload")
             .with_value(|_| json!({ "secrets": { "OWN": { "text": "v" } } })),
         route("GET", "/accounts/{account_id}/workers/scripts", "Workers.List"),
         route("PUT", "/accounts/{account_id}/workers/scripts/{worker}", "Workers.Upload").body(script),
-        route("DELETE", "/accounts/{account_id}/workers/scripts/{worker}", "Workers.Delete").using_up(Fresh::Worker),
+        route("DELETE", "/accounts/{account_id}/workers/scripts/{worker}", "Workers.Delete").consuming(Fresh::Worker),
         route("GET", "/accounts/{account_id}/workers/scripts/{worker}/settings", "Workers.Show"),
         route("PATCH", "/accounts/{account_id}/workers/scripts/{worker}/settings", "Workers.Upload")
             .with_value(|_| parts(&[("settings", "application/json", r#"{"bindings":[{"name":"OWN","text":"v"}]}"#)])),
         route("GET", "/accounts/{account_id}/workers/scripts/{worker}/script-settings", "Workers.Show"),
         route("PATCH", "/accounts/{account_id}/workers/scripts/{worker}/script-settings", "Workers.Edit")
             .body(|_| json!({ "tags": ["one"] })),
-        // The content of a script is for those who may replace it.
+        // Reading a script requires permission to replace it.
         route("GET", "/accounts/{account_id}/workers/scripts/{worker}", "Workers.Upload"),
         route("GET", "/accounts/{account_id}/workers/scripts/{worker}/content/v2", "Workers.Upload"),
         route("GET", "/accounts/{account_id}/workers/scripts/{worker}/versions", "Workers.Versions"),
@@ -171,12 +172,12 @@ pub fn all() -> Vec<Route> {
             .body(|_| json!({ "versions": [{ "version_id": "0".repeat(32), "percentage": 100 }] })),
         route("GET", "/accounts/{account_id}/workers/scripts/{worker}/secrets", "Workers.Versions"),
         route("GET", "/accounts/{account_id}/workers/scripts/{worker}/secrets/{name}", "Workers.Versions")
-            .using_up(Fresh::Binding),
-        // A value for a worker's own secret also needs the right of `Secrets.SetValue`.
+            .consuming(Fresh::Binding),
+        // Setting a per-Worker secret also requires the permission for `Secrets.SetValue`.
         route("PUT", "/accounts/{account_id}/workers/scripts/{worker}/secrets", "Workers.Upload")
             .with_value(|_| json!({ "name": "OWN", "text": "v" })),
         route("DELETE", "/accounts/{account_id}/workers/scripts/{worker}/secrets/{name}", "Workers.Upload")
-            .using_up(Fresh::Binding),
+            .consuming(Fresh::Binding),
         route("PATCH", "/accounts/{account_id}/workers/scripts/{worker}/secrets-bulk", "Workers.Upload")
             .with_value(|_| json!({ "secrets": { "OWN": { "text": "v" } } })),
         route("GET", "/accounts/{account_id}/workers/scripts/{worker}/subdomain", "Workers.Show"),
@@ -190,7 +191,7 @@ pub fn all() -> Vec<Route> {
         route("GET", "/accounts/{account_id}/workers/scripts/{worker}/references", "Workers.Show"),
         route("GET", "/zones/{account_id}/workers/routes", "Workers.List"),
         route("GET", "/zones", "Status.WhoAmI"),
-        // These answer the same for each account.
+        // These return the same response for every account.
         route("GET", "/accounts/{account_id}/workers/subdomain", "Accounts.Show"),
         route("POST", "/accounts/{account_id}/workers/scripts/{worker}/domains/changeset", "Accounts.Show"),
         route("POST", "/accounts/{account_id}/workers/scripts/{worker}/tails", "Accounts.Show"),
@@ -224,6 +225,7 @@ fn script(_: &Tenant) -> Value {
 pub async fn declared(rest: &mut Rest) -> BTreeSet<String> {
     let response = rest.get("/client/v4/openapi.json").await;
     let api: Value = serde_json::from_slice(&response.body).unwrap();
+
     let mut found = BTreeSet::new();
     for (path, methods) in api["paths"].as_object().unwrap() {
         found.extend(methods.as_object().unwrap().keys().map(|method| format!("{} {path}", method.to_uppercase())));
@@ -233,25 +235,25 @@ pub async fn declared(rest: &mut Rest) -> BTreeSet<String> {
 
 pub fn verdict(response: &RestResponse) -> Verdict {
     if (200..300).contains(&response.status) {
-        // A script comes as a multipart body. Every other answer must have the JSON envelope.
+        // Scripts are returned as multipart bodies. Every other response must have the JSON envelope.
         if !response.header("content-type").is_some_and(|kind| kind.starts_with("multipart/")) {
             response.result();
         }
         return Verdict::Allowed;
     }
-    // Clients know only one error code for a rejected binding, whatever the reason. The real reason stands in the error
-    // chain.
-    let why = response.envelope()["errors"][0]["error_chain"][0]["message"].as_str().unwrap_or_default().to_owned();
+
+    // Clients know a single error code for all rejected bindings. The actual cause is in the error chain.
+    let cause = response.envelope()["errors"][0]["error_chain"][0]["message"].as_str().unwrap_or_default().to_owned();
     match response.rejection() {
-        (401, ..) => Verdict::Stranger,
-        (403, 9109, _) => Verdict::Rejected,
+        (401, ..) => Verdict::Unauthenticated,
+        (403, 9109, _) => Verdict::Denied,
         (403, 10000, _) => Verdict::Hidden,
-        (400, 10021, said)
-            if why.contains("may not bind")
-                || said.starts_with("this token ")
-                || said.contains("may not deploy workers") =>
+        (400, 10021, message)
+            if cause.contains("may not bind")
+                || message.starts_with("this token ")
+                || message.contains("may not deploy workers") =>
         {
-            Verdict::Rejected
+            Verdict::Denied
         }
         (400 | 404 | 409, ..) => Verdict::Allowed,
         _ => panic!("{response:?}"),

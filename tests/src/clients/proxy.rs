@@ -1,5 +1,4 @@
-//! A gate between clients and a control node. It speaks plain HTTP with the client and TLS with the node, and can lose
-//! answers of the node.
+//! A recording proxy in front of a control node. It accepts plain HTTP, forwards over TLS, and can drop responses.
 
 use std::{
     io,
@@ -18,20 +17,18 @@ use tokio::{
 
 use super::Rest;
 
-/// These headers belong to one connection, so the gate does not pass them on.
-const OF_CONNECTION: [&str; 5] = ["host", "connection", "content-length", "transfer-encoding", "accept-encoding"];
+/// Connection-specific headers, which are not forwarded.
+const HOP_BY_HOP_HEADERS: [&str; 5] = ["host", "connection", "content-length", "transfer-encoding", "accept-encoding"];
 
-/// A request that passed the gate.
 #[derive(Clone, Debug)]
 pub struct Seen {
-    /// The method, such as `GET`.
     pub method: String,
     /// The path with its query.
     pub path: String,
     /// The names are in lower case.
     pub headers: Vec<(String, String)>,
     pub body: Vec<u8>,
-    /// The status of the node's answer, even if the client never got it.
+    /// The status of the node's response, even if the proxy dropped it.
     pub status: u16,
 }
 
@@ -41,37 +38,30 @@ impl Seen {
     }
 }
 
-/// The gate listens on this machine until it is dropped.
+/// Listens on loopback until dropped.
 pub struct Gate {
     address: SocketAddr,
-    seen: Arc<Mutex<Vec<Seen>>>,
-    losing: Arc<AtomicUsize>,
+    requests: Arc<Mutex<Vec<Seen>>>,
+    responses_to_drop: Arc<AtomicUsize>,
     _tasks: JoinSet<()>,
 }
 
 impl Gate {
-    /// Opens a gate to the node that `rest` talks to. The token of `rest` is not used, because clients send their own.
+    /// Starts a proxy for the node behind `rest`. The token of `rest` is unused, because clients send their own.
     pub async fn open(rest: &Rest) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("an address");
-        let (seen, losing): (Arc<Mutex<Vec<Seen>>>, Arc<AtomicUsize>) = Default::default();
+        let requests: Arc<Mutex<Vec<Seen>>> = Arc::default();
+        let responses_to_drop: Arc<AtomicUsize> = Arc::default();
+
         let mut tasks = JoinSet::new();
-        let rest = rest.showing(&[]);
-        let in_seen = seen.clone();
-        let in_losing = losing.clone();
-        tasks.spawn(async move {
-            let mut connections = JoinSet::new();
-            while let Ok((stream, _)) = listener.accept().await {
-                let rest = rest.clone();
-                let seen = in_seen.clone();
-                let losing = in_losing.clone();
-                connections.spawn(async move {
-                    // A client may hang up at any time, so ignore errors.
-                    let _ = pass(BufStream::new(stream), rest, &seen, &losing).await;
-                });
-            }
-        });
-        Self { address, seen, losing, _tasks: tasks }
+        tasks.spawn(accept_connections(
+            listener,
+            rest.with_credentials(&[]),
+            requests.clone(),
+            responses_to_drop.clone(),
+        ));
+        Self { address, requests, responses_to_drop, _tasks: tasks }
     }
 
     /// Returns the base URL for clients.
@@ -79,37 +69,56 @@ impl Gate {
         format!("http://{}/client/v4", self.address)
     }
 
-    /// Loses this many of the next answers. The node does what the client asked, but the connection ends without a
-    /// response.
+    /// Drops this many upcoming responses. The node executes each request, but the client's connection just closes.
     pub fn lose(&self, responses: usize) {
-        self.losing.store(responses, Ordering::SeqCst);
+        self.responses_to_drop.store(responses, Ordering::SeqCst);
     }
 
-    /// Returns the requests that came since the last call.
+    /// Returns the requests received since the last call.
     pub fn seen(&self) -> Vec<Seen> {
-        std::mem::take(&mut self.seen.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut self.requests.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
-async fn pass(
+async fn accept_connections(
+    listener: TcpListener,
+    rest: Rest,
+    requests: Arc<Mutex<Vec<Seen>>>,
+    responses_to_drop: Arc<AtomicUsize>,
+) {
+    let mut connections = JoinSet::new();
+    while let Ok((stream, _)) = listener.accept().await {
+        let rest = rest.clone();
+        let requests = requests.clone();
+        let responses_to_drop = responses_to_drop.clone();
+        connections.spawn(async move {
+            // A client may disconnect at any time, so ignore errors.
+            let _ = forward_requests(BufStream::new(stream), rest, &requests, &responses_to_drop).await;
+        });
+    }
+}
+
+async fn forward_requests(
     mut client: BufStream<TcpStream>,
     mut rest: Rest,
-    seen: &Mutex<Vec<Seen>>,
-    losing: &AtomicUsize,
+    requests: &Mutex<Vec<Seen>>,
+    responses_to_drop: &AtomicUsize,
 ) -> io::Result<()> {
     loop {
         let mut request = read_request(&mut client).await?;
         let headers: Vec<_> =
-            request.headers.iter().filter(|(name, _)| !OF_CONNECTION.contains(&name.as_str())).cloned().collect();
+            request.headers.iter().filter(|(name, _)| !HOP_BY_HOP_HEADERS.contains(&name.as_str())).cloned().collect();
         let headers: Vec<_> = headers.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
         let response = rest.send(&request.method, &request.path, &headers, &request.body).await?;
+
         request.status = response.status;
-        seen.lock().unwrap_or_else(PoisonError::into_inner).push(request);
-        if losing.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1)).is_ok() {
+        requests.lock().unwrap_or_else(PoisonError::into_inner).push(request);
+        if responses_to_drop.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1)).is_ok() {
             return Ok(());
         }
+
         let mut head = format!("HTTP/1.1 {} Answer\r\ncontent-length: {}\r\n", response.status, response.body.len());
-        for (name, value) in response.headers.iter().filter(|(name, _)| !OF_CONNECTION.contains(&name.as_str())) {
+        for (name, value) in response.headers.iter().filter(|(name, _)| !HOP_BY_HOP_HEADERS.contains(&name.as_str())) {
             head += &format!("{name}: {value}\r\n");
         }
         client.write_all(format!("{head}\r\n").as_bytes()).await?;
@@ -123,11 +132,13 @@ async fn read_request(client: &mut BufStream<TcpStream>) -> io::Result<Seen> {
     let mut words = line.split(' ').map(str::to_owned);
     let (method, path) = words.next().zip(words.next()).ok_or_else(|| io::Error::other(line.clone()))?;
     let mut request = Seen { method, path, headers: Vec::new(), body: Vec::new(), status: 0 };
+
     loop {
         let line = read_line(client).await?;
         let Some((name, value)) = line.split_once(':') else { break };
         request.headers.push((name.to_ascii_lowercase(), value.trim().to_owned()));
     }
+
     let length: usize = request.header("content-length").map_or(Ok(0), str::parse).map_err(io::Error::other)?;
     request.body = vec![0; length];
     client.read_exact(&mut request.body).await?;
