@@ -15,7 +15,7 @@ use keeper::{KeyName, NodeKeys, PrivateKeys};
 use runtime::tls::{PeerCertificate, TlsIdentity};
 use seal::NodeKeyPair;
 use seams::Entropy;
-use state::{CommandKind, Propagated};
+use state::{Feature, Propagated};
 use zeroize::Zeroizing;
 
 use crate::{EnrolError, NodeKey};
@@ -57,7 +57,7 @@ impl KeyReplacement {
 
         // Below this level, the node may be downgraded to a release that cannot read multiple keys.
         let settings = state.settings().ok().flatten()?;
-        if settings.feature_level < CommandKind::ReplaceNodeKeys.level() {
+        if !settings.supports(Feature::NodeKeyReplacement) {
             return None;
         }
 

@@ -3,6 +3,7 @@
 
 use parking_lot::Mutex;
 use seams::mutation::{self, Mutation};
+use state::Feature;
 use types::{FeatureLevel, NodeId, Position, Revision};
 use wire::internal::{self as proto, RefusedKind, ReportMode, subscribe_down::Message, subscribe_up::Message as Up};
 
@@ -18,8 +19,6 @@ use crate::{
     sign::level_in_force,
 };
 
-/// From this feature level on, control nodes share which receipts they are waiting for.
-const ON_DEMAND_LEVEL: FeatureLevel = FeatureLevel::new(8);
 /// A request covers this many revisions beyond the demand, so that a writer that waits for each change seldom causes a
 /// new request.
 const REQUEST_AHEAD_REVISIONS: u64 = 16;
@@ -58,7 +57,7 @@ impl Upward {
         let inbox = Inbox::open(acks, node, hello);
         let is_on_demand = hello.acks_on_demand
             && inbox.mode() == ReportMode::Direct
-            && level_in_force(&source.fanout().state()) >= ON_DEMAND_LEVEL;
+            && Feature::OnDemandAcks.is_enabled_at(level_in_force(&source.fanout().state()));
         Self { source: source.clone(), claim, inbox, requested: is_on_demand.then(Mutex::default) }
     }
 

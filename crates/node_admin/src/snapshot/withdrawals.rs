@@ -11,8 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result, bail};
 use state::{
-    AuditEntry, Command, CommandBody, CommandKind, NodePublicKeys, Origin, Principal, RejectionKind, RolloutAction,
-    RuleRef, State, TypedKey, Write,
+    AuditEntry, Command, CommandBody, CommandKind, Feature, NodePublicKeys, Origin, Principal, RejectionKind,
+    RolloutAction, RuleRef, State, TypedKey, Write,
     record::{BoundTo, NodeRole, RolloutEvent},
 };
 use types::{ConsumerRef, LogIndex, NodeId, TokenId, UnixMillis};
@@ -405,7 +405,7 @@ impl Withdrawals {
                 continue;
             };
 
-            if state.feature_level()? < CommandKind::ReplaceNodeKeys.level() {
+            if !state.supports(Feature::NodeKeyReplacement)? {
                 self.to_check.insert(
                     "nodes replaced their keys after the backup: the old keys are valid again until you run \
                      `cinnabar cluster level raise`"

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
-use types::{FeatureLevel, SecretName};
+use types::SecretName;
 
 use super::access::{IssuerEdit, RuleMatch};
 
@@ -25,8 +25,6 @@ pub enum Modifier {
 }
 
 impl Modifier {
-    pub const LEVEL: FeatureLevel = crate::Feature::Modifiers.level();
-
     /// A precondition can only reject its command. Until modifiers are enabled, the proposer checks it instead.
     pub const fn is_precondition(&self) -> bool {
         matches!(self, Self::ExpectLostAccess(_) | Self::OnlyNewBindings)

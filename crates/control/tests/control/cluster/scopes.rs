@@ -1,6 +1,6 @@
 //! Scopes that are added and removed at the same time, at different nodes.
 
-use state::{CommandKind, FEATURE_LEVEL_MAX};
+use state::{FEATURE_LEVEL_MAX, Feature};
 use types::FeatureLevel;
 use wire::{
     ErrorKind,
@@ -17,7 +17,7 @@ async fn concurrent_scope_edits_are_all_kept() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn concurrent_scope_edits_are_all_kept_at_older_feature_level() {
-    check_concurrent_edits(FeatureLevel::new(CommandKind::ChangeSecret.level().get() - 1)).await;
+    check_concurrent_edits(FeatureLevel::new(Feature::SecretEditLists.level().get() - 1)).await;
 }
 
 async fn check_concurrent_edits(level: FeatureLevel) {

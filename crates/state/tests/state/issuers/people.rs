@@ -43,7 +43,7 @@ fn existing_issuer_gains_no_options_from_upgrade_or_replacement() {
             .result
             .unwrap();
     }
-    fixture.root(CommandBody::RaiseFeatureLevel { to: state::Modifier::LEVEL }).result.unwrap();
+    fixture.root(CommandBody::RaiseFeatureLevel { to: state::Feature::IssuerOptions.level() }).result.unwrap();
 
     for (name, is_new) in [("old", false), ("new", true)] {
         assert_eq!(fixture.put_issuer(name, Preset::Generic, Some("app")), "done");
