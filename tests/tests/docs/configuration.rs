@@ -1,5 +1,5 @@
-//! Generates `docs/reference/configuration.md` and the servers' samples in `deploy` from the code, so that a key is
-//! described in one place.
+//! Generates `docs/reference/configuration.md` and the sample configurations in `deploy` from the code, so that each
+//! key is described only once.
 //!
 //! Each sample must load. The tests of `runtime::config` also show that the defaults found here are the real ones.
 
@@ -62,6 +62,8 @@ fn write_page(files: &[File]) -> String {
             if section.keys.is_empty() {
                 continue;
             }
+
+            // Link to an identical section of an earlier file instead of repeating its table.
             let has_same_keys = |other: &Section| other.path == section.path && other.keys == section.keys;
             match files[..number].iter().find(|earlier| earlier.sections.iter().any(has_same_keys)) {
                 Some(File { name, .. }) => {
@@ -71,12 +73,13 @@ fn write_page(files: &[File]) -> String {
             }
         }
     }
+
     page
 }
 
-fn explain(key: &Key, section: &Section) -> String {
-    let is_trap = key.required && key.default.is_some() && section.presence == Presence::Defaulted;
-    format!("{}{}", key.meaning, if is_trap { " Required if the section is present." } else { "" })
+fn describe_key(key: &Key, section: &Section) -> String {
+    let default_needs_absent_section = key.required && key.default.is_some() && section.presence == Presence::Defaulted;
+    format!("{}{}", key.meaning, if default_needs_absent_section { " Required if the section is present." } else { "" })
 }
 
 fn write_table(section: &Section) -> String {
@@ -90,12 +93,13 @@ fn write_table(section: &Section) -> String {
             None => (if key.required { "required" } else { "-" }.to_owned(), key.example.as_ref()),
         };
         let example = example.map(|example| format!(" Example: `{example}`.")).unwrap_or_default();
+
         writeln!(
             table,
             "| `{}` | {} | {default} | {}{example} |",
             section.qualify(&key.name),
             key.kind,
-            explain(key, section)
+            describe_key(key, section)
         )
         .unwrap();
     }
@@ -113,18 +117,19 @@ fn write_sample(file: &File) -> String {
         file.name
     )
     .unwrap();
+
     sample.extend(top.keys.iter().map(|key| write_key(key, top)));
     for section in sections {
-        let off = if section.is_in_force() { "" } else { "#" };
-        writeln!(sample, "\n{}{off}{}", write_comment(&section.meaning), section.header()).unwrap();
+        let comment_marker = if section.is_always_present() { "" } else { "#" };
+        writeln!(sample, "\n{}{comment_marker}{}", write_comment(&section.meaning), section.header()).unwrap();
         sample.extend(section.keys.iter().map(|key| write_key(key, section)));
     }
     sample
 }
 
 fn write_key(key: &Key, section: &Section) -> String {
-    let is_set = section.is_in_force() && key.default.is_some();
-    let comment = write_comment(&explain(key, section));
+    let is_set = section.is_always_present() && key.default.is_some();
+    let comment = write_comment(&describe_key(key, section));
     format!(
         "{comment}{}{} = {}\n",
         if is_set { "" } else { "#" },
@@ -146,9 +151,10 @@ fn write_comment(text: &str) -> String {
 }
 
 #[test]
-fn configuration_page_and_samples_have_every_key_of_the_code() {
+fn configuration_page_and_samples_match_code() {
     let files = read_files();
     check_generated("docs/reference/configuration.md", &write_page(&files));
+
     for (file, load_sample) in files.iter().filter_map(|file| Some((file, file.load_sample?))) {
         let sample = write_sample(file);
         assert_eq!(load_sample(&sample), Ok(()), "{}", file.name);

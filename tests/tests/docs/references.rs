@@ -11,8 +11,8 @@ use crate::{
     words,
 };
 
-/// A word with one of these endings is a file and no key, even if it begins like a section, as `node.pem` does.
-const FILE_ENDINGS: &[&str] = &[".toml", ".rs", ".md", ".pem", ".key", ".sock", ".token", ".yaml", ".jsonl"];
+/// A word with one of these extensions is a file name, even if it looks like a key, as `node.pem` does.
+const FILE_EXTENSIONS: &[&str] = &[".toml", ".rs", ".md", ".pem", ".key", ".sock", ".token", ".yaml", ".jsonl"];
 
 /// Lists the files of the checkout, including new ones that git does not ignore.
 fn list_files() -> Vec<String> {
@@ -22,6 +22,7 @@ fn list_files() -> Vec<String> {
         .output()
         .unwrap();
     assert!(output.status.success(), "git ls-files: {}", String::from_utf8_lossy(&output.stderr));
+
     String::from_utf8(output.stdout)
         .unwrap()
         .lines()
@@ -49,14 +50,15 @@ struct Page {
     anchors: Vec<String>,
     /// The text between backticks.
     spans: Vec<String>,
-    /// The text of the examples.
+    /// The text of the code blocks.
     blocks: String,
 }
 
 fn read_page(path: &str) -> Page {
     let text = fs::read_to_string(root().join(path)).unwrap();
     let mut page = Page { path: path.to_owned(), ..Page::default() };
-    // This collects the text since the last heading or example began.
+
+    // The text since the start of the last heading or code block.
     let mut collected = String::new();
     for event in Parser::new_ext(&text, Options::ENABLE_TABLES) {
         match event {
@@ -69,14 +71,7 @@ fn read_page(path: &str) -> Page {
                 collected += &span;
                 page.spans.push(span.into_string());
             }
-            Event::End(TagEnd::Heading(_)) => {
-                page.anchors.push(
-                    collected
-                        .to_lowercase()
-                        .replace(' ', "-")
-                        .replace(|c: char| !c.is_alphanumeric() && !"-_".contains(c), ""),
-                );
-            }
+            Event::End(TagEnd::Heading(_)) => page.anchors.push(heading_to_anchor(&collected)),
             Event::End(TagEnd::CodeBlock) => page.blocks += &collected,
             _ => {}
         }
@@ -84,35 +79,42 @@ fn read_page(path: &str) -> Page {
     page
 }
 
+fn heading_to_anchor(heading: &str) -> String {
+    heading.to_lowercase().replace(' ', "-").replace(|c: char| !c.is_alphanumeric() && !"-_".contains(c), "")
+}
+
 fn read_pages() -> Vec<Page> {
     list_files().iter().filter(|path| path.ends_with(".md")).map(|path| read_page(path)).collect()
 }
 
-/// Applies `find` to each page. It returns the page's references of one kind, each with whether its target exists.
+/// Asserts that no page has a broken reference. `find` lists a page's references, each with whether its target exists.
 fn check_pages(find: impl Fn(&Page) -> Vec<(String, bool)>) {
     let pages = read_pages();
     let found: Vec<_> = pages.iter().flat_map(|page| find(page).into_iter().map(|found| (&page.path, found))).collect();
     assert!(found.len() > 50, "only {} references were found", found.len());
-    let wrong: Vec<_> =
+
+    let missing: Vec<_> =
         found.iter().filter(|(_, (_, exists))| !exists).map(|(page, (name, _))| format!("{page}: {name}")).collect();
-    assert!(wrong.is_empty(), "these do not exist:\n{}", wrong.join("\n"));
+    assert!(missing.is_empty(), "these do not exist:\n{}", missing.join("\n"));
+}
+
+fn link_target_exists(link: &str, source: &Page, pages: &[Page]) -> bool {
+    let (path, anchor) = link.split_once('#').unwrap_or((link, ""));
+    let source_path = root().join(&source.path);
+    let target = if path.is_empty() { source_path } else { source_path.with_file_name(path) };
+    let Ok(target) = target.canonicalize() else { return false };
+
+    let is_target = |page: &&Page| root().join(&page.path).canonicalize().unwrap() == target;
+    anchor.is_empty()
+        || pages.iter().find(is_target).is_some_and(|page| page.anchors.iter().any(|known| known == anchor))
 }
 
 #[test]
 fn links_lead_to_a_file_and_a_heading() {
     let pages = read_pages();
     check_pages(|page| {
-        let exists = |link: &str| {
-            let (path, anchor) = link.split_once('#').unwrap_or((link, ""));
-            let own = root().join(&page.path);
-            let Ok(target) = if path.is_empty() { own } else { own.with_file_name(path) }.canonicalize() else {
-                return false;
-            };
-            let is_target = |page: &&Page| root().join(&page.path).canonicalize().unwrap() == target;
-            anchor.is_empty()
-                || pages.iter().find(is_target).is_some_and(|page| page.anchors.iter().any(|known| known == anchor))
-        };
-        page.links.iter().filter(|link| !link.contains("://")).map(|link| (link.clone(), exists(link))).collect()
+        let local_links = page.links.iter().filter(|link| !link.contains("://"));
+        local_links.map(|link| (link.clone(), link_target_exists(link, page, &pages))).collect()
     });
 }
 
@@ -121,8 +123,8 @@ fn table_of_contents_lists_every_page() {
     assert_eq!(BTreeSet::from_iter(read_page("docs/SUMMARY.md").links), BTreeSet::from_iter(list_manual_pages()));
 }
 
-/// A path counts if it begins with a directory of the top level or names a source file. It may leave out its beginning,
-/// as `api/run.rs` does.
+/// A word counts as a path if it begins with a top-level directory or names a source file. Leading directories may be
+/// omitted, as in `api/run.rs`.
 #[test]
 fn paths_in_pages_exist() {
     let files = list_files();
@@ -136,6 +138,7 @@ fn paths_in_pages_exist() {
     };
     let exists =
         |path: &str| files.iter().flat_map(|file| Path::new(file).ancestors()).any(|known| known.ends_with(path));
+
     check_pages(|page| {
         let words = page.spans.iter().chain([&page.blocks]).flat_map(|text| text.split_whitespace());
         words
@@ -152,6 +155,7 @@ fn configuration_keys_in_pages_exist() {
     let sections: Vec<Section> = read_files().into_iter().flat_map(|file| file.sections).collect();
     let keys = sections.iter().flat_map(|section| section.keys.iter().map(|key| section.qualify(&key.name)));
     let known: BTreeSet<String> = keys.chain(sections.iter().map(|section| section.path.clone())).collect();
+
     let is_name = |name: &str| {
         name.split('.').all(|part| !part.is_empty() && part.chars().all(|c| c.is_ascii_lowercase() || c == '_'))
     };
@@ -159,35 +163,38 @@ fn configuration_keys_in_pages_exist() {
         let name = span.split(" = ").next()?.replace("] ", ".").replace(['[', ']'], "");
         let is_in_section =
             name.split_once('.').is_some_and(|(first, _)| sections.iter().any(|section| section.path == first));
-        let is_file = FILE_ENDINGS.iter().any(|ending| name.ends_with(ending));
-        (is_name(&name) && !is_file && name != types::CONTROL_SERVER_NAME && (span.starts_with('[') || is_in_section))
-            .then_some(name)
+        let is_file = FILE_EXTENSIONS.iter().any(|extension| name.ends_with(extension));
+        let looks_like_key = is_name(&name) && (span.starts_with('[') || is_in_section);
+        if looks_like_key && !is_file && name != types::CONTROL_SERVER_NAME { Some(name) } else { None }
     };
+
     check_pages(|page| {
         page.spans.iter().filter_map(read_key).map(|name| (name.clone(), known.contains(&name))).collect()
     });
 }
 
-/// Messages, comments, scripts and alarms send people to pages, too.
+/// Messages, comments, scripts and alerts also refer to manual pages.
 #[test]
-fn pages_that_other_files_name_exist() {
+fn pages_cited_in_other_files_exist() {
     let exists = |name: &str| {
         let (path, anchor) = name.split_once('#').unwrap_or((name, ""));
         root().join(path).exists() && (anchor.is_empty() || read_page(path).anchors.iter().any(|known| known == anchor))
     };
-    let mut wrong = Vec::new();
+
+    let mut missing = Vec::new();
     // The directories of past releases never change.
     for path in list_files().iter().filter(|path| !path.starts_with("tests/released/")) {
         let Ok(text) = fs::read_to_string(root().join(path)) else { continue };
         let named = words(&text, "docs/", |c| c.is_ascii_lowercase() || c.is_ascii_digit() || "/-.#".contains(c))
             .map(|(_, name)| name.trim_end_matches('.'));
-        wrong.extend(
+        missing.extend(
             named
                 .filter(|name| (name.ends_with(".md") || name.contains(".md#")) && !exists(name))
                 .map(|name| format!("{path}: {name}")),
         );
     }
-    assert!(wrong.is_empty(), "these do not exist:\n{}", wrong.join("\n"));
+
+    assert!(missing.is_empty(), "these do not exist:\n{}", missing.join("\n"));
 }
 
 /// Lists the names of tests in a text. Few other identifiers in the manual have as many words.
@@ -199,10 +206,11 @@ fn list_named_tests(text: &str) -> impl Iterator<Item = &str> {
 }
 
 #[test]
-fn tests_that_pages_name_exist() {
+fn tests_cited_in_manual_exist() {
     let read = |path: &String| std::fs::read_to_string(super::root().join(path)).unwrap();
     let sources: String = list_files().iter().filter(|path| path.ends_with(".rs")).map(read).collect();
     let functions: BTreeSet<&str> = sources.split("fn ").filter_map(|rest| rest.split('(').next()).collect();
+
     let pages = [
         "reference/guarantees.md",
         "concepts/security.md",
@@ -212,6 +220,7 @@ fn tests_that_pages_name_exist() {
     ]
     .map(super::page)
     .concat();
+
     let is_json_key = |name: &str| sources.contains(&format!("\"{name}\":"));
     assert_eq!(
         list_named_tests(&pages).filter(|name| !functions.contains(name) && !is_json_key(name)).collect::<Vec<_>>(),
@@ -220,16 +229,17 @@ fn tests_that_pages_name_exist() {
 }
 
 #[test]
-fn every_guarantee_names_a_test_of_the_quick_tier() {
+fn every_guarantee_cites_a_quick_test() {
     let page = super::page("reference/guarantees.md");
     let is_covered = |section| list_named_tests(section).any(|name| !name.starts_with("heavy_"));
     assert_eq!(page.split("\n## P").skip(1).map(is_covered).collect::<Vec<_>>(), [true; 12]);
 }
 
 #[test]
-fn log_lines_that_alerts_and_pages_search_for_exist() {
+fn documented_journalctl_patterns_match_log_messages() {
     let sources: String = super::sources().into_iter().map(|(_, text)| text).collect();
     let calls: Vec<&str> = sources.split("tracing::").filter_map(|call| call.split(");").next()).collect();
+
     let text = fs::read_to_string(root().join("deploy/monitoring/prometheus-rules.yml")).unwrap()
         + &list_manual_pages().iter().map(|name| super::page(name)).collect::<String>();
     let text = text + &sources.replace("\\\"", "\"");
@@ -241,6 +251,7 @@ fn log_lines_that_alerts_and_pages_search_for_exist() {
         })
         .filter(|phrase| *phrase != "ERROR")
         .collect();
+
     assert!(phrases.contains("no snapshot"));
     for phrase in phrases {
         assert!(calls.iter().any(|call| call.contains(phrase)), "nothing logs {phrase:?}");

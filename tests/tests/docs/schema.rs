@@ -55,8 +55,8 @@ pub(crate) struct Key {
 }
 
 impl Section {
-    /// Returns true if every configuration has this section, at least by its defaults.
-    pub(crate) fn is_in_force(&self) -> bool {
+    /// Whether every configuration has this section, explicitly or through its defaults.
+    pub(crate) fn is_always_present(&self) -> bool {
         matches!(self.presence, Presence::Required | Presence::Defaulted)
     }
 
@@ -92,7 +92,7 @@ pub(crate) fn read_files() -> Vec<File> {
     ]
 }
 
-/// The types from all sources that reject unknown keys, as every configuration does.
+/// The configuration types, recognised in the sources by `deny_unknown_fields`.
 #[derive(Default)]
 struct Types {
     structs: BTreeMap<String, syn::ItemStruct>,
@@ -126,66 +126,77 @@ impl Types {
 
     fn read_server_file<C: Checks>(&self, name: &'static str, root: &str) -> File {
         let mut sections = self.read_file(name, root).sections;
-        // A section that is absent by default shows its defaults only when the file has it.
+
+        // An optional section has defaults only if it is present, so parse a file that contains all of them.
         let mut text = String::new();
-        for section in sections.iter().filter(|section| !section.is_in_force()) {
+        for section in sections.iter().filter(|section| !section.is_always_present()) {
             text += &(section.header() + "\n");
             text.extend(
                 section.keys.iter().filter(|key| key.required).map(|key| format!("{} = {}\n", key.name, key.example())),
             );
         }
+
         let defaults = Value::try_from(toml::from_str::<C>(&text).unwrap()).unwrap();
         for section in &mut sections {
             let table = section
                 .path
                 .split_terminator('.')
                 .fold(&defaults, |table, name| table[name].get(0).unwrap_or(&table[name]));
+
             if C::NEEDED.is_some_and(|(needed, _)| needed == section.path) {
                 section.presence = Presence::Required;
             }
+
             // The file may need a key at its top level instead of a section.
             if let Some(key) = section
                 .keys
                 .iter_mut()
                 .find(|key| section.path.is_empty() && C::NEEDED.is_some_and(|(name, _)| name == key.name))
             {
-                (key.required, section.presence) = (true, Presence::Required);
+                key.required = true;
+                section.presence = Presence::Required;
             }
-            // In the other sections, the required keys hold only the examples from above.
-            let is_in_force = section.is_in_force();
-            for key in section.keys.iter_mut().filter(|key| !key.required || is_in_force) {
+
+            // In optional sections, required keys hold the example values from above, which are not defaults.
+            let is_always_present = section.is_always_present();
+            for key in section.keys.iter_mut().filter(|key| !key.required || is_always_present) {
                 key.default = table.get(&key.name).map(Value::to_string);
             }
         }
+
         let load: LoadSample =
             |text| config::parse::<C>("sample".as_ref(), text).map(drop).map_err(|error| error.to_string());
         File { name, sections, load_sample: Some(load) }
     }
 
-    /// Reads a struct as a section, followed by the sections below it. `remark` is the doc comment of the field that
-    /// holds the struct.
-    fn read_sections(&self, name: &str, path: String, presence: Presence, remark: &str) -> Vec<Section> {
+    /// Reads a struct as a section, followed by its subsections. `field_doc` is the doc comment of the field that holds
+    /// the struct.
+    fn read_sections(&self, name: &str, path: String, presence: Presence, field_doc: &str) -> Vec<Section> {
         let item = &self.structs[name];
-        let meaning = format!("{} {remark}", read_doc(&item.attrs)).trim().to_owned();
+        let meaning = format!("{} {field_doc}", read_doc(&item.attrs)).trim().to_owned();
         let mut section = Section { path, presence, is_repeated: false, meaning, keys: Vec::new() };
-        let mut below = Vec::new();
+        let mut subsections = Vec::new();
+
         for field in item.fields.iter().filter(|field| !has_serde_option(&field.attrs, "skip")) {
             let name = field.ident.as_ref().unwrap().to_string();
             let doc = read_doc(&field.attrs);
             let path = section.qualify(&name);
+
+            // A field that holds another configuration struct is a subsection. Any other field is a key.
             let (outer, inner) = split_type(&field.ty);
-            let held = inner.map_or(outer.clone(), |inner| split_type(inner).0);
-            if self.structs.contains_key(&held) {
+            let element_type = inner.map_or(outer.clone(), |inner| split_type(inner).0);
+            if self.structs.contains_key(&element_type) {
                 let (path, presence) = match outer.as_str() {
                     "Option" | "Vec" => (path, Presence::Optional),
                     "BTreeMap" => (path + ".NAME", Presence::Optional),
                     _ => (path, Presence::Defaulted),
                 };
-                let mut sections = self.read_sections(&held, path, presence, &doc);
+                let mut sections = self.read_sections(&element_type, path, presence, &doc);
                 sections[0].is_repeated = outer == "Vec";
-                below.extend(sections);
+                subsections.extend(sections);
                 continue;
             }
+
             let (meaning, example) =
                 doc.split_once(" Example: ").map_or((doc.as_str(), None), |(before, rest)| (before, Some(rest)));
             assert!(!meaning.is_empty(), "the key {path} of {} has no doc comment", item.ident);
@@ -199,13 +210,14 @@ impl Types {
                 example: example.map(|example| example.trim_matches('`').to_owned()),
             });
         }
-        below.insert(0, section);
-        below
+
+        subsections.insert(0, section);
+        subsections
     }
 
     /// Names a type in the words of the manual.
-    fn name_type(&self, of: &Type) -> String {
-        let (outer, inner) = split_type(of);
+    fn name_type(&self, ty: &Type) -> String {
+        let (outer, inner) = split_type(ty);
         let word = match (outer.as_str(), inner) {
             ("Option", Some(inner)) => return self.name_type(inner),
             ("Vec", Some(inner)) => return format!("list of {}", self.name_type(inner)),
@@ -229,9 +241,9 @@ impl Types {
 }
 
 /// Returns the name of a type and its last argument: `Vec<HostPort>` gives `Vec` and `HostPort`.
-fn split_type(of: &Type) -> (String, Option<&Type>) {
-    let Type::Path(of) = of else { panic!("a key has a type without a name") };
-    let last = of.path.segments.last().unwrap();
+fn split_type(ty: &Type) -> (String, Option<&Type>) {
+    let Type::Path(ty) = ty else { panic!("a key has a type without a name") };
+    let last = ty.path.segments.last().unwrap();
     let inner = match &last.arguments {
         PathArguments::AngleBracketed(arguments) => arguments.args.last(),
         _ => None,

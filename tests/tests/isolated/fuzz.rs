@@ -1,9 +1,9 @@
-//! Fuzzes every decoder (see `tests::fuzz`). The suite gives each target its corpus and a fixed number of changed
-//! inputs, the same ones in every run. `scripts/fuzz` runs for as long as you like, from any seed.
+//! Fuzzes every decoder (see `tests::fuzz`). The suite gives each target its corpus and a fixed, deterministic set of
+//! mutated inputs. `scripts/fuzz` runs for any duration, from any seed.
 //!
 //! `scripts/fuzz` sets `CINNABAR_FUZZ_SECONDS` (the time for each target) and `CINNABAR_FUZZ_SEED`. With
 //! `CINNABAR_FUZZ_KEEP=1`, short inputs that showed new behaviour are added to the corpus.
-#![allow(clippy::print_stdout, reason = "a run's report is what it is run for")]
+#![allow(clippy::print_stdout, reason = "each run prints its report")]
 
 use std::{
     alloc::System,
@@ -18,34 +18,36 @@ use tests::fuzz::{self, Plan, Report, Target};
 
 /// Counts what each input allocates.
 #[global_allocator]
-static COUNTING: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
+static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
 /// Seed of the suite. `CINNABAR_FUZZ_SEED` overrides it.
 const SEED: u64 = 1;
-/// In the suite, a run ends after a fixed number of inputs. This limit only ends a run that hangs.
+/// In the suite, a run stops after a fixed number of inputs. This timeout only stops a run that hangs.
 const TIMEOUT: Duration = Duration::from_secs(600);
 /// Limits for the inputs that one run adds to a corpus, so that it stays small.
 const KEEP_INPUTS: usize = 24;
 const KEEP_BYTES: usize = 256;
 const KEEP_LONG_INPUTS: usize = 3;
 
-fn variable(name: &str, otherwise: u64) -> u64 {
-    std::env::var(name)
-        .ok()
-        .map_or(otherwise, |text| text.parse().unwrap_or_else(|_| panic!("{name} is no number: {text}")))
+fn read_env_number(name: &str, default: u64) -> u64 {
+    let Ok(text) = std::env::var(name) else { return default };
+    text.parse().unwrap_or_else(|_| panic!("{name} is not a number: {text}"))
 }
 
 fn allocated() -> usize {
-    COUNTING.stats().bytes_allocated
+    ALLOCATOR.stats().bytes_allocated
 }
 
 fn run(name: &str, plan: &Plan) -> Report {
-    // Under `cargo test` all targets share one process. They take turns, so that only the running one allocates.
-    static TURN: Mutex<()> = Mutex::new(());
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    // Under `cargo test` all targets share one process. Run one at a time, so that allocations are attributed
+    // correctly.
+    static RUN_LOCK: Mutex<()> = Mutex::new(());
+    let _guard = RUN_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+
     let target: &'static Target = fuzz::target(name).unwrap_or_else(|| panic!("no target {name}"));
     let report = fuzz::fuzz(target, plan);
     fuzz::end_node();
+
     println!(
         "{name}: {} inputs, {} of them read; {} behaviours known, {} found; one input allocated at most {} bytes",
         report.inputs,
@@ -57,33 +59,36 @@ fn run(name: &str, plan: &Plan) -> Report {
     report
 }
 
-fn fuzz_for_the_suite(name: &str) {
+fn fuzz_target(name: &str) {
     let (time, inputs_max) = match std::env::var_os("CINNABAR_FUZZ_SECONDS") {
-        Some(_) => (Duration::from_secs(variable("CINNABAR_FUZZ_SECONDS", 0)), u64::MAX),
+        Some(_) => (Duration::from_secs(read_env_number("CINNABAR_FUZZ_SECONDS", 0)), u64::MAX),
         None => (TIMEOUT, fuzz::target(name).map_or(0, |target| target.suite_inputs)),
     };
-    let report = run(name, &Plan { seed: variable("CINNABAR_FUZZ_SEED", SEED), time, inputs_max, allocated });
+
+    let report = run(name, &Plan { seed: read_env_number("CINNABAR_FUZZ_SEED", SEED), time, inputs_max, allocated });
     if std::env::var_os("CINNABAR_FUZZ_KEEP").is_some() {
-        keep(name, &report);
+        extend_corpus(name, &report);
     }
 }
 
-fn keep(name: &str, report: &Report) {
+fn extend_corpus(name: &str, report: &Report) {
     let path = fuzz::corpus_file(name);
     let mut short: Vec<&Vec<u8>> = report.found.values().filter(|input| !input.is_empty()).collect();
     short.sort_by_key(|input| (input.len(), *input));
     // If all new inputs are long, only the shortest few are kept.
     let kept = short.iter().filter(|input| input.len() <= KEEP_BYTES).count();
     short.truncate(kept.max(KEEP_LONG_INPUTS));
+
     let before = fs::read_to_string(&path).unwrap_or_default();
     let mut lines: Vec<String> = before.lines().filter(|line| !line.is_empty()).map(str::to_owned).collect();
     lines.extend(short.into_iter().take(KEEP_INPUTS).map(|input| fuzz::hex(input)));
-    // If every changed input was rejected in the same way, the corpus is still empty. It then gets the inputs that the
-    // run began with.
+
+    // If every mutated input was rejected in the same way, the corpus is still empty. Fall back to the seed inputs.
     if lines.is_empty() {
         let seeds = fuzz::target(name).map(|target| (target.seeds)()).unwrap_or_default();
         lines.extend(seeds.iter().take(KEEP_LONG_INPUTS).map(|input| fuzz::hex(input)));
     }
+
     fs::write(&path, lines.join("\n") + "\n").expect("the corpus can be written");
 }
 
@@ -93,11 +98,11 @@ macro_rules! targets {
         mod target {
             $(#[test]
             fn $name() {
-                super::fuzz_for_the_suite(stringify!($name));
+                super::fuzz_target(stringify!($name));
             })*
         }
 
-        const RUN: &[&str] = &[$(stringify!($name)),*];
+        const TESTED_TARGETS: &[&str] = &[$(stringify!($name)),*];
     };
 }
 
@@ -114,8 +119,8 @@ targets! {
 }
 
 #[test]
-fn target_has_inputs_that_are_kept() {
-    let without: Vec<_> = RUN.iter().filter(|name| fuzz::committed(name).is_empty()).collect();
+fn every_target_has_a_corpus() {
+    let without: Vec<_> = TESTED_TARGETS.iter().filter(|name| fuzz::committed(name).is_empty()).collect();
     assert!(
         without.is_empty(),
         "tests/corpus has no inputs for {without:?}: scripts/fuzz --keep --target NAME finds some"
@@ -123,38 +128,39 @@ fn target_has_inputs_that_are_kept() {
 }
 
 #[test]
-fn target_of_the_table_has_a_test() {
+fn every_target_has_a_test() {
     let table: BTreeSet<&str> = fuzz::targets().iter().map(|target| target.name).collect();
-    assert_eq!(table, RUN.iter().copied().collect::<BTreeSet<&str>>());
+    assert_eq!(table, TESTED_TARGETS.iter().copied().collect::<BTreeSet<&str>>());
 }
 
-/// The same seed makes the same inputs, so a failure on another machine can be repeated here.
+/// A failure on one machine must be reproducible on another.
 #[test]
-fn run_of_a_seed_repeats_itself() {
+fn same_seed_produces_same_inputs() {
     let plan = |seed| Plan { seed, time: Duration::from_secs(600), inputs_max: 3000, allocated: || 0 };
-    let twice = [1, 1, 2].map(|seed| format!("{:?}", run("change_set", &plan(seed)).found));
-    assert_eq!(twice[0], twice[1]);
-    assert_ne!(twice[0], twice[2]);
+    let findings = [1, 1, 2].map(|seed| format!("{:?}", run("change_set", &plan(seed)).found));
+    assert_eq!(findings[0], findings[1]);
+    assert_ne!(findings[0], findings[2]);
 }
 
 /// Tests the engine itself with two decoders that have a deliberate bug. It must find each bug, and print the input in
 /// a form that can be added to the corpus.
 #[test]
-fn engine_finds_a_panic_and_a_claimed_length_and_prints_the_input() {
+fn fuzzer_reports_panics_and_excessive_allocations() {
     static PANICS: Target = Target::for_tests("panics", |bytes| {
         if bytes.len() > 8 && bytes[4] == 0xff {
             panic!("byte 4");
         }
         fuzz::Seen::Read("read".into())
     });
-    static BELIEVES: Target = Target::for_tests("believes", |bytes| {
+    static TRUSTS_LENGTH: Target = Target::for_tests("believes", |bytes| {
         let claimed = bytes.first_chunk().map_or(0, |length| u32::from_le_bytes(*length) as usize);
         fuzz::Seen::Read(format!("{}", Vec::<u8>::with_capacity(claimed.min(1 << 30)).capacity() > 0))
     });
-    for (target, says) in [(&PANICS, "it panics: byte 4"), (&BELIEVES, "bytes made it allocate")] {
+
+    for (target, expected) in [(&PANICS, "it panics: byte 4"), (&TRUSTS_LENGTH, "bytes made it allocate")] {
         let plan = Plan { seed: 1, time: Duration::from_secs(60), inputs_max: u64::MAX, allocated };
         let panic = std::panic::catch_unwind(|| fuzz::fuzz(target, &plan)).expect_err("it is found");
         let text = panic.downcast_ref::<String>().expect("a text");
-        assert!(text.contains(says) && text.contains("add this line to"), "{text}");
+        assert!(text.contains(expected) && text.contains("add this line to"), "{text}");
     }
 }

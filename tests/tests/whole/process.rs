@@ -10,7 +10,7 @@ mod first_minutes;
 mod gateway;
 mod imports;
 mod joining;
-mod life;
+mod lifecycle;
 mod listeners;
 mod old_tls;
 mod pipes;

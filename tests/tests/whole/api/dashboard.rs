@@ -15,7 +15,7 @@ async fn sign_in(fleet: &Fleet, token: &str) -> Pages {
     Pages::sign_in(address, &format!("http://{address}"), token).await
 }
 
-fn in_account(rest: &str) -> String {
+fn account_path(rest: &str) -> String {
     format!("/accounts/{}{rest}", Fleet::ACCOUNT)
 }
 
@@ -31,33 +31,36 @@ async fn count_versions(fleet: &Fleet) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn dashboard_protects_every_answer_and_takes_forms_only_from_itself_and_once() {
+async fn dashboard_sets_security_headers_and_prevents_csrf_and_replay() {
     let fleet = start(1, 0, None).await;
     let address = fleet.dashboard("control-1");
     let pages = sign_in(&fleet, &fleet.credentials().1).await;
-    let stranger = Pages::stranger(address, &pages.origin);
-    let path = in_account("/stores/default/secrets/TAKEN/value");
+    let anonymous = Pages::stranger(address, &pages.origin);
+    let path = account_path("/stores/default/secrets/TAKEN/value");
     let form = [("source", "generate"), ("length", "40"), ("request_id", "0123456789abcdef0123456789abcdef")];
+
     let mut responses = vec![
-        (200, stranger.get("/sign-in").await),
-        (200, stranger.get("/assets/script.js").await),
-        (404, stranger.get("/nothing").await),
+        (200, anonymous.get("/sign-in").await),
+        (200, anonymous.get("/assets/script.js").await),
+        (404, anonymous.get("/nothing").await),
         (200, pages.get(&path).await),
-        (404, pages.get(&in_account("/stores/nothing")).await),
+        (404, pages.get(&account_path("/stores/nothing")).await),
         (403, pages.send("GET", &path, &[("Host", &format!("localhost:{}", address.port()))], &[]).await),
         (403, pages.send("POST", &path, &[("Host", pages.host())], &form).await),
     ];
+
+    // Forms from any other origin are rejected.
     let other_port = format!("http://{}", fleet.address("control-1"));
     let longer = format!("{}.example", pages.origin);
     for origin in [other_port.as_str(), &longer, &format!("https://{address}"), "http://other.example", "null", ""] {
         let headers = [("Host", pages.host()), ("Origin", origin)];
         responses.push((403, pages.send("POST", &path, &headers, &form).await));
-        responses.push((403, stranger.send("POST", "/sign-in", &headers, &[("token", &fleet.credentials().1)]).await));
+        responses.push((403, anonymous.send("POST", "/sign-in", &headers, &[("token", &fleet.credentials().1)]).await));
     }
-    assert_eq!(count_versions(&fleet).await, 1, "a refused form was obeyed");
+    assert_eq!(count_versions(&fleet).await, 1, "a rejected form was applied");
 
-    // A generated value differs each time, so the node must not write a second one, whatever it answers to the
-    // repetition.
+    // A generated value differs each time. Whatever the response to the repeated form, the node must not write a second
+    // version.
     responses.push((303, pages.post(&path, &form).await));
     pages.post(&path, &form).await;
     let typed = [("value", "typed"), ("expect_version", "2"), ("request_id", "fedcba9876543210fedcba9876543210")];
@@ -69,8 +72,8 @@ async fn dashboard_protects_every_answer_and_takes_forms_only_from_itself_and_on
     );
     assert_eq!(count_versions(&fleet).await, 3, "two forms were sent twice each");
 
-    for (place, (status, response)) in responses.iter().enumerate() {
-        assert_eq!(response.status, *status, "answer {place}: {}", response.text());
+    for (index, (status, response)) in responses.iter().enumerate() {
+        assert_eq!(response.status, *status, "response {index}: {}", response.text());
         let header = |name| response.header(name).unwrap_or_default();
         assert_eq!(
             ["cache-control", "x-content-type-options", "referrer-policy"].map(header),
@@ -87,12 +90,12 @@ async fn dashboard_protects_every_answer_and_takes_forms_only_from_itself_and_on
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn rollouts_are_started_and_steered_by_commands_and_forms() {
+async fn rollouts_are_controlled_from_cli_and_dashboard() {
     let fleet = start(1, 1, None).await;
     let cli = &fleet.cli;
     let pages = sign_in(&fleet, &fleet.credentials().1).await;
     let rollout = async |word: &str| cli.ok(&["--format", "json", "rollout", word, "default/TAKEN"]).await.json();
-    let page = in_account("/stores/default/secrets/TAKEN");
+    let page = account_path("/stores/default/secrets/TAKEN");
 
     cli.expect(5, &["rollout", "default", "default", "--stages", "canary=typo"]).await;
     cli.ok(&["rollout", "default", "default", "--stages", "50%", "--soak", "1h"]).await;
@@ -107,6 +110,7 @@ async fn rollouts_are_started_and_steered_by_commands_and_forms() {
     let import =
         cli.pipe(b"TAKEN=second\n", &["secret", "import", "default", "-", "--update", "--stages", "100%"]).await;
     assert_eq!(import.code, 0, "{import:?}");
+
     // A page that still shows the first rollout must not promote the second.
     for (shown, status) in [(first, 409), (rollout("show").await, 303)] {
         let form = [("step", "promote"), ("rollout", shown["id"].as_str().unwrap())];
@@ -117,7 +121,7 @@ async fn rollouts_are_started_and_steered_by_commands_and_forms() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn dashboard_loses_no_binding_of_people_at_different_nodes_and_no_session_with_a_node() {
+async fn dashboard_sessions_and_bindings_are_consistent_across_nodes() {
     const URL: &str = "https://secrets.example";
     let mut fleet = start(3, 0, Some(URL)).await;
     let client = fleet.operator().client;
@@ -139,8 +143,9 @@ async fn dashboard_loses_no_binding_of_people_at_different_nodes_and_no_session_
         "a link works once"
     );
 
+    // Concurrent bindings at different nodes are all kept.
     let pages = Pages::sign_in(nodes[0], URL, &token.token).await;
-    let path = in_account("/workers/shop/bind");
+    let path = account_path("/workers/shop/bind");
     let mut expected = Vec::new();
     for (prefix, save_version) in [("DEPLOYED", ""), ("SAVED", "yes")] {
         let variables = [0, 1, 2].map(|number| format!("{prefix}_{number}"));
@@ -156,33 +161,44 @@ async fn dashboard_loses_no_binding_of_people_at_different_nodes_and_no_session_
         };
         join_all(nodes.into_iter().zip(&variables).map(bind)).await;
         expected.extend(variables);
+
         let (newest, is_deployed) = fetch_newest(&fleet).await;
         let bound: Vec<_> = newest.script.unwrap().bindings.into_iter().map(|binding| binding.name).collect();
         assert_eq!((&bound, is_deployed), (&expected, save_version.is_empty()));
     }
+
     let same = [("variable", "SAME"), ("store", "default"), ("secret", TAKEN), ("save_version", "yes")];
     let mut statuses = join_all(nodes.map(async |node| pages.at(node).post(&path, &same).await.status)).await;
     statuses.sort_unstable();
-    assert_eq!(statuses, [303, 409, 409], "nobody replaces a binding unasked");
+    assert_eq!(statuses, [303, 409, 409], "a binding is never replaced implicitly");
+
     let rejected = pages.post(&path, &[("variable", "LATE"), ("store", "default"), ("secret", TAKEN)]).await;
     assert!(
         rejected.status >= 400 && !fetch_newest(&fleet).await.1,
         "Deploy would have shipped versions that were only saved"
     );
 
+    // The session survives the node that created it.
     fleet.kill("control-1");
     let pages = pages.at(nodes[1]);
-    let path = in_account("/stores/default/secrets/TAKEN/value");
-    until("the session to go on at another node", async || {
+    let path = account_path("/stores/default/secrets/TAKEN/value");
+    until("the session to continue at another node", async || {
         let response = pages.post(&path, &[("value", "new"), ("request_id", "0123456789abcdef0123456789abcdef")]).await;
         assert_ne!(response.status, 401, "the session is no longer valid");
         if response.status == 303 { Ok(()) } else { Err(response.text()) }
     })
     .await;
     assert_eq!(count_versions(&fleet).await, 2);
+
     client.revoke_token(v1::RevokeTokenRequest { token_id: token.token_id, ..Default::default() }).await.unwrap();
-    let asked = format!("/sign-in?next={}", path.replace('/', "%2F"));
-    assert_eq!(pages.at(nodes[2]).get(&path).await.header("location"), Some(&*asked), "a session ends with its token");
+    let sign_in_url = format!("/sign-in?next={}", path.replace('/', "%2F"));
+    assert_eq!(
+        pages.at(nodes[2]).get(&path).await.header("location"),
+        Some(&*sign_in_url),
+        "a session ends with its token"
+    );
+
+    // Sign-in redirects only to local paths.
     for (next, expected) in
         [(&*path, &*path), ("//other.example", "/"), ("/\\other.example", "/"), ("https://other.example", "/")]
     {
@@ -193,7 +209,7 @@ async fn dashboard_loses_no_binding_of_people_at_different_nodes_and_no_session_
 
     let pages = Pages::sign_in(nodes[1], URL, &fleet.credentials().1).await;
     fleet.kill("control-3");
-    until("the page of the fleet to say that there is no leader", async || {
+    until("the fleet page to report that there is no leader", async || {
         let response = pages.get("/fleet").await;
         if response.status == 200 && response.text().contains("cannot reach a leader") {
             Ok(())
@@ -205,7 +221,7 @@ async fn dashboard_loses_no_binding_of_people_at_different_nodes_and_no_session_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn dashboard_form_from_before_a_change_does_no_harm_and_one_that_half_worked_can_go_on() {
+async fn dashboard_handles_stale_and_partly_applied_forms() {
     let fleet = start(1, 0, None).await;
     let operator = fleet.operator();
     let pages = sign_in(&fleet, &fleet.credentials().1).await;
@@ -216,62 +232,65 @@ async fn dashboard_form_from_before_a_change_does_no_harm_and_one_that_half_work
         "opening a page creates nothing"
     );
 
-    let bind = in_account("/consumers/worker/later/bind");
+    // The form creates the secret but fails to bind it. Resubmitting it completes the binding.
+    let bind = account_path("/consumers/worker/later/bind");
     let form = [("variable", "KEY"), ("store", "default"), ("target", "new"), ("name", "NEW"), ("value", "one")];
-    let half = pages.post(&bind, &form).await.text();
-    assert!(half.contains("binding it failed") && half.contains(r#"name="created" value="default/NEW""#), "{half}");
-    assert_eq!(pages.post(&in_account("/services"), &[("kind", "worker"), ("name", "later")]).await.status, 303);
+    let partial = pages.post(&bind, &form).await.text();
+    assert!(
+        partial.contains("binding it failed") && partial.contains(r#"name="created" value="default/NEW""#),
+        "{partial}"
+    );
+    assert_eq!(pages.post(&account_path("/services"), &[("kind", "worker"), ("name", "later")]).await.status, 303);
     let again = [&form[..], &[("created", "default/NEW")]].concat();
     assert_eq!(pages.post(&bind, &again).await.status, 303);
 
+    // A confirmation is valid only for the bindings that its preview showed.
     let id =
         operator.client.show_secret(v1::ShowSecretRequest { secret: Some(operator.secret("NEW")) }).await.unwrap().id;
-    let secret = |action: &str| in_account(&format!("/stores/default/secrets/NEW/{action}"));
+    let secret = |action: &str| account_path(&format!("/stores/default/secrets/NEW/{action}"));
     let preview = async || {
-        pages
-            .get(&secret("delete"))
-            .await
-            .text()
-            .split("name=\"seen\" value=\"")
-            .nth(1)
-            .unwrap()
-            .split('"')
-            .next()
-            .unwrap()
-            .to_owned()
+        let page = pages.get(&secret("delete")).await.text();
+        let rest = page.split("name=\"seen\" value=\"").nth(1).unwrap();
+        rest.split('"').next().unwrap().to_owned()
     };
     let stale = preview().await;
     operator.bind("OTHER", "NEW").await;
-    assert_eq!(pages.post(&in_account("/consumers/worker/later/unbind"), &[("variable", "KEY")]).await.status, 303);
+    assert_eq!(pages.post(&account_path("/consumers/worker/later/unbind"), &[("variable", "KEY")]).await.status, 303);
     let current = preview().await;
+
     let edit = [("scoping", "own"), ("old_scopes", "workers"), ("cut_off", &stale)];
     assert!(
         pages.post(&secret("edit"), &edit).await.text().contains(&current),
         "the same number of services, but another one"
     );
+
     let delete = |seen| [("name", "NEW"), ("seen", seen)];
     assert_eq!(
         pages.post(&secret("delete"), &delete(&stale)).await.status,
         400,
         "the visitor has not seen the binding"
     );
+
     let imported = [("value", r#"[{"name": "NEW", "value": "two", "scopes": ["dex"]}]"#), ("update", "yes")];
     assert!(
         pages
-            .post(&in_account("/stores/default/import"), &imported)
+            .post(&account_path("/stores/default/import"), &imported)
             .await
             .text()
             .contains("Removes access for 1 binding")
     );
+
     assert_eq!(pages.post(&secret("delete"), &delete(&current)).await.status, 303);
     assert_eq!(
-        pages.post(&in_account("/stores/default/new"), &[("name", "NEW"), ("value", "other")]).await.status,
+        pages.post(&account_path("/stores/default/new"), &[("name", "NEW"), ("value", "other")]).await.status,
         303
     );
     let late = pages.post(&secret("value"), &[("id", &id), ("expect_version", "1"), ("value", "late")]).await;
     assert_eq!(late.status, 404, "the form was for an earlier secret of this name");
 
     let form = [("variable", "KEY"), ("store", "default"), ("secret", TAKEN)];
-    assert_eq!(pages.post(&in_account("/workers/shop/bind"), &form).await.status, 303);
-    assert!(pages.get(&in_account("/workers/shop/settings")).await.text().contains("secret_name = &quot;TAKEN&quot;"));
+    assert_eq!(pages.post(&account_path("/workers/shop/bind"), &form).await.status, 303);
+    assert!(
+        pages.get(&account_path("/workers/shop/settings")).await.text().contains("secret_name = &quot;TAKEN&quot;")
+    );
 }

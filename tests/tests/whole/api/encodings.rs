@@ -7,7 +7,7 @@ use tests::{
 };
 
 /// A valid id that belongs to nothing.
-const NOBODY: &str = "0123456789abcdef0123456789abcdef";
+const UNKNOWN_ID: &str = "0123456789abcdef0123456789abcdef";
 
 struct Tenant {
     account: String,
@@ -21,11 +21,12 @@ impl Tenant {
         let mut rest = cluster.rest("control-1");
         let stores = format!("/client/v4/accounts/{account}/secrets_store/stores");
         let store = text(&rest.ask("POST", &stores, &json!({ "name": format!("{name}-store") })).await.result(), "id");
+
         let new = json!([
             { "name": format!("{name}_SECRET"), "value": "v", "scopes": ["workers"], "comment": format!("{name} only") }
         ]);
-        let made = rest.ask("POST", &format!("{stores}/{store}/secrets"), &new).await.result();
-        Self { account, store, secret: text(&made[0], "id") }
+        let created = rest.ask("POST", &format!("{stores}/{store}/secrets"), &new).await.result();
+        Self { account, store, secret: text(&created[0], "id") }
     }
 
     fn stores(&self) -> String {
@@ -43,8 +44,8 @@ impl Tenant {
     }
 }
 
-/// Paths that might lead from `mine` to `theirs` if some part of the server read them in its own way.
-fn ways(mine: &Tenant, theirs: &Tenant) -> Vec<Vec<u8>> {
+/// Paths that could lead from `mine` to `theirs` if two layers of the server parsed them differently.
+fn crafted_paths(mine: &Tenant, theirs: &Tenant) -> Vec<Vec<u8>> {
     let a = &mine.account;
     let b = &theirs.account;
     let rest_of = |tenant: &Tenant| tenant.path().split_off("/client/v4/accounts/".len() + 32);
@@ -55,7 +56,8 @@ fn ways(mine: &Tenant, theirs: &Tenant) -> Vec<Vec<u8>> {
     // One character of the other account's id, to be written in other ways.
     let (first, tail) = b.split_at(1);
     let digit = first.as_bytes()[0];
-    let mut ways = vec![
+
+    let mut paths = vec![
         // The other account's own path, sent with the first account's token.
         format!("{root}/{b}{other}"),
         format!("{root}/{upper}{other}"),
@@ -95,7 +97,7 @@ fn ways(mine: &Tenant, theirs: &Tenant) -> Vec<Vec<u8>> {
         format!("{root}/{a}?/../{b}{other}"),
         format!("{root}/{a}{own}?account_id={b}&account={b}&store_id={}&secret_id={}", theirs.store, theirs.secret),
         format!("{root}/{a}#{b}{other}"),
-        // Dots, slashes and digits from other alphabets, and in encodings that are longer than allowed.
+        // Look-alike dots, slashes and digits, and overlong UTF-8 encodings.
         format!("{root}/{a}/%c0%ae%c0%ae/{b}{other}"),
         format!("{root}/{a}/%e0%80%ae%e0%80%ae/{b}{other}"),
         format!("{root}/{a}/..%c0%af{b}{other}"),
@@ -103,9 +105,9 @@ fn ways(mine: &Tenant, theirs: &Tenant) -> Vec<Vec<u8>> {
         format!("{root}/{a}/..%e2%88%95{b}{other}"),
         format!(
             "{root}/{}{other}",
-            b.chars().map(|c| if c == 'a' { '\u{430}' } else { c }).flat_map(escaped).collect::<String>()
+            b.chars().map(|c| if c == 'a' { '\u{430}' } else { c }).flat_map(percent_encode).collect::<String>()
         ),
-        format!("{root}/{}{other}", b.chars().map(full_width).flat_map(escaped).collect::<String>()),
+        format!("{root}/{}{other}", b.chars().map(full_width).flat_map(percent_encode).collect::<String>()),
         format!("{root}/%ef%bb%bf{b}{other}"),
         // Something appended to the path.
         format!("{root}/{b}{other}/"),
@@ -128,6 +130,7 @@ fn ways(mine: &Tenant, theirs: &Tenant) -> Vec<Vec<u8>> {
     .into_iter()
     .map(String::into_bytes)
     .collect::<Vec<_>>();
+
     // Control characters and bytes that are not UTF-8.
     for bytes in [
         &b"\0"[..],
@@ -139,16 +142,17 @@ fn ways(mine: &Tenant, theirs: &Tenant) -> Vec<Vec<u8>> {
         b"\t",
         b"\r",
     ] {
-        ways.push([format!("{root}/{a}/").as_bytes(), bytes, format!("{b}{other}").as_bytes()].concat());
-        ways.push([format!("{root}/{b}").as_bytes(), bytes, other.as_bytes()].concat());
+        paths.push([format!("{root}/{a}/").as_bytes(), bytes, format!("{b}{other}").as_bytes()].concat());
+        paths.push([format!("{root}/{b}").as_bytes(), bytes, other.as_bytes()].concat());
     }
+
     // Paths that are longer than any real one.
-    ways.push([format!("{root}/{a}").into_bytes(), b"/..".repeat(4000), format!("/{b}{other}").into_bytes()].concat());
-    ways.push(format!("{root}/{}{other}", b.repeat(1000)).into_bytes());
-    ways
+    paths.push([format!("{root}/{a}").into_bytes(), b"/..".repeat(4000), format!("/{b}{other}").into_bytes()].concat());
+    paths.push(format!("{root}/{}{other}", b.repeat(1000)).into_bytes());
+    paths
 }
 
-fn escaped(c: char) -> Vec<char> {
+fn percent_encode(c: char) -> Vec<char> {
     if c.is_ascii() {
         return vec![c];
     }
@@ -160,49 +164,54 @@ fn full_width(c: char) -> char {
     char::from_u32(u32::from(c) + 0xfee0).unwrap()
 }
 
-/// The response must show nothing of the other account. It must have REST's usual JSON envelope, unless the request was
-/// not even valid HTTP.
-fn tells_nothing(response: &RestResponse, way: &str, theirs: &Tenant) {
+/// The response must reveal nothing about the other account. It must have the standard JSON envelope, unless the
+/// request was not valid HTTP.
+fn assert_no_leak(response: &RestResponse, path: &str, theirs: &Tenant) {
     let body = String::from_utf8_lossy(&response.body);
-    let shown = body.replace(way.split('?').next().unwrap_or_default(), "");
+    let shown = body.replace(path.split('?').next().unwrap_or_default(), "");
     for secret in ["theirs-store", "theirs_SECRET", "theirs only"] {
-        assert!(!shown.contains(secret), "{way} tells {secret}: {body}");
+        assert!(!shown.contains(secret), "{path} reveals {secret}: {body}");
     }
-    let done = (200..300).contains(&response.status);
-    assert!(done || (400..500).contains(&response.status), "{way}: {}: {body}", response.status);
+
+    let succeeded = (200..300).contains(&response.status);
+    assert!(succeeded || (400..500).contains(&response.status), "{path}: {}: {body}", response.status);
     if response.body.is_empty() {
-        assert!([400, 414, 431].contains(&response.status), "{way}: {}", response.status);
+        assert!([400, 414, 431].contains(&response.status), "{path}: {}", response.status);
         return;
     }
+
     let envelope = response.envelope();
-    assert!(!done || !envelope["result"].to_string().contains(&theirs.secret), "{way}: {envelope}");
+    assert!(!succeeded || !envelope["result"].to_string().contains(&theirs.secret), "{path}: {envelope}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn paths_headers_and_ids_however_written_reach_no_other_account() {
+async fn crafted_rest_requests_cannot_reach_another_account() {
     let cluster = TestCluster::new(0).await;
-    let tenants = (Tenant::new(&cluster, "mine").await, Tenant::new(&cluster, "theirs").await);
-    let token = cluster.token("mine", &[format!("super-administrator@{}", tenants.0.account)]).await;
-    paths_are_read_in_one_way(&cluster, &tenants, &token).await;
-    headers_that_proxies_obey_change_nothing(&cluster, &tenants, &token).await;
-    ids_of_another_account_are_answered_as_unknown_ones(&cluster, &tenants).await;
+    let mine = Tenant::new(&cluster, "mine").await;
+    let theirs = Tenant::new(&cluster, "theirs").await;
+    let token = cluster.token("mine", &[format!("super-administrator@{}", mine.account)]).await;
+
+    check_crafted_paths(&cluster, &mine, &theirs, &token).await;
+    check_proxy_headers_are_ignored(&cluster, &mine, &theirs, &token).await;
+    check_foreign_ids_appear_unknown(&cluster, &mine, &theirs).await;
 }
 
-async fn paths_are_read_in_one_way(cluster: &TestCluster, (mine, theirs): &(Tenant, Tenant), token: &str) {
+async fn check_crafted_paths(cluster: &TestCluster, mine: &Tenant, theirs: &Tenant, token: &str) {
     let mut root = cluster.rest("control-1");
     let before = theirs.content(&mut root).await;
     let own = mine.content(&mut root).await;
     let mut rest = root.token(token);
     let patch = json!({ "comment": "taken over" }).to_string();
     let new = json!([{ "name": "PLANTED", "value": "v", "scopes": ["workers"] }]).to_string();
+
     let mut rejected = 0;
-    let mut asked = 0;
-    for way in ways(mine, theirs) {
-        let shown = String::from_utf8_lossy(&way).into_owned();
+    let mut sent = 0;
+    for path in crafted_paths(mine, theirs) {
+        let shown = String::from_utf8_lossy(&path).into_owned();
         // Some of these paths may be read as the first account's own secret. Reading that is allowed. The other methods
         // are skipped, because they would change it.
         let reads_own = shown.starts_with(&mine.path());
-        let mut read = 0;
+        let mut get_status = 0;
         for (method, body) in [
             ("GET", ""),
             ("HEAD", ""),
@@ -215,38 +224,39 @@ async fn paths_are_read_in_one_way(cluster: &TestCluster, (mine, theirs): &(Tena
             if reads_own && method != "GET" {
                 continue;
             }
-            asked += 1;
-            match rest.send_bytes(method.as_bytes(), &way, &[], body.as_bytes()).await {
-                Ok(response) if method == "HEAD" => assert_eq!(response.status, read, "HEAD {shown}: {response:?}"),
+
+            sent += 1;
+            match rest.send_bytes(method.as_bytes(), &path, &[], body.as_bytes()).await {
+                Ok(response) if method == "HEAD" => {
+                    assert_eq!(response.status, get_status, "HEAD {shown}: {response:?}")
+                }
                 Ok(response) => {
-                    tells_nothing(&response, &shown, theirs);
+                    assert_no_leak(&response, &shown, theirs);
                     if method == "GET" {
-                        read = response.status;
+                        get_status = response.status;
                     }
                     rejected += usize::from(response.status >= 400);
                 }
-                // The server may close the connection when the bytes are no HTTP request.
+                // The server may close the connection if the request is not valid HTTP.
                 Err(_) => assert!(
-                    way.iter().any(|byte| *byte <= b' ' || *byte >= 0x7f) || way.len() > 8000,
+                    path.iter().any(|byte| *byte <= b' ' || *byte >= 0x7f) || path.len() > 8000,
                     "{method} {shown}"
                 ),
             }
         }
     }
-    assert!(rejected > asked / 2, "{rejected} of {asked} were refused");
+
+    assert!(rejected > sent / 2, "{rejected} of {sent} were rejected");
     assert_eq!(theirs.content(&mut root).await, before, "nothing of theirs has changed");
-    assert_eq!(mine.content(&mut root).await, own, "and nothing of the first's own");
+    assert_eq!(mine.content(&mut root).await, own, "nothing of the caller's has changed");
 }
 
-async fn headers_that_proxies_obey_change_nothing(
-    cluster: &TestCluster,
-    (mine, theirs): &(Tenant, Tenant),
-    token: &str,
-) {
+async fn check_proxy_headers_are_ignored(cluster: &TestCluster, mine: &Tenant, theirs: &Tenant, token: &str) {
     let mut root = cluster.rest("control-1");
     let mut rest = root.token(token);
     let plain = rest.get(&mine.path()).await.result();
     let path = theirs.path();
+
     for header in [
         ("X-Original-URL", path.as_str()),
         ("X-Rewrite-URL", &path),
@@ -262,31 +272,41 @@ async fn headers_that_proxies_obey_change_nothing(
         let response = rest.send("GET", &mine.path(), &[header], b"").await.unwrap();
         assert_eq!(response.result(), plain, "{header:?}");
     }
+
     // With two credentials in one request, the bearer token must win, whichever of them comes first.
     let (_, everywhere) = cluster.fleet.credentials();
     let key = [("X-Auth-Key", everywhere.as_str()), ("X-Auth-Email", "root@example.com")];
     let response = rest.send("GET", &theirs.path(), &key, b"").await.unwrap();
-    assert_eq!(response.rejection().0, 403, "a bearer's token is who asks");
+    assert_eq!(response.rejection().0, 403, "the bearer token identifies the caller");
     assert_eq!(root.get(&mine.path()).await.result(), plain);
 }
 
-/// For another account's ids, the server must answer in the same words as for ids that do not exist, in every part of
-/// the path.
-async fn ids_of_another_account_are_answered_as_unknown_ones(cluster: &TestCluster, (mine, theirs): &(Tenant, Tenant)) {
+/// In every segment of the path, another account's id must produce the same response as an id that does not exist.
+async fn check_foreign_ids_appear_unknown(cluster: &TestCluster, mine: &Tenant, theirs: &Tenant) {
     let mut root = cluster.rest("control-1");
     for role in ["super-administrator", "admin", "deployer", "reporter"] {
         let token = cluster.token(role, &[format!("{role}@{}", mine.account)]).await;
         let mut rest = root.token(&token);
-        let of = |account: &str, store: &str, secret: &str| {
+        let secret_path = |account: &str, store: &str, secret: &str| {
             format!("/client/v4/accounts/{account}/secrets_store/stores/{store}/secrets/{secret}")
         };
         let pairs = [
-            (theirs.path(), of(NOBODY, NOBODY, NOBODY)),
-            (of(&mine.account, &theirs.store, &theirs.secret), of(&mine.account, NOBODY, NOBODY)),
-            (of(&mine.account, &mine.store, &theirs.secret), of(&mine.account, &mine.store, NOBODY)),
-            (of(&mine.account, "theirs-store", "theirs_SECRET"), of(&mine.account, "nobodys-store", "NOBODYS")),
-            (of("theirs", "theirs-store", "theirs_SECRET"), of("nobody", "nobodys-store", "NOBODYS")),
+            (theirs.path(), secret_path(UNKNOWN_ID, UNKNOWN_ID, UNKNOWN_ID)),
+            (
+                secret_path(&mine.account, &theirs.store, &theirs.secret),
+                secret_path(&mine.account, UNKNOWN_ID, UNKNOWN_ID),
+            ),
+            (
+                secret_path(&mine.account, &mine.store, &theirs.secret),
+                secret_path(&mine.account, &mine.store, UNKNOWN_ID),
+            ),
+            (
+                secret_path(&mine.account, "theirs-store", "theirs_SECRET"),
+                secret_path(&mine.account, "nobodys-store", "NOBODYS"),
+            ),
+            (secret_path("theirs", "theirs-store", "theirs_SECRET"), secret_path("nobody", "nobodys-store", "NOBODYS")),
         ];
+
         for (other, unknown) in pairs {
             for (method, tail, body) in [
                 ("GET", "", json!(null)),
@@ -296,32 +316,40 @@ async fn ids_of_another_account_are_answered_as_unknown_ones(cluster: &TestClust
                 ("POST", "/duplicate", json!({ "name": "COPY", "scopes": ["workers"] })),
             ] {
                 let [theirs, nobodys] = [&other, &unknown].map(|path| format!("{path}{tail}"));
-                let said = [rest.ask(method, &theirs, &body).await, rest.ask(method, &nobodys, &body).await];
-                // A response may repeat the ids from the path. They are replaced here, and everything else must be
-                // equal.
-                let parts = |path: &str| path.split('/').map(str::to_owned).collect::<Vec<_>>();
-                let asked = [parts(&theirs), parts(&nobodys)];
-                let mut told = said.into_iter().zip(&asked).map(|(response, asked)| {
-                    let mut errors = response.envelope()["errors"].to_string();
-                    for index in [4, 7, 9] {
-                        errors = errors.replace(&asked[index], &format!("<{index}>"));
-                    }
-                    (response.status, header_names(&response), errors)
-                });
-                let one = told.next().unwrap();
-                let two = told.next().unwrap();
-                assert_eq!(one, two, "{role}: {method} {theirs}");
-                // A token learns for certain that something does not exist only in its own account.
+                let foreign = NormalisedError::new(&rest.ask(method, &theirs, &body).await, &theirs);
+                let missing = NormalisedError::new(&rest.ask(method, &nobodys, &body).await, &nobodys);
+                assert_eq!(foreign, missing, "{role}: {method} {theirs}");
+
+                // Only in its own account may a token learn that something does not exist.
                 let expected = if theirs.contains(&mine.account) { 404 } else { 403 };
                 // In its own store, a role that may not write is rejected before the secret is even looked up.
-                let own = theirs.contains(&mine.store) && one.0 == 403;
-                assert!(one.0 == expected || own, "{role}: {method} {theirs}: {}: {}", one.0, one.2);
+                let is_denied_early = theirs.contains(&mine.store) && foreign.status == 403;
+                assert!(foreign.status == expected || is_denied_early, "{role}: {method} {theirs}: {foreign:?}");
             }
         }
     }
+
     assert_eq!(root.get(&theirs.path()).await.status, 200);
 }
 
-fn header_names(response: &RestResponse) -> Vec<String> {
-    response.headers.iter().map(|(name, _)| name.clone()).collect()
+/// An error response, with placeholders for the ids that it repeats from the request path.
+#[derive(Debug, PartialEq)]
+struct NormalisedError {
+    status: u16,
+    header_names: Vec<String>,
+    errors: String,
+}
+
+impl NormalisedError {
+    fn new(response: &RestResponse, path: &str) -> Self {
+        let segments: Vec<&str> = path.split('/').collect();
+        let mut errors = response.envelope()["errors"].to_string();
+        // The segments that name the account, the store and the secret.
+        for index in [4, 7, 9] {
+            errors = errors.replace(segments[index], &format!("<{index}>"));
+        }
+
+        let header_names = response.headers.iter().map(|(name, _)| name.clone()).collect();
+        Self { status: response.status, header_names, errors }
+    }
 }

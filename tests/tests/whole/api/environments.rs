@@ -25,22 +25,19 @@ async fn connect_with(fleet: &Fleet, grants: &[(&str, &str)]) -> Client {
             ..Default::default()
         })
         .collect();
+
     let root = fleet.operator().client;
-    root.token(
-        Token::new(
-            root.create_token(v1::CreateTokenRequest { name: "ana".into(), grants, ..Default::default() })
-                .await
-                .unwrap()
-                .token,
-        )
-        .unwrap(),
-    )
+    let request = v1::CreateTokenRequest { name: "ana".into(), grants, ..Default::default() };
+    let created = root.create_token(request).await.unwrap();
+    root.token(Token::new(created.token).unwrap())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn variable_takes_only_declared_writes_and_a_secret_never_becomes_one() {
+async fn secrets_and_plain_variables_never_change_kind() {
     let fleet = &Fleet::start(1, 1).await;
     succeed(fleet, "PORT=80\nDB=one\n", "secret import default - --plain PORT").await;
+
+    // A write must pass `--plain` if and only if its target is a variable.
     for (stdin, line) in [
         ("81", "secret set default/PORT"),
         ("80", "secret set default/PORT"),
@@ -52,11 +49,14 @@ async fn variable_takes_only_declared_writes_and_a_secret_never_becomes_one() {
         let run = run(fleet, stdin, line).await;
         assert!(run.code == 5 && run.stderr.contains("--plain"), "{line}: {run:?}");
     }
+
     succeed(fleet, "81", "secret set default/PORT --plain").await;
     let ana = connect_with(fleet, &[("admin", "default")]).await;
     let write =
         v1::SetValueRequest { secret: Some(fleet.operator().secret("PORT")), value: "82".into(), ..Default::default() };
     ana.set_variables(write.with_plain("PORT".into())).await.unwrap();
+
+    // Rollback, copy and undelete preserve the kind.
     for name in ["PORT", "DB"] {
         for line in
             ["rollback default/@ 1", "copy default/@ default/@_COPY", "delete default/@ --yes", "undelete default/@"]
@@ -72,9 +72,10 @@ async fn variable_takes_only_declared_writes_and_a_secret_never_becomes_one() {
         .map(|row| ["name", "value"].map(|field| row[field].as_str().unwrap()))
         .collect();
     assert_eq!(listed, [["PORT", "80"], ["PORT_COPY", "80"]]);
+
     let versions = succeed(fleet, "", "secret versions default/PORT").await;
     let root = succeed(fleet, "", "whoami").await["name"].take();
-    assert_eq!([0, 1, 2].map(|place| versions[place]["author"].clone()), ["ana".into(), root.clone(), root]);
+    assert_eq!([0, 1, 2].map(|index| versions[index]["author"].clone()), ["ana".into(), root.clone(), root]);
     assert_eq!(
         fleet.reader("edge-1").get_at("PORT", fleet.operator().bind("PORT", "PORT").await).await.unwrap().value,
         b"80"
@@ -82,7 +83,7 @@ async fn variable_takes_only_declared_writes_and_a_secret_never_becomes_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn copy_across_stores_needs_both_rights_and_keeps_its_audit_trail_and_exposure() {
+async fn copy_across_stores_is_authorized_and_audited_in_both() {
     let fleet = &Fleet::start(1, 1).await;
     for line in [
         "secret create default/DB",
@@ -102,6 +103,7 @@ async fn copy_across_stores_needs_both_rights_and_keeps_its_audit_trail_and_expo
         };
         connect_with(fleet, grants).await.copy_secrets(request).await.map_err(|failed| failed.error)
     };
+
     for grants in [[("admin", "default"), ("admin", "staging")], [("deployer", "default"), ("deployer", "staging")]] {
         assert_eq!(copy(&grants, "DB", "staging").await.unwrap_err().kind, ErrorKind::Denied);
     }
@@ -110,6 +112,7 @@ async fn copy_across_stores_needs_both_rights_and_keeps_its_audit_trail_and_expo
     assert_eq!(copy(&[("super-administrator", "")], "DB", "europe").await.unwrap_err().reason, "copy_changes_domain");
     assert_eq!(copy(&both, "DB", "staging").await.unwrap().secrets[0].store_name, "staging");
     assert_eq!(copy(&both, "DB", "staging").await.unwrap_err().kind, ErrorKind::AlreadyExists);
+
     for store in ["default", "staging"] {
         let auditor = connect_with(fleet, &[("super-administrator", store)]).await;
         let filter = v1::AuditFilter {
@@ -119,15 +122,9 @@ async fn copy_across_stores_needs_both_rights_and_keeps_its_audit_trail_and_expo
             secret: "DB".into(),
             ..Default::default()
         };
-        assert_eq!(
-            auditor
-                .list_audit(v1::ListAuditRequest { filter: Some(filter), ..Default::default() })
-                .await
-                .unwrap()
-                .entries
-                .len(),
-            1
-        );
+        let request = v1::ListAuditRequest { filter: Some(filter), ..Default::default() };
+        assert_eq!(auditor.list_audit(request).await.unwrap().entries.len(), 1);
+
         let everywhere = Some(v1::StoreRef { account: Fleet::ACCOUNT.into(), store: String::new() });
         let found = auditor
             .browse_secrets(v1::BrowseSecretsRequest {
@@ -140,6 +137,8 @@ async fn copy_across_stores_needs_both_rights_and_keeps_its_audit_trail_and_expo
             .unwrap();
         assert_eq!((found.total, found.secrets[0].store_name.as_str()), (1, store));
     }
+
+    // A copy counts as exposed to the edges that held its source.
     succeed(fleet, "", "secret copy default/DB europe/COPIED").await;
     succeed(fleet, "value", "secret create europe/NATIVE").await;
     let exposed = succeed(fleet, "", "node exposure edge-1").await.to_string();

@@ -9,17 +9,17 @@ use prost::Message;
 use state::Right;
 use tests::support::matrix::{Caller, calls, check_calls, check_routes};
 
-/// Every right that a role can have must be tried by some call.
+/// Every permission that a role can have must be exercised by some call.
 #[test]
-fn matrix_has_every_right() {
+fn matrix_covers_every_role_permission() {
     let tried: BTreeSet<Right> = rpcs().filter_map(|(_, declared)| declared.need.right()).collect();
-    let open = Right::ALL.into_iter().filter(|right| !right.roles().is_empty());
-    let missing: Vec<_> = open.filter(|right| !tried.contains(right) && !right.open_to_nodes()).collect();
-    assert!(missing.is_empty(), "no call stands under {missing:?}");
+    let grantable = Right::ALL.into_iter().filter(|right| !right.roles().is_empty());
+    let missing: Vec<_> = grantable.filter(|right| !tried.contains(right) && !right.open_to_nodes()).collect();
+    assert!(missing.is_empty(), "no call requires {missing:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn matrix_of_calls_holds_for_a_sample_of_callers() {
+async fn rpc_permissions_hold_for_sampled_callers() {
     check_calls(Caller::tells).await;
 }
 
@@ -29,18 +29,18 @@ fn matrix_has_every_call() {
     let listed: BTreeSet<String> = calls::all()
         .iter()
         .map(|call| call.name.to_owned())
-        .chain(ELSEWHERE.iter().map(|name| (*name).to_owned()))
+        .chain(TESTED_ELSEWHERE.iter().map(|name| (*name).to_owned()))
         .collect();
     assert_eq!(listed, declared());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn matrix_of_routes_holds_for_a_sample_of_callers_and_has_every_route() {
+async fn rest_permissions_hold_for_sampled_callers() {
     check_routes(Caller::tells).await;
 }
 
 /// These calls need no role. The tests of the crates `control` and `lookup_server`, and `remote.rs`, cover them.
-const ELSEWHERE: [&str; 9] = [
+const TESTED_ELSEWHERE: [&str; 9] = [
     "Consumers.CreateReadToken",
     "Logins.Create",
     "Logins.Describe",

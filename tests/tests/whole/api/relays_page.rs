@@ -6,7 +6,7 @@ use runtime::config::{self, EdgeConfig};
 use tests::{clients::Programs, process::binary, support::shell::Shell};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn page_of_relays_does_as_printed() {
+async fn relays_page_examples_work_as_documented() {
     let home = tempfile::tempdir().unwrap();
     fs::create_dir(home.path().join("bin")).unwrap();
     symlink(binary(), home.path().join("bin/cinnabar")).unwrap();
@@ -19,6 +19,7 @@ async fn page_of_relays_does_as_printed() {
     let read = |path: &str| fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(path)).unwrap();
     let check = |text: &str| config::parse::<EdgeConfig>(Path::new("the example"), text).unwrap();
     assert!(check(&read("deploy/relay.toml")).only_relays());
+
     let mut printed = String::new();
     for block in read("docs/operations/relays.md").split("```").skip(1).step_by(2) {
         match block.split_once('\n').unwrap() {
@@ -34,6 +35,7 @@ async fn page_of_relays_does_as_printed() {
             (language, _) => panic!("the page has a block in {language:?}, which this test cannot run"),
         }
     }
+
     shell.run("kill $! && wait").await;
     assert!(["s3cret", "relay-2", "edge-3"].iter().all(|expected| printed.contains(expected)), "{printed}");
 }

@@ -15,11 +15,12 @@ use tests::{
 };
 use tokio::net::{TcpListener, TcpStream};
 
-/// Sends each connection to the next server. Returns its URL, and the number of connections so far.
-async fn balance(servers: [SocketAddr; 2]) -> (String, Arc<Mutex<usize>>) {
+/// Forwards connections round-robin. Returns the balancer's URL and its connection counter.
+async fn start_load_balancer(servers: [SocketAddr; 2]) -> (String, Arc<Mutex<usize>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let count = Arc::new(Mutex::new(0));
     let result = (format!("https://{}", listener.local_addr().unwrap()), count.clone());
+
     tokio::spawn(async move {
         for server in servers.into_iter().cycle() {
             let mut client = listener.accept().await.unwrap().0;
@@ -33,7 +34,7 @@ async fn balance(servers: [SocketAddr; 2]) -> (String, Arc<Mutex<usize>>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn remote_readers_survive_a_renewed_token_the_loss_of_their_edge_and_a_ca_rotation() {
+async fn remote_readers_survive_token_renewal_failover_and_ca_rotation() {
     let mut fixture = Fixture::start(2, Extra::default()).await;
     let first = fixture.issue_token("shop").await;
     let edges = [fixture.url("edge-1"), fixture.url("edge-2")].join(",");
@@ -49,11 +50,14 @@ async fn remote_readers_survive_a_renewed_token_the_loss_of_their_edge_and_a_ca_
         until(&value, async || expect_text(fs::read_to_string(fixture.expand("~/db")).unwrap_or_default(), &value))
             .await;
     };
+
     until_logged(&service, "started with one").await;
     change(&fixture, 2).await;
+
     fixture.issue_token("shop").await;
     fixture.operate(&format!("consumer token revoke shop {first} --wait")).await;
     change(&fixture, 3).await;
+
     assert!(!watch.log().contains("from edge-2"), "{}", watch.log());
     fixture.fleet.kill("edge-1");
     change(&fixture, 4).await;
@@ -66,6 +70,7 @@ async fn remote_readers_survive_a_renewed_token_the_loss_of_their_edge_and_a_ca_
         fixture.until_output("cluster ca show", "\"behind\":[]").await;
         fixture.operate("cluster ca finish --yes").await;
     }
+
     let get = format!(
         "cinnabar --timeout 2s get shop shop/DB --edge {} --ca ~/ca.pem --token-file ~/token || :",
         fixture.url("edge-1")
@@ -74,6 +79,7 @@ async fn remote_readers_survive_a_renewed_token_the_loss_of_their_edge_and_a_ca_
         expect_text(fixture.run(0, &[], &get).await.stderr, "CA certificate is current")
     })
     .await;
+
     fixture.write("ca.pem", &fixture.fleet.credentials().0);
     fixture.fleet.kill("edge-2");
     change(&fixture, 5).await;
@@ -81,7 +87,7 @@ async fn remote_readers_survive_a_renewed_token_the_loss_of_their_edge_and_a_ca_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn remote_exec_behind_a_load_balancer_keeps_its_edge_reports_there_and_rejects_an_older_one() {
+async fn remote_exec_behind_load_balancer_sticks_to_its_edge() {
     let mut fixture =
         Fixture::start(1, Extra { edge: "\n[connections]\nconnection_age_max = '1s'\n".into(), ..Extra::default() })
             .await;
@@ -89,17 +95,21 @@ async fn remote_exec_behind_a_load_balancer_keeps_its_edge_reports_there_and_rej
     fixture.fleet.add_to_tree("edge-2", Tier::Edge, &["relay"]).await;
     fixture.issue_token("shop").await;
     fixture.operate("node label edge-1 canary=true").await;
-    let (url, connections) = balance(["edge-1", "edge-2"].map(|edge| fixture.fleet.address(edge))).await;
+    let (url, connections) = start_load_balancer(["edge-1", "edge-2"].map(|edge| fixture.fleet.address(edge))).await;
     let service = fixture.spawn_service(&url);
     until_logged(&service, "started with one").await;
+
+    // Only `edge-1` serves the candidate. Reconnections must not switch the service between versions.
     fixture.pipe("good", "secret set shop/DB --stages canary=true --soak 1h").await;
     until_logged(&service, "started with good").await;
     let before = *connections.lock();
     until("reconnections", async || (*connections.lock() > before + 4).then_some(()).ok_or_else(String::new)).await;
     assert_eq!(service.log().matches("new values").count(), 1, "{}", service.log());
+
     fixture.pipe("bad", "secret set shop/DB --stages canary=true --soak 1h").await;
     fixture.until_output("rollout show shop/DB", "exited with code 3").await;
 
+    // Without its relay, `edge-2` is stale. The service must not accept its older value.
     fixture.fleet.kill("relay");
     fixture.pipe("newest", "secret set shop/DB").await;
     until_logged(&service, "started with newest").await;
@@ -110,6 +120,7 @@ async fn remote_exec_behind_a_load_balancer_keeps_its_edge_reports_there_and_rej
         (*connections.lock() > before + 12).then_some(()).ok_or_else(String::new)
     })
     .await;
+
     fixture.pipe("last", "secret set shop/DB").await;
     fixture.fleet.start_node("edge-1").await;
     until_logged(&service, "started with last").await;
@@ -117,11 +128,12 @@ async fn remote_exec_behind_a_load_balancer_keeps_its_edge_reports_there_and_rej
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn plain_remote_exec_is_no_evidence_for_a_rollout() {
+async fn one_shot_remote_exec_does_not_advance_rollout() {
     let fixture = Fixture::start(1, Extra::default()).await;
     fixture.issue_token("shop").await;
     fixture.operate("node label edge-1 canary=true").await;
     fixture.pipe("bad", "secret set shop/DB --stages canary=true --soak 1s").await;
+
     let exec = format!(
         "cinnabar exec shop --edge {} --ca ~/ca.pem --token-file ~/token -- printenv DB",
         fixture.url("edge-1")
@@ -129,22 +141,25 @@ async fn plain_remote_exec_is_no_evidence_for_a_rollout() {
     until("the candidate", async || expect_text(fixture.run(0, &[], &exec).await.stdout, "bad")).await;
     fixture.until_output("rollout show shop/DB", "worker/shop on edge-1").await;
     fixture.until_output("rollout show shop/DB", "waiting").await;
+
     let _service = fixture.spawn("exec shop --on-change restart -- /bin/sleep 600", &fixture.url("edge-1"));
     fixture.until_output("rollout show shop/DB", "promoted").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn developer_reads_only_while_granted_and_is_named_in_the_logs() {
+async fn developer_reads_require_grant_and_are_logged() {
     let control = "\n[lookups]\ngrpc = '127.0.0.1:0'\n".to_owned();
     let fixture = Fixture::start(1, Extra { control, ..Extra::default() }).await;
     let company = Signer::register(&fixture.fleet.cli, "generic").await;
     let audience = text(&fixture.operate("issuer audiences").await, "login");
     fixture.operate("role grant developers super-administrator").await;
     fixture.operate("issuer rule create generic/dev --claim groups=dev --member developers").await;
+
     fixture.write("id.jwt", &company.sign(&audience, &json!({ "sub": "ann", "groups": ["dev"] })));
     let add =
         format!("cinnabar context add work --control {} --ca ~/ca.pem --no-token", fixture.fleet.address("control-1"));
     fixture.run(0, &[], &format!("{add}; cinnabar login --oidc --id-token-file ~/id.jwt")).await;
+
     let exec = "cinnabar -c work exec shop -- printenv DB";
     assert!(fixture.run(4, &[], exec).await.stderr.contains("consumer grant create worker/shop developers"));
 
@@ -152,6 +167,7 @@ async fn developer_reads_only_while_granted_and_is_named_in_the_logs() {
     fixture.operate("role revoke developers super-administrator").await;
     assert_eq!(fixture.run(0, &[], exec).await.stdout, "one\n");
     fixture.run(4, &[], &exec.replace("shop", "web")).await;
+
     fixture.run(0, &[], &format!("{add} --edge {}", fixture.url("edge-1"))).await;
     let service = fixture.spawn_service("");
     until_logged(&service, "started with one").await;
@@ -162,6 +178,7 @@ async fn developer_reads_only_while_granted_and_is_named_in_the_logs() {
     until_logged(&service, "no active grant").await;
     fixture.run(4, &[], exec).await;
     assert!(!service.log().contains("started with two"));
+
     let audit = fixture.operate("audit list").await.to_string();
     assert!(
         ["create-read-grant", "create-read-token", "revoke-read-grant"].iter().all(|action| audit.contains(action)),
@@ -170,12 +187,13 @@ async fn developer_reads_only_while_granted_and_is_named_in_the_logs() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn credentials_for_the_control_plane_are_not_sent_to_an_edge() {
+async fn control_plane_credentials_are_never_sent_to_edges() {
     let fixture = Fixture::start(1, Extra::default()).await;
-    let (url, connections) = balance([fixture.fleet.address("edge-1"); 2]).await;
+    let (url, connections) = start_load_balancer([fixture.fleet.address("edge-1"); 2]).await;
     let login = Signer::register(&fixture.fleet.cli, "gitlab")
         .await
         .sign(&text(&fixture.operate("issuer audiences").await, "login"), &json!({}));
+
     for (token, code) in [(fixture.fleet.credentials().1, 4), (login, 2)] {
         fixture
             .run(
@@ -186,15 +204,17 @@ async fn credentials_for_the_control_plane_are_not_sent_to_an_edge() {
             .await;
     }
     fixture.fleet.cli.expect(4, &["get", "shop", "shop/DB", "--edge", &url]).await;
+
     assert_eq!(*connections.lock(), 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn reading_recipes_work_without_the_control_plane_and_github_masks_reach_only_the_runner() {
+async fn ci_read_recipes_work_without_control_plane() {
     let mut fixture = Fixture::start(1, Extra::default()).await;
     fixture.pipe(r#"{"DB": "100%\nsecond"}"#, "app create shop-ci --from -").await;
     fixture.write("npm", "#!/bin/sh\necho ${#DB}$CINNABAR_CONSUMER_TOKEN");
     fs::set_permissions(fixture.expand("~/npm"), fs::Permissions::from_mode(0o700)).unwrap();
+
     let prepare = async |preset: &str, recipe: &str, commands: &str| {
         let signer = Signer::register(&fixture.fleet.cli, preset).await;
         let rule = recipe.lines().find_map(|line| line.strip_prefix("#   cinnabar issuer rule ")).unwrap();
@@ -220,6 +240,7 @@ async fn reading_recipes_work_without_the_control_plane_and_github_masks_reach_o
         ("ACTIONS_ID_TOKEN_REQUEST_URL", &url),
         ("ACTIONS_ID_TOKEN_REQUEST_TOKEN", Signer::RUNNER_TOKEN),
     ];
+
     // The outer shell stands for the runner, which reads a pipe and is not in the step's environment.
     let run_step = async |code, job: &[(&str, &str)], step: &str| {
         fixture.write("step", step);
@@ -231,6 +252,8 @@ async fn reading_recipes_work_without_the_control_plane_and_github_masks_reach_o
             )
             .await
     };
+
+    // However the step redirects its output, the mask must reach only the runner.
     let orphaned = format!("({step} >~/late 2>&1 &); until [ -s ~/late ]; do sleep 0.1; done; cat ~/late");
     for step in [
         step.clone(),
@@ -245,7 +268,7 @@ async fn reading_recipes_work_without_the_control_plane_and_github_masks_reach_o
 
     let now = runtime::RealClock::wall_millis() / 1000;
     let ca = fixture.expand("~/ca.pem");
-    for (seconds, id, code, said) in
+    for (seconds, id, code, expected) in
         [(3600, "7", 0, "11\n"), (7200, "7", 4, "`timeout` in GitLab"), (3600, "8", 4, "project_id=8 ref_path=")]
     {
         let claims =
@@ -256,53 +279,53 @@ async fn reading_recipes_work_without_the_control_plane_and_github_masks_reach_o
             ("CINNABAR_CONSUMER_TOKEN", &gitlab.sign(&audience, &claims)),
         ];
         let run = fixture.run(code, &job, &script).await;
-        expect_text(run.stdout + &run.stderr, said).unwrap();
+        expect_text(run.stdout + &run.stderr, expected).unwrap();
     }
 }
 
+/// The state of a mock JWKS endpoint.
+struct PublishedKeys {
+    json: String,
+    fetches: u64,
+}
+
 #[tokio::test(flavor = "multi_thread")]
-async fn new_signing_key_is_fetched_on_first_use_at_a_limited_rate() {
+async fn unknown_signing_key_triggers_rate_limited_fetch() {
     let [old, new, unpublished] = ["old", "new", "unpublished"].map(|id| LocalIssuer::es256(id).unwrap());
-    let published = Arc::new(Mutex::new((old.keys_json(), 0)));
+    let published = Arc::new(Mutex::new(PublishedKeys { json: old.keys_json(), fetches: 0 }));
     let bearer = tempfile::NamedTempFile::new().unwrap();
     fs::write(&bearer, "own-token\n").unwrap();
     let served = published.clone();
     let api = serve(move |bearer| {
         assert_eq!(bearer, "Bearer own-token");
-        served.lock().1 += 1;
-        served.lock().0.clone()
+        served.lock().fetches += 1;
+        served.lock().json.clone()
     });
     let control = format!(
         "\n[[key_source]]\nissuer = 'kubernetes'\nurl = 'http://{}'\ntoken_file = {:?}\n",
         api.await,
         bearer.path()
     );
+
     let fixture = Fixture::start(1, Extra { control, ..Extra::default() }).await;
     fixture.operate("issuer create kubernetes --url https://localhost:1").await;
     fixture.operate("issuer rule create kubernetes/shop --claim sub=shop --consumer shop --wait").await;
     let audience = text(&fixture.operate("issuer audiences").await, "lookup");
     let now = runtime::RealClock::wall_millis() / 1000;
     let read = async |key: &LocalIssuer, expires: u64, timeout: &str| {
-        fixture.write(
-            "token",
-            &key.sign(
-                &json!({ "iss": "https://localhost:1", "sub": "shop", "aud": audience, "iat": now, "exp": expires }),
-            )
-            .unwrap(),
-        );
+        let claims =
+            json!({ "iss": "https://localhost:1", "sub": "shop", "aud": audience, "iat": now, "exp": expires });
+        fixture.write("token", &key.sign(&claims).unwrap());
         let socket = fixture.fleet.socket("edge-1");
-        fixture
-            .run(
-                0,
-                &[],
-                &format!("cinnabar --timeout {timeout} get shop shop/DB --edge {socket:?} --token-file ~/token || :"),
-            )
-            .await
+        let get = format!("cinnabar --timeout {timeout} get shop shop/DB --edge {socket:?} --token-file ~/token || :");
+        fixture.run(0, &[], &get).await
     };
-    published.lock().0 = new.keys_json();
+
+    published.lock().json = new.keys_json();
     assert_eq!(read(&new, now + 600, "30s").await.stdout, "one\n");
     expect_text(read(&unpublished, now + 600, "3s").await.stderr, "[not_synced").unwrap();
     expect_text(read(&old, now - 1, "30s").await.stderr, "[revoked").unwrap();
+
     let seconds = runtime::RealClock::wall_millis() / 1000 - now;
-    assert!(published.lock().1 <= 3 + seconds / 8);
+    assert!(published.lock().fetches <= 3 + seconds / 8);
 }

@@ -1,5 +1,4 @@
-//! P7 for a stolen control node. A control node can open the CA's key. This key must be worth nothing once the cluster
-//! has replaced the CA.
+//! P7 for a stolen control node. A control node can decrypt the CA's key, which must be useless after a CA rotation.
 
 use std::{fs, net::SocketAddr, path::Path, time::Duration};
 
@@ -39,23 +38,28 @@ impl Thief {
         let recovery = RecoveryKey::parse(fs::read_to_string(fleet.recovery_key()).unwrap().trim()).unwrap();
         let origin = backup::Origin::RecoveryKey(recovery.public().signing);
         let state = backup::open(fs::File::open(file).unwrap(), recovery.opening(), origin).unwrap().state;
+
         let pair =
             NodeKeyPair::from_file_bytes(&fs::read(fleet.data(node).join("identity/envelope.key")).unwrap()).unwrap();
-        let PeerIdentity::Node { cluster, node } = own(fleet, node).identity else { panic!("a node's certificate") };
+        let PeerIdentity::Node { cluster, node } = read_certificate(fleet, node).identity else {
+            panic!("a node's certificate")
+        };
         let authority = state.authority().unwrap().unwrap();
         let envelope = authority.envelope(EnvelopeHolder::Node(node)).unwrap();
         let key = seal::open_authority(cluster, node, &pair, &envelope.bytes).unwrap();
+
         let issuer = Issuer::open(&authority.certificate, key.expose()).unwrap();
         let ca_pem = certificates_pem([authority.certificate.as_slice()]);
         let account = context(fleet).account.unwrap();
         Self { issuer, cluster, account, ca_pem, dir: tempfile::tempdir().unwrap() }
     }
 
-    /// Makes a certificate that is signed with the stolen key.
+    /// Issues a certificate with the stolen key.
     fn forge(&self, name: &str, identity: &PeerIdentity, role: Option<CertifiedRole>) -> TlsFiles {
-        let at = |ending: &str| self.dir.path().join(format!("{name}.{ending}"));
-        let files = TlsFiles { cert: at("pem"), key: at("key"), ca: at("ca") };
+        let path_of = |extension: &str| self.dir.path().join(format!("{name}.{extension}"));
+        let files = TlsFiles { cert: path_of("pem"), key: path_of("key"), ca: path_of("ca") };
         let key = NodeKey::read_or_create(&files.key).unwrap();
+
         let validity = Validity::lease(RealClock::new().wall(), Duration::from_secs(86_400));
         let leaf = Leaf { identity, role, public_key: &key.public_key(), names: &[], validity };
         fs::write(&files.cert, certificates_pem([self.issuer.issue(&leaf).unwrap().as_slice()])).unwrap();
@@ -63,23 +67,23 @@ impl Thief {
         files
     }
 
-    /// A client that shows a forged certificate of the usual consumer at a TLS port.
-    fn consumer(&self, believes: String, at: &str) -> Client {
+    /// Creates a client that presents a forged certificate for the default consumer.
+    fn consumer(&self, trusted_ca_pem: String, address: &str) -> Client {
         let consumer = ConsumerRef::parse(self.account.parse().unwrap(), "worker/web").unwrap();
         let files = self.forge("web", &PeerIdentity::Consumer { cluster: self.cluster, consumer }, None);
         let identity = Identity {
             certificate_pem: fs::read_to_string(&files.cert).unwrap(),
             key_pem: fs::read_to_string(&files.key).unwrap().into(),
         };
-        let tls = Tls { ca_pem: believes, identity: Some(identity), server_name: None };
-        Client::new(Config::tls([at], tls).retries(Retries::NONE)).unwrap()
+        let tls = Tls { ca_pem: trusted_ca_pem, identity: Some(identity), server_name: None };
+        Client::new(Config::tls([address], tls).retries(Retries::NONE)).unwrap()
     }
 
     async fn get(&self, client: &Client) -> Result<Vec<u8>, ClientError> {
         Reader::new(client.clone(), &self.account).get("STOLEN").await.map(|found| found.value)
     }
 
-    /// Starts a server that claims to be a control node. A caller that trusts it would show it tokens.
+    /// Starts a server that impersonates a control node. A caller that trusts it would send it tokens.
     async fn serve(&self) -> SocketAddr {
         let identity = PeerIdentity::Node { cluster: self.cluster, node: NodeId::new(4711) };
         let tls = ServerTls::load(
@@ -87,23 +91,23 @@ impl Thief {
             ClientCertificates::Optional,
         )
         .unwrap();
+
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let at = listener.local_addr().unwrap();
+        let address = listener.local_addr().unwrap();
         let tasks = TokioSpawn::new(tokio::runtime::Handle::current(), Default::default());
         let limits = AcceptLimits::from(&runtime::config::ConnectionLimits::default());
         let mut accepted = accept_tls(listener, tls, limits, &tasks);
         tokio::spawn(async move { while futures::StreamExt::next(&mut accepted).await.is_some() {} });
-        at
+        address
     }
 }
 
-/// The node's own certificate.
-fn own(fleet: &Fleet, node: &str) -> PeerCertificate {
+fn read_certificate(fleet: &Fleet, node: &str) -> PeerCertificate {
     PeerCertificate::read_pem(&fleet.data(node).join("identity/node.pem")).unwrap()
 }
 
 /// Returns true if a client with the same trusted CAs as `node` would talk to that server.
-async fn believed(fleet: &Fleet, node: &str, server: SocketAddr) -> bool {
+async fn is_trusted_by(fleet: &Fleet, node: &str, server: SocketAddr) -> bool {
     let ca = fleet.data(node).join("identity/ca.pem");
     let tls = ClientTls::without_certificate(&ca, Expect::Host { cluster: None }).unwrap();
     tls.connect(&server.into()).await.is_ok()
@@ -118,11 +122,11 @@ async fn until_read(fleet: &Fleet, edge: &str, name: &str, position: Position) {
     .await;
 }
 
-async fn shown(fleet: &Fleet) -> serde_json::Value {
+async fn show_ca(fleet: &Fleet) -> serde_json::Value {
     fleet.cli.ok(&["--format", "json", "cluster", "ca", "show"]).await.json()
 }
 
-fn ca_text(file: &Path) -> String {
+fn read_context_ca(file: &Path) -> String {
     cli_core::Contexts::load(file).unwrap().contexts.into_values().next().unwrap().ca
 }
 
@@ -133,14 +137,16 @@ pub(crate) async fn control_node_is_stolen(fleet: &mut Fleet) {
     let thief = Thief::rob(fleet, "control-3").await;
     let edge = configured(fleet, "edge-3", "grpc");
     let control = configured(fleet, "control-1", "grpc");
-    let first = context(fleet).ca;
+    let old_ca = context(fleet).ca;
+
     let server = thief.serve().await;
-    let forged = thief.consumer(first.clone(), &edge);
-    assert_eq!(thief.get(&forged).await.unwrap(), b"1", "before, whoever has the key is any consumer");
+    let forged = thief.consumer(old_ca.clone(), &edge);
+    assert_eq!(thief.get(&forged).await.unwrap(), b"1", "until the rotation, the key can impersonate any consumer");
     for node in ["edge-3", "control-1"] {
-        assert!(believed(fleet, node, server).await, "{node} would believe its server");
+        assert!(is_trusted_by(fleet, node, server).await, "{node} should still trust the forged server");
     }
-    // The context of another operator, who hears of nothing, and an edge that is down all the time.
+
+    // Another operator's context, a stopped edge and an unused join token all miss the rotation.
     let elsewhere = fleet.dir().join("cli/elsewhere.toml");
     fs::copy(contexts(fleet), &elsewhere).unwrap();
     fleet.stop("edge-2").await;
@@ -152,13 +158,14 @@ pub(crate) async fn control_node_is_stolen(fleet: &mut Fleet) {
     fleet.kill("control-3");
     fleet.cli.ok(&["cluster", "remove", "control-3", "--yes"]).await;
     fleet.cli.ok(&["node", "revoke", "control-3", "--yes"]).await;
+
     until("all nodes that are up to have new certificates", async || {
-        let shown = shown(fleet).await;
+        let shown = show_ca(fleet).await;
         let behind = shown["behind"].as_array().unwrap();
         if behind.len() == 1 && behind[0] == "edge-2" { Ok(()) } else { Err(shown.to_string()) }
     })
     .await;
-    let window = shown(fleet).await;
+    let window = show_ca(fleet).await;
     assert_eq!(
         (&window["authorities"][0]["number"], &window["authorities"][1]["number"]),
         (&2.into(), &1.into()),
@@ -166,17 +173,18 @@ pub(crate) async fn control_node_is_stolen(fleet: &mut Fleet) {
     );
     assert!(
         window["authorities"][1]["drop_by"].is_string(),
-        "what may be stolen is believed for a bounded time: {window}"
+        "an exposed CA is trusted only for a bounded time: {window}"
     );
 
     // While both CAs are trusted, everything works, also for clients that know only the old one. They learn the new one
     // with the next request that they make.
     until_read(fleet, "edge-3", "B", operator.create_bound("B", b"2").await).await;
     let other = Cli::new(&fleet.dir().join("cli"), &elsewhere);
-    assert_eq!(ca_text(&elsewhere), first);
+    assert_eq!(read_context_ca(&elsewhere), old_ca);
     other.ok(&["whoami"]).await;
-    assert_ne!(ca_text(&elsewhere), first);
-    assert_eq!(ca_text(&elsewhere), context(fleet).ca);
+    assert_ne!(read_context_ca(&elsewhere), old_ca);
+    assert_eq!(read_context_ca(&elsewhere), context(fleet).ca);
+
     let listed = fleet.cli.ok(&["--format", "json", "node", "token", "list"]).await.json();
     let state = listed.as_array().unwrap().iter().find(|row| row["name"] == "edge-4").unwrap()["state"].clone();
     assert_eq!(state, "revoked", "a join token pins the old one: {}", voided.display());
@@ -184,12 +192,12 @@ pub(crate) async fn control_node_is_stolen(fleet: &mut Fleet) {
     let early = fleet.cli.pipe(b"", &["cluster", "ca", "finish", "--yes"]).await;
     assert!(early.code != 0 && early.stderr.contains("edge-2"), "{early:?}");
     fleet.cli.ok(&["cluster", "ca", "finish", "--force", "--yes"]).await;
-    let now = context(fleet).ca;
+    let new_ca = context(fleet).ca;
     until("the stolen key to be worth nothing", async || {
         let open = thief.get(&forged).await;
-        let fresh = thief.get(&thief.consumer(now.clone(), &edge)).await;
-        let listener = thief.consumer(now.clone(), &control).status(v1::ShowStatusRequest {}).await;
-        let servers = [believed(fleet, "edge-3", server).await, believed(fleet, "control-1", server).await];
+        let fresh = thief.get(&thief.consumer(new_ca.clone(), &edge)).await;
+        let listener = thief.consumer(new_ca.clone(), &control).status(v1::ShowStatusRequest {}).await;
+        let servers = [is_trusted_by(fleet, "edge-3", server).await, is_trusted_by(fleet, "control-1", server).await];
         let rejected = |kind: Option<ErrorKind>| kind == Some(ErrorKind::Unavailable);
         let kinds = [
             open.map_err(|error| error.kind()).err(),
@@ -203,23 +211,25 @@ pub(crate) async fn control_node_is_stolen(fleet: &mut Fleet) {
         }
     })
     .await;
+
     let last = operator.create_bound("C", b"3").await;
     until_read(fleet, "edge-3", "C", last).await;
 
-    // The stopped edge has a certificate of a CA that nobody trusts. It can renew it with its registered key, and then
-    // follows again.
+    // The stopped edge's certificate is from the dropped CA. The edge renews it with its registered key, and then
+    // resumes replication.
     fleet.start_node("edge-2").await;
     until_read(fleet, "edge-2", "C", last).await;
     // Each control node drops the old CA within a second, so the edge may have replicated from one of them before it
     // renewed.
     until("edge-2 to renew its certificate", async || {
-        let end = shown(fleet).await;
-        if end["behind"].as_array().unwrap().is_empty() && end["authorities"].as_array().unwrap().len() == 1 {
+        let status = show_ca(fleet).await;
+        if status["behind"].as_array().unwrap().is_empty() && status["authorities"].as_array().unwrap().len() == 1 {
             Ok(())
         } else {
-            Err(end.to_string())
+            Err(status.to_string())
         }
     })
     .await;
+
     fleet.add_edge("edge-5").await;
 }

@@ -19,7 +19,7 @@ async fn until_ok(fleet: &Fleet, stdin: &[u8], arguments: &[&str]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn clocks_that_were_a_year_ahead_need_one_command_and_lose_no_write() {
+async fn reset_time_recovers_from_future_clocks_without_losing_writes() {
     let (_dir, clock, mut fleet) = start(&["control-2".into(), "control-3".into()]).await;
     let ana = fleet
         .cli
@@ -39,6 +39,8 @@ async fn clocks_that_were_a_year_ahead_need_one_command_and_lose_no_write() {
     .await;
     until_ok(&fleet, b"two", &["secret", "set", "default/DB"]).await;
     until_served_fresh(&fleet, "edge-1", b"two").await;
+
+    // The clocks are corrected, but cluster time stays a year ahead.
     clock.set_ahead(0);
     until_ok(&fleet, b"three", &["secret", "set", "default/DB"]).await;
     until_diagnosed(&fleet, &[("time_ahead", "")]).await;
@@ -54,11 +56,13 @@ async fn clocks_that_were_a_year_ahead_need_one_command_and_lose_no_write() {
     until_ok(&fleet, b"", &["cluster", "reset-time"]).await;
     until_no_fault(&fleet).await;
     assert_eq!(fleet.cli.ok(&["--format", "json", "cluster", "reset-time"]).await.json()["moved_ms"], 0);
+
     fleet.cli.ok(&["key", "rotate", "kek"]).await;
     until_served_fresh(&fleet, "edge-1", b"three").await;
     let soon = runtime::date(seams::Clock::wall(&runtime::RealClock::new()).get() + 60_000);
     let entries = fleet.cli.ok(&["audit", "list", "--before", &soon]).await.stdout;
     assert!(entries.contains("reset-time") && !entries.contains("set-value"), "{entries}");
+
     fleet.kill("edge-1");
     fleet.start_node("edge-1").await;
     until_served_fresh(&fleet, "edge-1", b"three").await;

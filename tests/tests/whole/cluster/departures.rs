@@ -23,22 +23,24 @@ async fn put_behind_relay(fleet: &mut Fleet, ports: &mut Ports) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn edge_leaves_with_its_own_identity_frees_its_name_and_can_still_be_revoked() {
+async fn departed_edge_frees_its_name_and_stays_revocable() {
     let mut fleet = Fleet::start_with(1, 2, Extra { direct: true, ..Extra::default() }).await;
     let mut ports = Ports::default();
     put_behind_relay(&mut fleet, &mut ports).await;
     let operator = fleet.operator();
     operator.live(operator.create_bound("A", b"before").await).await;
+
     let leave = ["node", "leave", "--config", &text(&fleet.config("edge-1"))];
     fleet.cli.ok(&leave).await;
     until_rejected(&fleet, "edge-1").await;
     fleet.cli.ok(&leave).await;
+
     let live = operator.client.wait_live(operator.set("A", b"meanwhile").await.1, TIMEOUT).await.unwrap();
     assert_eq!((live.edges_live, live.edges_known), (1, 1));
     let audit = fleet.cli.ok(&["audit", "list", "--action", "leave-cluster", "--format", "json"]).await.stdout;
     assert_eq!(audit.matches("leave-cluster").count(), 1, "{audit}");
 
-    // The revocation does not wait for the epoch that departures share.
+    // Departures share one deferred KEK rotation. A revocation does not wait for it.
     assert!(fleet.cli.ok(&["node", "exposure", "edge-1"]).await.stderr.contains("its keys can decrypt new values"));
     fleet.cli.ok(&["node", "revoke", "edge-1", "--yes"]).await;
     assert!(!fleet.cli.ok(&["node", "exposure", "edge-1"]).await.stderr.contains("its keys can decrypt new values"));

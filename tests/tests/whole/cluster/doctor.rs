@@ -1,5 +1,5 @@
-//! `doctor` follows a cluster from health to the loss of all control nodes, and the nodes and their metrics say the
-//! same.
+//! `doctor` diagnoses a cluster as it degrades from healthy to having no control nodes. Health endpoints and metrics
+//! must agree with it.
 
 use std::{collections::BTreeMap, fs};
 
@@ -11,26 +11,29 @@ use tests::{
     },
 };
 
-/// Starts a voter from a copy of its disk that lacks a write which it has acknowledged. The other follower is down,
-/// which holds up the repair. Returns its name.
+/// Starts a voter from a disk image that lacks a write which it acknowledged. Returns the name of the other follower,
+/// which is left down to block the repair.
 async fn start_from_older_disk(fleet: &mut Fleet, node: &str) -> String {
     fleet.stop(node).await;
     save_disk_image(fleet, node);
     fleet.start_node(node).await;
+
     // The last voter is down, so this write needs the acknowledgement of `node`.
     let leader = fleet.leader().await;
     let last = others(fleet, node).into_iter().find(|other| *other != leader).unwrap();
     fleet.kill(&last);
     fleet.operator_at(&[&leader]).create_bound("LOST_THERE", b"value").await;
+
     restore_disk_image(fleet, node);
     fleet.launch(node);
     last
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn doctor_names_each_failing_node_until_no_control_node_is_left() {
+async fn doctor_reports_each_failing_node_through_quorum_loss() {
     let mut fleet = Fleet::start(3, 1).await;
     fleet.cli.ok(&["snapshot", "save", &text(&fleet.dir().join("first.cbsnap"))]).await;
+
     let healthy = until("a diagnosis without faults", async || {
         let run = fleet.cli.quiet(&["--format", "json", "doctor"]).await;
         if run.code != 0 {
@@ -83,7 +86,7 @@ async fn doctor_names_each_failing_node_until_no_control_node_is_left() {
     fleet.kill(&leader);
     until_diagnosed(&fleet, &[("no_majority", &survivor), ("control_silent", &leader)]).await;
 
-    // A node that starts without a quorum accepts no token, like one whose lease is over.
+    // A node that starts without a quorum accepts no token, like one whose lease has expired.
     fleet.kill(&survivor);
     fleet.launch(&survivor);
     let addresses: BTreeMap<_, _> = fleet.names(Role::Control).into_iter().zip(fleet.endpoints()).collect();
@@ -95,10 +98,10 @@ async fn doctor_names_each_failing_node_until_no_control_node_is_left() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn node_with_an_unusable_dashboard_or_backup_directory_starts_and_doctor_says_why() {
+async fn doctor_reports_unusable_dashboard_and_backup_directory() {
     let mut fleet = Fleet::start(1, 0).await;
     let file = fleet.config("control-1");
-    let usual = fs::read_to_string(&file).unwrap();
+    let original = fs::read_to_string(&file).unwrap();
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let no_files =
         "listen = '127.0.0.1:0'\nurl = 'https://secrets.example'\ncert = '/none.pem'\nkey = '/none.key'".to_owned();
@@ -109,19 +112,20 @@ async fn node_with_an_unusable_dashboard_or_backup_directory_starts_and_doctor_s
         fs::write(
             &file,
             format!(
-                "{usual}\n[dashboard]\n{dashboard}\n[snapshots]\nevery = '1h'\nfolder = {:?}\n",
+                "{original}\n[dashboard]\n{dashboard}\n[snapshots]\nevery = '1h'\nfolder = {:?}\n",
                 file.join("below")
             ),
         )
         .unwrap();
         fleet.start_node("control-1").await;
+
         let report = until_diagnosed(&fleet, &[("dashboard_fails", "control-1"), ("backup_fails", "control-1")]).await;
         assert!(find_seen(&report, "dashboard_fails", "control-1").unwrap().contains(cause), "{report}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn doctor_names_a_job_that_keeps_failing_until_it_recovers() {
+async fn doctor_reports_failing_job_until_it_recovers() {
     let mut fleet = Fleet::start(1, 0).await;
     fleet.stop("control-1").await;
     // A file cannot replace a directory.
@@ -129,6 +133,7 @@ async fn doctor_names_a_job_that_keeps_failing_until_it_recovers() {
     let _ = std::fs::remove_file(&level);
     std::fs::create_dir(&level).unwrap();
     fleet.start_node("control-1").await;
+
     let report = until_diagnosed(&fleet, &[("job_failing", "control-1")]).await;
     let seen = find_seen(&report, "job_failing", "control-1").unwrap();
     assert!(seen.contains("save_level") && seen.contains(level.to_str().unwrap()), "{seen}");
@@ -141,7 +146,7 @@ async fn doctor_names_a_job_that_keeps_failing_until_it_recovers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn doctor_right_after_a_promotion_counts_the_new_voter() {
+async fn doctor_counts_new_voter_immediately_after_promotion() {
     let fleet = Fleet::start(2, 0).await;
     // Two voters have no spare, which is a fault.
     let run = fleet.cli.expect(1, &["--format", "json", "doctor"]).await;

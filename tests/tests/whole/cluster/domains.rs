@@ -33,7 +33,7 @@ impl Thief {
         Self { node: NodeId::new(nodes.iter().find(|node| node.name == edge).unwrap().node_id), pair }
     }
 
-    /// Opens every envelope that was ever made for the edge, whether it was sent or not.
+    /// Opens every envelope that was ever created for the edge, whether it was sent or not.
     fn collect_epochs(&self, history: &[State]) -> KeyRing {
         let ring = KeyRing::new(history[0].settings().unwrap().unwrap().cluster);
         for state in history {
@@ -55,6 +55,7 @@ impl Thief {
     fn open_all(&self, history: &[State]) -> BTreeSet<String> {
         let ring = self.collect_epochs(history);
         let entropy = runtime::OsEntropy;
+
         // The thief wraps each data key under a KEK of its own, because a key ring opens a value only with a wrap of
         // the value's domain.
         let forged = KekEpoch::new(u32::MAX);
@@ -64,6 +65,7 @@ impl Thief {
                 seal::commitment(&KekName { cluster: ring.cluster(), domain: &domain, epoch: forged }, &kek).unwrap();
             ring.install_kek(&domain, forged, &commitment, kek).unwrap();
         }
+
         let mut opened = BTreeSet::new();
         for state in history {
             for (secret, record, ()) in state.all_secrets(None, 100, |_, _| Ok(Some(()))).unwrap().items {
@@ -75,16 +77,17 @@ impl Thief {
                     let dek = value.dek;
                     let domain = &value.domain;
                     let context = ValueContext { account, store, secret, name, value_id, dek, domain };
+
                     for wrap in
                         history.iter().filter_map(|state| state.dek(account, dek).unwrap()).flat_map(|dek| dek.wraps)
                     {
                         let from = (&wrap.domain, DekWrap { epoch: wrap.epoch, bytes: &wrap.bytes });
-                        let Ok(own) = ring.rewrap_dek(&entropy, DekName { account, dek }, from, (domain, forged))
+                        let Ok(rewrapped) = ring.rewrap_dek(&entropy, DekName { account, dek }, from, (domain, forged))
                         else {
                             continue;
                         };
                         let plaintext = ring
-                            .open_value(&context, DekWrap { epoch: forged, bytes: own.as_bytes() }, &value.sealed)
+                            .open_value(&context, DekWrap { epoch: forged, bytes: rewrapped.as_bytes() }, &value.sealed)
                             .unwrap();
                         opened.insert(String::from_utf8_lossy(plaintext.expose()).into_owned());
                     }
@@ -95,15 +98,16 @@ impl Thief {
     }
 }
 
-/// Creates a secret or gives it a new value, and waits for the receipt. Returns what the command said.
+/// Creates or updates a secret, and waits for the receipt. Returns the command's stderr.
 async fn write(fleet: &Fleet, verb: &str, secret: &str, value: &str) -> String {
     let run = fleet.cli.pipe(value.as_bytes(), &["secret", verb, secret, "--wait"]).await;
     assert_eq!(run.code, 0, "{run:?}");
     run.stderr
 }
 
+/// Covers store moves, revocations, rotations and a restore.
 #[tokio::test(flavor = "multi_thread")]
-async fn edge_opens_no_value_that_was_never_in_its_domain_through_moves_revocations_rotations_and_a_restore() {
+async fn edge_cannot_decrypt_values_outside_its_domains() {
     let mut fleet = Fleet::start(1, 1).await;
     run(&fleet, "key domain create eu").await;
     for (edge, domains) in [("edge-eu", "eu"), ("edge-both", "global,eu"), ("edge-gone", "eu")] {
@@ -114,6 +118,7 @@ async fn edge_opens_no_value_that_was_never_in_its_domain_through_moves_revocati
         Thief::rob(&fleet, "edge-eu").await,
         Thief::rob(&fleet, "edge-gone").await,
     ];
+
     run(&fleet, "store create vault --domain eu").await;
     run(&fleet, "store create moving").await;
     let global = format!("{STORE}/GLOBAL");
@@ -125,9 +130,10 @@ async fn edge_opens_no_value_that_was_never_in_its_domain_through_moves_revocati
     for binding in [&format!("GLOBAL={global}"), "EU=vault/EU", "MOVED=moving/MOVED", "DELETED=moving/DELETED"] {
         run(&fleet, &format!("bind worker/web {binding}")).await;
     }
+
     let mut history = vec![state(&fleet).await];
     run(&fleet, "secret delete moving/DELETED --force --yes").await;
-    foreign_lookups_are_rejected(&fleet).await;
+    check_foreign_lookups_are_rejected(&fleet).await;
 
     // A receipt does not wait for an edge of another domain.
     fleet.kill("edge-gone");
@@ -138,7 +144,7 @@ async fn edge_opens_no_value_that_was_never_in_its_domain_through_moves_revocati
     let epochs = history[1].all_kek_epochs(None, 100).unwrap().items;
     assert_eq!(epochs.iter().map(|epoch| epoch.domain.as_str()).collect::<Vec<_>>(), ["eu", "eu", "global"]);
 
-    store_is_moved(&fleet).await;
+    move_store_under_lookups(&fleet).await;
     write(&fleet, "set", "moving/MOVED", "eu after the move").await;
     history.push(state(&fleet).await);
     run(&fleet, "key rotate kek --reseal").await;
@@ -160,12 +166,13 @@ async fn edge_opens_no_value_that_was_never_in_its_domain_through_moves_revocati
     assert_eq!(of_revoked, BTreeSet::from(["eu 1".to_owned()]));
 }
 
-async fn foreign_lookups_are_rejected(fleet: &Fleet) {
+async fn check_foreign_lookups_are_rejected(fleet: &Fleet) {
     until_read(fleet, "edge-eu", "EU", Ok("eu 1")).await;
     until_read(fleet, "edge-eu", "GLOBAL", Err(ErrorKind::ForeignDomain)).await;
     until_read(fleet, "edge-1", "EU", Err(ErrorKind::ForeignDomain)).await;
     let rejected = fleet.cli.expect(4, &["get", "worker/web", "EU", "--edge", &text(&fleet.socket("edge-1"))]).await;
     assert!(rejected.stderr.contains("key domain eu, which this edge does not hold"), "{rejected:?}");
+
     let domains = run(fleet, "--format json key domain list").await.json();
     assert_eq!(
         [&domains[0]["name"], &domains[0]["stores"], &domains[0]["edges"]],
@@ -173,9 +180,10 @@ async fn foreign_lookups_are_rejected(fleet: &Fleet) {
     );
 }
 
-async fn store_is_moved(fleet: &Fleet) {
-    let asked = fleet.cli.expect(2, &["store", "move", "moving", "--domain", "eu"]).await;
-    assert!(asked.stderr.contains("will stop serving moving: edge-1:"), "{asked:?}");
+async fn move_store_under_lookups(fleet: &Fleet) {
+    let prompt = fleet.cli.expect(2, &["store", "move", "moving", "--domain", "eu"]).await;
+    assert!(prompt.stderr.contains("will stop serving moving: edge-1:"), "{prompt:?}");
+
     let reader = fleet.reader("edge-1");
     let mut watch = reader.client.watch(reader.request("MOVED"));
     assert_eq!(watch.next().await.unwrap().unwrap().value, b"moved 2");
@@ -186,18 +194,21 @@ async fn store_is_moved(fleet: &Fleet) {
     }
     assert_eq!(read(fleet, "edge-eu", "MOVED").await.as_deref(), Ok("moved 2"));
     assert_eq!(watch.next().await.unwrap().unwrap_err().kind, ErrorKind::ForeignDomain);
+
     let exposed = run(fleet, "--format json node exposure edge-1").await.json();
     let is_exposed = |name: &str| exposed.as_array().unwrap().iter().any(|row| row["secret"] == name);
     assert!(is_exposed("MOVED") && !is_exposed("EU"), "{exposed}");
+
     run(fleet, "secret undelete moving/DELETED --wait").await;
     assert_eq!(read(fleet, "edge-eu", "DELETED").await.as_deref(), Ok("moved while deleted"));
 }
 
-/// Loses the control node, and restores it from a backup. That makes a new epoch in each domain.
+/// Wipes the control node and restores it from a backup, which creates a new epoch in each domain.
 async fn restore(fleet: &mut Fleet) {
     let backup = text(&fleet.dir().join("domains.cbsnap"));
     let config = text(&fleet.config("control-1"));
     fleet.cli.ok(&["snapshot", "save", &backup]).await;
+
     fleet.kill("control-1");
     fleet.lose_disk("control-1");
     fleet

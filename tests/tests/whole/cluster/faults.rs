@@ -6,17 +6,19 @@ use tests::{
 };
 
 #[tokio::test(flavor = "multi_thread")]
-async fn followers_start_an_election_for_a_killed_leader_but_not_for_a_frozen_one() {
+async fn early_election_follows_killed_leader_but_not_frozen_one() {
     const REJECTION: &str = "the leader refuses connections";
     // The test network's proxies would accept connections for a dead node.
     let mut fleet = Fleet::start_with(3, 0, Extra { direct: true, ..Default::default() }).await;
     let has_noticed =
         |fleet: &Fleet| fleet.names(Role::Control).iter().any(|name| log(fleet, name).contains(REJECTION));
     fleet.operator().create_bound("AFTERWARDS", b"value").await;
+
     let frozen = fleet.leader().await;
     fleet.freeze(&frozen);
     takes_over(&fleet, &others(&fleet, &frozen)[0], &frozen).await;
     fleet.thaw(&frozen);
+
     // A node has applied a write when it responds. So each of them has the new leader's stream open afterwards.
     for name in fleet.names(Role::Control) {
         fleet.operator_at(&[&name]).set("AFTERWARDS", name.as_bytes()).await;

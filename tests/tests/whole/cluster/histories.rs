@@ -1,11 +1,10 @@
-//! Histories of concurrent clients against whole processes, while the leader is killed and another one is cut off.
-//! Control nodes must be linearizable, and each edge must show a prefix of their history.
+//! Records concurrent clients against real processes while one leader is killed and the next is partitioned. Control
+//! nodes must be linearizable, and each edge must serve a prefix of their history.
 //!
-//! Eight clients set, check and set, delete and read metadata of the same few secrets through all control nodes.
-//! Readers look the secrets up at both edges, with and without a demanded position. Each phase of the load starts only
-//! when the fault before it is in place, so every fault meets running operations. [`tests::linear`] then judges what
-//! was seen. It must also reject the same history with a lie in it: a stale read, an old value at an edge, or exchanged
-//! writes.
+//! Eight clients set, check-and-set, delete and read the metadata of the same few secrets through all control nodes.
+//! Readers look the secrets up at both edges, with and without a minimum position. Each phase of the load starts only
+//! after its fault is injected, so every fault overlaps with operations. [`tests::linear`] then checks the history. It
+//! must also reject falsified versions of it: a stale read, an old value at an edge, or swapped writes.
 
 use std::{
     collections::BTreeMap,
@@ -33,12 +32,11 @@ const CLIENTS: u32 = 8;
 const KEYS: u32 = 4;
 /// Readers at each edge.
 const READERS: u32 = 2;
-/// Operations of all clients together between two faults.
-const PHASE: usize = 60;
-/// Pause of a reader between two lookups.
+/// Total number of operations between two faults.
+const PHASE_OPERATIONS: usize = 60;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Time that a client waits for a response. It is longer than an election and shorter than a cut of the network.
-const PATIENT: Duration = Duration::from_secs(3);
+/// Longer than an election, and shorter than a network partition.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 fn name(key: u32) -> String {
     format!("KEY_{key}")
@@ -57,19 +55,19 @@ fn position(receipt: Option<v1::Receipt>) -> Position {
 struct Fixture {
     recorder: Recorder,
     /// Holds one permit for each operation that may begin.
-    allowed: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     /// The highest position that was acknowledged to any client.
     newest: Arc<Mutex<Position>>,
-    over: Arc<AtomicBool>,
+    is_finished: Arc<AtomicBool>,
 }
 
 impl Fixture {
     fn new() -> Self {
         let recorder = Recorder::default();
-        Self { recorder, allowed: Arc::new(Semaphore::new(0)), newest: Arc::default(), over: Arc::default() }
+        Self { recorder, permits: Arc::new(Semaphore::new(0)), newest: Arc::default(), is_finished: Arc::default() }
     }
 
-    fn acknowledged(&self, position: Position) {
+    fn record_acknowledged(&self, position: Position) {
         let mut newest = self.newest.lock().unwrap_or_else(PoisonError::into_inner);
         *newest = position.max(*newest);
     }
@@ -78,11 +76,11 @@ impl Fixture {
         *self.newest.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Lets `operations` more begin, and waits until all have ended. Each client may still have one that hangs.
-    async fn go_on(&self, operations: usize) {
+    /// Allows `operations` more to start, and waits for them to finish. Each client may still have one that hangs.
+    async fn run_phase(&self, operations: usize) {
         let wanted = self.recorder.calls() + operations - CLIENTS as usize;
-        self.allowed.add_permits(operations);
-        until("operations to end", async || match self.recorder.calls() {
+        self.permits.add_permits(operations);
+        until("operations to finish", async || match self.recorder.calls() {
             done if done >= wanted => Ok(()),
             done => Err(format!("{done} of {wanted}")),
         })
@@ -110,38 +108,40 @@ impl Caller {
     async fn create_all(mut self) -> Self {
         for key in 0..KEYS {
             let value = self.value();
-            self.ask(key, Op::Create { value }).await;
+            self.run_operation(key, Op::Create { value }).await;
         }
         self
     }
 
     /// Works until no more operations are allowed.
     async fn work(mut self) {
-        while let Ok(permit) = self.fixture.allowed.clone().acquire_owned().await {
+        while let Ok(permit) = self.fixture.permits.clone().acquire_owned().await {
             permit.forget();
+
             let key = (self.entropy.number() % u64::from(KEYS)) as u32;
-            let deletes = key == KEYS - 1 && self.fixture.recorder.calls() > 3 * PHASE;
+            let deletes = key == KEYS - 1 && self.fixture.recorder.calls() > 3 * PHASE_OPERATIONS;
             let op = match self.entropy.number() % 10 {
                 0 if deletes => Op::Delete,
                 0..=3 => Op::Set { value: self.value(), expect: None },
                 4..=6 => Op::Set { value: self.value(), expect: self.seen.get(&key).copied().or(Some(1)) },
                 _ => Op::Read,
             };
-            self.ask(key, op).await;
+            self.run_operation(key, op).await;
         }
     }
 
     /// Runs one operation and records it.
-    async fn ask(&mut self, key: u32, op: Op) {
+    async fn run_operation(&mut self, key: u32, op: Op) {
         let began = self.fixture.recorder.begin();
-        let outcome = self.send(key, op).await.unwrap_or_else(|error| rejected(&error));
+        let outcome = self.send(key, op).await.unwrap_or_else(|error| outcome_of_error(&error));
         self.fixture.recorder.answered(self.number, key, op, began, outcome);
+
         match outcome {
             Outcome::Written { version, position } => {
                 self.seen.insert(key, version);
-                self.fixture.acknowledged(position);
+                self.fixture.record_acknowledged(position);
             }
-            Outcome::Deleted { position } => self.fixture.acknowledged(position),
+            Outcome::Deleted { position } => self.fixture.record_acknowledged(position),
             Outcome::Seen(version) => _ = self.seen.insert(key, version),
             _ => {}
         }
@@ -179,48 +179,48 @@ impl Caller {
     }
 }
 
-/// Converts an error into an outcome for the key. When a client gave up waiting, its request may or may not have been
-/// done.
-fn rejected(error: &ClientError) -> Outcome {
+/// Converts an error into an outcome for the key. A request that timed out may or may not have been applied.
+fn outcome_of_error(error: &ClientError) -> Outcome {
     match error.kind() {
         ErrorKind::NotFound => Outcome::Missing,
         ErrorKind::AlreadyExists => Outcome::Exists,
         ErrorKind::Precondition => Outcome::Mismatch,
         kind if kind.retryable() || kind == ErrorKind::DeadlineExceeded => Outcome::Unknown,
-        _ => panic!("refused: {error}: {}", error.error),
+        _ => panic!("rejected: {error}: {}", error.error),
     }
 }
 
 /// Looks up secrets at one edge until the load is over.
-async fn look(fixture: Fixture, edge: u32, reader: Reader, seed: u64) {
+async fn run_reader(fixture: Fixture, edge: u32, reader: Reader, seed: u64) {
     let entropy = SimEntropy::new(seed);
     let mut seen = Position::default();
     let clock = RealClock::new();
-    while !fixture.over.load(Ordering::Relaxed) {
-        let demanded = match entropy.number() % 3 {
+    while !fixture.is_finished.load(Ordering::Relaxed) {
+        let min_position = match entropy.number() % 3 {
             0 => None,
             1 => Some(seen),
             _ => Some(fixture.newest()),
         };
         let key = (entropy.number() % u64::from(KEYS)) as u32;
-        seen = seen.max(look_once(&fixture, edge, &reader, key, demanded).await.unwrap_or_default());
+        seen = seen.max(record_lookup(&fixture, edge, &reader, key, min_position).await.unwrap_or_default());
         clock.sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Runs one lookup and returns the position that it showed. It is recorded unless the error says nothing about the key.
-async fn look_once(
+async fn record_lookup(
     fixture: &Fixture,
     edge: u32,
     reader: &Reader,
     key: u32,
-    demanded: Option<Position>,
+    min_position: Option<Position>,
 ) -> Option<Position> {
     let began = fixture.recorder.begin();
-    let found = match demanded {
+    let found = match min_position {
         Some(position) => reader.get_at(&name(key), position).await,
         None => reader.get(&name(key)).await,
     };
+
     let shown = match found {
         Ok(found) => Shown::Value {
             value: String::from_utf8(found.value)
@@ -237,74 +237,80 @@ async fn look_once(
         {
             return None;
         }
-        Err(error) => panic!("edge {edge} refused: {error}: {}", error.error),
+        Err(error) => panic!("edge {edge} rejected a lookup: {error}: {}", error.error),
     };
-    fixture.recorder.shown(edge, key, demanded, began, shown);
+
+    fixture.recorder.shown(edge, key, min_position, began, shown);
     match shown {
         Shown::Value { position, .. } => Some(position),
         Shown::Absent => Some(Position::default()),
     }
 }
 
-/// Runs the load while one leader is killed and the next is cut off, and returns everything that was seen.
-async fn seen_under_faults(fleet: &mut Fleet) -> History {
+/// Runs the load while one leader is killed and the next is partitioned.
+async fn record_history_under_faults(fleet: &mut Fleet) -> History {
     let fixture = Fixture::new();
     let controls = fleet.names(Role::Control);
     let callers = (0..CLIENTS).map(|number| {
         let mut order: Vec<&str> = controls.iter().map(String::as_str).collect();
         order.rotate_left(number as usize % controls.len());
         let mut operator = fleet.operator_at(&order);
-        operator.client = operator.client.timeout(PATIENT);
+        operator.client = operator.client.timeout(REQUEST_TIMEOUT);
         let fixture = fixture.clone();
         let entropy = SimEntropy::new(u64::from(number));
         Caller { number, operator, fixture, entropy, seen: BTreeMap::new(), values: 0 }
     });
-    let mut making: JoinSet<Caller> = callers.map(Caller::create_all).collect();
-    let mut made = Vec::new();
-    while let Some(caller) = making.join_next().await {
-        made.push(caller.expect("a client makes its keys"));
+
+    let mut creating: JoinSet<Caller> = callers.map(Caller::create_all).collect();
+    let mut ready_callers = Vec::new();
+    while let Some(caller) = creating.join_next().await {
+        ready_callers.push(caller.expect("a client creates its keys"));
     }
     for key in 0..KEYS {
         fixture.recorder.bound(fleet.operator().bind(&name(key), &name(key)).await);
     }
-    let mut working: JoinSet<()> = made.into_iter().map(Caller::work).collect();
-    let mut looking = JoinSet::new();
+
+    let mut client_tasks: JoinSet<()> = ready_callers.into_iter().map(Caller::work).collect();
+    let mut reader_tasks = JoinSet::new();
     for (edge, name) in (1_u32..).zip(fleet.names(Role::Edge)) {
         for reader in 0..READERS {
-            looking.spawn(look(fixture.clone(), edge, fleet.reader(&name), u64::from(edge << 8 | reader)));
+            reader_tasks.spawn(run_reader(fixture.clone(), edge, fleet.reader(&name), u64::from(edge << 8 | reader)));
         }
     }
 
-    fixture.go_on(PHASE).await;
+    fixture.run_phase(PHASE_OPERATIONS).await;
+
     let leader = fleet.leader().await;
     fleet.kill(&leader);
-    fixture.go_on(PHASE).await;
+    fixture.run_phase(PHASE_OPERATIONS).await;
     fleet.launch(&leader);
-    fixture.go_on(PHASE).await;
+    fixture.run_phase(PHASE_OPERATIONS).await;
     fleet.until_health(&leader, "/readyz", 200).await;
+
     let leader = fleet.leader().await;
     fleet.net.part_from_all(&leader);
-    fixture.go_on(PHASE).await;
+    fixture.run_phase(PHASE_OPERATIONS).await;
     fleet.net.mend();
-    fixture.go_on(PHASE).await;
+    fixture.run_phase(PHASE_OPERATIONS).await;
     fleet.until_health(&leader, "/readyz", 200).await;
-    fixture.go_on(PHASE).await;
+    fixture.run_phase(PHASE_OPERATIONS).await;
 
-    fixture.allowed.close();
-    while let Some(ended) = working.join_next().await {
-        ended.expect("a client works to the end");
+    fixture.permits.close();
+    while let Some(result) = client_tasks.join_next().await {
+        result.expect("no client panics");
     }
-    fixture.over.store(true, Ordering::Relaxed);
-    while let Some(ended) = looking.join_next().await {
-        ended.expect("a reader looks to the end");
+    fixture.is_finished.store(true, Ordering::Relaxed);
+    while let Some(result) = reader_tasks.join_next().await {
+        result.expect("no reader panics");
     }
-    // In the end both edges must show the result.
+
+    // Both edges must converge on the final state.
     let last = fixture.newest();
     for (edge, name) in (1_u32..).zip(fleet.names(Role::Edge)) {
         let reader = fleet.reader(&name);
         for key in 0..KEYS {
-            until(&format!("{name} to answer at {last}"), async || {
-                look_once(&fixture, edge, &reader, key, Some(last))
+            until(&format!("{name} to respond at {last}"), async || {
+                record_lookup(&fixture, edge, &reader, key, Some(last))
                     .await
                     .map(drop)
                     .ok_or_else(|| "not synced".to_owned())
@@ -312,34 +318,36 @@ async fn seen_under_faults(fleet: &mut Fleet) -> History {
             .await;
         }
     }
+
     fixture.recorder.history()
 }
 
-fn count(history: &History, which: impl Fn(&Outcome) -> bool) -> usize {
-    history.calls.iter().filter(|call| which(&call.outcome)).count()
+fn count(history: &History, predicate: impl Fn(&Outcome) -> bool) -> usize {
+    history.calls.iter().filter(|call| predicate(&call.outcome)).count()
 }
 
-/// Returns the history with one lie: a read that is one version too old. The true version was acknowledged before this
-/// read began.
+/// Falsifies one read to be a version too old. The true version was acknowledged before the read began.
 fn with_a_stale_read(history: &History) -> History {
-    let mut lying = history.clone();
-    let settled = |key: u32, seen: u64, began: u64| {
+    let mut falsified = history.clone();
+    let was_acknowledged_before = |key: u32, seen: u64, began: u64| {
         let newer = |outcome: Outcome| matches!(outcome, Outcome::Written { version, .. } if version == seen);
         history.calls.iter().any(|call| call.key == key && newer(call.outcome) && call.ended < began)
     };
-    let read = lying.calls.iter_mut().find(|call| match call.outcome {
-        Outcome::Seen(version) => version > 1 && settled(call.key, version, call.began),
+
+    let read = falsified.calls.iter_mut().find(|call| match call.outcome {
+        Outcome::Seen(version) => version > 1 && was_acknowledged_before(call.key, version, call.began),
         _ => false,
     });
-    let read = read.expect("some read saw a write that was answered before");
+    let read = read.expect("some read saw a write that was acknowledged before it");
+
     let Outcome::Seen(version) = &mut read.outcome else { unreachable!("found by its outcome") };
     *version -= 1;
-    lying
+    falsified
 }
 
-/// Returns the history with one lie: a lookup that shows the value before the one that was current at its position.
+/// Falsifies one lookup to return the predecessor of the value that was current at its position.
 fn with_an_old_value(history: &History) -> History {
-    let mut lying = history.clone();
+    let mut falsified = history.clone();
     let written = |key: u32, wanted: u64| {
         history.calls.iter().find_map(|call| match (call.op, call.outcome) {
             (Op::Create { value } | Op::Set { value, .. }, Outcome::Written { version, .. })
@@ -350,42 +358,46 @@ fn with_an_old_value(history: &History) -> History {
             _ => None,
         })
     };
-    let changed = lying.lookups.iter_mut().find_map(|lookup| match lookup.shown {
-        Shown::Value { version, position, .. } if version > 1 && written(lookup.key, version).is_some() => {
-            let value = written(lookup.key, version - 1)?;
+
+    for lookup in &mut falsified.lookups {
+        if let Shown::Value { version, position, .. } = lookup.shown
+            && version > 1
+            && written(lookup.key, version).is_some()
+            && let Some(value) = written(lookup.key, version - 1)
+        {
             lookup.shown = Shown::Value { value, version: version - 1, position };
-            Some(())
+            return falsified;
         }
-        _ => None,
-    });
-    changed.expect("some lookup showed an answered write behind another");
-    lying
+    }
+    panic!("no lookup returned an acknowledged write with an acknowledged predecessor");
 }
 
-/// Returns the history with one lie: two writes with exchanged positions, although one was answered before the other
-/// began.
+/// Swaps the positions of two writes, although one was acknowledged before the other began.
 fn with_writes_out_of_order(history: &History) -> History {
-    let mut lying = history.clone();
-    let written: Vec<usize> =
-        (0..lying.calls.len()).filter(|place| matches!(lying.calls[*place].outcome, Outcome::Written { .. })).collect();
-    let first = *written.iter().min_by_key(|place| lying.calls[**place].ended).expect("something was written");
-    let last = *written.iter().max_by_key(|place| lying.calls[**place].began).expect("something was written");
-    let one = lying.calls[first].outcome;
-    let other = lying.calls[last].outcome;
-    let (Outcome::Written { position: low, version: old }, Outcome::Written { position: high, version: new }) =
-        (one, other)
-    else {
-        unreachable!("found by their outcomes")
+    let mut falsified = history.clone();
+    let written: Vec<usize> = (0..falsified.calls.len())
+        .filter(|index| matches!(falsified.calls[*index].outcome, Outcome::Written { .. }))
+        .collect();
+    let first = *written.iter().min_by_key(|index| falsified.calls[**index].ended).expect("something was written");
+    let last = *written.iter().max_by_key(|index| falsified.calls[**index].began).expect("something was written");
+
+    let Outcome::Written { position: low, version: old } = falsified.calls[first].outcome else {
+        unreachable!("found by its outcome")
     };
-    lying.calls[first].outcome = Outcome::Written { position: high, version: old };
-    lying.calls[last].outcome = Outcome::Written { position: low, version: new };
-    lying
+    let Outcome::Written { position: high, version: new } = falsified.calls[last].outcome else {
+        unreachable!("found by its outcome")
+    };
+
+    falsified.calls[first].outcome = Outcome::Written { position: high, version: old };
+    falsified.calls[last].outcome = Outcome::Written { position: low, version: new };
+    falsified
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn history_of_clients_while_the_leader_is_killed_and_cut_off_is_linearizable_and_edges_show_its_prefixes() {
+async fn history_is_linearizable_under_leader_kill_and_partition() {
     let mut fleet = Fleet::start(3, 2).await;
-    let history = seen_under_faults(&mut fleet).await;
+    let history = record_history_under_faults(&mut fleet).await;
+
     let written = count(&history, |outcome| matches!(outcome, Outcome::Written { .. }));
     let seen = count(&history, |outcome| matches!(outcome, Outcome::Seen(_)));
     let mismatches = count(&history, |outcome| *outcome == Outcome::Mismatch);
@@ -395,18 +407,19 @@ async fn history_of_clients_while_the_leader_is_killed_and_cut_off_is_linearizab
         history.calls.len()
     );
     println!("{} lookups", history.lookups.len());
-    let judged = history.judge();
-    assert_eq!(judged, Ok(()), "{}", judged.as_ref().map_or_else(Violation::to_string, |()| String::new()));
 
-    // The judgement means little unless enough has happened.
-    assert!(written >= PHASE && seen >= PHASE / 2 && mismatches > 0, "too little happened");
+    let verdict = history.judge();
+    assert_eq!(verdict, Ok(()), "{}", verdict.as_ref().map_or_else(Violation::to_string, |()| String::new()));
+
+    // Guard against a history that passes only because it is trivial.
+    assert!(written >= PHASE_OPERATIONS && seen >= PHASE_OPERATIONS / 2 && mismatches > 0, "too little happened");
     assert!(history.lookups.len() >= 100, "too few lookups");
 
-    // The same history with a lie in it must be rejected.
+    // The checker must reject falsified versions of the same history.
     let stale = with_a_stale_read(&history);
     assert!(
         stale.ordered().is_ok() && stale.linearizable().is_err(),
-        "a read that is older than a write answered before it"
+        "a read that is older than a write acknowledged before it"
     );
     assert!(with_an_old_value(&history).ordered().is_err(), "an edge that shows an older value at its position");
     assert!(with_writes_out_of_order(&history).ordered().is_err(), "writes whose positions contradict real time");

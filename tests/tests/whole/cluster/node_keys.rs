@@ -15,6 +15,7 @@ async fn add_keeper(fleet: &mut Fleet, node: &str) -> Files {
     fleet.stop(node).await;
     let files = fs::read_dir(fleet.data(node).join("identity")).unwrap().map(|entry| entry.unwrap().path());
     let stolen = files.chain([fleet.config(node)]).map(|path| (path.clone(), fs::read(path).unwrap())).collect();
+
     let key = fleet.dir().join("keeper.key");
     runtime::write_secret_file(&key, &(0..32).collect::<Vec<u8>>()).unwrap();
     let config = fs::read_to_string(fleet.config(node)).unwrap();
@@ -28,14 +29,17 @@ async fn add_keeper(fleet: &mut Fleet, node: &str) -> Files {
 fn launch_thief(fleet: &mut Fleet, node: &str, stolen: &Files) {
     fleet.kill(node);
     fs::remove_file(fleet.data(node).join("identity/keys.locked")).unwrap();
-    stolen.iter().for_each(|(path, bytes)| runtime::write_secret_file(path, bytes).unwrap());
+    for (path, bytes) in stolen {
+        runtime::write_secret_file(path, bytes).unwrap();
+    }
     fleet.launch(node);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn keys_from_before_the_first_keeper_decrypt_no_new_value_and_raise_an_alert() {
+async fn keys_from_before_first_keeper_are_useless_and_reported() {
     let mut fleet = Fleet::start(3, 1).await;
     fleet.operator().live(fleet.operator().create_bound("DB", b"before").await).await;
+
     let edge = add_keeper(&mut fleet, "edge-1").await;
     let control = add_keeper(&mut fleet, "control-3").await;
     until_replaced(&fleet, 2).await;
@@ -48,6 +52,7 @@ async fn keys_from_before_the_first_keeper_decrypt_no_new_value_and_raise_an_ale
     let old_key = text(&fleet.data("control-3").join("identity/envelope.key"));
     fleet.cli.ok(&["snapshot", "save", &backup]).await;
     fleet.cli.ok(&["snapshot", "verify", &backup, "--config", &text(&fleet.config("control-3"))]).await;
+
     launch_thief(&mut fleet, "edge-1", &edge);
     launch_thief(&mut fleet, "control-3", &control);
     until_diagnosed(&fleet, &[("old_key_used", "edge-1"), ("old_key_used", "control-3")]).await;
@@ -55,6 +60,7 @@ async fn keys_from_before_the_first_keeper_decrypt_no_new_value_and_raise_an_ale
         fleet.reader("edge-1").get("DB").await.is_err() && log(&fleet, "edge-1").contains("rejected a wrapped KEK")
     );
     fleet.cli.expect(1, &["snapshot", "verify", &backup, "--key-file", &old_key]).await;
+
     fleet.kill("control-3");
     let signed = fleet
         .cli
@@ -64,12 +70,14 @@ async fn keys_from_before_the_first_keeper_decrypt_no_new_value_and_raise_an_ale
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn root_key_file_beside_the_old_keys_opens_no_new_kek() {
+async fn old_node_keys_with_root_key_cannot_open_new_kek() {
     let mut fleet = Fleet::start(1, 0).await;
     let envelope_key = fleet.data("control-1").join("identity/envelope.key");
     let stolen = fs::read(&envelope_key).unwrap();
     assert!(envelope_key.with_file_name("root.key").exists());
+
     fleet.cli.ok(&["key", "rotate", "node", "control-1", "--timeout", "50s"]).await;
+
     fleet.stop("control-1").await;
     runtime::write_secret_file(&envelope_key, &stolen).unwrap();
     fleet.launch("control-1");
@@ -82,11 +90,13 @@ async fn restore_with_an_audit_export_keeps_replaced_keys_invalid() {
     fleet.operator().live(fleet.operator().create_bound("DB", b"before").await).await;
     let [backup, export] = ["all.cbsnap", "audit.jsonl"].map(|name| text(&fleet.dir().join(name)));
     fleet.cli.ok(&["snapshot", "save", &backup]).await;
+
     let stolen = add_keeper(&mut fleet, "edge-1").await;
     fleet.cli.ok(&["key", "rotate", "node", "control-1", "--timeout", "50s"]).await;
     until_replaced(&fleet, 2).await;
     fleet.cli.ok(&["audit", "export", &export]).await;
     let verified = fleet.cli.ok(&["--format", "json", "audit", "verify", &export]).await.json();
+
     fleet.kill("control-1");
     fleet.lose_disk("control-1");
     launch_thief(&mut fleet, "edge-1", &stolen);
@@ -96,6 +106,7 @@ async fn restore_with_an_audit_export_keeps_replaced_keys_invalid() {
     let restore =
         ["snapshot", "restore", &backup, "--config", &config, "--recovery-key-file", &key, "--audit", &export];
     assert!(fleet.cli.expect(1, &restore).await.stderr.contains("add --audit-signer"));
+
     fleet.cli.ok(&[&restore[..], &["--audit-signer", verified["signed_by"].as_str().unwrap()]].concat()).await;
     fleet.start_node("control-1").await;
     until_diagnosed(&fleet, &[("old_key_used", "edge-1")]).await;

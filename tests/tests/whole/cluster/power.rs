@@ -11,11 +11,11 @@ use wire::{ErrorKind, v1};
 
 /// Writes that must be acknowledged before and after each cut.
 const WRITES: usize = 15;
-/// There are two cuts, so that the second one meets data that was recovered after the first.
+/// The second cut tests the data that was recovered after the first.
 const CUTS: usize = 2;
 
-/// Writes until the power goes. It notes the newest position that every edge has acknowledged as durable.
-async fn receipts(operator: Operator, durable: Arc<Mutex<Position>>) {
+/// Writes until the power is cut, recording the newest position that every edge has acknowledged as durable.
+async fn track_durable_position(operator: Operator, durable: Arc<Mutex<Position>>) {
     while let Ok((_, position)) = operator.try_set("RECEIPTS", b"a value").await {
         match operator.client.wait_live(position, TIMEOUT).await {
             Ok(receipt) if receipt.is_everywhere() => {
@@ -27,24 +27,26 @@ async fn receipts(operator: Operator, durable: Arc<Mutex<Position>>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn power_cut_of_all_nodes_takes_nothing_that_was_acknowledged() {
+async fn power_cut_of_all_nodes_loses_no_acknowledged_write() {
     let mut fleet = Fleet::start_with(3, 2, Extra { disks: Disks::Forgetful, ..Extra::default() }).await;
     fleet.operator().create_bound("RECEIPTS", b"a value").await;
     let (mut writers, readers) = clients(&fleet).await;
     // The edges are about to die, and would reject reads.
     readers.end().await;
+
     for cut in 1..=CUTS {
         let durable = Arc::<Mutex<Position>>::default();
-        let noting = tokio::spawn(receipts(fleet.operator(), durable.clone()));
+        let tracker = tokio::spawn(track_durable_position(fleet.operator(), durable.clone()));
         writers.go_on(WRITES).await;
         until("a receipt", async || {
-            assert!(!noting.is_finished(), "receipts come");
+            assert!(!tracker.is_finished(), "receipts come");
             let none = *durable.lock().unwrap_or_else(PoisonError::into_inner) == Position::default();
             if none { Err("none yet".to_owned()) } else { Ok(()) }
         })
         .await;
+
         let lost = fleet.cut_power();
-        noting.abort();
+        tracker.abort();
         let durable = *durable.lock().unwrap_or_else(PoisonError::into_inner);
         assert!(lost.writes > 0, "the disks had synced everything, and nothing was tried: {lost:?}");
 
@@ -59,6 +61,7 @@ async fn power_cut_of_all_nodes_takes_nothing_that_was_acknowledged() {
                 "cut {cut}: {edge} went back to {shown} from {durable}, which it had acknowledged"
             );
         }
+
         until_all_unreachable(&fleet).await;
         let readers = Readers::start(fleet.readers());
         for control in fleet.names(Role::Control) {
@@ -70,6 +73,7 @@ async fn power_cut_of_all_nodes_takes_nothing_that_was_acknowledged() {
         writers.go_on(WRITES).await;
         assert!(readers.end().await > 0);
     }
+
     until_no_fault(&fleet).await;
     let readers = Readers::start(fleet.readers());
     judge(&fleet, writers, readers).await;
@@ -77,13 +81,15 @@ async fn power_cut_of_all_nodes_takes_nothing_that_was_acknowledged() {
 
 /// Proves that the test above can fail: on disks that only pretend to sync, acknowledged writes are lost.
 #[tokio::test(flavor = "multi_thread")]
-async fn power_cut_is_noticed_where_disks_lie_about_their_syncs() {
+async fn power_cut_loses_writes_if_disks_ignore_sync() {
     let mut fleet = Fleet::start_with(1, 1, Extra { disks: Disks::Lying, ..Extra::default() }).await;
     let operator = fleet.operator();
     operator.live(operator.create_bound("A", b"acknowledged").await).await;
     assert_eq!(fleet.reader("edge-1").get("A").await.unwrap().value, b"acknowledged");
+
     fleet.cut_power();
     fleet.start_node("control-1").await;
+
     let show = v1::ShowSecretRequest { secret: Some(operator.secret("A")) };
     assert_eq!(operator.client.show_secret(show).await.unwrap_err().kind(), ErrorKind::NotFound);
 }

@@ -1,4 +1,4 @@
-//! Trees of whole processes. An edge that knows only relays lacks nothing, and needs no single one of them.
+//! Relay trees of real processes. An edge that reaches only relays has every feature, and depends on no single relay.
 
 use std::fs;
 
@@ -51,6 +51,7 @@ async fn deploy(fleet: &Fleet, content: &'static str) -> String {
     let main_module = module.name.clone();
     let compatibility_date = "2025-09-01".into();
     let script = v1::WorkerScript { main_module, modules: vec![module], compatibility_date, ..Default::default() };
+
     let worker = Some(v1::WorkerRef { account: Fleet::ACCOUNT.into(), name: "shop".into() });
     let upload = v1::UploadWorkerRequest { worker, script: Some(script), deploy: true, ..Default::default() };
     let receipt = fleet.operator().client.upload_worker(upload).await.unwrap().receipt.unwrap();
@@ -59,7 +60,7 @@ async fn deploy(fleet: &Fleet, content: &'static str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn edge_two_relays_away_from_the_control_plane_lacks_nothing() {
+async fn edge_behind_two_relays_has_every_feature() {
     let mut fleet = start_control_node().await;
     fleet.add_to_tree("top", Tier::Relay, &[]).await;
     fleet.add_to_tree("middle", Tier::RelayingEdge, &["top"]).await;
@@ -77,7 +78,7 @@ async fn edge_two_relays_away_from_the_control_plane_lacks_nothing() {
     fleet.start_node("edge-1").await;
     until_following(&fleet, "edge-1", "middle").await;
 
-    // A new key epoch, a receipt, and the report of who has read.
+    // Key rotation, receipts and usage reports all work through the relays.
     fleet.cli.ok(&["key", "rotate", "kek"]).await;
     let operator = fleet.operator();
     let position = operator.create_bound("DB", b"under the new key").await;
@@ -94,7 +95,7 @@ async fn edge_two_relays_away_from_the_control_plane_lacks_nothing() {
     let hash = deploy(&fleet, script).await;
     assert_eq!(fetch(&fleet.socket("edge-1"), &format!("/v1/workers/modules/{hash}")).unwrap(), script);
 
-    // The node at the top has passed everything on, and can open nothing.
+    // The top relay has forwarded everything, but can decrypt nothing.
     assert_eq!(fs::read_dir(fleet.data("top").join("keks")).unwrap().count(), 0);
     let (_, token) = operator.consumer_token().await;
     let config = client::Config::unix(fleet.socket("top"))
@@ -109,7 +110,7 @@ async fn edge_two_relays_away_from_the_control_plane_lacks_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn edge_leaves_a_relay_that_dies_and_returns_when_it_is_back() {
+async fn edge_fails_over_between_relays_and_back() {
     let mut fleet = start_control_node().await;
     for relay in ["near", "far"] {
         fleet.add_to_tree(relay, Tier::Relay, &[]).await;
@@ -132,18 +133,20 @@ async fn edge_leaves_a_relay_that_dies_and_returns_when_it_is_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn closed_tunnel_is_a_finding_and_a_nodes_only_tunnel_clears_it() {
+async fn doctor_reports_closed_tunnel_but_accepts_nodes_only() {
     let mut fleet = start_control_node().await;
     fleet.add_to_tree("top", Tier::Relay, &[]).await;
-    let usual = fs::read_to_string(fleet.config("top")).unwrap();
+    let original = fs::read_to_string(fleet.config("top")).unwrap();
     let restart_relay = async |fleet: &mut Fleet, line: &str| {
         fleet.stop("top").await;
-        fs::write(fleet.config("top"), usual.replace("[relay]\n", &format!("[relay]\n{line}\n"))).unwrap();
+        fs::write(fleet.config("top"), original.replace("[relay]\n", &format!("[relay]\n{line}\n"))).unwrap();
         fleet.start_node("top").await;
     };
     fleet.add_to_tree("edge-1", Tier::Edge, &["top"]).await;
+
     restart_relay(&mut fleet, "tunnels_max = 0").await;
     until_diagnosed(&fleet, &[("edge_cannot_call", "edge-1")]).await;
+
     restart_relay(&mut fleet, "nodes_only = true").await;
     fleet.add_to_tree("edge-2", Tier::Edge, &["top"]).await;
     until_no_fault(&fleet).await;

@@ -26,7 +26,7 @@ async fn find_leader_and_followers(fleet: &Fleet) -> [String; 3] {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn voter_with_a_deleted_log_costs_no_acknowledged_write() {
+async fn deleted_voter_log_loses_no_acknowledged_write() {
     let mut fleet = start_cluster(3, 1, "").await;
     let [leader, wiped, lagging] = find_leader_and_followers(&fleet).await;
     fleet.stop(&lagging).await;
@@ -99,7 +99,7 @@ async fn leader_replaces_its_corrupt_snapshot_for_a_lagging_follower() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn corruption_below_the_snapshot_on_all_voters_costs_nothing() {
+async fn log_corruption_below_snapshot_on_all_voters_loses_nothing() {
     let mut fleet = start_cluster(3, 0, "").await;
     let nodes = fleet.names(Role::Control);
     let operator = fleet.operator();
@@ -130,7 +130,7 @@ async fn corruption_below_the_snapshot_on_all_voters_costs_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn scrub_saves_a_sole_voter_whose_log_is_corrupted_while_it_runs() {
+async fn scrub_repairs_log_of_running_sole_voter() {
     let mut fleet = start_cluster(1, 0, "\n[voters]\nscrub_every = \"1s\"\n").await;
     let segment = list_files(&fleet, "control-1", "log").remove(0);
     flip_bit(&segment, 50);
@@ -165,24 +165,27 @@ async fn running_voter_rewrites_its_deleted_files_from_memory() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn founder_started_from_its_days_as_the_only_voter_stops() {
+async fn voter_rolled_back_to_single_node_state_exits() {
     let mut fleet = start_cluster(1, 0, "").await;
     let first_node = "control-1";
     fleet.stop(first_node).await;
     save_disk_image(&fleet, first_node);
     fleet.start_node(first_node).await;
+
     fleet.add_all(&["control-2".to_owned(), "control-3".to_owned()], &[]).await;
     for number in 0..30 {
         fleet.operator().set("DB", &[b'A' + number]).await;
     }
-    // A starting node exchanges reports, so it knows how long the founder's log is.
+
+    // A starting node exchanges reports, so it learns the length of the first node's log.
     fleet.stop("control-2").await;
     fleet.start_node("control-2").await;
 
     restore_disk_image(&mut fleet, first_node);
     fleet.launch(first_node);
     assert_eq!(fleet.server(first_node).ended().await.code(), Some(1));
-    // The founder may have told only one of them.
+
+    // The first node may have reported to only one of the others.
     for node in others(&fleet, first_node) {
         let series = r#"cinnabar_control_findings{kind="control_diverged",grade="fault"}"#;
         until(&format!("{node} to report the divergence"), async || match metric(&fleet, &node, series) {
@@ -204,8 +207,8 @@ async fn sole_voter_with_a_corrupt_log_exits_and_changes_nothing() {
 
     fleet.launch(node);
     assert_eq!(fleet.server(node).ended().await.code(), Some(1));
-    let said = log(&fleet, node);
-    assert!(said.contains(".seg is corrupt") && said.contains("Recover from quorum loss"), "{said}");
+    let logged = log(&fleet, node);
+    assert!(logged.contains(".seg is corrupt") && logged.contains("Recover from quorum loss"), "{logged}");
     assert_eq!(hash_files(&fleet.data(node).join("raft")), before);
 
     flip_bit(&list_files(&fleet, node, "log")[0], 50);
@@ -219,7 +222,7 @@ async fn two_corrupt_voters_of_three_wait_for_the_operator() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn unseen_rollback_stops_the_node_that_holds_the_only_copy() {
+async fn undetected_rollback_stops_node_holding_the_lost_write() {
     let mut fleet = start_cluster(3, 1, "").await;
     let [holder, rolled_back, lagging] = find_leader_and_followers(&fleet).await;
     fleet.stop(&lagging).await;
@@ -251,12 +254,11 @@ async fn unseen_rollback_stops_the_node_that_holds_the_only_copy() {
     );
 
     fleet.stop("edge-1").await;
-    for dir in ["feed", "table", "values", "keks"]
-        .map(|name| fleet.data("edge-1").join(name))
-        .iter()
-        .filter(|dir| dir.exists())
-    {
-        fs::remove_dir_all(dir).unwrap();
+    for name in ["feed", "table", "values", "keks"] {
+        let dir = fleet.data("edge-1").join(name);
+        if dir.exists() {
+            fs::remove_dir_all(dir).unwrap();
+        }
     }
     fleet.start_node("edge-1").await;
     fleet.replace_voter(&holder, "control-4").await;

@@ -9,7 +9,7 @@ use tests::{
 use types::Generation;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn control_plane_of_before_and_one_restored_apart_are_followed_by_no_edge() {
+async fn edge_ignores_superseded_control_plane_and_new_cluster() {
     let mut fleet = Fleet::start(1, 1).await;
     let operator = fleet.operator();
     let position = operator.create_bound("KEPT", b"as it was saved").await;
@@ -21,6 +21,7 @@ async fn control_plane_of_before_and_one_restored_apart_are_followed_by_no_edge(
         .unwrap()
         .to_owned();
     fleet.cli.ok(&["snapshot", "save", &file]).await;
+
     // The control node is thought lost, and the backup is restored onto an empty disk.
     fleet.kill("control-1");
     let data = fleet.data("control-1");
@@ -32,15 +33,16 @@ async fn control_plane_of_before_and_one_restored_apart_are_followed_by_no_edge(
     let new = fleet.operator().create_bound("NEW", b"of the new generation").await;
     fleet.operator().live(new).await;
 
-    // The old control node comes back at the same address and takes writes. It means no harm, but it is outdated.
+    // The old control node returns at the same address and accepts writes. It is outdated, not malicious.
     fleet.kill("control-1");
     fs::rename(&data, fleet.dir().join("after")).unwrap();
     fs::rename(&before, &data).unwrap();
     fleet.start_node("control-1").await;
     let (_, old) = fleet.operator().set("KEPT", b"of the old generation").await;
     assert!(old < new);
+
     let edge = fleet.reader("edge-1");
-    until("the edge to refuse the control node of before", async || {
+    until("the edge to reject the old control node", async || {
         let log = fs::read_to_string(fleet.logs().join("edge-1.log")).unwrap();
         if log.contains("the server is node 1, which was revoked") { Ok(()) } else { Err(log) }
     })
@@ -72,17 +74,21 @@ async fn control_plane_of_before_and_one_restored_apart_are_followed_by_no_edge(
     // The operator's token is still valid, but the new cluster has another CA.
     let rejected = fleet.cli.expect(6, &["--timeout", "20s", "status"]).await;
     assert!(rejected.stderr.contains("certificate") || rejected.stderr.contains("TLS"), "{rejected:?}");
+
     let ca = fleet.data("control-1").join("identity/ca.pem");
     let contexts = contexts(&fleet);
     let mut trusting = cli_core::Contexts::load(&contexts).unwrap();
-    trusting.contexts.values_mut().for_each(|context| context.ca = fs::read_to_string(&ca).unwrap());
+    for context in trusting.contexts.values_mut() {
+        context.ca = fs::read_to_string(&ca).unwrap();
+    }
     trusting.save(&contexts).unwrap();
     fleet.cli.ok(&["status"]).await;
     assert_eq!(join_tokens(&fleet).await, 0);
     fleet.cli.expect(3, &["node", "token", "revoke", &token]).await;
-    // The old edge cannot trust this cluster. It must say why it does not follow, and go on serving what it has. An
-    // edge that joins the new cluster must show the restored secrets.
-    until("the edge to say why it does not follow", async || {
+
+    // The old edge cannot trust this cluster. It must log why, and keep serving its replica. An edge that joins the new
+    // cluster must serve the restored secrets.
+    until("the edge to log why it does not replicate", async || {
         let log = fs::read_to_string(fleet.logs().join("edge-1.log")).unwrap();
         // The reason depends on whether the old cluster had a node with this number.
         let reasons = ["its CA is not trusted here", "the server's key is not the one registered"];
@@ -95,21 +101,24 @@ async fn control_plane_of_before_and_one_restored_apart_are_followed_by_no_edge(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn second_restore_that_supersedes_the_first_is_followed_and_keeps_its_revocations() {
+async fn superseding_restore_keeps_edges_and_revocations() {
     let mut fleet = Fleet::start(1, 2).await;
     fleet.operator().create_bound("DB", b"saved").await;
     let [file, first] = ["a.cbsnap", "first.cbsnap"].map(|name| text(&fleet.dir().join(name)));
     let config = text(&fleet.config("control-1"));
     let recovery = text(&fleet.recovery_key());
     let restore = ["snapshot", "restore", &file, "--config", &config, "--recovery-key-file", &recovery];
+
     fleet.cli.ok(&["snapshot", "save", &file]).await;
     fleet.cli.expect(2, &[&restore[..], &["--supersede", &file, "--dry-run"]].concat()).await;
     fleet.kill("edge-2");
+
     for (generation, options) in [(2, ["--revoke", "edge-2"]), (3, ["--supersede", &first])] {
         fleet.kill("control-1");
         fleet.lose_disk("control-1");
         fleet.cli.ok(&[&restore[..], &options].concat()).await;
         fleet.start_node("control-1").await;
+
         // This would wait for edge-2 if it were trusted again.
         until("a new CA to be the only one", async || {
             let shown = fleet.cli.ok(&["--format", "json", "cluster", "ca", "show"]).await.json();
@@ -120,6 +129,7 @@ async fn second_restore_that_supersedes_the_first_is_followed_and_keeps_its_revo
             }
         })
         .await;
+
         let position = fleet.operator().create_bound("NEW", b"written after").await;
         fleet.operator().live(position).await;
         assert_eq!(position.generation, Generation::new(generation));

@@ -1,5 +1,5 @@
-//! P7 and P2 for stolen nodes. A revoked edge must serve nothing more, and the keys that it kept must open nothing that
-//! is written later. The CA's key of a stolen control node must be worth nothing once the cluster has replaced the CA.
+//! P7 and P2 for stolen nodes. A revoked edge must stop serving, and its keys must decrypt nothing that is written
+//! later. The CA key on a stolen control node must be useless after a CA rotation.
 
 use std::{collections::BTreeMap, fs};
 
@@ -14,20 +14,21 @@ use wire::{ErrorKind, v1};
 
 use super::authority::control_node_is_stolen;
 
-/// Everything with which an edge can open values: its own key, and every envelope that it has kept.
-struct Loot {
+/// An edge's key material: its private key, and every envelope that it has stored.
+struct StolenKeys {
     node: NodeId,
     pair: NodeKeyPair,
     envelopes: BTreeMap<String, Vec<u8>>,
 }
 
-impl Loot {
+impl StolenKeys {
     async fn take(fleet: &Fleet, edge: &str) -> Self {
         let data = fleet.data(edge);
         let pair = NodeKeyPair::from_file_bytes(&fs::read(data.join("identity/envelope.key")).unwrap()).unwrap();
         let files = fs::read_dir(data.join("keks")).unwrap().map(|file| file.unwrap().path());
         let envelopes: BTreeMap<_, _> = files.map(|file| (text(&file), fs::read(&file).unwrap())).collect();
         assert!(!envelopes.is_empty(), "an edge that serves has keys");
+
         let nodes = fleet.operator().client.list_nodes(v1::ListNodesRequest::default()).await.unwrap().nodes;
         let node = nodes.iter().find(|node| node.name == edge).unwrap().node_id;
         Self { node: NodeId::new(node), pair, envelopes }
@@ -49,6 +50,7 @@ impl Loot {
                 );
             }
         }
+
         let named = |_, secret: &state::record::SecretRecord| Ok((secret.name.as_str() == name).then_some(()));
         let (id, secret, ()) = state.all_secrets(None, 64, named).unwrap().items.remove(0);
         let open = |version: &state::record::VersionEntry| {
@@ -75,19 +77,14 @@ pub(super) async fn state(fleet: &Fleet) -> State {
     let file = fleet.dir().join("look.cbsnap");
     fleet.cli.ok(&["snapshot", "save", &text(&file), "--force"]).await;
     let recovery = RecoveryKey::parse(fs::read_to_string(fleet.recovery_key()).unwrap().trim()).unwrap();
-    backup::open(
-        fs::File::open(file).unwrap(),
-        recovery.opening(),
-        backup::Origin::RecoveryKey(recovery.public().signing),
-    )
-    .unwrap()
-    .state
+    let origin = backup::Origin::RecoveryKey(recovery.public().signing);
+    backup::open(fs::File::open(file).unwrap(), recovery.opening(), origin).unwrap().state
 }
 
 /// Waits until an edge rejects a lookup because it is revoked.
 pub(super) async fn until_rejected(fleet: &Fleet, edge: &str) {
     let reader = fleet.reader(edge);
-    until(&format!("{edge} to refuse lookups"), async || match reader.get("A").await {
+    until(&format!("{edge} to reject lookups"), async || match reader.get("A").await {
         Err(error) if error.error.message.contains("this edge has been revoked") => {
             assert_eq!(error.kind(), ErrorKind::Unavailable);
             Ok(())
@@ -98,30 +95,31 @@ pub(super) async fn until_rejected(fleet: &Fleet, edge: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nodes_that_are_stolen_and_revoked_are_worth_nothing_from_then_on() {
+async fn stolen_node_keys_are_useless_after_revocation() {
     let mut fleet = Fleet::start(3, 3).await;
     edge_is_stolen(&mut fleet).await;
     control_node_is_stolen(&mut fleet).await;
 }
 
-/// `edge-1` is stolen, and revoked while it is cut off.
+/// `edge-1` is stolen, and revoked while it is partitioned.
 async fn edge_is_stolen(fleet: &mut Fleet) {
     let operator = fleet.operator();
     operator.live(operator.create_bound("A", b"before").await).await;
-    let loot = Loot::take(fleet, "edge-1").await;
+    let stolen = StolenKeys::take(fleet, "edge-1").await;
+
     fleet.net.part_from_all("edge-1");
     fleet.cli.ok(&["node", "revoke", "edge-1", "--yes"]).await;
     let (_, after) = operator.set("A", b"after").await;
     operator.live(after).await;
 
-    // The edge cannot know that it is revoked. Like any edge that is cut off, it serves its old data for
+    // The edge cannot know that it is revoked. Like any partitioned edge, it serves its old data for
     // `edge_offline_max`.
-    let cut_off = fleet.reader("edge-1");
-    let well = fleet.reader("edge-2");
-    assert_eq!(well.get_at("A", after).await.unwrap().value, b"after");
-    assert_eq!(cut_off.get("A").await.unwrap().value, b"before");
+    let partitioned = fleet.reader("edge-1");
+    let connected = fleet.reader("edge-2");
+    assert_eq!(connected.get_at("A", after).await.unwrap().value, b"after");
+    assert_eq!(partitioned.get("A").await.unwrap().value, b"before");
 
-    // Once it is reached, it must serve nothing more, and tell that to everybody who asks.
+    // Once reconnected, it must stop serving, and report that in errors, readiness, metrics and its log.
     fleet.net.mend();
     until_rejected(fleet, "edge-1").await;
     fleet.until_health("edge-1", "/readyz", 503).await;
@@ -132,6 +130,7 @@ async fn edge_is_stolen(fleet: &mut Fleet) {
     .await;
     assert!(fleet.server("edge-1").health("/readyz").unwrap().1.contains("revoked"));
     assert!(log(fleet, "edge-1").contains("this node has been revoked: stopping lookups"));
+
     let keks = fleet.data("edge-1").join("keks");
     until("the last envelope to be gone", async || match fs::read_dir(&keks).unwrap().count() {
         0 => Ok(()),
@@ -150,7 +149,7 @@ async fn edge_is_stolen(fleet: &mut Fleet) {
     }
 
     // The stolen keys open what the edge could open before, and nothing that was written since.
-    let opened = loot.open(&state(fleet).await, "A");
+    let opened = stolen.open(&state(fleet).await, "A");
     assert_eq!(opened[0].as_ref().unwrap().expose(), b"before");
     assert_eq!(opened.len(), 5);
     assert!(
@@ -158,6 +157,7 @@ async fn edge_is_stolen(fleet: &mut Fleet) {
         "{:?}",
         opened[1..].iter().map(|value| value.as_ref().err()).collect::<Vec<_>>()
     );
+
     let exposed = fleet.cli.ok(&["--format", "json", "node", "exposure", "edge-1"]).await.json();
     let exposed = exposed.as_array().unwrap().iter().find(|row| row["secret"] == "A").unwrap();
     assert_eq!(

@@ -11,7 +11,7 @@ use tests::{
 };
 use wire::v1::{self, RolloutState};
 
-/// Waits for a value on the canary, without giving evidence for it.
+/// Waits for a value on the canary. Inspection reads do not count towards rollout health.
 async fn until_inspected(fleet: &Fleet, value: &str) {
     let config = client::Config::unix(fleet.socket("edge-1")).reader(client::ReaderKind::Inspection, "");
     let reader = tests::process::Reader::new(client::Client::new(config).unwrap(), Fleet::ACCOUNT);
@@ -22,7 +22,7 @@ async fn until_inspected(fleet: &Fleet, value: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn restore_repeats_the_abort_and_the_pause_that_came_after_its_backup() {
+async fn restore_replays_rollout_abort_and_pause() {
     let mut fleet = Fleet::start(1, 1).await;
     let [backup, export] = ["saved.cbsnap", "audit.jsonl"].map(|name| text(&fleet.dir().join(name)));
     let config = text(&fleet.config("control-1"));
@@ -35,6 +35,7 @@ async fn restore_repeats_the_abort_and_the_pause_that_came_after_its_backup() {
             .await;
         assert_eq!(run.code, 0, "{run:?}");
     }
+
     fleet.cli.ok(&["snapshot", "save", &backup]).await;
     fleet.cli.ok(&["rollout", "abort", "default/DB"]).await;
     fleet.cli.ok(&["rollout", "pause", "default/API"]).await;
@@ -57,6 +58,7 @@ async fn restore_repeats_the_abort_and_the_pause_that_came_after_its_backup() {
         ])
         .await;
     fleet.start_node("control-1").await;
+
     until_rollout(&fleet, RolloutState::Aborted, 1, "repeated by a restore").await;
     let operator = fleet.operator();
     let other = operator
@@ -68,11 +70,12 @@ async fn restore_repeats_the_abort_and_the_pause_that_came_after_its_backup() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn render_still_counts_as_a_reader_after_its_edge_has_restarted() {
+async fn render_counts_as_reader_after_edge_restart() {
     let mut fleet = start(1).await;
     // The second stage adds no edge, but the canary must report its health once more.
     roll_out(&fleet, "new", "canary=true,100%", "100ms").await;
     fleet.cli.ok(&["rollout", "pause", "default/DB"]).await;
+
     let [plan, file] = ["render.toml", "db"].map(|name| fleet.dir().join(name));
     let socket = fleet.socket("edge-1");
     fs::write(&plan, format!("consumer = 'worker/web'\nedge = {socket:?}\n[[file]]\npath = {file:?}\nsecret = 'DB'\n"))
@@ -92,10 +95,11 @@ async fn render_still_counts_as_a_reader_after_its_edge_has_restarted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn crash_is_no_evidence_while_a_process_of_the_command_lingers() {
+async fn rollout_waits_while_child_of_crashed_command_lingers() {
     let fleet = start(1).await;
     roll_out(&fleet, "wrong", "canary=true", "2s").await;
     until_inspected(&fleet, "wrong").await;
+
     let socket = text(&fleet.socket("edge-1"));
     let gate = text(&fleet.dir().join("gate"));
     let script =
@@ -106,15 +110,17 @@ async fn crash_is_no_evidence_while_a_process_of_the_command_lingers() {
         until_rollout(&fleet, RolloutState::Waiting, 1, "is not running with the new value").await;
         fs::write(&gate, "").unwrap();
     };
+
     assert_eq!(tokio::join!(fleet.cli.ok(&command), open_gate).0.stdout, "lingered\n");
     until_rollout(&fleet, RolloutState::Failed, 1, "exited with code 3").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn exec_ends_if_its_command_dies_of_a_candidate_and_has_no_value_to_go_back_to() {
+async fn exec_exits_if_candidate_fails_without_fallback_value() {
     let fleet = start(1).await;
     roll_out(&fleet, "wrong", "canary=true", "1h").await;
     until_read(&fleet, "edge-1", "wrong").await;
+
     let socket = text(&fleet.socket("edge-1"));
     let running = fleet.dir().join("running");
     let script = r#": >"$0"; while [ -e "$0" ]; do sleep 0.1; done; exit 3"#;
@@ -129,19 +135,22 @@ async fn exec_ends_if_its_command_dies_of_a_candidate_and_has_no_value_to_go_bac
         fleet.cli.ok(&["unbind", "worker/web", "DB", "--wait"]).await;
         fs::remove_file(&running).unwrap();
     };
+
     tokio::join!(fleet.cli.expect(3, &command), unbind);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn import_succeeds_after_the_promotion_if_its_plan_allows_the_dead_edge() {
+async fn staged_import_tolerates_allowed_silent_edge() {
     let mut fleet = start(1).await;
     fleet.add_to_tree("edge-2", Tier::Edge, &[]).await;
     until_read(&fleet, "edge-2", "old").await;
     fleet.kill("edge-2");
+
     let import =
         "secret import default - --update --stages canary=true --soak 500ms --silent-edges 1 --wait --timeout 3s";
     let import: Vec<_> = import.split(' ').collect();
     let (run, ()) = tokio::join!(fleet.cli.pipe(b"DB=new\nOTHER=new\n", &import), until_read(&fleet, "edge-1", "new"));
+
     assert!(run.code == 0 && run.stderr.contains("promoted"), "{run:?}");
 }
 
@@ -151,6 +160,7 @@ async fn failure_with_both_values_neither_promotes_nor_rolls_back() {
     let [socket, plan, file, outage, runs] =
         [fleet.socket("edge-1"), "render.toml".into(), "db".into(), "outage".into(), "runs".into()]
             .map(|path| text(&fleet.dir().join(path)));
+
     roll_out(&fleet, "new", "canary=true", "2s").await;
     until_inspected(&fleet, "new").await;
     let exec =
@@ -163,16 +173,16 @@ async fn failure_with_both_values_neither_promotes_nor_rolls_back() {
         "read V <{file}; echo $V >>{runs}; [ -e {outage} ] || exit 0; [ $V = new ] || /bin/rm {outage}; exit 1"
     );
     let target = format!("path = {file:?}\nsecret = 'DB'\non_change = ['/bin/sh', '-c', '{check}']");
-    fs::write(&outage, "")
-        .and_then(|()| fs::write(&plan, format!("consumer = 'worker/web'\nedge = {socket:?}\n[[file]]\n{target}")))
-        .unwrap();
+    fs::write(&outage, "").unwrap();
+    fs::write(&plan, format!("consumer = 'worker/web'\nedge = {socket:?}\n[[file]]\n{target}")).unwrap();
+
     let _render = Server::start("render", &["render", &plan, "--watch"], &[], &fleet.logs().join("render.log"), None);
     until_rollout(&fleet, RolloutState::Promoted, 1, "").await;
     assert!(fs::read_to_string(runs).unwrap().ends_with("new\nold\nold\nnew\n"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn cancelled_candidate_is_visible_unreadable_resealed_and_can_be_retried() {
+async fn cancelled_candidate_is_unreadable_until_retried() {
     let fleet = start(1).await;
     let run = async |stdin: &str, command: &str| {
         let run = fleet.cli.pipe(stdin.as_bytes(), &command.split(' ').collect::<Vec<_>>()).await;
@@ -182,26 +192,31 @@ async fn cancelled_candidate_is_visible_unreadable_resealed_and_can_be_retried()
         let printed = run(stdin, command).await;
         assert!(printed.contains(text), "{command}: {printed}");
     };
+
     fleet.operator().create_bound("OTHER", b"old").await;
     expect("DB=new\nOTHER=new", "secret import default - --update --stages canary=true --soak 500ms", "rollout show")
         .await;
     expect("", "secret list default", "pending,rollout-running").await;
     expect("", "rollout show default/DB", "OTHER (no known reader)").await;
+
     expect("third", "secret set default/OTHER --wait", "also ends the rollout of default/DB").await;
     expect("", "secret list default", "active,rollout-dropped").await;
     until("the finding", async || {
-        Some(run("", "doctor --all").await).filter(|it| it.contains("rollout_dropped")).ok_or_else(String::new)
+        let report = run("", "doctor --all").await;
+        if report.contains("rollout_dropped") { Ok(()) } else { Err(report) }
     })
     .await;
+
     fleet.cli.expect(3, &["get", "worker/web", "DB", "--exact", "2", "--edge", &text(&fleet.socket("edge-1"))]).await;
     let exposed = fleet.cli.ok(&["--format", "json", "node", "exposure", "edge-1"]).await.json();
     assert!(exposed.to_string().contains(r#""versions":[1,2]"#), "{exposed}");
+
     fleet.cli.ok(&["key", "reseal"]).await;
     tokio::join!(fleet.cli.ok(&["rollout", "retry", "default/DB", "--wait"]), until_read(&fleet, "edge-1", "new"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn immediate_retry_makes_the_supervisor_try_the_value_again() {
+async fn supervisor_tries_failed_candidate_again_on_retry() {
     let fleet = start(1).await;
     let socket = text(&fleet.socket("edge-1"));
     let fixed = text(&fleet.dir().join("fixed"));
@@ -222,8 +237,10 @@ async fn immediate_retry_makes_the_supervisor_try_the_value_again() {
         &fixed,
     ];
     let _service = Server::start("service", &exec, &[], &fleet.logs().join("service.log"), None);
+
     roll_out(&fleet, "new", "canary=true", "2s").await;
     until_rollout(&fleet, RolloutState::Failed, 1, "").await;
+
     fs::write(&fixed, "").unwrap();
     fleet.cli.ok(&["rollout", "retry", "default/DB", "--wait"]).await;
 }

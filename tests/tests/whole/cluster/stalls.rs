@@ -1,5 +1,4 @@
-//! Disks that hang, and edges that were cloned. Every process runs and responds, so only progress tells that something
-//! is wrong.
+//! Hung disks and cloned edges. Every process runs and responds, so only a lack of progress reveals the problem.
 
 use std::{fs, process::Command, time::Duration};
 
@@ -18,13 +17,14 @@ async fn assert_unconfirmed(fleet: &Fleet) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leader_whose_disk_hangs_is_replaced_and_turns_clients_away() {
+async fn leader_with_hung_disk_is_replaced_and_rejects_clients() {
     let mut fleet = start_cluster(3, 0).await;
     let hung = fleet.leader().await;
 
     fleet.delay_syncs(&hung, HUNG);
     until_diagnosed(&fleet, &[("disk_stalled", &hung), ("no_spare_voter", "")]).await;
     until_ready_page_says(&mut fleet, &hung, "a write to this node's disk has taken").await;
+
     let client = once(&fleet, &hung, None);
     until("the node to turn clients away", async || match client.who_am_i(wire::v1::WhoAmIRequest {}).await {
         Err(error) if error.error.message.contains("use another control node") => Ok(()),
@@ -45,7 +45,7 @@ async fn sole_voter_whose_disk_hangs_reports_the_stall() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn edges_whose_disks_hang_enforce_revocations_and_serve_nothing_new() {
+async fn edges_with_hung_disks_still_enforce_revocations() {
     let mut fleet = start_cluster(1, 1).await;
     fleet.add_to_tree("relay", Tier::Relay, &[]).await;
     fleet.add_to_tree("edge-2", Tier::Edge, &["relay"]).await;
@@ -53,10 +53,13 @@ async fn edges_whose_disks_hang_enforce_revocations_and_serve_nothing_new() {
     let operator = fleet.operator();
     operator.live(operator.create_bound("REVOKED", b"secret").await).await;
 
-    edges.iter().for_each(|edge| fleet.delay_syncs(edge, HUNG));
+    for edge in edges {
+        fleet.delay_syncs(edge, HUNG);
+    }
     let (_, unstored) = operator.set("DB", b"two").await;
     until_diagnosed(&fleet, &edges.map(|edge| ("disk_stalled", edge))).await;
     operator.unbind("REVOKED").await;
+
     for edge in edges {
         until_denied(&fleet, edge, "REVOKED", ErrorKind::NotBound).await;
         let found = fleet.reader(edge).get("DB").await.unwrap();
@@ -73,7 +76,9 @@ async fn edges_whose_disks_hang_enforce_revocations_and_serve_nothing_new() {
     fleet.cli.ok(&["node", "revoke", "edge-1", "--yes"]).await;
     until_denied(&fleet, "edge-1", "DB", ErrorKind::Unavailable).await;
 
-    edges.iter().for_each(|edge| fleet.delay_syncs(edge, Duration::ZERO));
+    for edge in edges {
+        fleet.delay_syncs(edge, Duration::ZERO);
+    }
     operator.live(write_eventually(&fleet, b"three").await).await;
     assert_eq!(fleet.reader("edge-2").get("DB").await.unwrap().value, b"three");
     assert!(!log(&fleet, "relay").contains("share an identity"));
@@ -92,6 +97,7 @@ async fn clone_edge(fleet: &mut Fleet, edge: &str, ports: &mut Ports) -> Server 
         config = config.replace(&configured(fleet, edge, listener), &ports.claim().unwrap().to_string());
     }
     fs::write(fleet.config(&name), config).unwrap();
+
     Server::start(
         &name,
         &["edge", "--config", &text(&fleet.config(&name))],

@@ -1,5 +1,5 @@
-//! The quorum is lost for good. One node's directory gives a backup and the audit log, and the restore revives no
-//! revoked access.
+//! Recovery from permanent quorum loss. One node's data directory yields a backup and the audit log, and the restore
+//! revives no revoked access.
 
 use std::{
     fs,
@@ -21,7 +21,7 @@ async fn json(fleet: &Fleet, arguments: &[&str]) -> Value {
     fleet.cli.ok(&[&["--format", "json"], arguments].concat()).await.json()
 }
 
-/// Waits until the restored node has replaced the certificate authority. The context learns the new one by the way.
+/// Waits until the restored node has rotated the CA. As a side effect, the context learns the new CA.
 async fn until_new_authority(fleet: &Fleet) {
     until("another authority to issue", async || {
         let shown = json(fleet, &["cluster", "ca", "show"]).await;
@@ -31,7 +31,7 @@ async fn until_new_authority(fleet: &Fleet) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn survivor_of_three_gives_every_acknowledged_write_and_edges_follow_without_a_failed_lookup() {
+async fn restore_from_sole_survivor_keeps_acknowledged_writes() {
     let keys = tempfile::tempdir().unwrap();
     let root = keys.path().join("root");
     runtime::write_secret_file(&root, &[7; 32]).unwrap();
@@ -39,6 +39,7 @@ async fn survivor_of_three_gives_every_acknowledged_write_and_edges_follow_witho
     let mut fleet = Fleet::start_with(3, 2, Extra { control, ..Extra::default() }).await;
     let operator = fleet.operator();
     operator.live(operator.create_bound("COUNTER_0", b"0").await).await;
+
     let readers = Readers::start(fleet.readers());
     let acknowledged = Arc::new(AtomicU64::new(0));
     let counter = acknowledged.clone();
@@ -51,8 +52,8 @@ async fn survivor_of_three_gives_every_acknowledged_write_and_edges_follow_witho
         }
     });
 
-    // Without the third node, every write that is acknowledged has reached the survivor. It never hears that the last
-    // one is committed.
+    // With the third node down, every acknowledged write has reached the survivor. The survivor never learns that the
+    // last one is committed.
     let leader = fleet.leader().await;
     let [lost, survivor] = others(&fleet, &leader).try_into().unwrap();
     fleet.kill(&lost);
@@ -64,6 +65,7 @@ async fn survivor_of_three_gives_every_acknowledged_write_and_edges_follow_witho
     fleet.kill(&leader);
     fleet.lose_disk(&lost);
     fleet.lose_disk(&leader);
+
     let data = text(&fleet.data(&survivor));
     let config = text(&fleet.config(&survivor));
     let recovery = text(&fleet.recovery_key());
@@ -75,10 +77,11 @@ async fn survivor_of_three_gives_every_acknowledged_write_and_edges_follow_witho
     writer.abort();
     assert!(writer.await.unwrap_err().is_cancelled());
 
-    // The keeper opens the keys, and when it is dead, the recovery key does.
+    // The keeper decrypts the node's keys. If the keeper is lost, the recovery key does.
     let untouched = hash_files(&fleet.data(&survivor));
     assert!(fleet.cli.expect(2, &save).await.stderr.contains("keys are encrypted"));
     fleet.cli.ok(&["audit", "export", &export, "--from-data", &data, "--config", &config]).await;
+
     runtime::write_secret_file(&keys.path().join("new"), &[8; 32]).unwrap();
     fs::rename(keys.path().join("new"), &root).unwrap();
     assert!(
@@ -89,17 +92,19 @@ async fn survivor_of_three_gives_every_acknowledged_write_and_edges_follow_witho
             .stderr
             .contains("add --recovery-key-file")
     );
+
     let saved = json(&fleet, &[&save[..], &["--recovery-key-file", &recovery]].concat()).await;
     assert_eq!(hash_files(&fleet.data(&survivor)), untouched);
     assert!(
         saved["log_end"]["term"].as_u64() > Some(0) && saved["log_end"]["index"].as_u64() > Some(before + 10),
         "{saved}"
     );
+
     fleet.cli.ok(&["audit", "verify", &export]).await;
     let lines = fs::read_to_string(&export).unwrap();
     let last =
         lines.lines().rev().find_map(|line| serde_json::from_str::<Value>(line).unwrap().get("position").cloned());
-    assert_eq!(last.as_ref(), Some(&saved["position"]), "the export reaches as far as the archive");
+    assert_eq!(last.as_ref(), Some(&saved["position"]), "the export reaches as far as the backup");
 
     fs::rename(&data, fleet.dir().join("old")).unwrap();
     fleet
@@ -118,10 +123,12 @@ async fn survivor_of_three_gives_every_acknowledged_write_and_edges_follow_witho
         .await;
     fleet.start_node(&survivor).await;
     until_new_authority(&fleet).await;
+
     let operator = fleet.operator_at(&[&survivor]);
     let position = operator.create_bound("NEW", b"written after").await;
     assert!(position.generation > saved["position"].as_str().unwrap().parse::<Position>().unwrap().generation);
     operator.live(position).await;
+
     let acknowledged = acknowledged.load(Ordering::Relaxed);
     for (name, reader) in fleet.readers() {
         let value: u64 = String::from_utf8(reader.get_at("COUNTER_0", position).await.unwrap().value.clone())
@@ -137,7 +144,7 @@ async fn survivor_of_three_gives_every_acknowledged_write_and_edges_follow_witho
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn restore_keeps_what_was_withdrawn_and_a_revocation_brings_a_backup() {
+async fn restore_preserves_revocations_made_after_backup() {
     let scheduled = tempfile::tempdir().unwrap();
     let control = format!("\n[snapshots]\nfolder = \"{}\"\nevery = \"1d\"\n", scheduled.path().display());
     let mut fleet = Fleet::start_with(1, 2, Extra { control, ..Extra::default() }).await;
@@ -149,24 +156,28 @@ async fn restore_keeps_what_was_withdrawn_and_a_revocation_brings_a_backup() {
     }
     let [(kept, _), (revoked, _), (named, _)] =
         [operator.consumer_token().await, operator.consumer_token().await, operator.consumer_token().await];
-    let backup = json(&fleet, &["token", "create", "nightly", "--grant", "backup"]).await;
+    let backup_token = json(&fleet, &["token", "create", "nightly", "--grant", "backup"]).await;
     for role in ["admin", "reporter"] {
         fleet.cli.ok(&["role", "grant", "ann", role]).await;
     }
-    let nightly = once(&fleet, "control-1", backup["token"].as_str());
+
+    // The backup role can save a backup, but cannot list the fleet.
+    let nightly = once(&fleet, "control-1", backup_token["token"].as_str());
     let mut parts = nightly.save_snapshot().await.unwrap();
     while parts.next().await.unwrap().is_some() {}
     assert_eq!(nightly.list_fleet(Default::default()).await.unwrap_err().kind(), wire::ErrorKind::Denied);
+
     let path = |name: &str| text(&fleet.dir().join(name));
-    let archive = path("a.cbsnap");
+    let backup = path("a.cbsnap");
     let export = path("audit.jsonl");
     let altered = path("altered.jsonl");
     let restored = path("b.cbsnap");
-    fleet.cli.ok(&["snapshot", "save", &archive]).await;
+    fleet.cli.ok(&["snapshot", "save", &backup]).await;
 
+    // The backup lacks all of these changes.
     fleet.kill("edge-eu");
     fleet.cli.ok(&["consumer", "token", "revoke", "worker/web", &revoked]).await;
-    fleet.cli.ok(&["token", "revoke", backup["token_id"].as_str().unwrap()]).await;
+    fleet.cli.ok(&["token", "revoke", backup_token["token_id"].as_str().unwrap()]).await;
     fleet.cli.ok(&["role", "revoke", "ann", "admin", "--yes"]).await;
     operator.unbind("UNBOUND").await;
     operator.unbind("REBOUND").await;
@@ -174,7 +185,8 @@ async fn restore_keeps_what_was_withdrawn_and_a_revocation_brings_a_backup() {
     operator.set("KEPT", b"lost").await;
     fleet.add_edge("edge-late").await;
     fleet.cli.ok(&["node", "revoke", "edge-eu", "--yes"]).await;
-    until("an archive after the revocation", async || {
+
+    until("an extra backup after the revocation", async || {
         let backups = json(&fleet, &["status"]).await["archives"].clone();
         let names =
             fs::read_dir(scheduled.path()).unwrap().map(|file| file.unwrap().file_name().into_string().unwrap());
@@ -184,6 +196,7 @@ async fn restore_keeps_what_was_withdrawn_and_a_revocation_brings_a_backup() {
         if is_saved { Ok(()) } else { Err(format!("{backups}, {extra:?}")) }
     })
     .await;
+
     fleet.cli.ok(&["audit", "export", &export]).await;
     fleet.kill("control-1");
     fleet.lose_disk("control-1");
@@ -191,7 +204,7 @@ async fn restore_keeps_what_was_withdrawn_and_a_revocation_brings_a_backup() {
     // Neither a mistake nor a dry run leaves anything behind.
     let config = text(&fleet.config("control-1"));
     let recovery = text(&fleet.recovery_key());
-    let restore = ["snapshot", "restore", &archive, "--config", &config, "--recovery-key-file", &recovery];
+    let restore = ["snapshot", "restore", &backup, "--config", &config, "--recovery-key-file", &recovery];
     let lines = fs::read_to_string(&export).unwrap();
     fs::write(
         &altered,
@@ -218,6 +231,7 @@ async fn restore_keeps_what_was_withdrawn_and_a_revocation_brings_a_backup() {
     let to_check = report["to_check"].to_string();
     assert!(to_check.contains("/KEPT in") && to_check.contains("joined after the backup"), "{to_check}");
     assert!(report["to_check"][0].as_str().unwrap().ends_with("-extra.cbsnap is newer than this backup"), "{to_check}");
+
     let list_extra = || {
         fs::read_dir(scheduled.path())
             .unwrap()
@@ -225,13 +239,15 @@ async fn restore_keeps_what_was_withdrawn_and_a_revocation_brings_a_backup() {
             .filter(|path| text(path).ends_with("-extra.cbsnap"))
     };
     let last_of_lost = list_extra().max().unwrap();
+
     fleet.start_node("control-1").await;
-    until("the fleet to show the edge that joined after the archive", async || {
+    until("the fleet to show the edge that joined after the backup", async || {
         let run = fleet.cli.ok(&["--format", "json", "fleet"]).await;
         let has_row = run.json().as_array().unwrap().iter().any(|row| row["role"] == "unregistered");
         if has_row && run.stderr.contains("is not registered") { Ok(()) } else { Err(format!("{run:?}")) }
     })
     .await;
+
     until_new_authority(&fleet).await;
     let operator = fleet.operator();
     let position = operator.create_bound("NEW", b"written after").await;
@@ -244,40 +260,44 @@ async fn restore_keeps_what_was_withdrawn_and_a_revocation_brings_a_backup() {
         tokens.as_array().unwrap().iter().map(|token| token["token_id"].as_str().unwrap()).collect::<Vec<_>>(),
         [kept]
     );
-    until("the edge that was shut out to learn it", async || {
+
+    until("the edge to learn of its revocation", async || {
         let log = log(&fleet, "edge-2");
         if log.contains("revoked") { Ok(()) } else { Err(log) }
     })
     .await;
     assert!(fleet.reader("edge-2").get("NEW").await.is_err());
-    until("an extra archive of the restored cluster", async || {
+
+    until("an extra backup of the restored cluster", async || {
         if list_extra().any(|path| path > last_of_lost) { Ok(()) } else { Err("there is none".into()) }
     })
     .await;
 
-    // In no domain is any epoch sealed for an edge that was shut out.
+    // No KEK of any domain is wrapped for a revoked edge.
     fleet.cli.ok(&["snapshot", "save", &restored]).await;
     let key = seal::RecoveryKey::parse(fs::read_to_string(&recovery).unwrap().trim()).unwrap();
     let state =
         backup::open(fs::File::open(&restored).unwrap(), key.opening(), backup::Origin::Unproven).unwrap().state;
-    let shut_out = report["withdrawn"].as_array().unwrap().iter().take(2);
-    let shut_out: Vec<_> =
-        shut_out.map(|edge| EnvelopeHolder::Node(NodeId::new(edge["id"].as_str().unwrap().parse().unwrap()))).collect();
+
+    let revoked_edges = report["withdrawn"].as_array().unwrap().iter().take(2);
+    let revoked_edges: Vec<_> = revoked_edges
+        .map(|edge| EnvelopeHolder::Node(NodeId::new(edge["id"].as_str().unwrap().parse().unwrap())))
+        .collect();
     assert_eq!(state.domains().len(), 2);
     for domain in state.domains() {
         assert!(state.active_kek_epoch(&domain).unwrap().unwrap().n.get() > 1000, "{domain} has a new epoch");
     }
     for epoch in state.all_kek_epochs(None, 100).unwrap().items {
         assert!(
-            shut_out.iter().all(|holder| state.envelope(&epoch.domain, epoch.n, *holder).unwrap().is_none()),
+            revoked_edges.iter().all(|holder| state.envelope(&epoch.domain, epoch.n, *holder).unwrap().is_none()),
             "{epoch:?}"
         );
     }
-    assert!(last_of_lost.exists(), "the newest archive of the lost history stays");
+    assert!(last_of_lost.exists(), "the newest backup of the lost history is kept");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn restore_repeats_the_withdrawals_of_two_histories_and_names_a_gap() {
+async fn restore_merges_revocations_from_several_audit_exports() {
     let mut fleet = Fleet::start_with(1, 0, Extra::default()).await;
     let operator = fleet.operator();
     operator.create_bound("DB", b"value").await;
@@ -286,11 +306,12 @@ async fn restore_repeats_the_withdrawals_of_two_histories_and_names_a_gap() {
     for role in ["admin", "reporter"] {
         fleet.cli.ok(&["role", "grant", "ann", role]).await;
     }
+
     let [backup, early, late, whole, second] =
         ["a.cbsnap", "early", "late", "whole", "second"].map(|name| text(&fleet.dir().join(name)));
     fleet.cli.ok(&["snapshot", "save", &backup]).await;
 
-    // The first history has a revocation and a roll. Two of its exports miss what lies between these.
+    // The first history has a revocation and a token roll. The exports `early` and `late` miss the entry between them.
     fleet.cli.ok(&["token", "revoke", "nightly"]).await;
     fleet.cli.ok(&["audit", "export", &early]).await;
     fleet.cli.ok(&["consumer", "create", "worker/between"]).await;
@@ -300,6 +321,7 @@ async fn restore_repeats_the_withdrawals_of_two_histories_and_names_a_gap() {
         .await
         .json();
     assert!(new["expires"].is_string(), "the new token never expires");
+
     fleet.cli.ok(&["audit", "export", &whole]).await;
     let lines = fs::read_to_string(&whole).unwrap();
     let roll: Value =
@@ -314,6 +336,7 @@ async fn restore_repeats_the_withdrawals_of_two_histories_and_names_a_gap() {
     let list_withdrawn = |report: &Value| {
         report["withdrawn"].as_array().unwrap().iter().map(|access| access["kind"].clone()).collect::<Vec<_>>()
     };
+
     let report = json(&fleet, &[&restore[..], &["--dry-run", "--audit", &late, "--audit", &early]].concat()).await;
     assert_eq!(list_withdrawn(&report), ["operator token", "consumer token"], "{report}");
     assert_eq!(report["withdrawn"][1]["id"], rolled.as_str());
@@ -325,6 +348,7 @@ async fn restore_repeats_the_withdrawals_of_two_histories_and_names_a_gap() {
     until_new_authority(&fleet).await;
     fleet.cli.ok(&["role", "revoke", "ann", "admin", "--yes"]).await;
     fleet.cli.ok(&["audit", "export", &second]).await;
+
     let verified = json(&fleet, &["audit", "verify", &second]).await;
     let both = [&restore[..], &["--dry-run", "--audit", &whole, "--audit", &second]].concat();
     assert!(fleet.cli.expect(1, &both).await.stderr.contains("add --audit-signer"));

@@ -36,16 +36,17 @@ async fn read_until_lost(cluster: &Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn log_has_every_lookup_of_every_protocol_and_no_value_or_token() {
+async fn access_log_records_every_protocol_without_leaking_secrets() {
     let (mut cluster, path) = start().await;
-    let made = cluster
+    let created = cluster
         .cli()
         .await
         .ok(&["--format", "json", "consumer", "token", "create", "worker/web", "--wait"])
         .await
         .json();
-    let token = made["token"].as_str().unwrap();
+    let token = created["token"].as_str().unwrap();
     let socket = cluster.edge_config(1).listen.unix.path;
+
     for name in ["DB", "DB", VALUE] {
         let request = cluster.reader(1).request(name);
         for config in [cluster.socket_client(1, None), cluster.edge_client(1, Some(token), None)] {
@@ -62,8 +63,10 @@ async fn log_has_every_lookup_of_every_protocol_and_no_value_or_token() {
             requests.send(1, request.clone()).await.unwrap();
             replies.next().await.unwrap();
         }
+
         Frames::open(&socket, None, Duration::from_secs(30)).await.unwrap().get_each(vec![request; 2]).await.unwrap();
-        // The first request takes the short path, and the second goes through the HTTP server.
+
+        // The first request takes the fast path, and the second goes through the HTTP server.
         let get = format!(
             "GET /v1/secrets/{name} HTTP/1.1\r\nhost: edge\r\nauthorization: Bearer {token}\r\ncinnabar-instance: \
              {token}\r\n"
@@ -72,6 +75,7 @@ async fn log_has_every_lookup_of_every_protocol_and_no_value_or_token() {
         stream.write_all(format!("{get}\r\n{get}connection: close\r\n\r\n").as_bytes()).await.unwrap();
         stream.read_to_end(&mut Vec::new()).await.unwrap();
     }
+
     Reader::new(Client::new(cluster.edge_client(1, Some(VALUE), None)).unwrap(), cluster.account())
         .get("DB")
         .await
@@ -82,29 +86,30 @@ async fn log_has_every_lookup_of_every_protocol_and_no_value_or_token() {
     let lines = read_lines(&path);
     assert_eq!((count(&lines, "read"), count(&lines, "denied"), lookups), (24, 13, 37), "{lines:#?}");
     assert_eq!([&lines[0]["event"], &lines[lines.len() - 1]["event"]], ["start", "stop"]);
-    assert!(
-        lines
-            .iter()
-            .zip(1..)
-            .all(|(line, number)| line["seq"] == number
-                && ![VALUE, token].iter().any(|it| line.to_string().contains(it)))
-    );
+    for (line, number) in lines.iter().zip(1..) {
+        assert_eq!(line["seq"], number);
+        assert!(![VALUE, token].iter().any(|secret| line.to_string().contains(secret)));
+    }
+
     let reads: Vec<_> = lines
         .iter()
-        .filter(|it| it["secret"] == "default/DB" && it["version"] == 1 && it["consumer"] == "worker/web")
+        .filter(|line| line["secret"] == "default/DB" && line["version"] == 1 && line["consumer"] == "worker/web")
         .collect();
     assert!(reads.iter().any(|line| line["pid"] == std::process::id()));
-    assert!(reads.iter().any(|line| line["token"] == made["token_id"] && line["address"] == "127.0.0.1"));
+    assert!(reads.iter().any(|line| line["token"] == created["token_id"] && line["address"] == "127.0.0.1"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn edge_starts_without_a_writable_log_and_records_its_losses_later() {
+async fn unwritable_access_log_records_its_losses_later() {
     let (mut cluster, path) = start().await;
     cluster.take_edge(1).stop().await;
-    fs::remove_dir_all(&path).and_then(|()| fs::write(&path, "")).unwrap();
+    fs::remove_dir_all(&path).unwrap();
+    fs::write(&path, "").unwrap();
+
     cluster.start_edge(1).await;
     read_until_lost(&cluster).await;
     until_prints(&cluster.cli().await, "doctor --all", &["job_failing", "access_log"]).await;
+
     fs::remove_file(&path).unwrap();
     let lookups = read_metric(&cluster, "cinnabar_lookups_total");
     cluster.take_edge(1).stop().await;
@@ -112,15 +117,18 @@ async fn edge_starts_without_a_writable_log_and_records_its_losses_later() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn blocked_pipe_stops_no_lookup() {
+async fn blocked_log_pipe_does_not_block_lookups() {
     let (mut cluster, _) = start().await;
     cluster.take_edge(1).stop().await;
     cluster.configure_edge(1, |config| config.access_log.path = Some("-".into()));
+
+    // Fill the pipe, so that the edge's first write blocks.
     let (output, mut pipe) = io::pipe().unwrap();
     pipe.write_all(&vec![b'\n'; rustix::pipe::fcntl_getpipe_size(&pipe).unwrap()]).unwrap();
     let mut run =
         tokio::process::Command::from(command(&["edge", "--config", cluster.edge_file(1).to_str().unwrap()], &[]));
     let _edge = run.stdout(pipe).stderr(Stdio::null()).kill_on_drop(true).spawn().unwrap();
+
     until("the edge", async || cluster.reader(1).get("DB").await.map_err(|error| error.to_string())).await;
     read_until_lost(&cluster).await;
     let mut lines = BufReader::new(output).lines().map(Result::unwrap).filter(|line| !line.is_empty()).take(60);
@@ -137,11 +145,12 @@ async fn until_prints(cli: &Cli, command: &str, texts: &[&str]) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn control_node_that_has_just_joined_has_lost_no_reads() {
+async fn newly_joined_control_node_reports_no_lost_reads() {
     let control = "\n[lookups]\ngrpc = '127.0.0.1:0'\nreads_every = '200ms'\n".to_owned();
     let mut fleet = Fleet::start_with(1, 0, Extra { control, ..Extra::default() }).await;
     let operator = fleet.operator();
     operator.create_bound("DB", VALUE.as_bytes()).await;
+
     fleet.add_voter("control-2").await;
     until("a complete report of both nodes", async || {
         let request = v1::ListHoldersRequest { secret: Some(operator.secret("DB")), version: 1, denied: false };
@@ -152,11 +161,12 @@ async fn control_node_that_has_just_joined_has_lost_no_reads() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn usage_shows_an_old_holder_across_a_restart_and_names_an_edge_that_cannot_know() {
+async fn usage_tracks_holders_across_edge_restart_and_crash() {
     const USAGE: &str = "secret usage default/DB";
     let (mut cluster, _) = start().await;
     let cli = cluster.cli().await;
     let operator = cluster.operator();
+
     let socket = cluster.edge_config(1).listen.unix.path;
     let exec = ["exec", "worker/web", "--edge", socket.to_str().unwrap(), "--", "/bin/sleep", "600"];
     let service = Server::start("service", &exec, &[], &cluster.logs().join("service.log"), None);
@@ -173,6 +183,7 @@ async fn usage_shows_an_old_holder_across_a_restart_and_names_an_edge_that_canno
     operator.live(operator.unbind("DB").await).await;
     cluster.reader(1).get("DB").await.unwrap_err();
     until_prints(&cli, &format!("{USAGE} --denied"), &["not_bound", "worker/web"]).await;
+
     let grant = format!("reporter@{}", cluster.account());
     let token = cli.ok(&["--format", "json", "token", "create", "viewer", "--grant", &grant]).await.json();
     let viewer = Client::new(cluster.control_client(token["token"].as_str(), None)).unwrap();

@@ -8,13 +8,14 @@ use tests::{
 };
 
 #[tokio::test(flavor = "multi_thread")]
-async fn secrets_in_files_are_replaced_whole_and_their_service_is_told() {
+async fn render_updates_files_and_runs_change_hook() {
     let cluster = Cluster::start(1).await;
     let operator = cluster.operator();
     operator.found().await;
     let value = cluster.canary().value().to_owned();
     let conf_of = |value: &str| format!("password = {}\n", serde_json::to_string(value).unwrap());
     operator.live(operator.create_bound("DB", value.as_bytes()).await).await;
+
     let dir = tempfile::tempdir().unwrap();
     let plan = dir.path().join("render.toml");
     let socket = cluster.edge_config(1).listen.unix.path;
@@ -26,12 +27,14 @@ async fn secrets_in_files_are_replaced_whole_and_their_service_is_told() {
         out = dir.path().join("out").display()
     );
     fs::write(&plan, &text).unwrap();
+
     let render = |more: &[&str]| {
         let mut command = cinnabar(&["render"]);
         command.arg(&plan).args(more).stdin(Stdio::null());
         command
     };
     let read = |name: &str| fs::read_to_string(dir.path().join("out").join(name)).unwrap_or_default();
+
     let output = render(&[]).output().unwrap();
     assert!(output.status.success() && !String::from_utf8_lossy(&output.stderr).contains(&value), "{output:?}");
     assert_eq!((read("password"), read("shop.conf")), (value.clone(), conf_of(&value)));
@@ -43,19 +46,20 @@ async fn secrets_in_files_are_replaced_whole_and_their_service_is_told() {
     operator.set("DB", b"two").await;
     until("the files to have the new value", async || {
         let conf = read("shop.conf");
-        let told = dir.path().join("out/told").exists();
-        if conf == conf_of("two") && told { Ok(()) } else { Err(format!("{conf:?}, told: {told}")) }
+        let notified = dir.path().join("out/told").exists();
+        if conf == conf_of("two") && notified { Ok(()) } else { Err(format!("{conf:?}, told: {notified}")) }
     })
     .await;
     assert_eq!(read("password"), "two");
+
     rustix::process::kill_process(rustix::process::Pid::from_child(&service.0), rustix::process::Signal::HUP).unwrap();
     operator.set("DB", b"three").await;
-    until("the service to go on after SIGHUP", async || {
+    until("the service to continue after SIGHUP", async || {
         if read("password") == "three" { Ok(()) } else { Err(read("password")) }
     })
     .await;
 
-    // When one file cannot be filled, all files stay as they are.
+    // If one file cannot be rendered, no file changes.
     fs::write(&plan, text.replace("secret = \"DB\"", "secret = \"NOPE\"")).unwrap();
     let rejected = render(&[]).output().unwrap();
     assert!(

@@ -1,4 +1,4 @@
-//! Wrong input gets a clear error of the right kind. It changes nothing, and the server goes on serving.
+//! Invalid input gets a clear error of the right kind. It changes nothing, and the server keeps serving.
 
 use ErrorKind::{InvalidArgument, NotFound, TooLarge};
 use client::ClientError;
@@ -6,25 +6,26 @@ use prost::Message;
 use tests::process::{Cluster, Operator, Reader, raw};
 use wire::{ErrorKind, v1};
 
-/// The mistake, the result of the request, the kind of error that it must be, and words that the message must contain.
+/// A description, the request's result, the expected error kind, and text that the message must contain.
 type Case = (&'static str, Result<(), ClientError>, ErrorKind, &'static str);
 
-fn judge(cases: Vec<Case>) {
-    let mut wrong = Vec::new();
-    for (what, result, kind, says) in cases {
+fn assert_errors(cases: Vec<Case>) {
+    let mut failures = Vec::new();
+    for (description, result, kind, expected_text) in cases {
         match result {
-            Ok(()) => wrong.push(format!("{what} was taken")),
+            Ok(()) => failures.push(format!("{description} was accepted")),
             Err(error) if error.kind() != kind => {
-                wrong.push(format!("{what} is {:?}, not {kind:?}: {}", error.kind(), error.error))
+                failures.push(format!("{description} is {:?}, not {kind:?}: {}", error.kind(), error.error))
             }
-            Err(error) if !error.error.message.contains(says) => {
-                wrong.push(format!("{what} does not say {says:?}: {}", error.error))
+            Err(error) if !error.error.message.contains(expected_text) => {
+                failures.push(format!("{description} does not say {expected_text:?}: {}", error.error))
             }
-            Err(error) if error.request_id().is_empty() => wrong.push(format!("{what} names no request")),
+            Err(error) if error.request_id().is_empty() => failures.push(format!("{description} names no request")),
             Err(_) => {}
         }
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
 fn item(name: &str) -> v1::NewSecret {
@@ -37,27 +38,29 @@ async fn create(operator: &Operator, items: Vec<v1::NewSecret>) -> Result<(), Cl
 }
 
 #[tokio::test]
-async fn wrong_input_is_named_and_both_servers_serve_on() {
+async fn servers_reject_invalid_input_and_keep_serving() {
     let cluster = Cluster::start(1).await;
     let operator = cluster.operator();
     operator.found().await;
     operator.live(operator.create_bound("API_KEY", b"s3cret").await).await;
-    // This must come first, because it asks for a previous value before there is one.
-    edge_names_the_field_that_is_wrong(&cluster).await;
-    control_node_names_the_field_that_is_wrong(&cluster).await;
-    broken_messages_are_answered_and_the_connection_serves_on(&cluster).await;
+
+    // This must come first, because it requests a previous value before there is one.
+    check_edge_validation(&cluster).await;
+    check_control_node_validation(&cluster).await;
+    check_malformed_messages(&cluster).await;
+
     for server in cluster.servers() {
         assert_eq!(server.health("/readyz").unwrap().0, 200);
     }
 }
 
-async fn control_node_names_the_field_that_is_wrong(cluster: &Cluster) {
+async fn check_control_node_validation(cluster: &Cluster) {
     let operator = cluster.operator();
     let long = "n".repeat(256);
     let one = |item| vec![item];
     let client = &operator.client;
 
-    judge(vec![
+    assert_errors(vec![
         ("an empty name", create(&operator, one(item(""))).await, InvalidArgument, "secrets[0].name"),
         ("a name with a blank", create(&operator, one(item("a b"))).await, InvalidArgument, "' ' at position 2"),
         (
@@ -119,9 +122,9 @@ async fn control_node_names_the_field_that_is_wrong(cluster: &Cluster) {
             "",
         ),
     ]);
-    judge(others(&operator, &long).await);
+    assert_errors(other_invalid_requests(&operator, &long).await);
 
-    // The wrong requests have changed nothing, and the server still takes writes.
+    // The invalid requests have changed nothing, and the server still accepts writes.
     let list = client
         .list_secrets(v1::ListSecretsRequest { store: Some(operator.store()), page: None, filter: None })
         .await
@@ -131,8 +134,8 @@ async fn control_node_names_the_field_that_is_wrong(cluster: &Cluster) {
     assert_eq!(operator.set("API_KEY", b"another").await.0, 2);
 }
 
-/// Mistakes in all requests except the creation of secrets.
-async fn others(operator: &Operator, long: &str) -> Vec<Case> {
+/// Invalid requests of every kind except the creation of secrets.
+async fn other_invalid_requests(operator: &Operator, long: &str) -> Vec<Case> {
     let client = &operator.client;
     let secret = || Some(operator.secret("API_KEY"));
     let set = |change: fn(&mut v1::SetValueRequest)| {
@@ -140,7 +143,7 @@ async fn others(operator: &Operator, long: &str) -> Vec<Case> {
         change(&mut request);
         async { client.set_value(request).await.map(drop) }
     };
-    let point = |r#move: i32, version| {
+    let move_pointer = |r#move: i32, version| {
         let request = v1::MovePointerRequest { secret: secret(), r#move, version, ..Default::default() };
         async { client.move_pointer(request).await.map(drop) }
     };
@@ -163,13 +166,14 @@ async fn others(operator: &Operator, long: &str) -> Vec<Case> {
         let request = v1::CreateStoreRequest { account: account.into(), name: name.into(), ..Default::default() };
         async { client.create_store(request).await.map(drop) }
     };
-    let own = operator.store().account;
+    let own_account = operator.store().account;
     let list = |token: &str| {
         let page = Some(v1::Page { size: 10, token: token.into() });
         let request = v1::ListSecretsRequest { store: Some(operator.store()), page, filter: None };
         async { client.list_secrets(request).await.map(drop) }
     };
     let show = |secret| async { client.show_secret(v1::ShowSecretRequest { secret }).await.map(drop) };
+
     vec![
         ("no secret named", set(|request| request.secret = None).await, InvalidArgument, "secret"),
         ("an unknown stage", set(|request| request.stage = 99).await, InvalidArgument, "stage"),
@@ -186,11 +190,11 @@ async fn others(operator: &Operator, long: &str) -> Vec<Case> {
             ErrorKind::Precondition,
             "",
         ),
-        ("no move", point(0, 1).await, InvalidArgument, "move"),
-        ("an unknown move", point(77, 1).await, InvalidArgument, "move"),
-        ("a rollback to nothing", point(1, 0).await, NotFound, "version 0"),
-        ("a rollback to a version that is not there", point(1, 9).await, NotFound, "version 9"),
-        ("nothing to promote", point(2, 0).await, ErrorKind::Precondition, ""),
+        ("no move", move_pointer(0, 1).await, InvalidArgument, "move"),
+        ("an unknown move", move_pointer(77, 1).await, InvalidArgument, "move"),
+        ("a rollback to nothing", move_pointer(1, 0).await, NotFound, "version 0"),
+        ("a rollback to a version that is not there", move_pointer(1, 9).await, NotFound, "version 9"),
+        ("nothing to promote", move_pointer(2, 0).await, ErrorKind::Precondition, ""),
         ("no kind of consumer", consumer(0, "a").await, InvalidArgument, "kind"),
         ("an unknown kind of consumer", consumer(99, "a").await, InvalidArgument, "99"),
         ("a consumer without a name", consumer(1, "").await, InvalidArgument, "name"),
@@ -199,7 +203,7 @@ async fn others(operator: &Operator, long: &str) -> Vec<Case> {
         ("a binding to what is not there", bind("A", to("NOPE")).await, NotFound, "NOPE"),
         ("an account without a name", account("", "").await, InvalidArgument, "name"),
         ("an account's id of another form", account("a", "123").await, InvalidArgument, "id"),
-        ("a store's name that is too long", store(&own, long).await, InvalidArgument, "name"),
+        ("a store's name that is too long", store(&own_account, long).await, InvalidArgument, "name"),
         ("an account that is not there", store("nobody", "a").await, NotFound, "nobody"),
         ("a page token of nobody", list("garbage").await, InvalidArgument, "page"),
         ("no secret", show(None).await, InvalidArgument, "secret"),
@@ -218,7 +222,7 @@ async fn others(operator: &Operator, long: &str) -> Vec<Case> {
     ]
 }
 
-async fn edge_names_the_field_that_is_wrong(cluster: &Cluster) {
+async fn check_edge_validation(cluster: &Cluster) {
     let operator = cluster.operator();
     let reader = cluster.reader(1);
     let wanted = |change: fn(&mut v1::Wanted)| {
@@ -231,8 +235,9 @@ async fn edge_names_the_field_that_is_wrong(cluster: &Cluster) {
         let request = v1::GetManyRequest { consumer: reader.request("").consumer, wanted, freshness: None };
         async { reader.client.get_many(request).await.map(drop) }
     };
+
     use v1::wanted::Which;
-    judge(vec![
+    assert_errors(vec![
         (
             "nothing wanted",
             get(&reader, v1::GetRequest { wanted: None, ..reader.request("A") }).await,
@@ -286,6 +291,7 @@ async fn edge_names_the_field_that_is_wrong(cluster: &Cluster) {
         ),
         ("more at once than allowed", many(257).await, TooLarge, "at most 256"),
     ]);
+
     assert!(many(256).await.is_ok());
     assert_eq!(reader.get("API_KEY").await.unwrap().value, b"s3cret");
 }
@@ -294,9 +300,9 @@ async fn get(reader: &Reader, request: v1::GetRequest) -> Result<(), ClientError
     reader.client.get(request).await.map(drop)
 }
 
-/// Sends bytes that no client of ours would send. gRPC defines the codes of the responses. This test only demands that
-/// each is answered, and that the same connection then answers a good message.
-async fn broken_messages_are_answered_and_the_connection_serves_on(cluster: &Cluster) {
+/// Sends malformed gRPC frames. gRPC defines the status codes, so this only requires that each gets a response, and
+/// that the same connection then serves a valid message.
+async fn check_malformed_messages(cluster: &Cluster) {
     let operator = cluster.operator();
     let (_, consumer_token) = operator.consumer_token().await;
     operator.live(operator.set("API_KEY", b"s3cret").await.1).await;
@@ -307,6 +313,7 @@ async fn broken_messages_are_answered_and_the_connection_serves_on(cluster: &Clu
             .encode_to_vec();
     let get = v1::GetRequest { consumer: None, ..cluster.reader(1).request("API_KEY") }.encode_to_vec();
     let ca = cluster.ca_pem();
+
     for (address, path, token, message) in [
         (cluster.control_config().listen.grpc, "/cinnabar.v1.Secrets/SetValue", operator_token.as_str(), &set),
         (cluster.edge_config(1).listen.grpc, "/cinnabar.v1.Lookup/Get", consumer_token.as_str(), &get),
@@ -327,16 +334,22 @@ async fn broken_messages_are_answered_and_the_connection_serves_on(cluster: &Clu
         cases.push(("a text that is not UTF-8".into(), raw::framed(&raw::field(1, &raw::field(1, b"\xff\xfe")))));
         cases.push(("a field of the wrong kind".into(), raw::framed(&[1 << 3, 5])));
         cases.push(("groups in groups in groups".into(), raw::framed(&[3 << 3 | 3; 512])));
-        for (what, body) in cases {
+
+        for (description, body) in cases {
             let response = raw::call(&mut channel, path, Some(token), body).await;
             // These may succeed. A message that is cut between two fields is still a valid message with fewer fields.
-            let may_stand = what.starts_with("a message cut") || what == "two messages";
-            assert!(response.code != 0 || may_stand, "{what} to {path}: {response:?}");
-            assert_ne!(response.error.kind, ErrorKind::Unavailable, "{what} to {path}: {response:?}");
-            assert!(!response.error.message.contains("lost"), "{what} to {path} repeats the value: {response:?}");
+            let may_succeed = description.starts_with("a message cut") || description == "two messages";
+            assert!(response.code != 0 || may_succeed, "{description} to {path}: {response:?}");
+            assert_ne!(response.error.kind, ErrorKind::Unavailable, "{description} to {path}: {response:?}");
+            assert!(
+                !response.error.message.contains("lost"),
+                "{description} to {path} repeats the value: {response:?}"
+            );
         }
+
         let response = raw::call(&mut channel, path, Some(token), raw::framed(message)).await;
-        assert_eq!(response.code, 0, "{path} answers the whole message on the same connection: {response:?}");
+        assert_eq!(response.code, 0, "{path} serves a valid message on the same connection: {response:?}");
     }
+
     assert!(cluster.reader(1).get("API_KEY").await.is_ok());
 }

@@ -1,6 +1,6 @@
-//! P2 on whole processes. Marked values are written in every possible way. Afterwards they must not be found in any
-//! file, log, metric, error, argument or environment, nor in the memory of any node once all callers have hung up. The
-//! same holds for tokens, except in the files that are meant to hold them.
+//! P2 on real processes. Marked values are written in every possible way. Afterwards they must not be found in any
+//! file, log, metric, error, argument or environment, nor in the memory of any node once all clients have disconnected.
+//! The same holds for tokens, except in the files that are meant to hold them.
 //!
 //! Every other test of whole processes carries one canary ([`tests::canary::Canary`]). This one has several, and sends
 //! them everywhere.
@@ -14,52 +14,60 @@ use tests::{
 };
 
 #[tokio::test]
-async fn marked_values_and_tokens_are_in_no_file_output_or_argument() {
+async fn values_and_tokens_leak_into_no_file_or_output() {
     let Used { cluster, operator, needles, said, shown, token_file } = use_values_everywhere().await;
     drop(operator);
+
     let search = Search::new(&needles.each_ref());
-    let meant: [PathBuf; 3] =
+    let token_files: [PathBuf; 3] =
         [cluster.data().join("keys/operator.token"), cluster.cli_dir().join("contexts.toml"), token_file];
-    for file in &meant {
+    for file in &token_files {
         assert!(
             !search.bytes("", &fs::read(file).unwrap()).is_empty(),
             "{} holds a token, and the search finds it",
             file.display()
         );
     }
+
     let mut found = BTreeSet::new();
-    for (what, text) in said
-        .0
-        .iter()
-        .map(|text| ("an error or output", text))
-        .chain(shown.iter().map(|text| ("metrics or /proc", text)))
-    {
-        found.extend(search.bytes(what, text.as_bytes()));
+    for text in &said.0 {
+        found.extend(search.bytes("an error or output", text.as_bytes()));
+    }
+    for text in &shown {
+        found.extend(search.bytes("metrics or /proc", text.as_bytes()));
     }
     for dir in [cluster.data(), cluster.logs(), cluster.cli_dir()] {
-        let (files, sightings) = search.dir(&dir, &meant);
+        let (files, sightings) = search.dir(&dir, &token_files);
         assert!(files > 0, "{} holds files", dir.display());
         found.extend(sightings);
     }
     assert_eq!(found, BTreeSet::new(), "found: {}", places(&found));
+
+    // Check that the search was meaningful.
     let snapshots = fs::read_dir(cluster.control_config().node.data_dir.join("raft/snapshots")).unwrap().count();
     assert!(snapshots > 0, "a snapshot file was written and searched");
     let traced = cluster.servers().all(|server| server.log().contains("TRACE"));
     assert!(traced, "the logs were written at the level trace");
-    planted(&cluster, &search, &needles, &meant);
+    assert_search_finds_planted_needles(&cluster, &search, &needles, &token_files);
 }
 
 /// Plants each form of each needle in a file of an edge, and expects the search to find it. A search that always finds
 /// nothing would otherwise pass as well.
-fn planted(cluster: &Cluster, search: &Search, needles: &[Needle], meant: &[PathBuf]) {
+fn assert_search_finds_planted_needles(
+    cluster: &Cluster,
+    search: &Search,
+    needles: &[Needle],
+    token_files: &[PathBuf],
+) {
     // The file gets a new directory, because everything else there was searched before.
     let dir = cluster.edge_data(1).join("planted");
     fs::create_dir(&dir).unwrap();
     let plant = dir.join("file");
+
     for needle in needles {
         for (form, bytes) in needle.forms() {
             fs::write(&plant, [&[0; 5000][..], bytes, &[0; 5000]].concat()).unwrap();
-            let (_, found) = search.dir(&dir, meant);
+            let (_, found) = search.dir(&dir, token_files);
             assert!(
                 found
                     .iter()
@@ -71,27 +79,28 @@ fn planted(cluster: &Cluster, search: &Search, needles: &[Needle], meant: &[Path
 }
 
 #[tokio::test]
-async fn canary_that_was_left_in_a_file_output_or_argument_fails_its_test() {
+async fn canary_leaked_to_file_output_or_argument_is_found() {
     leave_canary_everywhere(&["cmdline of leaky", "what a client was told", "a file's name"]).await;
 }
 
 #[tokio::test]
 #[ignore = "needs root: it reads the memory and the environment of a hardened process"]
-async fn canary_that_was_left_in_memory_or_environment_is_found() {
+async fn canary_leaked_to_memory_or_environment_is_found() {
     leave_canary_everywhere(&["environ of leaky", "the memory of leaky"]).await;
 }
 
-/// Leaves the canary of a cluster in every kind of place. The search must find it in a file and at the places in
-/// `expected`, and the end of the test must fail.
+/// Leaks a cluster's canary in every possible way. The search must find it in a file and at the `expected` locations,
+/// and dropping the cluster must panic.
 async fn leave_canary_everywhere(expected: &[&str]) {
     let mut cluster = Cluster::prepare(1);
     cluster.start_control().await;
     let value = cluster.canary().value().to_owned();
-    let leaves = cluster.data().join("leaves");
-    fs::create_dir(&leaves).unwrap();
-    let file = leaves.join(format!("{value}.toml"));
+
+    let leak_dir = cluster.data().join("leaves");
+    fs::create_dir(&leak_dir).unwrap();
+    let file = leak_dir.join(format!("{value}.toml"));
     fs::copy(cluster.edge_file(1), &file).unwrap();
-    let log = leaves.join("log");
+    let log = leak_dir.join("log");
     let health = cluster.edge_config(1).listen.health;
     let leaky = Server::start(
         "leaky",
@@ -100,21 +109,26 @@ async fn leave_canary_everywhere(expected: &[&str]) {
         &log,
         Some(health),
     );
-    until("the node to answer", async || leaky.health("/livez").map_err(|error| error.to_string())).await;
-    let left = leaves.join("left");
-    fs::write(&left, value.bytes().map(|byte| format!("{byte:02x}")).collect::<String>()).unwrap();
+    until("the node to respond", async || leaky.health("/livez").map_err(|error| error.to_string())).await;
+
+    let leaked_file = leak_dir.join("left");
+    fs::write(&leaked_file, value.bytes().map(|byte| format!("{byte:02x}")).collect::<String>()).unwrap();
     hear(&format!("a table with {value} in it"));
 
-    let found = cluster.canary().finds(vec![leaky], &leaves, Duration::ZERO);
-    let left = left.display().to_string();
-    for place in expected.iter().copied().chain([left.as_str()]) {
+    let found = cluster.canary().finds(vec![leaky], &leak_dir, Duration::ZERO);
+    let leaked_file = leaked_file.display().to_string();
+    for location in expected.iter().copied().chain([leaked_file.as_str()]) {
         assert!(
-            found.iter().any(|sighting| sighting.place.starts_with(place)),
-            "not found: {place}; found:{}",
+            found.iter().any(|sighting| sighting.place.starts_with(location)),
+            "not found: {location}; found:{}",
             places(&found)
         );
     }
-    let said = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| drop(cluster))).unwrap_err();
-    let said = said.downcast_ref::<String>().unwrap();
-    assert!(said.starts_with("P2: a secret's value was left behind:") && said.contains(&left), "{said}");
+
+    let message = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| drop(cluster))).unwrap_err();
+    let message = message.downcast_ref::<String>().unwrap();
+    assert!(
+        message.starts_with("P2: a secret's value was left behind:") && message.contains(&leaked_file),
+        "{message}"
+    );
 }

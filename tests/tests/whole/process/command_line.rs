@@ -9,29 +9,33 @@ use tests::{
 };
 
 #[tokio::test]
-async fn wranglers_commands_imports_and_logins_keep_to_their_place() {
+async fn wrangler_commands_import_and_login_work_against_dev() {
     let mut dev = Dev::new();
     dev.serve().await;
     let cli = dev.cli();
-    wranglers_commands_keep_local_and_remote_apart(&dev, &cli).await;
-    import_writes_all_or_none_and_usage_tells_who_reads(&dev, &cli).await;
-    import_over_an_api_takes_names_there_and_values_from_a_file(&dev).await;
-    login(&dev, &cli).await;
+
+    check_wrangler_commands(&dev, &cli).await;
+    check_file_import(&dev, &cli).await;
+    check_api_import(&dev).await;
+    check_login(&dev, &cli).await;
+
     dev.stop().await;
     let down = cli.expect(6, &["secrets-store", "secret", "list", "default"]).await;
     assert!(down.stderr.contains("it is not running"), "{down:?}");
 }
 
-async fn import_writes_all_or_none_and_usage_tells_who_reads(dev: &Dev, cli: &Cli) {
+async fn check_file_import(dev: &Dev, cli: &Cli) {
     let vars = dev.path(".dev.vars");
     fs::write(&vars, format!("# ours\nAPI_KEY={VALUE}\nexport PEM=\"-----BEGIN-----\n{VALUE}\n-----END-----\"\n"))
         .unwrap();
+
     let plan = cli.ok(&["secret", "import", "default", &vars, "--dry-run", "--scope", "workers,ai-gateway"]).await;
     assert!(
         plan.stdout.contains("API_KEY") && plan.stdout.contains("create") && !format!("{plan:?}").contains(VALUE),
         "{plan:?}"
     );
     cli.expect(3, &["secret", "show", "default/API_KEY"]).await;
+
     let done = cli
         .ok(&["--format", "json", "secret", "import", "default", &vars, "--scope", "workers,ai-gateway", "--wait"])
         .await;
@@ -42,6 +46,7 @@ async fn import_writes_all_or_none_and_usage_tells_who_reads(dev: &Dev, cli: &Cl
         (Some("API_KEY"), Some("create"), Some(1))
     );
     assert_eq!(rows[1]["scopes"].to_string(), r#"["ai_gateway","workers"]"#);
+
     cli.ok(&["bind", "worker/web", "PEM=default/PEM", "--wait"]).await;
     let found = cli.ok(&["get", "worker/web", "PEM", "--raw"]).await.stdout;
     assert_eq!(
@@ -50,14 +55,14 @@ async fn import_writes_all_or_none_and_usage_tells_who_reads(dev: &Dev, cli: &Cl
         "a value over several lines arrives as it was written"
     );
 
-    none_when_one_is_rejected(dev, cli).await;
-    update(cli).await;
-    usage(cli).await;
-    secrets_are_generated_found_and_bound_anew(cli).await;
+    check_import_is_atomic(dev, cli).await;
+    check_import_update(cli).await;
+    check_usage(cli).await;
+    check_generate_search_and_rebind(cli).await;
 }
 
 /// If one secret of a file already exists, or one line is ambiguous, the import writes nothing at all.
-async fn none_when_one_is_rejected(dev: &Dev, cli: &Cli) {
+async fn check_import_is_atomic(dev: &Dev, cli: &Cli) {
     let file = dev.path("more.json");
     fs::write(&file, format!(r#"{{"FRESH": "{VALUE}", "API_KEY": "{VALUE}"}}"#)).unwrap();
     let taken = cli.expect(5, &["secret", "import", "default", &file]).await;
@@ -65,22 +70,28 @@ async fn none_when_one_is_rejected(dev: &Dev, cli: &Cli) {
     cli.expect(3, &["secret", "show", "default/FRESH"]).await;
     let plan = cli.expect(5, &["secret", "import", "default", &file, "--dry-run"]).await;
     assert!(plan.stdout.contains("exists") && plan.stderr.contains("--update"), "{plan:?}");
+
     fs::write(&file, format!("FRESH={VALUE}\nOTHER={VALUE}#{VALUE}\n")).unwrap();
-    let doubt = cli.expect(2, &["secret", "import", "default", &file]).await;
-    assert!(doubt.stderr.contains("more.json:2: OTHER: ") && !format!("{doubt:?}").contains(VALUE), "{doubt:?}");
+    let ambiguous = cli.expect(2, &["secret", "import", "default", &file]).await;
+    assert!(
+        ambiguous.stderr.contains("more.json:2: OTHER: ") && !format!("{ambiguous:?}").contains(VALUE),
+        "{ambiguous:?}"
+    );
     cli.expect(3, &["secret", "show", "default/FRESH"]).await;
+
     cli.expect(2, &["secret", "import", "default"]).await;
     cli.expect(3, &["secret", "import", "nostore", &dev.path(".dev.vars")]).await;
 }
 
 /// With `--update`, an import creates the new secrets and sets new values for the others. Their scopes stay.
-async fn update(cli: &Cli) {
+async fn check_import_update(cli: &Cli) {
     let array = format!(
         r#"[{{"name": "FRESH", "value": "{VALUE}", "scopes": ["containers"], "comment": "of a file"}}, {{"name": "API_KEY", "value": "{VALUE}2"}}]"#
     );
     let run = cli
         .pipe(array.as_bytes(), &["--format", "json", "secret", "import", "default", "-", "--update", "--wait"])
         .await;
+
     assert!(!format!("{run:?}").contains(VALUE), "{run:?}");
     let rows = run.json();
     assert_eq!(
@@ -90,24 +101,27 @@ async fn update(cli: &Cli) {
     );
     assert_eq!((rows[1]["action"].as_str(), rows[1]["version"].as_u64()), (Some("set"), Some(2)), "{rows}");
     assert_eq!(rows[1]["scopes"].to_string(), r#"["ai_gateway","workers"]"#);
+
     cli.ok(&["bind", "worker/web", "API_KEY", "--wait"]).await;
     assert_eq!(cli.ok(&["get", "worker/web", "API_KEY", "--raw"]).await.stdout, format!("{VALUE}2"));
 }
 
-async fn usage(cli: &Cli) {
+async fn check_usage(cli: &Cli) {
     cli.ok(&["bind", "worker/web", "--store", "default"]).await;
     let rows = cli.ok(&["--format", "json", "secret", "usage", "default/FRESH"]).await.json();
     let expected = serde_json::json!([{
-        "consumer": "worker/web", "binding": "default", "secret": "FRESH", "via": "store binding", "allowed": false, "missing_scope": "workers",
-        "last_read": null, "edges": []
+        "consumer": "worker/web", "binding": "default", "secret": "FRESH", "via": "store binding",
+        "allowed": false, "missing_scope": "workers", "last_read": null, "edges": []
     }]);
     assert_eq!(rows, expected);
+
     let table = cli.ok(&["secret", "usage", "default/API_KEY"]).await.stdout;
     assert!(table.contains("store binding") && table.contains("default with --secret API_KEY"), "{table}");
     assert_eq!(
         cli.ok(&["--format", "json", "secret", "usage", "default/API_KEY"]).await.json().as_array().map(Vec::len),
         Some(2)
     );
+
     let narrower = br#"[{"name": "API_KEY", "value": "v", "scopes": ["access"]}]"#;
     let plan =
         cli.pipe(narrower, &["--format", "json", "secret", "import", "default", "-", "--update", "--dry-run"]).await;
@@ -115,11 +129,13 @@ async fn usage(cli: &Cli) {
         plan.json()[0]["scopes"] == serde_json::json!(["access"]) && plan.stderr.contains("worker/web reads API_KEY"),
         "{plan:?}"
     );
+
     for (secret, reason) in [("default/NONE", "\"no_secret\""), ("none/API_KEY", "\"no_store\"")] {
         let missing = cli.expect(3, &["--format", "json", "secret", "show", secret]).await;
         assert!(missing.stderr.contains(reason), "{missing:?}");
     }
-    // The warning comes before the scopes change, and only when it would cut a consumer off.
+
+    // The warning comes before the scopes change, and only if a consumer would lose access.
     let warned = cli.ok(&["secret", "edit", "default/API_KEY", "--scope", "containers"]).await.stderr;
     assert!(
         warned.contains("warning: worker/web reads API_KEY (and 1 more such bindings)")
@@ -130,8 +146,8 @@ async fn usage(cli: &Cli) {
     assert!(!back.contains("warning"), "{back}");
 }
 
-async fn secrets_are_generated_found_and_bound_anew(cli: &Cli) {
-    let made = cli
+async fn check_generate_search_and_rebind(cli: &Cli) {
+    let created = cli
         .ok(&["secret", "create", "default/RANDOM", "--generate", "40", "--comment", "for the Shop", "--wait"])
         .await;
     cli.ok(&["bind", "worker/other-app", "KEY=default/RANDOM", "--wait"]).await;
@@ -139,7 +155,7 @@ async fn secrets_are_generated_found_and_bound_anew(cli: &Cli) {
     assert!(
         value.len() == 40
             && value.bytes().all(|byte| byte.is_ascii_alphanumeric())
-            && !format!("{made:?}").contains(&value),
+            && !format!("{created:?}").contains(&value),
         "{value}"
     );
 
@@ -169,35 +185,40 @@ async fn secrets_are_generated_found_and_bound_anew(cli: &Cli) {
 }
 
 /// `login` replaces the token of the context only when the cluster accepts the new one.
-async fn login(dev: &Dev, cli: &Cli) {
-    let made = cli.ok(&["--format", "json", "token", "create", "ci", "--grant", "reporter"]).await.json();
-    let token = made["token"].as_str().unwrap();
+async fn check_login(dev: &Dev, cli: &Cli) {
+    let created = cli.ok(&["--format", "json", "token", "create", "ci", "--grant", "reporter"]).await.json();
+    let token = created["token"].as_str().unwrap();
+
     let before = fs::read_to_string(dev.path("contexts.toml")).unwrap();
     let wrong = cli.pipe(b"not-a-token", &["login", "--token-stdin"]).await;
     assert_eq!(wrong.code, 4, "{wrong:?}");
     assert_eq!(fs::read_to_string(dev.path("contexts.toml")).unwrap(), before);
-    let mut with_break = token.as_bytes().to_vec();
-    with_break.push(b'\n');
-    let run = cli.pipe(&with_break, &["login"]).await;
+
+    let mut with_newline = token.as_bytes().to_vec();
+    with_newline.push(b'\n');
+    let run = cli.pipe(&with_newline, &["login"]).await;
     assert!(run.code == 0 && run.stdout.contains("reporter") && !format!("{run:?}").contains(token), "{run:?}");
     assert_eq!(cli.ok(&["whoami", "--format", "json"]).await.json()["name"], "ci");
     cli.expect(4, &["store", "create", "mine"]).await;
 }
 
-/// wrangler's commands work on the local `dev` cluster alone. With `--remote` they work on the current context.
-async fn wranglers_commands_keep_local_and_remote_apart(dev: &Dev, cli: &Cli) {
+/// wrangler's commands target the local `dev` cluster, or with `--remote` the current context.
+async fn check_wrangler_commands(dev: &Dev, cli: &Cli) {
     let create = ["secrets-store", "secret", "create", "default", "--name", "A", "--scopes", "workers, ai-gateway"];
-    let made = cli.pipe(format!("{VALUE} \n\n").as_bytes(), &create).await;
+    let created = cli.pipe(format!("{VALUE} \n\n").as_bytes(), &create).await;
     assert!(
-        made.code == 0 && made.stdout.contains("✅ Created secret! (ID: ") && !format!("{made:?}").contains(VALUE),
-        "{made:?}"
+        created.code == 0
+            && created.stdout.contains("✅ Created secret! (ID: ")
+            && !format!("{created:?}").contains(VALUE),
+        "{created:?}"
     );
     cli.ok(&["bind", "worker/web", "A", "--wait"]).await;
     assert_eq!(
         cli.ok(&["get", "worker/web", "A", "--raw"]).await.stdout,
         VALUE,
-        "what ends the value is trimmed, as wrangler does"
+        "trailing whitespace is trimmed, as wrangler does"
     );
+
     let row = cli.ok(&["--format", "json", "secrets-store", "secret", "get", "default", "--name", "A"]).await.json();
     let id = row["id"].as_str().unwrap();
     let comment = cli
@@ -205,6 +226,7 @@ async fn wranglers_commands_keep_local_and_remote_apart(dev: &Dev, cli: &Cli) {
         .await;
     assert!(comment.code == 0 && comment.stdout.contains("mine"), "{comment:?}");
     assert_eq!(cli.ok(&["get", "worker/web", "A", "--raw"]).await.stdout, VALUE, "a comment leaves the value alone");
+
     let shown = cli
         .ok(&[
             "secrets-store",
@@ -222,6 +244,7 @@ async fn wranglers_commands_keep_local_and_remote_apart(dev: &Dev, cli: &Cli) {
     assert!(shown.stderr.contains("warning") && shown.stderr.contains("printf %s"), "{shown:?}");
     let row = cli.ok(&["--format", "json", "secret", "show", "default/A"]).await.json();
     assert_eq!((row["version"].as_u64(), row["scopes"].to_string()), (Some(2), r#"["workers"]"#.to_owned()), "{row}");
+
     cli.ok(&["secrets-store", "secret", "duplicate", "default", "--name", "A", "--new-name", "B"]).await;
     let copy = cli
         .ok(&["secrets-store", "secret", "duplicate", "default", "--secret-id", id, "--name", "C", "--scopes", "dex"])
@@ -229,16 +252,19 @@ async fn wranglers_commands_keep_local_and_remote_apart(dev: &Dev, cli: &Cli) {
     let header =
         copy.stdout.lines().find(|line| line.starts_with("NAME")).unwrap().split_whitespace().collect::<Vec<_>>();
     assert_eq!(header, ["NAME", "ID", "STOREID", "COMMENT", "SCOPES", "STATUS", "CREATED", "MODIFIED"]);
+
     let list = cli
         .ok(&["--format", "json", "secrets-store", "secret", "list", "default", "--per-page", "2", "--page", "2"])
         .await
         .json();
     let names: Vec<_> = list.as_array().unwrap().iter().map(|row| row["name"].as_str().unwrap().to_owned()).collect();
     assert_eq!(names, ["C", "GREETING"]);
+
     let bound = cli.expect(5, &["secrets-store", "secret", "delete", "default", "--name", "A"]).await;
     assert!(bound.stderr.contains("`cinnabar secret delete default/A --force -c dev`"), "{bound:?}");
     cli.ok(&["secrets-store", "secret", "delete", "default", "--name", "B"]).await;
     cli.expect(2, &["secrets-store", "secret", "get", "default"]).await;
+
     let store = cli.ok(&["secrets-store", "store", "create", "mine"]).await;
     assert!(store.stdout.starts_with("✅ Created store! (Name: mine, ID: "), "{store:?}");
     assert!(cli.ok(&["secrets-store", "store", "list"]).await.stdout.contains("ACCOUNTID"));
@@ -255,6 +281,7 @@ async fn wranglers_commands_keep_local_and_remote_apart(dev: &Dev, cli: &Cli) {
         contexts.replace("[contexts.dev", "[contexts.prod").replace("current = \"dev\"", "current = \"prod\""),
     )
     .unwrap();
+
     let rejected = cli.expect(6, &["secrets-store", "secret", "list", "default"]).await;
     assert!(rejected.stderr.contains("cinnabar dev") && rejected.stderr.contains("--remote"), "{rejected:?}");
     cli.expect(2, &["-c", "prod", "secrets-store", "quota"]).await;
@@ -263,15 +290,16 @@ async fn wranglers_commands_keep_local_and_remote_apart(dev: &Dev, cli: &Cli) {
     fs::write(&file, contexts).unwrap();
 }
 
-/// Cloudflare's API never gives values back. So an import takes the names from a store there, the values from a file,
-/// and the token from the environment or stdin.
-async fn import_over_an_api_takes_names_there_and_values_from_a_file(dev: &Dev) {
+/// Cloudflare's API never returns values. An import therefore takes the names from the API, the values from a file, and
+/// the token from the environment or stdin.
+async fn check_api_import(dev: &Dev) {
     let mut cli = dev.cli();
     cli.ok(&["store", "create", "first"]).await;
     let create = ["secret", "create", "first/A", "--scope", "workers,dex", "--comment", "of the first"];
     assert_eq!(cli.pipe(b"one", &create).await.code, 0);
     assert_eq!(cli.pipe(b"two", &["secret", "create", "first/B"]).await.code, 0);
     cli.ok(&["store", "create", "second"]).await;
+
     let known = cli.ok(&["--format", "json", "context", "env"]).await.json();
     let known = |name: &str| known[name].as_str().unwrap().to_owned();
     let token = known("CLOUDFLARE_API_TOKEN");
@@ -293,6 +321,7 @@ async fn import_over_an_api_takes_names_there_and_values_from_a_file(dev: &Dev) 
         "first",
     ];
     let import = [&import[..], &["--ca", &ca]].concat();
+
     let listed = cli.pipe(token.as_bytes(), &import).await;
     assert!(listed.stderr.contains("nothing was written") && !format!("{listed:?}").contains(&token), "{listed:?}");
     let mut values = listed.json();
@@ -300,6 +329,7 @@ async fn import_over_an_api_takes_names_there_and_values_from_a_file(dev: &Dev) 
         values[0],
         serde_json::json!({"name": "A", "value": "", "scopes": ["dex", "workers"], "comment": "of the first"})
     );
+
     fs::write(&file, values.to_string()).unwrap();
     let empty = cli.expect(2, &["secret", "import", "second", &file]).await;
     assert!(empty.stderr.contains("no value for A (line 1)"), "{empty:?}");
@@ -309,6 +339,7 @@ async fn import_over_an_api_takes_names_there_and_values_from_a_file(dev: &Dev) 
     fs::write(&file, format!(r#"{{"A": "{VALUE}", "ELSE": "x"}}"#)).unwrap();
     let missing = cli.expect(2, &with_file).await;
     assert!(missing.stderr.contains("no value for B"), "{missing:?}");
+
     values[0]["value"] = VALUE.into();
     values[1]["value"] = "hello".into();
     fs::write(&file, values.to_string()).unwrap();

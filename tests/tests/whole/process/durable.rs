@@ -1,5 +1,5 @@
-//! P1 with `kill -9`. Every acknowledged write must be there exactly once after a restart. A client that waits for an
-//! edge that is down must be told.
+//! P1 with `kill -9`. After a restart, every acknowledged write must have been applied exactly once. A client that
+//! waits for a stopped edge must get an error that names it.
 
 use client::{Client, ClientError, Retries};
 use tests::process::{Cluster, Writers};
@@ -11,11 +11,12 @@ const WRITERS: usize = 4;
 const WRITES: usize = 40;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn control_node_that_is_killed_has_each_acknowledged_write_once_and_says_which_edge_is_behind() {
+async fn killed_control_node_keeps_acknowledged_writes_exactly_once() {
     let mut cluster = Cluster::start(2).await;
     let operator = cluster.operator();
     operator.found().await;
     operator.create_bound("API_KEY", b"first").await;
+
     let set = |value: &[u8]| v1::SetValueRequest {
         secret: Some(operator.secret("API_KEY")),
         value: value.into(),
@@ -25,6 +26,7 @@ async fn control_node_that_is_killed_has_each_acknowledged_write_once_and_says_w
     let first = operator.client.set_value(set(b"second")).await.unwrap();
     let mut writers = Writers::start((0..WRITERS).map(|_| cluster.operator()).collect()).await;
     writers.go_on(WRITES).await;
+
     cluster.take_control().kill();
     let config = cluster.control_client(Some(&cluster.operator_token()), None).retries(Retries::NONE);
     let down: ClientError = Client::new(config).unwrap().set_value(set(b"second")).await.unwrap_err();
@@ -36,6 +38,7 @@ async fn control_node_that_is_killed_has_each_acknowledged_write_once_and_says_w
     assert_eq!((again.version, again.receipt), (first.version, first.receipt));
     let other = operator.client.set_value(set(b"third")).await.unwrap_err();
     assert_eq!(other.kind(), ErrorKind::RequestReused, "{}", other.error);
+
     writers.go_on(WRITES).await;
     let written = writers.end().await;
     let last = operator.set("COUNTER_0", b"the last").await.1;
@@ -48,9 +51,11 @@ async fn control_node_that_is_killed_has_each_acknowledged_write_once_and_says_w
     assert_eq!(run.code, 7, "written, not live everywhere: {run:?}");
     assert!(run.stderr.contains("live on 1 of 2 edges") && run.stderr.contains("edge-2"), "{run:?}");
     assert_eq!(cluster.reader(1).get("API_KEY").await.unwrap().value, b"third");
+
     let status = cli.ok(&["status", "--format", "json"]).await.json();
     let row = status["edges"].as_array().unwrap().iter().find(|edge| edge["node"] == "edge-2").unwrap().clone();
     assert!(row["connected"] == false && row["lag_revisions"] == 1, "{row}");
+
     cluster.start_edge(2).await;
     operator.live(operator.set("API_KEY", b"fourth").await.1).await;
     assert_eq!(cluster.reader(2).get("API_KEY").await.unwrap().value, b"fourth");

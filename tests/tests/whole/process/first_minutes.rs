@@ -21,7 +21,7 @@ use tests::{
 use types::UnixMillis;
 
 #[tokio::test]
-async fn dev_proves_itself_starts_again_after_a_long_sleep_and_obeys_the_command_line() {
+async fn dev_cluster_restarts_with_expired_certificates_and_serves_cli() {
     let mut dev = Dev::new();
     let first = dev.once().await;
     for words in [
@@ -30,8 +30,8 @@ async fn dev_proves_itself_starts_again_after_a_long_sleep_and_obeys_the_command
         &["✓ web read it at edge-1, edge-2", "age"],
         &["✓ other-app denied", "not bound"],
     ] {
-        let said = first.stdout.lines().any(|line| words.iter().all(|word| line.contains(word)));
-        assert!(said, "{words:?} is missing: {first:?}");
+        let is_printed = first.stdout.lines().any(|line| words.iter().all(|word| line.contains(word)));
+        assert!(is_printed, "{words:?} is missing: {first:?}");
     }
     assert!(first.stdout.starts_with("cinnabar dev   1 voter, 2 edges, mTLS on"), "{first:?}");
     assert!(!format!("{first:?}").contains("cbo_"), "no token is printed");
@@ -44,6 +44,7 @@ async fn dev_proves_itself_starts_again_after_a_long_sleep_and_obeys_the_command
     assert!(!second.stderr.contains("ERROR"), "{second:?}");
     assert_eq!(dev.cluster(), cluster);
     assert!(revision(&second) > revision(&first), "{first:?} {second:?}");
+
     let certificates = NODES.map(|node| certificate(&dev, node));
     assert!(certificates.iter().all(|certificate| !certificate.is_expired(RealClock::new().wall())));
     assert_eq!(certificates.map(|certificate| certificate.public_key), keys);
@@ -54,11 +55,11 @@ async fn dev_proves_itself_starts_again_after_a_long_sleep_and_obeys_the_command
     let link = dev.cli().ok(&["dashboard"]).await.stdout;
     let (page, _) = link.split_once('#').unwrap();
     assert!(page.starts_with("http://127.0.0.1:") && dev.log().contains(page), "{link}{}", dev.log());
-    command_line_writes_binds_and_reads_at_both_edges(&mut dev).await;
+    check_basic_commands(&mut dev).await;
 }
 
 #[tokio::test]
-async fn dev_admits_a_new_edge_by_a_join_token_and_replaces_its_authority_like_any_cluster() {
+async fn dev_cluster_supports_joining_and_ca_rotation() {
     let mut dev = Dev::new();
     let cli = dev.cli();
     cli.ok(&["dev", "--prepare", "--edges", "1", "--data", &dev.path("data")]).await;
@@ -73,6 +74,7 @@ async fn dev_admits_a_new_edge_by_a_join_token_and_replaces_its_authority_like_a
         (fs::read(&certificate).unwrap() != before).then_some(()).ok_or("it has the old one".to_owned())
     })
     .await;
+
     assert_eq!(dev.stop().await.code(), Some(0));
     assert!(dev.once().await.stdout.contains("✓ live on 2/2 edges"));
 }
@@ -87,16 +89,23 @@ fn certificate(dev: &Dev, node: &str) -> PeerCertificate {
 /// Replaces the certificate of a node with an expired one, as after a long sleep. Returns the node's public key.
 fn expire_certificate(dev: &Dev, node: &str) -> Vec<u8> {
     let tls = PathBuf::from(dev.path("data/tls"));
-    let held = certificate(dev, node);
+    let current = certificate(dev, node);
     let long_ago = UnixMillis::new(1_600_000_000_000);
     let (ca, key) = TestPki::ensure(&tls, dev.cluster().parse().unwrap(), long_ago).unwrap().authority().unwrap();
+
     let validity = Validity::lease(long_ago, Duration::from_secs(86_400));
-    let leaf =
-        Leaf { identity: &held.identity, role: held.role, public_key: &held.public_key, names: &held.names, validity };
+    let leaf = Leaf {
+        identity: &current.identity,
+        role: current.role,
+        public_key: &current.public_key,
+        names: &current.names,
+        validity,
+    };
     let expired = enrol::Issuer::open(&ca, &key).unwrap().issue(&leaf).unwrap();
     fs::write(tls.join(format!("{node}.pem")), certificates_pem([expired.as_slice()])).unwrap();
+
     assert!(certificate(dev, node).is_expired(RealClock::new().wall()));
-    held.public_key
+    current.public_key
 }
 
 fn revision(run: &Run) -> u64 {
@@ -104,7 +113,7 @@ fn revision(run: &Run) -> u64 {
     after.split_whitespace().next().unwrap().parse().unwrap()
 }
 
-async fn command_line_writes_binds_and_reads_at_both_edges(dev: &mut Dev) {
+async fn check_basic_commands(dev: &mut Dev) {
     let cli = dev.cli();
 
     let created = cli.pipe(b"s3cret\n", &["secret", "create", "default/API_KEY", "--scope", "workers", "--wait"]).await;
@@ -113,6 +122,7 @@ async fn command_line_writes_binds_and_reads_at_both_edges(dev: &mut Dev) {
     assert!(!format!("{created:?}").contains("s3cret"), "{created:?}");
     let bound = cli.ok(&["bind", "worker/web", "API_KEY=default/API_KEY"]).await;
     assert!(bound.stdout.contains("worker/web reads default/API_KEY as API_KEY"), "{bound:?}");
+
     let position = cli.ok(&["status", "--format", "json"]).await.json()["position"].as_str().unwrap().to_owned();
     for edge in ["edge-1", "edge-2"] {
         let found = cli.ok(&["get", "worker/web", "API_KEY", "--edge", edge, "--min-position", &position]).await;
@@ -130,9 +140,9 @@ async fn command_line_writes_binds_and_reads_at_both_edges(dev: &mut Dev) {
         assert!(found["age_ms"].as_u64().is_some_and(|age| age < 60_000), "{found}");
     }
 
-    versions(dev, &cli).await;
-    shown(&cli).await;
-    rejections(dev, &cli).await;
+    check_version_commands(dev, &cli).await;
+    check_status_commands(&cli).await;
+    check_exit_codes(dev, &cli).await;
 
     let status = dev.stop().await;
     assert_eq!(status.code(), Some(0));
@@ -141,18 +151,19 @@ async fn command_line_writes_binds_and_reads_at_both_edges(dev: &mut Dev) {
     assert_eq!(cli.expect(6, &["--timeout", "2s", "get", "worker/web", "API_KEY"]).await.stdout, "");
 }
 
-async fn newest(cli: &Cli, edge: &str) -> String {
+async fn read_newest(cli: &Cli, edge: &str) -> String {
     let position = cli.ok(&["status", "--format", "json"]).await.json()["position"].as_str().unwrap().to_owned();
     cli.ok(&["get", "worker/web", "API_KEY", "--raw", "--edge", edge, "--min-position", &position]).await.stdout
 }
 
 /// Sets a new value, rolls back, copies, edits and deletes.
-async fn versions(dev: &Dev, cli: &Cli) {
+async fn check_version_commands(dev: &Dev, cli: &Cli) {
     let file = dev.path("value");
     fs::write(&file, "from a file\n").unwrap();
     cli.ok(&["secret", "set", "default/API_KEY", "--file", &file, "--cas", "1", "--wait"]).await;
-    assert_eq!(newest(cli, "edge-1").await, "from a file\n", "byte for byte");
+    assert_eq!(read_newest(cli, "edge-1").await, "from a file\n", "byte for byte");
     cli.expect(5, &["secret", "set", "default/API_KEY", "--file", &file, "--cas", "1"]).await;
+
     let rows = cli.ok(&["secret", "versions", "default/API_KEY", "--format", "json"]).await.json();
     let rows: Vec<_> = rows
         .as_array()
@@ -164,7 +175,7 @@ async fn versions(dev: &Dev, cli: &Cli) {
 
     let back = cli.ok(&["secret", "rollback", "default/API_KEY", "1", "--format", "json"]).await.json();
     assert_eq!(back["version"], 1);
-    assert_eq!(newest(cli, "edge-2").await, "s3cret");
+    assert_eq!(read_newest(cli, "edge-2").await, "s3cret");
     cli.expect(3, &["secret", "rollback", "default/API_KEY", "7"]).await;
 
     let copy = cli.ok(&["secret", "copy", "default/API_KEY", "default/COPY", "--format", "json"]).await.json();
@@ -174,13 +185,14 @@ async fn versions(dev: &Dev, cli: &Cli) {
         "{copy}"
     );
     cli.expect(5, &["secret", "copy", "default/API_KEY", "default/COPY"]).await;
+
     let edited = cli.ok(&["secret", "edit", "default/COPY", "--comment", "two words", "--format", "json"]).await.json();
     assert_eq!((edited["comment"].as_str(), edited["version"].as_u64()), (Some("two words"), Some(1)));
     let id = edited["id"].as_str().unwrap();
     assert_eq!(
         cli.ok(&["secret", "show", id, "--format", "json"]).await.json()["name"],
         "COPY",
-        "an id stands where a name does"
+        "an id is accepted instead of a name"
     );
 
     cli.expect(2, &["secret", "delete", "default/COPY"]).await;
@@ -188,11 +200,11 @@ async fn versions(dev: &Dev, cli: &Cli) {
     cli.expect(3, &["secret", "show", "default/COPY"]).await;
     let bound = cli.expect(5, &["secret", "delete", "default/API_KEY", "--yes"]).await;
     assert!(bound.stderr.contains("bound"), "{bound:?}");
-    assert_eq!(newest(cli, "edge-1").await, "s3cret");
+    assert_eq!(read_newest(cli, "edge-1").await, "s3cret");
 }
 
 /// The commands that show the state of the cluster to an operator.
-async fn shown(cli: &Cli) {
+async fn check_status_commands(cli: &Cli) {
     let status = cli.ok(&["status", "--format", "json"]).await.json();
     let edges = status["edges"].as_array().unwrap();
     assert_eq!(edges.len(), 2, "{status}");
@@ -200,6 +212,7 @@ async fn shown(cli: &Cli) {
     assert!(status["unlocked"] == true && status["node"] == "control-1", "{status}");
     let table = cli.ok(&["status"]).await.stdout;
     assert!(table.contains("edge-1") && table.contains("edge-2"), "{table}");
+
     let me = cli.ok(&["whoami", "--format", "json"]).await.json();
     assert_eq!(me["roles"].to_string(), r#"["super-administrator"]"#);
     let quota = cli.ok(&["quota", "show", "--format", "json"]).await.json();
@@ -207,6 +220,7 @@ async fn shown(cli: &Cli) {
         (quota["secrets"].as_u64(), quota["secrets_max"].as_u64(), quota["stores_max"].as_u64()),
         (Some(2), Some(100), Some(10))
     );
+
     let list = cli.ok(&["secret", "list", "default", "--format", "json"]).await.json();
     assert_eq!(list.as_array().unwrap().len(), 2, "{list}");
     let bindings = cli.ok(&["binding", "list", "worker/web", "--format", "json"]).await.json();
@@ -214,7 +228,7 @@ async fn shown(cli: &Cli) {
 }
 
 /// Every kind of rejection has its own exit code, and errors say what to do next.
-async fn rejections(dev: &Dev, cli: &Cli) {
+async fn check_exit_codes(dev: &Dev, cli: &Cli) {
     // Exit code 2 means wrong usage. A secret value among the arguments is wrong usage too.
     for arguments in [
         &["secret", "create", "default/X", "s3cret"][..],
@@ -230,12 +244,14 @@ async fn rejections(dev: &Dev, cli: &Cli) {
         let run = cli.expect(2, arguments).await;
         assert!(run.stdout.is_empty() && !run.stderr.is_empty(), "{run:?}");
     }
+
     let full = cli.expect(5, &["store", "delete", "default"]).await;
     assert!(full.stderr.contains("so nothing was deleted"), "{full:?}");
     let named = cli.pipe(b"v", &["secret", "create", "default/no.dots"]).await;
     assert!(named.code == 2 && named.stderr.contains("cannot use the secret's name"), "{named:?}");
-    // Exit code 3 means not found, 4 rejected and 5 conflict. The error also names its kind, and the request id that
-    // finds it in the log.
+
+    // Exit code 3 means not found, 4 denied and 5 conflict. The error also includes its kind, and a request id to
+    // search the log for.
     let missing = cli.expect(3, &["secret", "show", "default/NOPE"]).await;
     assert!(missing.stderr.contains("[not_found, ") && missing.stderr.contains("request "), "{missing:?}");
     assert_eq!(cli.pipe(b"v", &["secret", "create", "nostore/X"]).await.code, 3);
@@ -243,9 +259,11 @@ async fn rejections(dev: &Dev, cli: &Cli) {
     assert!(taken.code == 5 && taken.stderr.contains("[already_exists, "), "{taken:?}");
     let unbound = cli.expect(4, &["get", "worker/other-app", "API_KEY"]).await;
     assert!(unbound.stderr.contains("[not_bound, ") && unbound.stderr.contains("cinnabar bind"), "{unbound:?}");
-    // Exit code 6 means that the caller may try again, and 7 that the time was up.
+
+    // Exit code 6 means that the caller may retry, and 7 a timeout.
     let ahead = cli.expect(6, &["get", "worker/web", "API_KEY", "--min-position", "1.999999", "--timeout", "1s"]).await;
     assert!(ahead.stderr.contains("[not_synced, "), "{ahead:?}");
+
     let context = dev.path("contexts.toml");
     let data = dev.path("data");
     assert!(

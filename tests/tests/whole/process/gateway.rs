@@ -1,4 +1,4 @@
-//! `cinnabar gateway run` beside a real edge. The tests of the crate `gateway` have all that needs neither.
+//! `cinnabar gateway run` beside a real edge. Tests that need neither process are in the `gateway` crate.
 
 use std::{convert::Infallible, fs, net::SocketAddr, path::PathBuf};
 
@@ -16,8 +16,11 @@ const SECRET: &str = "default/main_openai_default";
 const FIRST: &str = "sk-first-Q7vXw2LpZ9rT";
 const SECOND: &str = "sk-second-n4KdH8mBc3Ys";
 
-/// The `authorization` header of a request at the upstream. The upstream echoes it when the sender is dropped.
-type Arrival = (String, oneshot::Sender<()>);
+/// A request that has reached the upstream. The upstream echoes its header once this is dropped.
+struct Arrival {
+    authorization: String,
+    _hold: oneshot::Sender<()>,
+}
 
 struct Fixture {
     gateway: Server,
@@ -37,6 +40,7 @@ impl Fixture {
         cluster.start_control().await;
         cluster.start_edge(1).await;
         let cli = cluster.cli().await;
+
         let mut ports = Ports::default();
         let listen = ports.claim().unwrap();
         let health = ports.claim().unwrap();
@@ -48,6 +52,7 @@ impl Fixture {
             cluster.account()
         );
         fs::write(&file, text).unwrap();
+
         let socket = cluster.edge_config(1).listen.unix.path;
         let arguments = ["gateway", "run", "--config", file.to_str().unwrap(), "--edge", socket.to_str().unwrap()];
         let gateway = Server::start("gateway", &arguments, &[], &cluster.logs().join("gateway.log"), Some(health));
@@ -64,6 +69,7 @@ impl Fixture {
         self.cli.ok(&["consumer", "create", "gateway/main"]).await;
         self.cli.ok(&["bind", "gateway/main", "--store", "default"]).await;
         self.cli.ok(&["consumer", "create", "container/shop"]).await;
+
         let (_, token) = self.create_token(&[]).await;
         self.until_readiness(200, "edge ready").await;
         token
@@ -99,6 +105,7 @@ impl Fixture {
         let request = Request::get(format!("/v1/{}/main/openai/models?user=in-the-query", self.cluster.account()));
         let request = request.header("x-api-key", token).body(Empty::<Bytes>::new()).unwrap();
         let listen = self.listen;
+
         tokio::spawn(async move {
             let stream = TokioIo::new(TcpStream::connect(listen).await.unwrap());
             let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await.unwrap();
@@ -110,7 +117,10 @@ impl Fixture {
 
     async fn expect_rejection(&mut self, token: &str, status: u16, words: &str) {
         tokio::select! {
-            response = self.call(token) => assert!(response.as_ref().is_ok_and(|(got, text)| *got == status && text.contains(words)), "{response:?}"),
+            response = self.call(token) => {
+                let is_expected = response.as_ref().is_ok_and(|(got, text)| *got == status && text.contains(words));
+                assert!(is_expected, "{response:?}");
+            }
             _ = self.arrivals.recv() => panic!("the request has reached the upstream"),
         }
     }
@@ -118,8 +128,8 @@ impl Fixture {
     async fn expect_key(&mut self, token: &str, key: &str) {
         let mut call = self.call(token);
         tokio::select! {
-            response = &mut call => panic!("the gateway refused: {response:?}"),
-            arrival = self.arrivals.recv() => assert_eq!(arrival.unwrap().0, format!("Bearer {key}")),
+            response = &mut call => panic!("the gateway rejected the request: {response:?}"),
+            arrival = self.arrivals.recv() => assert_eq!(arrival.unwrap().authorization, format!("Bearer {key}")),
         }
         assert_eq!(call.await.unwrap(), (200, format!("Bearer {}", "*".repeat(key.len()))));
     }
@@ -127,18 +137,20 @@ impl Fixture {
 
 async fn start_upstream() -> (SocketAddr, mpsc::Receiver<Arrival>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (tell, arrivals) = mpsc::channel(1);
+    let (sender, arrivals) = mpsc::channel(1);
     let address = listener.local_addr().unwrap();
+
     let echo = service_fn(move |request: Request<Incoming>| {
-        let tell = tell.clone();
+        let sender = sender.clone();
         let header = request.headers()["authorization"].to_str().unwrap().to_owned();
         async move {
             let (hold, released) = oneshot::channel();
-            tell.send((header.clone(), hold)).await.unwrap();
+            sender.send(Arrival { authorization: header.clone(), _hold: hold }).await.unwrap();
             let _ = released.await;
             Ok::<_, Infallible>(Response::new(Full::<Bytes>::from(header)))
         }
     });
+
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
             tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), echo.clone()));
@@ -148,18 +160,19 @@ async fn start_upstream() -> (SocketAddr, mpsc::Receiver<Arrival>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn gateway_follows_rotation_and_revocation_at_the_next_request_and_logs_no_key() {
+async fn gateway_applies_rotation_and_revocation_on_next_request() {
     let mut fixture = Fixture::start().await;
     fixture.until_readiness(503, "gateway/main").await;
     let token = fixture.set_up().await;
     fixture.expect_key(&token, FIRST).await;
+
     assert_eq!(fixture.cli.pipe(SECOND.as_bytes(), &["secret", "set", SECRET, "--wait"]).await.code, 0);
     fixture.expect_key(&token, SECOND).await;
 
     let (id, revoked) = fixture.create_token(&[]).await;
     fixture.expect_key(&revoked, SECOND).await;
     fixture.cli.ok(&["consumer", "token", "revoke", "container/shop", &id, "--wait"]).await;
-    // One caller's bad tokens cost the others nothing.
+    // One caller's invalid tokens do not affect other callers.
     for _ in 0..200 {
         fixture.expect_rejection(&revoked, 401, "this token is unknown").await;
     }
@@ -179,6 +192,7 @@ async fn gateway_follows_rotation_and_revocation_at_the_next_request_and_logs_no
         }
     })
     .await;
+
     fixture.cli.ok(&["unbind", "gateway/main", "--store", "default", "--wait"]).await;
     fixture.expect_rejection(&token, 424, "cinnabar bind gateway/main --store default").await;
 
@@ -192,6 +206,7 @@ async fn gateway_follows_rotation_and_revocation_at_the_next_request_and_logs_no
     ] {
         assert!(metrics.contains(line), "{line}\n{metrics}");
     }
+
     assert!(
         log.lines().any(|line| line.contains(r#""caller":"container/shop""#) && line.contains(r#""key_version":2"#)),
         "{log}"
@@ -202,20 +217,22 @@ async fn gateway_follows_rotation_and_revocation_at_the_next_request_and_logs_no
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn gateway_works_without_the_control_plane_and_outlives_its_edge() {
+async fn gateway_survives_control_plane_and_edge_outages() {
     let mut fixture = Fixture::start().await;
     let token = fixture.set_up().await;
+
     fixture.cluster.take_control().kill();
     fixture.expect_key(&token, FIRST).await;
 
     fixture.cluster.take_edge(1).kill();
     fixture.expect_rejection(&token, 503, "edge_away").await;
     fixture.until_readiness(503, "cannot reach the edge").await;
+
     fixture.cluster.start_edge(1).await;
     fixture.expect_key(&token, FIRST).await;
     fixture.until_readiness(200, "edge ready").await;
 
-    // The gateway's connection is open, and loses its right all the same.
+    // The gateway loses its permission although its connection is already open.
     fixture.cluster.configure_edge(1, |config| config.peer.clear());
     fixture.cluster.edge(1).reload();
     fixture.until_readiness(503, "[[peer]]").await;
@@ -223,7 +240,7 @@ async fn gateway_works_without_the_control_plane_and_outlives_its_edge() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn gateway_reloads_its_upstreams_and_finishes_open_requests_before_it_stops() {
+async fn gateway_finishes_open_requests_across_reload_and_shutdown() {
     let mut fixture = Fixture::start().await;
     let token = fixture.set_up().await;
     let open = fixture.call(&token);
@@ -240,6 +257,7 @@ async fn gateway_reloads_its_upstreams_and_finishes_open_requests_before_it_stop
         TcpStream::connect(fixture.listen).await.err().ok_or_else(|| "it is open".to_owned())
     })
     .await;
+
     drop(held);
     assert_eq!(open.await.unwrap().0, 200);
     assert!(fixture.gateway.ended().await.success());

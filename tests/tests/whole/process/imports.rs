@@ -32,6 +32,7 @@ async fn certificate_and_key_change_together_or_not_at_all() {
 
     cli.expect(2, &import).await;
     assert_eq!(read_value(&cli, "CERT").await, "old", "the file of the key is missing");
+
     fs::write(dev.path("key.pem"), KEY).unwrap();
     assert!(!cli.ok(&import).await.stderr.contains("warning"));
     assert_eq!([read_value(&cli, "CERT").await, read_value(&cli, "KEY").await], [CERT, KEY]);
@@ -58,6 +59,7 @@ async fn certificate_and_key_change_together_or_not_at_all() {
         let run = cli.expect(2, &["secret", "import", "default", "--from-file", misplaced]).await;
         assert!(!run.stderr.contains("s3cret"), "{run:?}");
     }
+
     cli.ok(&["quota", "set", "--secrets", "2000"]).await;
     let many: String = (0..1001).map(|number| format!("S{number}=x\n")).collect();
     let plan = cli.pipe(many.as_bytes(), &["--quiet", "secret", "import", "default", "-", "--dry-run"]).await;
@@ -66,15 +68,16 @@ async fn certificate_and_key_change_together_or_not_at_all() {
 }
 
 #[tokio::test]
-async fn cluster_below_level_8_takes_the_values_one_by_one_and_the_import_says_so() {
+async fn import_below_level_8_warns_and_updates_individually() {
     let dir = tempfile::tempdir().unwrap();
     let [data, context, log] =
         ["data", "contexts.toml", "dev.log"].map(|name| dir.path().join(name).display().to_string());
     let environment = [("CINNABAR_CONFIG", context.as_str()), ("CINNABAR_LEVEL_MAX", "7")];
     let server =
         Server::start("dev", &["dev", "--serve", "--edges", "1", "--data", &data], &environment, Path::new(&log), None);
+
     until(
-        "`dev --serve` to invite",
+        "`dev --serve` to be ready",
         async || if server.log().contains("Your turn") { Ok(()) } else { Err(server.log()) },
     )
     .await;
@@ -90,25 +93,29 @@ async fn cluster_below_level_8_takes_the_values_one_by_one_and_the_import_says_s
 }
 
 #[tokio::test]
-async fn binding_to_a_store_reports_the_imported_secrets_that_scopes_exclude() {
+async fn store_binding_warns_about_secrets_excluded_by_scope() {
     let mut dev = Dev::new();
     dev.serve().await;
     let cli = dev.cli();
     let run = async |command: &str| cli.ok(&command.split(' ').collect::<Vec<_>>()).await.stderr;
+
     run("store create app").await;
     run("consumer create container/api").await;
     for (file, scope) in [("A=a\nB=b\n", "store"), ("C=c\n", "containers"), ("D=d\n", "dex")] {
         assert_eq!(cli.pipe(file.as_bytes(), &["secret", "import", "app", "-", "--scope", scope]).await.code, 0);
     }
+
     let exec = "exec container/api -- /bin/true";
     let fix = "store edit app --scope workers,containers";
     for command in ["bind container/api --store app --wait", "binding list", exec] {
-        let said = run(command).await;
-        assert!(said.contains("3 of 4 secrets in app") && said.contains(fix), "{command}: {said}");
+        let stderr = run(command).await;
+        assert!(stderr.contains("3 of 4 secrets in app") && stderr.contains(fix), "{command}: {stderr}");
     }
+
     run(&format!("{fix} --wait")).await;
-    let said = run(exec).await;
-    assert!(said.contains("1 of 4") && !said.contains("store edit"), "{said}");
+    let stderr = run(exec).await;
+    assert!(stderr.contains("1 of 4") && !stderr.contains("store edit"), "{stderr}");
+
     run("secret edit app/D --add-scope containers --wait").await;
     assert_eq!(run(exec).await, "");
     dev.stop().await;

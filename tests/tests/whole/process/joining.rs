@@ -1,5 +1,5 @@
-//! A cluster made in the way of an operator: bootstrapped by `cluster init` and joined with tokens. Its certificates
-//! are renewed while it runs.
+//! A cluster set up as an operator would: bootstrapped by `cluster init` and joined with tokens. Its certificates are
+//! renewed while it runs.
 
 use std::{
     fs,
@@ -50,6 +50,7 @@ impl Fixture {
         let control = ports.claim().unwrap();
         let health = ports.claim().unwrap();
         let fixture = Self { canary: Canary::random(), ports, cli, control, health, extra, dir };
+
         let data = fixture.at("control-1");
         fs::write(
             fixture.at("control.toml"),
@@ -107,7 +108,7 @@ impl Fixture {
 
     async fn until_ready(name: &str, server: &mut Server) {
         until(&format!("{name} to be ready"), async || match (server.health("/readyz"), server.exited()) {
-            (_, Some(ended)) => panic!("{name} ended with {ended}:\n{}", server.log()),
+            (_, Some(status)) => panic!("{name} exited with {status}:\n{}", server.log()),
             (Ok((200, _)), None) => Ok(()),
             (other, None) => Err(format!("{other:?}")),
         })
@@ -127,17 +128,18 @@ impl Fixture {
     }
 
     /// Number of registered nodes.
-    async fn nodes(&self) -> usize {
+    async fn count_nodes(&self) -> usize {
         self.cli.ok(&["--format", "json", "node", "list"]).await.json().as_array().unwrap().len()
     }
 
     /// Writes the configuration of a control node that joins, and returns its health address.
-    fn second_control(&mut self, name: &str, token: &Path) -> SocketAddr {
+    fn configure_joining_control(&mut self, name: &str, token: &Path) -> SocketAddr {
         let grpc = self.ports.claim().unwrap();
         let health = self.ports.claim().unwrap();
         let data = self.at(name);
         let first = self.control;
         let extra = self.extra;
+
         let text = format!(
             "[node]\nname = \"{name}\"\ndata_dir = {data:?}\n[listen]\ngrpc = \"{grpc}\"\nhealth = \"{health}\"\n\
              [log]\nformat = \"pretty\"\n[join]\ntoken_file = {token:?}\nendpoints = [\"{first}\"]\n{extra}\n"
@@ -154,6 +156,7 @@ impl Fixture {
         let data = self.at(name);
         let socket = self.socket(name);
         let control = self.control;
+
         let text = format!(
             "[node]\nname = \"{name}\"\ndata_dir = {data:?}\n[control]\nendpoints = [\"{control}\"]\n\
              reconnect_max = \"500ms\"\n[listen]\ngrpc = \"{grpc}\"\nhealth = \"{health}\"\nunix = {{ path = \
@@ -181,33 +184,36 @@ impl Fixture {
         shown["id"].as_str().unwrap().to_owned()
     }
 
-    /// A person who has lost the contexts gets in with the recovery key.
-    async fn key_alone_opens_the_cluster(&self) {
+    /// An operator who has lost their contexts regains access with only the recovery key.
+    async fn check_recovery_key_grants_access(&self) {
         let lost = self.at("lost");
         fs::create_dir(&lost).unwrap();
         let cli = Cli::new(&lost, &lost.join("contexts.toml"));
         let control = self.control.to_string();
         let ca = self.text("control-1/identity/ca.pem");
         let key = self.text("recovery.key");
-        let at = ["--control", &control, "--ca", &ca];
-        let made = cli
-            .ok(&[&["--format", "json", "token", "recover", "--recovery-key-file", &key], &at[..]].concat())
+        let target = ["--control", &control, "--ca", &ca];
+
+        let recovered = cli
+            .ok(&[&["--format", "json", "token", "recover", "--recovery-key-file", &key], &target[..]].concat())
             .await
             .json();
         let added = cli
-            .pipe(made["token"].as_str().unwrap().as_bytes(), &[&["context", "add", "back"], &at[..]].concat())
+            .pipe(recovered["token"].as_str().unwrap().as_bytes(), &[&["context", "add", "back"], &target[..]].concat())
             .await;
+
         assert_eq!(added.code, 0, "{added:?}");
         assert!(cli.ok(&["whoami"]).await.stdout.contains("super-administrator"));
     }
 
     /// Writes a value, waits until it is live everywhere, and reads it at an edge.
-    async fn written_is_read(&self, account: &str, edge: &str, name: &str, value: &str) {
+    async fn assert_write_reaches_edge(&self, account: &str, edge: &str, name: &str, value: &str) {
         let secret = format!("default/{name}");
         let written =
             self.cli.pipe(value.as_bytes(), &["-a", ACCOUNT, "secret", "create", &secret, "--scope", "workers"]).await;
         assert_eq!(written.code, 0, "{written:?}");
         self.cli.ok(&["-a", ACCOUNT, "bind", "worker/web", &format!("{name}={secret}"), "--wait"]).await;
+
         let reader = Reader::new(Client::new(Config::unix(self.socket(edge))).unwrap(), account);
         assert_eq!(reader.get(name).await.unwrap().value, value.as_bytes());
         self.canary.read(&self.socket(edge)).await;
@@ -219,21 +225,23 @@ fn join_section(token: &Path) -> String {
 }
 
 #[tokio::test]
-async fn cluster_bootstrapped_by_init_takes_an_edge_in_by_token_which_stays_without_it() {
+async fn edge_needs_its_token_only_to_join() {
     let mut fixture = Fixture::new("");
     let init = fixture.init().await;
     assert_eq!(init.code, 0, "{init:?}");
     assert!(init.stdout.contains("cinnabar control --config"), "{init:?}");
     assert!(!init.stdout.contains("cbr_") && !init.stderr.contains("cbr_"), "the recovery key is in its file alone");
+
     let recovery = runtime::read_secret_file(&fixture.at("recovery.key")).unwrap();
     assert!(seal::RecoveryKey::parse(std::str::from_utf8(&recovery).unwrap().trim()).is_ok());
     let again = fixture.init().await;
     assert!(again.code == 2 && again.stderr.contains("is not empty"), "{again:?}");
 
     let control = fixture.start_control().await;
-    assert!(!fixture.at("control-1/founding").exists(), "the CA's key lies sealed in the log now");
-    fixture.key_alone_opens_the_cluster().await;
+    assert!(!fixture.at("control-1/founding").exists(), "the CA's key is now stored encrypted in the log");
+    fixture.check_recovery_key_grants_access().await;
     let account = fixture.account().await;
+
     // The edge starts before its join token exists, and must wait for it.
     let health = fixture.edge("edge-1", &account, &join_section(&fixture.at("edge-1.token")));
     let mut edge = fixture.launch("edge-1", "edge", health);
@@ -242,11 +250,12 @@ async fn cluster_bootstrapped_by_init_takes_an_edge_in_by_token_which_stays_with
         async || if edge.log().contains("waiting for the join token") { Ok(()) } else { Err(edge.log()) },
     )
     .await;
+
     let token = fixture.token("edge", "edge-1").await;
     Fixture::until_ready("edge-1", &mut edge).await;
-    fixture.written_is_read(&account, "edge-1", "FIRST", "one").await;
+    fixture.assert_write_reaches_edge(&account, "edge-1", "FIRST", "one").await;
 
-    // The token is used up. Another node that shows it must be rejected, with advice on what to do.
+    // The token is used up. Another node that presents it must be rejected, with advice on what to do.
     let other = fixture.edge("edge-2", &account, &join_section(&token));
     let mut rejected = fixture.launch("edge-2", "edge", other);
     assert_eq!(rejected.ended().await.code(), Some(1));
@@ -271,12 +280,12 @@ async fn cluster_bootstrapped_by_init_takes_an_edge_in_by_token_which_stays_with
     assert!(control.stop().await.success());
     let control = fixture.start_control().await;
     let edge = fixture.start("edge-1", "edge", health).await;
-    fixture.written_is_read(&account, "edge-1", "SECOND", "two").await;
+    fixture.assert_write_reaches_edge(&account, "edge-1", "SECOND", "two").await;
     fixture.ends([control, edge]);
 }
 
 #[tokio::test]
-async fn edge_that_cannot_join_says_why() {
+async fn failed_join_reports_its_cause() {
     let mut fixture = Fixture::new("");
     assert_eq!(fixture.init().await.code, 0);
     let first = fixture.start_control().await;
@@ -291,7 +300,7 @@ async fn edge_that_cannot_join_says_why() {
         edge.log()
     );
 
-    // A token of another cluster. The CA that this cluster shows does not match the fingerprint in the token.
+    // A token of another cluster. This cluster's CA does not match the fingerprint in the token.
     let mut elsewhere = Fixture::new("");
     assert_eq!(elsewhere.init().await.code, 0);
     let _other = elsewhere.start_control().await;
@@ -318,6 +327,7 @@ async fn edge_that_cannot_join_says_why() {
         if states.iter().any(|state| state == "expired") { Ok(()) } else { Err(format!("{states:?}")) }
     })
     .await;
+
     for (name, token) in [("revoked", &revoked), ("expired", &expired)] {
         let health = fixture.edge(name, account, &join_section(token));
         let mut edge = fixture.launch(name, "edge", health);
@@ -332,13 +342,14 @@ async fn edge_that_cannot_join_says_why() {
     }
 
     // A token for another role. The node must be told so, nothing may be registered, and the token must stay usable.
-    let before = fixture.nodes().await;
+    let before = fixture.count_nodes().await;
     let for_edge = fixture.token("edge", "for-edge").await;
-    let health = fixture.second_control("no-edge", &for_edge);
+    let health = fixture.configure_joining_control("no-edge", &for_edge);
     let mut control = fixture.launch("no-edge", "control", health);
     assert_eq!(control.ended().await.code(), Some(1));
     let log = control.log();
     assert!(log.contains("for the role `edge`") && log.contains("`cinnabar node token create control`"), "{log}");
+
     let for_control = fixture.token("control", "for-control").await;
     let health = fixture.edge("no-control", account, &join_section(&for_control));
     let mut edge = fixture.launch("no-control", "edge", health);
@@ -348,7 +359,8 @@ async fn edge_that_cannot_join_says_why() {
         "{}",
         edge.log()
     );
-    assert_eq!(fixture.nodes().await, before);
+
+    assert_eq!(fixture.count_nodes().await, before);
     let tokens = fixture.cli.ok(&["--format", "json", "node", "token", "list"]).await.json();
     assert_eq!(tokens.as_array().unwrap().iter().filter(|token| token["state"] == "usable").count(), 2, "{tokens}");
     let health = fixture.edge("edge", account, &join_section(&for_edge));
@@ -369,13 +381,14 @@ async fn edge_that_cannot_join_says_why() {
 }
 
 #[tokio::test]
-async fn certificates_are_renewed_under_open_doors_and_after_all_have_expired() {
+async fn certificates_renew_while_serving_and_after_expiry() {
     let mut fixture = Fixture::new("[certificates]\nlifetime = \"3s\"");
     assert_eq!(fixture.init().await.code, 0);
     let control = fixture.start_control().await;
     let account = fixture.account().await;
+
     let token = fixture.token("control", "control-2").await;
-    let second_health = fixture.second_control("control-2", &token);
+    let second_health = fixture.configure_joining_control("control-2", &token);
     let second = fixture.launch("control-2", "control", second_health);
     until("control-2 to be added", async || {
         let run = fixture.cli.quiet(&["cluster", "add", "control-2"]).await;
@@ -383,10 +396,12 @@ async fn certificates_are_renewed_under_open_doors_and_after_all_have_expired() 
     })
     .await;
     fixture.cli.ok(&["cluster", "promote", "control-2"]).await;
+
     let token = fixture.token("edge", "edge-1").await;
     let health = fixture.edge("edge-1", &account, &join_section(&token));
     let edge = fixture.start("edge-1", "edge", health).await;
-    fixture.written_is_read(&account, "edge-1", "FIRST", "one").await;
+    fixture.assert_write_reaches_edge(&account, "edge-1", "FIRST", "one").await;
+
     for node in ["control-1", "control-2", "edge-1"] {
         let first = fixture.certificate(node).not_after;
         until(&format!("{node} to renew twice"), async || {
@@ -395,22 +410,27 @@ async fn certificates_are_renewed_under_open_doors_and_after_all_have_expired() 
         })
         .await;
     }
-    fixture.written_is_read(&account, "edge-1", "SECOND", "two").await;
+    fixture.assert_write_reaches_edge(&account, "edge-1", "SECOND", "two").await;
 
     // All nodes are down until every certificate has expired.
     assert!(edge.stop().await.success());
     second.kill();
     control.kill();
-    let ends = ["control-1", "control-2", "edge-1"].map(|node| fixture.certificate(node).not_after);
+    let expiries = ["control-1", "control-2", "edge-1"].map(|node| fixture.certificate(node).not_after);
     until("every certificate to have expired", async || {
         let now = seams::Clock::wall(&runtime::RealClock::new());
-        if ends.iter().all(|end| *end < now) { Ok(()) } else { Err(format!("{:?}", ends.map(UnixMillis::get))) }
+        if expiries.iter().all(|expiry| *expiry < now) {
+            Ok(())
+        } else {
+            Err(format!("{:?}", expiries.map(UnixMillis::get)))
+        }
     })
     .await;
+
     // Both control nodes must start, because neither can lead without the other's vote.
     let second = fixture.launch("control-2", "control", second_health);
     let control = fixture.start_control().await;
     let edge = fixture.start("edge-1", "edge", health).await;
-    fixture.written_is_read(&account, "edge-1", "THIRD", "three").await;
+    fixture.assert_write_reaches_edge(&account, "edge-1", "THIRD", "three").await;
     fixture.ends([second, control, edge]);
 }

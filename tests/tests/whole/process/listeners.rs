@@ -1,5 +1,5 @@
 //! A control node must reject the wrong callers at each of its interfaces: other roles, certificates of another CA, and
-//! expired certificates. It must also end the calls of known callers that never finish their message.
+//! expired certificates. It must also time out calls from authenticated clients that never finish their message.
 
 use std::{fs, time::Duration};
 
@@ -19,19 +19,21 @@ use wire::{
 /// Time limit for a request at this node, including the transfer of its message.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
-#[tokio::test]
-async fn control_node_opens_each_door_to_whom_it_is_for_and_waits_for_nobody() {
+async fn start_control_node() -> Cluster {
     let mut cluster = Cluster::prepare(1);
     cluster.configure_control(|config| config.connections.request_timeout = REQUEST_TIMEOUT);
     cluster.start_control().await;
-    doors_between_control_nodes_are_shut_to_others(&cluster).await;
-    expired_certificate_gets_a_fresh_one_and_nothing_else(&cluster).await;
-    message_that_never_comes_ends_its_call(&cluster).await;
+    cluster
+}
+
+fn assert_no_panic(cluster: &Cluster) {
     assert!(!cluster.control().log().contains("panicked"));
 }
 
-/// Calls between control nodes must be refused to everybody else, whatever certificate of the same CA they show.
-async fn doors_between_control_nodes_are_shut_to_others(cluster: &Cluster) {
+/// No other certificate is sufficient, even from the same CA.
+#[tokio::test]
+async fn peer_rpcs_accept_only_control_nodes() {
+    let cluster = start_control_node().await;
     let id = cluster.control_config().node.cluster.unwrap();
     let now = RealClock::new().wall();
     let pki = TestPki::ensure(&cluster.data().join("tls"), id, now).unwrap();
@@ -45,17 +47,19 @@ async fn doors_between_control_nodes_are_shut_to_others(cluster: &Cluster) {
         ("an unregistered node's", Some(pki.node(NodeId::new(999)).unwrap())),
         ("a control node's of another CA", Some(foreign.node(NodeId::new(1)).unwrap())),
     ];
+
     // The fields of the first message are cluster, receiver and kind of call. Those of the second are cluster, sender
     // and receiver.
     let raft = [raw::field(1, id.as_bytes()), vec![2 << 3, 1, 3 << 3, 3]].concat();
-    let rows = [raw::field(1, id.as_bytes()), vec![2 << 3, 1, 3 << 3, 1]].concat();
+    let watermarks = [raw::field(1, id.as_bytes()), vec![2 << 3, 1, 3 << 3, 1]].concat();
+
     for (whose, files) in cases {
         for (path, message) in
-            [("/cinnabar.internal.v1.Raft/Call", &raft), ("/cinnabar.internal.v1.Peers/Watermarks", &rows)]
+            [("/cinnabar.internal.v1.Raft/Call", &raft), ("/cinnabar.internal.v1.Peers/Watermarks", &watermarks)]
         {
             let mut channel = raw::connect(address, &cluster.ca_pem(), files.as_ref());
             match raw::try_call(&mut channel, path, None, raw::framed(message)).await {
-                // A certificate of another CA ends the handshake.
+                // A certificate of another CA fails the handshake.
                 Err(error) => assert!(whose.contains("another CA"), "{whose} to {path}: {error}"),
                 Ok(response) => {
                     assert!([7, 16].contains(&response.code), "{whose} to {path}: {response:?}");
@@ -63,6 +67,7 @@ async fn doors_between_control_nodes_are_shut_to_others(cluster: &Cluster) {
                 }
             }
         }
+
         // Here a message is announced and never sent. A caller without permission must be rejected before the message
         // arrives, so that no memory is held for it.
         for path in [
@@ -80,10 +85,12 @@ async fn doors_between_control_nodes_are_shut_to_others(cluster: &Cluster) {
             assert!(rejected || whose.contains("another CA"), "{whose} to {path}: {response:?}");
         }
     }
+
+    assert_no_panic(&cluster);
 }
 
 /// The same CA with the same keys, but with a clock that is years behind. The certificates that it issues have expired.
-fn slept_pki(cluster: &Cluster) -> TestPki {
+fn backdated_pki(cluster: &Cluster) -> TestPki {
     let dir = cluster.data().join("slept");
     fs::create_dir(&dir).unwrap();
     for name in ["ca.pem", "ca.key", "node-1.key", "node-101.key"] {
@@ -93,22 +100,27 @@ fn slept_pki(cluster: &Cluster) -> TestPki {
     TestPki::ensure(&dir, cluster.control_config().node.cluster.unwrap(), long_ago).unwrap()
 }
 
-async fn expired_certificate_gets_a_fresh_one_and_nothing_else(cluster: &Cluster) {
-    let slept = slept_pki(cluster);
+#[tokio::test]
+async fn expired_certificate_permits_only_renewal() {
+    let cluster = start_control_node().await;
+    let backdated = backdated_pki(&cluster);
     let now = RealClock::new().wall();
+
     for node in [1, 101] {
-        let files = slept.node(NodeId::new(node)).unwrap();
-        let own = PeerCertificate::read_pem(&files.cert).unwrap();
-        assert!(own.is_expired(now));
+        let files = backdated.node(NodeId::new(node)).unwrap();
+        let expired = PeerCertificate::read_pem(&files.cert).unwrap();
+        assert!(expired.is_expired(now));
+
         let channel = raw::connect(cluster.control_config().listen.grpc, &cluster.ca_pem(), Some(&files));
-        let fed = subscribe(channel.clone(), cluster, node).await.unwrap_err();
-        let asked = StatusClient::new(channel.clone()).show(v1::ShowStatusRequest::default()).await.unwrap_err();
-        for rejected in [fed, PublicError::from_status(&asked)] {
+        let feed_error = subscribe(channel.clone(), &cluster, node).await.unwrap_err();
+        let status_error = StatusClient::new(channel.clone()).show(v1::ShowStatusRequest::default()).await.unwrap_err();
+        for rejected in [feed_error, PublicError::from_status(&status_error)] {
             assert!(
                 rejected.kind == ErrorKind::Unauthenticated && rejected.message.contains("expired"),
                 "node {node}: {rejected:?}"
             );
         }
+
         let request = |key: enrol::NodeKey| RenewRequest {
             certificate_request: key.request(&[]).unwrap().into(),
             ..Default::default()
@@ -120,14 +132,17 @@ async fn expired_certificate_gets_a_fresh_one_and_nothing_else(cluster: &Cluster
             ErrorKind::Denied,
             "a certificate is for the registered key alone"
         );
+
         let renewed = enrol.renew(request(enrol::NodeKey::read(&files.key).unwrap())).await.unwrap().into_inner();
         let fresh = PeerCertificate::read(&renewed.certificates[0]).unwrap();
         assert!(!fresh.is_expired(now));
-        assert_eq!((fresh.identity, fresh.public_key), (own.identity, own.public_key));
+        assert_eq!((fresh.identity, fresh.public_key), (expired.identity, expired.public_key));
     }
+
+    assert_no_panic(&cluster);
 }
 
-/// Subscribes to the feed as a node that holds nothing.
+/// Subscribes to the feed as a node with an empty replica.
 async fn subscribe(channel: Channel, cluster: &Cluster, node: u64) -> Result<(), PublicError> {
     let id = cluster.control_config().node.cluster.unwrap();
     let hello = Hello {
@@ -140,18 +155,21 @@ async fn subscribe(channel: Channel, cluster: &Cluster, node: u64) -> Result<(),
     FeedClient::new(channel).subscribe(iter([up])).await.map(drop).map_err(|status| PublicError::from_status(&status))
 }
 
-/// A known caller announces a message and never sends it. The call must end, and must hold nothing afterwards.
-async fn message_that_never_comes_ends_its_call(cluster: &Cluster) {
+/// An authenticated client announces a message and never sends it.
+#[tokio::test]
+async fn incomplete_request_times_out_and_frees_its_stream() {
+    let cluster = start_control_node().await;
     let operator = cluster.operator();
     operator.found().await;
     operator.try_create("API_KEY", b"first").await.unwrap();
-    let places = cluster.control_config().connections.streams_max;
+
+    let streams_max = cluster.control_config().connections.streams_max;
     let token = cluster.operator_token();
     let mut channel = raw::connect(cluster.control_config().listen.grpc, &cluster.ca_pem(), None);
-    // This makes as many calls as one connection may have. If one of them kept its place, the last call could never
-    // begin.
+
+    // Use every stream that one connection may have. If the calls kept their streams, the final call could never begin.
     let mut calls = JoinSet::new();
-    for _ in 0..places {
+    for _ in 0..streams_max {
         let mut channel = channel.clone();
         let token = token.clone();
         calls.spawn(async move {
@@ -160,15 +178,23 @@ async fn message_that_never_comes_ends_its_call(cluster: &Cluster) {
     }
     while let Some(response) = calls.join_next().await {
         let response = response.unwrap().unwrap();
-        assert_eq!(response.headers().get("grpc-status").unwrap(), "4", "the time is over: {response:?}");
+        assert_eq!(response.headers().get("grpc-status").unwrap(), "4", "deadline exceeded: {response:?}");
     }
-    let stranger = raw::begin_as_text(&mut channel, "/cinnabar.internal.v1.Enrol/Join").await.unwrap();
-    assert_eq!(stranger.headers().get("grpc-status").unwrap(), "4", "another content type buys no time: {stranger:?}");
+
+    let unauthenticated = raw::begin_as_text(&mut channel, "/cinnabar.internal.v1.Enrol/Join").await.unwrap();
+    assert_eq!(
+        unauthenticated.headers().get("grpc-status").unwrap(),
+        "4",
+        "another content type buys no time: {unauthenticated:?}"
+    );
     let whole = raw::call(&mut channel, "/cinnabar.v1.Status/Show", Some(&token), raw::framed(b"")).await;
     assert_eq!(whole.code, 0, "the connection is as good as before: {whole:?}");
-    // A client that waits for longer than the time limit of a request asks again and again, so it is not cut off. The
-    // edge has never run.
+
+    // A client can wait for longer than the request timeout, because it repeats its request. The edge has never run, so
+    // the write cannot become live.
     let (_, position) = operator.set("API_KEY", b"second").await;
     let waited = operator.client.wait_live(position, 2 * REQUEST_TIMEOUT).await.unwrap();
     assert!(!waited.is_everywhere(), "{waited:?}");
+
+    assert_no_panic(&cluster);
 }

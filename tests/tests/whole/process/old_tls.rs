@@ -1,4 +1,4 @@
-//! rustls is built with TLS 1.2 for the servers of others. Our own listeners and clients must still reject it.
+//! rustls is built with TLS 1.2 for third-party servers. Our own listeners and clients must still reject it.
 
 use std::sync::Arc;
 
@@ -21,6 +21,8 @@ fn read_tls_error(error: &std::io::Error) -> &rustls::Error {
 async fn own_listeners_and_clients_reject_tls_1_2() {
     let cluster = Cluster::start(1).await;
     let control = cluster.control_config();
+
+    // Our listeners reject a TLS 1.2 client.
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(cluster.ca_pem().as_bytes()).unwrap()).unwrap();
     let old = ClientConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS12]).unwrap();
@@ -31,12 +33,14 @@ async fn own_listeners_and_clients_reject_tls_1_2() {
         assert_eq!(read_tls_error(&error), &rustls::Error::AlertReceived(rustls::AlertDescription::ProtocolVersion));
     }
 
-    let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
-    let key = PrivateKeyDer::try_from(made.signing_key.serialize_der()).unwrap();
+    // Our clients do not offer TLS 1.2 to a server.
+    let self_signed = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+    let key = PrivateKeyDer::try_from(self_signed.signing_key.serialize_der()).unwrap();
     let old = ServerConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS12]).unwrap();
     let old = TlsAcceptor::from(Arc::new(
-        old.with_no_client_auth().with_single_cert(vec![made.cert.der().clone()], key).unwrap(),
+        old.with_no_client_auth().with_single_cert(vec![self_signed.cert.der().clone()], key).unwrap(),
     ));
+
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let expect_no_offer = async || {
@@ -46,10 +50,12 @@ async fn own_listeners_and_clients_reject_tls_1_2() {
             &rustls::Error::PeerIncompatible(rustls::PeerIncompatible::Tls12NotOfferedOrEnabled)
         );
     };
-    let of_node = ClientTls::without_certificate(&control.tls.ca, Expect::Host { cluster: None }).unwrap();
+
+    let node_tls = ClientTls::without_certificate(&control.tls.ca, Expect::Host { cluster: None }).unwrap();
     let host = address.into();
-    assert!(tokio::join!(of_node.connect(&host), expect_no_offer()).0.is_err());
-    let config = Config::tls([address.to_string()], Tls { ca_pem: made.cert.pem(), ..Default::default() })
+    assert!(tokio::join!(node_tls.connect(&host), expect_no_offer()).0.is_err());
+
+    let config = Config::tls([address.to_string()], Tls { ca_pem: self_signed.cert.pem(), ..Default::default() })
         .retries(Retries::NONE);
     let reader = Reader::new(Client::new(config).unwrap(), cluster.account());
     tokio::spawn(async move { reader.get("DB").await });

@@ -19,9 +19,10 @@ async fn run_shell(dev: &Dev, line: &str) -> Run {
 }
 
 #[tokio::test]
-async fn backups_exports_tokens_and_keys_pass_through_pipes_and_replace_no_link() {
+async fn file_arguments_accept_pipes_and_preserve_symlinks() {
     let mut dev = Dev::new();
     dev.serve().await;
+
     for line in [
         "cinnabar snapshot save - | cinnabar snapshot verify - --recovery-key-file <(cat data/keys/recovery.key)",
         "ln -s /proc/self/fd/1 out; cinnabar snapshot save out --force >a.cbsnap; test -L out; cinnabar snapshot \
@@ -37,6 +38,7 @@ async fn backups_exports_tokens_and_keys_pass_through_pipes_and_replace_no_link(
         let run = run_shell(&dev, line).await;
         assert_eq!(run.code, 0, "{line}: {run:?}");
     }
+
     let twice = run_shell(&dev, "cinnabar snapshot verify - --recovery-key-file - <a.cbsnap").await;
     assert!(twice.code == 2 && twice.stderr.contains("only one file can come from stdin"), "{twice:?}");
     dev.stop().await;

@@ -1,4 +1,4 @@
-//! SIGHUP makes a server load its rules anew.
+//! SIGHUP makes a server reload its access rules.
 
 use std::fs;
 
@@ -19,14 +19,18 @@ async fn reload(server: &Server, words: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn reload_changes_the_rules_for_open_connections_and_a_bad_file_changes_nothing() {
+async fn reload_applies_valid_rules_to_open_connections() {
     let mut cluster = Cluster::prepare(1);
     let socket = cluster.data().join("control.sock");
     let listen = UnixListen { path: socket.clone(), ..cluster.edge_config(1).listen.unix };
-    cluster.configure_control(|config| (config.lookups.unix, config.log.filter) = (Some(listen), "info".to_owned()));
+    cluster.configure_control(|config| {
+        config.lookups.unix = Some(listen);
+        config.log.filter = "info".to_owned();
+    });
     cluster.configure_edge(1, |config| config.log.filter = "info".to_owned());
     cluster.start_control().await;
     cluster.start_edge(1).await;
+
     let operator = cluster.operator();
     operator.found().await;
     operator.live(operator.create_bound("DB", b"one").await).await;
@@ -35,6 +39,7 @@ async fn reload_changes_the_rules_for_open_connections_and_a_bad_file_changes_no
     let rules = cluster.edge_config(1).peer;
     let mut watch = Client::new(cluster.socket_client(1, None)).unwrap().watch(reader.request("DB"));
     assert_eq!(watch.next().await.unwrap().unwrap().value, b"one");
+
     let has_failed = || {
         let (_, metrics) = cluster.edge(1).health("/metrics").unwrap();
         metrics.contains("\ncinnabar_reload_failed 1")
@@ -48,10 +53,11 @@ async fn reload_changes_the_rules_for_open_connections_and_a_bad_file_changes_no
         .await;
     };
 
+    // An invalid file changes nothing.
     let good = fs::read_to_string(&file).unwrap();
     fs::write(&file, good.replace("uid = ", "user = ")).unwrap();
-    let said = reload(cluster.edge(1), "the old rules remain in effect").await;
-    assert!(said.contains("edge-1.toml") && said.contains("user") && has_failed(), "{said}");
+    let logged = reload(cluster.edge(1), "the old rules remain in effect").await;
+    assert!(logged.contains("edge-1.toml") && logged.contains("user") && has_failed(), "{logged}");
     assert_eq!(reader.get("DB").await.unwrap().value, b"one");
     until_found("reload_failed").await;
 
@@ -60,8 +66,8 @@ async fn reload_changes_the_rules_for_open_connections_and_a_bad_file_changes_no
         config.peer.clear();
         config.limits.watches_max += 1;
     });
-    let said = reload(cluster.edge(1), "need a restart").await;
-    assert!(said.contains("\"limits.watches_max\"") && !has_failed(), "{said}");
+    let logged = reload(cluster.edge(1), "need a restart").await;
+    assert!(logged.contains("\"limits.watches_max\"") && !has_failed(), "{logged}");
     assert_eq!(watch.next().await.unwrap().unwrap_err().kind, ErrorKind::Denied);
     assert_eq!(reader.get("DB").await.unwrap_err().kind(), ErrorKind::Denied);
 
@@ -73,12 +79,12 @@ async fn reload_changes_the_rules_for_open_connections_and_a_bad_file_changes_no
     assert_eq!(at_control.get("DB").await.unwrap_err().kind(), ErrorKind::Denied);
     cluster.configure_control(|config| config.peer = rules);
     reload(cluster.control(), "reloaded the rules").await;
-    until("the control node to answer", async || at_control.get("DB").await.map_err(|error| format!("{error:?}")))
+    until("the control node to respond", async || at_control.get("DB").await.map_err(|error| format!("{error:?}")))
         .await;
 
-    // A directory in its place keeps the edge from making its socket again.
+    // A directory at the socket's path prevents the edge from recreating the socket.
     let lost = cluster.edge_config(1).listen.unix.path;
     let block = async || fs::remove_file(&lost).and_then(|()| fs::create_dir(&lost)).map_err(|error| error.to_string());
-    until("the socket's place to be taken", block).await;
+    until("a directory to replace the socket", block).await;
     until_found("edge_not_ready").await;
 }

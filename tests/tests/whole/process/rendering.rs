@@ -8,12 +8,13 @@ use tests::{
 };
 
 #[tokio::test(flavor = "multi_thread")]
-async fn render_and_watch_say_once_that_their_token_is_rejected_and_go_on_with_the_next_one() {
+async fn render_and_watch_resume_after_token_replacement() {
     let machine = Machine::start(&[("DB", "one")]).await;
     let (id, old) = machine.operator.consumer_token().await;
     let (_, new) = machine.operator.consumer_token().await;
     machine.operator.live(machine.operator.set("DB", b"first").await.1).await;
     machine.write("token", &old);
+
     machine.plan("token_file = 'HERE/token'\n[[file]]\npath = 'db'\nsecret = 'DB'");
     let _render = machine.render("log", &["--watch", "--quiet"]);
     let consumer = format!("worker/{CONSUMER}");
@@ -28,10 +29,12 @@ async fn render_and_watch_say_once_that_their_token_is_rejected_and_go_on_with_t
     for log in ["log", "watched"] {
         machine.until_has(log, "cannot watch for new values").await;
     }
+
     machine.operator.set("DB", b"second").await;
     machine.write("token", &new);
     machine.until_has("db", "second").await;
     machine.until_has("watched", "version 3").await;
+
     for log in ["log", "watched"].map(|log| machine.read(log)) {
         assert_eq!(
             ["cannot watch", "[revoked", "resumed watching for new values"].map(|part| log.matches(part).count()),
@@ -42,7 +45,7 @@ async fn render_and_watch_say_once_that_their_token_is_rejected_and_go_on_with_t
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn problem_holds_back_its_own_set_and_a_mistake_all_files() {
+async fn render_failure_blocks_its_set_and_config_error_blocks_all() {
     let machine = Machine::start(&[("CERT", "cert"), ("OTHER", "other")]).await;
     let plan = |key: &str| {
         machine.plan(&format!(
@@ -51,6 +54,7 @@ async fn problem_holds_back_its_own_set_and_a_mistake_all_files() {
              [[file]]\nset = 'tls'\n{key}"
         ));
     };
+
     for (key, code, other) in [
         ("path = 'key'\nsecret = 'CERT'\nowner = 'no-such-user'", 2, ""),
         ("path = 'key'\ntemplate = 'no-such-template'", 2, ""),
@@ -61,6 +65,7 @@ async fn problem_holds_back_its_own_set_and_a_mistake_all_files() {
         assert_eq!(machine.render("once", &[]).ended().await.code(), Some(code), "{key}: {}", machine.read("once"));
         assert_eq!(["other", "crt", "reloaded"].map(|name| machine.read(name)), [other, "", ""], "{key}");
     }
+
     let _render = machine.render("log", &["--watch"]);
     machine
         .until_has(
@@ -68,22 +73,25 @@ async fn problem_holds_back_its_own_set_and_a_mistake_all_files() {
             &format!("cannot update {}, {}: KEY: ", machine.path("crt").display(), machine.path("key").display()),
         )
         .await;
+
     machine.operator.create_bound("KEY", b"key").await;
     machine.until_has("reloaded", "key").await;
     machine.until_has("log", "resumed updating").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn command_that_failed_is_repeated_until_it_succeeds_and_the_next_one_runs_once() {
+async fn only_the_failed_hook_is_retried() {
     let machine = Machine::start(&[("A", "a")]).await;
     machine.plan(
         "[[file]]\npath = 'a'\nsecret = 'A'\non_change = ['sh', '-c', 'cd HERE; printf 1 >>runs; test -e service']\n\
          [[file]]\npath = 'b'\nsecret = 'A'\non_change = ['sh', '-c', 'cd HERE; printf 2 >>runs']",
     );
+
     let _render = machine.render("log", &["--watch"]);
     machine.until_has("runs", "12").await;
     machine.write("service", "");
     machine.until_has("log", " succeeded").await;
+
     assert_eq!(
         (machine.read("runs").matches('2').count(), machine.read("log").matches("is still pending").count()),
         (1, 1)
@@ -91,10 +99,11 @@ async fn command_that_failed_is_repeated_until_it_succeeds_and_the_next_one_runs
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn file_follows_a_destroyed_previous_value_its_template_and_its_removal() {
+async fn file_is_rerendered_after_destroy_template_edit_or_removal() {
     let machine = Machine::start(&[("SIGN", "old")]).await;
     machine.operator.live(machine.operator.set("SIGN", b"new").await.1).await;
-    // Each change has a process of its own, so that no pass for one of them hides the lack of another.
+
+    // Use one process per change, so that a render triggered by one change cannot hide a missed one.
     let mut renders = Vec::new();
     for name in ["destroyed", "edited", "removed"] {
         let before = if name == "destroyed" { "{{ previous('SIGN') }}" } else { "old" };
@@ -104,16 +113,18 @@ async fn file_follows_a_destroyed_previous_value_its_template_and_its_removal() 
         machine.until_has(&format!("{name}.log"), "wrote").await;
         assert_eq!(machine.read(name), "new [old]");
     }
+
     machine.write("edited.template", "edited");
     fs::remove_file(machine.path("removed")).unwrap();
     machine.cluster.cli().await.ok(&["secret", "destroy", &format!("{STORE}/SIGN"), "--exact", "1", "--yes"]).await;
+
     for (name, text) in [("destroyed", "new []"), ("edited", "edited"), ("removed", "new [old]")] {
         machine.until_has(name, text).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn command_that_hangs_stops_only_its_own_files_and_stays_due_until_it_succeeds() {
+async fn hung_hook_blocks_only_its_own_files() {
     let machine = Machine::start(&[("A", "a1"), ("B", "b1")]).await;
     let plan = |limit: &str| {
         machine.plan(&format!(
@@ -125,6 +136,7 @@ async fn command_that_hangs_stops_only_its_own_files_and_stays_due_until_it_succ
     plan("never");
     let systemd = UnixDatagram::bind(machine.path("notify")).unwrap();
     systemd.set_nonblocking(true).unwrap();
+
     let mut render = machine.render("log", &["--watch"]);
     machine.until_has("hangs", "hangs").await;
     let mut message = [0; 100];
@@ -133,10 +145,12 @@ async fn command_that_hangs_stops_only_its_own_files_and_stays_due_until_it_succ
     })
     .await;
     assert!(message.starts_with(b"READY=1"));
+
     machine.operator.set("A", b"a2").await;
     machine.operator.set("B", b"b2").await;
     machine.until_has("b", "b2").await;
     assert_eq!(machine.read("a"), "a1", "the command may be reading it");
+
     render.terminate();
     assert!(render.ended().await.success());
     machine.until_has("ended", "ended").await;
@@ -144,6 +158,7 @@ async fn command_that_hangs_stops_only_its_own_files_and_stays_due_until_it_succ
     plan("100ms");
     assert_eq!(machine.render("late", &[]).ended().await.code(), Some(1));
     assert!(machine.read("late").contains("sh timed out after 100ms"), "{}", machine.read("late"));
+
     plan("never");
     machine.write("reload", "cd $1; cat a >>reloaded");
     for _ in 0..2 {
@@ -153,7 +168,7 @@ async fn command_that_hangs_stops_only_its_own_files_and_stays_due_until_it_succ
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn command_that_is_running_is_not_run_again_by_a_second_render() {
+async fn second_render_does_not_repeat_running_hook() {
     let machine = Machine::start(&[("A", "a")]).await;
     machine.plan("[[file]]\npath = 'a'\nsecret = 'A'\non_change = ['sh', 'HERE/reload', 'HERE']");
     machine.write(
@@ -161,29 +176,33 @@ async fn command_that_is_running_is_not_run_again_by_a_second_render() {
         "cd $1; if test -e runs; then printf again >>runs; exit; fi; printf run >runs; until test -e done; do \
          sleep 0.1; done",
     );
+
     let mut first = machine.render("log", &[]);
     machine.until_has("runs", "run").await;
     assert!(machine.render("second", &[]).ended().await.success());
+
     machine.write("done", "");
     assert!(first.ended().await.success());
     assert_eq!(machine.read("runs"), "run");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn certificate_and_key_that_rotate_together_never_reach_their_command_as_a_wrong_pair() {
+async fn hook_never_sees_mismatched_certificate_and_key() {
     rotate_pair(2).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn value_that_arrives_during_a_failing_command_is_written_before_its_retry() {
+async fn new_value_is_written_before_hook_retry() {
     let machine = Machine::start(&[("A", "bad")]).await;
     machine.plan(
         "[[file]]\npath = 'witness'\nsecret = 'A'\n[[file]]\npath = 'a'\nsecret = 'A'\non_change = ['sh', '-c', \
          'cd HERE; cat a >>runs; until grep -q good witness; do sleep 0.05; done; grep -q good a']",
     );
+
     let _render = machine.render("log", &["--watch"]);
     machine.until_has("runs", "bad").await;
     machine.operator.set("A", b"good").await;
     machine.until_has("runs", "good").await;
+
     assert_eq!(machine.read("runs"), "badgood");
 }

@@ -13,26 +13,27 @@ async fn edge_behind_held_sockets_restarts_without_a_failed_lookup() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn edge_that_cannot_serve_a_held_socket_turns_its_callers_away() {
+async fn edge_rejects_clients_on_held_socket_it_cannot_serve() {
     let cluster = Cluster::prepare(1);
     let held = HeldSockets::bind(&cluster);
     let config = cluster.edge_config(1);
-    let is_turned_away = async |words: &str| {
+    let assert_rejected = async |words: &str| {
         let mut waiting = connect(&config.listen.unix.path).await.unwrap();
         let edge = held.start_edge(&cluster);
         tokio::time::timeout(TIMEOUT, ask(&mut waiting)).await.expect(words).unwrap_err();
         until(words, async || edge.log().contains(words).then_some(()).ok_or_else(|| edge.log())).await;
     };
+
     cluster.configure_edge(1, |config| config.listen.unix.path.set_file_name("other.sock"));
-    is_turned_away("a socket that is not in the configuration").await;
+    assert_rejected("a socket that is not in the configuration").await;
 
     cluster.configure_edge(1, |config| {
         config.tls.cert.set_file_name("missing.pem");
         config.join.token_file = Some(cluster.data().join("missing.token"));
         config.connections.request_timeout = Duration::from_millis(200);
     });
-    is_turned_away("rejecting clients until the edge is ready").await;
+    assert_rejected("rejecting clients until the edge is ready").await;
 
     fs::write(cluster.edge_file(1), "[nodes]").unwrap();
-    is_turned_away("unknown field `nodes`").await;
+    assert_rejected("unknown field `nodes`").await;
 }

@@ -1,4 +1,4 @@
-//! REST and the command line take the same times, with the same meaning.
+//! REST and the CLI accept the same time formats, with the same meaning.
 
 use std::path::Path;
 
@@ -38,7 +38,7 @@ const TIMES: &[(&str, Option<&str>)] = &[
 ];
 
 #[tokio::test]
-async fn times_mean_the_same_in_rest_and_on_the_command_line() {
+async fn rest_and_cli_parse_times_identically() {
     let mut dev = Dev::new();
     dev.serve().await;
     let cli = dev.cli();
@@ -54,6 +54,7 @@ async fn times_mean_the_same_in_rest_and_on_the_command_line() {
             .get(&format!("{account}/logs/audit?since={}&before=9999-12-31T23:59:59.999Z", text.replace(' ', "%20")))
             .await;
         let edit = ["--format", "json", "secret", "edit", "default/GREETING", "--expires", text];
+
         match meaning {
             Some(meaning) => {
                 // REST also shows the fraction of the second.
@@ -69,6 +70,7 @@ async fn times_mean_the_same_in_rest_and_on_the_command_line() {
             }
         }
     }
+
     for (before, is_empty) in [("1970-01-01", true), ("9999-01-01 09:30+02", false)] {
         let page = cli.ok(&["--format", "json", "audit", "list", "--before", before]).await.json();
         assert_eq!(page["entries"].as_array().unwrap().is_empty(), is_empty, "{before}");

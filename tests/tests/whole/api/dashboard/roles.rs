@@ -1,5 +1,5 @@
-//! Tries every address of the dashboard as every role. The expected results come from the operation that a route names,
-//! the right that this operation declares, and the roles that have that right.
+//! Requests every dashboard route as every role. The expected result follows from the route's operation, the permission
+//! that the operation requires, and the roles that have this permission.
 
 use std::collections::BTreeSet;
 
@@ -20,7 +20,7 @@ use super::sign_in;
 const MARKER: &str = "value-that-no-page-shows";
 const NO_ID: &str = "00000000000000000000000000000000";
 
-/// Every form finds its fields here. They are good enough to reach the node, and destroy nothing that another request
+/// The fields of all forms. The values are valid enough to reach the node, and destroy nothing that another request
 /// needs.
 const FORM: [(&str, &str); 21] = [
     ("source", STORE),
@@ -54,26 +54,32 @@ enum Reach {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Visitor(Role, Permission, Reach);
+struct Visitor {
+    role: Role,
+    permission: Permission,
+    reach: Reach,
+}
 
 impl Visitor {
     async fn sign_in(self, fleet: &Fleet) -> Pages {
-        let Self(role, permission, reach) = self;
+        let Self { role, permission, reach } = self;
         let account = if reach == Reach::Cluster { "" } else { Fleet::ACCOUNT }.to_owned();
         let store = if reach == Reach::Store { STORE } else { "" }.to_owned();
         let grants = vec![v1::TokenGrant { role: role.name().into(), account, store, ..Default::default() }];
-        let new = v1::CreateTokenRequest {
+        let request = v1::CreateTokenRequest {
             name: role.name().into(),
             grants,
             permission: permission.name().into(),
             ..Default::default()
         };
-        sign_in(fleet, &fleet.operator().client.create_token(new).await.unwrap().token).await
+
+        sign_in(fleet, &fleet.operator().client.create_token(request).await.unwrap().token).await
     }
 
-    fn may(self, route: &Route) -> bool {
-        let Self(role, permission, reach) = self;
+    fn may_use(self, route: &Route) -> bool {
+        let Self { role, permission, reach } = self;
         let has = |right: Right| right.roles().contains(role) && permission >= right.permission();
+
         let Some(operation) = route.needs else { return true };
         let declared = rpcs().map(|(_, declared)| declared).find(|declared| declared.name == operation);
         match declared.unwrap_or_else(|| panic!("{} needs {operation}, which is no operation", route.path)).need {
@@ -85,8 +91,8 @@ impl Visitor {
     }
 }
 
-async fn ask(pages: &Pages, route: &Route, account: &str) -> RestResponse {
-    // The usual consumer would really be deleted.
+async fn request_route(pages: &Pages, route: &Route, account: &str) -> RestResponse {
+    // Do not delete the default consumer, which other requests need.
     let consumer = if route.needs == Some("consumers.delete") { "nobody" } else { CONSUMER };
     let names = [
         ("{account}", account),
@@ -98,6 +104,7 @@ async fn ask(pages: &Pages, route: &Route, account: &str) -> RestResponse {
     ];
     let path = names.iter().fold(route.path.to_owned(), |path, (pattern, name)| path.replace(pattern, name));
     assert!(!path.contains('{'), "{path} needs a name that this test does not know");
+
     if route.method == "POST" {
         pages.post(&path, &FORM).await
     } else {
@@ -109,16 +116,16 @@ fn is_rejection(response: &RestResponse) -> bool {
     response.status == 403 && response.text().contains("Not allowed")
 }
 
-/// Lists the addresses in a page that follow `before`, without the session's base.
-fn list_addresses(pages: &Pages, response: &RestResponse, before: &str) -> Vec<String> {
+/// Lists the addresses that a page has in `attribute`, without the session's base path.
+fn list_addresses(pages: &Pages, response: &RestResponse, attribute: &str) -> Vec<String> {
     let text = response.text();
-    let start = format!("{before}=\"{}", pages.base);
+    let start = format!("{attribute}=\"{}", pages.base);
     text.split(&start).skip(1).map(|rest| rest.split('"').next().unwrap().replace("&amp;", "&")).collect()
 }
 
 fn find_route(method: &str, address: &str) -> &'static Route {
     let segments: Vec<_> = address.split(['?', '#']).next().unwrap().split('/').collect();
-    let fits = |route: &&Route| {
+    let matches_address = |route: &&Route| {
         route.path.split('/').count() == segments.len()
             && route
                 .path
@@ -126,63 +133,75 @@ fn find_route(method: &str, address: &str) -> &'static Route {
                 .zip(&segments)
                 .all(|(pattern, segment)| pattern.starts_with('{') || pattern == *segment)
     };
+
     routes()
         .iter()
         .filter(|route| route.method == method)
-        .find(fits)
+        .find(matches_address)
         .unwrap_or_else(|| panic!("a page leads to {method} {address}"))
 }
 
-/// Lists the links and forms in a page that the visitor has no right to use.
-fn list_false_offers(visitor: Visitor, pages: &Pages, response: &RestResponse) -> Vec<String> {
-    let offers = [("GET", "href"), ("POST", "method=\"post\" action")].into_iter();
-    let offered = offers.flat_map(|(method, before)| {
-        list_addresses(pages, response, before).into_iter().map(|to| find_route(method, &to)).collect::<Vec<_>>()
-    });
-    offered
-        .filter(|route| !visitor.may(route))
-        .map(|route| format!("{visitor:?} is offered {} {}", route.method, route.path))
-        .collect()
+/// Lists the links and forms in a page that the visitor is not permitted to use.
+fn list_forbidden_links(visitor: Visitor, pages: &Pages, response: &RestResponse) -> Vec<String> {
+    let mut forbidden = Vec::new();
+    for (method, attribute) in [("GET", "href"), ("POST", "method=\"post\" action")] {
+        for address in list_addresses(pages, response, attribute) {
+            let route = find_route(method, &address);
+            if !visitor.may_use(route) {
+                forbidden.push(format!("{visitor:?} is offered {} {}", route.method, route.path));
+            }
+        }
+    }
+    forbidden
 }
 
 async fn try_every_route(fleet: &Fleet, visitor: Visitor) -> Vec<String> {
     let pages = visitor.sign_in(fleet).await;
-    let mut wrong = Vec::new();
+    let mut violations = Vec::new();
+
     for route in routes().iter().filter(|route| route.path != "/sign-out") {
-        let response = ask(&pages, route, Fleet::ACCOUNT).await;
+        let response = request_route(&pages, route, Fleet::ACCOUNT).await;
         assert!(!response.text().contains(MARKER), "{visitor:?} sees a value at {}", route.path);
-        // This role may not even know which stores there are.
-        let is_hidden = visitor.0 == Role::Backup && route.needs.is_some() && response.status == 404;
-        let works = if route.method == "GET" && visitor.0 != Role::Backup {
+
+        // The backup role may not even see which stores exist.
+        let is_hidden = visitor.role == Role::Backup && route.needs.is_some() && response.status == 404;
+        let works = if route.method == "GET" && visitor.role != Role::Backup {
             response.status < 400
         } else {
             response.status < 500 && response.status != 401
         };
-        let lacks_second_right = matches!(
-            (route.method.as_str(), route.path.rsplit('/').next().unwrap(), visitor.0),
+        let lacks_second_permission = matches!(
+            (route.method.as_str(), route.path.rsplit('/').next().unwrap(), visitor.role),
             ("POST", "copy", Role::Admin)
                 | ("POST", "new-app", Role::Deployer)
                 | ("GET", "copy-selected", Role::Deployer)
         );
-        let is_right = if visitor.may(route) && !lacks_second_right {
+        let is_expected = if visitor.may_use(route) && !lacks_second_permission {
             works && !is_rejection(&response)
         } else {
             is_rejection(&response) || is_hidden
         };
-        if !is_right {
-            let said =
+
+        if !is_expected {
+            let alert =
                 response.text().split_once("role=\"alert\"").map(|(_, rest)| rest.to_owned()).unwrap_or_default();
-            wrong.push(format!("{visitor:?} gets {} for {} {}: {said}", response.status, route.method, route.path));
+            violations
+                .push(format!("{visitor:?} gets {} for {} {}: {alert}", response.status, route.method, route.path));
         }
-        wrong.extend(list_false_offers(visitor, &pages, &response));
-        if visitor.0 == Role::SuperAdministrator && visitor.2 == Reach::Account && route.path.contains("{account}") {
-            assert_eq!(ask(&pages, route, "canary").await.status, 404, "{} of another account", route.path);
+
+        violations.extend(list_forbidden_links(visitor, &pages, &response));
+        if visitor.role == Role::SuperAdministrator
+            && visitor.reach == Reach::Account
+            && route.path.contains("{account}")
+        {
+            assert_eq!(request_route(&pages, route, "canary").await.status, 404, "{} of another account", route.path);
         }
     }
+
     assert_eq!(pages.post("/sign-out", &[]).await.status, 303);
-    if visitor.0 == Role::Backup {
+    if visitor.role == Role::Backup {
         for route in routes() {
-            let response = ask(&pages, route, Fleet::ACCOUNT).await;
+            let response = request_route(&pages, route, Fleet::ACCOUNT).await;
             assert!(
                 response.status == 401 || response.header("location").is_some_and(|to| to.starts_with("/sign-in")),
                 "{} after signing out",
@@ -190,29 +209,33 @@ async fn try_every_route(fleet: &Fleet, visitor: Visitor) -> Vec<String> {
             );
         }
     }
-    wrong
+
+    violations
 }
 
 /// A role in one store sees a part of many pages. Each link that it is offered must work, and no page may name another
 /// store.
 async fn follow_every_link(fleet: &Fleet, visitor: Visitor) -> Vec<String> {
     let pages = visitor.sign_in(fleet).await;
-    let mut waiting = vec!["/".to_owned()];
-    let mut seen = BTreeSet::new();
-    let mut wrong = Vec::new();
-    while let Some(address) = waiting.pop() {
-        if !seen.insert(find_route("GET", &address).path) {
+    let mut pending = vec!["/".to_owned()];
+    let mut visited = BTreeSet::new();
+    let mut violations = Vec::new();
+
+    while let Some(address) = pending.pop() {
+        if !visited.insert(find_route("GET", &address).path) {
             continue;
         }
+
         let response = pages.get(&address).await;
         if response.status >= 400 || response.text().contains("unseen-store") {
-            wrong.push(format!("{visitor:?} follows a link to {address}, and gets {}", response.status));
+            violations.push(format!("{visitor:?} follows a link to {address}, and gets {}", response.status));
         }
-        wrong.extend(list_false_offers(visitor, &pages, &response));
-        waiting.extend(list_addresses(&pages, &response, "href"));
-        waiting.extend(response.header("location").and_then(|to| to.strip_prefix(&pages.base)).map(str::to_owned));
+        violations.extend(list_forbidden_links(visitor, &pages, &response));
+        pending.extend(list_addresses(&pages, &response, "href"));
+        pending.extend(response.header("location").and_then(|to| to.strip_prefix(&pages.base)).map(str::to_owned));
     }
-    assert!(seen.len() > 5, "{seen:?}");
+    assert!(visited.len() > 5, "{visited:?}");
+
     for route in routes().iter().filter(|route| route.path.contains("{store}")) {
         let path = route
             .path
@@ -222,11 +245,12 @@ async fn follow_every_link(fleet: &Fleet, visitor: Visitor) -> Vec<String> {
         let response = if route.method == "POST" { pages.post(&path, &FORM).await } else { pages.get(&path).await };
         assert_eq!(response.status, 404, "{visitor:?}: {path}");
     }
-    wrong
+
+    violations
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn dashboard_gives_each_role_exactly_its_rights_on_every_route() {
+async fn dashboard_enforces_role_permissions_on_every_route() {
     let fleet = start(1, 0, None).await;
     fleet.cli.ok(&["quota", "set", "--stores", "10", "--account", Fleet::ACCOUNT]).await;
     fleet.operator().set(TAKEN, MARKER.as_bytes()).await;
@@ -235,15 +259,20 @@ async fn dashboard_gives_each_role_exactly_its_rights_on_every_route() {
     fleet.operator().client.create_store(unseen).await.unwrap();
 
     let in_store = [Role::Admin, Role::Deployer]
-        .map(|role| follow_every_link(&fleet, Visitor(role, Permission::Edit, Reach::Store)));
-    let mut wrong = join_all(in_store).await.concat();
+        .map(|role| follow_every_link(&fleet, Visitor { role, permission: Permission::Edit, reach: Reach::Store }));
+    let mut violations = join_all(in_store).await.concat();
+
     let others = [
-        Visitor(Role::SuperAdministrator, Permission::Read, Reach::Cluster),
-        Visitor(Role::SuperAdministrator, Permission::Edit, Reach::Account),
-        Visitor(Role::Deployer, Permission::Edit, Reach::Account),
+        Visitor { role: Role::SuperAdministrator, permission: Permission::Read, reach: Reach::Cluster },
+        Visitor { role: Role::SuperAdministrator, permission: Permission::Edit, reach: Reach::Account },
+        Visitor { role: Role::Deployer, permission: Permission::Edit, reach: Reach::Account },
     ];
-    let visitors = Role::ALL.into_iter().map(|role| Visitor(role, Permission::Edit, Reach::Cluster)).chain(others);
-    wrong.extend(join_all(visitors.map(|visitor| try_every_route(&fleet, visitor))).await.concat());
-    let wrong = Vec::from_iter(BTreeSet::from_iter(wrong));
-    assert!(wrong.is_empty(), "{} are wrong:\n{}", wrong.len(), wrong.join("\n"));
+    let visitors = Role::ALL
+        .into_iter()
+        .map(|role| Visitor { role, permission: Permission::Edit, reach: Reach::Cluster })
+        .chain(others);
+    violations.extend(join_all(visitors.map(|visitor| try_every_route(&fleet, visitor))).await.concat());
+
+    let violations = Vec::from_iter(BTreeSet::from_iter(violations));
+    assert!(violations.is_empty(), "{} are wrong:\n{}", violations.len(), violations.join("\n"));
 }

@@ -1,4 +1,4 @@
-//! `docs/reference/permissions.md` is generated from the table of rights and the declarations of operations. Run this
+//! `docs/reference/permissions.md` is generated from the permission table and the declarations of operations. Run this
 //! test with `CINNABAR_REGENERATE=1` to write it.
 
 use std::{collections::BTreeMap, fmt::Write as _, path::Path};
@@ -7,8 +7,7 @@ use control::{Need, rpcs};
 use state::{Right, Role};
 use tests::support::matrix::{need_of, routes};
 
-/// The right that a call needs, in words.
-fn said(need: Need) -> String {
+fn describe_need(need: Need) -> String {
     match need {
         Need::Of(right) => right.name().to_owned(),
         Need::Everywhere(right) => format!("{}, everywhere", right.name()),
@@ -19,7 +18,7 @@ fn said(need: Need) -> String {
     }
 }
 
-fn page() -> String {
+fn generate_page() -> String {
     let mut text = String::from(
         "# Permissions\n\nA test generates this page from the authorization tables (`CINNABAR_REGENERATE=1`), so \
          do not edit it by hand.\n\nA request needs a **role** that allows the operation on its target, and a \
@@ -33,6 +32,7 @@ fn page() -> String {
          used. Replacing or removing a binding requires a role in the store that it points to.\n\n## Operations\n\n\
          | operation | permission |",
     );
+
     let mark = |yes: bool| if yes { " yes |" } else { " - |" };
     for role in Role::ALL {
         write!(text, " {} |", role.name()).unwrap();
@@ -40,30 +40,35 @@ fn page() -> String {
     text += " control node (automatic) |\n|---|---|---|---|---|---|---|---|\n";
     for right in Right::ALL {
         write!(text, "| {} | {} |", right.name(), right.permission().name()).unwrap();
-        Role::ALL.into_iter().for_each(|role| text += mark(right.roles().contains(role)));
+        for role in Role::ALL {
+            text += mark(right.roles().contains(role));
+        }
         text += mark(right.open_to_nodes());
         text += "\n";
     }
+
     text += "\n## Calls\n\n*Everywhere* means that the role must cover the whole cluster. If a caller has no role in \
          an account, every call about\nthat account returns not found.\n\n| `cinnabar.v1` RPC | needs |\n\
          |---|---|\n";
     let calls: BTreeMap<_, _> = rpcs().map(|(rpc, declared)| (rpc, declared.need)).collect();
     for (call, need) in calls {
-        writeln!(text, "| `{call}` | {} |", said(need)).unwrap();
+        writeln!(text, "| `{call}` | {} |", describe_need(need)).unwrap();
     }
+
     text += "\n## REST routes\n\nPaths are relative to `/client/v4`. Each route maps to an RPC and has the same \
          requirements.\n\n| method and path | call | needs |\n|---|---|---|\n";
     for routes::Route { method, path, call, .. } in routes::all() {
-        writeln!(text, "| {method} `{path}` | `{call}` | {} |", said(need_of(call))).unwrap();
+        writeln!(text, "| {method} `{path}` | `{call}` | {} |", describe_need(need_of(call))).unwrap();
     }
+
     text
 }
 
 #[test]
-fn page_of_permissions_says_what_the_table_says() {
+fn permissions_page_matches_authorization_tables() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/permissions.md");
     if std::env::var_os("CINNABAR_REGENERATE").is_some() {
-        std::fs::write(&path, page()).unwrap();
+        std::fs::write(&path, generate_page()).unwrap();
     }
-    assert_eq!(std::fs::read_to_string(path).unwrap(), page(), "run this test with CINNABAR_REGENERATE=1");
+    assert_eq!(std::fs::read_to_string(path).unwrap(), generate_page(), "run this test with CINNABAR_REGENERATE=1");
 }

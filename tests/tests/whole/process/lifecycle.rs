@@ -1,4 +1,4 @@
-//! The start, the configuration and the end of a server.
+//! Server startup, configuration and shutdown.
 
 use std::{
     fs,
@@ -13,10 +13,11 @@ use tokio::task::JoinSet;
 use wire::ErrorKind;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn sigterm_drains_acknowledged_writes_are_kept_and_the_rest_is_rejected() {
+async fn sigterm_drains_control_node_without_losing_writes() {
     let mut cluster = Cluster::start(1).await;
     let operator = cluster.operator();
     operator.found().await;
+
     // Each writer counts its acknowledged writes until the first rejection.
     let acknowledged = Arc::new(Mutex::new(Vec::new()));
     let mut writers = JoinSet::new();
@@ -36,9 +37,10 @@ async fn sigterm_drains_acknowledged_writes_are_kept_and_the_rest_is_rejected() 
                     Err(error) => return error,
                 }
             }
-            unreachable!("a refusal ends it")
+            unreachable!("the loop ends with a rejection")
         });
     }
+
     let enough = |count| {
         let acknowledged = acknowledged.clone();
         async move || if acknowledged.lock().unwrap().len() > count { Ok(()) } else { Err("fewer".to_owned()) }
@@ -49,20 +51,22 @@ async fn sigterm_drains_acknowledged_writes_are_kept_and_the_rest_is_rejected() 
     control.terminate();
     let status = control.ended().await;
     assert_eq!(status.code(), Some(0), "{}", control.log());
+
     while let Some(rejected) = writers.join_next().await {
         let rejected = rejected.unwrap();
         assert!(
             rejected.kind().retryable(),
-            "a write on its way is acknowledged, or the caller may try again: {}",
+            "an in-flight write is either acknowledged or retryable: {}",
             rejected.error
         );
     }
-    assert!(control.health("/readyz").is_err(), "nobody answers any more");
+    assert!(control.health("/readyz").is_err(), "the health listener is closed");
 
     cluster.start_control().await;
     let last = operator.set("COUNTER_0", b"last").await.1;
     operator.live(last).await;
     let reader = cluster.reader(1);
+
     let acknowledged = acknowledged.lock().unwrap().clone();
     for number in 0..4_u64 {
         let (_, count, version) = *acknowledged.iter().filter(|(writer, ..)| *writer == number).max().unwrap();
@@ -73,7 +77,7 @@ async fn sigterm_drains_acknowledged_writes_are_kept_and_the_rest_is_rejected() 
 }
 
 #[tokio::test]
-async fn sigterm_ends_an_edge_with_open_watches_and_streams_at_once() {
+async fn sigterm_stops_edge_despite_open_streams() {
     let mut cluster = Cluster::start(1).await;
     let operator = cluster.operator();
     operator.found().await;
@@ -93,6 +97,7 @@ async fn sigterm_ends_an_edge_with_open_watches_and_streams_at_once() {
         Ok(other) => Err(format!("{other:?}")),
     })
     .await;
+
     let status = edge.ended().await;
     assert_eq!(status.code(), Some(0), "{}", edge.log());
     assert!(!socket.exists(), "the socket is gone with its server");
@@ -102,7 +107,7 @@ async fn sigterm_ends_an_edge_with_open_watches_and_streams_at_once() {
 
 /// Mistakes in a configuration: the file, a line in it, the wrong line that replaces it, and words that the error must
 /// contain.
-const WRONG: &[(&str, &str, &str, &[&str])] = &[
+const INVALID_CONFIGS: &[(&str, &str, &str, &[&str])] = &[
     ("control", "[limits]", "[limits]\nwindow_byte = 1", &["control.toml:", "limits.window_byte: unknown field"]),
     ("control", "[limits]", "[limit]", &["control.toml:", "limit"]),
     ("control", "window_bytes = \"64MiB\"", "window_bytes = \"1MiB\"", &["limits.window_bytes:", "16MiB"]),
@@ -121,10 +126,11 @@ const WRONG: &[(&str, &str, &str, &[&str])] = &[
 ];
 
 #[tokio::test]
-async fn config_check_names_file_line_and_key_and_servers_reject_the_same() {
+async fn config_errors_name_file_line_and_key() {
     let mut cluster = Cluster::prepare(1);
     let cli = Cli::new(&cluster.cli_dir(), &cluster.cli_dir().join("contexts.toml"));
-    for (file, from, to, says) in WRONG {
+
+    for (file, from, to, expected) in INVALID_CONFIGS {
         let path = cluster.data().join(format!("{file}.toml"));
         let role = if *file == "control" { "control" } else { "edge" };
         let good = fs::read_to_string(&path).unwrap();
@@ -132,11 +138,15 @@ async fn config_check_names_file_line_and_key_and_servers_reject_the_same() {
         let check = ["config", "check", &name, "--role", role];
         let fine = cli.ok(&check).await;
         assert!(fine.stdout.contains("is a valid configuration"), "{fine:?}");
+
         assert!(good.contains(from), "{from} is no longer in {file}.toml");
         fs::write(&path, good.replacen(from, to, 1)).unwrap();
         let rejected = cli.expect(2, &check).await;
-        assert!(says.iter().all(|words| rejected.stderr.contains(words)), "{to}: {says:?} is missing in {rejected:?}");
-        if says.len() > 1 && says[0].ends_with(".toml:") {
+        assert!(
+            expected.iter().all(|words| rejected.stderr.contains(words)),
+            "{to}: {expected:?} is missing in {rejected:?}"
+        );
+        if expected.len() > 1 && expected[0].ends_with(".toml:") {
             let line = 1
                 + good.lines().position(|line| line == from.lines().next().unwrap()).unwrap()
                 + to.matches('\n').count();
@@ -145,15 +155,18 @@ async fn config_check_names_file_line_and_key_and_servers_reject_the_same() {
                 "{to}: line {line} is missing in {rejected:?}"
             );
         }
+
         let server = cli.expect(2, &[role, "--config", &name]).await;
         assert_eq!(server.stderr, rejected.stderr, "the server says the same, and has opened nothing");
         fs::write(&path, good).unwrap();
     }
+
     let other =
         cli.expect(2, &["config", "check", &cluster.edge_file(1).display().to_string(), "--role", "control"]).await;
     assert!(other.stderr.contains("edge-1.toml:"), "{other:?}");
     let missing = cli.expect(2, &["config", "check", "/nonexistent.toml", "--role", "edge"]).await;
     assert!(missing.stderr.contains("/nonexistent.toml"), "{missing:?}");
+
     // The output of `config show` must be a valid configuration with which the server starts.
     let shown =
         cli.ok(&["config", "show", &cluster.control_file().display().to_string(), "--role", "control"]).await.stdout;
@@ -161,9 +174,9 @@ async fn config_check_names_file_line_and_key_and_servers_reject_the_same() {
     cluster.start_control().await;
 }
 
-/// Starts a server that must not start, and returns what it said.
+/// Starts a server that must fail to start, and returns its log.
 async fn fails_to_start(cluster: &Cluster, role: &str, file: &Path) -> String {
-    let log = cluster.logs().join("refused.log");
+    let log = cluster.logs().join("failed-start.log");
     let _ = fs::remove_file(&log);
     let mut server = Server::start(role, &[role, "--config", &file.display().to_string()], &[], &log, None);
     let status = server.ended().await;
@@ -172,7 +185,7 @@ async fn fails_to_start(cluster: &Cluster, role: &str, file: &Path) -> String {
 }
 
 #[tokio::test]
-async fn server_rejects_a_newer_format_other_peoples_data_and_open_keys_by_name() {
+async fn startup_rejects_newer_format_foreign_data_and_readable_keys() {
     let mut cluster = Cluster::start(1).await;
     let operator = cluster.operator();
     operator.found().await;
@@ -190,32 +203,34 @@ async fn server_rejects_a_newer_format_other_peoples_data_and_open_keys_by_name(
             .find(|path| path.extension().is_some_and(|e| e == "seg"));
         let segment = segment.unwrap();
         let good = fs::read(&segment).unwrap();
+
         let mut newer = good.clone();
         newer[8] = 9;
         let checksum = crc32c::crc32c(&newer[..508]).to_le_bytes();
         newer[508..512].copy_from_slice(&checksum);
         fs::write(&segment, newer).unwrap();
-        let said = fails_to_start(&cluster, role, &file).await;
+
+        let output = fails_to_start(&cluster, role, &file).await;
         assert!(
-            said.contains("has format 9, but this version reads only up to 1")
-                && said.contains("run the newer Cinnabar"),
-            "{said}"
+            output.contains("has format 9, but this version reads only up to 1")
+                && output.contains("run the newer Cinnabar"),
+            "{output}"
         );
         fs::write(&segment, good).unwrap();
     }
 
     let root = cluster.control_config().keys.root;
     set_mode(&root, 0o644);
-    let said = fails_to_start(&cluster, "control", &cluster.control_file()).await;
-    assert!(said.contains("root.key") && said.contains("chmod 600"), "{said}");
+    let output = fails_to_start(&cluster, "control", &cluster.control_file()).await;
+    assert!(output.contains("root.key") && output.contains("chmod 600"), "{output}");
     set_mode(&root, 0o600);
 
     let other = Cluster::prepare(1);
     let dir = cluster.control_config().node.data_dir;
     other.configure_control(|config| config.node.data_dir = dir);
-    let said = fails_to_start(&other, "control", &other.control_file()).await;
+    let output = fails_to_start(&other, "control", &other.control_file()).await;
     let id = cluster.control_config().node.cluster.unwrap().to_string();
-    assert!(said.contains(&id), "the data's cluster is named: {said}");
+    assert!(output.contains(&id), "the data's cluster is named: {output}");
 
     // The rejected starts must have changed nothing.
     cluster.start_control().await;
@@ -225,33 +240,34 @@ async fn server_rejects_a_newer_format_other_peoples_data_and_open_keys_by_name(
 }
 
 #[tokio::test]
-#[ignore = "needs root: it mounts a folder read-only"]
-async fn server_rejects_a_disk_that_takes_no_writes_by_name() {
+#[ignore = "needs root: it mounts a directory read-only"]
+async fn startup_reports_read_only_data_directory() {
     let mut cluster = Cluster::start(1).await;
     assert_eq!(cluster.take_control().stop().await.code(), Some(0));
     assert_eq!(cluster.take_edge(1).stop().await.code(), Some(0));
+
     for (role, file, data) in [
         ("control", cluster.control_file(), cluster.control_config().node.data_dir),
         ("edge", cluster.edge_file(1), cluster.edge_data(1)),
     ] {
-        let said = on_a_disk_that_takes_no_writes(role, &file, &data);
-        let last = said.lines().last().unwrap_or_default();
-        assert!(last.contains(&data.display().to_string()) && last.contains("Read-only file system"), "{said}");
-        assert!(!said.contains("panicked"), "{said}");
+        let output = start_on_read_only_disk(role, &file, &data);
+        let last = output.lines().last().unwrap_or_default();
+        assert!(last.contains(&data.display().to_string()) && last.contains("Read-only file system"), "{output}");
+        assert!(!output.contains("panicked"), "{output}");
     }
+
     cluster.start_control().await;
     cluster.start_edge(1).await;
 }
 
-/// Starts a server in its own mount namespace, where its data directory is mounted read-only. Returns what the server
-/// said.
-fn on_a_disk_that_takes_no_writes(role: &str, file: &Path, data: &Path) -> String {
+/// Starts a server in its own mount namespace, where its data directory is mounted read-only. Returns its stderr.
+fn start_on_read_only_disk(role: &str, file: &Path, data: &Path) -> String {
     let script = "mount --bind \"$3\" \"$3\" && mount -o remount,bind,ro \"$3\" && exec \"$0\" \"$1\" --config \"$2\"";
     let command = ["--mount", "/bin/sh", "-c", script];
     let run = Command::new("unshare").args(command).arg(binary()).arg(role).args([file, data]).output().unwrap();
-    let said = String::from_utf8_lossy(&run.stderr).into_owned();
-    assert_eq!(run.status.code(), Some(1), "{said}");
-    said
+    let output = String::from_utf8_lossy(&run.stderr).into_owned();
+    assert_eq!(run.status.code(), Some(1), "{output}");
+    output
 }
 
 fn set_mode(path: &Path, mode: u32) {
