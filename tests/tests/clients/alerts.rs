@@ -1,4 +1,4 @@
-//! promtool takes each alarm in `deploy/monitoring` through its first event: it is quiet before, and fires afterwards.
+//! Checks with promtool that each alert in `deploy/monitoring` is inactive before its first event and fires after it.
 
 use std::{collections::BTreeSet, fs, path::Path, process::Command};
 
@@ -6,23 +6,23 @@ use Event::{Gauge, Gone, Once, Rate};
 use serde_json::{Value, json};
 use tests::clients::promtool;
 
-/// A series has one sample a minute. All is well for 11 minutes, and then the event comes.
+/// A change in a series. Each series has one sample a minute, and is healthy for 11 minutes before the event.
 #[derive(Clone, Copy)]
 enum Event {
     /// A gauge changes from one value to another, and stays there.
     Gauge(&'static str, &'static str),
-    /// A counter counts one event. This is also tried with a counter that did not exist before.
+    /// A counter is incremented once. Also tested with a counter that did not exist before.
     Once,
     /// A counter begins to grow by this much each minute.
     Rate(u32),
-    /// The series ends.
+    /// The series goes stale.
     Gone,
 }
 
 const FALLS: Event = Gauge("1", "0");
 const RISES: Event = Gauge("0", "1");
 
-/// Each row has an alarm, a series, its event, and the minutes after the event at which the alarm must be firing.
+/// Each row has an alert, a series, its event, and the minutes after the event at which the alert must be firing.
 #[rustfmt::skip]
 const EVENTS: &[(&str, &str, Event, u32)] = &[
     ("ServerDown", r#"up{job="cinnabar-edge"}"#, FALLS, 1),
@@ -86,7 +86,7 @@ const BACKGROUND: [(&str, &str); 4] = [
     (r#"up{job="other"}"#, "0x40"),
 ];
 
-/// Returns the ways in which the event can show, in promtool's notation.
+/// Returns each sequence of samples that the event can produce, in promtool's notation.
 fn list_samples(event: Event) -> Vec<String> {
     match event {
         Gauge(before, after) => vec![format!("{before}x10 {after}x20")],
@@ -96,44 +96,50 @@ fn list_samples(event: Event) -> Vec<String> {
     }
 }
 
-fn make_test(alarm: &str, series: &str, samples: &str, minutes: u32) -> Value {
+fn build_test_case(alert: &str, series: &str, samples: &str, minutes: u32) -> Value {
     let input = BACKGROUND
         .into_iter()
         .chain([(series, samples)])
         .map(|(series, values)| json!({"series": series, "values": values}));
-    let count = |state: &str| format!(r#"count(ALERTS{{alertname="Cinnabar{alarm}",alertstate=~"{state}"}})"#);
+    let count = |state: &str| format!(r#"count(ALERTS{{alertname="Cinnabar{alert}",alertstate=~"{state}"}})"#);
+
     json!({
-        "name": format!("{alarm}: {samples}"),
+        "name": format!("{alert}: {samples}"),
         "interval": "1m",
         "input_series": input.collect::<Vec<_>>(),
         "promql_expr_test": [
             {"expr": count("pending|firing"), "eval_time": "10m", "exp_samples": []},
-            {"expr": count("firing"), "eval_time": format!("{}m", 11 + minutes), "exp_samples": [{"labels": "{}", "value": 1}]},
+            {
+                "expr": count("firing"),
+                "eval_time": format!("{}m", 11 + minutes),
+                "exp_samples": [{"labels": "{}", "value": 1}],
+            },
         ],
     })
 }
 
 #[test]
-fn each_alarm_is_quiet_before_its_first_event_and_fires_after_it() {
+fn each_alert_fires_only_after_its_first_event() {
     let rules = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/monitoring/prometheus-rules.yml");
     let text = fs::read_to_string(&rules).unwrap();
-    let alarms: BTreeSet<_> = text.lines().filter_map(|line| line.trim().strip_prefix("- alert: Cinnabar")).collect();
+    let alerts: BTreeSet<_> = text.lines().filter_map(|line| line.trim().strip_prefix("- alert: Cinnabar")).collect();
     assert_eq!(
-        alarms,
-        EVENTS.iter().map(|(alarm, ..)| *alarm).collect(),
+        alerts,
+        EVENTS.iter().map(|(alert, ..)| *alert).collect(),
         "left: the rules, right: the events of this test"
     );
 
-    let tests = EVENTS.iter().flat_map(|(alarm, series, event, minutes)| {
-        list_samples(*event).into_iter().map(|samples| make_test(alarm, series, &samples, *minutes))
+    let tests = EVENTS.iter().flat_map(|(alert, series, event, minutes)| {
+        list_samples(*event).into_iter().map(|samples| build_test_case(alert, series, &samples, *minutes))
     });
     let dir = tempfile::tempdir().unwrap();
-    let file = dir.path().join("alarms.yml");
+    let file = dir.path().join("alerts.yml");
     fs::write(
         &file,
         json!({"rule_files": [rules], "evaluation_interval": "1m", "tests": tests.collect::<Vec<_>>()}).to_string(),
     )
     .unwrap();
+
     let run = Command::new(promtool()).args(["test", "rules"]).arg(file).env("TMPDIR", dir.path()).output().unwrap();
     assert!(run.status.success(), "{}{}", String::from_utf8_lossy(&run.stdout), String::from_utf8_lossy(&run.stderr));
 }

@@ -1,5 +1,4 @@
-//! The last metre. Programs that know nothing of Cinnabar get their secrets, and keep working whatever happens to the
-//! nodes.
+//! Secret delivery to unmodified applications, which must keep working through node failures.
 
 use std::{
     fs,
@@ -12,50 +11,57 @@ use tests::{
     support::applications::{Service, cinnabar},
 };
 
-/// Asks an edge's socket with curl, as a developer would. Returns the status and the body.
-fn curl(cluster: &Cluster, path: &str, more: &[&str]) -> (String, Vec<u8>) {
+/// Queries an edge's socket with curl, as a developer would. Returns the status and the body.
+fn curl(cluster: &Cluster, path: &str, extra_args: &[&str]) -> (String, Vec<u8>) {
     let socket = cluster.edge_config(1).listen.unix.path;
     let mut command = Command::new("curl");
-    command.args(["--silent", "--show-error", "--write-out", "\n%{http_code}", "--unix-socket"]).arg(socket).args(more);
+    command
+        .args(["--silent", "--show-error", "--write-out", "\n%{http_code}", "--unix-socket"])
+        .arg(socket)
+        .args(extra_args);
     let output = command.arg(format!("http://edge{path}")).output().unwrap();
     assert!(output.status.success(), "{output:?}");
-    let code = output.stdout.iter().rposition(|byte| *byte == b'\n').unwrap();
-    (String::from_utf8_lossy(&output.stdout[code + 1..]).into_owned(), output.stdout[..code].to_vec())
+
+    let last_newline = output.stdout.iter().rposition(|byte| *byte == b'\n').unwrap();
+    (String::from_utf8_lossy(&output.stdout[last_newline + 1..]).into_owned(), output.stdout[..last_newline].to_vec())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn service_under_exec_waits_for_its_edge_and_goes_on_through_restarts_outages_and_new_values() {
+async fn exec_service_survives_edge_restarts_outages_and_updates() {
     let mut cluster = Cluster::start(1).await;
     let operator = cluster.operator();
     operator.found().await;
     operator.live(operator.create_bound("API_KEY", b"one").await).await;
+
     let socket = cluster.edge_config(1).listen.unix.path;
     let mut edge = cluster.take_edge(1);
     edge.terminate();
     edge.ended().await;
 
     let dir = tempfile::tempdir().unwrap();
-    // The service writes down its value at each start. On SIGTERM it ends with an exit code of its own.
+    // The service records its value at each start, and exits with a distinctive code on SIGTERM.
     let script = "trap 'exit 9' TERM; printf '%s ' \"$API_KEY\" >> seen; while :; do sleep 0.1; done";
     let mut command = cinnabar(&["exec", &format!("worker/{CONSUMER}"), "--edge"]);
     command.arg(socket).args(["-a", cluster.account(), "--timeout", "60s"]);
     command.args(["--on-change", "restart", "--spread", "0s", "--", "sh", "-c", script]);
     let log = fs::File::create(dir.path().join("log")).unwrap();
     let mut service = Service(command.current_dir(dir.path()).stdin(Stdio::null()).stderr(log).spawn().unwrap());
+
     let seen = || fs::read_to_string(dir.path().join("seen")).unwrap_or_default();
-    let sees = |wanted: &str| {
-        let wanted = wanted.to_owned();
+    let has_seen = |expected: &str| {
+        let expected = expected.to_owned();
         let seen = seen();
-        async move { if seen == wanted { Ok(()) } else { Err(format!("it has seen {seen:?}")) } }
+        async move { if seen == expected { Ok(()) } else { Err(format!("it has seen {seen:?}")) } }
     };
-    let said = |part: &'static str| {
+    let has_logged = |part: &'static str| {
         let log = fs::read_to_string(dir.path().join("log")).unwrap_or_default();
         async move { if log.contains(part) { Ok(()) } else { Err(log) } }
     };
-    until("the service to wait for its edge", || said("waiting for the edge")).await;
+
+    until("the service to wait for its edge", || has_logged("waiting for the edge")).await;
     assert_eq!(seen(), "", "there is no edge yet");
     cluster.start_edge(1).await;
-    until("the service to start once its edge is there", || sees("one ")).await;
+    until("the service to start once its edge is there", || has_seen("one ")).await;
 
     for _ in 0..2 {
         cluster.take_edge(1).kill();
@@ -63,19 +69,21 @@ async fn service_under_exec_waits_for_its_edge_and_goes_on_through_restarts_outa
     }
     cluster.take_control().kill();
     assert_eq!(curl(&cluster, "/v1/secrets/API_KEY", &[]), ("200".to_owned(), b"one".to_vec()));
-    assert!(service.0.try_wait().unwrap().is_none() && seen() == "one ", "it goes on as it is: {:?}", seen());
+    assert!(service.0.try_wait().unwrap().is_none() && seen() == "one ", "the service is unaffected: {:?}", seen());
 
     cluster.start_control().await;
-    // The canary's value. Logs and memory are searched for it when the cluster ends.
+    // Use the canary value, so logs and memory are scanned for it when the cluster stops.
     let value = cluster.canary().value().to_owned();
     let both = format!("one {value} ");
     operator.set("API_KEY", value.as_bytes()).await;
-    until("the service to get the new value", || sees(&both)).await;
-    // When a secret is taken away, the service must not be restarted without it.
+    until("the service to get the new value", || has_seen(&both)).await;
+
+    // When a secret is unbound, the service must not be restarted without it.
     let cli = cluster.cli().await;
     cli.ok(&["unbind", &format!("worker/{CONSUMER}"), "API_KEY"]).await;
-    until("the service to keep what was taken away", || said("API_KEY can no longer be read")).await;
+    until("the service to keep the unbound value", || has_logged("API_KEY can no longer be read")).await;
     assert_eq!(seen(), both);
+
     rustix::process::kill_process(rustix::process::Pid::from_child(&service.0), rustix::process::Signal::TERM).unwrap();
     assert_eq!(
         service.0.wait().unwrap().code(),
@@ -85,18 +93,24 @@ async fn service_under_exec_waits_for_its_edge_and_goes_on_through_restarts_outa
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn value_is_read_with_curl_and_an_answer_without_it_is_no_success() {
+async fn curl_lookup_returns_value_or_error_status() {
     let cluster = Cluster::start(1).await;
     let operator = cluster.operator();
     operator.found().await;
-    // The canary's value. Logs and memory are searched for it when the cluster ends.
+    // Use the canary value, so logs and memory are scanned for it when the cluster stops.
     let value = cluster.canary().value().as_bytes().to_vec();
     operator.live(operator.create_bound("API_KEY", &value).await).await;
-    for more in [&[][..], &["--http2-prior-knowledge"]] {
-        assert_eq!(curl(&cluster, "/v1/secrets/API_KEY", more), ("200".to_owned(), value.clone()), "{more:?}");
+
+    for extra_args in [&[][..], &["--http2-prior-knowledge"]] {
+        assert_eq!(
+            curl(&cluster, "/v1/secrets/API_KEY", extra_args),
+            ("200".to_owned(), value.clone()),
+            "{extra_args:?}"
+        );
     }
     let (code, names) = curl(&cluster, &format!("/v1/consumers/worker/{CONSUMER}/secrets"), &[]);
     assert!(code == "200" && String::from_utf8_lossy(&names).contains("\"name\":\"API_KEY\""), "{names:?}");
+
     let cli = cluster.cli().await;
     cli.ok(&["secret", "delete", &format!("{STORE}/API_KEY"), "--force", "--yes", "--wait"]).await;
     for (path, status, kind) in [
@@ -114,11 +128,12 @@ async fn value_is_read_with_curl_and_an_answer_without_it_is_no_success() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn programs_on_the_page_for_developers_read_a_secret_as_they_stand() {
+async fn service_access_guide_examples_read_a_secret() {
     let cluster = Cluster::start(1).await;
     let operator = cluster.operator();
     operator.found().await;
     operator.live(operator.create_bound("DB", b"hunter2").await).await;
+
     let socket = cluster.edge_config(1).listen.unix.path.display().to_string();
     let page = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/guides/service-access.md")).unwrap();
     for (language, program, then_print, printed) in [
@@ -129,8 +144,9 @@ async fn programs_on_the_page_for_developers_read_a_secret_as_they_stand() {
         let (_, block) = page.split_once(&format!("```{language}\n")).unwrap();
         let (source, _) = block.split_once("```").unwrap();
         let source = format!("{}{then_print}\n", source.replace("/run/cinnabar/edge.sock", &socket));
-        let given = if program == "node" { "--eval" } else { "-c" };
-        let output = Command::new(program).arg(given).arg(&source).output().unwrap();
+
+        let eval_flag = if program == "node" { "--eval" } else { "-c" };
+        let output = Command::new(program).arg(eval_flag).arg(&source).output().unwrap();
         assert_eq!(
             String::from_utf8_lossy(&output.stdout),
             printed,
@@ -140,8 +156,8 @@ async fn programs_on_the_page_for_developers_read_a_secret_as_they_stand() {
     }
 }
 
-/// Does what systemd does for `LoadCredential=`. It binds its socket to an address that names unit and credential,
-/// connects to the edge, and reads to the end. It accepts 1 MiB at most.
+/// Emulates systemd's `LoadCredential=`: binds to an address that names the unit and credential, connects to the edge,
+/// and reads to EOF. Accepts at most 1 MiB.
 const LOAD_CREDENTIAL: &str = r#"
 import socket, sys
 at, unit, credential = sys.argv[1:]
@@ -155,12 +171,13 @@ print("too large" if len(value) > 1 << 20 else value.decode())
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root: an edge gives credentials only to root, as which systemd runs"]
-async fn unit_of_systemd_gets_its_credentials_and_never_an_empty_one() {
+async fn systemd_unit_gets_its_credential_or_fails_to_start() {
     let mut cluster = Cluster::start(1).await;
     let operator = cluster.operator();
     operator.found().await;
     let value = cluster.canary().value().to_owned();
     operator.live(operator.create_bound("DB", value.as_bytes()).await).await;
+
     let dir = tempfile::tempdir().unwrap();
     let socket = dir.path().join("socket");
     let unit = UnitRule {
@@ -168,14 +185,17 @@ async fn unit_of_systemd_gets_its_credentials_and_never_an_empty_one() {
         account: cluster.account().parse().unwrap(),
         consumer: format!("worker/{CONSUMER}").parse().unwrap(),
     };
+
     cluster.take_edge(1).kill();
     cluster.configure_edge(1, |config| config.listen.credentials.path.clone_from(&socket));
     cluster.start_edge(1).await;
     assert!(!socket.exists(), "there is no rule yet");
+
     cluster.configure_edge(1, |config| config.unit.push(unit));
     cluster.edge(1).reload();
     until("the first rule to bring the socket", async || fs::metadata(&socket).map_err(|error| error.to_string()))
         .await;
+
     let load = |unit: &str, credential: &str| {
         let output = Command::new("python3")
             .args(["-c", LOAD_CREDENTIAL])
@@ -186,20 +206,22 @@ async fn unit_of_systemd_gets_its_credentials_and_never_an_empty_one() {
         assert!(output.status.success(), "{output:?}");
         String::from_utf8(output.stdout).unwrap().trim().to_owned()
     };
+
     assert_eq!(load("shop@1.service", "DB"), value);
     for (unit, credential) in [("shop@1.service", "NOPE"), ("other.service", "DB"), ("shop@1.service", "not-a-binding")]
     {
-        assert_eq!(load(unit, credential), "too large", "{unit} {credential}: systemd has to refuse the start");
+        assert_eq!(load(unit, credential), "too large", "{unit} {credential}: systemd must fail the start");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn people_see_who_read_a_secret_last_and_which_nobody_uses() {
+async fn usage_reports_last_read_and_unused_secrets() {
     let mut cluster = Cluster::start(1).await;
     let operator = cluster.operator();
     operator.found().await;
     operator.live(operator.create_bound("DB", b"hunter2").await).await;
     operator.live(operator.create_bound("IDLE", b"hunter3").await).await;
+
     cluster.take_edge(1).kill();
     cluster.configure_edge(1, |config| config.control.reads_every = "100ms".parse().unwrap());
     cluster.start_edge(1).await;
@@ -212,10 +234,12 @@ async fn people_see_who_read_a_secret_last_and_which_nobody_uses() {
         if rows[0]["last_read"].is_string() && rows[0]["edges"][0] == "edge-1" { Ok(()) } else { Err(rows.to_string()) }
     })
     .await;
+
     let idle = cli.ok(&["--format", "json", "secret", "list", STORE, "--unused-for", "0s"]).await.json();
     assert_eq!(idle.as_array().unwrap().iter().map(|row| row["name"].as_str().unwrap()).collect::<Vec<_>>(), ["IDLE"]);
     let early = cli.expect(5, &["secret", "list", STORE, "--unused-for", "90d"]).await;
     assert!(early.stderr.contains("has recorded reads only since"), "{early:?}");
+
     let consumer = format!("worker/{CONSUMER}");
     assert!(cli.ok(&["unbind", &consumer, "DB"]).await.stderr.contains("last read on"));
 }

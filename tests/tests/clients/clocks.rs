@@ -13,10 +13,11 @@ use tests::{
 use wire::internal::{ReadsReport, reads_client::ReadsClient};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn six_days_without_the_control_plane_https_and_the_relay_still_serve() {
+async fn https_and_relay_serve_after_six_days_without_control_plane() {
     let (_dir, clock, mut fleet) = start(&[]).await;
-    let made = fleet.cli.ok(&["--format", "json", "consumer", "token", "create", "worker/web", "--wait"]).await.json();
-    let header = format!("Authorization: Bearer {}", made["token"].as_str().unwrap());
+    let created =
+        fleet.cli.ok(&["--format", "json", "consumer", "token", "create", "worker/web", "--wait"]).await.json();
+    let header = format!("Authorization: Bearer {}", created["token"].as_str().unwrap());
     let identity = fleet.data("edge-1").join("identity");
 
     // An upgraded edge has no serving certificate yet.
@@ -25,11 +26,11 @@ async fn six_days_without_the_control_plane_https_and_the_relay_still_serve() {
     let before = fs::read(identity.join("node.pem")).unwrap();
     fleet.start_node("edge-1").await;
     until("a renewal", async || {
-        (fs::read(identity.join("node.pem")).unwrap() != before).then_some(()).ok_or_else(String::new)
+        if fs::read(identity.join("node.pem")).unwrap() != before { Ok(()) } else { Err(String::new()) }
     })
     .await;
 
-    // It is no credential for calls.
+    // The serving certificate does not authenticate RPCs.
     let files = runtime::config::TlsFiles {
         cert: identity.join("node.pem.serving"),
         key: identity.join("node.key"),
@@ -43,6 +44,7 @@ async fn six_days_without_the_control_plane_https_and_the_relay_still_serve() {
         tonic::Code::Unauthenticated
     );
 
+    // Six days into the outage, the edge has to fetch its replica from the relay.
     fleet.kill("control-1");
     fleet.kill("edge-1");
     clock.set_ahead(6 * DAY);
@@ -50,6 +52,7 @@ async fn six_days_without_the_control_plane_https_and_the_relay_still_serve() {
         fs::remove_dir_all(fleet.data("edge-1").join(part)).unwrap();
     }
     fleet.start_node("edge-1").await;
+
     let mut curl = Command::new("curl");
     curl.args([
         "-sS",

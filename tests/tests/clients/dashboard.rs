@@ -1,5 +1,5 @@
-//! People's work in Chromium. The steps are in `tests/browser/walks.mjs`. These tests give them values, and read those
-//! back at an edge.
+//! Dashboard workflows in Chromium. The steps are in `tests/browser/walks.mjs`. These tests supply the values, and read
+//! them back from an edge.
 
 use std::fs;
 
@@ -14,11 +14,11 @@ use wire::v1;
 const PEM: &[u8] = b"-----BEGIN CERTIFICATE-----\nTm90IGEgcmVhbCBvbmUs\nIGFuZCBzaG9ydC4=\n-----END CERTIFICATE-----\n";
 const CRLF: &[u8] = b"user=shop\r\npassword= blanks stay \r\n\r\n";
 
-fn prepare(fleet: &Fleet) -> Programs {
+fn browser_programs(fleet: &Fleet) -> Programs {
     Programs::new(&fleet.dir().join("browser"), "")
 }
 
-async fn walk(fleet: &Fleet, programs: &Programs, name: &str) {
+async fn run_walkthrough(fleet: &Fleet, programs: &Programs, name: &str) {
     let link = fleet.cli.ok(&["dashboard"]).await.stdout;
     let run = programs.browser("walks.mjs", &[name, link.trim()]).await;
     assert_eq!(run.code, 0, "{name}:\n{}{}", run.stdout, run.stderr);
@@ -28,18 +28,19 @@ async fn walk(fleet: &Fleet, programs: &Programs, name: &str) {
 async fn read(fleet: &Fleet, consumer: &str, binding: &str) -> Vec<u8> {
     let operator = fleet.operator();
     operator.live(operator.client.status(v1::ShowStatusRequest {}).await.unwrap().position.unwrap().into()).await;
+
     let reader = fleet.reader("edge-1");
     let consumer = Some(consumer_ref(Fleet::ACCOUNT, v1::ConsumerKind::Worker, consumer));
     reader.client.get(v1::GetRequest { consumer, ..reader.request(binding) }).await.unwrap().value.clone()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_browser_walks_the_guide_by_mouse_and_by_keyboard_and_the_edge_has_every_byte() {
+async fn heavy_dashboard_guide_works_by_mouse_and_keyboard() {
     let fleet = start(1, 1, None).await;
-    let programs = prepare(&fleet);
+    let programs = browser_programs(&fleet);
     fs::write(programs.home().join("PEM"), PEM).unwrap();
     fs::write(programs.home().join("CRLF"), CRLF).unwrap();
-    walk(&fleet, &programs, "guide").await;
+    run_walkthrough(&fleet, &programs, "guide").await;
 
     let (newest, is_deployed) = fetch_newest(&fleet).await;
     assert!(is_deployed && newest.number == 5, "{newest:?}");
@@ -55,17 +56,18 @@ async fn heavy_browser_walks_the_guide_by_mouse_and_by_keyboard_and_the_edge_has
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn browser_sends_any_value_and_leaves_it_nowhere() {
+async fn browser_submits_any_value_without_leaking_it() {
     let fleet = start(1, 1, None).await;
     let marker = letters(40);
-    let programs = prepare(&fleet).with(&[("MARKER", &marker)]);
-    // A browser sends each line break of a text as two bytes, so this one is longer than any value when it arrives.
+    let programs = browser_programs(&fleet).with(&[("MARKER", &marker)]);
+
     let binary = Vec::from_iter(0..=u8::MAX);
+    // A browser sends each line break as two bytes, so this text exceeds the value size limit on the wire.
     let longest = "123456\u{df}\n".repeat(7281) + "1234567";
     assert_eq!(longest.len(), 65_536);
     fs::write(programs.home().join("BINARY"), &binary).unwrap();
     fs::write(programs.home().join("LONGEST"), &longest).unwrap();
-    walk(&fleet, &programs, "values").await;
+    run_walkthrough(&fleet, &programs, "values").await;
 
     let values = [
         ("BINARY", &binary[..]),
@@ -77,68 +79,83 @@ async fn browser_sends_any_value_and_leaves_it_nowhere() {
         fleet.operator().bind(&format!("READ_{name}"), name).await;
         assert!(read(&fleet, CONSUMER, &format!("READ_{name}")).await == value, "{name}");
     }
-    // The directory has the logs and the data of the nodes, the browser's profile, and a record of all addresses and
-    // answers.
+
+    // The directory holds the nodes' logs and data, the browser profile, and a record of all URLs and responses.
     assert!(fs::read_to_string(programs.home().join("answers.txt")).unwrap().contains("MARKED"));
     let (_, found) = Search::new(&[&Needle::of("the marker", marker.as_bytes())]).dir(fleet.dir(), &[]);
     assert!(found.is_empty(), "{}", places(&found));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_browser_adds_an_issuer_and_signs_in_there() {
+async fn heavy_browser_adds_issuer_and_signs_in_with_sso() {
     let fleet = start(1, 0, None).await;
     let provider = Provider::start(&fleet.dir().join("provider")).await;
     fleet.cli.ok(&["role", "grant", "operations", "reporter"]).await;
-    walk(&fleet, &prepare(&fleet).with(&[("PROVIDER", &provider.url)]), "provider").await;
+    run_walkthrough(&fleet, &browser_programs(&fleet).with(&[("PROVIDER", &provider.url)]), "provider").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_browser_behind_nginx_brings_35_variables_to_three_environments() {
+async fn heavy_browser_behind_nginx_populates_three_environments() {
     let home = tempfile::tempdir().unwrap();
     let mut ports = Ports::default();
     let marker = letters(40);
     let [cert, key] = make_certificate(home.path());
-    let front = ports.claim().unwrap();
-    let back = ports.claim().unwrap();
+    let proxy_address = ports.claim().unwrap();
+    let dashboard_address = ports.claim().unwrap();
+
     let control = format!(
-        "\n[dashboard]\nlisten = '{back}'\nurl = 'https://localhost:{}'\ncert = '{cert}'\nkey = '{key}'\n",
-        front.port()
+        "\n[dashboard]\nlisten = '{dashboard_address}'\nurl = 'https://localhost:{}'\ncert = '{cert}'\nkey = '{key}'\n",
+        proxy_address.port()
     );
     let fleet = Fleet::start_with(1, 1, Extra { control, direct: true, ..Default::default() }).await;
     fleet.cli.ok(&["quota", "set", "--secrets", "110"]).await;
+
+    // Start nginx with the configuration from the guide.
     let manual = include_str!("../../../docs/guides/dashboard.md")
         .split("```")
         .find_map(|block| block.strip_prefix("nginx"))
         .unwrap();
-    let own = [
-        ("control-1.example.com:7443", &*back.to_string()),
-        ("listen 443", &format!("listen {front}")),
+    let replacements = [
+        ("control-1.example.com:7443", &*dashboard_address.to_string()),
+        ("listen 443", &format!("listen {proxy_address}")),
         ("secrets.example.com", "localhost"),
         ("/etc/nginx/secrets.pem", &cert),
         ("/etc/nginx/secrets.key", &key),
         ("/etc/ssl/certs/ca-certificates.crt", &cert),
     ];
-    let site = own.iter().fold(manual.to_owned(), |text, (example, own)| text.replace(example, own));
+    let site = replacements.iter().fold(manual.to_owned(), |text, (example, actual)| text.replace(example, actual));
+
     let paths =
         ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map(|kind| format!("{kind}_temp_path {kind};")).concat();
     let config =
         format!("daemon off; master_process off; pid pid; events {{}} http {{ access_log off; {paths} {site} }}");
-    let _nginx = Daemon::start_proxy("nginx", &["-p", ".", "-e", "stderr"], &config, front, home.path()).await;
+    let _nginx = Daemon::start_proxy("nginx", &["-p", ".", "-e", "stderr"], &config, proxy_address, home.path()).await;
 
     let pictures = concat!(env!("CARGO_TARGET_TMPDIR"), "/pictures");
-    walk(&fleet, &prepare(&fleet).with(&[("MARKER", &marker), ("PICTURES", pictures)]), "environments").await;
+    run_walkthrough(
+        &fleet,
+        &browser_programs(&fleet).with(&[("MARKER", &marker), ("PICTURES", pictures)]),
+        "environments",
+    )
+    .await;
+
     for app in ["shop-dev", "shop-staging", "shop-prod"] {
         let token = fleet.cli.ok(&["--format", "json", "consumer", "token", "create", app, "--wait"]).await.json();
         let file = home.path().join("token");
         let socket = fleet.socket("edge-1");
         fs::write(&file, token["token"].as_str().unwrap()).unwrap();
-        let seen = fleet
+
+        let environment = fleet
             .cli
             .ok(&["exec", app, "--edge", socket.to_str().unwrap(), "--token-file", file.to_str().unwrap(), "--", "env"])
             .await
             .stdout;
         assert_eq!(
-            (seen.matches(&marker).count(), seen.contains("PORT=8080\n"), seen.contains(&format!("NAME={app}\n"))),
+            (
+                environment.matches(&marker).count(),
+                environment.contains("PORT=8080\n"),
+                environment.contains(&format!("NAME={app}\n"))
+            ),
             (33, true, true)
         );
     }

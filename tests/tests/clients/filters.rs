@@ -1,4 +1,4 @@
-//! The filters of `render`, judged by the programs that read its files.
+//! Checks the `render` filters by reading the rendered files with real parsers.
 
 use std::{fs, path::Path, process::Command};
 
@@ -84,13 +84,14 @@ fn read_in_shell(file: &Path) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn reader_of_each_format_gets_the_exact_value_or_render_rejects() {
+async fn render_filters_round_trip_or_reject_each_value() {
     let cluster = Cluster::start(1).await;
     let operator = cluster.operator();
     let home = tempfile::tempdir().unwrap();
     let programs = Programs::new(home.path(), "");
     let home = home.path();
     operator.found().await;
+
     let socket = cluster.edge_config(1).listen.unix.path;
     let out = home.join("out");
     let mut plan = format!("consumer = 'worker/{CONSUMER}'\nedge = {socket:?}\nfolder = {out:?}\n");
@@ -105,6 +106,7 @@ async fn reader_of_each_format_gets_the_exact_value_or_render_rejects() {
     }
     operator.live(operator.create_bound("STORE", b"/+7/\nAA\n").await).await;
     plan += "[[file]]\npath = '0/binary'\nsecret = 'STORE'\ndecode = 'base64'\n";
+
     fs::write(home.join("render.toml"), plan).unwrap();
     cluster.cli().await.expect(2, &["--quiet", "render", home.join("render.toml").to_str().unwrap()]).await;
 
@@ -114,6 +116,7 @@ async fn reader_of_each_format_gets_the_exact_value_or_render_rejects() {
         assert_eq!(read_in_shell(&env.with_file_name("sh")), value);
         assert_eq!(env.exists().then(|| read_in_shell(&env)).as_deref(), fits_dotenv.then_some(value), "{value:?}");
     }
+
     for run in [programs.python("parsers", READ_IN_PYTHON).await, programs.node_with("dotenv", READ_IN_NODE).await] {
         assert_eq!((run.code, run.stdout.lines().count()), (0, VALUES.len()), "{}", run.stderr);
     }

@@ -1,6 +1,6 @@
-//! The official libraries of OpenAI and Anthropic, and a worker, call a stand-in for both providers through
-//! `cinnabar gateway run`. The stand-in, `tests/gateway/provider.py`, answers with the end of the key that it got, and
-//! rejects requests that carry a token of ours.
+//! The official OpenAI and Anthropic SDKs, and a Worker, call a mock of both providers through
+//! `cinnabar gateway run`. The mock, `tests/gateway/provider.py`, responds with the suffix of the key it received, and
+//! rejects requests that carry a Cinnabar token.
 
 use std::{fs, net::SocketAddr};
 
@@ -14,10 +14,10 @@ use tokio::process::{Child, Command};
 use super::workers::project;
 
 pub(super) const PROVIDER: &str = include_str!("../../gateway/provider.py");
-/// The stand-in rejects this key, and repeats it in its error.
+/// The mock rejects this key, and echoes it in the error.
 const WRONG_KEY: &str = "withdrawn-7c1f09b2e4d6a835";
 
-/// A cluster, a gateway and the stand-in. `container/shop` may call both providers.
+/// A cluster, a gateway and the mock provider. `container/shop` may call both providers.
 struct Fixture {
     _gateway: Server,
     _provider: Child,
@@ -36,6 +36,7 @@ impl Fixture {
         let edge = format!("\n[[peer]]\nuid = {uid}\naccount = \"{account}\"\nconsumers = [\"gateway/main\"]\n");
         let cluster = TestCluster { fleet: Fleet::start_with(1, 1, Extra { edge, ..Extra::default() }).await };
         let fleet = &cluster.fleet;
+
         let mut ports = Ports::default();
         let provider = ports.claim().unwrap();
         let listen = ports.claim().unwrap();
@@ -50,9 +51,10 @@ impl Fixture {
         for (name, prefix, key) in [("openai", "/v1", "sk-of-openai-111"), ("anthropic", "", "sk-of-anthropic-222")] {
             config += &format!("[[upstream]]\nname = \"{name}\"\nurl = \"http://{provider}{prefix}\"\n");
             config += "callers = [\"container/shop\"]\naliases = [\"missing\", \"wrong\"]\n";
-            store(fleet, &format!("main_{name}_default"), key, "ai_gateway").await;
-            store(fleet, &format!("main_{name}_wrong"), WRONG_KEY, "ai_gateway").await;
+            create_secret(fleet, &format!("main_{name}_default"), key, "ai_gateway").await;
+            create_secret(fleet, &format!("main_{name}_wrong"), WRONG_KEY, "ai_gateway").await;
         }
+
         fleet.cli.ok(&["consumer", "create", "gateway/main"]).await;
         fleet.cli.ok(&["bind", "gateway/main", "--store", "default"]).await;
         let token = create_application(fleet, "container/shop").await;
@@ -62,8 +64,9 @@ impl Fixture {
         fs::write(&file, config).unwrap();
         let arguments = ["gateway", "run", "--config", file.to_str().unwrap(), "--edge", socket.to_str().unwrap()];
         let gateway = Server::start("gateway", &arguments, &[], &fleet.logs().join("gateway.log"), Some(health));
-        until_answers(provider, "/headers").await;
-        until_answers(health, "/readyz").await;
+        until_http_ok(provider, "/headers").await;
+        until_http_ok(health, "/readyz").await;
+
         Self {
             _gateway: gateway,
             _provider: child,
@@ -76,15 +79,15 @@ impl Fixture {
     }
 }
 
-pub(super) async fn until_answers(address: SocketAddr, path: &str) {
-    until(&format!("{address}{path} to answer"), async || match http(address, path) {
+pub(super) async fn until_http_ok(address: SocketAddr, path: &str) {
+    until(&format!("{address}{path} to respond"), async || match http(address, path) {
         Ok((200, _)) => Ok(()),
         other => Err(format!("{other:?}")),
     })
     .await;
 }
 
-async fn store(fleet: &Fleet, name: &str, value: &str, scope: &str) {
+async fn create_secret(fleet: &Fleet, name: &str, value: &str, scope: &str) {
     let run =
         fleet.cli.pipe(value.as_bytes(), &["secret", "create", &format!("default/{name}"), "--scope", scope]).await;
     assert_eq!(run.code, 0, "{run:?}");
@@ -98,8 +101,8 @@ async fn create_application(fleet: &Fleet, consumer: &str) -> String {
 
 /// Checks the lines that `sdks.py` and `sdks.mjs` print.
 fn check_report(report: &str) {
-    for (library, key_end) in [("openai", "111"), ("anthropic", "222")] {
-        let greeting = format!("Hello! Your key ends in {key_end}.");
+    for (library, key_suffix) in [("openai", "111"), ("anthropic", "222")] {
+        let greeting = format!("Hello! Your key ends in {key_suffix}.");
         let secret = format!("main_{library}_missing");
         for (case, words) in [
             ("whole", &[greeting.as_str()][..]),
@@ -113,11 +116,12 @@ fn check_report(report: &str) {
             assert!(words.iter().all(|word| line.contains(word)), "{library} {case} does not say {words:?}:\n{report}");
         }
     }
+
     assert!(!report.contains(WRONG_KEY), "{report}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_libraries_get_answers_and_streams_print_the_gateways_errors_and_notice_a_cut() {
+async fn heavy_sdks_receive_responses_streams_and_gateway_errors() {
     let fixture = Fixture::new().await;
     let fleet = &fixture.cluster.fleet;
     let user = Programs::new(&fleet.dir().join("application"), "").without("SSL_CERT_FILE").with(&[
@@ -128,6 +132,7 @@ async fn heavy_libraries_get_answers_and_streams_print_the_gateways_errors_and_n
         ("STRANGER", &create_application(fleet, "container/stranger").await),
         ("PROVIDER", &format!("http://{}", fixture.provider)),
     ]);
+
     for run in [
         user.python("ai", include_str!("../../gateway/sdks.py")).await,
         user.node_with("ai", include_str!("../../gateway/sdks.mjs")).await,
@@ -144,8 +149,10 @@ export default {
   async fetch(request, env) {
     const headers = { "Content-Type": "application/json", "cf-aig-authorization": `Bearer ${await env.TOKEN.get()}` };
     if (request.url.endsWith("/own")) headers.Authorization = `Bearer ${await env.open_AI_key.get()}`;
-    const question = { model: "gpt-3.5-turbo", messages: [{ role: "user", content: "A pun, please" }], temperature: 0.8, max_tokens: 100 };
-    const answer = await fetch(`${env.GATEWAY}/openai/chat/completions`, { method: "POST", headers, body: JSON.stringify(question) });
+    const question =
+      { model: "gpt-3.5-turbo", messages: [{ role: "user", content: "A pun, please" }], temperature: 0.8, max_tokens: 100 };
+    const answer = await fetch(`${env.GATEWAY}/openai/chat/completions`,
+      { method: "POST", headers, body: JSON.stringify(question) });
     const said = await answer.json();
     return new Response(said.choices?.[0].message.content ?? JSON.stringify(said));
   },
@@ -153,12 +160,13 @@ export default {
 "#;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn worker_of_the_announcement_gets_an_answer_with_its_own_key_and_without() {
+async fn worker_calls_gateway_with_own_or_stored_key() {
     let fixture = Fixture::new().await;
     let cluster = &fixture.cluster;
     let base = &fixture.base;
-    store(&cluster.fleet, "OWN_KEY", "sk-of-the-worker-333", "workers").await;
-    store(&cluster.fleet, "TOKEN", &fixture.token, "workers").await;
+    create_secret(&cluster.fleet, "OWN_KEY", "sk-of-the-worker-333", "workers").await;
+    create_secret(&cluster.fleet, "TOKEN", &fixture.token, "workers").await;
+
     let user = cluster.user("team", &cluster.fleet.credentials().1, Some(Fleet::ACCOUNT));
     let config = format!(
         r#"
@@ -174,6 +182,7 @@ secrets_store_secrets = [
     );
     project(&user, &config, &[("index.js", WORKER)]);
     run_wrangler(Wrangler::New, &user, "", &["deploy"]).await;
+
     let runner = Runner::start(&cluster.fleet, "edge-1", &workerd(), "network = [\"local\"]\n").await;
     runner.until_says("pun.localhost", "/own", "Hello! Your key ends in 333.").await;
     assert_eq!(runner.get("pun.localhost", "/").await, (200, "Hello! Your key ends in 111.".to_owned()));

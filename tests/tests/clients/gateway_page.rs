@@ -10,9 +10,9 @@ use tests::{
     support::{dev::Dev, shell::Shell},
 };
 
-use super::gateway::{PROVIDER, until_answers};
+use super::gateway::{PROVIDER, until_http_ok};
 
-/// Lays out the files of a checkout that the page uses.
+/// Creates the parts of a checkout that the guide uses.
 fn create_checkout(dir: &Path, dev: &Dev) {
     for name in ["scripts", "tests/gateway", ".cinnabar"] {
         fs::create_dir_all(dir.join(name)).unwrap();
@@ -23,12 +23,13 @@ fn create_checkout(dir: &Path, dev: &Dev) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_quick_start_of_the_gateway_does_as_printed() {
+async fn heavy_gateway_quick_start_matches_documented_output() {
     let mut dev = Dev::new();
     dev.serve().await;
     let checkout = tempfile::tempdir().unwrap();
     let mut ports = Ports::default();
     create_checkout(checkout.path(), &dev);
+
     let contexts = dev.path("contexts.toml");
     let library = installed("python-ai");
     let environment = [("CINNABAR_CONFIG", contexts.as_str()), ("PYTHONPATH", library.to_str().unwrap())];
@@ -37,8 +38,9 @@ async fn heavy_quick_start_of_the_gateway_does_as_printed() {
     let page = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/guides/gateway.md")).unwrap();
     let mut steps =
         page.split("\n## ").find(|section| section.starts_with("Try it with a mock provider")).unwrap().to_owned();
+
     let [provider, listen, health] = [(); 3].map(|()| ports.claim().unwrap());
-    // A placeholder comes first, because a new port may contain the digits of another old one.
+    // Substitute placeholders first, because a new port may contain the digits of a port that is yet to be replaced.
     let replaced = [("8789", provider), ("8788", listen), ("7602", health)];
     for (port, _) in replaced {
         steps = steps.replace(port, &format!("<{port}>"));
@@ -56,8 +58,8 @@ async fn heavy_quick_start_of_the_gateway_does_as_printed() {
                 printed = shell.run(commands).await;
                 // The page has no waits, because startup and reload finish before a reader types the next command.
                 if commands.contains("gateway run") {
-                    until_answers(provider, "/headers").await;
-                    until_answers(health, "/readyz").await;
+                    until_http_ok(provider, "/headers").await;
+                    until_http_ok(health, "/readyz").await;
                 } else if commands.contains("kill -HUP") {
                     shell.run("until grep -q reloaded gateway.log; do sleep 0.1; done").await;
                 }
@@ -72,5 +74,6 @@ async fn heavy_quick_start_of_the_gateway_does_as_printed() {
             (language, _) => panic!("the example has a block in {language:?}, which this test cannot run"),
         }
     }
+
     assert!(compared >= 4, "only {compared} outputs were found");
 }

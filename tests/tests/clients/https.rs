@@ -5,14 +5,16 @@ use std::{fs, process::Command};
 use tests::process::{Cluster, run};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_https_connection_gets_values_before_and_after_an_error() {
+async fn https_connection_serves_values_before_and_after_error() {
     let mut cluster = Cluster::prepare(1);
     cluster.start_control().await;
     cluster.start_edge(1).await;
+
     let operator = cluster.operator();
     operator.found().await;
     let (_, token) = operator.consumer_token().await;
     operator.live(operator.create_bound("DB", b"one").await).await;
+
     let ca = cluster.data().join("trusted.pem");
     let address = cluster.edge_config(1).listen.grpc;
     fs::write(&ca, cluster.ca_pem()).unwrap();
@@ -35,6 +37,7 @@ async fn one_https_connection_gets_values_before_and_after_an_error() {
         curl.args(names.iter().map(|name| format!("https://{address}/v1/secrets/{name}")));
         run(&mut curl, "curl", header.as_bytes(), &cluster.logs()).await.stdout
     };
+
     let header = format!("Authorization: Bearer {token}");
     assert_eq!(
         fetch("--http1.1", &header, &["DB", "DB", "DB?max_age=1h", "DB"]).await,

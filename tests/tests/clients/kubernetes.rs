@@ -1,4 +1,4 @@
-//! The manifests of `deploy/kubernetes`, and the one foreign client in them: the External Secrets Operator.
+//! The manifests in `deploy/kubernetes`, and the only third-party client they use: the External Secrets Operator.
 
 use std::{collections::BTreeMap, path::Path};
 
@@ -9,7 +9,7 @@ use tests::{
     support::api::TestCluster,
 };
 
-/// Checks every manifest against the schemas of Kubernetes, and prints the configurations in them.
+/// Validates every manifest against the Kubernetes schemas, and prints the embedded configuration files.
 const CHECK: &str = r#"
 import json, os, pathlib, yaml, kubernetes_validate
 files = {}
@@ -24,17 +24,19 @@ print(json.dumps(files))
 "#;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn manifests_for_kubernetes_are_valid_and_so_are_the_configurations_in_them() {
+async fn manifests_and_embedded_configs_are_valid() {
     let dir = tempfile::tempdir().unwrap();
     let manifests = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/kubernetes");
     let run = Programs::new(dir.path(), "").with(&[("MANIFESTS", manifests)]).python("kubernetes", CHECK).await;
     assert_eq!(run.code, 0, "{}", run.stderr);
+
     let files: BTreeMap<String, String> = serde_json::from_str(&run.stdout).unwrap();
     let text = |name: &str| files[name].replace("@POD@", "cinnabar-control-0").replace("@NODE@", "machine-1");
     let control: ControlConfig = parse(Path::new("control.toml"), &text("control.toml")).unwrap();
     let edge: EdgeConfig = parse(Path::new("edge.toml"), &text("edge.toml")).unwrap();
     assert_eq!(edge.control.endpoints, control.join.endpoints, "edges follow the control nodes");
-    assert!(control.snapshots.every.duration().is_some(), "the cluster saves archives");
+    assert!(control.snapshots.every.duration().is_some(), "the cluster saves backups");
+
     let kustomization = std::fs::read_to_string(Path::new(manifests).join("kustomization.yaml")).unwrap();
     assert!(
         kustomization.contains(concat!("newTag: ", env!("CARGO_PKG_VERSION"), "\n")),
@@ -50,6 +52,7 @@ async fn external_secrets_operator_gets_values_through_its_webhook() {
     operator.live(operator.create_bound("DB", b"hunter2").await).await;
     let consumer = format!("worker/{}", CONSUMER);
     cluster.fleet.cli.ok(&["bind", &consumer, "--store", STORE, "--wait"]).await;
+
     // The operator's HTTP client sends no `Accept` header, and writes a `/` in a name as `%2F`.
     let user = cluster.user("operator", &token, None);
     let edge = cluster.fleet.address("edge-1");

@@ -6,10 +6,12 @@ use tests::{
 };
 
 const WORKER: &str = r#"export default { async fetch(request, env) {
-    const key = await crypto.subtle.importKey("raw", new TextEncoder().encode(await env.ENCRYPTION_KEY.get()), "AES-GCM", false, ["encrypt"]);
+    const key = await crypto.subtle.importKey(
+        "raw", new TextEncoder().encode(await env.ENCRYPTION_KEY.get()), "AES-GCM", false, ["encrypt"]);
     const iv = crypto.getRandomValues(new Uint8Array(12));
     await env.CACHE.put(iv.join(), await crypto.subtle.encrypt({ name: "AES-GCM", iv }, key, iv));
-    const user = await env.DB.prepare("select ? as name").bind(JSON.parse(await env.DB_CREDENTIALS.get()).username).first("name");
+    const user = await env.DB.prepare("select ? as name")
+        .bind(JSON.parse(await env.DB_CREDENTIALS.get()).username).first("name");
     return new Response(`${user} has ${(await env.CACHE.list()).keys.length} entries`);
 } }"#;
 
@@ -25,10 +27,12 @@ async fn worker_with_kv_and_d1_reads_its_secrets_and_keeps_its_data() {
         .unwrap();
     std::fs::write(programs.home().join("worker.js"), WORKER).unwrap();
     let request = "console.log(await (await fetch(await miniflare.ready)).text()); await miniflare.dispose();";
+
     let operator = fleet.operator();
     for name in ["ENCRYPTION_KEY", "DB_CREDENTIALS"] {
         operator.create_bound(name, &[b'k'; 32]).await;
     }
+
     for (user, entries) in [("ana", 1), ("bob", 2)] {
         operator.live(operator.set("DB_CREDENTIALS", format!(r#"{{"username":"{user}"}}"#).as_bytes()).await.1).await;
         let run = programs.node(&[include_str!("../../../docs/examples/miniflare.mjs"), request].concat()).await;

@@ -24,7 +24,7 @@ use wire::v1::{self, RolloutState};
 use super::workers::project;
 
 const GATEWAY_KEY: &str = "main_google-ai-studio_default";
-/// Its health check succeeds with any value.
+/// A Worker whose health check succeeds with any value.
 const WORKER: &str = "export default { async fetch(request, env) {
   if (request.url.endsWith('/health')) return new Response('up');
   if (env.V.constructor.name !== 'Fetcher') throw new Error('the binding is no service stub');
@@ -43,7 +43,12 @@ enum Kind {
     Worker,
 }
 
-type Service = (&'static str, Kind, &'static [usize]);
+struct Service {
+    name: &'static str,
+    kind: Kind,
+    /// The numbers of the edges that run an instance.
+    edges: &'static [usize],
+}
 
 struct Fixture {
     servers: Vec<Server>,
@@ -63,6 +68,7 @@ impl Fixture {
                 .await;
         }
         fleet.cli.ok(&["node", "label", "edge-1", "canary=true"]).await;
+
         let seen = fleet.dir().join("seen");
         let mut fixture = Self {
             servers: Vec::new(),
@@ -71,13 +77,15 @@ impl Fixture {
             seen,
             cluster: TestCluster { fleet },
         };
-        for (name, kind, edges) in services {
+
+        for Service { name, kind, edges } in services {
             let token = fixture.register(name, *kind).await;
             for edge in *edges {
                 fixture.start_instance(name, *kind, &format!("edge-{edge}"), &token).await;
             }
             fixture.until_used(&format!("good-{name}-0"), edges.len()).await;
         }
+
         fixture.cluster.fleet.kill(&format!("edge-{edges}"));
         fixture
     }
@@ -90,12 +98,14 @@ impl Fixture {
             .pipe(format!("good-{name}-0").as_bytes(), &["secret", "create", &secret, "--scope", "workers,ai_gateway"])
             .await;
         assert_eq!(created.code, 0, "{created:?}");
+
         let (consumer, binding) = match kind {
             Kind::Gateway => ("gateway/main".to_owned(), "--store=default".to_owned()),
             _ => (format!("worker/{name}"), format!("V={secret}")),
         };
         cli.ok(&["consumer", "create", &consumer]).await;
         cli.ok(&["bind", &consumer, &binding]).await;
+
         if let Kind::Worker = kind {
             let user = self.cluster.user("team", &self.cluster.fleet.credentials().1, Some(Fleet::ACCOUNT));
             project(
@@ -105,17 +115,19 @@ impl Fixture {
             );
             run_wrangler(Wrangler::New, &user, "", &["deploy"]).await;
         }
+
         text(&cli.ok(&["--format", "json", "consumer", "token", "create", &consumer, "--wait"]).await.json(), "token")
     }
 
     async fn start_instance(&mut self, name: &str, kind: Kind, edge: &str, token: &str) {
         let fleet = &self.cluster.fleet;
         let [config, file, log] =
-            ["toml", "value", "log"].map(|end| format!("{}/{name}-{edge}.{end}", fleet.dir().display()));
+            ["toml", "value", "log"].map(|extension| format!("{}/{name}-{edge}.{extension}", fleet.dir().display()));
         let consumer = format!("worker/{name}");
         let socket = fleet.socket(edge).display().to_string();
         let check = format!("echo {edge} $V >>{}; case $V in good*) ;; *) exit 1;; esac", self.seen.display());
         let service = format!("{check}; exec /bin/sleep 999");
+
         let arguments = match kind {
             Kind::Exec => {
                 vec![
@@ -142,16 +154,19 @@ impl Fixture {
             Kind::Gateway => {
                 let [listen, health] = [(); 2].map(|()| self.ports.claim().unwrap());
                 let account = Fleet::ACCOUNT;
-                let url = start_google(edge.to_owned(), self.seen.clone()).await;
-                let own =
+                let url = start_mock_google(edge.to_owned(), self.seen.clone()).await;
+                let settings =
                     format!("account = '{account}'\nlisten = '{listen}'\nhealth = '{health}'\ntoken_file = {file:?}");
                 fs::write(
                     &config,
-                    format!("{own}\n[[upstream]]\nname = 'google-ai-studio'\nurl = 'http://{url}'\ncallers = ['*']"),
+                    format!(
+                        "{settings}\n[[upstream]]\nname = 'google-ai-studio'\nurl = 'http://{url}'\ncallers = ['*']"
+                    ),
                 )
                 .unwrap();
                 fs::write(&file, token).unwrap();
-                keep_calling(
+
+                spawn_request_loop(
                     listen,
                     &format!("/v1/{account}/main/google-ai-studio/v1/models"),
                     &format!("host: x\r\nx-goog-api-key: {token}"),
@@ -161,15 +176,17 @@ impl Fixture {
             Kind::Worker => {
                 let runner = Runner::start(fleet, edge, &workerd(), "").await;
                 for path in ["/", "/health"] {
-                    keep_calling(runner.http, path, &format!("host: {name}.localhost"));
+                    spawn_request_loop(runner.http, path, &format!("host: {name}.localhost"));
                 }
-                return self.runners.push((edge.to_owned(), runner));
+                self.runners.push((edge.to_owned(), runner));
+                return;
             }
         };
+
         self.servers.push(Server::start(name, &arguments, &[], log.as_ref(), None));
     }
 
-    fn list_users(&self, value: &str) -> BTreeSet<String> {
+    fn edges_using(&self, value: &str) -> BTreeSet<String> {
         let seen = fs::read_to_string(&self.seen).unwrap_or_default();
         let workers =
             self.runners.iter().filter(|(_, runner)| runner.log().contains(value)).map(|(edge, _)| edge.as_str());
@@ -182,7 +199,7 @@ impl Fixture {
 
     async fn until_used(&self, value: &str, edges: usize) {
         until(&format!("{edges} edges to use {value}"), async || {
-            let users = self.list_users(value);
+            let users = self.edges_using(value);
             if users.len() == edges { Ok(()) } else { Err(format!("{users:?}")) }
         })
         .await;
@@ -193,11 +210,13 @@ impl Fixture {
         let stages = guide.split_whitespace().skip_while(|word| *word != "--stages").nth(1).unwrap();
         let fleet = &self.cluster.fleet;
         let operator = self.cluster.fleet.operator();
+
         let run = fleet
             .cli
             .pipe(value.as_bytes(), &["secret", "set", &format!("default/{name}"), "--stages", stages, "--soak", "2s"])
             .await;
         assert_eq!(run.code, 0, "{run:?}");
+
         until_within(Duration::from_secs(120), &format!("the end of the rollout of {value}"), async || {
             RealClock::new().sleep(Duration::from_millis(250)).await;
             match operator
@@ -213,11 +232,13 @@ impl Fixture {
     }
 
     #[expect(clippy::print_stdout, reason = "the benchmarks page quotes these times")]
-    async fn check_service(&self, (name, _, edges): &Service, rounds: usize) {
+    async fn check_service(&self, service: &Service, rounds: usize) {
+        let Service { name, edges, .. } = service;
         for round in 1..=rounds {
             let [bad, good] = ["bad", "good"].map(|quality| format!("{quality}-{name}-{round}"));
             let failed = self.roll_out(name, &bad).await;
             let promoted = self.roll_out(name, &good).await;
+
             assert_eq!(
                 (failed.state(), failed.stage),
                 (RolloutState::Failed, if edges.contains(&1) { 1 } else { 2 }),
@@ -225,7 +246,8 @@ impl Fixture {
             );
             assert_eq!(promoted.state(), RolloutState::Promoted, "{promoted:?}");
             self.until_used(&good, edges.len()).await;
-            assert_eq!(self.list_users(&bad).len(), 1, "{bad}");
+            assert_eq!(self.edges_using(&bad).len(), 1, "{bad}");
+
             println!(
                 "{bad} was rolled back {} ms after it reached a reader's edge: {}",
                 failed.ended_ms - failed.stage_began_ms,
@@ -235,8 +257,8 @@ impl Fixture {
     }
 }
 
-/// Rejects a bad key as Google does.
-async fn start_google(edge: String, seen: PathBuf) -> SocketAddr {
+/// Starts a mock provider that rejects a bad key the way Google does.
+async fn start_mock_google(edge: String, seen: PathBuf) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let respond = move |request: Request<Incoming>| {
         let key = request.headers()["x-goog-api-key"].to_str().unwrap();
@@ -246,13 +268,18 @@ async fn start_google(edge: String, seen: PathBuf) -> SocketAddr {
                 .open(&seen)
                 .and_then(|mut file| file.write_all(format!("{edge} {key}\n").as_bytes())),
         );
+
         let (status, body) = if key.starts_with("good") {
             (200, "{}")
         } else {
             (400, r#"{"error":{"details":[{"reason":"API_KEY_INVALID"}]}}"#)
         };
-        async move { Ok::<_, Infallible>(Response::builder().status(status).body(Full::new(Bytes::from(body))).unwrap()) }
+        async move {
+            let response = Response::builder().status(status).body(Full::new(Bytes::from(body))).unwrap();
+            Ok::<_, Infallible>(response)
+        }
     };
+
     let address = listener.local_addr().unwrap();
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
@@ -262,7 +289,7 @@ async fn start_google(edge: String, seen: PathBuf) -> SocketAddr {
     address
 }
 
-fn keep_calling(address: SocketAddr, path: &str, headers: &str) {
+fn spawn_request_loop(address: SocketAddr, path: &str, headers: &str) {
     let request = format!("GET {path} HTTP/1.1\r\n{headers}\r\nconnection: close\r\n\r\n");
     tokio::spawn(async move {
         loop {
@@ -283,23 +310,23 @@ async fn check_fleet(controls: usize, edges: usize, services: &[Service], rounds
 
 #[tokio::test(flavor = "multi_thread")]
 async fn small_fleet_promotes_good_values_and_rolls_back_bad_ones() {
-    let services: [Service; 4] = [
-        ("shop", Kind::Exec, &[2, 3]),
-        ("proxy", Kind::Render, &[1, 2]),
-        (GATEWAY_KEY, Kind::Gateway, &[3]),
-        ("api", Kind::Worker, &[2]),
+    let services = [
+        Service { name: "shop", kind: Kind::Exec, edges: &[2, 3] },
+        Service { name: "proxy", kind: Kind::Render, edges: &[1, 2] },
+        Service { name: GATEWAY_KEY, kind: Kind::Gateway, edges: &[3] },
+        Service { name: "api", kind: Kind::Worker, edges: &[2] },
     ];
     check_fleet(1, 4, &services, 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_ten_edges_promote_twenty_good_values_and_roll_back_twenty_bad_ones() {
-    let services: [Service; 5] = [
-        ("shop", Kind::Exec, &[1, 4, 5, 6]),
-        ("pay", Kind::Exec, &[8]),
-        ("proxy", Kind::Render, &[2, 3, 9]),
-        (GATEWAY_KEY, Kind::Gateway, &[6, 7]),
-        ("api", Kind::Worker, &[1, 2, 7]),
+async fn heavy_large_fleet_promotes_good_values_and_rolls_back_bad_ones() {
+    let services = [
+        Service { name: "shop", kind: Kind::Exec, edges: &[1, 4, 5, 6] },
+        Service { name: "pay", kind: Kind::Exec, edges: &[8] },
+        Service { name: "proxy", kind: Kind::Render, edges: &[2, 3, 9] },
+        Service { name: GATEWAY_KEY, kind: Kind::Gateway, edges: &[6, 7] },
+        Service { name: "api", kind: Kind::Worker, edges: &[1, 2, 7] },
     ];
     check_fleet(3, 10, &services, 4).await;
 }

@@ -1,4 +1,4 @@
-//! The published description of the REST API must be readable for programs that generate clients from it.
+//! The published OpenAPI document must be valid input for client generators.
 
 use std::process::Command;
 
@@ -10,6 +10,7 @@ fn published_openapi_document_is_valid() {
         .arg(tests::clients::redocly())
         .args(["lint", "--format", "summary", document])
         .env("REDOCLY_TELEMETRY", "off");
+
     let run = linter.output().expect("Node runs");
     assert!(run.status.success(), "{}{}", String::from_utf8_lossy(&run.stdout), String::from_utf8_lossy(&run.stderr));
 }

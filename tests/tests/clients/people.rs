@@ -1,4 +1,4 @@
-//! People sign in at a real OpenID provider. `dashboard/browser.rs` does the same in Chromium.
+//! SSO against a real OpenID provider. `dashboard.rs` does the same in Chromium.
 
 use std::fs;
 
@@ -11,7 +11,7 @@ use tests::{
 const DASHBOARD: &str = "https://secrets.example";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn person_signs_in_on_the_command_line_and_across_two_dashboards_and_gets_the_roles_of_her_group() {
+async fn sso_login_grants_group_roles_in_cli_and_dashboard() {
     let extra =
         Extra { dashboard: true, dashboard_url: Some(DASHBOARD.to_owned()), direct: true, ..Default::default() };
     let fleet = Fleet::start_with(2, 0, extra).await;
@@ -36,6 +36,7 @@ async fn person_signs_in_on_the_command_line_and_across_two_dashboards_and_gets_
     ];
     let person = Provider::prepare_person(&fleet.dir().join("person")).with(&variables);
     fs::write(person.home().join("cluster.pem"), fleet.credentials().0).unwrap();
+
     let shell = async |script: &str| person.shell(&Wrangler::Old.call(), b"", script).await;
     let script = r#"
         printf '#!/bin/sh\nexec node "$PROGRAM" visit "$1"\n' >browser && chmod +x browser
@@ -49,41 +50,47 @@ async fn person_signs_in_on_the_command_line_and_across_two_dashboards_and_gets_
     assert!(run.json()["roles"][0] == "reporter" && run.stderr.contains("eve gets 4"), "{run:?}");
     assert!(run.stderr.contains(r#"sent groups=["guests"]"#), "{run:?}");
 
+    // A dashboard sign-in starts on one control node and completes on the other.
     let [first, second] = ["control-1", "control-2"].map(|name| Pages::stranger(fleet.dashboard(name), DASHBOARD));
     assert!(first.get("/sign-in").await.text().contains("Sign in with company"));
-    let left = first.get("/sign-in/provider?issuer=company&next=/tokens").await;
-    let cookie = left.header("set-cookie").and_then(|line| line.split(';').next()).unwrap();
+    let to_provider = first.get("/sign-in/provider?issuer=company&next=/tokens").await;
+    let cookie = to_provider.header("set-cookie").and_then(|line| line.split(';').next()).unwrap();
     let other_tab = first.get("/sign-in/provider?issuer=company").await;
     assert_ne!(other_tab.header("set-cookie").unwrap().split('=').next(), cookie.split('=').next());
-    let visit = shell(&format!(r#"node "$PROGRAM" visit '{}'"#, left.header("location").unwrap())).await;
-    let back = visit.stdout.trim().strip_prefix(DASHBOARD).unwrap_or_else(|| panic!("{visit:?}"));
-    assert_eq!(second.get(back).await.status, 401, "another browser has completed the sign-in");
 
-    let come_back =
+    let visit = shell(&format!(r#"node "$PROGRAM" visit '{}'"#, to_provider.header("location").unwrap())).await;
+    let callback = visit.stdout.trim().strip_prefix(DASHBOARD).unwrap_or_else(|| panic!("{visit:?}"));
+    assert_eq!(second.get(callback).await.status, 401, "another browser has completed the sign-in");
+
+    let send_callback =
         async |path: &str| second.send("GET", path, &[("Host", second.host()), ("Cookie", cookie)], &[]).await;
-    let rejected = come_back(&format!("{}&error=%3Cscript%3E", back.replace("code=", "none="))).await.text();
+    let rejected = send_callback(&format!("{}&error=%3Cscript%3E", callback.replace("code=", "none="))).await.text();
     assert!(rejected.contains("&lt;script&gt;"), "{rejected}");
-    let signed_in = come_back(back).await;
+
+    let signed_in = send_callback(callback).await;
     assert!(
         signed_in.header("set-cookie").is_some_and(|line| line.starts_with("__Host-cinnabar-session=")),
         "{}",
         signed_in.text()
     );
     assert_eq!(signed_in.header("location"), Some("/tokens"));
-    assert_ne!(come_back(back).await.status, 303, "a code works twice");
+    assert_ne!(send_callback(callback).await.status, 303, "a code works twice");
 
+    // When several rules match, the dashboard offers a choice.
     fleet
         .cli
         .ok(&["issuer", "rule", "create", "company/staff", "--claim", "groups=staff", "--member", "operations"])
         .await;
     fleet.cli.ok(&["issuer", "edit", "company", "--match", "first"]).await;
-    let left = first.get("/sign-in/provider?issuer=company&next=/tokens").await;
+
+    let to_provider = first.get("/sign-in/provider?issuer=company&next=/tokens").await;
     let headers = [
         ("Host", first.host()),
-        ("Cookie", left.header("set-cookie").and_then(|line| line.split(';').next()).unwrap()),
+        ("Cookie", to_provider.header("set-cookie").and_then(|line| line.split(';').next()).unwrap()),
     ];
-    let visit = shell(&format!(r#"node "$PROGRAM" visit '{}'"#, left.header("location").unwrap())).await;
+    let visit = shell(&format!(r#"node "$PROGRAM" visit '{}'"#, to_provider.header("location").unwrap())).await;
     let choice = first.send("GET", visit.stdout.trim().strip_prefix(DASHBOARD).unwrap(), &headers, &[]).await;
+
     assert!(
         choice.header("set-cookie").is_some_and(|line| line.starts_with("__Host-cinnabar-session=")),
         "{}",
@@ -93,7 +100,7 @@ async fn person_signs_in_on_the_command_line_and_across_two_dashboards_and_gets_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn confidential_client_signs_in_through_a_proxy_after_a_key_rotation_and_logs_out() {
+async fn confidential_client_signs_in_through_proxy_after_key_rotation() {
     let home = tempfile::tempdir().unwrap();
     let mut ports = Ports::default();
     let secret = format!("{}+/~:", letters(30));
@@ -101,6 +108,7 @@ async fn confidential_client_signs_in_through_a_proxy_after_a_key_rotation_and_l
     let redirect = format!("http://localhost:{}/done", ports.claim().unwrap().port());
     let config = format!("Listen 127.0.0.1\nPort {}\nBasicAuth node letmein\nLogLevel Connect\n", address.port());
     let proxy = Daemon::start_proxy("tinyproxy", &["-d"], &config, address, home.path()).await;
+
     let environment =
         [("https_proxy", &*format!("http://node:letmein@{address}")), ("no_proxy", ".internal,127.0.0.1")];
     let fleet = Fleet::bootstrapped(Extra { direct: true, ..Default::default() }, &environment, false).await;
@@ -119,10 +127,11 @@ async fn confidential_client_signs_in_through_a_proxy_after_a_key_rotation_and_l
         ("PROGRAM", Provider::PROGRAM),
     ]);
     let provider = Provider::start_with(&person, "https").await;
+
     let options = "--client-id confidential --client-secret-file - --scope groups";
     let create =
         format!("issuer create company --url {} --ca {cert} --redirect-uri {redirect} {options}", provider.url);
-    let mut said = String::new();
+    let mut output = String::new();
     for line in [
         &create,
         "role grant everyone reporter",
@@ -135,9 +144,9 @@ async fn confidential_client_signs_in_through_a_proxy_after_a_key_rotation_and_l
     ] {
         let run = fleet.cli.pipe(format!("{secret}\r\n").as_bytes(), &line.split(' ').collect::<Vec<_>>()).await;
         assert_eq!(run.code, 0, "{line}: {run:?}");
-        said += &run.stdout;
+        output += &run.stdout;
     }
-    assert!(said.contains("reseal-client-secret") && !said.contains(&secret));
+    assert!(output.contains("reseal-client-secret") && !output.contains(&secret));
 
     fs::write(person.home().join("cluster.pem"), fleet.credentials().0).unwrap();
     let script = r#"
@@ -155,17 +164,20 @@ async fn confidential_client_signs_in_through_a_proxy_after_a_key_rotation_and_l
         run.stderr.contains("the copy gets 4") && run.json()["roles"] == serde_json::json!(["admin", "reporter"]),
         "{run:?}"
     );
+
     assert!(fleet.cli.ok(&["logout", "--user", "ana@example.com"]).await.stderr.contains("revoked: 1"));
     assert!(fleet.cli.expect(5, &["logout"]).await.stderr.contains("was kept"));
 
     assert!(proxy.read_log().contains("CONNECT localhost:"), "{}", proxy.read_log());
     drop(proxy);
+
     // The client tries other control nodes only after a temporary error.
     let [issuer, code, code_verifier, redirect_uri, nonce] =
         ["company", "code", "verifier", &redirect, "nonce"].map(String::from);
     let request = wire::v1::LoginRequest { issuer, code, code_verifier, redirect_uri, nonce, ..Default::default() };
     let failed = fleet.operator().client.impatient().login(request).await.unwrap_err();
     assert!(failed.attempts > 1 && failed.error.message.contains("through the proxy"), "{failed:?}");
+
     for (host, is_proxied) in [("localhost", true), ("127.0.0.1", false)] {
         let failed = fleet
             .cli
@@ -174,6 +186,7 @@ async fn confidential_client_signs_in_through_a_proxy_after_a_key_rotation_and_l
             .stderr;
         assert!(failed.contains("through the proxy") == is_proxied && !failed.contains("letmein"), "{failed}");
     }
+
     let (_, found) = Search::new(&[&Needle::of("the client secret", secret.as_bytes())]).dir(fleet.dir(), &[]);
     assert!(found.is_empty(), "{}", places(&found));
 }

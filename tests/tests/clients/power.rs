@@ -10,7 +10,7 @@ use std::{
 use tests::process::{Lost, Power};
 
 /// Each Python program below begins with this.
-const WORDS: &str = r#"
+const PRELUDE: &str = r#"
 import os, shutil, sys
 os.chdir(sys.argv[1])
 def write(name, text, at=0):
@@ -23,34 +23,34 @@ def sync(name):
     os.close(file)
 "#;
 
-fn run(power: &Power, dir: &Path, program: &str) {
-    let run = Command::new("python3")
-        .args(["-c", &format!("{WORDS}{program}")])
+fn run_python(power: &Power, dir: &Path, program: &str) {
+    let output = Command::new("python3")
+        .args(["-c", &format!("{PRELUDE}{program}")])
         .arg(dir)
         .envs(power.environment())
         .output()
         .unwrap();
-    assert!(run.status.success(), "{}", String::from_utf8_lossy(&run.stderr));
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
 /// Returns the content of each file below a directory.
-fn content(dir: &Path) -> BTreeMap<String, String> {
+fn read_tree(dir: &Path) -> BTreeMap<String, String> {
     let mut found = BTreeMap::new();
     for entry in fs::read_dir(dir).unwrap().flatten() {
         let name = entry.file_name().into_string().unwrap();
-        match entry.file_type().unwrap().is_dir() {
-            true => {
-                found.extend(content(&entry.path()).into_iter().map(|(file, text)| (format!("{name}/{file}"), text)))
-            }
-            false => _ = found.insert(name, fs::read_to_string(entry.path()).unwrap()),
+        if entry.file_type().unwrap().is_dir() {
+            found.extend(read_tree(&entry.path()).into_iter().map(|(file, text)| (format!("{name}/{file}"), text)));
+        } else {
+            found.insert(name, fs::read_to_string(entry.path()).unwrap());
         }
     }
     found
 }
 
-fn fixture(lies: bool) -> (tempfile::TempDir, Power, PathBuf) {
+fn fixture(ignores_sync: bool) -> (tempfile::TempDir, Power, PathBuf) {
     let dir = tempfile::TempDir::new().unwrap();
-    let power = Power::new(dir.path(), lies);
+    let power = Power::new(dir.path(), ignores_sync);
+
     let data = dir.path().join("data");
     fs::create_dir(&data).unwrap();
     for name in ["a", "b", "c", "d"] {
@@ -61,7 +61,7 @@ fn fixture(lies: bool) -> (tempfile::TempDir, Power, PathBuf) {
     (dir, power, data)
 }
 
-/// All kinds of changes to files and names.
+/// Every kind of change to file contents and directory entries.
 const CHANGES: &str = r#"
 write('a', 'changed', 1)
 write('a', ' and longer', 8)
@@ -78,54 +78,59 @@ os.rename('folder', 'old')
 "#;
 
 #[test]
-fn power_cut_takes_back_all_that_was_not_synced() {
+fn power_cut_discards_unsynced_changes() {
     let (_dir, power, data) = fixture(false);
-    let before = content(&data);
-    run(&power, &data, CHANGES);
-    assert_ne!(content(&data), before);
+    let before = read_tree(&data);
+    run_python(&power, &data, CHANGES);
+    assert_ne!(read_tree(&data), before);
+
     let lost = power.cut();
     assert!(lost.writes >= 6 && lost.names >= 8, "{lost:?}");
-    assert_eq!(content(&data), before);
+    assert_eq!(read_tree(&data), before);
     assert_eq!(power.cut(), Lost::default());
 }
 
 #[test]
-fn power_cut_leaves_what_was_synced_by_whichever_process() {
+fn power_cut_keeps_changes_synced_by_any_process() {
     let (_dir, power, data) = fixture(false);
-    run(&power, &data, CHANGES);
-    let after = content(&data);
-    run(&power, &data, "for name in ['a', 'new', 'old/file', 'old', '.']: sync(name)");
-    run(&power, &data, "write('a', 'lost'); write('old/lost', 'lost')");
+    run_python(&power, &data, CHANGES);
+    let after = read_tree(&data);
+
+    run_python(&power, &data, "for name in ['a', 'new', 'old/file', 'old', '.']: sync(name)");
+    run_python(&power, &data, "write('a', 'lost'); write('old/lost', 'lost')");
     assert_eq!(power.cut().writes, 2);
-    assert_eq!(content(&data), after);
+    assert_eq!(read_tree(&data), after);
 }
 
 #[test]
-fn power_cut_keeps_names_by_the_directory_and_bytes_by_the_file() {
+fn directory_entries_and_contents_are_synced_separately() {
     let (_dir, power, data) = fixture(false);
-    run(&power, &data, "write('bytes', 'bytes'); sync('bytes'); write('a', 'A')");
+    run_python(&power, &data, "write('bytes', 'bytes'); sync('bytes'); write('a', 'A')");
     power.cut();
     assert!(!data.join("bytes").exists() && fs::read_to_string(data.join("a")).unwrap() == "a before");
-    run(&power, &data, "write('name', 'bytes'); sync('.')");
+
+    run_python(&power, &data, "write('name', 'bytes'); sync('.')");
     power.cut();
     assert_eq!(fs::read_to_string(data.join("name")).unwrap(), "");
 }
 
 #[test]
-fn power_cut_puts_a_removed_socket_back_and_no_file_in_its_place() {
+fn power_cut_restores_unlinked_socket_as_socket() {
     use std::os::unix::{fs::FileTypeExt, net::UnixListener};
+
     let (_dir, power, data) = fixture(false);
     drop(UnixListener::bind(data.join("socket")).unwrap());
-    run(&power, &data, "os.unlink('socket'); write('new', 'may get the inode of the socket')");
+    run_python(&power, &data, "os.unlink('socket'); write('new', 'may get the inode of the socket')");
     power.cut();
     assert!(fs::symlink_metadata(data.join("socket")).unwrap().file_type().is_socket());
 }
 
 #[test]
-fn disk_that_lies_loses_what_it_said_to_have_synced() {
+fn disk_that_ignores_sync_loses_synced_writes() {
     let (_dir, power, data) = fixture(true);
-    let before = content(&data);
-    run(&power, &data, "write('a', 'synced'); sync('a'); write('new', 'new'); sync('new'); sync('.')");
+    let before = read_tree(&data);
+
+    run_python(&power, &data, "write('a', 'synced'); sync('a'); write('new', 'new'); sync('new'); sync('.')");
     power.cut();
-    assert_eq!(content(&data), before);
+    assert_eq!(read_tree(&data), before);
 }

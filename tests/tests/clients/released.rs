@@ -1,5 +1,5 @@
-//! Everything that was released must go on working. This build opens the data of every release, and still has every
-//! name that programs may have learnt from it.
+//! Backward compatibility. This build must open the data of every release, and keep every name that programs may depend
+//! on.
 //!
 //! `tests/released` has a directory for each release. The README there says what the files are, and how the next
 //! release adds its own.
@@ -34,23 +34,24 @@ struct Release {
     dir: PathBuf,
 }
 
-/// Its data passes through every migration.
+/// The oldest release's data passes through every migration.
 fn is_oldest(release: &Release) -> bool {
     release.dir.ends_with("fc36c43")
 }
 
-/// All releases, oldest names first. Each prints its directory when its turn comes, so a failed test shows which
-/// release it was about.
+/// All releases, sorted by name. Each directory is printed as it is yielded, so a failed test shows which release
+/// failed.
 #[allow(clippy::print_stdout, reason = "it is shown when a test fails")]
 fn releases() -> impl Iterator<Item = Release> {
     let entries = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("released")).unwrap();
     let mut dirs: Vec<_> = entries.map(|entry| entry.unwrap().path()).filter(|path| path.is_dir()).collect();
     dirs.sort();
     assert!(!dirs.is_empty(), "tests/released has no release");
+
     dirs.into_iter().map(|dir| Release { dir }).inspect(|release| {
         println!(
-            "What was released in {} has to go on working.\nIf it does not, an upgrade breaks what users have \
-             (docs/operations/upgrade.md): fix the product, and leave that folder as it is.",
+            "The release in {} must keep working.\nIf it does not, upgrades break for users \
+             (docs/operations/upgrade.md): fix the product, and leave that directory unchanged.",
             release.dir.display()
         );
     })
@@ -69,15 +70,15 @@ impl Release {
     }
 
     fn unpack_data(&self, to: &Path) {
-        let backup = self.dir.join("data.tar.gz");
+        let tarball = self.dir.join("data.tar.gz");
         let output =
-            Command::new("tar").arg("-xzf").arg(&backup).arg("-C").arg(to).arg("--no-same-owner").output().unwrap();
-        assert!(output.status.success(), "{}: {}", backup.display(), String::from_utf8_lossy(&output.stderr));
+            Command::new("tar").arg("-xzf").arg(&tarball).arg("-C").arg(to).arg("--no-same-owner").output().unwrap();
+        assert!(output.status.success(), "{}: {}", tarball.display(), String::from_utf8_lossy(&output.stderr));
     }
 }
 
 #[tokio::test]
-async fn data_of_every_release_is_opened_and_clients_see_the_same() {
+async fn released_data_opens_with_unchanged_responses() {
     for release in releases() {
         let cluster = Cluster::unpack(&release);
         let control = cluster.start_control().await;
@@ -96,7 +97,7 @@ async fn data_of_every_release_is_opened_and_clients_see_the_same() {
 
 /// Migrations run when the feature level rises. Their result has to survive a restart and a backup.
 #[tokio::test]
-async fn data_of_every_release_rises_to_the_highest_level_and_clients_see_the_same() {
+async fn released_data_migrates_to_highest_feature_level() {
     for release in releases() {
         let cluster = Cluster::unpack(&release);
         let control = cluster.start_control().await;
@@ -111,7 +112,7 @@ async fn data_of_every_release_rises_to_the_highest_level_and_clients_see_the_sa
         compare_responses(&release, &cluster).await;
         write_and_undelete(&cluster).await;
 
-        // The backup of the release takes the cluster back to the old level, and the edge has to follow.
+        // Restoring the release's backup returns the cluster to the old level, and the edge must follow.
         control.kill();
         cluster.restore_backup("state.cbsnap").await;
         let control = cluster.start_control().await;
@@ -128,12 +129,12 @@ async fn data_of_every_release_rises_to_the_highest_level_and_clients_see_the_sa
 }
 
 #[tokio::test]
-async fn data_of_the_oldest_release_takes_a_keeper_and_rotates_and_clients_see_the_same() {
+async fn oldest_release_survives_keeper_and_key_rotation() {
     add_keeper_and_rotate([releases().find(is_oldest).unwrap()]).await;
 }
 
 #[tokio::test]
-async fn heavy_data_of_each_later_release_takes_a_keeper_and_rotates_and_clients_see_the_same() {
+async fn heavy_later_releases_survive_keeper_and_key_rotation() {
     add_keeper_and_rotate(releases().filter(|release| !is_oldest(release))).await;
 }
 
@@ -142,11 +143,12 @@ async fn add_keeper_and_rotate(releases: impl IntoIterator<Item = Release>) {
         let cluster = Cluster::unpack(&release);
         let mut control = cluster.start_control().await;
         let edge = cluster.start_edge().await;
+
         let old_roots = if cluster.has_released_keeper() {
             cluster.raise_to_highest_level().await;
             vec![RELEASED_KEEPER]
         } else {
-            // The edge starts without a keeper, and takes its first one in the rotation.
+            // The edge starts without a keeper, and gets its first one during the rotation.
             control.kill();
             cluster.set_keeper("old");
             control = cluster.start_control().await;
@@ -158,6 +160,7 @@ async fn add_keeper_and_rotate(releases: impl IntoIterator<Item = Release>) {
             assert!(cluster.cli.ok(&["key", "status"]).await.stdout.contains("destroy it on control-1"));
             vec!["old", "control/identity/root.key"]
         };
+
         cluster.set_keeper("new");
         let rotated = cluster.cli.ok(&["key", "rotate", "root", "--format", "json"]).await.json();
         assert_eq!(rotated["keepers"]["in_use"], json!({"new": 2}));
@@ -204,51 +207,54 @@ async fn compare_responses(release: &Release, cluster: &Cluster) {
 
 async fn write_and_undelete(cluster: &Cluster) {
     let written = cluster.cli.pipe(b"four", &["secret", "set", "web/DB", "--wait"]).await;
-    assert_eq!(written.code, 0, "the old data takes no write: {written:?}");
+    assert_eq!(written.code, 0, "writing to the old data failed: {written:?}");
     assert_eq!(cluster.cli.ok(&["get", "worker/shop", "DB", "--raw"]).await.stdout, "four");
     cluster.cli.ok(&["secret", "undelete", "ops/DELETED"]).await;
 }
 
 async fn wait_for_old_values(release: &Release, cluster: &Cluster) {
     for lookup in parse_responses(&release.read("answers.txt")).iter().filter(|response| response.is_lookup()) {
-        until("the edge to show what the archive holds", async || lookup.check(&cluster.cli).await).await;
+        until("the edge to serve the backup's values", async || lookup.check(&cluster.cli).await).await;
     }
-    until("the edge to show the workers of the archive", async || check_workers(release, &cluster.socket())).await;
+    until("the edge to serve the backup's workers", async || check_workers(release, &cluster.socket())).await;
 }
 
 #[tokio::test]
-async fn dev_directory_of_every_release_still_has_its_secret() {
+async fn released_dev_directory_keeps_its_secret() {
     for release in releases() {
         let mut dev = Dev::new();
         let unpacked = tempfile::tempdir().unwrap();
         release.unpack_data(unpacked.path());
         fs::rename(unpacked.path().join("dev"), dev.path("data")).unwrap();
         fs::rename(unpacked.path().join("dev.toml"), dev.path("contexts.toml")).unwrap();
+
         let mut ports = Ports::default();
         for file in ["data/control.toml", "data/edge-1.toml"] {
-            move_ports(Path::new(&dev.path(file)), &mut ports);
+            reassign_ports(Path::new(&dev.path(file)), &mut ports);
         }
+
         dev.serve().await;
         assert_eq!(dev.cli().ok(&["get", "worker/web", "KEPT", "--raw"]).await.stdout, "kept");
 
         let authority = runtime::tls::first_certificate(Path::new(&dev.path("data/tls/ca.pem"))).unwrap();
-        let left = x509_parser::parse_x509_certificate(&authority).unwrap().1.validity().time_to_expiration().unwrap();
-        assert!(left.whole_days() > 3650, "curl refuses the CA when its first 90 days are over: {left}");
+        let remaining =
+            x509_parser::parse_x509_certificate(&authority).unwrap().1.validity().time_to_expiration().unwrap();
+        assert!(remaining.whole_days() > 3650, "curl would reject the CA after its first 90 days: {remaining}");
     }
 }
 
 /// Gives a node new ports. Those in its configuration were free when it was written, and may be taken now.
-fn move_ports(file: &Path, ports: &mut Ports) {
-    let move_port = |line: &str| match line.split_once(" = ") {
+fn reassign_ports(file: &Path, ports: &mut Ports) {
+    let reassign_port = |line: &str| match line.split_once(" = ") {
         Some((key @ ("grpc" | "health"), _)) => format!("{key} = \"{}\"\n", ports.claim().unwrap()),
         _ => format!("{line}\n"),
     };
-    let text: String = fs::read_to_string(file).unwrap().lines().map(move_port).collect();
+    let text: String = fs::read_to_string(file).unwrap().lines().map(reassign_port).collect();
     fs::write(file, text).unwrap();
 }
 
 #[test]
-fn configuration_files_of_every_release_are_accepted() {
+fn released_config_files_are_accepted() {
     for release in releases() {
         for set_optional_keys in [false, true] {
             let errors = [
@@ -260,6 +266,7 @@ fn configuration_files_of_every_release_are_accepted() {
                 check_sample::<agent::RenderConfig>(&release, "render.toml", set_optional_keys),
                 check_sample::<rotator::RotatorConfig>(&release, "rotator.toml", set_optional_keys),
             ];
+
             let rejections: Vec<_> = errors.into_iter().flatten().collect();
             assert!(rejections.is_empty(), "nodes do not start with the old configuration: {}", rejections.join("; "));
         }
@@ -268,7 +275,11 @@ fn configuration_files_of_every_release_are_accepted() {
 
 /// Returns the error, if the release has this sample and it no longer parses.
 fn check_sample<C: config::Checks>(release: &Release, file: &str, set_optional_keys: bool) -> Option<String> {
-    let sample = release.dir.join(file).exists().then(|| release.read(file))?;
+    if !release.dir.join(file).exists() {
+        return None;
+    }
+
+    let sample = release.read(file);
     let text = if set_optional_keys { uncomment(&sample) } else { sample };
     if set_optional_keys && text.contains("[[keeper]]") {
         // The keys of different keepers exclude each other, so only their names and types can be checked together.
@@ -277,7 +288,7 @@ fn check_sample<C: config::Checks>(release: &Release, file: &str, set_optional_k
     config::parse::<C>(Path::new(file), &text).err().map(|error| error.to_string())
 }
 
-/// Sets the optional keys of a sample. They stand there as comments without a space after the `#`.
+/// Enables the optional keys of a sample, which are comments without a space after the `#`.
 fn uncomment(sample: &str) -> String {
     let line = |line: &str| match line.strip_prefix('#') {
         Some(key) if !key.is_empty() && !key.starts_with(' ') => format!("{key}\n"),
@@ -287,18 +298,19 @@ fn uncomment(sample: &str) -> String {
 }
 
 #[test]
-fn commands_messages_and_routes_of_every_release_are_still_there() {
+fn released_commands_messages_and_routes_still_exist() {
     let offered = surface::list_surface();
     for release in releases() {
         let file = release.dir.join("surface.txt");
         if !file.exists() && std::env::var_os("CINNABAR_REGENERATE").is_some() {
             fs::write(&file, offered.iter().map(|line| format!("{line}\n")).collect::<String>()).unwrap();
         }
+
         let released = release.read("surface.txt");
         let missing: Vec<&str> = released.lines().filter(|line| !offered.contains(*line)).collect();
         assert!(
             missing.is_empty(),
-            "programs may use these, and this build has them no more:\n  {}\n\
+            "programs may depend on these, but this build no longer has them:\n  {}\n\
              Put them back. The old name of an option can stay as an alias, and an old field beside its successor.",
             missing.join("\n  ")
         );

@@ -9,39 +9,45 @@ use tests::{
 };
 
 #[tokio::test(flavor = "multi_thread")]
-async fn remote_gateway_identifies_its_clients_and_fails_over_only_to_a_current_edge() {
+async fn remote_gateway_fails_over_only_to_current_edge() {
     let mut fixture = Fixture::start(2, Extra::default()).await;
     let mut ports = Ports::default();
     fixture.fleet.add_to_tree("relay", Tier::Relay, &[]).await;
     fixture.fleet.add_to_tree("stale", Tier::Edge, &["relay"]).await;
+
     fixture.pipe("KEY=api-key", "app create gateway/main --from -").await;
     let created = fixture.operate("consumer token create shop").await;
-    let client = text(&created, "token");
+    let client_token = text(&created, "token");
     fixture.issue_token("gateway/main").await;
+
     let upstream = serve(|key| format!("valid: {}", key == "api-key")).await;
     let [listen, health] = [(); 2].map(|()| ports.claim().unwrap());
-    let own = format!("account = '{}'\nstore = 'main'\nlisten = '{listen}'\nhealth = '{health}'", Fleet::ACCOUNT);
+    let settings = format!("account = '{}'\nstore = 'main'\nlisten = '{listen}'\nhealth = '{health}'", Fleet::ACCOUNT);
     let rules = "callers = ['worker/shop']\nallow = ['GET /*']\nheaders.authorization = '{KEY}'";
-    fixture.write("gateway.toml", &format!("{own}\n[[upstream]]\nname = 'api'\nurl = 'http://{upstream}'\n{rules}"));
+    fixture
+        .write("gateway.toml", &format!("{settings}\n[[upstream]]\nname = 'api'\nurl = 'http://{upstream}'\n{rules}"));
     let gateway = fixture.spawn(
         "gateway run --config ~/gateway.toml",
         &["edge-1", "edge-2", "stale"].map(|edge| fixture.url(edge)).join(","),
     );
     until_logged(&gateway, "is serving").await;
+
     let call = |token: &str| {
         format!(
             "curl -s -w ' %{{http_code}}' -H 'authorization: Bearer {token}' {listen}/v1/{}/main/api/x",
             Fleet::ACCOUNT
         )
     };
-    assert_eq!(fixture.run(0, &[], &call(&client)).await.stdout, "valid: true 200");
+    assert_eq!(fixture.run(0, &[], &call(&client_token)).await.stdout, "valid: true 200");
     assert!(fixture.run(0, &[], &call("wrong")).await.stdout.ends_with(" 401"));
-    fixture.fleet.kill("edge-1");
-    assert_eq!(fixture.run(0, &[], &call(&client)).await.stdout, "valid: true 200");
 
+    fixture.fleet.kill("edge-1");
+    assert_eq!(fixture.run(0, &[], &call(&client_token)).await.stdout, "valid: true 200");
+
+    // The edge `stale` misses the revocation, so the gateway must not fall back to it.
     fixture.fleet.kill("relay");
     fixture.operate(&format!("consumer token revoke shop {}", text(&created, "token_id"))).await;
-    until("the revocation", async || expect_text(fixture.run(0, &[], &call(&client)).await.stdout, " 401")).await;
+    until("the revocation", async || expect_text(fixture.run(0, &[], &call(&client_token)).await.stdout, " 401")).await;
     fixture.fleet.kill("edge-2");
-    expect_text(fixture.run(0, &[], &call(&client)).await.stdout, " 503").unwrap();
+    expect_text(fixture.run(0, &[], &call(&client_token)).await.stdout, " 503").unwrap();
 }

@@ -11,12 +11,13 @@ use tests::{
 };
 use wire::v1::RolloutState;
 
-/// Returns the status of the response.
+/// Reports a failure of `DB` on behalf of `consumer`, and returns the HTTP status.
 fn post_failure(fleet: &Fleet, consumer: &str) -> String {
     let url = format!(
         "http://edge/v1/accounts/{}/consumers/worker/{consumer}/secrets/DB?failure=login+refused",
         Fleet::ACCOUNT
     );
+
     let mut curl = Command::new("curl");
     curl.args([
         "--silent",
@@ -32,7 +33,7 @@ fn post_failure(fleet: &Fleet, consumer: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn failures_of_exec_render_and_other_programs_take_the_value_back() {
+async fn application_failures_roll_back_candidate() {
     let mut fleet = start(1).await;
     let socket = text(&fleet.socket("edge-1"));
     let exec = |script| {
@@ -41,7 +42,7 @@ async fn failures_of_exec_render_and_other_programs_take_the_value_back() {
     fleet.cli.ok(&["consumer", "create", "worker/idle"]).await;
     fleet.cli.ok(&["bind", "worker/idle", "DB=default/DB"]).await;
 
-    // The command gets the old value back while its edge is cut off, and the failure arrives afterwards.
+    // The command falls back to the old value while its edge is disconnected. The failure report arrives afterwards.
     roll_out(&fleet, "first", "canary=true", "1h").await;
     until_read(&fleet, "edge-1", "first").await;
     fleet.kill("relay");
@@ -66,7 +67,7 @@ async fn failures_of_exec_render_and_other_programs_take_the_value_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn candidate_that_never_reaches_a_program_is_no_healthy_one() {
+async fn undeliverable_candidate_fails_rollout() {
     let fleet = start(1).await;
     let socket = text(&fleet.socket("edge-1"));
 
@@ -77,7 +78,7 @@ async fn candidate_that_never_reaches_a_program_is_no_healthy_one() {
     assert!(run.stdout == "old" && run.stderr.contains("DB keeps its old value"), "{run:?}");
     until_rollout(&fleet, RolloutState::Failed, 1, "cannot pass the value").await;
 
-    // The fault of another secret is not held against a candidate. So the program's own report is the first.
+    // A failure caused by another secret does not count against the candidate, so the program's report is the first.
     fleet.operator().create_bound("BINARY", b"\0").await;
     roll_out(&fleet, "innocent", "canary=true", "1h").await;
     until_read(&fleet, "edge-1", "innocent").await;

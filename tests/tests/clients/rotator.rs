@@ -18,20 +18,21 @@ const GUIDE: &str = include_str!("../../../docs/guides/rotate-database-passwords
 const RECIPES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/rotators");
 const RUN: &str = "cinnabar rotator run --config rotator.toml";
 const ROTATE: &str = "cinnabar secret rotate shop/DATABASE_URL";
-/// Connects to the port in `$2` and alters a table, again and again. While the file `only` exists, it rejects every
-/// other URL.
+/// Repeatedly connects to the port in `$2` and alters a table. While the file `only` exists, it rejects every other
+/// URL.
 const SERVICE: &str = r#"echo "$DATABASE_URL" | tee -a urls >"$1.url"
 [ ! -e only ] || cmp -s only "$1.url" || exit 1
 while sleep 0.2; do
-    psql "$DATABASE_URL?port=$2" -qc "CREATE TABLE IF NOT EXISTS $1 (a int); ALTER TABLE $1 ALTER a DROP DEFAULT" 2>>errors
+    psql "$DATABASE_URL?port=$2" \
+        -qc "CREATE TABLE IF NOT EXISTS $1 (a int); ALTER TABLE $1 ALTER a DROP DEFAULT" 2>>errors
     case $? in 0) echo >>"$1.ok" ;; 1 | 2) echo "$1" >>failed ;; esac
 done"#;
-/// Kills its rotator before or after the verb that a file names.
+/// Kills its rotator before or after a verb, if the file `before-VERB` or `after-VERB` exists.
 const CRASHING_RECIPE: &str = r#"if rm "before-$3" 2>/dev/null; then kill -9 $PPID; exit 1; fi
 "$@" || exit
 if rm "after-$3" 2>/dev/null; then kill -9 $PPID; fi"#;
 
-/// Gets SIGTERM when it is dropped, so that it stops its own children.
+/// A child that gets SIGTERM on drop, so that it stops its own children.
 struct Process(Child);
 
 impl Drop for Process {
@@ -51,11 +52,11 @@ struct Fixture {
     ports: Ports,
 }
 
-fn find_block(language: &str) -> &'static str {
+fn guide_block(language: &str) -> &'static str {
     GUIDE.split("```").find_map(|block| block.strip_prefix(language)).unwrap()
 }
 
-fn list_commands() -> Vec<String> {
+fn guide_commands() -> Vec<String> {
     GUIDE.lines().filter_map(|line| line.strip_prefix("    $ ")).map(|line| line.replace("@default", "@shop")).collect()
 }
 
@@ -67,6 +68,7 @@ impl Fixture {
         let [port, second] = [(); 2].map(|()| ports.claim().unwrap().port().to_string());
         let home = fleet.dir().join("db");
         let postgres = installed("postgres");
+
         let path = format!(
             "{}/bin:{}:{}:{}/bin",
             home.display(),
@@ -90,27 +92,35 @@ impl Fixture {
             ("REDISCLI_AUTH", "admin"),
         ]);
         let mut fixture = Self { database: None, fleet, programs, ports };
+
+        // Start the database.
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/clients/databases.sh");
         fixture.database = Some(
             fixture
                 .spawn("database", &format!("bash {script:?} {:?} {kind} $PORT $SECOND", postgres.parent().unwrap())),
         );
-        until("the database", async || fs::metadata(fixture.locate("ready")).map_err(|_| fixture.read("database.log")))
-            .await;
+        until("the database", async || {
+            fs::metadata(fixture.home_path("ready")).map_err(|_| fixture.read("database.log"))
+        })
+        .await;
         if kind == "postgres" {
             fixture
-                .run(&format!("setsid -w admin psql -v ON_ERROR_STOP=1 <<'END'{}admin\nadmin\nEND", find_block("sql")))
+                .run(&format!("setsid -w admin psql -v ON_ERROR_STOP=1 <<'END'{}admin\nadmin\nEND", guide_block("sql")))
                 .await;
         }
+
+        // Adapt the guide's configuration to this cluster.
         let controls: Vec<_> =
             (1..=controls).map(|number| fixture.fleet.address(&format!("control-{number}")).to_string()).collect();
-        let config = find_block("toml")
+        let config = guide_block("toml")
             .replace("5432", &port)
             .replace("db.example.com", "127.0.0.1")
             .replace("secrets.example.com:7400", &controls.join("\", \""))
             .replace("/usr/share/cinnabar/rotators", RECIPES);
         fixture.write("rotator.toml", &format!("check_every = '1s'{config}"));
         fixture.write("service", SERVICE);
+
+        // Create the app, and run the guide's first commands.
         fixture
             .run(&format!(
                 "cinnabar context add test --control {} --ca ca.pem <<<{}",
@@ -125,23 +135,23 @@ impl Fixture {
             )
             .await;
         fixture.run("umask 077; cinnabar consumer token create shop --wait --format json | jq -r .token >token").await;
-        fixture.run(&list_commands()[..2].join("\n")).await;
+        fixture.run(&guide_commands()[..2].join("\n")).await;
         fixture
     }
 
-    fn locate(&self, name: &str) -> PathBuf {
+    fn home_path(&self, name: &str) -> PathBuf {
         self.programs.home().join(name)
     }
 
     fn read(&self, name: &str) -> String {
-        fs::read_to_string(self.locate(name)).unwrap_or_default()
+        fs::read_to_string(self.home_path(name)).unwrap_or_default()
     }
 
     fn write(&self, name: &str, content: &str) {
-        fs::write(self.locate(name), content).unwrap();
+        fs::write(self.home_path(name), content).unwrap();
     }
 
-    fn choose_recipe(&self, command: &[&str]) {
+    fn set_recipe(&self, command: &[&str]) {
         let mut config: toml::Table = self.read("rotator.toml").parse().unwrap();
         config["rotate"][0]["command"] = command.to_vec().into();
         self.write("rotator.toml", &config.to_string());
@@ -168,7 +178,7 @@ impl Fixture {
         self.expect(0, script).await
     }
 
-    async fn drop_overlap(&self) {
+    async fn shorten_overlap(&self) {
         self.run("cinnabar rotator enable shop/DATABASE_URL --every 30d --overlap 1s").await;
     }
 
@@ -187,17 +197,17 @@ impl Fixture {
         let count = || self.read(&format!("{name}.ok")).len();
         let describe = || self.read(&format!("{name}.log")) + &self.read("errors");
         let before = count();
-        until("a connection", async || (count() > before + 1).then_some(()).ok_or_else(describe)).await;
+        until("a connection", async || if count() > before + 1 { Ok(()) } else { Err(describe()) }).await;
     }
 
-    async fn list_group(&self) -> Value {
+    async fn fetch_group(&self) -> Value {
         self.fleet.cli.ok(&["--format", "json", "rotator", "list"]).await.json()[0].take()
     }
 
     /// Waits until the users have these states, newest first, and the list mentions all of `reasons`.
     async fn wait_for_users(&self, states: &str, reasons: &[&str]) -> Value {
         until(states, async || {
-            let group = self.list_group().await;
+            let group = self.fetch_group().await;
             let matches =
                 join_states(&group) == states && reasons.iter().all(|reason| group.to_string().contains(reason));
             if matches { Ok(group) } else { Err(format!("{group}\n{}", self.read("rotator.log"))) }
@@ -205,6 +215,7 @@ impl Fixture {
         .await
     }
 
+    /// Asserts that only the current user can log in to the database, and returns its name.
     async fn assert_only_login(&self) -> String {
         let current = text(&self.wait_for_users("current", &[]).await["users"][0], "name");
         assert_eq!(
@@ -233,10 +244,11 @@ fn join_states(group: &Value) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn guide_works_and_a_plain_exec_and_a_frozen_edge_keep_their_user() {
+async fn guide_rotation_keeps_old_user_while_it_has_holders() {
     let mut fixture = Fixture::start("postgres", 1, 2).await;
-    let guide = list_commands();
+    let guide = guide_commands();
     assert!(fixture.run(&guide[2..5].join("\n")).await.contains("waiting for the overlap"));
+
     for command in [
         "secret set shop/DATABASE_URL <<<old",
         "secret copy shop/DATABASE_URL default/COPY",
@@ -244,11 +256,13 @@ async fn guide_works_and_a_plain_exec_and_a_frozen_edge_keep_their_user() {
     ] {
         assert!(fixture.expect(5, &format!("cinnabar {command}")).await.contains("rotated automatically"));
     }
+
     let _rotator = fixture.spawn("rotator", RUN);
     fixture.run(&format!("{} && cinnabar secret create default/SYNC --wait <<<value", guide[5])).await;
-    fixture.drop_overlap().await;
+    fixture.shorten_overlap().await;
     let old = fixture.assert_only_login().await;
 
+    // A plain `exec` and a frozen edge each keep the old user alive, until the deadline.
     let plain = fixture.start_service("plain", "edge-1", "", "$PORT").await;
     let behind = fixture.start_service("behind", "edge-2", "--on-change restart", "$PORT").await;
     fixture.fleet.freeze("edge-2");
@@ -258,11 +272,13 @@ async fn guide_works_and_a_plain_exec_and_a_frozen_edge_keep_their_user() {
     for name in ["plain", "behind"] {
         fixture.wait_for_connection(name).await;
     }
+
     fixture.fleet.thaw("edge-2");
     drop(plain);
     fixture.wait_for_users("current old", &[r#"["worker/shop on edge-1 (may still hold it)"]"#]).await;
     fixture.run("cinnabar rotator enable shop/DATABASE_URL --every 30d --overlap 1s --deadline 1s").await;
     let leaked = fixture.assert_only_login().await;
+
     fixture.expect(3, "cinnabar secret rollback shop/DATABASE_URL 2").await;
     fixture.wait_for_connection("behind").await;
     fixture.assert_no_failed_connection();
@@ -276,45 +292,55 @@ async fn guide_works_and_a_plain_exec_and_a_frozen_edge_keep_their_user() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn failing_recipe_publishes_nothing_and_an_api_or_a_random_value_needs_no_database() {
+async fn custom_recipes_publish_only_on_success() {
     let fixture = Fixture::start("none", 1, 1).await;
     let once = format!("{ROTATE}; {RUN} --once");
     let get = "cinnabar -q secret set default/SYNC --wait <<<$RANDOM >&2; cinnabar exec shop --edge ../edge-1.sock \
          --token-file token -- printenv DATABASE_URL";
     fixture.run("mkdir keys; cinnabar secret create default/SYNC <<<value").await;
-    fixture.choose_recipe(&["sh", "-c", r#"[ $0 != create ] || { echo "bad $(cat)" >&2; exit 1; }"#]);
+
+    // A failing recipe publishes nothing.
+    fixture.set_recipe(&["sh", "-c", r#"[ $0 != create ] || { echo "bad $(cat)" >&2; exit 1; }"#]);
     assert!(fixture.expect(1, &once).await.contains("bad ***") && fixture.run(get).await.contains("initial"));
     assert!(fixture.run("cinnabar doctor --format json || true").await.contains("rotator_failed"));
-    fixture.choose_recipe(&[
+
+    // A recipe can return its own value, such as an API key.
+    fixture.set_recipe(&[
         "sh",
         "-c",
         "case $0 in create) echo key-$1 | tee keys/$1 ;; test) cmp - keys/$1 ;; list) ls keys ;; esac",
     ]);
     assert!(fixture.run(&format!("{once}; {get}")).await.contains(":key-shop_"));
+
+    // A leak is reported during a rotation.
     let leak = format!("[ -e leaked ] || {{ touch leaked; {ROTATE} --leaked >&2; }}; ls keys");
     let verbs =
         format!(r#"create) [ "$ROTATOR_URGENT" ] && touch keys/$1 ;; list) {leak} ;; revoke) rm -f keys/$1 ;;"#);
-    fixture.choose_recipe(&["sh", "-c", &format!("case $0 in {verbs} esac")]);
+    fixture.set_recipe(&["sh", "-c", &format!("case $0 in {verbs} esac")]);
     fixture.run(&once).await;
-    fixture.choose_recipe(&[]);
+
+    // Without a recipe, the value is random.
+    fixture.set_recipe(&[]);
     fixture.run("sed -i 's|postgres://.*/shop|{password}|' rotator.toml").await;
     assert_eq!(fixture.run(&format!("{once}; {get}")).await.trim().len(), 64);
     fixture.run("cinnabar rotator disable shop/DATABASE_URL; cinnabar secret set shop/DATABASE_URL <<<manual").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn holder_of_an_earlier_version_keeps_the_original_user_when_its_edge_falls_silent_or_is_removed() {
+async fn holder_on_silent_or_removed_edge_keeps_original_user() {
     let mut fixture = Fixture::start("none", 1, 1).await;
-    fixture.choose_recipe(&[]);
+    fixture.set_recipe(&[]);
     fixture
         .run("sed -i 's|postgres://.*/shop|{password}|' rotator.toml; cinnabar rotator disable shop/DATABASE_URL")
         .await;
+
     let _service = fixture.spawn(
         "service",
         "cinnabar exec shop --edge ../edge-1.sock --token-file token -- sh -c 'echo up; exec sleep 600'",
     );
-    until("the service", async || fixture.read("service.log").contains("up").then_some(()).ok_or_else(String::new))
+    until("the service", async || if fixture.read("service.log").contains("up") { Ok(()) } else { Err(String::new()) })
         .await;
+
     let enable = "cinnabar rotator enable shop/DATABASE_URL --every 30d --overlap 1s";
     fixture
         .run(&format!(
@@ -322,69 +348,85 @@ async fn holder_of_an_earlier_version_keeps_the_original_user_when_its_edge_fall
         ))
         .await;
     fixture.wait_for_users("current old", &["worker/shop on edge-1 (running)"]).await;
-    // A report takes longer to expire than this deadline, so the user has been old for all of it.
+
+    // A report takes longer to expire than the 15s deadline, so the deadline has passed when this wait ends.
     fixture.fleet.stop("edge-1").await;
     fixture.wait_for_users("current old", &["edge-1: no report for"]).await;
+
     fixture.run(&format!("{enable}; cinnabar node remove edge-1 --yes; {RUN} --once")).await;
     fixture.wait_for_users("current old", &[r#"["readers of the former node edge-1 (may still hold it)"]"#]).await;
+
     let _rotator = fixture.spawn("rotator", RUN);
     fixture.run(&format!("{enable} --deadline 1s")).await;
     fixture.wait_for_users("current", &[]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_twenty_rotations_with_crashes_a_failover_and_a_bad_canary_fail_no_connection() {
+async fn heavy_rotations_under_faults_fail_no_connection() {
     let mut fixture = Fixture::start("postgres", 3, 2).await;
-    fixture.drop_overlap().await;
+    fixture.shorten_overlap().await;
     fixture.write("crash", CRASHING_RECIPE);
-    fixture.choose_recipe(&["sh", "crash", &format!("{RECIPES}/postgres"), "shop"]);
+    fixture.set_recipe(&["sh", "crash", &format!("{RECIPES}/postgres"), "shop"]);
     fixture
         .run("cinnabar node label edge-1 canary=true; cinnabar rollout default shop --stages canary=true --soak 2s")
         .await;
+
     let _direct = fixture.start_service("direct", "edge-1", "--on-change restart", "$PORT").await;
     let _pooled = fixture.start_service("pooled", "edge-2", "--on-change restart", "$SECOND").await;
     let mut rotators = [(); 2].map(|()| fixture.spawn("rotator", RUN));
     let mut crashes = 0;
-    let points: Vec<_> = ["create", "test", "list", "revoke"]
+
+    let crash_points: Vec<_> = ["create", "test", "list", "revoke"]
         .into_iter()
         .flat_map(|verb| [format!("before-{verb}"), format!("after-{verb}")])
         .collect();
     for round in 0..20 {
+        // The canary rejects the new user.
         if round == 14 {
             fixture.run("cp direct.url only").await;
             assert!(fixture.expect(1, &format!("{ROTATE} --wait")).await.contains("rolled back"));
             fixture.run("rm only").await;
         }
-        points.get(round).inspect(|point| fixture.write(point, ""));
-        let before = fixture.list_group().await.to_string();
+
+        if let Some(point) = crash_points.get(round) {
+            fixture.write(point, "");
+        }
+        let before = fixture.fetch_group().await.to_string();
         fixture.run(ROTATE).await;
+
+        // The leader fails during the rotation.
         if round == 11 {
             let leader = fixture.fleet.leader().await;
             fixture.fleet.kill(&leader);
             fixture.fleet.leader().await;
             fixture.fleet.start_node(&leader).await;
         }
+
         until("the rotation", async || {
             for rotator in &mut rotators {
                 if rotator.0.try_wait().unwrap().is_some() {
-                    // This spares the ten minutes after which a crashed attempt is replaced.
-                    if join_states(&fixture.list_group().await).contains("pending") {
+                    // Avoid waiting the ten minutes after which a crashed attempt is replaced.
+                    if join_states(&fixture.fetch_group().await).contains("pending") {
                         fixture.run(ROTATE).await;
                     }
-                    (*rotator, crashes) = (fixture.spawn("rotator", RUN), crashes + 1);
+                    *rotator = fixture.spawn("rotator", RUN);
+                    crashes += 1;
                 }
             }
-            let group = fixture.list_group().await;
+
+            let group = fixture.fetch_group().await;
             let is_done =
                 join_states(&group).starts_with("current") && !before.contains(&text(&group["users"][0], "name"));
-            is_done.then_some(()).ok_or_else(|| format!("round {round}: {group}\n{}", fixture.read("rotator.log")))
+            if is_done { Ok(()) } else { Err(format!("round {round}: {group}\n{}", fixture.read("rotator.log"))) }
         })
         .await;
     }
-    assert_eq!(crashes, points.len());
+
+    assert_eq!(crashes, crash_points.len());
     fixture.wait_for_users("current unmanaged", &[]).await;
-    fixture.run(&list_commands()[5]).await;
+    fixture.run(&guide_commands()[5]).await;
     fixture.assert_only_login().await;
+
     for name in ["direct", "pooled"] {
         fixture.wait_for_connection(name).await;
         println!("{name}: {} connections", fixture.read(&format!("{name}.ok")).len());
@@ -394,12 +436,13 @@ async fn heavy_twenty_rotations_with_crashes_a_failover_and_a_bad_canary_fail_no
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_restores_of_cinnabar_and_of_the_database_end_with_one_working_user() {
+async fn heavy_cluster_and_database_restores_leave_one_working_user() {
     let mut fixture = Fixture::start("postgres", 1, 1).await;
-    fixture.drop_overlap().await;
+    fixture.shorten_overlap().await;
     let rotator = fixture.spawn("rotator", RUN);
-    fixture.run(&format!("{ROTATE} --wait; {}", list_commands()[5])).await;
+    fixture.run(&format!("{ROTATE} --wait; {}", guide_commands()[5])).await;
     fixture.assert_only_login().await;
+
     let service = fixture.start_service("web", "edge-1", "--on-change restart", "$PORT").await;
     fixture
         .run(&format!("cinnabar snapshot save backup; admin pg_dumpall --roles-only >roles.sql; {ROTATE} --wait"))
@@ -407,41 +450,51 @@ async fn heavy_restores_of_cinnabar_and_of_the_database_end_with_one_working_use
     let lost = fixture.assert_only_login().await;
     drop(rotator);
 
+    // Restore Cinnabar to a backup from before the last rotation.
     fixture.fleet.kill("control-1");
     fixture.fleet.lose_disk("control-1");
     let file = fixture.fleet.config("control-1");
-    let hidden = fixture.ports.claim().unwrap();
+    let temporary_address = fixture.ports.claim().unwrap();
     let restore = format!(
         "cinnabar snapshot restore backup --config {file:?} --recovery-key-file {:?} 2>&1",
         fixture.fleet.recovery_key()
     );
     assert!(fixture.run(&restore).await.contains("rotator.md#restores"));
-    let usual = fs::read_to_string(&file).unwrap();
-    fs::write(&file, usual.replacen(&fixture.fleet.address("control-1").to_string(), &hidden.to_string(), 1)).unwrap();
+
+    // Run the rotator once while the control node listens on an address that the edge does not know.
+    let original_config = fs::read_to_string(&file).unwrap();
+    fs::write(
+        &file,
+        original_config.replacen(&fixture.fleet.address("control-1").to_string(), &temporary_address.to_string(), 1),
+    )
+    .unwrap();
     fixture.fleet.start_node("control-1").await;
     fixture
         .run(&format!(
-            "cp {:?} rotator-ca.pem; {RUN} --once --control {hidden}",
+            "cp {:?} rotator-ca.pem; {RUN} --once --control {temporary_address}",
             fixture.fleet.data("control-1").join("identity/ca.pem")
         ))
         .await;
+
     fixture.fleet.stop("control-1").await;
-    fs::write(&file, usual).unwrap();
+    fs::write(&file, original_config).unwrap();
     fixture.fleet.start_node("control-1").await;
     fixture.run("cinnabar whoami").await;
+
     let rotator = fixture.spawn("rotator", RUN);
     fixture.wait_for_users("current unmanaged", &[&lost]).await;
     until("the service to switch", async || {
-        (!fixture.read("web.url").contains(&lost)).then_some(()).ok_or_else(|| fixture.read("web.log"))
+        if fixture.read("web.url").contains(&lost) { Err(fixture.read("web.log")) } else { Ok(()) }
     })
     .await;
+
     fixture.run(&format!("cinnabar rotator retire shop/DATABASE_URL {lost} --yes")).await;
     let current = fixture.assert_only_login().await;
     fixture.wait_for_connection("web").await;
     fixture.assert_no_failed_connection();
 
+    // Restore the database's roles. To the rotator, this is indistinguishable from a wrong database.
     drop(rotator);
-    // A rotator with the wrong database sees the same.
     assert!(
         fixture
             .expect(1, &format!("admin psql -c 'DROP ROLE {current}' -f roles.sql; {RUN} --once"))
@@ -449,6 +502,7 @@ async fn heavy_restores_of_cinnabar_and_of_the_database_end_with_one_working_use
             .contains("--repair")
     );
     fixture.wait_for_users("current", &["database lacks"]).await;
+
     fixture.run(&format!("{RUN} --once --repair")).await;
     let _rotator = fixture.spawn("rotator", RUN);
     assert_ne!(fixture.assert_only_login().await, current);
@@ -457,7 +511,7 @@ async fn heavy_restores_of_cinnabar_and_of_the_database_end_with_one_working_use
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_mysql_mariadb_and_redis_keep_a_user_with_a_session_and_close_it_after_a_leak() {
+async fn heavy_mysql_and_redis_sessions_are_closed_only_after_leak() {
     let mysql =
         ("mysql", "sh'o`p", r#"MYSQL_PWD=$password exec mysql --no-defaults -u "$user" shop -e "DO SLEEP($1)""#);
     let redis = (
@@ -465,11 +519,13 @@ async fn heavy_mysql_mariadb_and_redis_keep_a_user_with_a_session_and_close_it_a
         "~shop:* +@list",
         r#"REDISCLI_AUTH=$password exec redis-cli -e -p "$SECOND" --user "$user" BLPOP shop:a "$1""#,
     );
+
     for (kind, (recipe, role, connect)) in [("mysql", mysql), ("mariadb", mysql), ("redis", redis)] {
         let mut fixture = Fixture::start(kind, 1, 1).await;
-        fixture.drop_overlap().await;
-        fixture.choose_recipe(&[&format!("{RECIPES}/{recipe}"), role]);
+        fixture.shorten_overlap().await;
+        fixture.set_recipe(&[&format!("{RECIPES}/{recipe}"), role]);
         fixture.write("connect", &format!("IFS=:/@ read -r _ _ _ user password _ <urls\n{connect}"));
+
         let rotator = fixture.spawn("rotator", RUN);
         fixture
             .run(&format!(
@@ -478,13 +534,16 @@ async fn heavy_mysql_mariadb_and_redis_keep_a_user_with_a_session_and_close_it_a
             ))
             .await;
         assert_eq!(fixture.run("bash connect 0.01 2>&1").await.trim(), "");
+
         let mut session = fixture.spawn("session", "bash connect 300");
         fixture.run(&format!("{ROTATE} --wait")).await;
         fixture.wait_for_users("current old", &["open database sessions"]).await;
+
         fixture.run(&format!("{ROTATE} --leaked --wait")).await;
         until("the session to close", async || session.0.try_wait().unwrap().ok_or_else(|| kind.to_owned())).await;
         fixture.run("(bash connect 0.01 2>&1 || true) | grep -E 'is locked|WRONGPASS'").await;
         fixture.assert_no_password_is_stored().await;
+
         fixture.run("cinnabar exec shop --edge ../edge-1.sock --token-file token -- printenv DATABASE_URL >urls").await;
         if kind == "mariadb" {
             fixture
@@ -499,11 +558,13 @@ async fn heavy_mysql_mariadb_and_redis_keep_a_user_with_a_session_and_close_it_a
             let stopped = fixture.ports.claim().unwrap();
             fixture.expect(1, &format!("{ROTATE} --leaked; REDIS_NODES=\"{stopped} $REDIS_NODES\" {RUN} --once")).await;
             fixture.run("(bash connect 0.01 2>&1 || true) | grep WRONGPASS").await;
+
             let _rotator = fixture.spawn("rotator", RUN);
             fixture.run("cinnabar -q secret create default/SYNC --wait <<<value").await;
             fixture
                 .run("cinnabar exec shop --edge ../edge-1.sock --token-file token -- printenv DATABASE_URL >urls")
                 .await;
+
             fixture
                 .run(r#"redis-cli -p "$SECOND" --user rotator ACL DELUSER "$(grep -oE 'shop_[0-9a-f]+' urls)""#)
                 .await;
@@ -516,23 +577,29 @@ async fn heavy_mysql_mariadb_and_redis_keep_a_user_with_a_session_and_close_it_a
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_wrong_url_stopped_replica_crashed_repair_and_moved_store_are_all_reported() {
+async fn heavy_rotator_reports_misconfiguration_and_outages() {
     let mut fixture = Fixture::start("postgres", 1, 1).await;
     fixture.expect(7, &format!("{ROTATE} --wait --timeout 2s")).await;
+
+    // The URL names the wrong database.
     fixture.write(
         "typo.toml",
         &format!("recipe_timeout = '5s'\n{}", fixture.read("rotator.toml").replace("/shop\"", "/shpo\"")),
     );
     assert!(fixture.expect(1, "cinnabar rotator run --config typo.toml --once").await.contains("shpo"));
+
     assert!(
         fixture
             .expect(1, &format!("admin psql -c 'ALTER ROLE shop REPLICATION'; {ROTATE}; {RUN} --once"))
             .await
             .contains("REPLICATION")
     );
+
     fixture.run("admin psql -c 'ALTER ROLE shop NOREPLICATION'").await;
-    fixture.run(&format!("{ROTATE}; {RUN} --once; {}; {RUN} --once", list_commands()[5])).await;
+    fixture.run(&format!("{ROTATE}; {RUN} --once; {}; {RUN} --once", guide_commands()[5])).await;
     let leaked = fixture.assert_only_login().await;
+
+    // A database replica is down.
     let stopped = fixture.ports.claim().unwrap();
     fixture.expect(1, &format!("{ROTATE} --leaked; REPLICAS={stopped} {RUN} --once")).await;
     assert_eq!(
@@ -541,11 +608,12 @@ async fn heavy_wrong_url_stopped_replica_crashed_repair_and_moved_store_are_all_
     );
     fixture.run(&format!("{RUN} --once")).await;
 
+    // A repair crashes.
     fixture
         .run(&format!("admin psql -c \"ALTER ROLE {} VALID UNTIL '2020-01-01'\"", fixture.assert_only_login().await))
         .await;
     fixture.write("crash", CRASHING_RECIPE);
-    fixture.choose_recipe(&["sh", "crash", &format!("{RECIPES}/postgres"), "shop"]);
+    fixture.set_recipe(&["sh", "crash", &format!("{RECIPES}/postgres"), "shop"]);
     assert!(
         fixture
             .expect(1, &format!("touch before-create; {RUN} --once --repair || {RUN} --once"))
@@ -553,6 +621,7 @@ async fn heavy_wrong_url_stopped_replica_crashed_repair_and_moved_store_are_all_
             .contains("still served")
     );
 
+    // The store moves to another key domain while an edge is frozen.
     fixture.fleet.freeze("edge-1");
     fixture.run(&format!("{ROTATE}; {RUN} --once; cinnabar key domain create pay")).await;
     fixture.expect(7, "cinnabar store move shop --domain pay --yes --wait --timeout 10s").await;

@@ -1,5 +1,5 @@
-//! `cinnabar worker run` keeps what works: through bad versions, bursts of deploys, crashes and hangs. It runs real
-//! `workerd`.
+//! `cinnabar worker run` keeps serving through bad versions, bursts of deploys, crashes and hangs. These tests run a
+//! real `workerd`.
 
 mod fixture;
 
@@ -23,12 +23,12 @@ use self::fixture::{Fixture, own_secret, version, worker};
 const OVERRIDES: &str = "Cloudflare-Workers-Version-Overrides";
 const FORWARD: &str = "return env.API.fetch(request)";
 
-fn saying(id: &str, text: &str) -> Value {
+fn version_returning(id: &str, text: &str) -> Value {
     version(id, &format!("return new Response('{text}')"), &[])
 }
 
 /// Binds the worker `api` as `API`.
-fn call_api(entrypoint: Option<&str>) -> Value {
+fn api_binding(entrypoint: Option<&str>) -> Value {
     json!({
         "type": "worker",
         "name": "API",
@@ -38,11 +38,11 @@ fn call_api(entrypoint: Option<&str>) -> Value {
     })
 }
 
-async fn assert_says(runner: &Runner, worker: &str, text: &str) {
+async fn assert_responds(runner: &Runner, worker: &str, text: &str) {
     assert_eq!(runner.get(&format!("{worker}.localhost"), "/").await, (200, text.to_owned()), "{worker}");
 }
 
-/// Reads until this text has come.
+/// Reads up to and including `text`.
 async fn read_until(stream: &mut TcpStream, text: &str) {
     let mut read = Vec::new();
     while !read.ends_with(text.as_bytes()) {
@@ -53,10 +53,10 @@ async fn read_until(stream: &mut TcpStream, text: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn last_version_that_started_answers_callers_and_bindings_until_a_better_one_listens() {
+async fn last_working_version_serves_until_replacement_starts() {
     let fixture = Fixture::new("").await;
-    let good = saying("1", "good");
-    let web = worker("web", &[&version("1", FORWARD, &[call_api(None)])]);
+    let good = version_returning("1", "good");
+    let web = worker("web", &[&version("1", FORWARD, &[api_binding(None)])]);
     fixture.deploy(&[&worker("api", &[&good]), &web]);
     fixture.until_reported(&["api.1 running", "web.1 running"]).await;
 
@@ -66,9 +66,15 @@ async fn last_version_that_started_answers_callers_and_bindings_until_a_better_o
         "} }; import { env } from 'cloudflare:workers'; throw Error(env.KEY); { {",
         &[own_secret(Some("hunter2"), false)],
     );
-    let typo = version("2", FORWARD, &[call_api(Some("Typo"))]);
-    let lacking = worker("pay", &[&version("2", "", &[own_secret(None, false)]), &saying("1", "without its key")]);
-    fixture.deploy(&[&worker("api", &[&throws, &version("2", "broken (", &[])]), &lacking, &worker("web", &[&typo])]);
+    let typo = version("2", FORWARD, &[api_binding(Some("Typo"))]);
+    let missing_secret =
+        worker("pay", &[&version("2", "", &[own_secret(None, false)]), &version_returning("1", "without its key")]);
+    fixture.deploy(&[
+        &worker("api", &[&throws, &version("2", "broken (", &[])]),
+        &missing_secret,
+        &worker("web", &[&typo]),
+    ]);
+
     let reasons = fixture
         .until_reported(&["api.1 running", "api.3 failed", "pay.2 failed", "web.1 running", "web.2 failed"])
         .await;
@@ -78,22 +84,23 @@ async fn last_version_that_started_answers_callers_and_bindings_until_a_better_o
     );
     assert!(!fixture.runner.log().contains("hunter2"));
     assert_eq!(fixture.runner.get("pay.localhost", "/").await.0, 503);
-    assert_says(&fixture.runner, "web", "good").await;
+    assert_responds(&fixture.runner, "web", "good").await;
+
     fixture.runner.kill_workerds();
     for name in ["api.localhost", "web.localhost"] {
         fixture.runner.until_says(name, "/", "good").await;
     }
 
-    // This version has a date that no `workerd` knows. It runs all the same.
-    let mut better = version("4", "return Response.json(ctx.props)", &[]);
-    better["compatibility_date"] = "2999-01-01".into();
-    fixture.deploy(&[&worker("api", &[&better, &good]), &web]);
+    // This version has a compatibility date that no `workerd` supports. It still runs.
+    let mut fixed = version("4", "return Response.json(ctx.props)", &[]);
+    fixed["compatibility_date"] = "2999-01-01".into();
+    fixture.deploy(&[&worker("api", &[&fixed, &good]), &web]);
     fixture.until_reported(&["api.4 running", "web.1 running"]).await;
     fixture.runner.until_logs("does not support the compatibility date 2999-01-01").await;
-    assert_says(&fixture.runner, "web", r#"{"role":"reader"}"#).await;
+    assert_responds(&fixture.runner, "web", r#"{"role":"reader"}"#).await;
 
     // A caller may choose a deployed version, even one without a share, but not a replaced one.
-    let mut api = worker("api", &[&better, &saying("0a", "next"), &good]);
+    let mut api = worker("api", &[&fixed, &version_returning("0a", "next"), &good]);
     api["shares"].as_array_mut().unwrap().push(json!({ "version": "0a", "basis_points": 0 }));
     fixture.deploy(&[&api]);
     fixture.until_reported(&["api.0a running", "api.4 running"]).await;
@@ -103,21 +110,22 @@ async fn last_version_that_started_answers_callers_and_bindings_until_a_better_o
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn own_secret_ends_with_its_deletion_and_with_the_edge() {
+async fn worker_stops_when_own_secret_is_deleted_or_edge_rejects() {
     let fixture = Fixture::new("").await;
     let api = |withdrawn| {
         worker("api", &[&version("1", "return new Response(env.KEY)", &[own_secret(Some("one"), withdrawn)])])
     };
-    let web = worker("web", &[&version("1", FORWARD, &[call_api(None)])]);
+    let web = worker("web", &[&version("1", FORWARD, &[api_binding(None)])]);
     fixture.deploy(&[&api(false), &web]);
     fixture.runner.until_says("web.localhost", "/", "one").await;
 
     fixture.reject("unavailable");
     fixture.runner.until_logs("cannot fetch deployments").await;
-    assert_says(&fixture.runner, "api", "one").await;
+    assert_responds(&fixture.runner, "api", "one").await;
+
     for kind in ["revoked", "too_stale"] {
         fixture.reject(kind);
-        until("each workerd to end", async || {
+        until("each workerd to exit", async || {
             fixture.runner.list_workerds().first().map_or(Ok(()), |pid| Err(format!("{pid:?}")))
         })
         .await;
@@ -130,62 +138,69 @@ async fn own_secret_ends_with_its_deletion_and_with_the_edge() {
     fixture.deploy(&[&api(true), &web]);
     fixture.until_reported(&["api.1 failed", "web.1 running"]).await;
     assert_eq!(fixture.runner.get("api.localhost", "/").await.0, 503);
-    until("the copy to end", async || {
-        Some(fixture.runner.get("web.localhost", "/").await.0).filter(|status| *status == 503).ok_or(String::new())
+    until("the caller's instance of api to stop", async || {
+        if fixture.runner.get("web.localhost", "/").await.0 == 503 { Ok(()) } else { Err(String::new()) }
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn worker_in_an_endless_loop_is_restarted_and_holds_up_no_other() {
+async fn looping_worker_is_restarted_without_blocking_others() {
     let fixture = Fixture::new("[limits]\nbusy_max = \"2s\"\n").await;
     let spin = version("1", "while (request.url.endsWith('/spin')) {} return new Response('rested')", &[]);
-    fixture.deploy(&[&worker("calm", &[&saying("1", "calm")]), &worker("spin", &[&spin])]);
+    fixture.deploy(&[&worker("calm", &[&version_returning("1", "calm")]), &worker("spin", &[&spin])]);
     fixture.until_reported(&["calm.1 running", "spin.1 running"]).await;
+
     let (spun, ()) = tokio::join!(fixture.runner.get("spin.localhost", "/spin"), async {
         until("the hang to be seen", async || match fixture.runner.readiness() {
-            (200, words) if words.contains("busy or restarting: spin") => Ok(()),
+            (200, body) if body.contains("busy or restarting: spin") => Ok(()),
             other => Err(format!("{other:?}")),
         })
         .await;
-        assert_says(&fixture.runner, "calm", "calm").await;
+        assert_responds(&fixture.runner, "calm", "calm").await;
     });
+
     assert_eq!(spun.0, 502);
     fixture.runner.until_says("spin.localhost", "/", "rested").await;
     assert!(fixture.runner.log().lines().any(|line| line.contains("limits.busy_max") && line.contains("\"spin\"")));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn websocket_outlives_the_deploy_of_a_worker_that_its_own_calls() {
+async fn websocket_survives_deploy_of_bound_worker() {
     let fixture = Fixture::new("").await;
     let echo = "if (!request.headers.has('upgrade')) return env.API.fetch(request);
         const [client, server] = Object.values(new WebSocketPair());
         server.accept();
         server.addEventListener('message', ({ data }) => server.send(`echo ${data}`));
         return new Response(null, { status: 101, webSocket: client })";
-    let chat = worker("chat", &[&version("1", echo, &[call_api(None)])]);
-    fixture.deploy(&[&worker("api", &[&saying("1", "one")]), &chat]);
+    let chat = worker("chat", &[&version("1", echo, &[api_binding(None)])]);
+    fixture.deploy(&[&worker("api", &[&version_returning("1", "one")]), &chat]);
     fixture.runner.until_says("chat.localhost", "/", "one").await;
+
     let mut socket = TcpStream::connect(fixture.runner.http).await.unwrap();
     let head = "GET / HTTP/1.1\r\nHost: chat.localhost\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\
          Sec-WebSocket-Version: 13\r\n";
     socket.write_all(format!("{head}Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n").as_bytes()).await.unwrap();
     read_until(&mut socket, "\r\n\r\n").await;
 
-    fixture.deploy(&[&worker("api", &[&saying("2", "two")]), &chat]);
+    fixture.deploy(&[&worker("api", &[&version_returning("2", "two")]), &chat]);
     fixture.runner.until_says("chat.localhost", "/", "two").await;
-    // The old process of `api` is unused and ends. That of `chat` stays beside the two new ones.
-    until("a process to end", async || {
-        Some(fixture.runner.list_workerds().len()).filter(|count| *count <= 3).ok_or(String::new())
-    })
+    // The old `api` process is unused and exits. The old `chat` process keeps running beside the two new ones.
+    until(
+        "a process to exit",
+        async || {
+            if fixture.runner.list_workerds().len() <= 3 { Ok(()) } else { Err(String::new()) }
+        },
+    )
     .await;
+
     // This is a text frame with a mask of zeros.
     socket.write_all(b"\x81\x82\0\0\0\0hi").await.unwrap();
     read_until(&mut socket, "echo hi").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn worker_has_a_cache_and_a_log_and_may_answer_early_but_cannot_reach_this_machine() {
+async fn worker_sandbox_has_cache_and_logs_but_no_loopback() {
     let fixture = Fixture::new("network = [\"private\"]\n").await;
     let script = "if (request.method == 'POST') return new Response('denied', { status: 401 });
         const url = new URL(request.url);
@@ -197,6 +212,7 @@ async fn worker_has_a_cache_and_a_log_and_may_answer_early_but_cannot_reach_this
     let own_port = json!({ "type": "text", "name": "PORT", "text": fixture.runner.http.port().to_string() });
     fixture.deploy(&[&worker("all", &[&version("1", script, &[own_port])])]);
     fixture.runner.until_says("ALL.localhost.", "/a/../%62", r#"["/b","miss",{},"refused"]"#).await;
+
     fixture.runner.get("all.localhost", "/long").await;
     fixture.runner.until_logs("skipped a log line").await;
     fixture.runner.get("all.localhost", "/after").await;
@@ -214,7 +230,7 @@ async fn worker_has_a_cache_and_a_log_and_may_answer_early_but_cannot_reach_this
     }
 }
 
-/// Uploads and deploys a version with this body of its handler. It keeps the worker's own secrets.
+/// Uploads and deploys a version with this handler body, keeping the per-Worker secrets.
 async fn deploy(fleet: &Fleet, name: &str, body: &str, binding: v1::worker_binding::Target) {
     let client = fleet.operator().client;
     let worker = Some(v1::WorkerRef { account: Fleet::ACCOUNT.into(), name: name.into() });
@@ -226,6 +242,7 @@ async fn deploy(fleet: &Fleet, name: &str, body: &str, binding: v1::worker_bindi
         bindings: vec![v1::WorkerBinding { name: "API".into(), target: Some(binding) }],
         ..Default::default()
     };
+
     let upload = v1::UploadWorkerRequest {
         worker: worker.clone(),
         script: Some(script),
@@ -233,17 +250,18 @@ async fn deploy(fleet: &Fleet, name: &str, body: &str, binding: v1::worker_bindi
         ..Default::default()
     };
     let version_id = client.upload_worker(upload).await.unwrap().version.unwrap().id;
+
     let shares = vec![v1::WorkerShare { version_id, basis_points: 10_000 }];
     client.deploy_worker(v1::DeployWorkerRequest { worker, shares, ..Default::default() }).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn deploys_in_a_row_under_load_fail_no_request() {
+async fn consecutive_deploys_under_load_fail_no_request() {
     deploy_in_a_row(10).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_fifty_deploys_in_a_row_fail_no_request() {
+async fn heavy_many_consecutive_deploys_fail_no_request() {
     deploy_in_a_row(tests::drill_number("CINNABAR_DRILL_DEPLOYS", 50)).await;
 }
 
@@ -253,6 +271,7 @@ async fn deploy_in_a_row(changes: u32) {
     let cluster = TestCluster::new(1).await;
     let fleet = &cluster.fleet;
     fleet.operator().try_create("STORED", b"stored").await.unwrap();
+
     let deploy_api = async |round: u32| {
         let body =
             format!("await scheduler.wait(5); return new Response(`{round} ${{env.KEY}} ${{await env.API.get()}}`)");
@@ -266,6 +285,7 @@ async fn deploy_in_a_row(changes: u32) {
         v1::worker_binding::Target::Worker(v1::WorkerTarget { name: "api".into(), ..Default::default() }),
     )
     .await;
+
     let runner = Runner::start(fleet, "edge-1", &workerd(), "").await;
     runner.until_says("web.localhost", "/", "0 undefined stored").await;
 
@@ -280,6 +300,7 @@ async fn deploy_in_a_row(changes: u32) {
         }
         versions
     }));
+
     let changes = async {
         let mut rest = cluster.rest("control-1");
         let secrets = format!("/client/v4/accounts/{}/workers/scripts/api/secrets", Fleet::ACCOUNT);
@@ -288,17 +309,19 @@ async fn deploy_in_a_row(changes: u32) {
             rest.ask("PUT", &secrets, &json!({ "name": "KEY", "text": format!("key-{round}"), "type": "secret_text" }))
                 .await
                 .result();
-            // Most changes come faster than a process starts. Some must get through, so that requests meet hand-overs,
-            // too.
+
+            // Most changes arrive faster than a process starts. Wait for some to take effect, so requests also hit
+            // handovers.
             if round % 3 == 0 || round == rounds {
                 runner.until_says("web.localhost", "/", &format!("{round} key-{round} stored")).await;
             }
         }
         is_done.store(true, Ordering::Relaxed);
     };
+
     let mut responses = tokio::join!(callers, changes).0.concat();
     let requests = responses.len();
     responses.sort_unstable();
     responses.dedup();
-    println!("{} changes, {requests} requests, answered by {} versions", 2 * rounds, responses.len());
+    println!("{} changes, {requests} requests, served by {} versions", 2 * rounds, responses.len());
 }

@@ -1,5 +1,5 @@
-//! `cinnabar worker run` with all kinds of scripts, good and bad. A `workerd` that somebody runs by hand must be able
-//! to read secrets, too.
+//! `cinnabar worker run` with working and broken scripts of all kinds. A standalone `workerd` must also be able to read
+//! secrets.
 
 use std::fs;
 
@@ -20,7 +20,8 @@ export default {
   async fetch(_, env) {
     const { two } = (await WebAssembly.instantiate(adder)).exports;
     const { id, timestamp } = env.VERSION;
-    return Response.json([note, data.byteLength, two(), env.STAGE, id.length, new Date(timestamp).getFullYear() > 2000]);
+    return Response.json(
+      [note, data.byteLength, two(), env.STAGE, id.length, new Date(timestamp).getFullYear() > 2000]);
   },
 };
 "#;
@@ -28,56 +29,58 @@ export default {
 const TWO: &str =
     "\0asm\x01\0\0\0\x01\x05\x01\x60\0\x01\x7f\x03\x02\x01\0\x07\x07\x01\x03two\0\0\x0a\x06\x01\x04\0\x41\x02\x0b";
 
-fn worker(name: &str) -> String {
+fn worker_config(name: &str) -> String {
     format!("name = \"{name}\"\nmain = \"index.js\"\ncompatibility_date = \"2025-09-01\"\n")
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_worker_of_any_kind_runs_and_a_bad_one_leaves_the_others_alone() {
+async fn heavy_all_module_kinds_run_and_broken_workers_are_isolated() {
     const NEW: Wrangler = Wrangler::New;
     let cluster = TestCluster::new(1).await;
     let token = cluster.token("team", &[format!("super-administrator@{}", Fleet::ACCOUNT)]).await;
     let user = cluster.user("team", &token, Some(Fleet::ACCOUNT));
 
-    let config =
-        worker("kinds") + "vars = { STAGE = \"live\" }\nversion_metadata = { binding = \"VERSION\" }\n[env.staging]\n";
+    let config = worker_config("kinds")
+        + "vars = { STAGE = \"live\" }\nversion_metadata = { binding = \"VERSION\" }\n[env.staging]\n";
     let config = config + "vars = { STAGE = \"staging\" }\nversion_metadata = { binding = \"VERSION\" }\n";
     project(&user, &config, &[("index.js", KINDS), ("note.txt", "a note"), ("data.bin", "12345"), ("two.wasm", TWO)]);
     run_wrangler(NEW, &user, "", &["deploy", "--env="]).await;
     run_wrangler(NEW, &user, "", &["deploy", "--env", "staging"]).await;
+
     let runner = Runner::start(&cluster.fleet, "edge-1", &workerd(), "").await;
     runner.until_says("kinds.localhost", "/", r#"["a note",5,2,"live",36,true]"#).await;
     runner.until_says("kinds-staging.localhost", "/", r#"["a note",5,2,"staging",36,true]"#).await;
 
     project(
         &user,
-        &(worker("kv") + "kv_namespaces = [{ binding = \"CACHE\", id = \"0123\" }]\n"),
+        &(worker_config("kv") + "kv_namespaces = [{ binding = \"CACHE\", id = \"0123\" }]\n"),
         &[("index.js", "export default {}")],
     );
     reject_wrangler(NEW, &user, "", &["deploy"], &["CACHE", "KV", "10021"]).await;
 
-    // One worker fails at its start, and another never finishes it.
-    project(&user, &worker("fails"), &[("index.js", "throw new Error('no'); export default { fetch() {} };")]);
+    // One Worker throws during startup, and another hangs.
+    project(&user, &worker_config("fails"), &[("index.js", "throw new Error('no'); export default { fetch() {} };")]);
     run_wrangler(NEW, &user, "", &["deploy"]).await;
-    project(&user, &worker("hangs"), &[("index.js", "while (true) {} export default { fetch() {} };")]);
+    project(&user, &worker_config("hangs"), &[("index.js", "while (true) {} export default { fetch() {} };")]);
     run_wrangler(NEW, &user, "", &["deploy"]).await;
-    project(&user, &worker("good"), &[("index.js", "export default { fetch: () => new Response('good') };")]);
+    project(&user, &worker_config("good"), &[("index.js", "export default { fetch: () => new Response('good') };")]);
     run_wrangler(NEW, &user, "", &["deploy"]).await;
+
     runner.until_says("good.localhost", "/", "good").await;
     runner.until_says("kinds.localhost", "/", r#"["a note",5,2,"live",36,true]"#).await;
     for name in ["fails", "hangs"] {
-        let (status, words) = runner.get(&format!("{name}.localhost"), "/").await;
-        assert!(status == 503 && words.contains("failed to start"), "{status} {words}");
+        let (status, body) = runner.get(&format!("{name}.localhost"), "/").await;
+        assert!(status == 503 && body.contains("failed to start"), "{status} {body}");
     }
-    let (status, words) = runner.readiness();
-    assert!(status == 200 && words.contains("a version that failed to start: fails, hangs"), "{words}");
+    let (status, body) = runner.readiness();
+    assert!(status == 200 && body.contains("a version that failed to start: fails, hangs"), "{body}");
 
     runner.kill_workerds();
     runner.until_says("good.localhost", "/", "good").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn workerd_of_ones_own_reads_what_is_bound_to_its_consumer() {
+async fn standalone_workerd_reads_bound_secrets() {
     let cluster = TestCluster::new(1).await;
     let operator = cluster.fleet.operator();
     operator.consumer_token().await;
@@ -92,9 +95,10 @@ async fn workerd_of_ones_own_reads_what_is_bound_to_its_consumer() {
     fs::write(dir.join("web.capnp"), printed.replace("127.0.0.1:8080", &address.to_string())).unwrap();
     fs::write(dir.join("worker.js"), "export default { fetch: async (_, env) => new Response(await env.DB.get()) };")
         .unwrap();
-    let mut own = tokio::process::Command::new(workerd());
-    let _own = own.args(["serve", "web.capnp"]).current_dir(&dir).kill_on_drop(true).spawn().unwrap();
-    until("workerd to answer with the secret", async || match http(address, "/") {
+
+    let mut command = tokio::process::Command::new(workerd());
+    let _workerd = command.args(["serve", "web.capnp"]).current_dir(&dir).kill_on_drop(true).spawn().unwrap();
+    until("workerd to respond with the secret", async || match http(address, "/") {
         Ok((200, body)) if body.contains("hunter2") => Ok(()),
         other => Err(format!("{other:?}")),
     })

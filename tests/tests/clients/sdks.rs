@@ -1,5 +1,4 @@
-//! Cloudflare's client libraries. Their calls must work, and so must the repetitions that they make by themselves when
-//! a response is lost.
+//! Cloudflare's SDKs. Their calls must work, including the automatic retries after a lost response.
 
 use serde_json::{Value, json};
 use tests::{
@@ -8,11 +7,11 @@ use tests::{
     support::api::{TestCluster, text},
 };
 
-/// The current library for Python, and the last one of the year before.
+/// The current Python SDK, and the last release of the previous year.
 const PYTHON: &str = "5.11.0";
 const PYTHON_OLD: &str = "4.3.1";
 
-/// Creates one secret and prints its id. The library repeats a request by itself when it gets no response.
+/// Creates one secret and prints its id. The SDK retries automatically when it gets no response.
 const CREATE_PYTHON: &str = r#"
 import os
 from cloudflare import Cloudflare
@@ -25,16 +24,16 @@ const CREATE_NODE: &str = r#"
 import Cloudflare from "cloudflare";
 const { ACCOUNT: account_id, STORE, NAME: name } = process.env;
 const body = [{ name, value: "v", scopes: ["workers"] }];
-for await (const made of new Cloudflare().secretsStore.stores.secrets.create(STORE, { account_id, body })) console.log(made.id);
+for await (const made of new Cloudflare().secretsStore.stores.secrets.create(STORE, { account_id, body }))
+  console.log(made.id);
 "#;
 
-fn good(run: &Run) {
+fn assert_success(run: &Run) {
     assert_eq!(run.code, 0, "{}\n{}", run.stdout, run.stderr);
 }
 
-/// A user of a library with an account of their own. The environment holds two tokens for it: one for changes and one
-/// for reading.
-async fn library_user(cluster: &TestCluster, name: &str) -> (Programs, String) {
+/// Creates an SDK user with a separate account. The environment holds a read-write token and a read-only token.
+async fn sdk_user(cluster: &TestCluster, name: &str) -> (Programs, String) {
     let account = cluster.account(name).await;
     let token = cluster.token(name, &[format!("super-administrator@{account}")]).await;
     let viewer = cluster.token(&format!("{name}-viewer"), &[format!("reporter@{account}")]).await;
@@ -44,50 +43,57 @@ async fn library_user(cluster: &TestCluster, name: &str) -> (Programs, String) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn libraries_do_all_that_they_offer_and_get_the_first_answer_when_it_was_lost() {
+async fn cloudflare_sdks_work_and_retries_are_idempotent() {
     let cluster = TestCluster::new(0).await;
-    let (python, _) = library_user(&cluster, "python").await;
-    good(&python.python(PYTHON, include_str!("sdk.py")).await);
-    let (old, _) = library_user(&cluster, "old").await;
-    good(&old.python(PYTHON_OLD, include_str!("sdk_old.py")).await);
-    let (node, _) = library_user(&cluster, "node").await;
-    good(&node.node(include_str!("sdk.mjs")).await);
-    lost_responses(&cluster).await;
+
+    let (python, _) = sdk_user(&cluster, "python").await;
+    assert_success(&python.python(PYTHON, include_str!("sdk.py")).await);
+    let (old, _) = sdk_user(&cluster, "old").await;
+    assert_success(&old.python(PYTHON_OLD, include_str!("sdk_old.py")).await);
+    let (node, _) = sdk_user(&cluster, "node").await;
+    assert_success(&node.node(include_str!("sdk.mjs")).await);
+
+    check_lost_responses(&cluster).await;
 }
 
-/// The library repeats a request that got no response, and must then get the first answer. A conflict is not repeated.
-async fn lost_responses(cluster: &TestCluster) {
-    let (user, account) = library_user(cluster, "lossy").await;
+/// When the SDK retries after a lost response, it must get the original response. A conflict is not retried.
+async fn check_lost_responses(cluster: &TestCluster) {
+    let (user, account) = sdk_user(cluster, "lossy").await;
     let mut rest = cluster.rest("control-1");
     let stores = format!("/client/v4/accounts/{account}/secrets_store/stores");
     let store = text(&rest.ask("POST", &stores, &json!({ "name": "lossy" })).await.result(), "id");
-    let gate = Gate::open(&rest).await;
-    let user = user.with(&[("CLOUDFLARE_BASE_URL", &gate.base()), ("STORE", &store)]);
+
+    let proxy = Gate::open(&rest).await;
+    let user = user.with(&[("CLOUDFLARE_BASE_URL", &proxy.base()), ("STORE", &store)]);
     let create = async |library: &str, user: &Programs| match library {
         "node" => user.node(CREATE_NODE).await,
         version => user.python(version, CREATE_PYTHON).await,
     };
+
     let mut user = user;
     let libraries = [PYTHON, "node"];
     for library in libraries {
         let name = format!("LOST_{}", library.replace('.', "_"));
         user = user.with(&[("NAME", &name)]);
-        gate.lose(2);
+        proxy.lose(2);
         let run = create(library, &user).await;
-        good(&run);
-        let seen = gate.seen();
-        let told: Vec<_> = seen.iter().map(|seen| (seen.status, retry_count(seen))).collect();
-        assert_eq!(told, [(200, 0), (200, 1), (200, 2)], "{library}: every time the same answer");
+        assert_success(&run);
+
+        let seen = proxy.seen();
+        let attempts: Vec<_> = seen.iter().map(|seen| (seen.status, retry_count(seen))).collect();
+        assert_eq!(attempts, [(200, 0), (200, 1), (200, 2)], "{library}: every attempt gets the same response");
         let shown = rest.get(&format!("{stores}/{store}/secrets?search={name}")).await.result();
         assert_eq!(shown.as_array().map(Vec::len), Some(1), "{shown}");
-        assert_eq!(text(&shown[0], "id"), run.stdout.trim(), "{library}: the first answer");
-        // The same request from a user who lost nothing is a conflict. The library must not repeat it.
+        assert_eq!(text(&shown[0], "id"), run.stdout.trim(), "{library}: the original response");
+
+        // Sent as a new request, the same creation is a conflict. The SDK must not retry it.
         let run = create(library, &user).await;
         assert_ne!(run.code, 0, "{library}: {run:?}");
-        let seen = gate.seen();
-        let told: Vec<_> = seen.iter().map(|seen| (seen.status, retry_count(seen))).collect();
-        assert_eq!(told, [(409, 0)], "{library}");
+        let seen = proxy.seen();
+        let attempts: Vec<_> = seen.iter().map(|seen| (seen.status, retry_count(seen))).collect();
+        assert_eq!(attempts, [(409, 0)], "{library}");
     }
+
     let quota: Value = rest.get(&format!("/client/v4/accounts/{account}/secrets_store/quota")).await.result();
     assert_eq!(quota["secrets"]["usage"], libraries.len());
 }

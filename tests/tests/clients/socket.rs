@@ -2,8 +2,8 @@
 
 use tests::support::api::TestCluster;
 
-/// The first call of `docs/reference/grpc.md`, which asks for the binding DB. The request stands here in bytes, so no
-/// code has to be generated. The token says who the consumer is.
+/// The first call in `docs/reference/grpc.md`, which looks up the binding `DB`. The request is pre-encoded, so no
+/// code generation is needed. The token identifies the consumer.
 const GET: &str = r#"
 import os, grpc
 channel = grpc.insecure_channel("unix:" + os.environ["SOCKET"])
@@ -14,11 +14,12 @@ for _ in range(2):
 "#;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn grpc_of_python_reads_at_the_socket_and_needs_no_option() {
+async fn python_grpc_reads_from_socket_with_default_options() {
     let cluster = TestCluster::new(1).await;
     let operator = cluster.fleet.operator();
     let (_, token) = operator.consumer_token().await;
     operator.live(operator.create_bound("DB", b"hunter2").await).await;
+
     let socket = cluster.fleet.socket("edge-1").display().to_string();
     let user = cluster.user("python", &token, None).with(&[("SOCKET", &socket), ("TOKEN", &token)]);
     let run = user.python("grpc", GET).await;

@@ -9,7 +9,7 @@ use tests::{
     support::api::text,
 };
 
-/// Two edges with the listener. The programs' directory has the `token` and the `jwt` of `container/shop`.
+/// Two edges with the Vault listener. The programs' directory has the `token` and the `jwt` of `container/shop`.
 struct Fixture {
     fleet: Fleet,
     programs: Programs,
@@ -21,6 +21,7 @@ impl Fixture {
     async fn start() -> Self {
         let edge = "\n[vault]\nkv1_mounts = ['team/old']\n".to_owned();
         let mut fleet = Fleet::start_with(1, 2, Extra { edge, direct: true, ..Default::default() }).await;
+
         let mut ports = Ports::default();
         let mut urls = Vec::new();
         for name in ["edge-1", "edge-2"] {
@@ -32,6 +33,7 @@ impl Fixture {
             fleet.start_node(name).await;
             urls.push(format!("https://{address}"));
         }
+
         let programs = Programs::new(&fleet.dir().join("client"), &fleet.credentials().0).with(&[
             ("VAULT_ADDR", &urls[0]),
             ("OTHER_EDGE", &urls[1]),
@@ -39,19 +41,21 @@ impl Fixture {
         ]);
         let signer = Signer::register(&fleet.cli, "kubernetes").await;
         let fixture = Self { fleet, programs, urls, ports };
+
         for name in ["other", "shop"] {
-            fixture.operate(&format!("consumer create container/{name}")).await;
+            fixture.run_cli(&format!("consumer create container/{name}")).await;
             fixture
-                .operate(&format!(
+                .run_cli(&format!(
                     "issuer rule create kubernetes/{name} --service-account shop/web --consumer container/{name}"
                 ))
                 .await;
         }
-        let audience = text(&fixture.operate("issuer audiences").await, "lookup");
+
+        let audience = text(&fixture.run_cli("issuer audiences").await, "lookup");
         let claims = json!({ "sub": "system:serviceaccount:shop:web", "kubernetes.io": { "namespace": "shop" } });
         fixture.write("jwt", &signer.sign(&audience, &claims));
         fixture.write("default-jwt", &signer.sign("https://kubernetes.default.svc", &claims));
-        fixture.write("token", &text(&fixture.operate("consumer token create container/shop").await, "token"));
+        fixture.write("token", &text(&fixture.run_cli("consumer token create container/shop").await, "token"));
         fixture
     }
 
@@ -65,11 +69,11 @@ impl Fixture {
         run
     }
 
-    async fn operate(&self, line: &str) -> Value {
+    async fn run_cli(&self, line: &str) -> Value {
         serde_json::from_str(&self.expect(0, b"text", line).await.stdout).unwrap_or_default()
     }
 
-    fn choose_source(&mut self, url: &str, token: &str) {
+    fn set_import_source(&mut self, url: &str, token: &str) {
         let ca = self.programs.home().join("ca.pem");
         self.fleet.cli.set_environment(&[
             ("VAULT_ADDR", url),
@@ -85,16 +89,16 @@ impl Fixture {
     }
 
     async fn stop_control_plane(&mut self) {
-        self.operate("secret create default/LAST --wait").await;
+        self.run_cli("secret create default/LAST --wait").await;
         self.fleet.stop("control-1").await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn hvac_reads_only_what_is_bound_without_the_control_plane_and_an_empty_edge_never_says_404() {
+async fn hvac_reads_only_bound_secrets_without_control_plane() {
     let mut fixture = Fixture::start().await;
-    fixture.operate("key domain create eu").await;
-    fixture.operate("quota set --stores 20").await;
+    fixture.run_cli("key domain create eu").await;
+    fixture.run_cli("quota set --stores 20").await;
     for store in [
         "secret--shop",
         "secret--shop--deep",
@@ -103,16 +107,18 @@ async fn hvac_reads_only_what_is_bound_without_the_control_plane_and_an_empty_ed
         "team--old",
         "europe --domain eu",
     ] {
-        fixture.operate(&format!("store create {store}")).await;
+        fixture.run_cli(&format!("store create {store}")).await;
     }
+
     for (name, value) in
         [("prod--db", &br#"{"n":12345678901234567890123,"on":true}"#[..]), ("tls_x2Ekey", b"\xff"), ("a---b", b"first")]
     {
         fixture.expect(0, value, &format!("secret create secret--shop/{name} --scope containers")).await;
     }
     for name in ["secret--shop/deep--hidden", "secret--bank/one", "secret--bank/two", "team--old/key", "europe/key"] {
-        fixture.operate(&format!("secret create {name} --scope containers")).await;
+        fixture.run_cli(&format!("secret create {name} --scope containers")).await;
     }
+
     for target in [
         "--store secret--shop",
         "--store secret--shop--deep",
@@ -120,9 +126,10 @@ async fn hvac_reads_only_what_is_bound_without_the_control_plane_and_an_empty_ed
         "--store europe",
         "ONE=secret--bank/one",
     ] {
-        fixture.operate(&format!("bind container/shop {target}")).await;
+        fixture.run_cli(&format!("bind container/shop {target}")).await;
     }
-    fixture.operate("secret create secret--shop/workers--key").await;
+
+    fixture.run_cli("secret create secret--shop/workers--key").await;
     for line in [
         "secret create secret--shop--closed/key",
         "store create team",
@@ -134,38 +141,41 @@ async fn hvac_reads_only_what_is_bound_without_the_control_plane_and_an_empty_ed
         "bind container/shop --store secret--shop--deleted",
         "store delete secret--shop--deleted --force --yes",
     ] {
-        fixture.operate(line).await;
+        fixture.run_cli(line).await;
     }
-    fixture.operate("secret set secret--shop/a---b --wait").await;
+    fixture.run_cli("secret set secret--shop/a---b --wait").await;
 
     // The listener can also be the source of an import.
-    fixture.choose_source(
+    fixture.set_import_source(
         &fixture.urls[0].clone(),
         &format!("role.shop.{}", fs::read_to_string(fixture.programs.home().join("jwt")).unwrap()),
     );
-    fixture.operate("account create copy").await;
-    fixture.operate("-a copy quota set --stores 1 --secrets 3").await;
+    fixture.run_cli("account create copy").await;
+    fixture.run_cli("-a copy quota set --stores 1 --secrets 3").await;
     let import = "-a copy secret import --from-vault secret --scope containers";
     let advice = fixture.expect(5, b"", import).await.stderr;
     assert!(advice.contains("--stores 3 --secrets 4"), "{advice}");
-    fixture.operate("-a copy quota set --stores 3 --secrets 4").await;
-    fixture.operate(&format!("{import} --dry-run")).await;
-    fixture.operate(&import.replace("vault secret", "vault secret/shop/prod")).await;
+
+    fixture.run_cli("-a copy quota set --stores 3 --secrets 4").await;
+    fixture.run_cli(&format!("{import} --dry-run")).await;
+    fixture.run_cli(&import.replace("vault secret", "vault secret/shop/prod")).await;
     fixture.expect(5, b"", import).await;
     assert!(fixture.expect(5, b"", &format!("{import} --update --depth 2")).await.stderr.contains("same --depth"));
+
     let narrower =
         fixture.expect(0, b"", &format!("{} --update --dry-run", import.replace("containers", "workers"))).await.stderr;
     assert!(narrower.contains("new secrets in secret--shop lack its scope containers"), "{narrower}");
     assert_eq!(
-        fixture.operate(&format!("{import} --update")).await[1],
+        fixture.run_cli(&format!("{import} --update")).await[1],
         json!({"store": "secret--shop", "path": "secret/shop", "new": 2, "existing": 1, "changed": 0})
     );
 
-    let revoked = fixture.operate("consumer token create container/shop").await;
-    fixture.operate(&format!("consumer token revoke container/shop {}", text(&revoked, "token_id"))).await;
+    let revoked = fixture.run_cli("consumer token create container/shop").await;
+    fixture.run_cli(&format!("consumer token revoke container/shop {}", text(&revoked, "token_id"))).await;
     fixture.write("revoked", &text(&revoked, "token"));
     fixture.write("operator", &fixture.fleet.credentials().1);
-    fixture.operate("node label edge-2 canary=true").await;
+
+    fixture.run_cli("node label edge-2 canary=true").await;
     fixture.expect(0, b"candidate", "secret set secret--bank/one --stages canary=true --soak 1h").await;
     fixture.stop_control_plane().await;
     fixture.run_hvac("check_logins(); check_reads()").await;
@@ -174,6 +184,7 @@ async fn hvac_reads_only_what_is_bound_without_the_control_plane_and_an_empty_ed
     fixture.fleet.start_node("edge-1").await;
     fixture.run_hvac("check_restarted_edge()").await;
 
+    // An edge without data must never respond with 404.
     fixture.fleet.stop("edge-1").await;
     for directory in ["feed", "table"] {
         fs::remove_dir_all(fixture.fleet.data("edge-1").join(directory)).unwrap();
@@ -184,11 +195,12 @@ async fn hvac_reads_only_what_is_bound_without_the_control_plane_and_an_empty_ed
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_imported_mounts_equal_vault_and_real_clients_read_them_without_the_control_plane() {
+async fn heavy_imported_mounts_match_vault_for_real_clients() {
     let mut fixture = Fixture::start().await;
     let tools = installed("ecosystem").join("files");
     let address = fixture.ports.claim().unwrap();
     let url = format!("http://{address}");
+
     let mut command = fixture.programs.command(&tools.join("bin/vault"));
     command.args([
         "server",
@@ -198,24 +210,30 @@ async fn heavy_imported_mounts_equal_vault_and_real_clients_read_them_without_th
         &format!("-dev-listen-address={address}"),
     ]);
     let vault = Daemon::start(&mut command, address, fixture.programs.home().join("vault.log")).await;
-    until("Vault to start", async || {
-        vault.read_log().contains("Root Token").then_some(()).ok_or_else(|| vault.read_log())
-    })
+    until(
+        "Vault to start",
+        async || {
+            if vault.read_log().contains("Root Token") { Ok(()) } else { Err(vault.read_log()) }
+        },
+    )
     .await;
+
     fixture.run_hvac(&format!("fill_vault('{url}')")).await;
-    fixture.choose_source(&url, "root");
-    fixture.operate("quota set --stores 20").await;
+    fixture.set_import_source(&url, "root");
+    fixture.run_cli("quota set --stores 20").await;
     let import = |mount: &str| format!("secret import --scope containers --from-vault {mount}");
     let problems = fixture.expect(2, b"", &import("huge")).await.stderr;
     assert!(problems.contains("shorten it") && problems.contains("split it"), "{problems}");
     fixture.expect(2, b"", &import("cubbyhole")).await;
+
     for mount in ["secret", "team/old/"] {
-        fixture.operate(&import(mount)).await;
-        for row in fixture.operate(&(import(mount) + " --update")).await.as_array().unwrap() {
+        fixture.run_cli(&import(mount)).await;
+        for row in fixture.run_cli(&(import(mount) + " --update")).await.as_array().unwrap() {
             assert_eq!([&row["new"], &row["changed"]], [0, 0]);
-            fixture.operate(&format!("bind container/shop --store {}", text(row, "store"))).await;
+            fixture.run_cli(&format!("bind container/shop --store {}", text(row, "store"))).await;
         }
     }
+
     fixture.stop_control_plane().await;
     fixture.run_hvac(&format!("compare_with_vault('{url}')")).await;
     drop(vault);

@@ -1,4 +1,4 @@
-//! The migration and the rotation of Cloudflare's guide, from the first step to the last, while requests keep coming.
+//! Runs the migration and rotation procedures of Cloudflare's guide end to end, under continuous requests.
 
 use std::cell::Cell;
 
@@ -28,27 +28,25 @@ fn config(store: &str, bindings: &[(&str, &str)]) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_migration_and_rotation_end_without_a_failed_request_and_a_broken_deploy_is_reported() {
+async fn heavy_guide_migration_and_rotation_fail_no_request() {
     let cluster = TestCluster::new(1).await;
     let token = cluster.token("team", &[format!("super-administrator@{}", Fleet::ACCOUNT)]).await;
     let user = cluster.user("team", &token, Some(Fleet::ACCOUNT));
     let cli = &cluster.fleet.cli;
+
     let run = async |stdin: &str, arguments: &[&str]| run_wrangler(Wrangler::Old, &user, stdin, arguments).await;
     let store = cluster.store_id().await;
     let create = async |name: &str, value: &str| {
-        rows(
-            &run(
-                value,
-                &["secrets-store", "secret", "create", &store, "--name", name, "--scopes", "workers", "--remote"],
-            )
-            .await,
-        )[0][1]
-            .clone()
+        let arguments =
+            ["secrets-store", "secret", "create", &store, "--name", name, "--scopes", "workers", "--remote"];
+        let created = run(value, &arguments).await;
+        rows(&created)[0][1].clone()
     };
     let deploy = async |bindings: &[(&str, &str)], script: &str| {
         project(&user, &config(&store, bindings), &[("index.js", script)]);
         run("", &["deploy"]).await;
     };
+
     deploy(&[], DIRECT).await;
     run("own", &["secret", "put", "API_KEY"]).await;
     let runner = Runner::start(&cluster.fleet, "edge-1", &workerd(), "").await;
@@ -56,11 +54,13 @@ async fn heavy_migration_and_rotation_end_without_a_failed_request_and_a_broken_
 
     let is_done = Cell::new(false);
     let steps = async {
+        // Migrate from a per-Worker secret to the store.
         let first = create("api_key", "first").await;
         deploy(&[("API_KEY", "api_key")], FROM_STORE).await;
         runner.until_says(HOST, "/", "first").await;
         run("", &["secret", "delete", "API_KEY"]).await;
 
+        // Rotate to a second secret.
         create("api_key_v2", "second").await;
         deploy(&[("API_KEY", "api_key"), ("NEXT", "api_key_v2")], FROM_STORE).await;
         runner.until_says(HOST, "/", "second").await;
@@ -74,6 +74,7 @@ async fn heavy_migration_and_rotation_end_without_a_failed_request_and_a_broken_
         .await;
         run("", &["secrets-store", "secret", "delete", &store, "--secret-id", &first, "--remote"]).await;
 
+        // A broken deploy is reported, and the previous version keeps serving.
         deploy(&[("API_KEY", "api_key_v2")], &format!("throw new Error('out of order'); {FROM_STORE}")).await;
         let failed = cli.expect(1, &["worker", "wait", "shop"]).await;
         assert!(failed.stderr.contains("out of order"), "{}", failed.stderr);
@@ -85,6 +86,7 @@ async fn heavy_migration_and_rotation_end_without_a_failed_request_and_a_broken_
         );
         is_done.set(true);
     };
+
     let load = async {
         while !is_done.get() {
             let (status, body) = runner.get(HOST, "/").await;

@@ -1,5 +1,5 @@
-//! The way of a secret into a worker. Real wrangler writes the secret and deploys the worker, and real `workerd` runs
-//! it at each edge.
+//! Secret delivery to a Worker, end to end. The real wrangler writes the secret and deploys the Worker, and a real
+//! `workerd` runs it at each edge.
 
 use std::{fs, path::Path};
 
@@ -11,7 +11,7 @@ use tests::{
 };
 use wire::v1;
 
-/// A worker whose answer names its version and the secret.
+/// A Worker that responds with its version's greeting and the secret.
 const SHOP: &str = r#"
 export default {
   async fetch(request, env) {
@@ -34,7 +34,7 @@ pub(super) fn project(user: &Programs, config: &str, files: &[(&str, &str)]) {
     }
 }
 
-fn shop(greeting: &str) -> String {
+fn shop_config(greeting: &str) -> String {
     format!(
         r#"
 name = "shop"
@@ -48,19 +48,19 @@ vars = {{ GREETING = "{greeting}" }}
 }
 
 /// The ids of all versions, oldest first.
-async fn versions(which: Wrangler, user: &Programs) -> Vec<String> {
+async fn versions(wrangler: Wrangler, user: &Programs) -> Vec<String> {
     let listed: Value =
-        serde_json::from_str(&run_wrangler(which, user, "", &["versions", "list", "--json"]).await.stdout).unwrap();
+        serde_json::from_str(&run_wrangler(wrangler, user, "", &["versions", "list", "--json"]).await.stdout).unwrap();
     listed.as_array().unwrap().iter().map(|version| text(version, "id")).collect()
 }
 
-/// Starts the workers of both edges.
-async fn runners(fleet: &Fleet, workerd: &Path) -> [Runner; 2] {
+/// Starts a runner at each of the two edges.
+async fn start_runners(fleet: &Fleet, workerd: &Path) -> [Runner; 2] {
     [Runner::start(fleet, "edge-1", workerd, "").await, Runner::start(fleet, "edge-2", workerd, "").await]
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_deployed_worker_answers_with_each_new_value_also_without_the_control_plane() {
+async fn heavy_deployed_worker_follows_updates_and_survives_outage() {
     const NEW: Wrangler = Wrangler::New;
     let mut cluster = TestCluster::new(2).await;
     let token = cluster.token("team", &[format!("super-administrator@{}", Fleet::ACCOUNT)]).await;
@@ -69,14 +69,15 @@ async fn heavy_deployed_worker_answers_with_each_new_value_also_without_the_cont
     let create = ["secrets-store", "secret", "create", &store, "--name", "API_KEY", "--scopes", "workers", "--remote"];
     run_wrangler(NEW, &user, "first", &create).await;
 
-    project(&user, &shop("one"), &[("index.js", SHOP)]);
+    project(&user, &shop_config("one"), &[("index.js", SHOP)]);
     run_wrangler(NEW, &user, "", &["deploy"]).await;
     let workerd = workerd();
-    let edges = runners(&cluster.fleet, &workerd).await;
+    let edges = start_runners(&cluster.fleet, &workerd).await;
     for edge in &edges {
         edge.until_says(HOST, "/", "one first").await;
         assert_eq!(edge.get("other.example.com", "/").await.0, 404);
     }
+
     edges[0].get(HOST, "/noted").await;
     until("the worker's line in the log", async || {
         let log = edges[0].log();
@@ -90,26 +91,28 @@ async fn heavy_deployed_worker_answers_with_each_new_value_also_without_the_cont
         edge.until_says(HOST, "/", "one second").await;
     }
 
-    // Two versions share the requests. Each caller gets both in the chosen ratio. A caller that sends a version key
-    // always gets the same one of them.
-    project(&user, &shop("two"), &[]);
+    // Traffic is split between two versions in the chosen ratio. A caller that sends a version key always gets the same
+    // version.
+    project(&user, &shop_config("two"), &[]);
     run_wrangler(NEW, &user, "", &["versions", "upload"]).await;
     let [old, new] = versions(NEW, &user).await.try_into().unwrap();
     run_wrangler(NEW, &user, "", &["versions", "deploy", &format!("{old}@10%"), &format!("{new}@90%"), "--yes"]).await;
     for edge in &edges {
         edge.until_says(HOST, "/", "two second").await;
         let mut visitor = edge.visitor(HOST).await;
-        let mut olds = 0;
+        let mut old_hits = 0;
         for _ in 0..500 {
-            olds += u32::from(visitor.ask("/", &[], "").await.body.starts_with("one"));
+            old_hits += u32::from(visitor.ask("/", &[], "").await.body.starts_with("one"));
         }
-        assert!((40..=60).contains(&olds), "{olds} of 500 requests went to the version with 10 %");
+        assert!((40..=60).contains(&old_hits), "{old_hits} of 500 requests went to the version with 10 %");
+
         let key = [("Cloudflare-Workers-Version-Key", "user-17")];
         let first = visitor.ask("/", &key, "").await.version;
         for _ in 0..20 {
             assert_eq!(visitor.ask("/", &key, "").await.version, first);
         }
     }
+
     run_wrangler(NEW, &user, "", &["rollback", &old, "--yes", "--message", "back"]).await;
     for edge in &edges {
         edge.until_says(HOST, "/", "one second").await;
@@ -119,35 +122,38 @@ async fn heavy_deployed_worker_answers_with_each_new_value_also_without_the_cont
         }
     }
 
-    // None of this needs the control plane, not even a restart of the edges.
-    cluster.fleet.names(Role::Control).iter().for_each(|name| cluster.fleet.kill(name));
+    // Serving does not need the control plane, even across a restart of the edges.
+    for name in cluster.fleet.names(Role::Control) {
+        cluster.fleet.kill(&name);
+    }
     assert_eq!(edges[0].get(HOST, "/").await, (200, "one second".to_owned()));
+
     drop(edges);
     for edge in ["edge-1", "edge-2"] {
         cluster.fleet.kill(edge);
         cluster.fleet.launch(edge);
     }
-    for edge in &runners(&cluster.fleet, &workerd).await {
+    for edge in &start_runners(&cluster.fleet, &workerd).await {
         edge.until_says(HOST, "/", "one second").await;
     }
 }
 
-/// Runs all wrangler commands that are about workers.
-async fn commands(which: Wrangler, cluster: &TestCluster) {
+/// Runs every wrangler command for Workers.
+async fn check_worker_commands(wrangler: Wrangler, cluster: &TestCluster) {
     let account = cluster.account("team").await;
     let token = cluster.token("team", &[format!("super-administrator@{account}")]).await;
     let user = cluster.user("team", &token, Some(&account));
-    let run = async |stdin: &str, arguments: &[&str]| run_wrangler(which, &user, stdin, arguments).await;
+    let run = async |stdin: &str, arguments: &[&str]| run_wrangler(wrangler, &user, stdin, arguments).await;
     project(&user, PLAIN, &[("index.js", "export default { fetch: () => new Response('hello') };")]);
 
     // Deploying the same script again changes nothing.
     run("", &["deploy"]).await;
     run("", &["deploy"]).await;
-    let [first] = versions(which, &user).await.try_into().unwrap();
+    let [first] = versions(wrangler, &user).await.try_into().unwrap();
     assert!(run("", &["deployments", "status"]).await.stdout.contains(&first));
     run("", &["triggers", "deploy"]).await;
 
-    // A worker can have secrets of its own. Each change of them makes a new version.
+    // Each change to a per-Worker secret creates a new version.
     run("of its own", &["secret", "put", "OWN"]).await;
     fs::write(user.home().join("more.json"), r#"{"A":"1","B":"2"}"#).unwrap();
     run("", &["secret", "bulk", "more.json"]).await;
@@ -157,6 +163,7 @@ async fn commands(which: Wrangler, cluster: &TestCluster) {
             serde_json::from_str(&run("", &["secret", "list", "--format", "json"]).await.stdout).unwrap();
         listed.as_array().unwrap().iter().map(|secret| text(secret, "name")).collect::<Vec<_>>()
     };
+
     project(
         &user,
         &format!("{PLAIN}workers_dev = false\n"),
@@ -166,25 +173,27 @@ async fn commands(which: Wrangler, cluster: &TestCluster) {
     assert_eq!(names().await, ["B", "OWN"]);
     let listed = cluster.fleet.cli.ok(&["-a", &account, "--format", "json", "worker", "list"]).await.json();
     assert_eq!(listed[0]["reached_by_name"], false);
-    let before = versions(which, &user).await.len();
+
+    let before = versions(wrangler, &user).await.len();
     run("later", &["versions", "secret", "put", "LATER"]).await;
     run("", &["versions", "secret", "bulk", "more.json"]).await;
     run("", &["versions", "secret", "delete", "LATER"]).await;
-    let after = versions(which, &user).await;
+    let after = versions(wrangler, &user).await;
     assert_eq!(after.len(), before + 3, "each of them made a version, and deployed none");
     assert!(!run("", &["deployments", "status"]).await.stdout.contains(after.last().unwrap()));
+
     let shown = run("", &["versions", "view", after.last().unwrap()]).await.stdout;
     let named = |name: &str| shown.lines().any(|line| line.trim_end().ends_with(&format!("Secret Name:  {name}")));
     assert!(named("OWN") && !named("LATER") && !shown.contains("of its own"), "{shown}");
     assert!(run("", &["deployments", "list"]).await.stdout.contains(&first));
 
-    reject_wrangler(which, &user, "", &["tail"], &["cinnabar worker run", "10021"]).await;
+    reject_wrangler(wrangler, &user, "", &["tail"], &["cinnabar worker run", "10021"]).await;
     run("", &["delete", "--force"]).await;
-    reject_wrangler(which, &user, "", &["versions", "list"], &["no Worker shop", "10007"]).await;
+    reject_wrangler(wrangler, &user, "", &["versions", "list"], &["no Worker shop", "10007"]).await;
 }
 
 /// Deploys and changes secrets, which the two versions of wrangler do with different requests.
-async fn deploy_and_change_secrets(which: Wrangler) {
+async fn deploy_and_change_secrets(wrangler: Wrangler) {
     let cluster = TestCluster::new(0).await;
 
     let token = cluster.token("team", &[format!("super-administrator@{}", Fleet::ACCOUNT)]).await;
@@ -194,12 +203,14 @@ async fn deploy_and_change_secrets(which: Wrangler) {
         PLAIN,
         &[("index.js", "export default { fetch: () => new Response('hello') };"), ("more.json", r#"{"A":"1"}"#)],
     );
+
     let deploy_again = ["deploy", "--var", "V:1"];
     for arguments in
         [&["deploy"][..], &["secret", "bulk", "more.json"], &deploy_again, &["versions", "secret", "delete", "A"]]
     {
-        run_wrangler(which, &user, "", arguments).await;
+        run_wrangler(wrangler, &user, "", arguments).await;
     }
+
     let worker = Some(v1::WorkerRef { account: Fleet::ACCOUNT.into(), name: "shop".into() });
     let shown =
         cluster.fleet.operator().client.list_worker_versions(v1::ListWorkerVersionsRequest { worker }).await.unwrap();
@@ -211,21 +222,21 @@ async fn deploy_and_change_secrets(which: Wrangler) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_wrangler_newest_deploys_and_changes_secrets() {
+async fn heavy_latest_wrangler_deploys_and_changes_secrets() {
     deploy_and_change_secrets(Wrangler::New).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_wrangler_of_node_20_deploys_and_changes_secrets() {
+async fn heavy_node_20_wrangler_deploys_and_changes_secrets() {
     deploy_and_change_secrets(Wrangler::Old).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_wrangler_newest_does_every_command_for_workers() {
-    commands(Wrangler::New, &TestCluster::new(0).await).await;
+async fn heavy_latest_wrangler_runs_every_worker_command() {
+    check_worker_commands(Wrangler::New, &TestCluster::new(0).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_wrangler_of_node_20_does_every_command_for_workers() {
-    commands(Wrangler::Old, &TestCluster::new(0).await).await;
+async fn heavy_node_20_wrangler_runs_every_worker_command() {
+    check_worker_commands(Wrangler::Old, &TestCluster::new(0).await).await;
 }

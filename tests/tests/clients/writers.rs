@@ -33,7 +33,8 @@ async fn run_script(programs: &Programs, code: i32, script: &str) -> Run {
     run
 }
 
-/// The leader is the first address, which clients take for the server's name by default.
+/// Sets up the example project. The leader is listed first, because clients default to the first address as the server
+/// name.
 async fn prepare_project(fleet: &Fleet) -> Programs {
     let leader = fleet.leader().await;
     let mut nodes = fleet.names(Role::Control);
@@ -46,9 +47,11 @@ async fn prepare_project(fleet: &Fleet) -> Programs {
         ("CLIENTS", installed("node-grpc").parent().unwrap().to_str().unwrap()),
         ("PYTHONPATH", installed("python-grpc").to_str().unwrap()),
     ]);
+
     let created =
         fleet.cli.ok(&["--format", "json", "token", "create", "writer", "--grant", "admin@shop/default"]).await.json();
     fs::write(programs.home().join("token"), text(&created, "token")).unwrap();
+
     let script = r#"cp -r "$ROOT"/{proto,docs/examples/write.*} . && ln -s "$CLIENTS/node-grpc/node_modules" .
         python3 -m grpc_tools.protoc -I proto --python_out=. --grpc_python_out=. proto/cinnabar/v1/*.proto"#;
     run_script(&programs, 0, script).await;
@@ -61,34 +64,39 @@ async fn write_through_failover(fleet: &mut Fleet, programs: &Programs, commands
     let read_log = |index: usize| fs::read_to_string(programs.home().join(format!("{index}.log"))).unwrap_or_default();
     let wait_for_version = async |index: usize, version: u64| {
         let request = v1::ShowSecretRequest { secret: Some(operator.secret(&format!("KEY{index}"))) };
-        until("a write", async || {
-            operator
-                .client
-                .show_secret(request.clone())
-                .await
-                .ok()
-                .filter(|secret| secret.current_version >= version)
-                .ok_or_else(|| read_log(index))
+        until("a write", async || match operator.client.show_secret(request.clone()).await {
+            Ok(secret) if secret.current_version >= version => Ok(secret),
+            _ => Err(read_log(index)),
         })
         .await
         .current_version
     };
+
     let start = |(index, command)| {
         let script = format!("exec {command} default KEY{index} >{index}.log 2>&1");
         Writer(programs.command(Path::new("sh")).args(["-c", &script]).stdin(Stdio::piped()).spawn().unwrap())
     };
     let mut writers: Vec<_> = commands.iter().enumerate().map(start).collect();
     let send = |number: u64| {
-        writers.iter().for_each(|writer| writeln!(writer.0.stdin.as_ref().unwrap(), "value {number}").unwrap())
+        for writer in &writers {
+            writeln!(writer.0.stdin.as_ref().unwrap(), "value {number}").unwrap();
+        }
     };
+
     send(1);
     for index in 0..commands.len() {
         wait_for_version(index, 1).await;
     }
-    (2..WRITES).for_each(send);
+
+    // Kill the leader while writes are in flight.
+    for number in 2..WRITES {
+        send(number);
+    }
     wait_for_version(0, 3).await;
     fleet.kill(&leader);
     send(WRITES);
+
+    // Each write must have created exactly one version.
     for (index, (writer, command)) in writers.iter_mut().zip(commands).enumerate() {
         drop(writer.0.stdin.take());
         let status =
@@ -98,13 +106,17 @@ async fn write_through_failover(fleet: &mut Fleet, programs: &Programs, commands
             "{command}: {}",
             read_log(index)
         );
+
         assert_eq!(wait_for_version(index, WRITES).await, WRITES);
         let name = format!("KEY{index}");
         let found = fleet.reader("edge-1").get_at(&name, operator.bind(&name, &name).await).await.unwrap();
         assert_eq!(found.value, format!("value {WRITES}").as_bytes());
+
         let again = run_script(programs, 1, &format!("{command} default {name}")).await;
         assert!(again.stderr.to_lowercase().contains("secret_exists"), "{again:?}");
     }
+
+    // With a default rollout plan, the examples must report that the new version is not live yet.
     fleet.cli.ok(&["rollout", "default", "default", "--stages", "50%,100%", "--soak", "1h"]).await;
     for (index, command) in commands.iter().enumerate() {
         let staged = run_script(programs, 1, &format!("printf 'one\\ntwo\\n' | {command} default STAGED{index}")).await;
@@ -113,7 +125,7 @@ async fn write_through_failover(fleet: &mut Fleet, programs: &Programs, commands
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn examples_lose_and_duplicate_no_write_when_the_leader_dies() {
+async fn examples_write_exactly_once_through_failover() {
     let mut fleet = Fleet::start(3, 1).await;
     let programs = prepare_project(&fleet).await;
     let rust = std::env::current_exe().unwrap().with_file_name("../examples/write");
@@ -122,26 +134,32 @@ async fn examples_lose_and_duplicate_no_write_when_the_leader_dies() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn standard_services_and_error_details_work_and_no_edge_gets_the_common_name() {
+async fn standard_grpc_services_and_error_details_work() {
     let edge = format!("\n[certificates]\nnames = ['{}.', 'edge.example']\n", CONTROL_SERVER_NAME.to_uppercase());
     let fleet = Fleet::start_with(1, 1, Extra { edge, ..Default::default() }).await;
+
+    // An edge's certificate never gets the control nodes' server name.
     let names = PeerCertificate::read_pem(&fleet.data("edge-1").join("identity/node.pem"))
         .unwrap()
         .names
         .join(" ")
         .to_lowercase();
     assert!(names.contains("edge.example") && !names.contains(CONTROL_SERVER_NAME), "{names}");
+
     let programs = prepare_project(&fleet).await.with(&[("EDGE", &fleet.address("edge-1").to_string())]);
     let run = programs.python("grpc", include_str!("grpc_standards.py")).await;
     assert_eq!(run.code, 0, "{run:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_go_example_survives_a_failover_and_grpcurl_finds_health() {
+async fn heavy_go_example_and_grpcurl_work() {
     let mut fleet = Fleet::start(3, 1).await;
     let programs = prepare_project(&fleet).await;
-    let script = r#"export GOROOT=$(echo "$CLIENTS"/go/files/usr/lib/go-*) GOPATH=${PWD%/src/*}:$CLIENTS/go/files/usr/share/gocode
-        export PATH=$GOROOT/bin:$CLIENTS/go/bin:$CLIENTS/ecosystem/files/bin:$PATH GO111MODULE=off CGO_ENABLED=0 GOCACHE=$CLIENTS/cache/go
+
+    let script = r#"export GOROOT=$(echo "$CLIENTS"/go/files/usr/lib/go-*)
+        export GOPATH=${PWD%/src/*}:$CLIENTS/go/files/usr/share/gocode
+        export PATH=$GOROOT/bin:$CLIENTS/go/bin:$CLIENTS/ecosystem/files/bin:$PATH
+        export GO111MODULE=off CGO_ENABLED=0 GOCACHE=$CLIENTS/cache/go
         python3 -m grpc_tools.protoc -I proto --go_out=. --go-grpc_out=. proto/cinnabar/v1/*.proto
         gofmt write.go | diff write.go -
         go build write.go
@@ -152,5 +170,6 @@ async fn heavy_go_example_survives_a_failover_and_grpcurl_finds_health() {
         done"#;
     let run = run_script(&programs, 0, script).await;
     assert!(run.stdout.contains("rpc SetValue") && run.stdout.contains("\"SERVING\""), "{run:?}");
+
     write_through_failover(&mut fleet, &programs, &["./write"]).await;
 }

@@ -1,4 +1,4 @@
-//! The control node and the edge of a release. Today's build runs them from the directories that the release left.
+//! Runs the current build as a control node and an edge, on the data directories that a release wrote.
 
 use std::{array, fs, net::SocketAddr, path::PathBuf};
 
@@ -9,8 +9,8 @@ use tests::process::{Cli, Ports, Server, WallClock, until};
 
 use super::Release;
 
-/// The clock starts a minute after the data was stored, as in an upgrade. It must never show a time before the last
-/// write of the nodes.
+/// The clock starts a minute after the data was stored, as in an upgrade. It must never be earlier than the nodes' last
+/// write.
 const UPGRADED_AFTER_SECONDS: i64 = 60;
 /// The name of the keeper in a release's data, and of its key file.
 pub(super) const RELEASED_KEEPER: &str = "keeper";
@@ -29,7 +29,7 @@ struct Addresses {
 /// All processes see the time at which the release stored the data. Otherwise the data would change with its age: a
 /// deleted secret is destroyed after a year.
 pub(super) struct Cluster {
-    /// The command line of the first operator, with the context that the release wrote.
+    /// The first operator's CLI, with the context that the release wrote.
     pub(super) cli: Cli,
     addresses: Addresses,
     clock: WallClock,
@@ -37,19 +37,21 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    /// Unpacks the data and starts nothing.
+    /// Unpacks the data without starting any node.
     pub(super) fn unpack(release: &Release) -> Self {
         let dir = tempfile::tempdir().unwrap();
         release.unpack_data(dir.path());
+
         let clock = WallClock::new(dir.path(), "released");
         let stored = fs::metadata(dir.path().join("state.cbsnap")).unwrap().modified().unwrap();
         clock.set_ahead(UPGRADED_AFTER_SECONDS - i64::try_from(stored.elapsed().unwrap().as_secs()).unwrap());
         let mut cli = Cli::new(dir.path(), &dir.path().join("contexts.toml"));
-        cli.set_environment(&borrow(&clock.environment()));
+        cli.set_environment(&as_str_pairs(&clock.environment()));
 
         let mut ports = Ports::default();
         let [control, control_health, edge, edge_health] = array::from_fn(|_| ports.claim().unwrap());
         let addresses = Addresses { control, control_health, edge, edge_health, _ports: ports };
+
         let cluster = Self { cli, addresses, clock, dir };
         cluster.configure();
         if cluster.has_released_keeper() {
@@ -66,6 +68,7 @@ impl Cluster {
         let socket = self.socket();
         let account = fs::read_to_string(self.path("account")).unwrap().trim().to_owned();
         let uid = rustix::process::getuid().as_raw();
+
         let control_config = format!(
             "[node]\nname = \"control-1\"\ndata_dir = {control_data:?}\n\
              [listen]\ngrpc = \"{control}\"\nhealth = \"{control_health}\"\n"
@@ -93,7 +96,7 @@ impl Cluster {
         self.path(RELEASED_KEEPER).exists()
     }
 
-    /// Makes a key file with this name the only keeper of both nodes.
+    /// Creates a key file with this name, and configures it as the only keeper of both nodes.
     pub(super) fn set_keeper(&self, name: &str) {
         runtime::write_secret_file(&self.path(name), name.repeat(32).as_bytes()).unwrap();
         self.configure_keeper(name);
@@ -113,7 +116,12 @@ impl Cluster {
     }
 
     pub(super) async fn start_control_by_recovery_key(&self) -> Server {
-        self.start("control", &["--recovery-key-file", &self.text("recovery.key")], self.addresses.control_health).await
+        self.start(
+            "control",
+            &["--recovery-key-file", &self.path_string("recovery.key")],
+            self.addresses.control_health,
+        )
+        .await
     }
 
     pub(super) async fn start_edge(&self) -> Server {
@@ -121,13 +129,14 @@ impl Cluster {
     }
 
     async fn start(&self, role: &str, options: &[&str], health: SocketAddr) -> Server {
-        let config = self.text(&format!("{role}.toml"));
+        let config = self.path_string(&format!("{role}.toml"));
         let log = self.path(&format!("{role}.log"));
         let arguments = [&[role, "--config", &config], options].concat();
-        let mut server = Server::start(role, &arguments, &borrow(&self.clock.environment()), &log, Some(health));
+        let mut server = Server::start(role, &arguments, &as_str_pairs(&self.clock.environment()), &log, Some(health));
+
         until(&format!("the {role} node to be ready with the old data"), async || {
             match (server.health("/readyz"), server.exited()) {
-                (_, Some(ended)) => panic!("the {role} node does not open the old data: {ended}\n{}", server.log()),
+                (_, Some(status)) => panic!("the {role} node does not open the old data: {status}\n{}", server.log()),
                 (Ok((200, _)), None) => Ok(()),
                 (other, None) => Err(format!("{other:?}")),
             }
@@ -148,20 +157,21 @@ impl Cluster {
             })
             .await;
         }
+
         // This edit changes nothing. Its receipt is the newest position.
         self.cli.ok(&["secret", "edit", "web/DB", "--comment", "orders", "--wait"]).await;
     }
 
     pub(super) async fn save_backup(&self, name: &str) {
-        self.cli.ok(&["snapshot", "save", &self.text(name)]).await;
+        self.cli.ok(&["snapshot", "save", &self.path_string(name)]).await;
     }
 
     /// Replaces the control node's data with the content of a backup. The node must be down.
     pub(super) async fn restore_backup(&self, name: &str) {
         fs::remove_dir_all(self.path("control")).unwrap();
-        let backup = self.text(name);
-        let config = self.text("control.toml");
-        let key = self.text("recovery.key");
+        let backup = self.path_string(name);
+        let config = self.path_string("control.toml");
+        let key = self.path_string("recovery.key");
         self.cli.ok(&["snapshot", "restore", &backup, "--config", &config, "--recovery-key-file", &key]).await;
     }
 
@@ -173,11 +183,11 @@ impl Cluster {
         self.dir.path().join(name)
     }
 
-    fn text(&self, name: &str) -> String {
+    fn path_string(&self, name: &str) -> String {
         self.path(name).display().to_string()
     }
 }
 
-fn borrow<'a>(environment: &'a [(&'a str, String)]) -> Vec<(&'a str, &'a str)> {
+fn as_str_pairs<'a>(environment: &'a [(&'a str, String)]) -> Vec<(&'a str, &'a str)> {
     environment.iter().map(|(name, value)| (*name, value.as_str())).collect()
 }

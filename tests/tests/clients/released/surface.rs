@@ -1,4 +1,4 @@
-//! The surface of this build: every name that a program outside may depend on, as a line of text.
+//! The public surface of this build: one line of text for each name that external programs may depend on.
 //!
 //! ```text
 //! cli secret set --cas
@@ -20,7 +20,7 @@ use prost_types::{
 use serde_json::Value;
 
 const OPENAPI: &str = include_str!("../../../../docs/openapi.json");
-/// A path item also has keys that are no methods.
+/// The HTTP methods among the keys of an OpenAPI path item.
 const METHODS: [&str; 5] = ["get", "put", "post", "patch", "delete"];
 /// Properties are followed to this depth. Schemas may contain themselves.
 const SCHEMA_DEPTH_MAX: usize = 5;
@@ -31,6 +31,7 @@ pub(super) fn list_surface() -> BTreeSet<String> {
     let mut grammar = cli_core::Cli::command();
     // Building gives every command the global options, `--help` and `--version`.
     grammar.build();
+
     list_commands(&grammar, "", &mut lines);
     list_protocol(&mut lines);
     list_routes(&mut lines);
@@ -46,6 +47,7 @@ fn list_commands(command: &Command, name: &str, lines: &mut BTreeSet<String>) {
         let shorts = argument.get_short().into_iter().chain(argument.get_all_short_aliases().into_iter().flatten());
         lines.extend(shorts.map(|short| format!("cli {name} -{short}")));
     }
+
     for subcommand in command.get_subcommands().filter(|subcommand| subcommand.get_name() != "help") {
         for word in std::iter::once(subcommand.get_name()).chain(subcommand.get_all_aliases()) {
             list_commands(subcommand, format!("{name} {word}").trim_start(), lines);
@@ -57,15 +59,16 @@ fn list_protocol(lines: &mut BTreeSet<String>) {
     let schema = FileDescriptorSet::decode(wire::DESCRIPTORS).unwrap();
     for file in &schema.file {
         let package = file.package();
-        file.message_type.iter().for_each(|message| list_message(message, package, lines));
-        file.enum_type.iter().for_each(|kind| list_enum(kind, package, lines));
+        for message in &file.message_type {
+            list_message(message, package, lines);
+        }
+        for kind in &file.enum_type {
+            list_enum(kind, package, lines);
+        }
         for service in &file.service {
-            lines.extend(
-                service
-                    .method
-                    .iter()
-                    .map(|method| format!("rpc {package}.{}/{}", service.name(), describe_method(method))),
-            );
+            for method in &service.method {
+                lines.insert(format!("rpc {package}.{}/{}", service.name(), describe_method(method)));
+            }
         }
     }
 }
@@ -75,12 +78,13 @@ fn list_message(message: &DescriptorProto, scope: &str, lines: &mut BTreeSet<Str
     for field in &message.field {
         lines.insert(format!("proto {name} {} {}={}", describe_type(field, message), field.name(), field.number()));
     }
-    message
-        .nested_type
-        .iter()
-        .filter(|nested| !is_map_entry(nested))
-        .for_each(|nested| list_message(nested, &name, lines));
-    message.enum_type.iter().for_each(|kind| list_enum(kind, &name, lines));
+
+    for nested in message.nested_type.iter().filter(|nested| !is_map_entry(nested)) {
+        list_message(nested, &name, lines);
+    }
+    for kind in &message.enum_type {
+        list_enum(kind, &name, lines);
+    }
 }
 
 fn list_enum(kind: &EnumDescriptorProto, scope: &str, lines: &mut BTreeSet<String>) {
@@ -92,9 +96,9 @@ fn list_enum(kind: &EnumDescriptorProto, scope: &str, lines: &mut BTreeSet<Strin
 fn describe_method(method: &MethodDescriptorProto) -> String {
     let describe =
         |streams: bool, message: &str| format!("{}{}", if streams { "stream " } else { "" }, short_name(message));
-    let takes = describe(method.client_streaming(), method.input_type());
-    let gives = describe(method.server_streaming(), method.output_type());
-    format!("{}({takes}) returns {gives}", method.name())
+    let input = describe(method.client_streaming(), method.input_type());
+    let output = describe(method.server_streaming(), method.output_type());
+    format!("{}({input}) returns {output}", method.name())
 }
 
 /// The type of a field as the proto file writes it. For a map, such as `map<string, string>`, only the last word
@@ -131,6 +135,7 @@ fn list_routes(lines: &mut BTreeSet<String>) {
                     parameter["name"].as_str().unwrap()
                 ));
             }
+
             let successes = entries(&operation["responses"]).filter(|(status, _)| status.starts_with('2'));
             let bodies =
                 successes.map(|(_, response)| ("gives", response)).chain([("takes", &operation["requestBody"])]);
@@ -141,6 +146,7 @@ fn list_routes(lines: &mut BTreeSet<String>) {
                     );
                 }
             }
+
             lines.insert(route);
         }
     }
@@ -156,10 +162,12 @@ fn list_fields(schema: &Value, api: &Value, depth: usize) -> BTreeSet<String> {
     if depth > SCHEMA_DEPTH_MAX {
         return fields;
     }
+
     let alternatives = ["allOf", "oneOf", "anyOf"].into_iter().flat_map(|kind| elements(&schema[kind]));
     for part in alternatives.chain([&schema["items"]]) {
         fields.extend(list_fields(part, api, depth + 1));
     }
+
     for (name, property) in entries(&schema["properties"]) {
         fields.extend(list_fields(property, api, depth + 1).iter().map(|deeper| format!("{name}.{deeper}")));
         fields.insert(name.clone());

@@ -1,5 +1,5 @@
-//! The deployed workers of a release, as a runner finds them at the edge. `workers.txt` has a line for each, with all
-//! its own secrets:
+//! Checks a release's deployed Workers as a runner sees them at the edge. `workers.txt` has one line per Worker, with
+//! all its per-Worker secrets:
 //!
 //! ```text
 //! till OWN=own ROTATED=second
@@ -12,8 +12,7 @@ use tests::support::workers::fetch;
 
 use super::Release;
 
-/// Checks that the edge's plan names each worker, that it can be reached, and that its script and its secrets can be
-/// read.
+/// Checks that each Worker is in the edge's plan and reachable, and that its script and secrets can be read.
 ///
 /// # Errors
 /// Describes the first thing that differs from the release.
@@ -21,19 +20,19 @@ pub(super) fn check_workers(release: &Release, socket: &Path) -> Result<(), Stri
     if !release.has_workers() {
         return Ok(());
     }
+
     let plan: Value = serde_json::from_str(&fetch(socket, "/v1/workers")?).unwrap();
     for line in release.read("workers.txt").lines() {
-        let (name, noted) = line.split_once(' ').unwrap();
+        let (name, recorded) = line.split_once(' ').unwrap();
         let mut workers = elements(&plan["accounts"]).flat_map(|account| elements(&account["workers"]));
         let worker = workers.find(|worker| worker["name"] == name && worker["private"] != true);
         let worker = worker.ok_or_else(|| format!("\nthe plan lets nobody reach the worker {name}: {plan}"))?;
         let deployed = elements(&worker["versions"]).find(|version| version["id"] == worker["shares"][0]["version"]);
-        let own = read_own_secrets(
-            socket,
-            deployed.ok_or_else(|| format!("\nthe plan lacks the deployed version: {worker}"))?,
-        )?;
-        if own != noted.split(' ').map(str::to_owned).collect() {
-            return Err(format!("\nthe own secrets of {name} are {own:?}, and were {noted}"));
+        let deployed = deployed.ok_or_else(|| format!("\nthe plan lacks the deployed version: {worker}"))?;
+
+        let own = read_own_secrets(socket, deployed)?;
+        if own != recorded.split(' ').map(str::to_owned).collect() {
+            return Err(format!("\nthe own secrets of {name} are {own:?}, and were {recorded}"));
         }
     }
     Ok(())
@@ -44,6 +43,7 @@ fn read_own_secrets(socket: &Path, version: &Value) -> Result<BTreeSet<String>, 
     for module in elements(&version["modules"]) {
         fetch(socket, &format!("/v1/workers/modules/{}", module["hash"].as_str().unwrap()))?;
     }
+
     let mut own = BTreeSet::new();
     for binding in elements(&version["bindings"]) {
         let Some(path) = binding["path"].as_str() else { continue };
