@@ -1,5 +1,5 @@
-//! P1 over REST. Clients of two accounts write and read at three nodes, and leaders are killed meanwhile. Judged by
-//! what the clients saw, no acknowledged write may be lost or done twice, and none may show up in the other account.
+//! P1 over REST. Clients of two accounts write and read at three nodes while leaders are killed. As observed by
+//! the clients, no acknowledged write may be lost, applied twice, or visible in the other account.
 
 use std::{
     collections::BTreeMap,
@@ -32,11 +32,10 @@ const WRITES: usize = 4;
 /// One write in this many creates a new secret. The others set a new value for the client's own secret.
 const CREATE_INTERVAL: usize = 10;
 /// Pause of a reader between two rounds.
-const READS_INTERVAL: Duration = Duration::from_millis(50);
-/// Pause before a request is repeated that got no response.
-const RETRIES_INTERVAL: Duration = Duration::from_millis(50);
+const READ_INTERVAL: Duration = Duration::from_millis(50);
+/// Pause before retrying a request that got no response.
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// An account, and what all of its clients know.
 struct Account {
     id: String,
     store: String,
@@ -49,43 +48,45 @@ impl Account {
     }
 }
 
-/// A client that moves on to another node when one does not answer.
-struct Roaming {
+/// A client that fails over to the next node when a node does not respond.
+struct FailoverClient {
     nodes: Vec<SocketAddr>,
-    at: usize,
+    node_index: usize,
     rest: Rest,
 }
 
-impl Roaming {
-    /// Repeats the request at one node after another until one of them answers it.
-    async fn ask(&mut self, method: &str, path: &str, key: Option<&str>, body: &Value) -> RestResponse {
+impl FailoverClient {
+    /// Retries the request at each node in turn until one responds.
+    async fn request(&mut self, method: &str, path: &str, key: Option<&str>, body: &Value) -> RestResponse {
         let headers: Vec<_> = key.into_iter().map(|key| ("Idempotency-Key", key)).collect();
         let body = if body.is_null() { String::new() } else { body.to_string() };
+
         loop {
             match self.rest.send(method, path, &headers, body.as_bytes()).await {
                 Ok(response) if ![429, 503].contains(&response.status) => return response,
                 Ok(response) => assert!(response.header("retry-after").is_some(), "{response:?}"),
                 Err(_) => {}
             }
-            self.at += 1;
-            self.rest = self.rest.at(self.nodes[self.at % self.nodes.len()]);
-            RealClock::new().sleep(RETRIES_INTERVAL).await;
+
+            self.node_index += 1;
+            self.rest = self.rest.at(self.nodes[self.node_index % self.nodes.len()]);
+            RealClock::new().sleep(RETRY_INTERVAL).await;
         }
     }
 }
 
-/// The responses that a writer got.
+/// The acknowledged writes of one writer.
 #[derive(Default)]
-struct Told {
+struct WriteHistory {
     /// The ids of the secrets that it created, by name.
-    made: BTreeMap<String, String>,
+    created: BTreeMap<String, String>,
     /// The versions of its own secret, in the order of its writes.
     versions: Vec<u64>,
-    last: String,
+    last_value: String,
 }
 
 /// The name of a writer's own secret.
-fn own(number: usize) -> String {
+fn own_secret_name(number: usize) -> String {
     format!("W{number}")
 }
 
@@ -94,73 +95,82 @@ struct Load {
     accounts: [Arc<Account>; 2],
     nodes: Vec<SocketAddr>,
     first: Rest,
-    told: Vec<Arc<Mutex<Told>>>,
+    histories: Vec<Arc<Mutex<WriteHistory>>>,
     acknowledged: Arc<AtomicUsize>,
     read: Arc<AtomicUsize>,
-    ending: Arc<AtomicBool>,
+    stopping: Arc<AtomicBool>,
     tasks: JoinSet<()>,
 }
 
 impl Load {
-    fn roaming(&self, number: usize) -> Roaming {
+    fn failover_client(&self, number: usize) -> FailoverClient {
         let account = &self.accounts[number % 2];
         let rest = self.first.token(&account.token).at(self.nodes[number % self.nodes.len()]);
-        Roaming { nodes: self.nodes.clone(), at: number, rest }
+        FailoverClient { nodes: self.nodes.clone(), node_index: number, rest }
     }
 
-    fn write(&mut self, number: usize) {
+    fn spawn_writer(&mut self, number: usize) {
         let account = self.accounts[number % 2].clone();
-        let mut client = self.roaming(number);
-        let told: Arc<Mutex<Told>> = Arc::default();
-        self.told.push(told.clone());
+        let mut client = self.failover_client(number);
+        let history: Arc<Mutex<WriteHistory>> = Arc::default();
+        self.histories.push(history.clone());
         let acknowledged = self.acknowledged.clone();
-        let ending = self.ending.clone();
+        let stopping = self.stopping.clone();
+
         self.tasks.spawn(async move {
             let secrets = account.secrets();
             let mut id = String::new();
             for count in 0_usize.. {
                 let key = format!("writer-{number}-{count}");
                 if count.is_multiple_of(CREATE_INTERVAL) {
-                    let name = if count == 0 { own(number) } else { format!("W{number}_{count}") };
+                    let name = if count == 0 { own_secret_name(number) } else { format!("W{number}_{count}") };
                     let new = json!([{ "name": name, "value": "0", "scopes": ["workers"] }]);
-                    let made = client.ask("POST", &secrets, Some(&key), &new).await.result();
-                    assert_eq!(made[0]["name"], name);
+                    let created = client.request("POST", &secrets, Some(&key), &new).await.result();
+                    assert_eq!(created[0]["name"], name);
                     if count == 0 {
-                        id = text(&made[0], "id");
+                        id = text(&created[0], "id");
                     }
-                    locked(&told).made.insert(name, text(&made[0], "id"));
+                    locked(&history).created.insert(name, text(&created[0], "id"));
                 } else {
                     let value = format!("{number}-{count}");
                     let path = format!("{secrets}/{id}");
-                    let response = client.ask("PATCH", &path, Some(&key), &json!({ "value": value })).await.result();
-                    let mut told = locked(&told);
-                    told.versions.push(response["version"].as_u64().unwrap());
-                    told.last = value;
+                    let response =
+                        client.request("PATCH", &path, Some(&key), &json!({ "value": value })).await.result();
+                    let mut history = locked(&history);
+                    history.versions.push(response["version"].as_u64().unwrap());
+                    history.last_value = value;
                 }
+
                 acknowledged.fetch_add(1, Ordering::Relaxed);
-                if ending.load(Ordering::Relaxed) {
+                if stopping.load(Ordering::Relaxed) {
                     return;
                 }
             }
         });
     }
 
-    fn read(&mut self, number: usize) {
+    fn spawn_reader(&mut self, number: usize) {
         let mine = self.accounts[number % 2].clone();
         let theirs = self.accounts[1 - number % 2].clone();
-        let mut client = self.roaming(number);
+        let mut client = self.failover_client(number);
         let clock = RealClock::new();
         // This reader follows a writer of its own account, and also tries to read a secret of the other account.
-        let followed = self.told[number].clone();
-        let foreign = self.told[(number + 1) % self.clients].clone();
-        let next = own((number + 1) % self.clients);
+        let followed = self.histories[number].clone();
+        let foreign = self.histories[(number + 1) % self.clients].clone();
+        let next = own_secret_name((number + 1) % self.clients);
         let read = self.read.clone();
-        let ending = self.ending.clone();
+        let stopping = self.stopping.clone();
+
         self.tasks.spawn(async move {
             let mut seen = 0;
-            while !ending.load(Ordering::Relaxed) {
+            while !stopping.load(Ordering::Relaxed) {
                 let listed = client
-                    .ask("GET", &format!("{}?search={}&per_page=100", mine.secrets(), own(number)), None, &Value::Null)
+                    .request(
+                        "GET",
+                        &format!("{}?search={}&per_page=100", mine.secrets(), own_secret_name(number)),
+                        None,
+                        &Value::Null,
+                    )
                     .await;
                 for secret in listed.result().as_array().unwrap() {
                     let name = text(secret, "name");
@@ -168,12 +178,13 @@ impl Load {
                     let writer: usize = name.trim_start_matches('W').split('_').next().unwrap().parse().unwrap();
                     assert_eq!((writer % 2, store), (number % 2, mine.store.clone()), "{name} is another account's");
                 }
-                let known = locked(&followed).made.get(&own(number)).cloned();
+
+                let known = locked(&followed).created.get(&own_secret_name(number)).cloned();
                 if let Some(id) = known {
                     // A read must show every write that was acknowledged before it began, at any node.
                     let before = locked(&followed).versions.last().copied().unwrap_or(1);
                     let found =
-                        client.ask("GET", &format!("{}/{id}", mine.secrets()), None, &Value::Null).await.result();
+                        client.request("GET", &format!("{}/{id}", mine.secrets()), None, &Value::Null).await.result();
                     let version = found["version"].as_u64().unwrap();
                     assert!(
                         version >= seen.max(before),
@@ -181,28 +192,31 @@ impl Load {
                     );
                     seen = version;
                 }
-                let other = locked(&foreign).made.get(&next).cloned();
+
+                let other = locked(&foreign).created.get(&next).cloned();
                 if let Some(id) = other {
                     for (path, status) in
                         [(format!("{}/{id}", theirs.secrets()), 403), (format!("{}/{id}", mine.secrets()), 404)]
                     {
-                        let response = client.ask("GET", &path, None, &Value::Null).await;
+                        let response = client.request("GET", &path, None, &Value::Null).await;
                         assert_eq!(response.rejection().0, status, "{path}");
                     }
                 }
+
                 read.fetch_add(1, Ordering::Relaxed);
-                clock.sleep(READS_INTERVAL).await;
+                clock.sleep(READ_INTERVAL).await;
             }
         });
     }
 
     /// Waits until enough further writes are acknowledged and every reader could have read once more.
-    async fn go_on(&mut self) {
+    async fn wait_for_progress(&mut self) {
         let wanted = [&self.acknowledged, &self.read].map(|count| count.load(Ordering::Relaxed) + self.clients);
         let wanted = [wanted[0] + (WRITES - 1) * self.clients, wanted[1]];
+
         until("writes to be acknowledged, and reads", async || {
-            while let Some(ended) = self.tasks.try_join_next() {
-                ended.expect("a client goes on");
+            while let Some(result) = self.tasks.try_join_next() {
+                result.expect("no client fails");
             }
             let now = [self.acknowledged.load(Ordering::Relaxed), self.read.load(Ordering::Relaxed)];
             if now[0] >= wanted[0] && now[1] >= wanted[1] { Ok(()) } else { Err(format!("{now:?} of {wanted:?}")) }
@@ -210,57 +224,71 @@ impl Load {
         .await;
     }
 
-    async fn end(&mut self) {
-        self.ending.store(true, Ordering::Relaxed);
-        until("the clients to end", async || {
-            while let Some(ended) = self.tasks.try_join_next() {
-                ended.expect("a client ends in order");
+    async fn stop(&mut self) {
+        self.stopping.store(true, Ordering::Relaxed);
+        until("the clients to stop", async || {
+            while let Some(result) = self.tasks.try_join_next() {
+                result.expect("each client stops cleanly");
             }
-            if self.tasks.is_empty() { Ok(()) } else { Err(format!("{} go on", self.tasks.len())) }
+            if self.tasks.is_empty() { Ok(()) } else { Err(format!("{} still running", self.tasks.len())) }
         })
         .await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_writers_and_readers_over_rest_lose_double_and_leak_nothing_when_leaders_are_killed() {
+async fn heavy_rest_clients_stay_consistent_through_leader_kills() {
     let mut cluster = TestCluster::of_three().await;
     let accounts = [("left", Fleet::ACCOUNT.to_owned()), ("right", cluster.account("right").await)];
-    let mut made = Vec::new();
+    let mut created = Vec::new();
     let mut first = cluster.rest("control-1");
     for (name, id) in accounts {
         cluster.fleet.cli.ok(&["-a", &id, "quota", "set", "--secrets", "100000"]).await;
         let token = cluster.token(name, &[format!("admin@{id}")]).await;
         let stores = format!("/client/v4/accounts/{id}/secrets_store/stores");
         let store = text(&first.ask("POST", &stores, &json!({ "name": "load" })).await.result(), "id");
-        made.push(Arc::new(Account { id, store, token }));
+        created.push(Arc::new(Account { id, store, token }));
     }
-    let accounts: [_; 2] = made.try_into().ok().unwrap();
+    let accounts: [_; 2] = created.try_into().ok().unwrap();
+
     let nodes = cluster.fleet.names(Role::Control).iter().map(|name| cluster.fleet.address(name)).collect();
-    let told = Vec::new();
-    let tasks = JoinSet::new();
-    let (acknowledged, read, ending) = Default::default();
     let clients = drill_number("CINNABAR_DRILL_CLIENTS", CLIENTS);
-    let mut load = Load { clients, accounts, nodes, first: first.clone(), told, acknowledged, read, ending, tasks };
-    (0..clients).for_each(|number| load.write(number));
-    (0..clients).for_each(|number| load.read(number));
-    load.go_on().await;
+    let mut load = Load {
+        clients,
+        accounts,
+        nodes,
+        first: first.clone(),
+        histories: Vec::new(),
+        acknowledged: Arc::default(),
+        read: Arc::default(),
+        stopping: Arc::default(),
+        tasks: JoinSet::new(),
+    };
+    for number in 0..clients {
+        load.spawn_writer(number);
+    }
+    for number in 0..clients {
+        load.spawn_reader(number);
+    }
+    load.wait_for_progress().await;
+
     for _ in 0..drill_number("CINNABAR_DRILL_KILLS", KILLS) {
         let leader = cluster.fleet.leader().await;
         cluster.fleet.kill(&leader);
-        load.go_on().await;
+        load.wait_for_progress().await;
         cluster.fleet.start_node(&leader).await;
     }
-    load.go_on().await;
-    load.end().await;
+    load.wait_for_progress().await;
+    load.stop().await;
+
     for node in cluster.fleet.names(Role::Control) {
-        judge(&load, &mut first.at(cluster.fleet.address(&node))).await;
+        check_listings(&load, &mut first.at(cluster.fleet.address(&node))).await;
     }
-    values(&cluster, &load).await;
+    check_values(&cluster, &load).await;
 }
 
 /// Every node must show exactly the secrets that the writers of each account created, each of them once.
-async fn judge(load: &Load, rest: &mut Rest) {
+async fn check_listings(load: &Load, rest: &mut Rest) {
     for (side, account) in load.accounts.iter().enumerate() {
         let mut found = BTreeMap::new();
         for page in 1.. {
@@ -274,41 +302,49 @@ async fn judge(load: &Load, rest: &mut Rest) {
                 assert_eq!(found.insert(text(secret, "name"), row), None, "once in the list");
             }
         }
+
         let mut wanted = BTreeMap::new();
-        for (number, told) in load.told.iter().enumerate().filter(|(number, _)| number % 2 == side) {
-            let told = locked(told);
+        for (number, history) in load.histories.iter().enumerate().filter(|(number, _)| number % 2 == side) {
+            let history = locked(history);
             // Version 1 is the value from the creation. The versions must have no gaps, even though some writes were
             // sent more than once.
-            let versions: Vec<u64> = (2..).take(told.versions.len()).collect();
-            assert_eq!(told.versions, versions, "writer {number}");
+            let versions: Vec<u64> = (2..).take(history.versions.len()).collect();
+            assert_eq!(history.versions, versions, "writer {number}");
+
             let newest = versions.last().copied().unwrap_or(1);
-            wanted.extend(
-                told.made
-                    .iter()
-                    .map(|(name, id)| (name.clone(), (id.clone(), if *name == own(number) { newest } else { 1 }))),
-            );
+            for (name, id) in &history.created {
+                let version = if *name == own_secret_name(number) { newest } else { 1 };
+                wanted.insert(name.clone(), (id.clone(), version));
+            }
         }
         assert_eq!(found, wanted, "account {side}");
     }
 }
 
 /// A consumer must read the value that was written last.
-async fn values(cluster: &TestCluster, load: &Load) {
+async fn check_values(cluster: &TestCluster, load: &Load) {
     let operator = cluster.fleet.operator();
     let reader = cluster.fleet.reader("edge-1");
-    for (number, told) in load.told.iter().enumerate().step_by(2) {
-        let last = Some(locked(told).last.clone()).filter(|last| !last.is_empty()).unwrap_or_else(|| "0".to_owned());
-        let mut secret = operator.secret(&own(number));
+    for (number, history) in load.histories.iter().enumerate().step_by(2) {
+        let last = locked(history).last_value.clone();
+        let last = if last.is_empty() { "0".to_owned() } else { last };
+
+        let mut secret = operator.secret(&own_secret_name(number));
         secret.store = "load".into();
         let target = Some(wire::v1::bind_request::Target::Secret(secret));
-        let bind =
-            wire::v1::BindRequest { consumer: Some(operator.web()), name: own(number), target, ..Default::default() };
+        let bind = wire::v1::BindRequest {
+            consumer: Some(operator.web()),
+            name: own_secret_name(number),
+            target,
+            ..Default::default()
+        };
         let position = operator.client.bind(bind).await.unwrap().receipt.unwrap().position.unwrap();
-        let found = reader.get_at(&own(number), position.into()).await.unwrap();
+
+        let found = reader.get_at(&own_secret_name(number), position.into()).await.unwrap();
         assert_eq!(String::from_utf8_lossy(&found.value), last, "writer {number}");
     }
 }
 
-fn locked(told: &Mutex<Told>) -> std::sync::MutexGuard<'_, Told> {
-    told.lock().unwrap_or_else(PoisonError::into_inner)
+fn locked(history: &Mutex<WriteHistory>) -> std::sync::MutexGuard<'_, WriteHistory> {
+    history.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -3,11 +3,11 @@
 use tests::support::matrix::{check_calls, check_routes};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_matrix_of_calls_holds_for_every_caller_in_both_accounts() {
+async fn heavy_rpc_permission_matrix_holds_for_every_caller() {
     check_calls(|_, _| true).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_matrix_of_routes_holds_for_every_caller_in_both_accounts() {
+async fn heavy_route_permission_matrix_holds_for_every_caller() {
     check_routes(|_, _| true).await;
 }

@@ -10,9 +10,9 @@ use tests::{
 use wire::v1;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_revocations_in_a_row_wait_for_room_and_an_edge_that_missed_an_epoch_skips_the_states_that_need_it() {
+async fn heavy_edge_that_missed_destroyed_epoch_catches_up_by_snapshot() {
     let mut fleet = Fleet::start(1, 0).await;
-    // With so many domains, the epochs are crowded, and old ones are destroyed within seconds.
+    // With this many domains, the epoch limit is reached quickly, and old epochs are destroyed within seconds.
     let domains: Vec<_> = (1..state::limits::DOMAINS_MAX).map(|number| format!("d{number}")).collect();
     for name in &domains {
         fleet
@@ -22,17 +22,20 @@ async fn heavy_revocations_in_a_row_wait_for_room_and_an_edge_that_missed_an_epo
             .await
             .unwrap();
     }
+
     let lost = ["lost-1", "lost-2", "lost-3", "lost-4"];
     for edge in lost {
         fleet.add_edge_for_domains(edge, &format!("global,{}", domains.join(","))).await;
         fleet.kill(edge);
     }
+
     fleet.add_edge_for_domains("away", "d1").await;
     run(&fleet, &format!("store move {STORE} --domain d1 --yes")).await;
     let bound = fleet.operator().create_bound("DB", b"before").await;
     fleet.reader("away").get_at("DB", bound).await.unwrap();
     fleet.kill("away");
 
+    // Consecutive revocations have to wait for free epoch slots.
     for edge in lost {
         run(&fleet, &format!("node revoke {edge} --yes")).await;
         fleet.operator().set("DB", edge.as_bytes()).await;
@@ -42,6 +45,7 @@ async fn heavy_revocations_in_a_row_wait_for_room_and_an_edge_that_missed_an_epo
         if oldest > Some(2) { Ok(()) } else { Err(format!("the oldest is {oldest:?}")) }
     })
     .await;
+
     let count_sent =
         |fleet: &Fleet| metric(fleet, "control-1", "cinnabar_feed_snapshot_sent_bytes_total").unwrap_or(0.0);
     let sent_before = count_sent(&fleet);

@@ -1,5 +1,5 @@
-//! Conditions that are hard on a cluster, but in which no other leader would do better. Each test prints how many
-//! elections it saw. `CINNABAR_SOAK_SECONDS` sets their length.
+//! Adverse conditions in which a new leader would not help, so no election may happen. Each test prints the number of
+//! elections. `CINNABAR_SOAK_SECONDS` sets the duration.
 
 use std::{process::Command, time::Duration};
 
@@ -17,15 +17,15 @@ async fn start_cluster(extra: Extra) -> Fleet {
     fleet
 }
 
-/// Writes with pauses, because only heartbeats hold an idle cluster together.
-async fn write_now_and_then(fleet: &Fleet) {
+/// Writes with long pauses, during which only heartbeats prevent an election.
+async fn write_periodically(fleet: &Fleet) {
     let seconds = std::env::var("CINNABAR_SOAK_SECONDS").map_or(30, |seconds| seconds.parse().unwrap());
     let clock = RealClock::new();
-    let end = clock.monotonic() + Duration::from_secs(seconds);
+    let deadline = clock.monotonic() + Duration::from_secs(seconds);
     let operator = fleet.operator();
 
     let mut acknowledged = 0_u32;
-    while clock.monotonic() < end {
+    while clock.monotonic() < deadline {
         acknowledged += u32::from(operator.try_set("DB", acknowledged.to_string().as_bytes()).await.is_ok());
         clock.sleep(Duration::from_secs(2)).await;
     }
@@ -33,9 +33,9 @@ async fn write_now_and_then(fleet: &Fleet) {
 }
 
 #[expect(clippy::print_stdout, reason = "the count is compared between releases")]
-async fn assert_no_election(fleet: &Fleet, condition: &str, endure: impl Future<Output = ()>) {
+async fn assert_no_election(fleet: &Fleet, condition: &str, workload: impl Future<Output = ()>) {
     let before = read_term(fleet).await;
-    endure.await;
+    workload.await;
 
     let elections = read_term(fleet).await - before;
     println!("{condition}: {elections} elections");
@@ -43,10 +43,10 @@ async fn assert_no_election(fleet: &Fleet, condition: &str, endure: impl Future<
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_long_and_lossy_links_cause_no_election() {
+async fn heavy_slow_lossy_links_cause_no_election() {
     let fleet = start_cluster(Extra::default()).await;
     fleet.net.set_conditions(LinkConditions { delay: Duration::from_millis(150), lost_one_in: 50 });
-    assert_no_election(&fleet, "300 ms round trip, 2% loss", write_now_and_then(&fleet)).await;
+    assert_no_election(&fleet, "300 ms round trip, 2% loss", write_periodically(&fleet)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -61,19 +61,25 @@ async fn heavy_busy_cores_cause_no_election() {
     };
     let _spinners: Vec<_> =
         (0..4 * std::thread::available_parallelism().unwrap().get()).map(spin).map(Result::unwrap).collect();
-    assert_no_election(&fleet, "four busy loops per core", write_now_and_then(&fleet)).await;
+
+    assert_no_election(&fleet, "four busy loops per core", write_periodically(&fleet)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_slow_disks_on_all_voters_cause_no_election() {
     let fleet = start_cluster(Extra { direct: true, disks: Disks::Delayable, ..Extra::default() }).await;
-    let delay_all = |delay| fleet.names(Role::Control).iter().for_each(|node| fleet.delay_syncs(node, delay));
-    let endure = async {
+    let delay_all = |delay| {
+        for node in fleet.names(Role::Control) {
+            fleet.delay_syncs(&node, delay);
+        }
+    };
+    let workload = async {
         delay_all(Duration::from_secs(1));
-        write_now_and_then(&fleet).await;
+        write_periodically(&fleet).await;
         delay_all(Duration::ZERO);
     };
-    assert_no_election(&fleet, "syncs of 1 s on all voters", endure).await;
+
+    assert_no_election(&fleet, "syncs of 1 s on all voters", workload).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -81,14 +87,16 @@ async fn heavy_large_import_causes_no_election() {
     let fleet = start_cluster(Extra { direct: true, ..Extra::default() }).await;
     fleet.cli.ok(&["quota", "set", "--secrets", "200000", "--stores", "20"]).await;
     let file = text(&write_import_file(&fleet, 10_000, 64));
+
     let import = async {
         for store in (0..10).map(|number| format!("store-{number}")) {
             fleet.cli.ok(&["store", "create", &store]).await;
             fleet.cli.ok(&["secret", "import", &store, &file]).await;
         }
     };
-    let endure = async {
-        tokio::join!(import, write_now_and_then(&fleet));
+    let workload = async {
+        tokio::join!(import, write_periodically(&fleet));
     };
-    assert_no_election(&fleet, "import of 100,000 secrets", Box::pin(endure)).await;
+
+    assert_no_election(&fleet, "import of 100,000 secrets", Box::pin(workload)).await;
 }

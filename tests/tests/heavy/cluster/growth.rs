@@ -3,9 +3,10 @@
 use tests::process::Fleet;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_voter_that_slept_while_all_its_peers_were_replaced_hears_those_that_it_never_knew() {
+async fn heavy_voter_rejoins_after_all_its_peers_were_replaced() {
     let mut fleet = Fleet::start(3, 0).await;
     fleet.stop("control-3").await;
+
     fleet.add_all(&["control-4", "control-5"].map(str::to_owned), &[]).await;
     fleet.cli.ok(&["cluster", "transfer", "control-4"]).await;
     for old in ["control-1", "control-2"] {
@@ -17,9 +18,10 @@ async fn heavy_voter_that_slept_while_all_its_peers_were_replaced_hears_those_th
     operator.create_bound("A", b"while it slept").await;
 
     fleet.start_node("control-3").await;
-    let woken = fleet.operator_at(&["control-3"]);
-    woken.create_bound("B", b"at the sleeper").await;
+    let rejoined = fleet.operator_at(&["control-3"]);
+    rejoined.create_bound("B", b"at the sleeper").await;
+
     // One of the new nodes is gone, so the quorum needs this node's vote.
     fleet.kill("control-5");
-    woken.create_bound("C", b"with its vote").await;
+    rejoined.create_bound("C", b"with its vote").await;
 }

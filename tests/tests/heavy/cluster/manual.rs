@@ -1,4 +1,4 @@
-//! The procedures of `docs/operations`, step by step, while a writer and two readers work.
+//! Runs the procedures of `docs/operations` step by step, under load from a writer and two readers.
 //!
 //! Each procedure prints a row, and `scripts/drill manual` makes a table of them. The rows for an upgrade and for a
 //! full disk come from the tests `rolling` and `full_disk`.
@@ -11,9 +11,9 @@ use std::{fs, path::Path};
 use serde_json::Value;
 use tests::process::{Extra, Fleet, Reader, Readers, Writers, until};
 
-/// The readers ask these edges. A procedure that takes an edge away uses a third one.
+/// The edges that the readers use. A procedure that removes an edge uses a third one.
 const EDGES: [&str; 2] = ["edge-1", "edge-2"];
-/// So many writes must be acknowledged before the steps of a procedure, and after them.
+/// Writes that must be acknowledged before and after the steps of a procedure.
 const WRITES: usize = 3;
 
 /// Counts the writes and reads during one procedure.
@@ -24,12 +24,12 @@ pub(super) struct Drill {
 }
 
 impl Drill {
-    /// Starts two readers that never repeat a lookup.
+    /// Starts two readers that never retry a lookup.
     pub(super) fn begin(procedure: &'static str, fleet: &Fleet, writers: &Writers) -> Self {
         Self::begin_with(procedure, writers, |edge| fleet.reader(edge))
     }
 
-    /// Starts two readers that connect again, because a restart of their edge ends their connections.
+    /// Starts two readers that reconnect, because restarting their edge closes their connections.
     pub(super) fn begin_reconnecting(procedure: &'static str, fleet: &Fleet, writers: &Writers) -> Self {
         Self::begin_with(procedure, writers, |edge| fleet.reconnecting_reader(edge))
     }
@@ -54,14 +54,15 @@ impl Drill {
         for edge in EDGES {
             lost = lost.max(writers.count_lost(&fleet.reader(edge)).await);
         }
-        let (answered, failures) = self.readers.end_with_failures().await;
-        println!("manual: | {} | {acknowledged} | {lost} | {answered} | {} |", self.procedure, failures.len());
+
+        let (served, failures) = self.readers.end_with_failures().await;
+        println!("manual: | {} | {acknowledged} | {lost} | {served} | {} |", self.procedure, failures.len());
         assert_eq!(failures, Vec::<String>::new(), "{}", self.procedure);
         lost
     }
 }
 
-/// A cluster with a writer at work.
+/// A cluster with a running writer.
 struct Site {
     fleet: Fleet,
     writers: Writers,
@@ -114,8 +115,8 @@ async fn log_in(fleet: &Fleet, token: &str) {
 
 /// Creates a Super Administrator's token, and logs in with it.
 async fn log_in_as_new(fleet: &Fleet, name: &str) {
-    let made = json(fleet, &["token", "create", name, "--grant", "super-administrator"]).await;
-    log_in(fleet, made["token"].as_str().unwrap()).await;
+    let created = json(fleet, &["token", "create", name, "--grant", "super-administrator"]).await;
+    log_in(fleet, created["token"].as_str().unwrap()).await;
 }
 
 /// Waits until no revoked node knows the key of the certificate authority, and all nodes have its certificates.

@@ -1,5 +1,5 @@
-//! Lost packets and slow links between network namespaces. Here no relay stands in between, so nobody accepts a
-//! connection or acknowledges a packet that is lost on the way.
+//! Packet loss and slow links between network namespaces. There is no proxy between the nodes, so nothing accepts a
+//! connection or acknowledges a packet that is later dropped.
 
 use tests::{
     process::{Extra, Fleet, LinkFault, Role, in_own_network, until},
@@ -11,32 +11,38 @@ use tests::{
 
 #[test]
 #[ignore = "needs root: it gives each node its own network"]
-fn heavy_leader_whose_packets_are_lost_one_way_is_followed_by_another_and_nothing_is_lost() {
-    if in_own_network(
-        "cluster::network::heavy_leader_whose_packets_are_lost_one_way_is_followed_by_another_and_nothing_is_lost",
-    ) {
-        tokio::runtime::Runtime::new().unwrap().block_on(lost_one_way());
+fn heavy_leader_with_one_way_packet_loss_is_replaced() {
+    if in_own_network("cluster::network::heavy_leader_with_one_way_packet_loss_is_replaced") {
+        tokio::runtime::Runtime::new().unwrap().block_on(lose_packets_one_way());
     }
 }
 
-async fn lost_one_way() {
+async fn lose_packets_one_way() {
     let fleet = Fleet::start_with(3, 1, Extra { apart: true, ..Extra::default() }).await;
     let (mut writers, readers) = clients(&fleet).await;
-    for heard in [false, true] {
+
+    for cut_inbound in [false, true] {
         let leader = fleet.leader().await;
-        let ways = others(&fleet, &leader)
+        let links: Vec<_> = others(&fleet, &leader)
             .into_iter()
-            .map(|other| if heard { (other, leader.clone()) } else { (leader.clone(), other) });
-        let ways: Vec<_> = ways.collect();
-        ways.iter().for_each(|(from, to)| fleet.namespaces.cut(from, to).unwrap());
+            .map(|other| if cut_inbound { (other, leader.clone()) } else { (leader.clone(), other) })
+            .collect();
+        for (from, to) in &links {
+            fleet.namespaces.cut(from, to).unwrap();
+        }
+
         let (fault, bound) =
-            if heard { ("receives nothing", AFTER_ONE_WAY_LOSS) } else { ("reaches nobody", AFTER_SILENCE) };
+            if cut_inbound { ("receives nothing", AFTER_ONE_WAY_LOSS) } else { ("reaches nobody", AFTER_SILENCE) };
         fail_over(&mut writers, &format!("{leader} {fault}"), bound).await;
-        assert_ne!(fleet.leader().await, leader, "it is not reached, and leads");
+        assert_ne!(fleet.leader().await, leader, "the unreachable node is still the leader");
         until_silent(&fleet, &leader).await;
-        ways.iter().for_each(|(from, to)| fleet.namespaces.reconnect(from, to).unwrap());
-        go_on(&mut writers, "mended").await;
+
+        for (from, to) in &links {
+            fleet.namespaces.reconnect(from, to).unwrap();
+        }
+        go_on(&mut writers, "healed").await;
     }
+
     judge(&fleet, writers, readers).await;
 }
 
@@ -52,6 +58,7 @@ async fn import_over_slow_links() {
     let mut fleet = Fleet::start_with(3, 1, Extra { apart: true, ..Extra::default() }).await;
     let voters = fleet.names(Role::Control);
     let senders: Vec<_> = voters.iter().map(String::as_str).collect();
+
     // The command line calls control-1, which must then forward the import.
     fleet.cli.ok(&["cluster", "transfer", "control-2"]).await;
     fleet.stop("control-3").await;
@@ -73,10 +80,8 @@ async fn import_over_slow_links() {
 
 #[test]
 #[ignore = "needs root: it gives each node its own network"]
-fn heavy_leader_that_loses_large_packets_is_replaced_once_the_others_have_a_quorum() {
-    if in_own_network(
-        "cluster::network::heavy_leader_that_loses_large_packets_is_replaced_once_the_others_have_a_quorum",
-    ) {
+fn heavy_leader_losing_large_packets_yields_only_to_quorum() {
+    if in_own_network("cluster::network::heavy_leader_losing_large_packets_yields_only_to_quorum") {
         tokio::runtime::Runtime::new().unwrap().block_on(lose_large_packets());
     }
 }

@@ -8,13 +8,13 @@ use tests::{
 };
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_replacement_disturbs_no_client_and_nodes_that_were_down_catch_up() {
+async fn heavy_node_key_rotation_tolerates_load_and_offline_nodes() {
     let mut fleet = Fleet::start(3, 2).await;
     let (writers, readers) = clients(&fleet).await;
     fleet.cli.ok(&["key", "rotate", "node", "control-1", "control-2", "control-3", "edge-1", "--timeout", "50s"]).await;
     judge(&fleet, writers, readers).await;
 
-    // These two know neither the next keys of any running node nor the next CA.
+    // These two nodes miss both the running nodes' next keys and the next CA.
     fleet.kill("edge-2");
     fleet.stop("control-3").await;
     fleet.cli.ok(&["key", "rotate", "node", "control-1", "control-2", "--timeout", "50s"]).await;
@@ -28,6 +28,7 @@ async fn heavy_replacement_disturbs_no_client_and_nodes_that_were_down_catch_up(
     .await;
     fleet.cli.ok(&["cluster", "ca", "finish", "--force", "--yes"]).await;
     fleet.operator().create_bound("DB", b"new").await;
+
     fleet.start_node("control-3").await;
     fleet.start_node("edge-2").await;
     until_served_fresh(&fleet, "edge-2", b"new").await;
@@ -38,7 +39,7 @@ async fn heavy_replacement_disturbs_no_client_and_nodes_that_were_down_catch_up(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_replacement_survives_a_kill_after_each_step_and_a_restore_from_before() {
+async fn heavy_node_key_rotation_survives_kills_and_restore() {
     let mut fleet = Fleet::start(1, 0).await;
     fleet.operator().create_bound("DB", b"before").await;
     fleet.add_to_tree("relay-1", Tier::Relay, &[]).await;
@@ -46,6 +47,7 @@ async fn heavy_replacement_survives_a_kill_after_each_step_and_a_restore_from_be
     let backup = text(&fleet.dir().join("all.cbsnap"));
     let config = text(&fleet.config("control-1"));
     fleet.cli.ok(&["snapshot", "save", &backup]).await;
+
     for node in ["edge-1", "relay-1", "control-1"] {
         let request = wire::v1::RotateNodeKeysRequest { node: node.into(), ..Default::default() };
         fleet.operator().client.rotate_node_keys(request).await.unwrap();
@@ -56,6 +58,7 @@ async fn heavy_replacement_survives_a_kill_after_each_step_and_a_restore_from_be
         fleet.until_health(node, "/readyz", 200).await;
     }
     until_replaced(&fleet, 3).await;
+
     fleet.operator().set("DB", b"later").await;
     fleet.kill("edge-1");
     fleet.start_node("edge-1").await;
@@ -72,13 +75,14 @@ async fn heavy_replacement_survives_a_kill_after_each_step_and_a_restore_from_be
     until_served_fresh(&fleet, "edge-1", b"before").await;
 }
 
-/// The steps are milliseconds apart, so this looks more often than [`until`].
+/// Kills a node as soon as `file` is replaced. The steps are milliseconds apart, so this polls faster than [`until`].
 async fn kill_when_replaced(fleet: &mut Fleet, node: &str, file: &str) {
     let path = fleet.data(node).join("identity").join(file);
     let is_new = || match runtime::tls::PeerCertificate::read_pem(&path) {
         Ok(certificate) => !certificate.endorsements.signatures().is_empty(),
         Err(_) => fs::read_to_string(&path).unwrap().matches("BEGIN").count() > 1,
     };
+
     let watch = async {
         while !is_new() {
             seams::Clock::sleep(&runtime::RealClock::new(), std::time::Duration::from_millis(1)).await;

@@ -1,5 +1,5 @@
-//! Nodes lose their disks and are replaced, one after the other, while clients write. Each revocation of a control node
-//! replaces the CA, and programs that run for a long time must follow from one CA to the next.
+//! Nodes lose their disks and are replaced one by one while clients write. Each revocation of a control node
+//! rotates the CA, and long-running clients must follow each rotation.
 
 use client::{Client, Config, Tls, Token};
 use tests::{
@@ -8,26 +8,26 @@ use tests::{
 };
 use wire::v1;
 
-async fn authorities(fleet: &Fleet) -> serde_json::Value {
+async fn show_ca(fleet: &Fleet) -> serde_json::Value {
     fleet.cli.ok(&["--format", "json", "cluster", "ca", "show"]).await.json()
 }
 
-async fn called(client: &Client) -> Result<String, String> {
+async fn who_am_i(client: &Client) -> Result<String, String> {
     client.who_am_i(v1::WhoAmIRequest {}).await.map(|who| who.name).map_err(|error| error.error.message)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_cluster_whose_disks_are_all_lost_one_by_one_loses_nothing_and_clients_follow_its_authorities() {
+async fn heavy_replacing_every_voter_keeps_data_and_client_trust() {
     let mut fleet = Fleet::start(3, 2).await;
     let first = context(&fleet);
     let file = fleet.dir().join("trust.pem");
     let addresses: Vec<_> = fleet.names(Role::Control).iter().map(|name| configured(&fleet, name, "grpc")).collect();
-    // The configuration of a program that starts with what was true at the beginning.
-    let begun = || {
+    // The configuration of a program that knows only the original addresses, CA and token.
+    let initial_config = || {
         let tls = Tls { ca_pem: first.ca.clone(), ..Tls::default() };
         Config::tls(addresses.clone(), tls).token(Token::new(first.token.clone()).unwrap())
     };
-    let client = Client::new(begun().trust_file(&file)).unwrap();
+    let client = Client::new(initial_config().trust_file(&file)).unwrap();
     let (mut writers, readers) = clients(&fleet).await;
     readers.end().await;
 
@@ -43,38 +43,41 @@ async fn heavy_cluster_whose_disks_are_all_lost_one_by_one_loses_nothing_and_cli
         fleet.lose_disk(lost);
         go_on(&mut writers, &format!("{lost} lost")).await;
         until_silent(&fleet, lost).await;
+
         fleet.replace_voter(lost, new).await;
         fleet.cli.ok(&["node", "revoke", lost, "--yes"]).await;
-        until("the next authority to be the only one, and the client to believe it", async || {
-            called(&client).await.expect("no call fails meanwhile");
-            let shown = authorities(&fleet).await;
-            let one = &shown["authorities"];
-            let alone = one.as_array().unwrap().len() == 1 && one[0]["number"] == issuing;
+        until("the next CA to be the only one, and the client to trust it", async || {
+            who_am_i(&client).await.expect("no call fails meanwhile");
+            let shown = show_ca(&fleet).await;
+            let listed = &shown["authorities"];
+            let is_only_ca = listed.as_array().unwrap().len() == 1 && listed[0]["number"] == issuing;
             let followed = shown["version"] == client.trust_held();
-            if alone && followed { Ok(()) } else { Err(format!("{} {shown}", client.trust_held())) }
+            if is_only_ca && followed { Ok(()) } else { Err(format!("{} {shown}", client.trust_held())) }
         })
         .await;
         go_on(&mut writers, &format!("{lost} replaced and revoked")).await;
     }
+
     // A new program that knows only the first CA cannot connect. With the trust file of the running client it can.
-    let lost = called(&Client::new(begun()).unwrap()).await.unwrap_err();
+    let lost = who_am_i(&Client::new(initial_config()).unwrap()).await.unwrap_err();
     assert!(lost.contains("certificate"), "{lost}");
-    called(&Client::new(begun().trust_file(&file)).unwrap()).await.unwrap();
+    who_am_i(&Client::new(initial_config().trust_file(&file)).unwrap()).await.unwrap();
 
     // The third disk is known to be destroyed, so the CA is kept and no client has to follow.
-    let before = authorities(&fleet).await;
+    let before = show_ca(&fleet).await;
     fleet.kill("control-3");
     fleet.lose_disk("control-3");
     fleet.replace_voter("control-3", "control-6").await;
-    let told = fleet.cli.ok(&["node", "revoke", "control-3", "--keep-authority", "--yes"]).await;
-    assert!(told.stderr.contains("the CA was not rotated"), "{told:?}");
-    let after = authorities(&fleet).await;
+    let revoked = fleet.cli.ok(&["node", "revoke", "control-3", "--keep-authority", "--yes"]).await;
+    assert!(revoked.stderr.contains("the CA was not rotated"), "{revoked:?}");
+    let after = show_ca(&fleet).await;
     assert_eq!(
         (&after["version"], &after["authorities"], &after["exposed"]),
         (&before["version"], &before["authorities"], &false.into())
     );
+
     let rejected = fleet.cli.pipe(b"", &["node", "revoke", "control-3", "--yes"]).await;
     assert!(rejected.code != 0 && rejected.stderr.contains("already revoked"), "{rejected:?}");
-    called(&client).await.unwrap();
+    who_am_i(&client).await.unwrap();
     judge(&fleet, writers, readers).await;
 }

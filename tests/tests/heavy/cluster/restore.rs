@@ -11,19 +11,19 @@ use types::{Generation, Position};
 use wire::v1;
 
 /// Number of backups that the schedule keeps.
-const KEPT: usize = 2;
+const BACKUPS_KEPT: usize = 2;
 
 /// The backups that the schedule has left in a directory, oldest first.
-fn backups(dir: &Path) -> Vec<String> {
+fn list_backups(dir: &Path) -> Vec<String> {
     let names = fs::read_dir(dir).into_iter().flatten().flatten().map(|file| file.file_name().into_string().unwrap());
     let mut names: Vec<_> = names.filter(|name| name.ends_with(".cbsnap") && !name.starts_with('.')).collect();
     names.sort();
     names
 }
 
-/// The report of `snapshot verify` with the recovery key. It is `None` if the backup was deleted meanwhile, as happens
-/// to the oldest ones.
-async fn verified(fleet: &Fleet, file: &Path) -> Option<serde_json::Value> {
+/// Returns the report of `snapshot verify` with the recovery key, or `None` if retention has already deleted the
+/// backup.
+async fn verify_backup(fleet: &Fleet, file: &Path) -> Option<serde_json::Value> {
     let file = text(file);
     let recovery = text(&fleet.recovery_key());
     let run =
@@ -31,63 +31,65 @@ async fn verified(fleet: &Fleet, file: &Path) -> Option<serde_json::Value> {
     if run.stderr.contains("cannot open") { None } else { Some(run.json()) }
 }
 
-/// Waits until the leader has saved a backup by schedule that is newer than `before`, and returns its name.
-async fn saved_by_leader(fleet: &Fleet, dir: &Path, before: &str) -> String {
+/// Waits until the leader has saved a scheduled backup newer than `before`, and returns its name.
+async fn until_scheduled_backup(fleet: &Fleet, dir: &Path, before: &str) -> String {
     let leader = fleet.leader().await;
     let nodes = fleet.cli.ok(&["--format", "json", "fleet"]).await.json();
-    let number =
+    let leader_id =
         nodes.as_array().unwrap().iter().find(|node| node["node"] == leader.as_str()).unwrap()["node_id"].clone();
+
     until(&format!("{leader} to save by schedule"), async || {
-        for name in backups(dir).into_iter().rev().take_while(|name| name.as_str() > before) {
-            let Some(report) = verified(fleet, &dir.join(&name)).await else { continue };
-            if report["saved_by"] == number {
+        for name in list_backups(dir).into_iter().rev().take_while(|name| name.as_str() > before) {
+            let Some(report) = verify_backup(fleet, &dir.join(&name)).await else { continue };
+            if report["saved_by"] == leader_id {
                 return Ok(name);
             }
         }
-        Err(format!("{:?}", backups(dir)))
+        Err(format!("{:?}", list_backups(dir)))
     })
     .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_cluster_is_saved_by_hand_and_by_schedule_and_restored_under_its_running_edges() {
+async fn heavy_backup_is_restored_under_running_edges() {
     let scheduled = tempfile::tempdir().unwrap();
     let dir = scheduled.path().join("archives");
-    let control = format!("\n[snapshots]\nfolder = \"{}\"\nevery = \"1s\"\nkeep = {KEPT}\n", dir.display());
+    let control = format!("\n[snapshots]\nfolder = \"{}\"\nevery = \"1s\"\nkeep = {BACKUPS_KEPT}\n", dir.display());
     let mut fleet = Fleet::start_with(3, 2, Extra { control, ..Extra::default() }).await;
     let operator = fleet.operator();
     operator.create_bound("KEPT", b"as it was saved").await;
     let saved_at = operator.create_bound("CHANGED", b"before").await;
     operator.live(saved_at).await;
 
-    // The schedule saves at the current leader, and deletes the oldest backups.
-    let first = saved_by_leader(&fleet, &dir, "").await;
+    // Scheduled backups run on the current leader, which also deletes the oldest ones.
+    let first = until_scheduled_backup(&fleet, &dir, "").await;
     let follower = others(&fleet, &fleet.leader().await).remove(0);
     fleet.cli.ok(&["cluster", "transfer", &follower]).await;
-    saved_by_leader(&fleet, &dir, &first).await;
-    until("the oldest archives to go", async || {
-        let left = backups(&dir);
-        if left.len() <= KEPT && !left.contains(&first) { Ok(()) } else { Err(format!("{left:?}")) }
+    until_scheduled_backup(&fleet, &dir, &first).await;
+    until("the oldest backups to be deleted", async || {
+        let left = list_backups(&dir);
+        if left.len() <= BACKUPS_KEPT && !left.contains(&first) { Ok(()) } else { Err(format!("{left:?}")) }
     })
     .await;
 
-    // A backup that is saved by hand at a follower must contain everything that was acknowledged before.
+    // A manual backup from a follower must contain every write that was acknowledged before it.
     let follower = others(&fleet, &fleet.leader().await).remove(0);
     let mut known = cli_core::Contexts::load(&contexts(&fleet)).unwrap();
-    let at =
+    let follower_context =
         cli_core::Context { control: configured(&fleet, &follower, "grpc"), members: Vec::new(), ..context(&fleet) };
-    known.contexts.insert("follower".to_owned(), at);
+    known.contexts.insert("follower".to_owned(), follower_context);
     known.save(&contexts(&fleet)).unwrap();
-    let there = fleet.dir().join("follower.cbsnap");
+
+    let follower_backup = fleet.dir().join("follower.cbsnap");
     let (_, acknowledged) = operator.set("KEPT", b"as it was saved").await;
-    fleet.cli.ok(&["-c", "follower", "snapshot", "save", &text(&there)]).await;
-    let report = verified(&fleet, &there).await.unwrap();
+    fleet.cli.ok(&["-c", "follower", "snapshot", "save", &text(&follower_backup)]).await;
+    let report = verify_backup(&fleet, &follower_backup).await.unwrap();
     assert!(
         report["position"].as_str().unwrap().parse::<Position>().unwrap() >= acknowledged,
         "{acknowledged} was acknowledged: {report}"
     );
 
-    // A backup can be verified without a cluster: with no key, with the recovery key, or with a node's own key.
+    // A backup file is private, and is overwritten only with `--force`.
     let backup = fleet.dir().join("yesterday.cbsnap");
     let file = text(&backup);
     let recovery = text(&fleet.recovery_key());
@@ -97,6 +99,8 @@ async fn heavy_cluster_is_saved_by_hand_and_by_schedule_and_restored_under_its_r
     let again = fleet.cli.expect(2, &["snapshot", "save", &file]).await;
     assert!(again.stderr.contains("--force"), "{again:?}");
     let saved = fleet.cli.ok(&["--format", "json", "snapshot", "save", &file, "--force"]).await;
+
+    // A backup can be verified without a cluster: with no key, with the recovery key, or with a node's own key.
     let plain = fleet.cli.ok(&["snapshot", "verify", &file]).await;
     assert!(plain.stdout.contains("NOT checked") && plain.stdout.contains("recovery key"), "{plain:?}");
     let node_key = text(&fleet.data("control-1").join("identity/envelope.key"));
@@ -112,16 +116,18 @@ async fn heavy_cluster_is_saved_by_hand_and_by_schedule_and_restored_under_its_r
                 && (proven || report["origin"].as_str().unwrap().starts_with("NOT proven"))
         );
     }
+
     let signers = saved.json()["signers"].as_str().unwrap().to_owned();
-    let told = fleet
+    let by_signers = fleet
         .cli
         .ok(&["--format", "json", "snapshot", "verify", &file, "--key-file", &node_key, "--signers", &signers])
         .await;
-    assert_eq!(told.json()["origin"], "proven by --signers");
+    assert_eq!(by_signers.json()["origin"], "proven by --signers");
     let other = "0".repeat(64);
     let rejected =
         fleet.cli.expect(1, &["snapshot", "verify", &file, "--key-file", &node_key, "--signers", &other]).await;
     assert!(rejected.stderr.contains("not signed by the cluster's control nodes"), "{rejected:?}");
+
     let corrupt = fleet.dir().join("damaged.cbsnap");
     let mut bytes = fs::read(&backup).unwrap();
     let middle = bytes.len() / 2;
@@ -138,15 +144,17 @@ async fn heavy_cluster_is_saved_by_hand_and_by_schedule_and_restored_under_its_r
     let readers = |fleet: &Fleet| fleet.readers().into_iter().filter(|(name, _)| name != "edge-gone");
     let (_, lost) = operator.set("CHANGED", b"after").await;
     operator.live(lost).await;
+
     let config = text(&fleet.config("control-1"));
     let restore = ["snapshot", "restore", &file, "--config", &config, "--recovery-key-file", &recovery];
-    let taken = fleet.cli.expect(2, &restore).await;
-    assert!(taken.stderr.contains("is not empty"), "{taken:?}");
+    let not_empty = fleet.cli.expect(2, &restore).await;
+    assert!(not_empty.stderr.contains("is not empty"), "{not_empty:?}");
     for control in fleet.names(Role::Control) {
         fleet.kill(&control);
         fleet.lose_disk(&control);
     }
 
+    // A restore with the wrong recovery key or from a corrupt backup fails.
     let other = fleet.dir().join("other.key");
     runtime::write_secret_file(&other, RecoveryKey::generate(&runtime::OsEntropy).unwrap().text().expose().as_bytes())
         .unwrap();
@@ -155,20 +163,25 @@ async fn heavy_cluster_is_saved_by_hand_and_by_schedule_and_restored_under_its_r
     assert!(rejected.stderr.contains("matches none of the backup's"), "{rejected:?}");
     let broken = ["snapshot", "restore", &text(&corrupt), "--config", &config, "--recovery-key-file", &recovery];
     fleet.cli.expect(1, &broken).await;
-    assert!(!fleet.data("control-1").exists(), "a refused restore leaves nothing");
+    assert!(!fleet.data("control-1").exists(), "a rejected restore leaves nothing behind");
 
     fleet.cli.ok(&restore).await;
     fleet.start_node("control-1").await;
     let token = fs::read_to_string(fleet.data("control-1").join("operator.token")).unwrap();
-    let way_in = once(&fleet, "control-1", Some(token.trim())).who_am_i(v1::WhoAmIRequest {}).await.unwrap();
-    assert_eq!((way_in.name.as_str(), way_in.all_accounts), ("recovery", true), "whoever has the recovery key gets in");
+    let identity = once(&fleet, "control-1", Some(token.trim())).who_am_i(v1::WhoAmIRequest {}).await.unwrap();
+    assert_eq!(
+        (identity.name.as_str(), identity.all_accounts),
+        ("recovery", true),
+        "whoever has the recovery key gets in"
+    );
     // A join token that was used up after the backup was saved must not become valid again.
     assert_eq!(join_tokens(&fleet).await, 0);
-    let second = Generation::new(saved_at.generation.get() + 1);
+
+    let next_generation = Generation::new(saved_at.generation.get() + 1);
     for (name, reader) in readers(&fleet) {
         let found =
             until(&format!("{name} to follow the new generation"), async || match reader.get("CHANGED").await {
-                Ok(found) if shown(&found).generation == second => Ok(found),
+                Ok(found) if shown(&found).generation == next_generation => Ok(found),
                 other => Err(format!("{other:?}")),
             })
             .await;
@@ -176,9 +189,9 @@ async fn heavy_cluster_is_saved_by_hand_and_by_schedule_and_restored_under_its_r
         assert_eq!(reader.get("KEPT").await.unwrap().value, b"as it was saved");
     }
 
-    // The old control node could open the CA's key, and its disk may be anywhere. So another CA must take over, and
-    // every node must get a certificate from it.
-    until("another authority to issue, to all nodes", async || {
+    // The old control node could decrypt the CA's key, and its disk may be in anyone's hands. So a new CA must issue
+    // certificates to every node.
+    until("the new CA to issue certificates to all nodes", async || {
         let shown = fleet.cli.ok(&["--format", "json", "cluster", "ca", "show"]).await.json();
         let done = shown["exposed"] == false
             && shown["authorities"][0]["number"] == 2
@@ -187,7 +200,7 @@ async fn heavy_cluster_is_saved_by_hand_and_by_schedule_and_restored_under_its_r
     })
     .await;
 
-    // The old control node could open the key epoch too, so new values are sealed under another one.
+    // The old control node also had the KEK, so new values are sealed under a new key epoch.
     let later = text(&fleet.dir().join("begun.cbsnap"));
     fleet.cli.ok(&["snapshot", "save", &later]).await;
     let report = fleet
@@ -201,27 +214,30 @@ async fn heavy_cluster_is_saved_by_hand_and_by_schedule_and_restored_under_its_r
         "{report}"
     );
 
-    // The restored cluster takes writes, gives receipts and accepts new nodes.
+    // The restored cluster accepts writes and new nodes, and issues receipts.
     let operator = fleet.operator();
     let position = operator.create_bound("NEW", b"written after").await;
-    assert_eq!(position.generation, second);
+    assert_eq!(position.generation, next_generation);
     operator.live(position).await;
     fleet.add_all(&["control-4", "control-5"].map(str::to_owned), &["edge-3".to_owned()]).await;
     for (name, reader) in readers(&fleet) {
         assert_eq!(reader.get_at("NEW", position).await.unwrap().value, b"written after", "{name}");
     }
+
     fleet.cli.ok(&["cluster", "transfer", "control-4"]).await;
     for node in ["control-1", "control-4", "control-5"] {
         let (_, position) = fleet.operator_at(&[node]).set("NEW", node.as_bytes()).await;
-        assert_eq!(position.generation, second);
+        assert_eq!(position.generation, next_generation);
         for (name, reader) in readers(&fleet) {
             assert_eq!(reader.get_at("NEW", position).await.unwrap().value, node.as_bytes(), "{name}");
         }
     }
+
     // A backup of the new generation can be verified like any other.
     let later = text(&fleet.dir().join("later.cbsnap"));
     let saved = fleet.cli.ok(&["--format", "json", "snapshot", "save", &later]).await.json();
     fleet.cli.ok(&["snapshot", "verify", &later, "--recovery-key-file", &recovery]).await;
+
     // The origin of a backup can also be proven by its signers. Those of the old generation must be rejected.
     let node_key = text(&fleet.data("control-1").join("identity/envelope.key"));
     let verify = ["snapshot", "verify", &later, "--key-file", &node_key, "--signers"];

@@ -22,44 +22,47 @@ const OLDER: u32 = NEWEST - 1;
 /// Writes between two steps.
 const WRITES: usize = 20;
 
-/// A client with the settings that users get. It repeats what may be repeated, and must then see no failure at all.
-struct Patient {
+/// A client with the default retry settings. It must see no failures.
+struct RetryingClient {
     writes: Arc<AtomicU64>,
-    ending: Arc<AtomicBool>,
+    stopping: Arc<AtomicBool>,
     task: JoinHandle<()>,
 }
 
-impl Patient {
+impl RetryingClient {
     async fn start(operator: Operator) -> Self {
         operator.create_bound("PATIENT", b"first").await;
-        let (writes, ending): (Arc<AtomicU64>, Arc<AtomicBool>) = Default::default();
+        let writes = Arc::new(AtomicU64::new(0));
+        let stopping = Arc::new(AtomicBool::new(false));
+
         let counted = writes.clone();
-        let end = ending.clone();
+        let should_stop = stopping.clone();
         let task = tokio::spawn(async move {
-            while !end.load(Ordering::Relaxed) {
+            while !should_stop.load(Ordering::Relaxed) {
                 let count = counted.load(Ordering::Relaxed);
                 let set = operator.try_set("PATIENT", count.to_string().as_bytes()).await;
                 let (version, _) = set.unwrap_or_else(|error| panic!("write {count} failed: {error}: {}", error.error));
                 assert_eq!(version, count + 2, "each write is one version");
+
                 let show = v1::ShowSecretRequest { secret: Some(operator.secret("PATIENT")) };
                 let shown = operator.client.show_secret(show).await;
                 let shown = shown.unwrap_or_else(|error| panic!("read {count} failed: {error}: {}", error.error));
-                assert_eq!(shown.current_version, version, "a read sees the write before it, wherever it is asked");
+                assert_eq!(shown.current_version, version, "a read at any node sees the preceding write");
                 counted.fetch_add(1, Ordering::Relaxed);
             }
         });
-        Self { writes, ending, task }
+        Self { writes, stopping, task }
     }
 
-    async fn end(self) {
-        self.ending.store(true, Ordering::Relaxed);
-        self.task.await.expect("no request of a client with repetitions failed");
+    async fn stop(self) {
+        self.stopping.store(true, Ordering::Relaxed);
+        self.task.await.expect("no request of the retrying client failed");
         assert!(self.writes.load(Ordering::Relaxed) > 0);
     }
 }
 
 /// The feature level of a node, as the cluster knows it.
-async fn known(fleet: &Fleet, name: &str) -> Option<u64> {
+async fn reported_level(fleet: &Fleet, name: &str) -> Option<u64> {
     let level = fleet.cli.ok(&["--format", "json", "cluster", "level"]).await.json();
     level["nodes"].as_array()?.iter().find(|node| node["node"] == name)?["feature_level"].as_u64()
 }
@@ -71,7 +74,7 @@ fn find_release() -> std::path::PathBuf {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_voter_repairs_itself_from_a_leader_of_the_last_release() {
+async fn heavy_voter_repairs_itself_from_previous_release_leader() {
     let mut fleet = Fleet::start_with(3, 1, Extra { release: Some(find_release()), ..Extra::default() }).await;
     fleet.operator().create_bound("DB", b"one").await;
     fleet.use_current_build();
@@ -91,7 +94,7 @@ async fn heavy_voter_repairs_itself_from_a_leader_of_the_last_release() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_every_node_is_updated_in_turn_under_load_and_the_level_is_raised_with_no_request_lost() {
+async fn heavy_rolling_upgrade_under_load_fails_no_request() {
     let extra = Extra { held_sockets: true, release: Some(find_release()), ..Extra::default() };
     let mut fleet = Fleet::bootstrapped(extra, &[("CINNABAR_LEVEL_MAX", &OLDER.to_string())], false).await;
     for voter in ["control-2", "control-3"] {
@@ -100,11 +103,12 @@ async fn heavy_every_node_is_updated_in_turn_under_load_and_the_level_is_raised_
     for edge in ["edge-1", "edge-2"] {
         fleet.add_edge(edge).await;
     }
+
     fleet.operator().found().await;
     let mut writers = Writers::start((0..2).map(|_| fleet.operator()).collect()).await;
     fleet.operator().live(writers.bound()).await;
-    let patient = Patient::start(fleet.operator()).await;
-    until("every node to be known as one of the older level", async || {
+    let retrying_client = RetryingClient::start(fleet.operator()).await;
+    until("every node to report the older level", async || {
         let nodes = fleet.cli.ok(&["--format", "json", "fleet"]).await.json();
         let all = nodes.as_array().unwrap();
         if all.len() == 5 && all.iter().all(|node| node["feature_level"] == OLDER) {
@@ -117,7 +121,8 @@ async fn heavy_every_node_is_updated_in_turn_under_load_and_the_level_is_raised_
 
     let drill = Drill::begin_reconnecting("Upgrade", &fleet, &writers);
     fleet.cli.ok(&["snapshot", "save", &text(&fleet.dir().join("before.cbsnap"))]).await;
-    // The voters come first, with the leader as the last of them, and then the edges.
+
+    // Upgrade the followers first, then the leader, then the edges.
     fleet.set_environment(&[]);
     fleet.use_current_build();
     let leader = fleet.leader().await;
@@ -128,6 +133,7 @@ async fn heavy_every_node_is_updated_in_turn_under_load_and_the_level_is_raised_
         writers.go_on(WRITES).await;
         let rejected = fleet.cli.quiet(&["cluster", "level", "raise", "--to", &NEWEST.to_string(), "--yes"]).await;
         assert!(rejected.code != 0 && rejected.stderr.contains(&format!("up to {OLDER}")), "{rejected:?}");
+
         let others: Vec<_> = fleet.readers().into_iter().filter(|(edge, _)| edge != name).collect();
         let readers = Readers::start(others);
         fleet.stop(name).await;
@@ -135,7 +141,8 @@ async fn heavy_every_node_is_updated_in_turn_under_load_and_the_level_is_raised_
             assert_ne!(fleet.leader().await, leader, "a leader that is stopped hands over");
         }
         fleet.start_node(name).await;
-        until(&format!("{name} to be known as updated"), async || match known(&fleet, name).await {
+
+        until(&format!("{name} to be known as updated"), async || match reported_level(&fleet, name).await {
             Some(level) if level == u64::from(NEWEST) => Ok(()),
             other => Err(format!("{other:?}")),
         })
@@ -156,14 +163,15 @@ async fn heavy_every_node_is_updated_in_turn_under_load_and_the_level_is_raised_
         })
         .await;
     }
+
     writers.go_on(WRITES).await;
     drill.end(&fleet, &mut writers).await;
-    patient.end().await;
+    retrying_client.stop().await;
     judge(&fleet, writers, readers).await;
 
     until_no_fault(&fleet).await;
     for node in fleet.names(Role::Control) {
         let log = log(&fleet, &node);
-        assert!(!log.contains("has lost data") && !log.contains("different state"), "a false alarm at {node}:\n{log}");
+        assert!(!log.contains("has lost data") && !log.contains("different state"), "a false alert at {node}:\n{log}");
     }
 }

@@ -10,7 +10,7 @@ use tests::{
 use wire::v1::RolloutState;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_rollout_survives_a_new_leader_an_outage_a_restore_and_an_edge_that_was_away() {
+async fn heavy_rollout_survives_failover_outage_and_restore() {
     let mut fleet = start(3).await;
     for edge in ["edge-2", "edge-3"] {
         fleet.add_to_tree(edge, Tier::Edge, &[]).await;
@@ -34,7 +34,8 @@ async fn heavy_rollout_survives_a_new_leader_an_outage_a_restore_and_an_edge_tha
         fleet.kill(&control);
         fleet.lose_disk(&control);
     }
-    // Without a control plane, each edge stays where it is, also over a restart.
+
+    // Without a control plane, each edge keeps serving its version, even across a restart.
     fleet.kill("edge-1");
     for (edge, value) in [("edge-1", "new"), ("edge-2", "old")] {
         fleet.launch(edge);

@@ -1,4 +1,4 @@
-//! Keys rotate and values are sealed again while clients read and write, and while leaders are killed.
+//! Key rotation and resealing under client load and leader kills.
 
 use std::{
     io::{BufRead, BufReader, Read, Write},
@@ -20,7 +20,7 @@ use tests::{
 };
 use wire::v1;
 
-/// Readers ask for at most this many of the secrets, spread evenly.
+/// Readers request at most this many of the secrets, spread evenly.
 const SAMPLE: usize = 1000;
 
 fn value_of(number: usize) -> Vec<u8> {
@@ -36,6 +36,7 @@ async fn fill_store(operator: &Operator, count: usize) {
         ..Default::default()
     };
     operator.client.set_quota(quota).await.unwrap();
+
     for first in (0..count).step_by(500) {
         let item = |number| v1::NewSecret { name: format!("S{number}"), value: value_of(number), ..Default::default() };
         let secrets = (first..count.min(first + 500)).map(item).collect();
@@ -45,6 +46,7 @@ async fn fill_store(operator: &Operator, count: usize) {
             .await
             .unwrap();
     }
+
     let target = Some(v1::bind_request::Target::Store(operator.store()));
     let request = v1::BindRequest { consumer: Some(operator.web()), name: "ALL".into(), target, ..Default::default() };
     operator.live(operator.client.bind(request).await.unwrap().receipt.unwrap().position.unwrap().into()).await;
@@ -67,12 +69,17 @@ impl Http {
              {known}\r\n\r\n"
         );
         self.0.get_mut().write_all(request.as_bytes()).unwrap();
+
         let head: Vec<_> = self.0.by_ref().lines().map(Result::unwrap).take_while(|line| !line.is_empty()).collect();
         let header =
             |name: &str| head.iter().find_map(|line| line.to_ascii_lowercase().strip_prefix(name).map(str::to_owned));
         let status = head[0][9..12].parse().unwrap();
-        let mut body =
-            vec![0; header("content-length: ").filter(|_| status != 304).map_or(0, |length| length.parse().unwrap())];
+
+        let length = match header("content-length: ") {
+            Some(length) if status != 304 => length.parse().unwrap(),
+            _ => 0,
+        };
+        let mut body = vec![0; length];
         self.0.read_exact(&mut body).unwrap();
         (status, header("etag: ").unwrap_or_default(), body)
     }
@@ -89,16 +96,17 @@ impl Http {
     }
 }
 
-/// Reads the sample once. Then a thread asks for it again and again, with and without its tags, until `ending` is set.
-/// The thread returns the number of its lookups.
-fn read_on(socket: &Path, count: usize, ending: Arc<AtomicBool>) -> std::thread::JoinHandle<usize> {
+/// Reads the sample once, then spawns a thread that rereads it, with and without its tags, until `stopping` is set.
+/// The thread returns its number of lookups.
+fn spawn_reader(socket: &Path, count: usize, stopping: Arc<AtomicBool>) -> std::thread::JoinHandle<usize> {
     let mut http = Http::connect(socket);
     let tags: Vec<_> =
         (0..count).step_by(count.div_ceil(SAMPLE) | 1).map(|number| (number, http.read(number))).collect();
+
     std::thread::spawn(move || {
         let mut lookups = 0;
         loop {
-            let is_last = ending.load(Ordering::Relaxed);
+            let is_last = stopping.load(Ordering::Relaxed);
             for (number, tag) in &tags {
                 assert_eq!(http.get(*number, tag).0, 304, "S{number} seems to have changed");
                 assert_eq!(&http.read(*number), tag, "S{number}");
@@ -122,12 +130,12 @@ async fn read_keys(operator: &Operator) -> Result<(Vec<(v1::EpochState, u64)>, v
     ))
 }
 
-fn has_ended(jobs: &v1::RotationStatus) -> bool {
+fn is_finished(jobs: &v1::RotationStatus) -> bool {
     jobs.in_progress.is_none() && jobs.reseals.iter().all(|job| job.ended_ms > 0)
 }
 
 /// Checks that one reseal has covered all values, and that only its data key is left.
-async fn assert_all_is_new(operator: &Operator, count: usize) -> v1::ResealStatus {
+async fn assert_fully_resealed(operator: &Operator, count: usize) -> v1::ResealStatus {
     let (epochs, mut jobs) = read_keys(operator).await.unwrap();
     let job = jobs.reseals.remove(0);
     assert!(job.values_resealed >= count as u64 && job.values_unreadable == 0, "{job:?}");
@@ -137,16 +145,17 @@ async fn assert_all_is_new(operator: &Operator, count: usize) -> v1::ResealStatu
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_root_and_kek_rotate_and_values_are_resealed_under_load_and_readers_notice_nothing() {
+async fn heavy_rotation_and_reseal_are_invisible_to_readers() {
     let count = drill_number("CINNABAR_DRILL_VALUES", 100_000);
-    let outside = tempfile::tempdir().unwrap();
-    runtime::write_secret_file(&outside.path().join("root"), &[7; 32]).unwrap();
-    let keeper = format!("\n[[keeper]]\nname = 'root'\nkind = 'file'\npath = {:?}\n", outside.path().join("root"));
+    let keeper_dir = tempfile::tempdir().unwrap();
+    runtime::write_secret_file(&keeper_dir.path().join("root"), &[7; 32]).unwrap();
+    let keeper = format!("\n[[keeper]]\nname = 'root'\nkind = 'file'\npath = {:?}\n", keeper_dir.path().join("root"));
     let fleet =
         Fleet::start_with(3, 2, Extra { control: keeper.clone(), edge: keeper, direct: true, ..Extra::default() })
             .await;
+
     let operator = fleet.operator();
-    let ending = Arc::new(AtomicBool::new(false));
+    let stopping = Arc::new(AtomicBool::new(false));
     fill_store(&operator, count).await;
     let show = async || {
         operator.client.show_secret(v1::ShowSecretRequest { secret: Some(operator.secret("S1")) }).await.unwrap()
@@ -154,14 +163,14 @@ async fn heavy_root_and_kek_rotate_and_values_are_resealed_under_load_and_reader
     let shown = show().await;
     let (writers, readers) = clients(&fleet).await;
     let callers: Vec<_> =
-        fleet.names(Role::Edge).iter().map(|edge| read_on(&fleet.socket(edge), count, ending.clone())).collect();
+        fleet.names(Role::Edge).iter().map(|edge| spawn_reader(&fleet.socket(edge), count, stopping.clone())).collect();
 
     fleet.cli.ok(&["key", "rotate", "root"]).await;
     fleet.cli.ok(&["key", "rotate", "kek"]).await;
-    // One command may take only so long in a test, but the job may go on for as long as it moves.
+    // Test commands have a timeout, so poll instead. The job may run for as long as it makes progress.
     fleet.cli.ok(&["key", "reseal", "--no-wait"]).await;
     let mut jobs = v1::RotationStatus::default();
-    while jobs.reseals.is_empty() || !has_ended(&jobs) {
+    while jobs.reseals.is_empty() || !is_finished(&jobs) {
         RealClock::new().sleep(Duration::from_millis(250)).await;
         jobs = until("the reseal to move", async || {
             read_keys(&operator).await.and_then(|(_, now)| if now != jobs { Ok(now) } else { Err(format!("{now:?}")) })
@@ -169,18 +178,20 @@ async fn heavy_root_and_kek_rotate_and_values_are_resealed_under_load_and_reader
         .await;
     }
 
-    let job = assert_all_is_new(&operator, count).await;
+    let job = assert_fully_resealed(&operator, count).await;
     let writes = writers.acknowledged();
     let silence = writers.longest_silence();
     judge(&fleet, writers, readers).await;
-    // Edges get the resealed value as a change, so its position moves, and it is pending until they have caught up, as
-    // they now have.
+
+    // Edges receive the resealed value as a change, so its position moves. It is no longer pending, because they have
+    // caught up.
     assert_eq!(
         v1::Secret { changed: shown.changed, ..show().await },
         shown,
         "the version, the times and the tag stay the same"
     );
-    ending.store(true, Ordering::Relaxed);
+
+    stopping.store(true, Ordering::Relaxed);
     let lookups: usize = callers.into_iter().map(|caller| caller.join().unwrap()).sum();
     let values = job.values_resealed;
     let millis = (job.ended_ms - job.began_ms).max(1);
@@ -189,18 +200,18 @@ async fn heavy_root_and_kek_rotate_and_values_are_resealed_under_load_and_reader
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_rotation_and_reseal_end_although_the_leader_is_killed_after_each_step_that_shows() {
+async fn heavy_rotation_and_reseal_finish_despite_leader_kills() {
     let count = 600;
     let mut fleet = Fleet::start_with(3, 1, Extra { direct: true, ..Extra::default() }).await;
     let operator = fleet.operator();
-    let ending = Arc::new(AtomicBool::new(false));
+    let stopping = Arc::new(AtomicBool::new(false));
     fill_store(&operator, count).await;
-    let caller = read_on(&fleet.socket("edge-1"), count, ending.clone());
+    let caller = spawn_reader(&fleet.socket("edge-1"), count, stopping.clone());
 
     let mut leader = fleet.leader().await;
     operator.client.rotate_kek(v1::RotateKekRequest { reseal: true, ..Default::default() }).await.unwrap();
     let mut seen = read_keys(&operator).await.unwrap();
-    while !has_ended(&seen.1) {
+    while !is_finished(&seen.1) {
         println!(
             "kill -9 at {:?}, with {:?} secrets resealed",
             seen.0,
@@ -215,13 +226,18 @@ async fn heavy_rotation_and_reseal_end_although_the_leader_is_killed_after_each_
         .await;
     }
 
-    assert_all_is_new(&operator, count).await;
+    assert_fully_resealed(&operator, count).await;
     operator.live(operator.create_bound("AFTER", b"after").await).await;
-    ending.store(true, Ordering::Relaxed);
+    stopping.store(true, Ordering::Relaxed);
     caller.join().unwrap();
+
     // The edge has the new KEK on its disk, so it starts alone.
-    [fleet.names(Role::Control), fleet.names(Role::Edge)].concat().iter().for_each(|node| fleet.kill(node));
+    for node in [fleet.names(Role::Control), fleet.names(Role::Edge)].concat() {
+        fleet.kill(&node);
+    }
     fleet.start_node("edge-1").await;
     let mut http = Http::connect(&fleet.socket("edge-1"));
-    (0..count).for_each(|number| drop(http.read(number)));
+    for number in 0..count {
+        http.read(number);
+    }
 }

@@ -17,6 +17,7 @@ async fn heavy_control_node_whose_disk_hangs_suspends_lookups() {
     );
     let fleet =
         Fleet::start_with(3, 0, Extra { control, disks: Disks::Delayable, direct: true, ..Extra::default() }).await;
+
     fleet.operator().create_bound("DB", b"one").await;
     let hung = fleet.leader().await;
     let look_up = async || fleet.reader(&hung).get("DB").await.map_err(|error| error.to_string());
@@ -30,7 +31,7 @@ async fn heavy_control_node_whose_disk_hangs_suspends_lookups() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_leader_without_a_healthy_quorum_stays_and_reports_the_stall() {
+async fn heavy_leader_without_healthy_quorum_stays_and_reports_stall() {
     stall_quorum(2).await;
     stall_quorum(3).await;
 }

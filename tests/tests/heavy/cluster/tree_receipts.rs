@@ -8,11 +8,11 @@ use tests::{
 };
 
 const CONTROLS: [&str; 3] = ["control-1", "control-2", "control-3"];
-/// This is too short for a roll call to bring the response by chance, three times in a row.
+/// Short enough that the periodic roll call cannot deliver the reports by chance three times in a row.
 const RECEIPT_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_edges_behind_relays_report_on_demand_at_any_control_node_and_a_dead_relay_gets_the_blame() {
+async fn heavy_receipts_and_diagnosis_cover_edges_behind_relays() {
     let mut fleet = Fleet::start_with(3, 0, Extra { direct: true, ..Extra::default() }).await;
     fleet.add_to_tree("top", Tier::Relay, &[]).await;
     fleet.add_to_tree("middle", Tier::RelayingEdge, &["top"]).await;
@@ -28,31 +28,36 @@ async fn heavy_edges_behind_relays_report_on_demand_at_any_control_node_and_a_de
         assert_eq!(fleet.reader("leaf").get("DB").await.unwrap().value, control.as_bytes());
     }
 
-    let count_questions =
+    let count_report_requests =
         || CONTROLS.iter().filter_map(|node| metric(&fleet, node, "cinnabar_feed_reports_asked_total")).sum::<f64>();
-    let before = count_questions();
+    let before = count_report_requests();
     for number in 0..20 {
         operator.set("DB", &[b'a' + number]).await;
     }
-    assert!(before > 0.0 && count_questions() < before + 5.0, "a change without a receipt asks no edge");
+    assert!(before > 0.0 && count_report_requests() < before + 5.0, "a change without a receipt requests no reports");
+
     until("the secret to be active", async || {
         let shown = fleet.cli.ok(&["--format", "json", "secret", "show", &name]).await.json();
         if shown["status"] == "active" { Ok(()) } else { Err(shown.to_string()) }
     })
     .await;
+
     let tree = fleet.cli.ok(&["--format", "json", "fleet", "--tree"]).await.json();
     let leaf = tree.as_array().unwrap().iter().find(|row| row["node"] == "leaf").unwrap();
     assert_eq!((leaf["depth"].as_u64(), leaf["connected_to"].as_str()), (Some(3), Some("middle")), "{tree}");
     fleet.cli.ok(&["fleet", "--tree"]).await;
 
+    // A dead relay is reported as the cause, instead of the edges behind it.
     fleet.kill("top");
     let report = until_diagnosed(&fleet, &[("relay_silent", "top")]).await;
     assert!(find_seen(&report, "relay_silent", "top").unwrap().ends_with("along with 2 downstream nodes"), "{report}");
     assert!(report["findings"].as_array().unwrap().iter().all(|finding| finding["kind"] != "edge_silent"), "{report}");
+
     let missed = fleet.cli.expect(7, &["--timeout", "1s", "secret", "rollback", &name, "22", "--wait"]).await.stderr;
     assert!(missed.contains("behind: middle, leaf. All of them are downstream of top, which is silent"), "{missed}");
     let drawn = fleet.cli.ok(&["fleet", "--tree"]).await.stdout;
     assert!(drawn.contains("   └─ leaf") && drawn.contains("unknown: last seen through this relay"), "{drawn}");
+
     for control in CONTROLS {
         assert_eq!(metric(&fleet, control, "cinnabar_feed_duplicate_streams_total"), Some(0.0));
     }

@@ -1,11 +1,11 @@
-//! The bench of trees runs from end to end. Its figures say nothing here.
+//! Smoke test of the propagation benchmark. The measured figures are not checked.
 
 use std::time::Duration;
 
 use tests::process::{binary, run_within};
 
 #[tokio::test]
-async fn heavy_bench_of_trees_measures_every_row_and_leaves_nothing_behind() {
+async fn heavy_propagation_bench_reports_every_row_and_cleans_up() {
     let dir = tempfile::tempdir().unwrap();
     let data = tempfile::tempdir().unwrap();
     let mut bench = std::process::Command::new(binary());
@@ -25,6 +25,7 @@ async fn heavy_bench_of_trees_measures_every_row_and_leaves_nothing_behind() {
     ]);
     bench.arg(data.path());
     let report = run_within(Duration::from_secs(180), &mut bench, "bench propagate", b"", dir.path()).await.json();
+
     for row in ["control", "feeder", "edge", "bootstrap", "regions", "storm"] {
         let rows = report["rows"].as_array().unwrap();
         assert!(
@@ -36,5 +37,6 @@ async fn heavy_bench_of_trees_measures_every_row_and_leaves_nothing_behind() {
             "no set-up for {row}: {report}"
         );
     }
+
     assert_eq!(std::fs::read_dir(data.path()).unwrap().count(), 0);
 }

@@ -1,6 +1,6 @@
-//! Strangers who mean harm. They open thousands of connections, stop in the middle of handshakes, send one byte at a
-//! time, never read their replies, and use up a server's file descriptors. All this time honest clients must be served,
-//! the memory of the servers must stay bounded, and nothing may panic.
+//! Hostile clients. They open thousands of connections, stall in handshakes, send one byte at a
+//! time, never read their responses, and exhaust a server's file descriptors. Throughout, legitimate clients must be
+//! served, server memory must stay bounded, and nothing may panic.
 
 use std::{
     fs,
@@ -34,19 +34,18 @@ const HALF_HELLO: &[u8] = &[0x16, 0x03, 0x01, 0x02, 0x00, 0x01];
 /// them at most. About 30 MiB were measured.
 const IDLE_GROWTH_MAX: u64 = 128 << 20;
 
-/// The memory that a process uses now, in bytes.
-fn resident(server: &Server) -> u64 {
-    memory(server, "VmRSS:")
+fn resident_bytes(server: &Server) -> u64 {
+    read_memory_field(server, "VmRSS:")
 }
 
-/// The most memory that it has used since its start, in bytes.
-fn peak(server: &Server) -> u64 {
-    memory(server, "VmHWM:")
+/// The peak resident memory since the process started.
+fn peak_bytes(server: &Server) -> u64 {
+    read_memory_field(server, "VmHWM:")
 }
 
-fn memory(server: &Server, which: &str) -> u64 {
+fn read_memory_field(server: &Server, field: &str) -> u64 {
     let status = fs::read_to_string(format!("/proc/{}/status", server.pid())).expect("the process runs");
-    let line = status.lines().find_map(|line| line.strip_prefix(which)).expect("its memory");
+    let line = status.lines().find_map(|line| line.strip_prefix(field)).expect("its memory");
     line.trim().trim_end_matches(" kB").parse::<u64>().expect("a number") * 1024
 }
 
@@ -63,14 +62,14 @@ fn read_metric(server: &Server, name: &str) -> Option<u64> {
 
 fn assert_unharmed(server: &mut Server, before: u64) {
     assert!(server.exited().is_none());
-    let grown = resident(server).saturating_sub(before);
+    let grown = resident_bytes(server).saturating_sub(before);
     assert!(grown < GROWTH_MAX, "it grew by {} MiB", grown >> 20);
     let log = server.log();
     assert!(!log.contains("panicked"), "{log}");
 }
 
 /// Opens `count` connections, sends `first` on each, and returns them open.
-async fn open(address: SocketAddr, count: usize, first: &'static [u8]) -> Vec<TcpStream> {
+async fn open_connections(address: SocketAddr, count: usize, first: &'static [u8]) -> Vec<TcpStream> {
     let mut opening = JoinSet::new();
     let mut held = Vec::new();
     for _ in 0..count {
@@ -79,11 +78,12 @@ async fn open(address: SocketAddr, count: usize, first: &'static [u8]) -> Vec<Tc
             stream.write_all(first).await.ok()?;
             Some(stream)
         });
-        // The kernel's queue takes no more than this at a time.
+        // Stay within the kernel's accept queue.
         if opening.len() >= 256 {
             held.extend(opening.join_next().await.and_then(Result::ok).flatten());
         }
     }
+
     held.extend(opening.join_all().await.into_iter().flatten());
     held
 }
@@ -92,7 +92,7 @@ async fn open(address: SocketAddr, count: usize, first: &'static [u8]) -> Vec<Tc
 const IDLE: usize = 10_000;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn heavy_strangers_who_flood_stall_and_send_garbage_hold_up_no_honest_client() {
+async fn heavy_floods_and_garbage_do_not_block_legitimate_clients() {
     // Raise the limit of open files as far as this process may. The servers inherit it.
     let files = getrlimit(Resource::Nofile).maximum;
     assert!(
@@ -100,30 +100,34 @@ async fn heavy_strangers_who_flood_stall_and_send_garbage_hold_up_no_honest_clie
         "10,000 connections need a hard limit of 12,000 open files or more, not {files:?}"
     );
     setrlimit(Resource::Nofile, Rlimit { current: files, maximum: files }).unwrap();
+
     let mut cluster = Cluster::start(1).await;
     let operator = cluster.operator();
     operator.found().await;
     operator.live(operator.create_bound("API_KEY", b"s3cret").await).await;
-    let before = (resident(cluster.control()), resident(cluster.edge(1)));
-    idle_connections_displace_each_other(&cluster, before).await;
-    floods_and_slow_writers_are_survived(&cluster).await;
-    readers_that_never_read_are_held_to_their_share(&cluster).await;
-    announced_messages_take_no_room(&cluster).await;
-    garbage_and_oversize_are_answered_or_closed(&cluster).await;
-    assert_unharmed(cluster.edge_mut(1), before.1);
-    assert_unharmed(cluster.control_mut(), before.0);
+    let control_before = resident_bytes(cluster.control());
+    let edge_before = resident_bytes(cluster.edge(1));
+
+    check_idle_connections(&cluster, control_before, edge_before).await;
+    check_floods_and_slow_writers(&cluster).await;
+    check_unread_responses(&cluster).await;
+    check_announced_messages(&cluster).await;
+    check_malformed_and_oversized_input(&cluster).await;
+
+    assert_unharmed(cluster.edge_mut(1), edge_before);
+    assert_unharmed(cluster.control_mut(), control_before);
 }
 
-/// New honest clients connect, write and read while strangers fill all places.
-async fn idle_connections_displace_each_other(cluster: &Cluster, before: (u64, u64)) {
+/// New legitimate clients can connect, write and read while idle unauthenticated clients fill all connection slots.
+async fn check_idle_connections(cluster: &Cluster, control_before: u64, edge_before: u64) {
     let control = cluster.control_config().listen.grpc;
     let edge = cluster.edge_config(1).listen.grpc;
-    let places = cluster.edge_config(1).connections.connections_max;
-    assert!(places < 5000 && cluster.servers().all(|server| displaced(server) == 0), "{places}");
+    let connections_max = cluster.edge_config(1).connections.connections_max;
+    assert!(connections_max < 5000 && cluster.servers().all(|server| displaced(server) == 0), "{connections_max}");
 
     let mut held = Vec::new();
     for (address, first) in [(control, &b""[..]), (edge, b""), (control, HALF_HELLO), (edge, HALF_HELLO)] {
-        held.extend(open(address, IDLE / 4, first).await);
+        held.extend(open_connections(address, IDLE / 4, first).await);
         // New clients, because a connection that is already open would prove nothing.
         let fresh = cluster.operator();
         let value = format!("s3cret {}", held.len());
@@ -134,48 +138,52 @@ async fn idle_connections_displace_each_other(cluster: &Cluster, before: (u64, u
         );
     }
     assert!(held.len() >= IDLE - 100, "{} connections were opened", held.len());
+
     for server in cluster.servers() {
         assert_eq!(server.health("/livez").unwrap().0, 200);
         assert_eq!(server.health("/readyz").unwrap().0, 200);
-        until("the strangers that came first to make room", async || match displaced(server) {
+        until("the oldest idle connections to be displaced", async || match displaced(server) {
             0 => Err("nobody was displaced".to_owned()),
             _ => Ok(()),
         })
         .await;
     }
-    for (server, before) in [(cluster.control(), before.0), (cluster.edge(1), before.1)] {
-        let grown = peak(server).saturating_sub(before);
+
+    for (server, before) in [(cluster.control(), control_before), (cluster.edge(1), edge_before)] {
+        let grown = peak_bytes(server).saturating_sub(before);
         assert!(grown < IDLE_GROWTH_MAX, "it had grown by {} MiB", grown >> 20);
     }
 }
 
 /// Some attackers make handshakes as fast as they can, and others send a byte at a time.
-async fn floods_and_slow_writers_are_survived(cluster: &Cluster) {
+async fn check_floods_and_slow_writers(cluster: &Cluster) {
     let address = cluster.control_config().listen.grpc;
-    let over = Arc::new(AtomicBool::new(false));
+    let stopping = Arc::new(AtomicBool::new(false));
     let mut attackers = JoinSet::new();
+
     for _ in 0..32 {
-        let over = over.clone();
+        let stopping = stopping.clone();
         let ca = cluster.ca_pem();
         attackers.spawn(async move {
-            let mut made = 0;
-            while !over.load(Ordering::Relaxed) {
+            let mut rejected = 0;
+            while !stopping.load(Ordering::Relaxed) {
                 // One full handshake, and a call that is rejected.
                 let mut channel = raw::connect(address, &ca, None);
                 let response = raw::try_call(&mut channel, "/cinnabar.v1.Secrets/List", None, raw::framed(b"")).await;
-                made += usize::from(response.is_ok_and(|response| response.code != 0));
+                rejected += usize::from(response.is_ok_and(|response| response.code != 0));
             }
-            made
+            rejected
         });
     }
+
     for _ in 0..64 {
-        let over = over.clone();
+        let stopping = stopping.clone();
         attackers.spawn(async move {
             let mut sent = 0;
-            while !over.load(Ordering::Relaxed) {
+            while !stopping.load(Ordering::Relaxed) {
                 let Ok(mut stream) = TcpStream::connect(address).await else { continue };
                 for byte in HALF_HELLO.iter().chain(&[0; 500]) {
-                    if over.load(Ordering::Relaxed) || stream.write_all(&[*byte]).await.is_err() {
+                    if stopping.load(Ordering::Relaxed) || stream.write_all(&[*byte]).await.is_err() {
                         break;
                     }
                     sent += 1;
@@ -185,18 +193,20 @@ async fn floods_and_slow_writers_are_survived(cluster: &Cluster) {
             sent
         });
     }
+
     for round in 0..10 {
         let fresh = cluster.operator();
         fresh.set("API_KEY", format!("round {round}").as_bytes()).await;
     }
-    over.store(true, Ordering::Relaxed);
+
+    stopping.store(true, Ordering::Relaxed);
     let done: usize = attackers.join_all().await.into_iter().sum();
     assert!(done > 100, "the attack did hardly anything: {done}");
 }
 
-/// Asks for replies of 16 MiB and never reads them. The server must limit what it holds for one caller, and must still
-/// answer others.
-async fn readers_that_never_read_are_held_to_their_share(cluster: &Cluster) {
+/// Requests 16 MiB responses and never reads them. The server must limit what it buffers per caller, and keep serving
+/// others.
+async fn check_unread_responses(cluster: &Cluster) {
     let operator = cluster.operator();
     operator.live(operator.set("API_KEY", &[b'v'; 65_000]).await.1).await;
     let reader = cluster.reader(1);
@@ -204,7 +214,7 @@ async fn readers_that_never_read_are_held_to_their_share(cluster: &Cluster) {
     let many = v1::GetManyRequest { consumer: reader.request("").consumer, wanted, freshness: None };
     let message = raw::framed(&prost::Message::encode_to_vec(&many));
 
-    // Four connections with 15 calls each. Their unread answers would take 1 GB in all.
+    // Four connections with 15 calls each. Their unread responses would take 1 GB in total.
     let socket = cluster.edge_config(1).listen.unix.path;
     let mut unread = Vec::new();
     for _ in 0..4 {
@@ -224,7 +234,8 @@ async fn readers_that_never_read_are_held_to_their_share(cluster: &Cluster) {
         }
     }
     assert!(unread.len() >= 100, "{}", unread.len());
-    assert_eq!(cluster.reader(1).get("API_KEY").await.expect("one small lookup is answered").value.len(), 65_000);
+
+    assert_eq!(cluster.reader(1).get("API_KEY").await.expect("a small lookup is served").value.len(), 65_000);
     for number in 0..20 {
         operator.set("API_KEY", format!("value {number}").as_bytes()).await;
     }
@@ -233,16 +244,17 @@ async fn readers_that_never_read_are_held_to_their_share(cluster: &Cluster) {
     drop(unread);
 }
 
-/// Lowers a server's limit of file descriptors until strangers take the last ones. Returns their open connections, and
-/// the limit that the test must set again afterwards.
-async fn without_descriptors(server: &Server, address: SocketAddr) -> (Vec<TcpStream>, Rlimit) {
+/// Lowers a server's file descriptor limit, and exhausts it with idle connections. Returns those connections, and
+/// the original limit for the test to restore.
+async fn exhaust_descriptors(server: &Server, address: SocketAddr) -> (Vec<TcpStream>, Rlimit) {
     let pid = Pid::from_raw(i32::try_from(server.pid()).unwrap());
-    // Only root may list the descriptors of a hardened process, so ask the server. It has inherited this process's hard
-    // limit.
+    // Only root may list the descriptors of a hardened process, so use the server's metric. The server has inherited
+    // this process's hard limit.
     let open_files = read_metric(server, "process_open_fds").expect("it counts its descriptors");
     let few = Rlimit { current: Some(open_files + 6), ..getrlimit(Resource::Nofile) };
     let old = prlimit(pid, Resource::Nofile, few).unwrap();
-    let held = open(address, 100, b"").await;
+
+    let held = open_connections(address, 100, b"").await;
     until("the server to notice", async || {
         if server.log().contains("cannot accept a connection") { Ok(()) } else { Err("nothing yet".to_owned()) }
     })
@@ -250,31 +262,34 @@ async fn without_descriptors(server: &Server, address: SocketAddr) -> (Vec<TcpSt
     (held, old)
 }
 
-fn with_descriptors_again(server: &Server, limit: Rlimit) {
+fn restore_descriptor_limit(server: &Server, limit: Rlimit) {
     prlimit(Pid::from_raw(i32::try_from(server.pid()).unwrap()), Resource::Nofile, limit).unwrap();
 }
 
-/// An edge and then the leader have only a handful of file descriptors left, and strangers take them. Clients that are
-/// already connected must be served, and new ones as soon as there is room.
+/// Unauthenticated clients exhaust the file descriptors of an edge, and then of the leader. Connected clients
+/// must still be served, and new ones as soon as descriptors are available.
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_edge_and_leader_without_descriptors_serve_who_is_connected_lose_nothing_and_recover() {
+async fn heavy_edge_and_leader_survive_descriptor_exhaustion() {
     let mut fleet = Fleet::start(3, 1).await;
     let (mut writers, readers) = clients(&fleet).await;
     let reader = fleet.reader("edge-1");
     reader.get("COUNTER_0").await.unwrap();
-    let before = resident(fleet.server("edge-1"));
+
+    let before = resident_bytes(fleet.server("edge-1"));
     let address = fleet.address("edge-1");
     let socket = fleet.socket("edge-1");
-    let (held, limit) = without_descriptors(fleet.server("edge-1"), address).await;
+    let (held, limit) = exhaust_descriptors(fleet.server("edge-1"), address).await;
     let mut local = Vec::new();
     for _ in 0..100 {
         local.extend(UnixStream::connect(&socket).await);
     }
+
     let position = fleet.operator().create_bound("API_KEY", b"written meanwhile").await;
     assert_eq!(reader.get_at("API_KEY", position).await.unwrap().value, b"written meanwhile");
     until_diagnosed(&fleet, &[("callers_refused", "edge-1")]).await;
+
     drop((held, local));
-    with_descriptors_again(fleet.server("edge-1"), limit);
+    restore_descriptor_limit(fleet.server("edge-1"), limit);
     until("a fresh client to be served", async || {
         fleet.reader("edge-1").get("API_KEY").await.map(drop).map_err(|error| error.error.to_string())
     })
@@ -283,13 +298,14 @@ async fn heavy_edge_and_leader_without_descriptors_serve_who_is_connected_lose_n
 
     let leader = fleet.leader().await;
     let address = fleet.address(&leader);
-    let before = resident(fleet.server(&leader));
-    let (held, limit) = without_descriptors(fleet.server(&leader), address).await;
+    let before = resident_bytes(fleet.server(&leader));
+    let (held, limit) = exhaust_descriptors(fleet.server(&leader), address).await;
     // The cluster must take writes, through this node or through another.
     go_on(&mut writers, &format!("no descriptors at {leader}")).await;
     until_diagnosed(&fleet, &[("callers_refused", &leader)]).await;
+
     drop(held);
-    with_descriptors_again(fleet.server(&leader), limit);
+    restore_descriptor_limit(fleet.server(&leader), limit);
     until("a fresh client to be served there", async || {
         fleet
             .operator_at(&[&leader])
@@ -303,12 +319,13 @@ async fn heavy_edge_and_leader_without_descriptors_serve_who_is_connected_lose_n
     judge(&fleet, writers, readers).await;
 }
 
-/// Strangers announce the largest message that is allowed, and send nothing of it. They must be rejected at once, so
-/// that no memory is reserved for it.
-async fn announced_messages_take_no_room(cluster: &Cluster) {
+/// Unauthenticated clients announce a message of the maximum size, and never send it. They must be rejected
+/// immediately, so that no memory is reserved for it.
+async fn check_announced_messages(cluster: &Cluster) {
     const HEALTH: &str = "/grpc.health.v1.Health/Check";
     let control = cluster.control_config().listen.grpc;
     let edge = cluster.edge_config(1).listen.grpc;
+
     for (address, path, bytes) in [
         (control, HEALTH, 4 << 20),
         (edge, HEALTH, 4 << 20),
@@ -323,17 +340,17 @@ async fn announced_messages_take_no_room(cluster: &Cluster) {
             async move { raw::begin_only(&mut channel, path, None, announced).await.unwrap() }
         });
         for response in futures::future::join_all(calls).await {
-            let status = tonic::Status::from_header_map(response.headers()).expect("a refusal");
+            let status = tonic::Status::from_header_map(response.headers()).expect("a rejection");
             assert_ne!(status.code(), tonic::Code::Ok, "{path}");
         }
     }
 }
 
-/// Sends bytes that are no message, and messages that are far too large. The callers show no token, so the server must
-/// keep nothing of it.
-async fn garbage_and_oversize_are_answered_or_closed(cluster: &Cluster) {
+/// Sends malformed bytes and oversized messages. The callers have no token, so the server must retain none of the data.
+async fn check_malformed_and_oversized_input(cluster: &Cluster) {
     let control = cluster.control_config().listen.grpc;
     let edge = cluster.edge_config(1).listen.grpc;
+
     for address in [control, edge] {
         for bytes in [
             &b"GET / HTTP/1.1\r\nhost: x\r\n\r\n"[..],
@@ -344,12 +361,14 @@ async fn garbage_and_oversize_are_answered_or_closed(cluster: &Cluster) {
             let mut stream = TcpStream::connect(address).await.unwrap();
             stream.write_all(bytes).await.unwrap();
             stream.shutdown().await.unwrap();
+
             let mut rest = Vec::new();
-            // The server may send a TLS alert, reset the connection or close it, but must not answer in HTTP.
+            // The server may send a TLS alert, reset the connection or close it, but must not respond in HTTP.
             let _ = stream.read_to_end(&mut rest).await;
             assert!(rest.len() < 64 && !rest.starts_with(b"HTTP"), "{rest:?}");
         }
     }
+
     let socket = cluster.edge_config(1).listen.unix.path;
     for (address, path) in [
         (control, "/cinnabar.v1.Secrets/SetValue"),
@@ -361,27 +380,30 @@ async fn garbage_and_oversize_are_answered_or_closed(cluster: &Cluster) {
         for (what, body) in [
             ("64 MiB", raw::framed(&vec![0x0a; 64 << 20])),
             ("groups a hundred thousand deep", raw::framed(&vec![0x0b; 100_000])),
-            ("messages ten thousand deep", raw::framed(&nested(10_000))),
+            ("messages ten thousand deep", raw::framed(&nested_message(10_000))),
         ] {
             let mut channel = raw::connect(address, &cluster.ca_pem(), None);
             let response = raw::try_call(&mut channel, path, None, body).await;
             assert!(response.as_ref().map_or(true, |response| response.code != 0), "{what} to {path}: {response:?}");
         }
+
         // A token of 200,000 bytes, far too long for a header.
         let mut channel = raw::connect(address, &cluster.ca_pem(), None);
         let response = raw::try_call(&mut channel, path, Some(&"t".repeat(200_000)), raw::framed(b"")).await;
         assert!(response.as_ref().map_or(true, |response| response.code != 0), "{path}: {response:?}");
     }
+
     let mut local = UnixStream::connect(&socket).await.unwrap();
     local.write_all(&[0xff; 4096]).await.unwrap();
     drop(local);
+
     let (_, position) = cluster.operator().set("API_KEY", b"after").await;
     assert_eq!(cluster.reader(1).get_at("API_KEY", position).await.unwrap().value, b"after");
 }
 
 /// Encodes messages inside each other: field 1 holds a message, whose field 1 holds a message, and so on. It stops at
 /// 60,000 bytes.
-fn nested(depth: usize) -> Vec<u8> {
+fn nested_message(depth: usize) -> Vec<u8> {
     let mut message = Vec::new();
     for _ in 0..depth {
         let mut outer = vec![0x0a];

@@ -8,7 +8,8 @@ use tests::{
     support::fleet::until_diagnosed,
 };
 
-/// Adds 1 to each byte. While the file `hold` of its node exists, it hangs, and says so with the file `hold.asked`.
+/// A keeper that adds 1 to each byte. It hangs while its node's `$HOLD` file exists, and signals that by creating
+/// `$HOLD.asked`.
 const NEW_KEEPER: &str = r#"while [ -e "$HOLD" ]; do touch "$HOLD.asked"; sleep 0.1; done
 if [ "$1" = wrap ]; then LC_ALL=C tr '\000-\377' '\001-\377\000'; else LC_ALL=C tr '\001-\377\000' '\000-\377'; fi"#;
 
@@ -21,13 +22,14 @@ async fn read_keepers(fleet: &Fleet) -> Value {
 }
 
 #[tokio::test]
-async fn heavy_root_rotation_ends_after_the_leader_was_killed_in_it_and_an_edge_was_off() {
-    let outside = tempfile::tempdir().unwrap();
-    let old_key = outside.path().join("old");
-    let script = outside.path().join("new");
+async fn heavy_root_rotation_survives_leader_kill_and_offline_edge() {
+    let keeper_dir = tempfile::tempdir().unwrap();
+    let old_key = keeper_dir.path().join("old");
+    let script = keeper_dir.path().join("new");
     runtime::write_secret_file(&old_key, &[7; 32]).unwrap();
     fs::write(&script, NEW_KEEPER).unwrap();
     let old = format!("\n[[keeper]]\nname = 'old'\nkind = 'file'\npath = {old_key:?}\n");
+
     let mut fleet =
         Fleet::start_with(3, 1, Extra { control: old.clone(), edge: old.clone(), direct: true, ..Extra::default() })
             .await;
@@ -38,20 +40,23 @@ async fn heavy_root_rotation_ends_after_the_leader_was_killed_in_it_and_an_edge_
     // Keep the addresses of all control nodes in the context.
     fleet.cli.ok(&["cluster", "members"]).await;
 
+    // Add the new keeper to every node while the edge is down.
     let leader = fleet.leader().await;
     fleet.kill("edge-1");
     for node in &nodes {
-        let hold = outside.path().join(node);
+        let hold = keeper_dir.path().join(node);
         let new = format!(
             "\n[[keeper]]\nname = 'new'\nkind = 'command'\ncommand = ['/bin/sh', {script:?}]\nenv = {{ HOLD = \
              {hold:?} }}\n"
         );
         edit(&fleet.config(node), |text| text + &new);
     }
-    let hold = outside.path().join(&leader);
+
+    // Kill the leader in the middle of the rotation.
+    let hold = keeper_dir.path().join(&leader);
     fs::write(&hold, "").unwrap();
     fleet.cli.ok(&["key", "rotate", "root", "--no-wait"]).await;
-    until("the leader to ask its new keeper", async || {
+    until("the leader to call its new keeper", async || {
         fs::metadata(hold.with_extension("asked")).map_err(|error| error.to_string())
     })
     .await;
@@ -65,13 +70,15 @@ async fn heavy_root_rotation_ends_after_the_leader_was_killed_in_it_and_an_edge_
     })
     .await;
     until_diagnosed(&fleet, &[("control_silent", &leader)]).await;
+
     fleet.start_node(&leader).await;
     fleet.start_node("edge-1").await;
     fleet.cli.ok(&["key", "rotate", "root", "--resume"]).await;
     assert_eq!(read_keepers(&fleet).await["in_use"], json!({"old": 4, "new": 4}));
 
-    // The edge's keeper gets another key under its old name. That key has made no slot, so the one before must stay.
-    let other_key = outside.path().join("other");
+    // The edge's keeper gets a different key under the same name. No slot is wrapped with that key, so the previous key
+    // must be kept.
+    let other_key = keeper_dir.path().join("other");
     runtime::write_secret_file(&other_key, &[8; 32]).unwrap();
     let other = old.replace(&format!("{old_key:?}"), &format!("{other_key:?}"));
     edit(&fleet.config("edge-1"), |text| text.replace(&old, &other));
@@ -82,6 +89,7 @@ async fn heavy_root_rotation_ends_after_the_leader_was_killed_in_it_and_an_edge_
     let rows: Value = serde_json::from_str(&tested.stdout).unwrap();
     assert_eq!((&rows[0]["works"], &rows[0]["opens_file"]), (&json!(true), &json!(false)));
     assert!(tested.stderr.contains("key rotate root"), "{tested:?}");
+
     fleet.kill("edge-1");
     fleet.start_node("edge-1").await;
     until("the rotation to count as unsafe", async || {
@@ -96,16 +104,25 @@ async fn heavy_root_rotation_ends_after_the_leader_was_killed_in_it_and_an_edge_
     until_diagnosed(&fleet, &[("keeper_fails", "edge-1")]).await;
     edit(&fleet.config("edge-1"), |text| text.replace(&other, &old));
 
-    nodes.iter().for_each(|node| edit(&fleet.config(node), |text| text.replace(&old, "")));
+    // Remove the old keeper.
+    for node in &nodes {
+        edit(&fleet.config(node), |text| text.replace(&old, ""));
+    }
     let done = fleet.cli.ok(&["key", "rotate", "root", "--format", "json"]).await.json();
     assert_eq!((&done["complete"], &done["keepers"]["in_use"]), (&json!(true), &json!({"new": 4})));
 
+    // Every node starts without the old key.
     fs::remove_file(&old_key).unwrap();
-    nodes.iter().for_each(|node| fleet.kill(node));
+    for node in &nodes {
+        fleet.kill(node);
+    }
     fleet.start_node("edge-1").await;
     assert_eq!(fleet.reader("edge-1").get("KEPT").await.unwrap().value, b"kept");
+
     let controls = fleet.names(Role::Control);
-    controls.iter().for_each(|node| fleet.launch(node));
+    for node in &controls {
+        fleet.launch(node);
+    }
     for node in &controls {
         fleet.until_health(node, "/readyz", 200).await;
     }

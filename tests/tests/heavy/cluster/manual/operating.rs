@@ -1,4 +1,4 @@
-//! The planned procedures of `docs/operations`. Each public function runs some of them on a cluster of its own.
+//! The planned procedures of `docs/operations`. Each test runs some of them on its own cluster.
 
 use std::fs;
 
@@ -14,7 +14,7 @@ async fn heavy_daily_operations() {
     let mut site = Site::start(2, with_held_sockets()).await;
     site.run("Reload rules", reload_rules).await;
     site.run_with_edge_restarts("Restart nodes", restart_nodes).await;
-    site.run("Back up, and check an archive", back_up).await;
+    site.run("Back up, and verify the backup", back_up).await;
     site.run("Replace a control node", replace_control_node).await;
     site.run("The certificate authority", replace_authority).await;
 }
@@ -27,16 +27,18 @@ async fn heavy_revoking_access() {
     log_in_as_new(&fleet, "writer").await;
     let mut site = Site::start_writer(fleet).await;
     log_in(&site.fleet, &first).await;
+
     site.run("Remove an edge", async |site| remove_edge(&mut site.fleet).await).await;
-    site.run("An edge refuses lookups", troubleshooting::make_revoked_edge_a_new_node).await;
+    site.run("An edge rejects lookups", troubleshooting::rejoin_revoked_edge).await;
     site.run("A node cannot join", troubleshooting::replace_used_join_token).await;
-    site.run("After a theft", shut_thief_out).await;
+    site.run("After a theft", revoke_stolen_credentials).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_renewing_certificates() {
     const LIFETIME: &str = "lifetime = \"20s\"\n";
     let mut site = Site::start(2, Extra { control: format!("\n[certificates]\n{LIFETIME}"), ..Extra::default() }).await;
+
     let steps = async |site: &mut Site| {
         let read = |node: &String| fs::read(site.fleet.data(node).join("identity/node.pem")).unwrap();
         let nodes = [site.fleet.names(Role::Control), site.fleet.names(Role::Edge)].concat();
@@ -44,12 +46,16 @@ async fn heavy_renewing_certificates() {
         for _ in 0..2 {
             let before: Vec<_> = nodes.iter().map(read).collect();
             for (node, before) in nodes.iter().zip(before) {
-                until(&format!("{node} to renew"), async || {
-                    (read(node) != before).then_some(()).ok_or_else(String::new)
-                })
+                until(
+                    &format!("{node} to renew"),
+                    async || {
+                        if read(node) != before { Ok(()) } else { Err(String::new()) }
+                    },
+                )
                 .await;
             }
         }
+
         edit(&site.fleet.config("control-2"), |file| {
             file.replace(LIFETIME, &format!("{LIFETIME}names = [\"second.example\"]\n"))
         });
@@ -62,14 +68,17 @@ async fn reload_rules(site: &mut Site) {
     let rule = format!("\n[[peer]]\nuid = 4242\naccount = \"{}\"\nconsumers = [\"worker/*\"]\n", Fleet::ACCOUNT);
     for edge in EDGES {
         let good = fs::read_to_string(site.fleet.config(edge)).unwrap() + &rule;
-        for (file, words) in
+        for (file, message) in
             [(good.replace("uid = ", "user = "), "the old rules remain in effect"), (good, "reloaded the rules")]
         {
             fs::write(site.fleet.config(edge), file).unwrap();
             site.fleet.server(edge).reload();
-            until(words, async || {
-                log(&site.fleet, edge).contains(words).then_some(()).ok_or_else(|| log(&site.fleet, edge))
-            })
+            until(
+                message,
+                async || {
+                    if log(&site.fleet, edge).contains(message) { Ok(()) } else { Err(log(&site.fleet, edge)) }
+                },
+            )
             .await;
         }
     }
@@ -98,6 +107,7 @@ async fn replace_control_node(site: &mut Site) {
     fleet.kill(&lost);
     fleet.lose_disk(&lost);
     until_diagnosed(fleet, &[("control_silent", &lost), ("no_spare_voter", "")]).await;
+
     fleet.cli.ok(&["cluster", "remove", &lost, "--yes"]).await;
     fleet.cli.ok(&["node", "revoke", &lost, "--yes"]).await;
     until_certified(fleet).await;
@@ -112,6 +122,7 @@ async fn replace_authority(site: &mut Site) {
         if shown["authorities"].as_array().unwrap().len() == 1 { Ok(()) } else { Err(shown.to_string()) }
     })
     .await;
+
     fleet.cli.ok(&["cluster", "ca", "rotate", "--keep", "24h", "--yes"]).await;
     until_certified(fleet).await;
     fleet.cli.ok(&["cluster", "ca", "finish", "--yes"]).await;
@@ -123,14 +134,16 @@ pub(super) async fn remove_edge(fleet: &mut Fleet) {
 }
 
 /// The stolen machine had an edge, a consumer's token and the first operator's token.
-async fn shut_thief_out(site: &mut Site) {
+async fn revoke_stolen_credentials(site: &mut Site) {
     let fleet = &mut site.fleet;
     let (token, _) = fleet.operator().consumer_token().await;
     log_in_as_new(fleet, "ops").await;
+
     fleet.cli.ok(&["token", "revoke", "first-operator"]).await;
     fleet.cli.ok(&["consumer", "token", "revoke", "worker/web", &token]).await;
     fleet.cli.ok(&["node", "revoke", "edge-3", "--yes"]).await;
     fleet.until_health("edge-3", "/readyz", 503).await;
+
     fleet.cli.ok(&["audit", "list", "--principal", "first-operator", "--since", "2d"]).await;
     fleet.cli.ok(&["snapshot", "save", &text(&fleet.dir().join("after.cbsnap"))]).await;
     fleet.cli.ok(&["node", "exposure", "edge-3"]).await;

@@ -1,4 +1,4 @@
-//! The recovery procedures of `docs/operations`. Each starts with its fault, and asks `doctor` if the page does.
+//! The recovery procedures of `docs/operations`. Each injects its fault first, and runs `doctor` if the page does.
 
 use std::{fs, os::unix::fs::PermissionsExt};
 
@@ -24,11 +24,17 @@ async fn heavy_fixing_what_doctor_reports() {
         site.restart(node).await;
     }
     site.fleet.cli.ok(&["cluster", "transfer", &nodes[0]]).await;
+
     let skew_clocks = async |site: &mut Site| {
-        clocks.iter().for_each(|clock| clock.set_ahead(3600));
+        for clock in &clocks {
+            clock.set_ahead(3600);
+        }
         until_diagnosed(&site.fleet, &[("clock_wrong", &nodes[0]), ("clock_wrong", &nodes[1])]).await;
         site.writers.go_on(5).await;
-        clocks.iter().for_each(|clock| clock.set_ahead(0));
+
+        for clock in &clocks {
+            clock.set_ahead(0);
+        }
         until_no_fault(&site.fleet).await;
     };
     site.run("Clock skew", skew_clocks).await;
@@ -37,10 +43,10 @@ async fn heavy_fixing_what_doctor_reports() {
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_waiting_out_outages() {
     let mut site = Site::start(2, Extra::default()).await;
-    site.run("A control node is down", start_lost_leader).await;
-    site.run("No majority", start_lost_quorum).await;
-    site.run("An edge is disconnected, and waiting for it times out", connect_edge).await;
-    site.run("A node does not start", mend_mode_of_key).await;
+    site.run("A control node is down", restart_lost_leader).await;
+    site.run("No quorum", restart_lost_quorum).await;
+    site.run("An edge is disconnected, and waiting for it times out", reconnect_edge).await;
+    site.run("A node does not start", fix_key_permissions).await;
     site.run("Find a call in the logs", find_call).await;
 }
 
@@ -54,18 +60,21 @@ async fn heavy_fixing_keepers_and_addresses() {
         format!("\n[[keeper]]\nname = \"file\"\nkind = \"file\"\npath = \"{}/{{node}}\"\n", roots.path().display());
     let mut site =
         Site::start(2, Extra { control: keeper.clone(), edge: keeper, direct: true, ..with_held_sockets() }).await;
-    let mend_keeper = async |site: &mut Site| {
+
+    let fix_keeper = async |site: &mut Site| {
         let root = roots.path().join("control-2");
         let away = roots.path().join("away");
         fs::rename(&root, &away).unwrap();
-        // A rotation makes the node ask its keeper now, and not only at the hourly test.
+        // A rotation makes the node call its keeper now, instead of at the hourly test.
         site.fleet.cli.ok(&["key", "rotate", "root", "--no-wait"]).await;
         until_diagnosed(&site.fleet, &[("keeper_fails", "control-2")]).await;
+
         fs::rename(&away, &root).unwrap();
         site.fleet.cli.ok(&["keeper", "test", "--config", &text(&site.fleet.config("control-2"))]).await;
         until_no_fault(&site.fleet).await;
     };
-    site.run("A keeper fails", mend_keeper).await;
+    site.run("A keeper fails", fix_keeper).await;
+
     let mut ports = Ports::default();
     site.run_with_edge_restarts("Control nodes have new addresses", async |site| move_quorum(site, &mut ports).await)
         .await;
@@ -78,6 +87,7 @@ async fn heavy_recovery_from_quorum_loss() {
         let fleet = &mut site.fleet;
         let leader = fleet.leader().await;
         let [follower, survivor] = others(fleet, &leader).try_into().unwrap();
+
         // Without the other follower, each write that is acknowledged has reached the survivor.
         fleet.kill(&follower);
         site.writers.go_on(10).await;
@@ -89,13 +99,14 @@ async fn heavy_recovery_from_quorum_loss() {
             &[("no_majority", &survivor), ("control_silent", &follower), ("control_silent", &leader)],
         )
         .await;
+
         fleet.stop(&survivor).await;
         let data = text(&fleet.data(&survivor));
         let config = text(&fleet.config(&survivor));
         save_backup_and_log(fleet, &["--from-data", &data, "--config", &config]).await;
         restore(fleet, &survivor).await;
     };
-    site.run("Go on from a survivor: two of three control nodes destroyed", steps).await;
+    site.run("Recover from quorum loss: two of three control nodes destroyed", steps).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -107,14 +118,18 @@ async fn heavy_restore_of_a_lost_control_plane() {
     let saved_at_least = writers.acknowledged();
     save_backup_and_log(&fleet, &[]).await;
     writers.go_on(WRITES_AFTER).await;
-    fleet.names(Role::Control).iter().for_each(|node| fleet.kill(node));
-    // The response to one more write may be on its way.
+
+    for node in fleet.names(Role::Control) {
+        fleet.kill(&node);
+    }
+    // The response to one more write may be in flight.
     let lost_at_most = writers.acknowledged() + 1 - saved_at_least;
+
     restore(&mut fleet, "control-1").await;
     let lost = usize::try_from(drill.end_with_losses(&fleet, &mut writers).await).unwrap();
     assert!(
         (WRITES_AFTER - 1..=lost_at_most).contains(&lost),
-        "only the writes after the archive are lost, and {lost} are"
+        "only the writes after the backup may be lost, but {lost} were"
     );
 }
 
@@ -133,9 +148,11 @@ async fn restore(fleet: &mut Fleet, node: &str) {
         ["snapshot", "restore", &backup, "--config", &config, "--recovery-key-file", &recovery, "--audit", &export];
     fleet.cli.ok(&[&restore[..], &["--dry-run"]].concat()).await;
     fleet.cli.ok(&restore).await;
+
     fleet.start_node(node).await;
     fleet.cli.ok(&["whoami"]).await;
     until_certified(fleet).await;
+
     fleet.cli.ok(&["snapshot", "save", &backup, "--force"]).await;
     fleet.add_all(&["control-4", "control-5"].map(str::to_owned), &[]).await;
     until_no_fault(fleet).await;
@@ -146,12 +163,13 @@ async fn recover_token(site: &mut Site) {
     log_in_as_new(fleet, "lost").await;
     fleet.cli.ok(&["token", "revoke", "lost"]).await;
     assert_ne!(fleet.cli.quiet(&["whoami"]).await.code, 0);
+
     let recovered = json(fleet, &["token", "recover", "--recovery-key-file", &text(&fleet.recovery_key())]).await;
     log_in(fleet, recovered["token"].as_str().unwrap()).await;
     log_in_as_new(fleet, "ops").await;
 }
 
-/// Another node leads when the voter comes back, so only its earlier reports give it away.
+/// The leader has changed when the voter returns, so only the voter's earlier reports reveal the rollback.
 async fn start_voter_with_older_disk(site: &mut Site) {
     let fleet = &mut site.fleet;
     let [node, next] = others(fleet, &fleet.leader().await).try_into().unwrap();
@@ -159,6 +177,7 @@ async fn start_voter_with_older_disk(site: &mut Site) {
     save_disk_image(fleet, &node);
     fleet.start_node(&node).await;
     until_no_fault(fleet).await;
+
     // These writes take three seconds, and a node reports each second.
     site.writers.go_on(30).await;
     restore_disk_image(fleet, &node);
@@ -168,7 +187,7 @@ async fn start_voter_with_older_disk(site: &mut Site) {
     until_no_fault(fleet).await;
 }
 
-async fn start_lost_leader(site: &mut Site) {
+async fn restart_lost_leader(site: &mut Site) {
     let leader = site.fleet.leader().await;
     site.fleet.kill(&leader);
     until_diagnosed(&site.fleet, &[("control_silent", &leader)]).await;
@@ -177,40 +196,48 @@ async fn start_lost_leader(site: &mut Site) {
     until_no_fault(&site.fleet).await;
 }
 
-async fn start_lost_quorum(site: &mut Site) {
+async fn restart_lost_quorum(site: &mut Site) {
     let fleet = &mut site.fleet;
-    let left = fleet.leader().await;
-    let lost = others(fleet, &left);
-    lost.iter().for_each(|node| fleet.kill(node));
-    until_diagnosed(fleet, &[("no_majority", &left), ("control_silent", &lost[0]), ("control_silent", &lost[1])]).await;
-    fleet.until_health(&left, "/readyz", 503).await;
+    let survivor = fleet.leader().await;
+    let lost = others(fleet, &survivor);
+    for node in &lost {
+        fleet.kill(node);
+    }
+    until_diagnosed(fleet, &[("no_majority", &survivor), ("control_silent", &lost[0]), ("control_silent", &lost[1])])
+        .await;
+    fleet.until_health(&survivor, "/readyz", 503).await;
+
     for node in &lost {
         fleet.start_node(node).await;
     }
     until_no_fault(fleet).await;
 }
 
-async fn connect_edge(site: &mut Site) {
+async fn reconnect_edge(site: &mut Site) {
     let fleet = &site.fleet;
     fleet.operator().create_bound("AWAITED", b"one").await;
+
     fleet.net.part_from_all("edge-1");
     let waited = fleet.cli.pipe(b"two", &["secret", "set", "default/AWAITED", "--wait", "--timeout", "5s"]).await;
     assert!(waited.code == 7 && waited.stderr.contains("behind: edge-1"), "{waited:?}");
     until_diagnosed(fleet, &[("edge_silent", "edge-1")]).await;
     assert!(log(fleet, "edge-1").contains("the stream was lost"));
+
     fleet.net.mend();
     until_no_fault(fleet).await;
 }
 
-async fn mend_mode_of_key(site: &mut Site) {
+async fn fix_key_permissions(site: &mut Site) {
     let fleet = &mut site.fleet;
     let key = fleet.data("control-2").join("identity/node.key");
     fleet.stop("control-2").await;
     fs::set_permissions(&key, fs::Permissions::from_mode(0o644)).unwrap();
+
     fleet.launch("control-2");
     assert!(!fleet.server("control-2").ended().await.success());
     assert!(log(fleet, "control-2").lines().last().unwrap().contains("chmod 600"));
     until_diagnosed(fleet, &[("control_silent", "control-2")]).await;
+
     fs::set_permissions(&key, fs::Permissions::from_mode(0o600)).unwrap();
     fleet.start_node("control-2").await;
 }
@@ -225,10 +252,12 @@ async fn move_quorum(site: &mut Site, ports: &mut Ports) {
     let moves = ["control-2", "control-3"]
         .map(|node| (node, site.fleet.address(node).to_string(), ports.claim().unwrap().to_string()));
     let rewrite = |file: String| moves.iter().fold(file, |file, (_, old, new)| file.replace(old, new));
+
     let controls = site.fleet.names(Role::Control);
     for node in controls.iter().rev() {
         site.fleet.stop(node).await;
     }
+
     for node in &controls {
         let moved: Vec<_> = moves
             .iter()
@@ -240,11 +269,13 @@ async fn move_quorum(site: &mut Site, ports: &mut Ports) {
         });
         site.fleet.launch(node);
     }
+
     until("the members to know the new addresses", async || {
         let shown = site.fleet.cli.quiet(&["cluster", "status"]).await;
         if moves.iter().all(|(.., new)| shown.stdout.contains(new)) { Ok(()) } else { Err(format!("{shown:?}")) }
     })
     .await;
+
     for edge in EDGES {
         edit(&site.fleet.config(edge), rewrite);
         site.restart(edge).await;
@@ -252,7 +283,7 @@ async fn move_quorum(site: &mut Site, ports: &mut Ports) {
     until_no_fault(&site.fleet).await;
 }
 
-pub(super) async fn make_revoked_edge_a_new_node(site: &mut Site) {
+pub(super) async fn rejoin_revoked_edge(site: &mut Site) {
     let fleet = &mut site.fleet;
     assert!(fleet.server("edge-3").health("/readyz").unwrap().1.contains("this node is revoked"));
     fleet.stop("edge-3").await;
@@ -267,11 +298,16 @@ pub(super) async fn replace_used_join_token(site: &mut Site) {
     remove_edge(fleet).await;
     fleet.stop("edge-3").await;
     fleet.lose_disk("edge-3");
+
     fleet.launch("edge-3");
-    until(REJECTION, async || {
-        log(fleet, "edge-3").contains(REJECTION).then_some(()).ok_or_else(|| log(fleet, "edge-3"))
-    })
+    until(
+        REJECTION,
+        async || {
+            if log(fleet, "edge-3").contains(REJECTION) { Ok(()) } else { Err(log(fleet, "edge-3")) }
+        },
+    )
     .await;
+
     fleet.kill("edge-3");
     fleet.token("edge-3", Role::Edge).await;
     fleet.start_node("edge-3").await;
