@@ -70,7 +70,8 @@ const examples: Record<string, Example> = {
   helpers: async (_, env) => {
     const missing = { get: async () => { throw new Error("not there"); } };
     return Response.json(
-      { chosen: await withFallback(missing, env.NEW_KEY), ...(await all({ old: env.OLD_KEY })), unbound: env.UNBOUND === undefined });
+      { chosen: await withFallback(missing, env.NEW_KEY), ...(await all({ old: env.OLD_KEY })),
+        unbound: env.UNBOUND === undefined });
   },
   audited: async (_, env, ctx) => {
     const key = await env.NEW_KEY.get();

@@ -150,7 +150,8 @@ export default {
     const headers = { "Content-Type": "application/json", "cf-aig-authorization": `Bearer ${await env.TOKEN.get()}` };
     if (request.url.endsWith("/own")) headers.Authorization = `Bearer ${await env.open_AI_key.get()}`;
     const question =
-      { model: "gpt-3.5-turbo", messages: [{ role: "user", content: "A pun, please" }], temperature: 0.8, max_tokens: 100 };
+      { model: "gpt-3.5-turbo", messages: [{ role: "user", content: "A pun, please" }],
+        temperature: 0.8, max_tokens: 100 };
     const answer = await fetch(`${env.GATEWAY}/openai/chat/completions`,
       { method: "POST", headers, body: JSON.stringify(question) });
     const said = await answer.json();
