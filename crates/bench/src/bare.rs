@@ -1,5 +1,5 @@
-//! Measures what the log, its fdatasync and `apply` cost. It runs a single voter that is set up as in a control node,
-//! but without listeners, keys and feed.
+//! Measures the cost of the Raft log, its fdatasync and `apply`. Runs a single voter, configured as in a control node
+//! but without listeners, keys or replication stream.
 //!
 //! The records hold random bytes instead of sealed values, because nothing here opens them.
 
@@ -23,8 +23,7 @@ use types::{
 use crate::{environment::Environment, records::random_bytes};
 
 const NODE: NodeId = NodeId::new(1);
-/// All commands name this feature level. The founding command cannot name a higher one, because no level is in force
-/// yet.
+/// The feature level of all commands. The bootstrap command cannot use a higher one, because no level is active yet.
 const BOOTSTRAP_LEVEL: FeatureLevel = FeatureLevel::new(1);
 /// The hash of the operator's token.
 const OPERATOR: [u8; 32] = [7; 32];
@@ -32,10 +31,8 @@ const OPERATOR: [u8; 32] = [7; 32];
 const KEY_BYTES: usize = 32;
 const WRAP_BYTES: usize = 61;
 const ENVELOPE_BYTES: usize = 1200;
-/// Create this many secrets with one command.
-const SECRETS_A_COMMAND: usize = 200;
+const SECRETS_PER_COMMAND: usize = 200;
 
-/// The voter and its records.
 pub(crate) struct BareVoter {
     consensus: Consensus,
     clock: RealClock,
@@ -54,6 +51,7 @@ impl BareVoter {
         disk.create_dir_all(&dir)?;
         let audit =
             AuditLog::open(disk.clone(), AuditOptions::new(dir.join("audit"))).context("cannot open the audit log")?;
+
         let consensus = Consensus::start(Options {
             node: NODE,
             disk,
@@ -70,6 +68,7 @@ impl BareVoter {
         })
         .await
         .context("the voter did not start")?;
+
         let bare = Self {
             consensus,
             clock: environment.clock,
@@ -79,20 +78,22 @@ impl BareVoter {
             dek: DekId::from_bytes(OsEntropy.id()),
             value_bytes: value_bytes as usize,
         };
+
         bare.bootstrap_cluster().await?;
         bare.fill().await?;
         Ok(Arc::new(bare))
     }
 
-    /// Gives a secret a new value, under a request id, as a client does.
+    /// Writes a new value to a secret. The command has a request id, like a client's.
     pub(crate) async fn set(&self, number: u32) -> Result<()> {
         let secret = *self.secrets.get(number as usize).context("no such secret")?;
         let request = Some(RequestKey { id: RequestId::from_bytes(OsEntropy.id()), fingerprint: OsEntropy::bytes() });
+
         let body = CommandBody::SetValue {
             account: self.account,
             store: self.store,
             secret,
-            value: self.value()?,
+            value: self.random_value()?,
             expect: None,
             stage: Stage::Current,
             scopes: None,
@@ -131,6 +132,7 @@ impl BareVoter {
             address: None,
             feature_level: FEATURE_LEVEL_MAX,
         };
+
         let init = InitCluster {
             cluster,
             settings: SettingsRecord { feature_level: FEATURE_LEVEL_MAX, ..SettingsRecord::defaults(cluster) },
@@ -149,6 +151,7 @@ impl BareVoter {
             authority: AuthorityRecord { certificate: random_bytes(KEY_BYTES), envelopes: Vec::new() },
             recovery: None,
         };
+
         self.propose(Principal::System, None, CommandBody::InitCluster(Box::new(init))).await
     }
 
@@ -156,41 +159,49 @@ impl BareVoter {
         let operator = Principal::Operator { token: OPERATOR };
         let account = self.account;
         self.propose(operator, None, CommandBody::CreateAccount { account, name: AccountName::new("bench")? }).await?;
-        let room = CommandBody::EditQuota {
+
+        let quota = CommandBody::EditQuota {
             account,
             stores: None,
             secrets: Some(self.secrets.len() as u32),
             value_bytes: None,
         };
-        self.propose(operator, None, room).await?;
+        self.propose(operator, None, quota).await?;
+
         self.propose(
             operator,
             None,
             CommandBody::CreateStore { account, store: self.store, name: StoreName::new("bench")? },
         )
         .await?;
+
+        // Only the first batch carries the new data key.
         let wrap = WrappedDek { domain: KeyDomain::global(), epoch: KekEpoch::new(1), bytes: random_bytes(WRAP_BYTES) };
         let mut new_dek = Some(NewDek { id: self.dek, wraps: vec![wrap], replaces: None });
-        for (run, ids) in self.secrets.chunks(SECRETS_A_COMMAND).enumerate() {
-            let item = |(index, id): (usize, &SecretId)| {
-                Ok(NewSecret {
-                    id: *id,
-                    name: SecretName::new(format!("SECRET_{}", run * SECRETS_A_COMMAND + index))?,
-                    scopes: std::iter::once(Scope::of_kind(ConsumerKind::Worker)).collect(),
-                    comment: Comment::default(),
-                    value: self.value()?,
-                })
-            };
-            let items = ids.iter().enumerate().map(item).collect::<Result<_>>()?;
+        for (batch, ids) in self.secrets.chunks(SECRETS_PER_COMMAND).enumerate() {
+            let first = batch * SECRETS_PER_COMMAND;
+            let items =
+                ids.iter().enumerate().map(|(index, id)| self.new_secret(*id, first + index)).collect::<Result<_>>()?;
             let body = CommandBody::CreateSecrets { account, store: self.store, items, new_dek: new_dek.take() };
             self.propose(operator, None, body).await?;
         }
         Ok(())
     }
 
-    fn value(&self) -> Result<SealedInput> {
+    fn new_secret(&self, id: SecretId, number: usize) -> Result<NewSecret> {
+        Ok(NewSecret {
+            id,
+            name: SecretName::new(format!("SECRET_{number}"))?,
+            scopes: std::iter::once(Scope::of_kind(ConsumerKind::Worker)).collect(),
+            comment: Comment::default(),
+            value: self.random_value()?,
+        })
+    }
+
+    fn random_value(&self) -> Result<SealedInput> {
         let mut bytes = random_bytes(SealedValue::HEADER_BYTES + self.value_bytes + SealedValue::TAG_BYTES);
         bytes[0] = SealedValue::FORMAT;
+
         Ok(SealedInput {
             value_id: ValueId::from_bytes(OsEntropy.id()),
             dek: self.dek,

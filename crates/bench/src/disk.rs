@@ -1,7 +1,7 @@
 //! Wraps the machine's disk, to count and time the fdatasyncs of the nodes in this process.
 //!
-//! The directory of a file shows what the file is for: the Raft log, the audit log, an edge's log, or something else.
-//! sled opens its own files, so the syncs of its tables are not counted, although they use the same disk.
+//! Files are classified by their directory: Raft log, audit log, edge log or other. sled opens its own files, so its
+//! syncs are not counted, although they use the same disk.
 
 use std::{io, path::Path, sync::Arc, time::Duration};
 
@@ -16,7 +16,7 @@ use crate::report::{Latencies, Measurement};
 pub(crate) enum FilePurpose {
     /// The control node's Raft log. Writes wait for its syncs.
     RaftLog,
-    /// The audit log of the control node. Nobody waits for its syncs.
+    /// The control node's audit log. No request waits for its syncs.
     AuditLog,
     /// An edge's log. Acknowledgements wait for its syncs.
     EdgeLog,
@@ -39,13 +39,17 @@ impl FilePurpose {
     /// Returns the purpose of a file, according to the names of its directories. A new segment ends in `.new` until it
     /// is renamed.
     fn from_path(path: &Path) -> Self {
-        let segment = path.extension().is_some_and(|extension| extension == "seg" || extension == "new");
-        let below = |dir: &str| path.components().any(|part| part.as_os_str() == dir);
-        match () {
-            () if segment && below("audit") => Self::AuditLog,
-            () if segment && below("raft") => Self::RaftLog,
-            () if segment && below("feed") => Self::EdgeLog,
-            () => Self::Other,
+        let is_segment = path.extension().is_some_and(|extension| extension == "seg" || extension == "new");
+        let is_under = |dir: &str| path.components().any(|part| part.as_os_str() == dir);
+
+        if is_segment && is_under("audit") {
+            Self::AuditLog
+        } else if is_segment && is_under("raft") {
+            Self::RaftLog
+        } else if is_segment && is_under("feed") {
+            Self::EdgeLog
+        } else {
+            Self::Other
         }
     }
 }
@@ -59,49 +63,52 @@ pub(crate) struct CountingDisk {
 
 impl CountingDisk {
     pub(crate) fn new(clock: RealClock) -> Result<Self> {
-        let none = || Latencies::new().map(Mutex::new);
-        Ok(Self { clock, syncs: Arc::new([none()?, none()?, none()?, none()?]) })
+        let empty = || Latencies::new().map(Mutex::new);
+        Ok(Self { clock, syncs: Arc::new([empty()?, empty()?, empty()?, empty()?]) })
     }
 
     /// Returns the syncs since the last call, by purpose.
     pub(crate) fn take(&self) -> Result<Vec<(FilePurpose, Latencies)>> {
         FilePurpose::ALL
             .into_iter()
-            .map(|what| Ok((what, std::mem::replace(&mut *self.lock(what), Latencies::new()?))))
+            .map(|purpose| Ok((purpose, std::mem::replace(&mut *self.lock(purpose), Latencies::new()?))))
             .collect()
     }
 
-    fn lock(&self, what: FilePurpose) -> MutexGuard<'_, Latencies> {
-        self.syncs[what as usize].lock()
+    fn lock(&self, purpose: FilePurpose) -> MutexGuard<'_, Latencies> {
+        self.syncs[purpose as usize].lock()
     }
 }
 
-/// Makes a row for each purpose that had syncs.
+/// Returns a report row for each purpose that had syncs.
 pub(crate) fn rows(syncs: &[(FilePurpose, Latencies)], elapsed: Duration) -> Vec<Measurement> {
-    let there = syncs.iter().filter(|(_, latencies)| latencies.count() > 0);
-    there.map(|(what, latencies)| Measurement::new(what.name(), 1, latencies, Some(elapsed))).collect()
+    let non_empty = syncs.iter().filter(|(_, latencies)| latencies.count() > 0);
+    non_empty.map(|(purpose, latencies)| Measurement::new(purpose.name(), 1, latencies, Some(elapsed))).collect()
 }
 
-/// Measures how long a small write takes to become durable on the disk of `dir` while nothing else happens. Each write
-/// puts 4 KiB into a file that already has its length, and is followed by an fdatasync.
+/// Measures the latency of a small durable write on the idle disk under `dir`. Each write puts 4 KiB into a
+/// preallocated file and is followed by an fdatasync.
 pub(crate) fn probe(dir: &Path, clock: &RealClock) -> Result<Measurement> {
     const WRITES: u32 = 300;
+
     let path = dir.join("probe");
     let file = RealDisk.open(&path, OpenMode::CreateNew).context("cannot create the disk probe file")?;
     let block = [7; 4096];
-    for at in 0..256 {
-        file.write_all_at(&block, at * 4096)?;
+    for index in 0..256 {
+        file.write_all_at(&block, index * 4096)?;
     }
     file.sync_data()?;
+
     let mut latencies = Latencies::new()?;
     let started = clock.monotonic();
-    for at in 0..u64::from(WRITES) {
+    for index in 0..u64::from(WRITES) {
         let began = clock.monotonic();
-        file.write_all_at(&block, at % 256 * 4096)?;
+        file.write_all_at(&block, index % 256 * 4096)?;
         file.sync_data()?;
         latencies.record(clock.monotonic() - began);
     }
     let elapsed = clock.monotonic() - started;
+
     drop(file);
     RealDisk.remove_file(&path)?;
     Ok(Measurement::new("the disk alone: write 4 KiB, fdatasync", 1, &latencies, Some(elapsed)))
@@ -111,7 +118,7 @@ impl Disk for CountingDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn DiskFile>> {
         Ok(Box::new(CountingFile {
             file: RealDisk.open(path, mode)?,
-            what: FilePurpose::from_path(path),
+            purpose: FilePurpose::from_path(path),
             disk: self.clone(),
         }))
     }
@@ -143,7 +150,7 @@ impl Disk for CountingDisk {
 
 struct CountingFile {
     file: Box<dyn DiskFile>,
-    what: FilePurpose,
+    purpose: FilePurpose,
     disk: CountingDisk,
 }
 
@@ -172,7 +179,7 @@ impl DiskFile for CountingFile {
         let began = self.disk.clock.monotonic();
         let synced = self.file.sync_data();
         let took = self.disk.clock.monotonic() - began;
-        self.disk.lock(self.what).record(took);
+        self.disk.lock(self.purpose).record(took);
         synced
     }
 }
@@ -182,8 +189,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn use_of_a_file_is_told_by_its_directories() {
-        for (path, what) in [
+    fn file_purpose_is_derived_from_path() {
+        for (path, purpose) in [
             ("/d/control-1/raft/log/0000000000000001.seg", FilePurpose::RaftLog),
             ("/d/control-1/raft/log/0000000000000002.new", FilePurpose::RaftLog),
             ("/d/control-1/raft/snapshots/1.snap", FilePurpose::Other),
@@ -191,19 +198,21 @@ mod tests {
             ("/d/edge-1/feed/log/0000000000000001.seg", FilePurpose::EdgeLog),
             ("/d/edge-1/feed/mark", FilePurpose::Other),
         ] {
-            assert_eq!(FilePurpose::from_path(Path::new(path)), what, "{path}");
+            assert_eq!(FilePurpose::from_path(Path::new(path)), purpose, "{path}");
         }
     }
 
     #[test]
-    fn disk_counts_each_sync_under_its_use_once() {
+    fn sync_is_counted_once_under_its_purpose() {
         let dir = tempfile::tempdir().unwrap();
         let disk = CountingDisk::new(RealClock::new()).unwrap();
         let log = dir.path().join("feed");
         disk.create_dir_all(&log).unwrap();
+
         let file = disk.open(&log.join("1.new"), OpenMode::CreateNew).unwrap();
         file.write_all_at(b"x", 0).unwrap();
         file.sync_data().unwrap();
+
         let counts =
             |disk: &CountingDisk| disk.take().unwrap().iter().map(|(_, syncs)| syncs.count()).collect::<Vec<_>>();
         assert_eq!(counts(&disk), [0, 0, 1, 0]);

@@ -1,5 +1,5 @@
-//! The base of every bench: a temporary directory on a real disk, and whole nodes with real sockets and TLS. Callers
-//! have threads of their own, so that a call goes from thread to thread as it would go from process to process.
+//! The environment of every benchmark: a temporary directory on a real disk, and full nodes with real sockets and TLS.
+//! Callers run on dedicated threads, so a call crosses threads where it would normally cross processes.
 
 use std::{path::Path, sync::Arc, time::Duration};
 
@@ -22,11 +22,10 @@ use crate::{
     report::{Latencies, Report},
 };
 
-/// Try this often to remove the directory of an interrupted bench, with this pause between attempts.
-const ABANDON_TRIES: u32 = 20;
+/// Retry limit and delay for removing the directory of an interrupted benchmark.
+const ABANDON_ATTEMPTS: u32 = 20;
 const ABANDON_PAUSE: Duration = Duration::from_millis(50);
 
-/// The directory, the disk, the clock and the callers of a bench.
 pub(crate) struct Environment {
     pub(crate) clock: RealClock,
     pub(crate) disk: CountingDisk,
@@ -38,16 +37,17 @@ pub(crate) struct Environment {
 }
 
 impl Environment {
-    /// Creates the temporary directory. The process must have its logs and metrics already.
+    /// Creates the temporary directory. Logging and metrics must already be initialised.
     pub(crate) fn new(global: &Global, common: &BenchCommon, metrics: Metrics) -> Result<Self> {
-        let within = common
+        let parent = common
             .data
             .canonicalize()
             .with_context(|| format!("cannot find {}: create the directory first", common.data.display()))?;
-        let dir = tempfile::Builder::new().prefix(".cinnabar-bench-").tempdir_in(&within);
+        let dir = tempfile::Builder::new().prefix(".cinnabar-bench-").tempdir_in(&parent);
         let dir = dir.with_context(|| {
-            format!("cannot create a temporary directory in {}: choose another with --data", within.display())
+            format!("cannot create a temporary directory in {}: choose another with --data", parent.display())
         })?;
+
         let clock = RealClock::new();
         Ok(Self {
             disk: CountingDisk::new(clock)?,
@@ -70,11 +70,14 @@ impl Environment {
             ("disk", format!("{}, one disk shared by all nodes", machine::file_system(self.dir.path()))),
             ("durability", "on: fdatasync before every acknowledgement, and before an edge serves a value".to_owned()),
         ]);
-        setup.into_iter().for_each(|(name, fact)| report.fact(name, fact));
+        for (name, fact) in setup {
+            report.fact(name, fact);
+        }
         report.fact(
             "rounds",
             format!("{}; each figure is the median over the rounds, counts are their sum", self.rounds),
         );
+
         report.rows.push(disk::probe(self.dir.path(), &self.clock)?);
         Ok(report)
     }
@@ -88,6 +91,7 @@ impl Environment {
             Ports::EachStart,
             Admission::Registered,
         )?;
+
         let watchers = Watchers { disk: Some(Arc::new(self.disk.clone())), ..watchers };
         let cluster = Cluster::start_watched(prepared, self.metrics.clone(), watchers, |running| {
             bar.set_position(running as u64)
@@ -105,19 +109,20 @@ impl Environment {
         fleet
     }
 
-    /// Ends a cluster and removes its files.
-    pub(crate) async fn end(&self, cluster: Cluster) -> Result<()> {
+    /// Stops a cluster and removes its files.
+    pub(crate) async fn tear_down(&self, cluster: Cluster) -> Result<()> {
         let dir = cluster.prepared().control.parent().map(Path::to_owned);
         cluster.stop().await;
+
         match dir {
             Some(dir) => std::fs::remove_dir_all(&dir).with_context(|| format!("cannot remove {}", dir.display())),
             None => Ok(()),
         }
     }
 
-    /// Removes the directory while nodes still run in it. They may go on writing, so this can take several attempts.
+    /// Removes the directory while nodes are still running. They may keep writing, so this can take several attempts.
     pub(crate) async fn abandon(self) {
-        for _ in 0..ABANDON_TRIES {
+        for _ in 0..ABANDON_ATTEMPTS {
             if !self.dir.path().exists() || std::fs::remove_dir_all(self.dir.path()).is_ok() {
                 return;
             }
@@ -125,7 +130,7 @@ impl Environment {
         }
     }
 
-    /// Makes a progress bar on stderr. It is hidden with `--quiet`, or without a terminal.
+    /// Creates a progress bar on stderr. It is hidden with `--quiet`, or without a terminal.
     pub(crate) fn bar(&self, what: impl Into<String>, length: u64) -> ProgressBar {
         let bar = if self.quiet { ProgressBar::hidden() } else { ProgressBar::new(length) };
         // This cannot fail, because the template is a valid constant.
@@ -140,7 +145,7 @@ impl Environment {
     }
 }
 
-/// The threads of the callers. The nodes run on the process's own threads.
+/// A dedicated runtime for the callers. The nodes run on the main runtime.
 pub(crate) struct Callers(Option<tokio::runtime::Runtime>);
 
 impl Callers {
@@ -149,13 +154,13 @@ impl Callers {
         Ok(Self(Some(runtime.context("cannot start the caller threads")?)))
     }
 
-    /// Makes a client whose connections run on these threads.
-    pub(crate) fn client(&self, make: impl FnOnce() -> Result<Client>) -> Result<Client> {
+    /// Creates a client whose connections run on this runtime.
+    pub(crate) fn client(&self, create: impl FnOnce() -> Result<Client>) -> Result<Client> {
         let _inside = self.handle()?.enter();
-        make()
+        create()
     }
 
-    /// Runs `count` callers at the same time, and returns what each of them returned.
+    /// Runs `count` callers concurrently, and returns their results.
     pub(crate) async fn run<T, F>(&self, count: u32, caller: impl Fn(u32) -> F) -> Result<Vec<T>>
     where
         T: Send + 'static,
@@ -163,11 +168,12 @@ impl Callers {
     {
         let handle = self.handle()?;
         let running: Vec<_> = (0..count).map(|number| handle.spawn(caller(number))).collect();
-        let mut said = Vec::with_capacity(running.len());
+
+        let mut results = Vec::with_capacity(running.len());
         for caller in running {
-            said.push(caller.await.context("a caller exited early")??);
+            results.push(caller.await.context("a caller exited early")??);
         }
-        Ok(said)
+        Ok(results)
     }
 
     /// Runs callers that each return a [`Tally`], and adds them up.
@@ -175,13 +181,17 @@ impl Callers {
     where
         F: Future<Output = Result<Tally>> + Send + 'static,
     {
-        let worked = machine::processor_time();
-        let said = self.run(count, caller).await?;
-        let worked = machine::processor_time() - worked;
+        let cpu_before = machine::cpu_time();
+        let tallies = self.run(count, caller).await?;
+        let cpu = machine::cpu_time() - cpu_before;
+
         let mut latencies = Latencies::new()?;
-        said.iter().for_each(|one| latencies.add(&one.latencies));
-        let all: u64 = said.iter().map(|one| one.all).sum();
-        Ok(Tallies { latencies, all, processor_us: worked.as_secs_f64() * 1e6 / all.max(1) as f64 })
+        let mut operations: u64 = 0;
+        for tally in &tallies {
+            latencies.add(&tally.latencies);
+            operations += tally.operations;
+        }
+        Ok(Tallies { latencies, operations, cpu_us: cpu.as_secs_f64() * 1e6 / operations.max(1) as f64 })
     }
 
     fn handle(&self) -> Result<&tokio::runtime::Handle> {
@@ -191,30 +201,30 @@ impl Callers {
 
 impl Drop for Callers {
     fn drop(&mut self) {
-        // Do not wait for this runtime to end, because that panics within another runtime.
+        // A blocking shutdown would panic inside another runtime.
         if let Some(runtime) = self.0.take() {
             runtime.shutdown_background();
         }
     }
 }
 
-/// The work of one caller: the latencies of the operations within the span, and the number of all operations.
+/// One caller's results: the latencies within the span, and the total number of operations.
 pub(crate) struct Tally {
     span: Span,
     clock: RealClock,
     latencies: Latencies,
-    all: u64,
+    operations: u64,
 }
 
 impl Tally {
     pub(crate) fn new(span: Span, clock: RealClock) -> Result<Self> {
-        Ok(Self { span, clock, latencies: Latencies::new()?, all: 0 })
+        Ok(Self { span, clock, latencies: Latencies::new()?, operations: 0 })
     }
 
-    /// Records an operation that began at `began` and has ended now. Returns false when the span is over.
-    pub(crate) fn ended(&mut self, began: Duration) -> bool {
+    /// Records an operation that has just completed. Returns false once the span is over.
+    pub(crate) fn record(&mut self, began: Duration) -> bool {
         let now = self.clock.monotonic();
-        self.all += 1;
+        self.operations += 1;
         if began >= self.span.from && now <= self.span.to {
             self.latencies.record(now - began);
         }
@@ -222,16 +232,16 @@ impl Tally {
     }
 }
 
-/// The work of all callers in one span.
+/// The combined results of all callers in one span.
 pub(crate) struct Tallies {
     pub(crate) latencies: Latencies,
-    /// The number of all operations, including those of the warm-up.
-    pub(crate) all: u64,
-    /// The processor time that this process has spent on each operation.
-    pub(crate) processor_us: f64,
+    /// Includes the operations of the warm-up.
+    pub(crate) operations: u64,
+    /// This process's CPU time per operation.
+    pub(crate) cpu_us: f64,
 }
 
-/// The time of a measurement, which begins after its warm-up.
+/// The measured time window, which begins after the warm-up.
 #[derive(Clone, Copy)]
 pub(crate) struct Span {
     pub(crate) from: Duration,
@@ -239,7 +249,7 @@ pub(crate) struct Span {
 }
 
 impl Span {
-    /// Makes a span of `length`. The warm-up before it takes a tenth of that, but at most a second.
+    /// Creates a span of `length`, preceded by a warm-up of a tenth of `length`, but at most a second.
     pub(crate) fn starting(now: Duration, length: Duration) -> Self {
         let from = now + (length / 10).min(Duration::from_secs(1));
         Self { from, to: from + length }

@@ -1,6 +1,6 @@
-//! A cluster of separate processes, built as an operator builds one: `cluster init` bootstraps it, and the other nodes
-//! join with tokens. Each node has its own data directory below the fleet's. All of them share this machine and one
-//! disk. The nodes may be of another version than this program.
+//! A cluster of separate processes, set up as an operator would: `cluster init` bootstraps it, and the other nodes join
+//! with tokens. Each node has its own data directory under the fleet's. All share this machine and one disk. The nodes
+//! may run a different version than this program.
 //!
 //! **Invariants**
 //! 1. No node outlives the fleet. When the fleet is dropped, it kills every process, also after an interruption.
@@ -27,21 +27,21 @@ use wire::v1;
 use zeroize::Zeroizing;
 
 use crate::{
-    entrance::Entrance,
+    join_endpoint::JoinEndpoint,
     launcher::{Namespaces, NodeConfig, Place, Ports},
     node::{self, Process},
 };
 
 /// `cluster init` writes this context.
 const CONTEXT: &str = "bench";
-/// Start this many edges at the same time.
-const EDGES_AT_ONCE: usize = 8;
-/// Ask each node this seldom whether it is ready, if many start together. Otherwise the questions would slow them down.
-const CROWD_POLL: Duration = Duration::from_millis(200);
+/// The number of edges that are started concurrently.
+const EDGE_BATCH_SIZE: usize = 8;
+/// The readiness poll interval when many nodes start together. Faster polling would slow them down.
+const MASS_START_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// With this many edges or more, their logs get small segments. Otherwise the preallocated segments would fill the
 /// disk.
 const MANY_EDGES: usize = 10;
-/// Retry a change of members for this long, with this pause between attempts.
+/// Timeout and retry delay for membership changes.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 const CHANGE_PAUSE: Duration = Duration::from_millis(200);
 
@@ -58,6 +58,13 @@ struct Node {
     process: Option<Process>,
 }
 
+#[derive(Clone)]
+struct Credentials {
+    ca_pem: String,
+    /// The first administrator's token.
+    token: Zeroizing<String>,
+}
+
 pub struct Fleet {
     /// The nodes come first, so that they are killed before their directory is removed.
     nodes: BTreeMap<String, Node>,
@@ -67,23 +74,22 @@ pub struct Fleet {
     namespaces: Arc<Namespaces>,
     clock: RealClock,
     account: String,
-    /// The CA's certificate, and the first administrator's token.
-    operator: Option<(String, Zeroizing<String>)>,
+    operator: Option<Credentials>,
 }
 
 impl Fleet {
-    /// Starts this many voters of `program` in a temporary directory below `within`, and waits until they are ready.
-    pub async fn start(program: &Path, within: &Path, voters: u8) -> Result<Self> {
-        Self::start_on(Arc::default(), program, within, voters).await
+    /// Starts `voters` voters of `program` in a temporary directory under `parent`, and waits until they are ready.
+    pub async fn start(program: &Path, parent: &Path, voters: u8) -> Result<Self> {
+        Self::start_on(Arc::default(), program, parent, voters).await
     }
 
     /// Like [`Fleet::start`], but each node that has a host in `namespaces` runs there. Voters are named `control-1`
     /// and so on.
-    pub async fn start_on(namespaces: Arc<Namespaces>, program: &Path, within: &Path, voters: u8) -> Result<Self> {
+    pub async fn start_on(namespaces: Arc<Namespaces>, program: &Path, parent: &Path, voters: u8) -> Result<Self> {
         let mut fleet = Self {
             nodes: BTreeMap::new(),
-            // The name is short, because the path of a UNIX socket has room for only 107 bytes.
-            dir: tempfile::Builder::new().prefix("").rand_bytes(5).tempdir_in(within)?,
+            // Keep the name short: a UNIX socket path is limited to 107 bytes.
+            dir: tempfile::Builder::new().prefix("").rand_bytes(5).tempdir_in(parent)?,
             program: program.to_owned(),
             ports: Ports::default(),
             namespaces,
@@ -91,6 +97,7 @@ impl Fleet {
             account: AccountId::from_bytes(OsEntropy.id()).to_string(),
             operator: None,
         };
+
         fleet.bootstrap_cluster().await?;
         for number in 2..=voters {
             fleet.add_voter(format!("control-{number}")).await?;
@@ -98,7 +105,7 @@ impl Fleet {
         Ok(fleet)
     }
 
-    /// Returns the id of an account that does not exist yet. This user may read as its consumers at every edge.
+    /// Returns the id of an account that does not exist yet. Every edge lets the current uid read as its consumers.
     pub fn account(&self) -> &str {
         &self.account
     }
@@ -106,15 +113,16 @@ impl Fleet {
     async fn bootstrap_cluster(&mut self) -> Result<()> {
         let name = self.assign_ports("control-1".to_owned(), Role::Control)?;
         self.configure_voter(&name, None)?;
-        let config = self.path(&name, "toml");
-        let recovery = self.dir.path().join("recovery.key");
-        let config = config.display().to_string();
-        let recovery = recovery.display().to_string();
+
+        let config = self.path(&name, "toml").display().to_string();
+        let recovery = self.dir.path().join("recovery.key").display().to_string();
         let init = ["--context", CONTEXT, "cluster", "init", "--config", &config, "--recovery-key-file", &recovery];
         self.run_command(&name, &init).await?;
+
         let contexts = cli_core::Contexts::load(&self.path("contexts", "toml"))?;
         let context = contexts.contexts.get(CONTEXT).context("`cluster init` did not create a context")?;
-        self.operator = Some((context.ca.clone(), context.token.clone().into()));
+        self.operator = Some(Credentials { ca_pem: context.ca.clone(), token: context.token.clone().into() });
+
         self.start_node(&name).await.map(drop)
     }
 
@@ -124,16 +132,20 @@ impl Fleet {
     }
 
     async fn add_voter(&mut self, name: String) -> Result<()> {
-        let entrance = self.open_entrance(v1::NodeRole::Control, 1).await?;
+        let join_endpoint = self.open_join_endpoint(v1::NodeRole::Control, 1).await?;
         let name = self.assign_ports(name, Role::Control)?;
-        self.configure_voter(&name, Some(entrance.token_file()))?;
+        self.configure_voter(&name, Some(join_endpoint.token_file()))?;
+
         let mut process = self.launch(&name)?;
         process.wait_for_ok("/livez").await?;
+
+        // Add the node as a learner, then promote it.
         let operator = self.client(&self.leader_first().await?, 1)?;
         let request = v1::ClusterAddRequest { node: name.clone(), ..Default::default() };
         self.retry_change(async || operator.cluster_add(request.clone()).await).await?;
         let request = v1::ClusterPromoteRequest { node: name.clone() };
         self.retry_change(async || operator.cluster_promote(request.clone()).await).await?;
+
         process.wait_for_ok("/readyz").await?;
         self.node(&name)?.process = Some(process);
         Ok(())
@@ -142,37 +154,42 @@ impl Fleet {
     /// Adds edges that follow the voters until there are `edges` of them, and waits until all are ready. They are named
     /// `edge-1` and so on.
     pub async fn grow_edges(&mut self, edges: u16, bar: &ProgressBar) -> Result<()> {
-        let there = self.names(Role::Edge).len();
+        let existing = self.names(Role::Edge).len();
         let wanted = usize::from(edges);
-        if wanted <= there {
+        if wanted <= existing {
             return Ok(());
         }
-        let place = Place { controls: self.voter_addresses(), ..Place::default() };
-        bar.set_position(there as u64);
-        self.add_edges((there + 1..=wanted).map(|number| (format!("edge-{number}"), place.clone())).collect(), bar)
-            .await
+
+        let topology = Place { controls: self.voter_addresses(), ..Place::default() };
+        bar.set_position(existing as u64);
+        self.add_edges(
+            (existing + 1..=wanted).map(|number| (format!("edge-{number}"), topology.clone())).collect(),
+            bar,
+        )
+        .await
     }
 
-    /// Adds the edge `name`, and returns the address of its TLS listener. With `vault`, it also has Vault's listener
-    /// there.
+    /// Adds the edge `name`, and returns the address of its TLS listener. If `vault` is set, the edge also serves
+    /// Vault's API at that address.
     pub async fn add_tls_edge(&mut self, name: &str, vault: Option<SocketAddr>) -> Result<SocketAddr> {
         let tls = self.ports.claim()?;
-        let place = Place { controls: self.voter_addresses(), tls: Some(tls), vault, ..Place::default() };
-        self.add_edges(vec![(name.to_owned(), place)], &ProgressBar::hidden()).await.map(|()| tls)
+        let topology = Place { controls: self.voter_addresses(), tls: Some(tls), vault, ..Place::default() };
+        self.add_edges(vec![(name.to_owned(), topology)], &ProgressBar::hidden()).await.map(|()| tls)
     }
 
     /// Starts either new edges or new relays, lets them join, and waits until all are ready.
     pub(crate) async fn add_edges(&mut self, edges: Vec<(String, Place)>, bar: &ProgressBar) -> Result<()> {
-        let role = if edges.iter().any(|(_, place)| place.listen.is_some()) {
+        let role = if edges.iter().any(|(_, topology)| topology.listen.is_some()) {
             v1::NodeRole::Relay
         } else {
             v1::NodeRole::Edge
         };
-        let entrance = self.open_entrance(role, edges.len() as u32).await?;
-        let all = self.names(Role::Edge).len() + edges.len();
-        for edges in edges.chunks(EDGES_AT_ONCE) {
-            for (name, place) in edges {
-                self.configure_edge(name, place, Some(&entrance), all)?;
+        let join_endpoint = self.open_join_endpoint(role, edges.len() as u32).await?;
+
+        let total_edges = self.names(Role::Edge).len() + edges.len();
+        for edges in edges.chunks(EDGE_BATCH_SIZE) {
+            for (name, topology) in edges {
+                self.configure_edge(name, topology, Some(&join_endpoint), total_edges)?;
             }
             self.start_nodes(&edges.iter().map(|(name, _)| name.clone()).collect::<Vec<_>>()).await?;
             bar.inc(edges.len() as u64);
@@ -180,12 +197,12 @@ impl Fleet {
         Ok(())
     }
 
-    /// Creates a join token for this many nodes.
-    pub async fn open_entrance(&self, role: v1::NodeRole, uses: u32) -> Result<Entrance> {
+    /// Creates a join token for `uses` nodes, and a proxy to the leader.
+    pub async fn open_join_endpoint(&self, role: v1::NodeRole, uses: u32) -> Result<JoinEndpoint> {
         let voters = self.leader_first().await?;
         let leader = self.address(voters.first().context("there is no voter")?)?;
         let token = self.path(&format!("join-{}", self.clock.monotonic().as_nanos()), "token");
-        Entrance::open(&self.client(&voters, 1)?, leader, role, uses, token).await
+        JoinEndpoint::open(&self.client(&voters, 1)?, leader, role, uses, token).await
     }
 
     /// Returns the addresses of all voters, in the order of their names.
@@ -199,12 +216,12 @@ impl Fleet {
 
     /// Returns the first administrator's token.
     pub fn token(&self) -> Result<&str> {
-        self.operator.as_ref().map(|(_, token)| token.as_str()).context("the cluster was not bootstrapped")
+        self.operator.as_ref().map(|operator| operator.token.as_str()).context("the cluster was not bootstrapped")
     }
 
-    /// Makes a client of these control nodes. It prefers the first one.
+    /// Creates a client for the given control nodes. It prefers the first one.
     pub fn client(&self, names: &[String], connections: usize) -> Result<Client> {
-        let (ca_pem, token) = self.operator.clone().context("the cluster was not bootstrapped")?;
+        let Credentials { ca_pem, token } = self.operator.clone().context("the cluster was not bootstrapped")?;
         let addresses = names.iter().filter_map(|name| self.nodes.get(name)).map(|node| node.grpc.to_string());
         let config =
             Config::tls(addresses, Tls { ca_pem, ..Tls::default() }).token(Token::new(token)?).connections(connections);
@@ -216,6 +233,7 @@ impl Fleet {
         let mut names = self.names(Role::Control);
         names.retain(|name| self.process(name).is_ok());
         let operator = self.client(&names, 1)?;
+
         let deadline = self.clock.monotonic() + CHANGE_TIMEOUT;
         loop {
             let reply =
@@ -225,6 +243,7 @@ impl Fleet {
                 names.sort_by_key(|name| *name != leader.name);
                 return Ok(names);
             }
+
             if self.clock.monotonic() > deadline {
                 bail!("there is no leader");
             }
@@ -260,27 +279,29 @@ impl Fleet {
         Ok(took)
     }
 
-    /// Starts nodes at the same time, and returns how long each took to be ready. A crowd gets a low priority, or it
-    /// would starve the nodes that it waits for.
+    /// Starts nodes concurrently, and returns how long each took to become ready. A large group runs at low priority,
+    /// so that it does not starve the nodes it depends on.
     pub async fn start_nodes(&mut self, names: &[String]) -> Result<Vec<Duration>> {
-        let is_crowd = names.len() > EDGES_AT_ONCE;
+        let is_mass_start = names.len() > EDGE_BATCH_SIZE;
         let mut started = Vec::new();
         for name in names {
             let process = self.launch(name)?;
-            if is_crowd {
+            if is_mass_start {
                 process.lower_priority()?;
             }
             started.push(process);
         }
-        let pause = if is_crowd { CROWD_POLL } else { node::POLL };
-        let took = try_join_all(started.iter_mut().map(|process| process.poll_for_ok("/readyz", pause))).await?;
+
+        let interval = if is_mass_start { MASS_START_POLL_INTERVAL } else { node::POLL_INTERVAL };
+        let took = try_join_all(started.iter_mut().map(|process| process.poll_for_ok("/readyz", interval))).await?;
+
         for (name, process) in names.iter().zip(started) {
             self.node(name)?.process = Some(process);
         }
         Ok(took)
     }
 
-    /// Ends a node with SIGKILL.
+    /// Kills a node with SIGKILL.
     pub fn kill_node(&mut self, name: &str) -> Result<()> {
         self.node(name)?.process = None;
         Ok(())
@@ -331,7 +352,7 @@ impl Fleet {
         Process::start(command.args([role, "--config", &config]), &self.path(name, "log"), node.health, self.clock)
     }
 
-    /// Chooses ports for a new node. Nobody calls an edge's gRPC port, so the system may choose any.
+    /// Chooses ports for a new node. An edge's gRPC port is unused, so the OS may pick it.
     fn assign_ports(&mut self, name: String, role: Role) -> Result<String> {
         let host = self.namespaces.find_address(&name);
         let grpc = (host, if role == Role::Control { self.ports.claim()?.port() } else { 0 }).into();
@@ -344,23 +365,28 @@ impl Fleet {
         let own = self.address(name)?;
         let mut others = self.voter_addresses();
         others.retain(|address| *address != own);
+
         let text = self.describe_node(name, token.map(|token| (token, &others[..])))?.render();
-        // Switch off the limit for a single token, because the bench measures the whole cluster.
+        // Disable the per-token rate limit, because the benchmark measures the whole cluster.
         self.write_configuration(name, text + "\n[rates]\nwrites_per_second = 0\n").map(drop)
     }
 
-    /// Makes a new edge known, and returns its configuration file. `edges` is the number of edges that there will be.
+    /// Adds an edge to the fleet, and returns its configuration file. `edges` is the final number of edges.
     pub(crate) fn configure_edge(
         &mut self,
         name: &str,
-        place: &Place,
-        entrance: Option<&Entrance>,
+        topology: &Place,
+        join_endpoint: Option<&JoinEndpoint>,
         edges: usize,
     ) -> Result<PathBuf> {
         self.assign_ports(name.to_owned(), Role::Edge)?;
-        let at = entrance.map(Entrance::address);
-        let node = self.describe_node(name, entrance.map(|entrance| (entrance.token_file(), at.as_slice())))?;
-        let mut text = node.render_edge(place, place.listen.is_none().then_some((&self.account, "*")));
+        let join_address = join_endpoint.map(JoinEndpoint::address);
+        let node = self.describe_node(
+            name,
+            join_endpoint.map(|join_endpoint| (join_endpoint.token_file(), join_address.as_slice())),
+        )?;
+
+        let mut text = node.render_edge(topology, topology.listen.is_none().then_some((&self.account, "*")));
         if edges >= MANY_EDGES {
             text += "\n[limits]\nlog_segment_bytes = \"4MiB\"\n";
         }
@@ -383,8 +409,7 @@ impl Fleet {
         Ok(file)
     }
 
-    /// Makes a change of members, and tries again while it is rejected. The cluster may not have heard from a new node
-    /// yet.
+    /// Retries a membership change while it is rejected. A new node may not have contacted the cluster yet.
     async fn retry_change<T, E>(&self, change: impl AsyncFn() -> Result<T, E>) -> Result<T>
     where
         E: std::error::Error + Send + Sync + 'static,
@@ -392,7 +417,7 @@ impl Fleet {
         let deadline = self.clock.monotonic() + CHANGE_TIMEOUT;
         loop {
             match change().await {
-                Ok(done) => return Ok(done),
+                Ok(response) => return Ok(response),
                 Err(error) if self.clock.monotonic() > deadline => {
                     return Err(error).context("cannot change the members");
                 }

@@ -10,9 +10,9 @@
 
 mod bare;
 mod disk;
-mod entrance;
 mod environment;
 mod fleet;
+mod join_endpoint;
 pub mod launcher;
 mod lookup;
 mod machine;
@@ -34,13 +34,13 @@ use runtime::{
     process, telemetry,
 };
 
-pub use entrance::Entrance;
 pub use fleet::Fleet;
-pub use machine::{file_system, processor_time};
+pub use join_endpoint::JoinEndpoint;
+pub use machine::{cpu_time, file_system};
 pub use node::disk_bytes;
 pub use records::Records;
 pub use report::human_us;
-pub use usage::{coarse_processor_time, memory};
+pub use usage::{coarse_cpu_time, memory};
 
 use environment::Environment;
 
@@ -58,7 +58,8 @@ pub async fn run(global: &Global, command: BenchCommand) -> Result<(), Failure> 
         BenchCommand::Propagate(arguments) => &arguments.common,
         BenchCommand::Scale(arguments) => &arguments.common,
     };
-    let environment = Environment::new(global, common, metrics).map_err(anyhow)?;
+    let environment = Environment::new(global, common, metrics).map_err(to_failure)?;
+
     let measured = async {
         match &command {
             BenchCommand::Lookup(arguments) => lookup::run(&environment, arguments).await,
@@ -73,6 +74,7 @@ pub async fn run(global: &Global, command: BenchCommand) -> Result<(), Failure> 
             BenchCommand::Scale(arguments) => scale::run(&environment, arguments).await,
         }
     };
+
     let measured = tokio::select! {
         biased;
         () = signals.cancelled() => None,
@@ -80,7 +82,7 @@ pub async fn run(global: &Global, command: BenchCommand) -> Result<(), Failure> 
     };
     match measured {
         // This drops `environment`, which removes its directory.
-        Some(report) => report.map_err(anyhow)?.print(Output::new(global)),
+        Some(report) => report.map_err(to_failure)?.print(Output::new(global)),
         None => {
             environment.abandon().await;
             Err(Failure::failed("interrupted: no measurement was completed"))
@@ -88,6 +90,6 @@ pub async fn run(global: &Global, command: BenchCommand) -> Result<(), Failure> 
     }
 }
 
-fn anyhow(error: anyhow::Error) -> Failure {
+fn to_failure(error: anyhow::Error) -> Failure {
     Failure::failed(format!("{error:#}"))
 }

@@ -34,14 +34,15 @@ use crate::{
     report::{Latencies, Measurement, Report},
 };
 
-/// Make this many lookups inside the edge in each round.
-const INSIDE: u32 = 100_000;
+/// The number of in-process lookups per round.
+const DIRECT_LOOKUPS: u32 = 100_000;
 
 pub(crate) async fn run(environment: &Environment, arguments: &BenchLookup) -> Result<Report> {
     ensure!(
         arguments.secrets <= 1000 * arguments.consumers,
         "a consumer can have at most 1,000 bindings: raise `--consumers`"
     );
+
     let mut report = environment.report([
         ("nodes", "1 voter, 1 edge, all in this process".to_owned()),
         (
@@ -61,9 +62,10 @@ pub(crate) async fn run(environment: &Environment, arguments: &BenchLookup) -> R
         ("stream depth", format!("{} lookups in flight for each caller", arguments.depth)),
         ("duration", format!("{:?} per measurement and round, after a warm-up", arguments.duration)),
     ])?;
+
     let cluster = environment.cluster(1, Watchers::default()).await?;
     let bar = environment.bar("creating records", u64::from(arguments.secrets) * u64::from(arguments.versions + 1));
-    let mut records = Records::make(&cluster, arguments.secrets, arguments.value_bytes, &bar).await?;
+    let mut records = Records::populate(&cluster, arguments.secrets, arguments.value_bytes, &bar).await?;
     for _ in 1..arguments.versions {
         records.rewrite(arguments.secrets, &bar).await?;
     }
@@ -74,12 +76,15 @@ pub(crate) async fn run(environment: &Environment, arguments: &BenchLookup) -> R
     bar.finish_and_clear();
 
     let (_, socket) = cluster.sockets()?.into_iter().next().context("there is no edge")?;
-    let changing = (arguments.changes > 0).then(|| {
+    let updater = if arguments.changes > 0 {
         let records = records.clone();
         let secrets = arguments.secrets;
         let changes = arguments.changes;
-        tokio::spawn(async move { records.change_steadily(secrets, changes).await })
-    });
+        Some(tokio::spawn(async move { records.change_steadily(secrets, changes).await }))
+    } else {
+        None
+    };
+
     let mut measured = Vec::new();
     let bar = environment.bar(
         "looking up",
@@ -87,55 +92,61 @@ pub(crate) async fn run(environment: &Environment, arguments: &BenchLookup) -> R
     );
     for _ in 0..environment.rounds {
         let mut rows = Vec::new();
+
+        // Lookups through the socket.
         for &callers in &arguments.callers {
             let connections = callers.min(arguments.connections) as usize;
             let client = environment.callers().client(|| cluster::consumer(&socket, connections))?;
             wait_for_first_response(environment, &client, &records, cluster.control.position()).await?;
+
             let with_tokens = tokens.map(|(kind, token)| Transport::HttpWithToken { kind, token });
             for transport in [&TRANSPORTS[..], &with_tokens[..]].concat() {
                 rows.push(
-                    measure_transport(environment, arguments, (&client, &socket), &records, (transport, callers))
-                        .await?,
+                    measure_transport(environment, arguments, &client, &socket, &records, transport, callers).await?,
                 );
                 bar.inc(1);
             }
         }
+
+        // Lookups inside the edge, without a transport.
         let edge = cluster.edges.first().and_then(Option::as_ref).context("the edge is down")?;
-        let inside = DirectLookups::new(
+        let direct = DirectLookups::new(
             edge.lookup(),
             &records,
             arguments.secrets,
-            tokens,
+            token.as_str(),
+            pod_token.as_str(),
             cluster.prepared().account,
             environment.clock,
         )?;
-        rows.extend(tokio::task::spawn_blocking(move || inside.measure()).await??);
+        rows.extend(tokio::task::spawn_blocking(move || direct.measure()).await??);
         bar.inc(1);
         measured.push(rows);
     }
     bar.finish_and_clear();
-    if let Some(changing) = changing {
-        ensure!(!changing.is_finished(), "the secrets were not updated throughout the measurement");
-        changing.abort();
+
+    if let Some(updater) = updater {
+        ensure!(!updater.is_finished(), "the secrets were not updated throughout the measurement");
+        updater.abort();
     }
+
     report.rounds(&measured);
     report.fact(
         "inside",
         format!(
-            "{INSIDE} lookups a round on one thread, each secret in turn; each stage's time includes one reading \
-             of the clock"
+            "{DIRECT_LOOKUPS} lookups a round on one thread, each secret in turn; each stage's time includes one \
+             reading of the clock"
         ),
     );
-    environment.end(cluster).await?;
+    environment.tear_down(cluster).await?;
     Ok(report)
 }
 
-/// The transport that a caller uses.
 #[derive(Clone, Copy)]
 enum Transport<'a> {
     Unary,
     Http,
-    /// The edge reads the token anew at each request. All callers are the first consumer.
+    /// The edge reads the token again on every request. All callers act as the first consumer.
     HttpWithToken {
         kind: &'static str,
         token: &'a str,
@@ -147,11 +158,11 @@ enum Transport<'a> {
 
 const TRANSPORTS: [Transport<'static>; 5] =
     [Transport::Unary, Transport::Http, Transport::Frames, Transport::Stream, Transport::Many];
-/// A lookup in frames fails if it gets no response for this long.
+/// The response timeout of a framed lookup.
 const FRAME_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Opens the connections, and waits for the edge's first checkpoint, before which the edge does not know how old its
-/// copy is. A lookup that demands a position waits for that.
+/// Opens the connections and waits for the edge's first checkpoint, before which the replica's age is unknown. A lookup
+/// with a minimum position blocks until then.
 async fn wait_for_first_response(
     environment: &Environment,
     client: &Client,
@@ -161,50 +172,56 @@ async fn wait_for_first_response(
     let client = client.clone();
     let records = records.clone();
     let freshness = v1::Freshness { min_position: Some(position.into()), max_age_ms: None };
-    let ask = move |_| {
+
+    let send_lookup = move |_| {
         let client = client.clone();
         let request = v1::GetRequest { freshness: Some(freshness), ..records.request(0) };
         async move { client.get(request).await.map(drop).context("the first lookup failed") }
     };
-    environment.callers().run(64, ask).await.map(drop)
+    environment.callers().run(64, send_lookup).await.map(drop)
 }
 
 /// Runs all callers for one span.
 async fn measure_transport(
     environment: &Environment,
     arguments: &BenchLookup,
-    (client, socket): (&Client, &Path),
+    client: &Client,
+    socket: &Path,
     records: &Records,
-    (transport, callers): (Transport<'_>, u32),
+    transport: Transport<'_>,
+    callers: u32,
 ) -> Result<Measurement> {
     let step = if matches!(transport, Transport::HttpWithToken { .. }) { arguments.consumers as usize } else { 1 };
     let requests: Arc<[v1::GetRequest]> =
         (0..arguments.secrets).step_by(step).map(|number| records.request(number)).collect();
     let span = Span::starting(environment.clock.monotonic(), arguments.duration);
-    let asking = |number: u32| SocketCaller {
+
+    let caller = |number: u32| SocketCaller {
         client: client.clone(),
         socket: socket.into(),
         requests: requests.clone(),
         consumers: arguments.consumers as usize,
-        // Spread the callers over the secrets, so that no two ask for the same one at the same time.
+        // Spread the callers over the secrets, so that no two request the same one at the same time.
         next: number as usize * requests.len() / callers as usize,
         clock: environment.clock,
         span,
     };
+
     let depth = arguments.depth as usize;
     let batch = arguments.batch as usize;
-    let all = match transport {
-        Transport::Unary => environment.callers().tally(callers, |number| asking(number).unary()).await?,
-        Transport::Http => environment.callers().tally(callers, |number| asking(number).http(None)).await?,
+    let tallies = match transport {
+        Transport::Unary => environment.callers().tally(callers, |number| caller(number).unary()).await?,
+        Transport::Http => environment.callers().tally(callers, |number| caller(number).http(None)).await?,
         Transport::HttpWithToken { token, .. } => {
             let bearer = HeaderValue::try_from(format!("Bearer {token}"))?;
-            environment.callers().tally(callers, |number| asking(number).http(Some(bearer.clone()))).await?
+            environment.callers().tally(callers, |number| caller(number).http(Some(bearer.clone()))).await?
         }
-        Transport::Frames => environment.callers().tally(callers, |number| asking(number).frames()).await?,
-        Transport::Stream => environment.callers().tally(callers, |number| asking(number).stream(depth)).await?,
-        Transport::Many => environment.callers().tally(callers, |number| asking(number).many(batch)).await?,
+        Transport::Frames => environment.callers().tally(callers, |number| caller(number).frames()).await?,
+        Transport::Stream => environment.callers().tally(callers, |number| caller(number).stream(depth)).await?,
+        Transport::Many => environment.callers().tally(callers, |number| caller(number).many(batch)).await?,
     };
-    let (what, each) = match transport {
+
+    let (what, lookups_per_call) = match transport {
         Transport::Unary => ("a call each".to_owned(), 1),
         Transport::Http => ("plain HTTP, a connection each".to_owned(), 1),
         Transport::HttpWithToken { kind, .. } => (format!("plain HTTP, with {kind}"), 1),
@@ -212,8 +229,8 @@ async fn measure_transport(
         Transport::Stream => (format!("pipelined stream, depth {depth}"), 1),
         Transport::Many => (format!("a call for {batch}; times of the call"), batch as u64),
     };
-    let row = Measurement::from_calls(what, callers, &all.latencies, each, span.length());
-    Ok(row.with_figure("cpu us", all.processor_us / each as f64))
+    let row = Measurement::from_calls(what, callers, &tallies.latencies, lookups_per_call, span.length());
+    Ok(row.with_figure("cpu us", tallies.cpu_us / lookups_per_call as f64))
 }
 
 /// A caller and its requests, which it repeats in turn.
@@ -221,7 +238,7 @@ struct SocketCaller {
     client: Client,
     socket: Arc<Path>,
     requests: Arc<[v1::GetRequest]>,
-    /// Every so many requests, it is the same consumer's turn.
+    /// Requests that are this far apart in `requests` belong to the same consumer.
     consumers: usize,
     next: usize,
     clock: RealClock,
@@ -240,7 +257,7 @@ impl SocketCaller {
             let request = self.next_request();
             let began = self.clock.monotonic();
             self.client.get(request).await.context("a lookup failed")?;
-            if !tally.ended(began) {
+            if !tally.record(began) {
                 return Ok(tally);
             }
         }
@@ -251,6 +268,7 @@ impl SocketCaller {
         let stream = UnixStream::connect(&self.socket).await?;
         let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
         tokio::spawn(connection);
+
         loop {
             let request = self.next_request();
             let reader = request.consumer.unwrap_or_default();
@@ -260,11 +278,12 @@ impl SocketCaller {
             if let Some(bearer) = &bearer {
                 request.headers_mut().insert(AUTHORIZATION, bearer.clone());
             }
+
             let began = self.clock.monotonic();
             let response = sender.send_request(request).await?;
             ensure!(response.status().is_success(), "a lookup returned {}", response.status());
             response.into_body().collect().await?;
-            if !tally.ended(began) {
+            if !tally.record(began) {
                 return Ok(tally);
             }
         }
@@ -273,11 +292,12 @@ impl SocketCaller {
     async fn frames(mut self) -> Result<Tally> {
         let mut tally = Tally::new(self.span, self.clock)?;
         let mut frames = Frames::open(&self.socket, None, FRAME_TIMEOUT).await?;
+
         loop {
             let request = self.next_request();
             let began = self.clock.monotonic();
             frames.get(request).await.context("a framed lookup failed")?;
-            if !tally.ended(began) {
+            if !tally.record(began) {
                 return Ok(tally);
             }
         }
@@ -295,19 +315,21 @@ impl SocketCaller {
                 .collect();
             self.next = (self.next + batch) % self.requests.len();
             let request = v1::GetManyRequest { consumer, wanted, freshness: None };
+
             let began = self.clock.monotonic();
             let outcomes = self.client.get_many(request).await.context("lookups failed")?;
             ensure!(outcomes.len() == batch && outcomes.iter().all(Result::is_ok), "a batch lookup was rejected");
-            if !tally.ended(began) {
+            if !tally.record(began) {
                 return Ok(tally);
             }
         }
     }
 
-    /// Keeps `depth` lookups under way. Each reply lets the next request go.
+    /// Keeps `depth` lookups in flight, sending a new request for each response.
     async fn stream(mut self, depth: usize) -> Result<Tally> {
         let mut tally = Tally::new(self.span, self.clock)?;
         let (requests, mut replies) = self.client.stream(depth).await.context("no stream was opened")?;
+
         // Large values are read from the disk, so their responses come in any order.
         let mut sent = BTreeMap::new();
         let mut tag = 0;
@@ -317,10 +339,11 @@ impl SocketCaller {
                 requests.send(tag, self.next_request()).await?;
                 tag += 1;
             }
-            let (answered, outcome) = replies.next().await?.context("the stream closed early")?;
+
+            let (response_tag, outcome) = replies.next().await?.context("the stream closed early")?;
             outcome.map_err(|error| anyhow!("a lookup was rejected: {error}"))?;
-            let began = sent.remove(&answered).context("unexpected response")?;
-            if !tally.ended(began) {
+            let began = sent.remove(&response_tag).context("unexpected response")?;
+            if !tally.record(began) {
                 return Ok(tally);
             }
         }
@@ -347,7 +370,8 @@ impl DirectLookups {
         lookup: &Arc<Lookup>,
         records: &Records,
         secrets: u32,
-        [(_, token), (_, pod_token)]: [(&str, &str); 2],
+        token: &str,
+        pod_token: &str,
         account: types::AccountId,
         clock: RealClock,
     ) -> Result<Self> {
@@ -357,6 +381,7 @@ impl DirectLookups {
         let connection = ProvenPeer { uid: Some(uid), ..ProvenPeer::default() };
         let with_token = authenticator.verify_caller(&ProvenPeer::default(), Some(token), None)?;
         let as_pod = authenticator.verify_caller(&ProvenPeer::default(), Some(pod_token), None)?;
+
         let mut by_uid = Vec::new();
         let mut by_token = Vec::new();
         let mut by_pod_token = Vec::new();
@@ -383,48 +408,50 @@ impl DirectLookups {
         Ok(rows)
     }
 
-    /// Measures a reading of the clock. Every other figure from inside the edge contains one.
+    /// Measures the cost of reading the clock, which every other in-process latency includes once.
     fn measure_clock(&self) -> Result<Measurement> {
         let mut latencies = Latencies::new()?;
-        for _ in 0..INSIDE {
+        for _ in 0..DIRECT_LOOKUPS {
             let began = self.clock.monotonic();
             latencies.record(self.clock.monotonic() - began);
         }
         Ok(Measurement::new("inside: reading the clock", 1, &latencies, None))
     }
 
-    /// Times each of many lookups, one after the other. The rate comes from a second run without these readings of the
-    /// clock.
+    /// Measures the latency of sequential lookups. Throughput comes from a second pass that does not read the clock for
+    /// each lookup.
     fn measure_lookups(&self, what: &str, lookups: &[(Caller, LookupTarget)]) -> Result<Measurement> {
         let freshness = FreshnessTarget::default();
         let mut latencies = Latencies::new()?;
-        for (caller, wanted) in lookups.iter().cycle().take(INSIDE as usize) {
+        for (caller, wanted) in lookups.iter().cycle().take(DIRECT_LOOKUPS as usize) {
             let began = self.clock.monotonic();
             let found = self.lookup.get(caller, wanted, freshness)?;
             latencies.record(self.clock.monotonic() - began);
             drop(found);
         }
+
         let began = self.clock.monotonic();
-        for (caller, wanted) in lookups.iter().cycle().take(INSIDE as usize) {
+        for (caller, wanted) in lookups.iter().cycle().take(DIRECT_LOOKUPS as usize) {
             self.lookup.get(caller, wanted, freshness)?;
         }
         Ok(Measurement::new(what, 1, &latencies, Some(self.clock.monotonic() - began)))
     }
 
     fn measure_stages(&self) -> Result<Vec<Measurement>> {
-        let mut all = STAGES.iter().map(|_| Latencies::new()).collect::<Result<Vec<_>, _>>()?;
-        for (caller, wanted) in self.by_uid.iter().cycle().take(INSIDE as usize) {
-            // The first moment is the start of the lookup, and the others are the ends of its stages.
-            let mut moments = [self.clock.monotonic(); STAGES.len() + 1];
-            let mut end_stage = |stage: Stage| moments[stage as usize + 1] = self.clock.monotonic();
+        let mut stage_latencies = STAGES.iter().map(|_| Latencies::new()).collect::<Result<Vec<_>, _>>()?;
+        for (caller, wanted) in self.by_uid.iter().cycle().take(DIRECT_LOOKUPS as usize) {
+            // The start of the lookup, followed by the end of each stage.
+            let mut timestamps = [self.clock.monotonic(); STAGES.len() + 1];
+            let mut end_stage = |stage: Stage| timestamps[stage as usize + 1] = self.clock.monotonic();
             drop(self.lookup.get_staged(caller, wanted, FreshnessTarget::default(), &mut end_stage)?);
-            for (pair, latencies) in moments.windows(2).zip(&mut all) {
+            for (pair, latencies) in timestamps.windows(2).zip(&mut stage_latencies) {
                 latencies.record(pair[1].saturating_sub(pair[0]));
             }
         }
+
         Ok(STAGES
             .iter()
-            .zip(&all)
+            .zip(&stage_latencies)
             .map(|(name, latencies)| Measurement::new(format!("stage: {name}"), 1, latencies, None))
             .collect())
     }

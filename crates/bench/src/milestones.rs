@@ -1,7 +1,7 @@
 //! Records when each change has reached each edge.
 //!
-//! Marks are set on the threads where things happen: the control node's task that applies changes, and each edge's
-//! follower. A mark is one atomic store. If an edge takes several changes together, they get their marks together.
+//! Timestamps are recorded where the event occurs: in the control node's apply task and in each edge's follower.
+//! Recording is one atomic store. Changes that an edge processes as a batch share a timestamp.
 
 use std::{
     sync::{
@@ -30,15 +30,15 @@ impl Milestone {
     pub(crate) const ALL: [Self; 2] = [Self::Verified, Self::Readable];
 }
 
-/// The times at which changes got a mark, in nanoseconds. 0 means not yet. Changes are numbered from the first measured
-/// revision.
+/// The time at which each change reached one milestone, in nanoseconds, or 0 if it has not yet. Changes are numbered
+/// from the first measured revision.
 struct Track {
-    moments: Vec<AtomicU64>,
-    /// The number of changes that have the mark.
+    timestamps: Vec<AtomicU64>,
+    /// The number of changes that have reached the milestone.
     next: AtomicU64,
 }
 
-/// All marks. The nodes that set them share this.
+/// All timestamps, shared by the nodes that record them.
 pub(crate) struct Milestones {
     clock: RealClock,
     /// The last revision before the measured ones, or `u64::MAX` before the measurement begins.
@@ -48,34 +48,35 @@ pub(crate) struct Milestones {
     edges: Vec<[Track; 2]>,
     /// The number of edges at which each change is readable.
     readable: Vec<AtomicU32>,
-    moved: Notify,
+    progress: Notify,
 }
 
 impl Track {
     fn new(changes: usize) -> Self {
-        Self { moments: (0..changes).map(|_| AtomicU64::new(0)).collect(), next: AtomicU64::new(0) }
+        Self { timestamps: (0..changes).map(|_| AtomicU64::new(0)).collect(), next: AtomicU64::new(0) }
     }
 
-    /// Marks all changes up to this number that have no mark yet, and returns their numbers. Only one thread may call
-    /// this at a time.
-    fn milestone(&self, number: u64, now: Duration) -> std::ops::Range<u64> {
+    /// Timestamps all changes up to `number` that have no timestamp yet, and returns their numbers. Must not be called
+    /// concurrently.
+    fn record(&self, number: u64, now: Duration) -> std::ops::Range<u64> {
         let from = self.next.load(Ordering::Relaxed);
-        let to = (number + 1).min(self.moments.len() as u64);
-        for moment in self.moments.iter().take(to as usize).skip(from as usize) {
-            moment.store(u64::try_from(now.as_nanos()).unwrap_or(u64::MAX), Ordering::Relaxed);
+        let to = (number + 1).min(self.timestamps.len() as u64);
+        for timestamp in self.timestamps.iter().take(to as usize).skip(from as usize) {
+            timestamp.store(u64::try_from(now.as_nanos()).unwrap_or(u64::MAX), Ordering::Relaxed);
         }
+
         self.next.store(to.max(from), Ordering::Release);
         from..to.max(from)
     }
 
     fn time_of_change(&self, number: usize) -> Result<Duration> {
-        let nanos = self.moments.get(number).map_or(0, |moment| moment.load(Ordering::Relaxed));
+        let nanos = self.timestamps.get(number).map_or(0, |timestamp| timestamp.load(Ordering::Relaxed));
         if nanos == 0 { Err(anyhow::anyhow!("change {number} never arrived")) } else { Ok(Duration::from_nanos(nanos)) }
     }
 }
 
 impl Milestones {
-    /// Makes room for the marks of this many changes.
+    /// Preallocates the timestamps of `changes` changes.
     pub(crate) fn new(clock: RealClock, edges: u16, changes: usize) -> Arc<Self> {
         Arc::new(Self {
             clock,
@@ -83,7 +84,7 @@ impl Milestones {
             applied: Track::new(changes),
             edges: (0..edges).map(|_| [Track::new(changes), Track::new(changes)]).collect(),
             readable: (0..changes).map(|_| AtomicU32::new(0)).collect(),
-            moved: Notify::new(),
+            progress: Notify::new(),
         })
     }
 
@@ -99,14 +100,14 @@ impl Milestones {
     }
 
     /// Waits until the change with this number is readable at all edges.
-    pub(crate) async fn everywhere(&self, number: u64) -> Result<()> {
+    pub(crate) async fn wait_readable_everywhere(&self, number: u64) -> Result<()> {
         let count = self.readable.get(number as usize).context("more changes arrived than were measured")?;
         loop {
-            let moved = self.moved.notified();
+            let progress = self.progress.notified();
             if count.load(Ordering::Acquire) as usize >= self.edges.len() {
                 return Ok(());
             }
-            moved.await;
+            progress.await;
         }
     }
 
@@ -115,7 +116,7 @@ impl Milestones {
         self.applied.time_of_change(number)
     }
 
-    /// Returns when the change got this mark at each edge.
+    /// Returns when the change reached `milestone` at each edge.
     pub(crate) fn reached(&self, milestone: Milestone, number: usize) -> Result<Vec<Duration>> {
         self.edges.iter().map(|tracks| tracks[milestone as usize].time_of_change(number)).collect()
     }
@@ -127,18 +128,20 @@ impl Milestones {
 
     /// Returns the observers for the edges, by number.
     pub(crate) fn edges(self: &Arc<Self>) -> Vec<Arc<dyn edge::EdgeObserver>> {
-        (0..self.edges.len()).map(|edge| Arc::new(EdgeWatcher(self.clone(), edge)) as _).collect()
+        (0..self.edges.len()).map(|edge| Arc::new(EdgeWatcher { milestones: self.clone(), edge }) as _).collect()
     }
 
-    fn milestone(&self, edge: usize, milestone: Milestone, position: Position) {
+    fn record(&self, edge: usize, milestone: Milestone, position: Position) {
         let now = self.clock.monotonic();
-        let (Some(number), Some(tracks)) = (self.number(position), self.edges.get(edge)) else { return };
-        let marked = tracks[milestone as usize].milestone(number, now);
+        let Some(number) = self.number(position) else { return };
+        let Some(tracks) = self.edges.get(edge) else { return };
+
+        let marked = tracks[milestone as usize].record(number, now);
         if milestone == Milestone::Readable {
             for number in marked {
                 let edges = self.readable[number as usize].fetch_add(1, Ordering::AcqRel) + 1;
                 if edges as usize == self.edges.len() {
-                    self.moved.notify_waiters();
+                    self.progress.notify_waiters();
                 }
             }
         }
@@ -151,20 +154,23 @@ impl control::ControlObserver for ControlWatcher {
     fn applied(&self, position: Position) {
         let now = self.0.clock.monotonic();
         if let Some(number) = self.0.number(position) {
-            self.0.applied.milestone(number, now);
+            self.0.applied.record(number, now);
         }
     }
 }
 
-struct EdgeWatcher(Arc<Milestones>, usize);
+struct EdgeWatcher {
+    milestones: Arc<Milestones>,
+    edge: usize,
+}
 
 impl edge::EdgeObserver for EdgeWatcher {
     fn verified(&self, position: Position) {
-        self.0.milestone(self.1, Milestone::Verified, position);
+        self.milestones.record(self.edge, Milestone::Verified, position);
     }
 
     fn readable(&self, position: Position) {
-        self.0.milestone(self.1, Milestone::Readable, position);
+        self.milestones.record(self.edge, Milestone::Readable, position);
     }
 }
 
@@ -179,26 +185,31 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn milestones_mark_what_came_together_and_nothing_before_the_beginning() {
-        let all = Milestones::new(RealClock::new(), 2, 3);
-        let control = all.control();
-        let edges = all.edges();
+    async fn milestones_record_batched_changes_after_begin() {
+        let milestones = Milestones::new(RealClock::new(), 2, 3);
+        let control = milestones.control();
+        let edges = milestones.edges();
+
+        // Changes before `begin` are ignored.
         control.applied(at(7));
         edges[0].readable(at(7));
-        all.begin(at(7));
+        milestones.begin(at(7));
+
         control.applied(at(8));
         control.applied(at(10));
-        assert!(all.applied(0).unwrap() <= all.applied(1).unwrap());
-        assert_eq!(all.applied(1).unwrap(), all.applied(2).unwrap());
+        assert!(milestones.applied(0).unwrap() <= milestones.applied(1).unwrap());
+        assert_eq!(milestones.applied(1).unwrap(), milestones.applied(2).unwrap());
+
         edges[0].readable(at(9));
         edges[1].readable(at(8));
-        assert_eq!(all.reached(Milestone::Readable, 0).unwrap().len(), 2);
-        assert!(all.reached(Milestone::Readable, 1).is_err(), "edge 2 has not got there");
+        assert_eq!(milestones.reached(Milestone::Readable, 0).unwrap().len(), 2);
+        assert!(milestones.reached(Milestone::Readable, 1).is_err(), "edge 2 has not got there");
+
         for edge in &edges {
             edge.readable(at(10));
             edge.readable(at(10));
         }
-        all.everywhere(2).await.unwrap();
-        assert!(all.everywhere(3).await.is_err());
+        milestones.wait_readable_everywhere(2).await.unwrap();
+        assert!(milestones.wait_readable_everywhere(3).await.is_err());
     }
 }

@@ -16,13 +16,12 @@ use seams::Clock;
 
 use crate::launcher;
 
-/// All metrics begin with this.
-const PREFIX: &str = "cinnabar";
-/// Ask a node this often whether it is ready. Start-up times are no more exact than this.
-pub(crate) const POLL: Duration = Duration::from_millis(5);
-/// A health port on this machine must answer within this time.
+const METRIC_PREFIX: &str = "cinnabar";
+/// The readiness poll interval, which limits the precision of startup times.
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// The timeout of a request to a health port.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// A node must be ready within this time, and must end within it.
+/// How long a node may take to become ready, or to exit.
 const TIMEOUT: Duration = Duration::from_secs(300);
 const LOWEST_PRIORITY: i32 = 19;
 /// Show this many lines of a node's log if the node fails.
@@ -44,13 +43,13 @@ impl Process {
         Ok(Self { server, health, clock, started })
     }
 
-    /// Waits until a path of the node's health port answers 200. Returns how long that was after the start.
+    /// Waits until `path` on the node's health port returns 200. Returns the time since the process started.
     pub(crate) async fn wait_for_ok(&mut self, path: &str) -> Result<Duration> {
-        self.poll_for_ok(path, POLL).await
+        self.poll_for_ok(path, POLL_INTERVAL).await
     }
 
-    /// Waits like [`Process::wait_for_ok`], with this pause between two questions.
-    pub(crate) async fn poll_for_ok(&mut self, path: &str, pause: Duration) -> Result<Duration> {
+    /// Like [`Process::wait_for_ok`], with a custom poll interval.
+    pub(crate) async fn poll_for_ok(&mut self, path: &str, interval: Duration) -> Result<Duration> {
         let deadline = self.clock.monotonic() + TIMEOUT;
         loop {
             let response = self.health(path).await;
@@ -58,6 +57,7 @@ impl Process {
             if let Some(status) = self.server.child.try_wait()? {
                 bail!("a node exited with {status}:\n{}", self.server.read_tail(TAIL_LINES));
             }
+
             match response {
                 Ok((200, _)) => return Ok(now - self.started),
                 Ok((_, body)) if now > deadline => {
@@ -66,18 +66,19 @@ impl Process {
                 Err(error) if now > deadline => {
                     bail!("a node is not responding: {error}\n{}", self.server.read_tail(TAIL_LINES))
                 }
-                _ => self.clock.sleep(pause).await,
+                _ => self.clock.sleep(interval).await,
             }
         }
     }
 
-    /// Sends SIGTERM, and waits until the node has ended.
+    /// Sends SIGTERM, and waits for the node to exit.
     pub(crate) async fn stop(mut self) -> Result<()> {
         self.server.signal(Signal::TERM).context("cannot signal a node")?;
+
         let deadline = self.clock.monotonic() + TIMEOUT;
         while self.server.child.try_wait()?.is_none() {
             ensure!(self.clock.monotonic() < deadline, "a node did not exit:\n{}", self.server.read_tail(TAIL_LINES));
-            self.clock.sleep(POLL).await;
+            self.clock.sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
@@ -88,7 +89,7 @@ impl Process {
         Ok(Metrics(text))
     }
 
-    /// Call this right after the start, because it reaches only the first thread and those that begin later.
+    /// Call this right after startup: it affects only the main thread and threads that are spawned later.
     pub(crate) fn lower_priority(&self) -> Result<()> {
         setpriority_process(Some(Pid::from_child(&self.server.child)), LOWEST_PRIORITY)
             .context("cannot lower the priority of a node")
@@ -115,18 +116,25 @@ impl Metrics {
         self.0
             .lines()
             .find_map(|line| {
-                line.strip_prefix(PREFIX)?.strip_prefix('_')?.strip_prefix(name)?.strip_prefix(' ')?.trim().parse().ok()
+                line.strip_prefix(METRIC_PREFIX)?
+                    .strip_prefix('_')?
+                    .strip_prefix(name)?
+                    .strip_prefix(' ')?
+                    .trim()
+                    .parse()
+                    .ok()
             })
             .unwrap_or_default()
     }
 }
 
-/// Runs `command` with these arguments and `contexts` as its context file, and waits until it ends.
+/// Runs `command` with `contexts` as its context file, and waits for it to exit.
 pub(crate) async fn run(mut command: Command, arguments: &[&str], contexts: &Path) -> Result<()> {
     command.args(arguments).env("CINNABAR_CONFIG", contexts).stdin(Stdio::null());
     let what = arguments.iter().take(2).copied().collect::<Vec<_>>().join(" ");
-    let ended = tokio::task::spawn_blocking(move || command.output()).await?;
-    let Output { status, stderr, .. } = ended.with_context(|| format!("cannot run `cinnabar {what}`"))?;
+
+    let output = tokio::task::spawn_blocking(move || command.output()).await?;
+    let Output { status, stderr, .. } = output.with_context(|| format!("cannot run `cinnabar {what}`"))?;
     ensure!(status.success(), "`cinnabar {what}` exited with {status}: {}", String::from_utf8_lossy(&stderr).trim());
     Ok(())
 }
@@ -135,6 +143,7 @@ pub(crate) async fn run(mut command: Command, arguments: &[&str], contexts: &Pat
 pub fn disk_bytes(dir: &Path) -> u64 {
     /// `st_blocks` has this unit on every file system.
     const BLOCK: u64 = 512;
+
     let Ok(entries) = fs::read_dir(dir) else { return 0 };
     let sizes = entries.flatten().filter_map(|entry| {
         let metadata = entry.metadata().ok()?;
@@ -148,11 +157,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn metric_is_found_by_its_whole_name_and_labels() {
+    fn metric_lookup_matches_full_name_and_labels() {
         let page = ["# TYPE a_total counter", "a_total_more 9", "a_total{log=\"raft\"} 7", "b_seconds_sum 0.25"]
-            .map(|line| format!("{PREFIX}_{line}"))
+            .map(|line| format!("{METRIC_PREFIX}_{line}"))
             .join("\n");
         let metrics = Metrics(page);
+
         assert_eq!(
             ["a_total{log=\"raft\"}", "b_seconds_sum", "a_total", "c"].map(|name| metrics.value(name)),
             [7.0, 0.25, 0.0, 0.0]
@@ -160,12 +170,14 @@ mod tests {
     }
 
     #[test]
-    fn disk_bytes_counts_what_is_allocated_in_all_directories_below() {
+    fn disk_bytes_includes_subdirectories() {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir(dir.path().join("below")).unwrap();
         let before = disk_bytes(dir.path());
+
         fs::write(dir.path().join("below/file"), vec![7; 10_000]).unwrap();
         fs::File::open(dir.path().join("below/file")).unwrap().sync_all().unwrap();
+
         assert!(disk_bytes(dir.path()) >= before + 10_000);
         assert_eq!(disk_bytes(&dir.path().join("absent")), 0);
     }

@@ -22,11 +22,11 @@ use crate::{
     report::{Latencies, Measurement, Report},
 };
 
-/// Make this many writes before the measured ones, so that connections, caches and files are warm.
-const WARM_UP: u32 = 20;
-/// At a fixed rate, let at most this many writes be under way.
-const AT_ONCE: usize = 256;
-/// At the end of each round, make this many writes and wait for the receipt of each.
+/// Unmeasured writes that warm up connections, caches and files.
+const WARM_UP_WRITES: u32 = 20;
+/// The limit on concurrent writes at a fixed rate.
+const MAX_IN_FLIGHT: usize = 256;
+/// The number of writes at the end of each round that wait for their receipt.
 const RECEIPTS: u32 = 20;
 /// A write must be live at every edge within this time.
 const LIVE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -43,6 +43,7 @@ pub(crate) async fn run(environment: &Environment, arguments: &BenchPropagate) -
         ("receipts", format!("{RECEIPTS} per round, sequential; their CPU time is not counted")),
         ("readable", "the edge's new root is published; by then the change is durable in the edge's log".to_owned()),
     ])?;
+
     for &edges in &arguments.edges {
         measure_cluster(environment, arguments, edges, &mut report)
             .await
@@ -54,7 +55,7 @@ pub(crate) async fn run(environment: &Environment, arguments: &BenchPropagate) -
 /// The times of a write, and the number of its change.
 struct Write {
     sent: Duration,
-    answered: Duration,
+    acknowledged: Duration,
     number: u64,
 }
 
@@ -64,13 +65,15 @@ async fn measure_cluster(
     edges: u16,
     report: &mut Report,
 ) -> Result<()> {
-    let changes = (environment.rounds * (arguments.writes + RECEIPTS) + WARM_UP) as usize;
+    let changes = (environment.rounds * (arguments.writes + RECEIPTS) + WARM_UP_WRITES) as usize;
     let milestones = Milestones::new(environment.clock, edges, changes);
+
     let before = crate::usage::memory(std::process::id()).0;
     let watchers = Watchers { control: Some(milestones.control()), edges: milestones.edges(), ..Watchers::default() };
     let cluster = environment.cluster(edges, watchers).await?;
+
     let bar = environment.bar("creating records", u64::from(arguments.secrets));
-    let records = Records::make(&cluster, arguments.secrets, arguments.value_bytes, &bar).await?;
+    let records = Records::populate(&cluster, arguments.secrets, arguments.value_bytes, &bar).await?;
     records.wait_live(cluster.control.position()).await?;
     bar.finish_and_clear();
     let resident = crate::usage::memory(std::process::id()).0.saturating_sub(before);
@@ -80,23 +83,27 @@ async fn measure_cluster(
     let bar = environment.bar(format!("writing, {edges} edges"), changes as u64);
     let writer =
         Writer { environment, records: &records, client: &client, milestones: &milestones, secrets: arguments.secrets };
-    writer.one_by_one(0..WARM_UP).await?;
-    bar.inc(u64::from(WARM_UP));
+    writer.write_sequentially(0..WARM_UP_WRITES).await?;
+    bar.inc(u64::from(WARM_UP_WRITES));
+
     let mut measured = Vec::new();
-    let mut processor = Duration::ZERO;
+    let mut cpu = Duration::ZERO;
     for round in 0..environment.rounds {
-        let from = WARM_UP + round * (arguments.writes + RECEIPTS);
+        let from = WARM_UP_WRITES + round * (arguments.writes + RECEIPTS);
         let numbers = from..from + arguments.writes;
         let receipts = numbers.end..numbers.end + RECEIPTS;
+
+        // Discard the syncs that were counted before this round.
         environment.disk.take()?;
         let started = environment.clock.monotonic();
-        let worked = machine::processor_time();
+        let cpu_before = machine::cpu_time();
         let writes = match arguments.rate {
-            None => writer.one_by_one(numbers).await?,
-            Some(rate) => writer.at_rate(numbers, rate).await?,
+            None => writer.write_sequentially(numbers).await?,
+            Some(rate) => writer.write_at_rate(numbers, rate).await?,
         };
-        processor += machine::processor_time() - worked;
+        cpu += machine::cpu_time() - cpu_before;
         let elapsed = environment.clock.monotonic() - started;
+
         let syncs = disk::rows(&environment.disk.take()?, elapsed);
         let mut rows = summarise_round(edges, &writes, &milestones)?;
         rows.push(Measurement::new(
@@ -110,8 +117,9 @@ async fn measure_cluster(
         bar.inc(u64::from(arguments.writes + RECEIPTS));
     }
     bar.finish_and_clear();
+
     report.rounds(&measured);
-    let per_write = processor.as_secs_f64() * 1e6 / f64::from(environment.rounds * arguments.writes);
+    let per_write = cpu.as_secs_f64() * 1e6 / f64::from(environment.rounds * arguments.writes);
     report.fact(
         format!("{edges} edges"),
         format!(
@@ -120,7 +128,7 @@ async fn measure_cluster(
             resident as f64 / f64::from(1 << 20)
         ),
     );
-    environment.end(cluster).await
+    environment.tear_down(cluster).await
 }
 
 struct Writer<'a> {
@@ -133,7 +141,7 @@ struct Writer<'a> {
 
 impl Writer<'_> {
     /// Sends each write only after the one before is readable at every edge.
-    async fn one_by_one(&self, numbers: std::ops::Range<u32>) -> Result<Vec<Write>> {
+    async fn write_sequentially(&self, numbers: std::ops::Range<u32>) -> Result<Vec<Write>> {
         let mut writes = Vec::new();
         for number in numbers {
             let write = self
@@ -143,31 +151,33 @@ impl Writer<'_> {
                 .await?
                 .pop()
                 .context("the writer reported no result")?;
-            self.milestones.everywhere(write.number).await?;
+            self.milestones.wait_readable_everywhere(write.number).await?;
             writes.push(write);
         }
         Ok(writes)
     }
 
-    /// Sends the writes at fixed moments, whether or not the ones before have arrived.
-    async fn at_rate(&self, numbers: std::ops::Range<u32>, rate: u32) -> Result<Vec<Write>> {
+    /// Sends writes on a fixed schedule, without waiting for earlier ones to propagate.
+    async fn write_at_rate(&self, numbers: std::ops::Range<u32>, rate: u32) -> Result<Vec<Write>> {
         let clock = self.environment.clock;
         let started = self.environment.clock.monotonic();
-        let room = std::sync::Arc::new(tokio::sync::Semaphore::new(AT_ONCE));
+        let permits = std::sync::Arc::new(tokio::sync::Semaphore::new(MAX_IN_FLIGHT));
         let first = numbers.start;
+
         let writes = self.environment.callers().run(numbers.end - first, |offset| {
             let due = started + Duration::from_secs(1) * offset / rate;
             let write = self.write(first + offset);
-            let room = room.clone();
+            let permits = permits.clone();
             async move {
                 clock.sleep(due.saturating_sub(clock.monotonic())).await;
-                let _permit = room.acquire().await?;
+                let _permit = permits.acquire().await?;
                 write.await
             }
         });
         let writes = writes.await?;
+
         for write in &writes {
-            self.milestones.everywhere(write.number).await?;
+            self.milestones.wait_readable_everywhere(write.number).await?;
         }
         Ok(writes)
     }
@@ -190,7 +200,9 @@ impl Writer<'_> {
                     Ok(clock.monotonic() - sent)
                 }
             });
-            waited.await?.into_iter().for_each(|took| latencies.record(took));
+            for took in waited.await? {
+                latencies.record(took);
+            }
         }
         Ok(latencies)
     }
@@ -201,46 +213,52 @@ impl Writer<'_> {
         let milestones = self.milestones.clone();
         let clock = self.environment.clock;
         let secret = number % self.secrets;
+
         async move {
             let sent = clock.monotonic();
             let position = records.set_through(&client, secret).await?;
-            let answered = clock.monotonic();
+            let acknowledged = clock.monotonic();
             let number = milestones.number(position).context("a write before the measurement")?;
-            Ok(Write { sent, answered, number })
+            Ok(Write { sent, acknowledged, number })
         }
     }
 }
 
-/// Makes the rows of one round.
 fn summarise_round(edges: u16, writes: &[Write], milestones: &Milestones) -> Result<Vec<Measurement>> {
-    let mut answered = Latencies::new()?;
+    let mut acknowledged = Latencies::new()?;
     let mut committed = Latencies::new()?;
-    let mut each = [Latencies::new()?, Latencies::new()?];
-    let mut last = [Latencies::new()?, Latencies::new()?];
+    let mut each_edge = [Latencies::new()?, Latencies::new()?];
+    let mut last_edge = [Latencies::new()?, Latencies::new()?];
     let mut from_sent = Latencies::new()?;
+
     for write in writes {
         let number = write.number as usize;
         let applied = milestones.applied(number)?;
-        answered.record(write.answered - write.sent);
+        acknowledged.record(write.acknowledged - write.sent);
         committed.record(applied.saturating_sub(write.sent));
+
         for milestone in Milestone::ALL {
             let reached = milestones.reached(milestone, number)?;
-            reached.iter().for_each(|moment| each[milestone as usize].record(moment.saturating_sub(applied)));
+            for time in &reached {
+                each_edge[milestone as usize].record(time.saturating_sub(applied));
+            }
+
             let latest = reached.into_iter().max().context("there is no edge")?;
-            last[milestone as usize].record(latest.saturating_sub(applied));
+            last_edge[milestone as usize].record(latest.saturating_sub(applied));
             if milestone == Milestone::Readable {
                 from_sent.record(latest.saturating_sub(write.sent));
             }
         }
     }
-    ensure!(answered.count() == writes.len() as u64, "writes were lost");
+    ensure!(acknowledged.count() == writes.len() as u64, "writes were lost");
+
     let row = |what: &str, latencies: &Latencies| Measurement::new(what, u32::from(edges), latencies, None);
     Ok(vec![
-        row("write: sent to answered", &answered),
+        row("write: sent to answered", &acknowledged),
         row("write: sent to committed", &committed),
-        row("committed to verified, each edge", &each[Milestone::Verified as usize]),
-        row("committed to readable, each edge", &each[Milestone::Readable as usize]),
-        row("committed to readable, last edge", &last[Milestone::Readable as usize]),
+        row("committed to verified, each edge", &each_edge[Milestone::Verified as usize]),
+        row("committed to readable, each edge", &each_edge[Milestone::Readable as usize]),
+        row("committed to readable, last edge", &last_edge[Milestone::Readable as usize]),
         row("sent to readable, last edge", &from_sent),
     ])
 }

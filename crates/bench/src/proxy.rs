@@ -1,8 +1,8 @@
-//! A TCP proxy on loopback that stands in for a network between machines. It delays bytes, and counts them. It loses
-//! nothing, and limits the bandwidth only by the bytes that may be under way.
+//! A loopback TCP proxy that simulates a network between machines. It delays and counts bytes, and never drops them.
+//! Bandwidth is limited only by the number of bytes allowed in flight.
 //!
-//! Each connection reaches the server from a loopback address of its own, as if it came from another machine. A control
-//! node of an older release admits only a few new nodes a second from one address.
+//! Each connection reaches the server from its own loopback address, as if from another machine. This is needed because
+//! older control nodes admit only a few new nodes per second from one address.
 
 use std::{
     io,
@@ -26,10 +26,9 @@ use tokio::{
     task::JoinSet,
 };
 
-/// One read takes at most this many bytes.
-const READ_BYTES: usize = 32 << 10;
-/// This many reads may be under way in each direction.
-const READS_UNDER_WAY: usize = 256;
+const READ_BUFFER_BYTES: usize = 32 << 10;
+/// Applies to each direction separately.
+const MAX_READS_IN_FLIGHT: usize = 256;
 /// Connections come from the addresses of 127.1.0.0/16 in turn.
 static NEXT_SOURCE: AtomicU32 = AtomicU32::new(1);
 
@@ -41,21 +40,23 @@ pub(crate) struct Proxy {
 }
 
 impl Proxy {
-    /// Listens at a free port. `delay` is the time that bytes take in each direction.
+    /// Listens on a free port. `delay` is the one-way latency.
     pub(crate) async fn open(server: SocketAddr, delay: Duration) -> io::Result<Self> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
         let address = listener.local_addr()?;
-        let line = Line { server, delay, clock: RealClock::new(), bytes: Arc::default() };
-        let bytes = line.bytes.clone();
+        let link = Link { server, delay, clock: RealClock::new(), bytes: Arc::default() };
+        let bytes = link.bytes.clone();
+
         let mut accepting = JoinSet::new();
         accepting.spawn(async move {
             let mut connections = JoinSet::new();
             while let Ok((client, _)) = listener.accept().await {
-                connections.spawn(line.clone().connect(client));
+                connections.spawn(link.clone().connect(client));
                 // Both ends see that a connection has failed, so its error needs no report.
                 while connections.try_join_next().is_some() {}
             }
         });
+
         Ok(Self { address, bytes, _accepting: accepting })
     }
 
@@ -70,34 +71,37 @@ impl Proxy {
 }
 
 #[derive(Clone)]
-struct Line {
+struct Link {
     server: SocketAddr,
     delay: Duration,
     clock: RealClock,
     bytes: Arc<AtomicU64>,
 }
 
-impl Line {
+impl Link {
     async fn connect(self, mut client: TcpStream) -> io::Result<()> {
-        // TCP's own handshake would take a round trip.
+        // Simulate the round trip of the TCP handshake.
         self.wait_until(self.clock.monotonic() + 2 * self.delay).await;
+
         let [.., high, low] = NEXT_SOURCE.fetch_add(1, Ordering::Relaxed).to_be_bytes();
         let socket = TcpSocket::new_v4()?;
         socket.bind((Ipv4Addr::new(127, 1, high, low), 0).into())?;
         let mut server = socket.connect(self.server).await?;
         client.set_nodelay(true)?;
         server.set_nodelay(true)?;
+
         let (from_client, to_client) = client.split();
         let (from_server, to_server) = server.split();
-        let (up, down) = tokio::join!(self.carry(from_client, to_server), self.carry(from_server, to_client));
+        let (up, down) = tokio::join!(self.forward(from_client, to_server), self.forward(from_server, to_client));
         up.and(down)
     }
 
-    /// Carries one direction until it ends. The news of the end is delayed too.
-    async fn carry(&self, mut from: ReadHalf<'_>, mut to: WriteHalf<'_>) -> io::Result<()> {
-        let (sender, mut under_way) = mpsc::channel::<(Duration, Vec<u8>)>(READS_UNDER_WAY);
+    /// Forwards one direction until EOF. The EOF is delayed too.
+    async fn forward(&self, mut from: ReadHalf<'_>, mut to: WriteHalf<'_>) -> io::Result<()> {
+        let (sender, mut in_flight) = mpsc::channel::<(Duration, Vec<u8>)>(MAX_READS_IN_FLIGHT);
+
         let reading = async move {
-            let mut buffer = vec![0; READ_BYTES];
+            let mut buffer = vec![0; READ_BUFFER_BYTES];
             loop {
                 let length = from.read(&mut buffer).await.unwrap_or(0);
                 self.bytes.fetch_add(length as u64, Ordering::Relaxed);
@@ -107,18 +111,20 @@ impl Line {
                 }
             }
         };
+
         let writing = async move {
-            while let Some((due, bytes)) = under_way.recv().await {
+            while let Some((due, bytes)) = in_flight.recv().await {
                 self.wait_until(due).await;
                 to.write_all(&bytes).await?;
             }
             to.shutdown().await
         };
+
         tokio::join!(reading, writing).1
     }
 
     async fn wait_until(&self, due: Duration) {
-        // Even a sleep of no time would last until the timer's next millisecond.
+        // Even a zero-length sleep would last until the timer's next millisecond tick.
         if let Some(rest) = due.checked_sub(self.clock.monotonic()).filter(|rest| !rest.is_zero()) {
             self.clock.sleep(rest).await;
         }

@@ -16,10 +16,9 @@ const STORE: &str = "bench";
 const READER: &str = "bench";
 /// Create the records over this many connections.
 const CONNECTIONS: usize = 4;
-/// Make this many calls at the same time.
-const AT_ONCE: usize = 64;
-/// Create this many secrets with one call.
-pub(crate) const SECRETS_A_CALL: u32 = 200;
+/// The maximum number of concurrent calls.
+const CONCURRENCY: usize = 64;
+pub(crate) const SECRETS_PER_CALL: u32 = 200;
 /// All edges must hold the records within this time.
 const LIVE_TIMEOUT: Duration = Duration::from_secs(300);
 
@@ -30,7 +29,7 @@ pub struct Records {
     account: Arc<str>,
     value_bytes: u32,
     comment: &'static str,
-    /// The secrets are bound to so many consumers, in turn.
+    /// The number of consumers to which the secrets are bound, round-robin.
     consumers: u32,
 }
 
@@ -38,14 +37,14 @@ impl Records {
     pub const STORE: &str = STORE;
 
     /// Creates `secrets` secrets with values of `value_bytes` random bytes.
-    pub(crate) async fn make(cluster: &Cluster, secrets: u32, value_bytes: u32, bar: &ProgressBar) -> Result<Self> {
+    pub(crate) async fn populate(cluster: &Cluster, secrets: u32, value_bytes: u32, bar: &ProgressBar) -> Result<Self> {
         let account = cluster.prepared().account.to_string();
         let records = Self::begin(cluster.operator(CONNECTIONS)?, account, secrets, value_bytes).await?;
         records.fill(secrets, bar).await?;
         Ok(records)
     }
 
-    /// Creates an account with room for `secrets` secrets, and a store. The client's token needs the role Super
+    /// Creates an account with a quota of `secrets` secrets, and a store. The client's token needs the role Super
     /// Administrator.
     pub async fn begin(operator: Client, account: String, secrets: u32, value_bytes: u32) -> Result<Self> {
         let records = Self {
@@ -57,14 +56,17 @@ impl Records {
         };
         let operator = &records.operator;
         let account = &records.account;
+
         let request = v1::CreateAccountRequest { name: "bench".into(), id: account.to_string(), ..Default::default() };
         operator.create_account(request).await.context("cannot create the account")?;
+
         let quota = v1::SetQuotaRequest {
             account: account.to_string(),
             secrets_max: Some(u64::from(secrets)),
             ..Default::default()
         };
         operator.set_quota(quota).await.context("cannot raise the quota")?;
+
         let store = v1::CreateStoreRequest { account: account.to_string(), name: STORE.into(), ..Default::default() };
         operator.create_store(store).await.context("cannot create the store")?;
         Ok(records)
@@ -78,7 +80,7 @@ impl Records {
 
     /// Creates the first `secrets` secrets, one call after the other.
     pub async fn fill(&self, secrets: u32, bar: &ProgressBar) -> Result<()> {
-        for numbers in parts(secrets) {
+        for numbers in batches(secrets) {
             bar.inc(u64::from(numbers.end - numbers.start));
             self.create(&self.operator, numbers).await?;
         }
@@ -95,11 +97,12 @@ impl Records {
         });
         let store = Some(v1::StoreRef { account: self.account.to_string(), store: STORE.into() });
         let request = v1::CreateSecretsRequest { store, secrets: created.collect(), ..Default::default() };
+
         let reply = client.create_secrets(request).await.context("cannot create the secrets")?;
         reply.receipt.and_then(|receipt| receipt.position).map(Position::from).context("the response has no position")
     }
 
-    /// Gives a new value to each of the first `secrets` secrets.
+    /// Writes a new value to each of the first `secrets` secrets.
     pub(crate) async fn rewrite(&self, secrets: u32, bar: &ProgressBar) -> Result<()> {
         self.run_for_each(secrets, bar, |records, number| async move { records.set(number).await.map(drop) }).await
     }
@@ -118,6 +121,7 @@ impl Records {
             records.operator.create_consumer(request).await.map(drop).context("cannot create a consumer")
         })
         .await?;
+
         self.run_for_each(secrets, bar, |records, number| async move {
             let target = Some(v1::bind_request::Target::Secret(records.secret(number)));
             let request = v1::BindRequest {
@@ -129,26 +133,31 @@ impl Records {
             records.operator.bind(request).await.map(drop).context("cannot bind")
         })
         .await?;
+
         let request = v1::CreateConsumerTokenRequest { consumer: Some(self.reader(0)), ..Default::default() };
         let token =
             self.operator.create_consumer_token(request).await.context("cannot create the consumer's token")?.token;
         Ok(zeroize::Zeroizing::new(token))
     }
 
-    /// Lets a pod read as the first consumer. Returns its token, which has the claims and the key of a real one, and
-    /// lasts an hour.
+    /// Lets a Kubernetes pod read as the first consumer. Returns the pod's token, which has realistic claims and key
+    /// type, and is valid for an hour.
     pub(crate) async fn admit_pod(&self, now: UnixMillis) -> Result<String> {
         const URL: &str = "https://kubernetes.default.svc.cluster.local";
         const SUBJECT: &str = "system:serviceaccount:default:bench";
         const UID: &str = "00000000-0000-4000-8000-000000000000";
+
         let operator = &self.operator;
         let signer = oidc::LocalIssuer::rs256(UID)?;
-        let name = READER.into();
-        let url = URL.into();
-        let preset = "kubernetes".into();
-        let request =
-            v1::CreateIssuerRequest { name, url, preset, keys_json: signer.keys_json(), ..Default::default() };
+        let request = v1::CreateIssuerRequest {
+            name: READER.into(),
+            url: URL.into(),
+            preset: "kubernetes".into(),
+            keys_json: signer.keys_json(),
+            ..Default::default()
+        };
         operator.create_issuer(request).await.context("cannot create the issuer")?;
+
         let claims = vec![v1::Claim { name: "sub".into(), value: SUBJECT.into() }];
         let gives = v1::rule::Gives::Consumer(self.reader(0));
         let rule =
@@ -157,12 +166,14 @@ impl Records {
             .create_rule(v1::CreateRuleRequest { rule: Some(rule), ..Default::default() })
             .await
             .context("cannot create the rule")?;
+
         let audience =
             operator.list_issuers(v1::ListIssuersRequest {}).await.context("cannot list the issuers")?.lookup_audience;
         let seconds = now.get() / 1000;
         let object = json!({"name": READER, "uid": UID});
         Ok(signer.sign(&json!({
-            "iss": URL, "sub": SUBJECT, "aud": [audience], "jti": UID, "iat": seconds, "nbf": seconds, "exp": seconds + 3600,
+            "iss": URL, "sub": SUBJECT, "aud": [audience], "jti": UID,
+            "iat": seconds, "nbf": seconds, "exp": seconds + 3600,
             "kubernetes.io": {"namespace": "default", "node": object, "pod": object, "serviceaccount": object},
         }))?)
     }
@@ -179,28 +190,29 @@ impl Records {
         Ok(live.edges_live)
     }
 
-    /// Gives a secret a new value. Returns the position of the change.
+    /// Writes a new value to a secret. Returns the position of the change.
     pub async fn set(&self, number: u32) -> Result<Position> {
         self.set_through(&self.operator, number).await
     }
 
-    /// Gives a secret a new value as [`Records::set`] does, but through another client.
+    /// Like [`Records::set`], but uses `client`.
     pub async fn set_through(&self, client: &Client, number: u32) -> Result<Position> {
         let request = v1::SetValueRequest {
             secret: Some(self.secret(number)),
             value: random_bytes(self.value_bytes as usize),
             ..Default::default()
         };
+
         let reply = client.set_value(request).await.context("a write failed")?;
         reply.receipt.and_then(|receipt| receipt.position).map(Position::from).context("the response has no position")
     }
 
-    /// Returns the lookup of a secret that is bound.
+    /// Returns the lookup request for a bound secret.
     pub fn request(&self, number: u32) -> v1::GetRequest {
         v1::GetRequest { consumer: Some(self.reader(number)), wanted: Some(self.wanted(number)), freshness: None }
     }
 
-    /// Returns the part of a request that asks for a secret by its binding.
+    /// Returns the part of a request that names a secret by its binding.
     pub(crate) fn wanted(&self, number: u32) -> v1::Wanted {
         v1::Wanted { binding: name(number), ..Default::default() }
     }
@@ -211,11 +223,12 @@ impl Records {
         v1::ConsumerRef { account: self.account.to_string(), kind: v1::ConsumerKind::Worker.into(), name }
     }
 
-    /// Gives secrets new values at a steady rate, until this is dropped.
-    pub(crate) async fn change_steadily(&self, secrets: u32, a_second: u32) -> Result<()> {
-        let mut ticks = tokio::time::interval(Duration::from_secs(1) / a_second);
+    /// Updates secrets at a steady rate until the future is dropped.
+    pub(crate) async fn change_steadily(&self, secrets: u32, per_second: u32) -> Result<()> {
+        let mut ticks = tokio::time::interval(Duration::from_secs(1) / per_second);
         let mut running = tokio::task::JoinSet::new();
-        // A step of 7,919, which is a prime, reaches all secrets, and none twice in a row.
+
+        // A prime stride of 7,919 visits all secrets, and none twice in a row.
         for number in (0..u64::MAX).map(|turn| (turn * 7919 % u64::from(secrets)) as u32) {
             ticks.tick().await;
             let records = self.clone();
@@ -239,24 +252,25 @@ impl Records {
         let mut running = tokio::task::JoinSet::new();
         for number in 0..secrets {
             running.spawn(work(self.clone(), number));
-            if running.len() >= AT_ONCE
-                && let Some(done) = running.join_next().await
+            if running.len() >= CONCURRENCY
+                && let Some(result) = running.join_next().await
             {
-                done??;
+                result??;
                 bar.inc(1);
             }
         }
-        while let Some(done) = running.join_next().await {
-            done??;
+
+        while let Some(result) = running.join_next().await {
+            result??;
             bar.inc(1);
         }
         Ok(())
     }
 }
 
-/// Splits the numbers of the secrets into a range for each call that creates some.
-pub(crate) fn parts(secrets: u32) -> impl Iterator<Item = Range<u32>> {
-    (0..secrets).step_by(SECRETS_A_CALL as usize).map(move |first| first..secrets.min(first + SECRETS_A_CALL))
+/// Splits the secret numbers into one range per create call.
+pub(crate) fn batches(secrets: u32) -> impl Iterator<Item = Range<u32>> {
+    (0..secrets).step_by(SECRETS_PER_CALL as usize).map(move |first| first..secrets.min(first + SECRETS_PER_CALL))
 }
 
 /// Returns the name of a secret, which is also the name of its binding.

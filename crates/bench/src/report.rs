@@ -1,5 +1,5 @@
-//! The report of a bench. Each row summarises a histogram. The report is printed as a table or as JSON, with the set-up
-//! beside it.
+//! A benchmark's report. Each row summarises a histogram. The report is printed as a table or as JSON, together with
+//! the setup.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use crate::machine;
 
-/// Latencies are kept from 1 ns to one minute, with three digits.
+/// Histograms cover 1 ns to one minute, with three significant digits.
 const HIGHEST_NS: u64 = 60_000_000_000;
 
 /// Latencies of one measurement.
@@ -22,7 +22,7 @@ impl Latencies {
         Ok(Self(histogram))
     }
 
-    /// Adds a latency. One above a minute counts as a minute.
+    /// Records a latency, capped at one minute.
     pub(crate) fn record(&mut self, took: Duration) {
         self.0.saturating_record(u64::try_from(took.as_nanos()).unwrap_or(HIGHEST_NS).max(1));
     }
@@ -37,7 +37,7 @@ impl Latencies {
         self.0.len()
     }
 
-    /// Returns the latency, in microseconds, that this share of the operations did not exceed.
+    /// Returns the latency at `quantile`, in microseconds.
     fn us_at(&self, quantile: f64) -> f64 {
         self.0.value_at_quantile(quantile) as f64 / 1000.0
     }
@@ -48,17 +48,16 @@ impl Latencies {
 pub(crate) struct Measurement {
     /// The name of the measurement.
     pub(crate) what: String,
-    /// The number of operations at the same time.
     pub(crate) concurrency: u32,
-    /// The number of all operations.
+    /// The total number of operations.
     pub(crate) count: u64,
-    /// The number of operations in a second. It is absent if the bench itself set the pace.
+    /// Throughput. `None` if the benchmark itself set the rate.
     pub(crate) per_second: Option<f64>,
     pub(crate) p50_us: f64,
     pub(crate) p99_us: f64,
     pub(crate) p99_9_us: f64,
     pub(crate) max_us: f64,
-    /// This row is a part of the nearest row above it that is not a part itself.
+    /// Whether this is a sub-row of the nearest top-level row above it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) part: bool,
     /// Further figures, by name.
@@ -67,7 +66,7 @@ pub(crate) struct Measurement {
 }
 
 impl Measurement {
-    /// Makes a row of these latencies, which took `elapsed` in all.
+    /// Summarises `latencies`. `elapsed` is the total duration, from which throughput is computed.
     pub(crate) fn new(
         what: impl Into<String>,
         concurrency: u32,
@@ -88,25 +87,28 @@ impl Measurement {
         }
     }
 
-    /// Makes a row for calls that each did `each` operations. It counts the operations, but the times are those of a
-    /// call.
+    /// Summarises batch calls. Count and throughput refer to operations, but latencies refer to whole calls.
     pub(crate) fn from_calls(
         what: impl Into<String>,
         concurrency: u32,
         latencies: &Latencies,
-        each: u64,
+        operations_per_call: u64,
         elapsed: Duration,
     ) -> Self {
         let row = Self::new(what, concurrency, latencies, Some(elapsed));
-        Self { count: row.count * each, per_second: row.per_second.map(|rate| rate * each as f64), ..row }
+        Self {
+            count: row.count * operations_per_call,
+            per_second: row.per_second.map(|rate| rate * operations_per_call as f64),
+            ..row
+        }
     }
 
-    /// Makes a row without latencies. All its figures are in [`Measurement::also`].
-    pub(crate) fn state(what: impl Into<String>) -> Result<Self, Failure> {
+    /// Creates a row whose figures are all in [`Measurement::also`].
+    pub(crate) fn without_latencies(what: impl Into<String>) -> Result<Self, Failure> {
         Ok(Self::new(what, 1, &Latencies::new()?, None))
     }
 
-    /// Marks this row as a part of the row above, and says how many operations there were at the same time.
+    /// Turns this row into a sub-row of the one above, and sets its concurrency.
     #[must_use]
     pub(crate) fn part_of(self, concurrency: u32) -> Self {
         Self { part: true, concurrency, ..self }
@@ -118,12 +120,13 @@ impl Measurement {
         self
     }
 
-    /// Makes one row from the rounds of a measurement. Each figure is the median, but counts are summed. Returns `None`
-    /// without rounds.
+    /// Merges the rounds of a measurement into one row. Each figure is the median, but counts are summed. Returns
+    /// `None` if there are no rounds.
     pub(crate) fn median(rounds: &[Self]) -> Option<Self> {
         let first = rounds.first()?;
         let median_of = |figure: &dyn Fn(&Self) -> f64| median(rounds.iter().map(figure).collect());
         let also = |name: &'static str| (name, median_of(&|row| row.also.get(name).copied().unwrap_or_default()));
+
         Some(Self {
             what: first.what.clone(),
             concurrency: first.concurrency,
@@ -137,13 +140,30 @@ impl Measurement {
             also: first.also.keys().map(|name| also(name)).collect(),
         })
     }
+
+    fn table_cells(&self) -> Vec<String> {
+        let what = if self.part { format!("  {}", self.what) } else { self.what.clone() };
+        let rate = self.per_second.map_or_else(|| "-".to_owned(), |rate| format!("{rate:.0}"));
+        let facts = [what, self.concurrency.to_string(), self.count.to_string(), rate];
+
+        let times = [self.p50_us, self.p99_us, self.p99_9_us, self.max_us];
+        let times = times.map(|us| if self.count == 0 { "-".to_owned() } else { human_us(us) });
+        let also = self
+            .also
+            .iter()
+            .map(|(name, value)| format!("{name} {value:.*}", count_decimals(name, *value)))
+            .collect::<Vec<_>>()
+            .join("  ");
+
+        facts.into_iter().chain(times).chain([also]).collect()
+    }
 }
 
 /// Returns the median. For an even number of figures, this is the mean of the two in the middle.
 pub(crate) fn median(mut figures: Vec<f64>) -> f64 {
     figures.sort_by(f64::total_cmp);
-    let at = figures.len() / 2;
-    match (figures.get(at.wrapping_sub(1)), figures.get(at)) {
+    let middle = figures.len() / 2;
+    match (figures.get(middle.wrapping_sub(1)), figures.get(middle)) {
         (Some(below), Some(above)) if figures.len().is_multiple_of(2) => f64::midpoint(*below, *above),
         (_, Some(above)) => *above,
         _ => 0.0,
@@ -157,13 +177,12 @@ pub(crate) struct Fact {
     pub(crate) fact: String,
 }
 
-/// The report of a whole bench.
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct Report {
     /// The facts about the machine and the bench.
     pub(crate) setup: Vec<Fact>,
     pub(crate) rows: Vec<Measurement>,
-    /// The errors of measurements that are missing. The command fails with them after it has printed the rest.
+    /// The errors of failed measurements. The command prints the other results, then fails with these.
     #[serde(skip)]
     pub(crate) failures: Vec<String>,
 }
@@ -174,11 +193,14 @@ impl Report {
         let cores = std::thread::available_parallelism().map_or(0, usize::from);
         let build = if cfg!(debug_assertions) { "debug: do not quote these figures" } else { "release" };
         let machine = [
-            ("machine", format!("{cores} cores ({}), shared by callers and servers", machine::processor())),
+            ("machine", format!("{cores} cores ({}), shared by callers and servers", machine::cpu_model())),
             ("build", format!("cinnabar {}, {build}", env!("CARGO_PKG_VERSION"))),
         ];
+
         let mut report = Self::default();
-        machine.into_iter().chain(setup).for_each(|(name, fact)| report.fact(name, fact));
+        for (name, fact) in machine.into_iter().chain(setup) {
+            report.fact(name, fact);
+        }
         report
     }
 
@@ -187,30 +209,30 @@ impl Report {
         self.setup.push(Fact { name: name.into(), fact: fact.into() });
     }
 
-    /// Adds the rows of a measurement. Rows from different rounds become one if they have the same name and the same
-    /// concurrency. They keep the order of the rounds. A row may be missing in a round in which nothing of its kind
-    /// happened.
+    /// Adds the rows of all rounds, in order, merging rows with the same name and concurrency. A round may lack a row
+    /// if the measured event did not occur in it.
     pub(crate) fn rounds(&mut self, rounds: &[Vec<Measurement>]) {
-        let mut measured: Vec<Vec<Measurement>> = Vec::new();
+        let mut groups: Vec<Vec<Measurement>> = Vec::new();
         for round in rounds {
-            let mut at = 0;
+            let mut insert_at = 0;
             for row in round {
-                let same = |others: &Vec<Measurement>| {
+                let is_same_row = |others: &Vec<Measurement>| {
                     others.iter().any(|other| (&other.what, other.concurrency) == (&row.what, row.concurrency))
                 };
-                match measured.iter().position(same) {
+                match groups.iter().position(is_same_row) {
                     Some(index) => {
-                        measured[index].push(row.clone());
-                        at = index + 1;
+                        groups[index].push(row.clone());
+                        insert_at = index + 1;
                     }
                     None => {
-                        measured.insert(at, vec![row.clone()]);
-                        at += 1;
+                        groups.insert(insert_at, vec![row.clone()]);
+                        insert_at += 1;
                     }
                 }
             }
         }
-        self.rows.extend(measured.iter().filter_map(|rows| Measurement::median(rows)));
+
+        self.rows.extend(groups.iter().filter_map(|rows| Measurement::median(rows)));
     }
 
     pub(crate) fn print(&self, output: Output) -> Result<(), Failure> {
@@ -222,30 +244,19 @@ impl Report {
         if output.is_json() {
             return output.json(self);
         }
+
         let width = self.setup.iter().map(|Fact { name, .. }| name.len()).max().unwrap_or(0);
         for Fact { name, fact } in &self.setup {
             output.line(&format!("{name:width$}  {fact}"))?;
         }
         output.line("")?;
+
         let headers = ["what", "concurrency", "count", "per second", "p50", "p99", "p99.9", "max", ""];
-        output.rows(&headers, &self.rows, |row| {
-            let rate = row.per_second.map_or_else(|| "-".to_owned(), |rate| format!("{rate:.0}"));
-            let times = [row.p50_us, row.p99_us, row.p99_9_us, row.max_us];
-            let times = times.map(|us| if row.count == 0 { "-".to_owned() } else { human_us(us) });
-            let also = row
-                .also
-                .iter()
-                .map(|(name, value)| format!("{name} {value:.*}", count_decimals(name, *value)))
-                .collect::<Vec<_>>()
-                .join("  ");
-            let what = if row.part { format!("  {}", row.what) } else { row.what.clone() };
-            let facts = [what, row.concurrency.to_string(), row.count.to_string(), rate];
-            facts.into_iter().chain(times).chain([also]).collect()
-        })
+        output.rows(&headers, &self.rows, Measurement::table_cells)
     }
 }
 
-/// Returns how many digits a figure gets after its point. A ratio needs two to be compared with a goal.
+/// Returns the number of decimals to print. A ratio needs two to be compared with a target.
 fn count_decimals(name: &str, value: f64) -> usize {
     match value {
         _ if name.starts_with("ratio") => 2,
@@ -254,7 +265,7 @@ fn count_decimals(name: &str, value: f64) -> usize {
     }
 }
 
-/// Microseconds with a unit that keeps three digits readable.
+/// Formats microseconds in a unit that leaves about three significant digits.
 pub fn human_us(us: f64) -> String {
     match us {
         us if us < 1.0 => format!("{:.0} ns", us * 1000.0),
@@ -269,51 +280,59 @@ mod tests {
     use super::*;
 
     #[test]
-    fn human_times_keep_their_unit() {
+    fn human_us_picks_a_readable_unit() {
         assert_eq!([0.5, 12.34, 1234.5, 2_500_000.0].map(human_us), ["500 ns", "12.3 us", "1.23 ms", "2.50 s"]);
     }
 
     #[test]
-    fn latencies_row_has_the_quantiles_of_what_was_recorded() {
+    fn measurement_reports_throughput_and_quantiles() {
         let mut latencies = Latencies::new().unwrap();
         for us in 1..=1000 {
             latencies.record(Duration::from_micros(us));
         }
+
         let row = Measurement::new("x", 1, &latencies, Some(Duration::from_secs(2)));
         assert_eq!(row.per_second, Some(500.0));
         assert!((row.p50_us - 500.0).abs() < 2.0 && (row.p99_us - 990.0).abs() < 2.0, "{row:?}");
     }
 
     #[test]
-    fn row_of_several_rounds_has_the_median_of_each_figure() {
+    fn merged_rounds_use_the_median_of_each_figure() {
         let round = |us: u64, also: f64| {
             let mut latencies = Latencies::new().unwrap();
             latencies.record(Duration::from_micros(us));
             Measurement::new("x", 1, &latencies, Some(Duration::from_micros(us))).with_figure("entries/fsync", also)
         };
+
         let row = Measurement::median(&[round(100, 3.0), round(900, 1.0), round(200, 2.0)]).unwrap();
         assert_eq!((row.count, row.also["entries/fsync"]), (3, 2.0));
         assert!((row.p50_us - 200.0).abs() < 1.0 && (row.max_us - 200.0).abs() < 1.0, "{row:?}");
         assert_eq!(row.per_second, Some(5000.0));
+
         assert_eq!([vec![], vec![4.0], vec![1.0, 2.0]].map(median), [0.0, 4.0, 1.5]);
         assert!(Measurement::median(&[]).is_none());
     }
 
     #[test]
-    fn report_joins_rows_of_rounds_by_what_they_are_also_when_one_is_missing() {
+    fn report_merges_rounds_with_missing_rows() {
         let mut latencies = Latencies::new().unwrap();
         latencies.record(Duration::from_micros(10));
         let row = |what: &str, concurrency| Measurement::new(what, concurrency, &latencies, None);
+
         let mut report = Report::default();
         report.rounds(&[vec![row("a", 1), row("a", 2)], vec![row("a", 1), row("b", 1), row("a", 2)]]);
+
         let rows: Vec<_> = report.rows.iter().map(|row| (row.what.as_str(), row.concurrency, row.count)).collect();
         assert_eq!(rows, [("a", 1, 2), ("b", 1, 1), ("a", 2, 2)]);
     }
 
     #[test]
-    fn row_of_calls_counts_what_each_call_did() {
+    fn batch_measurement_counts_individual_operations() {
         let mut latencies = Latencies::new().unwrap();
-        (0..10).for_each(|_| latencies.record(Duration::from_millis(1)));
+        for _ in 0..10 {
+            latencies.record(Duration::from_millis(1));
+        }
+
         let row = Measurement::from_calls("x", 1, &latencies, 64, Duration::from_secs(1));
         assert_eq!((row.count, row.per_second), (640, Some(640.0)));
     }

@@ -1,9 +1,9 @@
 //! Runs `cinnabar bench scale`, which measures what many secrets cost a control node and an edge: the time to fill,
 //! start and bootstrap them, their memory and their disk.
 //!
-//! Every node is a process of its own. With more than one voter, the bench measures and restarts a control node that
-//! does not lead. A single voter must elect itself first, and that time counts. An edge with an empty disk still has
-//! its keys and its certificate.
+//! Every node is a separate process. With several voters, the benchmark measures and restarts a follower. A single
+//! voter must elect itself first, which is included in its startup time. An edge with an empty disk keeps its keys and
+//! certificate.
 
 use std::{collections::BTreeMap, fs, path::Path, sync::Arc, time::Duration};
 
@@ -16,17 +16,17 @@ use crate::{
     environment::Environment,
     fleet::Fleet,
     node::disk_bytes,
-    records::{self, Records, SECRETS_A_CALL},
+    records::{self, Records, SECRETS_PER_CALL},
     report::{Latencies, Measurement, Report},
     usage,
 };
 
-/// Make this many calls at the same time while filling.
+/// The number of concurrent calls while filling.
 const FILLERS: u32 = 4;
 const EDGE: &str = "edge-1";
 const MIB: f64 = (1 << 20) as f64;
 /// This metric counts the bytes of snapshots that a control node has sent.
-const SENT: &str = "feed_snapshot_sent_bytes_total";
+const SNAPSHOT_BYTES_METRIC: &str = "feed_snapshot_sent_bytes_total";
 
 pub(crate) async fn run(environment: &Environment, arguments: &BenchScale) -> Result<Report> {
     let &BenchScale { secrets, value_bytes, voters, .. } = arguments;
@@ -51,6 +51,7 @@ pub(crate) async fn run(environment: &Environment, arguments: &BenchScale) -> Re
                 .to_owned(),
         ),
     ])?;
+
     let mut fleet = environment.fleet(voters).await?;
     fleet.grow_edges(1, &environment.bar("starting edges", 1)).await?;
     let control = find_follower(&fleet).await?;
@@ -59,12 +60,17 @@ pub(crate) async fn run(environment: &Environment, arguments: &BenchScale) -> Re
     let (row, records, last) = fill(environment, &fleet, arguments).await?;
     let began = environment.clock.monotonic();
     records.wait_live(last).await?;
-    let behind = environment.clock.monotonic() - began;
-    report.rows.push(row.with_figure("s until the edge has it", behind.as_secs_f64()));
+    let edge_lag = environment.clock.monotonic() - began;
+    report.rows.push(row.with_figure("s until the edge has it", edge_lag.as_secs_f64()));
+
     for ((what, name), empty) in
         [("control node, filled", control.as_str()), ("edge, filled", EDGE)].into_iter().zip(empty)
     {
-        report.rows.push(Footprint::measure(&fleet, name)?.add_to(Measurement::state(what)?, secrets, Some(&empty?)));
+        report.rows.push(Footprint::measure(&fleet, name)?.add_to(
+            Measurement::without_latencies(what)?,
+            secrets,
+            Some(&empty?),
+        ));
     }
 
     let bar = environment.bar("starting", u64::from(environment.rounds) * 3);
@@ -77,14 +83,17 @@ pub(crate) async fn run(environment: &Environment, arguments: &BenchScale) -> Re
             rows.push(measure_start(&mut fleet, what, name, secrets).await?);
             bar.inc(1);
         }
+
         fleet.stop_node(EDGE).await?;
         fleet.wipe_data(EDGE)?;
-        // A control node keeps recent changes in memory for edges that lag, and those could be all changes. After a
-        // restart it has none, and must send a snapshot.
+
+        // A control node caches recent changes for lagging edges, possibly the whole history. A restart clears the
+        // cache, which forces it to send a snapshot.
         for name in fleet.leader_first().await?.into_iter().filter(|name| *name != restarted) {
             fleet.stop_node(&name).await?;
             fleet.start_node(&name).await?;
         }
+
         let sent = count_snapshot_bytes(&fleet).await?;
         let row = measure_start(&mut fleet, "edge with an empty disk: start to ready", EDGE, secrets).await?;
         rows.push(row.with_figure("MiB received", (count_snapshot_bytes(&fleet).await? - sent) / MIB));
@@ -92,6 +101,7 @@ pub(crate) async fn run(environment: &Environment, arguments: &BenchScale) -> Re
         measured.push(rows);
     }
     bar.finish_and_clear();
+
     report.rounds(&measured);
     for (what, name) in [("control node's disk", control.as_str()), ("edge's disk", EDGE)] {
         report.fact(what, describe_dirs(&fleet.data(name))?);
@@ -99,7 +109,7 @@ pub(crate) async fn run(environment: &Environment, arguments: &BenchScale) -> Re
     Ok(report)
 }
 
-/// Returns a voter that does not lead, unless there is only one.
+/// Returns a follower, or the leader if it is the only voter.
 async fn find_follower(fleet: &Fleet) -> Result<String> {
     fleet.leader_first().await?.pop().context("there is no voter")
 }
@@ -114,19 +124,20 @@ async fn fill(
     let client = environment.callers().client(|| fleet.client(&names, FILLERS as usize))?;
     let records =
         Records::begin(client.clone(), fleet.account().to_owned(), arguments.secrets, arguments.value_bytes).await?;
-    let parts: Arc<Vec<_>> = Arc::new(records::parts(arguments.secrets).collect());
+    let batches: Arc<Vec<_>> = Arc::new(records::batches(arguments.secrets).collect());
     let bar = environment.bar("filling", u64::from(arguments.secrets));
+
     let clock = environment.clock;
     let began = environment.clock.monotonic();
     let filled = environment.callers().run(FILLERS, |number| {
         let records = records.clone();
         let client = client.clone();
-        let parts = parts.clone();
+        let batches = batches.clone();
         let bar = bar.clone();
         async move {
             let mut latencies = Latencies::new()?;
             let mut last = None;
-            for numbers in parts.iter().skip(number as usize).step_by(FILLERS as usize) {
+            for numbers in batches.iter().skip(number as usize).step_by(FILLERS as usize) {
                 let began = clock.monotonic();
                 last = Some(records.create(&client, numbers.clone()).await?);
                 latencies.record(clock.monotonic() - began);
@@ -138,10 +149,14 @@ async fn fill(
     let filled = filled.await?;
     let took = clock.monotonic() - began;
     bar.finish_and_clear();
+
     let mut latencies = Latencies::new()?;
-    filled.iter().for_each(|(one, _)| latencies.add(one));
+    for (caller_latencies, _) in &filled {
+        latencies.add(caller_latencies);
+    }
     let last = filled.into_iter().filter_map(|(_, last)| last).max_by_key(|position| position.revision);
-    let row = Measurement::new(format!("fill, {SECRETS_A_CALL} secrets a call"), FILLERS, &latencies, None);
+
+    let row = Measurement::new(format!("fill, {SECRETS_PER_CALL} secrets a call"), FILLERS, &latencies, None);
     let rate = f64::from(arguments.secrets) / took.as_secs_f64();
     let row = Measurement { count: u64::from(arguments.secrets), per_second: Some(rate), ..row };
     Ok((row.with_figure("s", took.as_secs_f64()), records, last.context("nothing was filled")?))
@@ -158,7 +173,7 @@ async fn measure_start(fleet: &mut Fleet, what: &str, name: &str, secrets: u32) 
 async fn count_snapshot_bytes(fleet: &Fleet) -> Result<f64> {
     let mut sum = 0.0;
     for name in fleet.leader_first().await? {
-        sum += fleet.process(&name)?.metrics().await?.value(SENT);
+        sum += fleet.process(&name)?.metrics().await?.value(SNAPSHOT_BYTES_METRIC);
     }
     Ok(sum)
 }
@@ -176,23 +191,24 @@ impl Footprint {
         Ok(Self { resident, peak, disk: disk_bytes(&fleet.data(name)) })
     }
 
-    /// Adds these figures to a row. If those of an empty node are given, it also adds the difference for each secret.
+    /// Adds these figures to a row. Given the footprint of an `empty` node, also adds the cost per secret.
     fn add_to(&self, row: Measurement, secrets: u32, empty: Option<&Self>) -> Measurement {
         let row = row
             .with_figure("MiB resident", self.resident as f64 / MIB)
             .with_figure("MiB at most", self.peak as f64 / MIB)
             .with_figure("MiB on disk", self.disk as f64 / MIB);
-        let each = |now: u64, before: u64| now.saturating_sub(before) as f64 / f64::from(secrets.max(1));
+
+        let per_secret = |now: u64, before: u64| now.saturating_sub(before) as f64 / f64::from(secrets.max(1));
         match empty {
             None => row,
             Some(empty) => row
-                .with_figure("B resident/secret", each(self.resident, empty.resident))
-                .with_figure("B on disk/secret", each(self.disk, empty.disk)),
+                .with_figure("B resident/secret", per_secret(self.resident, empty.resident))
+                .with_figure("B on disk/secret", per_secret(self.disk, empty.disk)),
         }
     }
 }
 
-/// Describes how much each directory of a node's data takes.
+/// Lists the disk usage of each subdirectory of a node's data directory.
 fn describe_dirs(data: &Path) -> Result<String> {
     let mut sizes = BTreeMap::new();
     for entry in fs::read_dir(data)? {
@@ -201,6 +217,7 @@ fn describe_dirs(data: &Path) -> Result<String> {
             sizes.insert(entry.file_name().to_string_lossy().into_owned(), disk_bytes(&entry.path()) as f64 / MIB);
         }
     }
+
     let sizes = sizes.into_iter().filter(|(_, mib)| *mib >= 0.1).map(|(name, mib)| format!("{name} {mib:.1} MiB"));
     Ok(sizes.collect::<Vec<_>>().join(", "))
 }

@@ -1,21 +1,21 @@
 //! Runs `cinnabar bench propagate --rows`, which measures trees of relays and what a change costs each node.
 //!
-//! Every node is a process, so its processor time and its memory are its own. That also lets another version's nodes do
-//! the same work in the same run (`--beside`). Each row has a cluster of its own, and adds a fact that says which of
-//! its parts were real.
+//! Every node is a separate process, so its CPU time and memory can be measured in isolation. This also allows a
+//! comparison with another version in the same run (`--beside`). Each row uses its own cluster, and reports which of
+//! its components were real.
 
 mod bootstrap;
 mod costs;
 mod light;
 mod regions;
-mod stage;
+mod setup;
 mod storm;
 
 use anyhow::{Result, ensure};
 use cli_core::{BenchPropagate, BenchRow};
 
 use crate::{environment::Environment, machine, node, report::Report};
-use stage::{Run, Sizes};
+use setup::{Run, Sizes};
 
 const ROWS: [(BenchRow, &str); 6] = [
     (BenchRow::Control, "control"),
@@ -36,6 +36,7 @@ pub(crate) async fn run(environment: &Environment, arguments: &BenchPropagate) -
         ),
         ("values", format!("{} random bytes", arguments.value_bytes)),
     ])?;
+
     if let Some(program) = beside {
         ensure!(
             program.is_file(),
@@ -47,15 +48,19 @@ pub(crate) async fn run(environment: &Environment, arguments: &BenchPropagate) -
         report
             .fact("beside", format!("{}; ratios are this binary's result divided by that binary's", program.display()));
     }
+
     let sizes = if arguments.tiny { Sizes::TINY } else { Sizes::FULL };
     if arguments.tiny {
         report.fact("size", "tiny: do not quote these figures");
     }
+
     let run =
         Run { environment, own: &own, beside, sizes, secrets: arguments.secrets, value_bytes: arguments.value_bytes };
-    for (row, name) in
-        ROWS.into_iter().filter(|(row, _)| arguments.rows.contains(row) || arguments.rows.contains(&BenchRow::All))
-    {
+    for (row, name) in ROWS {
+        if !arguments.rows.contains(&row) && !arguments.rows.contains(&BenchRow::All) {
+            continue;
+        }
+
         // The other rows have taken minutes, so a failure must not lose them.
         if let Err(error) = measure_row(row, &run, &mut report).await {
             report.failures.push(format!("the row `{name}` failed: {error:#}"));

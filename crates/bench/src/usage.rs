@@ -1,11 +1,12 @@
-//! Reads the processor time of other processes from Linux.
+//! Reads the CPU time and memory of other processes from `/proc`.
 //!
-//! The scheduler counts nanoseconds for each thread, but forgets a thread when it ends. The process's own count keeps
-//! all threads, but in ticks of 10 ms. So the first is used, and the second limits how much an ended thread can hide.
+//! The scheduler counts nanoseconds per thread, but discards the count when a thread exits. The per-process counter
+//! includes exited threads, but has a resolution of 10 ms. So the per-thread counts are used, with the per-process
+//! counter as a lower bound.
 
 use std::{collections::BTreeMap, ffi::OsString, fs, time::Duration};
 
-/// The processor time that some processes had used at one moment.
+/// A reading of the CPU time of some processes.
 pub(crate) struct Usage {
     pids: Vec<u32>,
     /// The nanoseconds of each thread, by its id.
@@ -21,7 +22,7 @@ impl Usage {
             let nanos = fs::read_to_string(task.path().join("schedstat")).ok()?.split(' ').next()?.parse().ok()?;
             Some((task.file_name(), nanos))
         });
-        Self { pids: pids.to_vec(), threads: threads.collect(), coarse: coarse_processor_time(pids) }
+        Self { pids: pids.to_vec(), threads: threads.collect(), coarse: coarse_cpu_time(pids) }
     }
 
     /// Returns the time that the processes have used since this reading.
@@ -31,14 +32,15 @@ impl Usage {
             .threads
             .iter()
             .map(|(thread, nanos)| nanos.saturating_sub(self.threads.get(thread).copied().unwrap_or(0)));
+
         // User time and system time are each rounded to a tick.
         let rounding = tick() * 2 * self.pids.len() as u32;
         Duration::from_nanos(fine.sum()).max(now.coarse.saturating_sub(self.coarse + rounding))
     }
 }
 
-/// Returns the processor time that these processes have used, in whole ticks.
-pub fn coarse_processor_time(pids: &[u32]) -> Duration {
+/// Returns the CPU time of these processes, at the resolution of a clock tick.
+pub fn coarse_cpu_time(pids: &[u32]) -> Duration {
     let ticks: u32 =
         pids.iter().map(|pid| count_ticks(&fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default())).sum();
     tick() * ticks
@@ -67,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn processor_time_is_read_past_a_name_with_blanks_and_parentheses() {
+    fn stat_parser_skips_name_with_spaces_and_parentheses() {
         assert_eq!(count_ticks("7 (a ) b) S 1 2 3 4 5 6 7 8 9 10 100 23 0 0"), 123);
         assert_eq!(count_ticks(""), 0);
     }

@@ -1,8 +1,7 @@
 //! Runs `cinnabar bench write --voters N`, which measures writes to a cluster of separate processes. Each write is
-//! durable on a quorum before it is answered.
+//! durable on a quorum before it is acknowledged.
 //!
-//! The writers run in this process. The figures of the nodes come from their own metrics, and their processor time from
-//! the system.
+//! The writers run in this process. The nodes' figures come from their metrics, and their CPU time from the OS.
 
 use std::time::Duration;
 
@@ -15,7 +14,7 @@ use crate::{
     fleet::Fleet,
     records::{self, Records},
     report::{Measurement, Report},
-    usage::coarse_processor_time,
+    usage::coarse_cpu_time,
     write::{run_rounds, with_edges, write_over_tls},
 };
 
@@ -23,25 +22,38 @@ use crate::{
 const CONNECTIONS: usize = 4;
 
 pub(crate) async fn run(environment: &Environment, arguments: &BenchWrite, voters: u8) -> Result<Report> {
-    let most = arguments.writers.iter().copied().max().unwrap_or(1);
-    let counts = arguments.edges.iter().map(u16::to_string).collect::<Vec<_>>().join(", then ");
-    let whom = if arguments.spread { "all voters evenly" } else { "the leader" };
+    let max_writers = arguments.writers.iter().copied().max().unwrap_or(1);
+    let edge_counts = arguments.edges.iter().map(u16::to_string).collect::<Vec<_>>().join(", then ");
+    let target = if arguments.spread { "all voters evenly" } else { "the leader" };
     let mut report = environment.report([
         (
             "nodes",
-            format!("{voters} voters and {counts} edges, each a process with its own data directory, sharing this \
-                 machine and one disk"),
+            format!(
+                "{voters} voters and {edge_counts} edges, each a process with its own data directory, sharing this \
+                 machine and one disk"
+            ),
         ),
         ("links", "gRPC with mTLS (TLS 1.3) over loopback; every edge replicates from the first voter".to_owned()),
-        ("writers", format!("in this process, over gRPC with TLS 1.3, by token, to {whom}; each writes its own secret, one at a time")),
+        (
+            "writers",
+            format!(
+                "in this process, over gRPC with TLS 1.3, by token, to {target}; each writes its own secret, \
+                 one at a time"
+            ),
+        ),
         ("values", format!("{} random bytes", arguments.value_bytes)),
-        ("connections", format!("{} to each node that is written to, or as many as there are writers", arguments.connections)),
+        (
+            "connections",
+            format!("{} to each node that is written to, or as many as there are writers", arguments.connections),
+        ),
         ("duration", format!("{:?} per measurement and round, after a warm-up", arguments.duration)),
     ])?;
+
     let mut fleet = environment.fleet(voters).await?;
     let operator = fleet.client(&fleet.leader_first().await?, CONNECTIONS)?;
-    let records = Records::begin(operator.clone(), fleet.account().to_owned(), most, arguments.value_bytes).await?;
-    for numbers in records::parts(most) {
+    let records =
+        Records::begin(operator.clone(), fleet.account().to_owned(), max_writers, arguments.value_bytes).await?;
+    for numbers in records::batches(max_writers) {
         records.create(&operator, numbers).await?;
     }
 
@@ -52,7 +64,7 @@ pub(crate) async fn run(environment: &Environment, arguments: &BenchWrite, voter
         fleet.grow_edges(edges, &environment.bar("starting edges", u64::from(edges))).await?;
         let what = with_edges("write", edges);
         let measure =
-            async |writers| Ok(vec![measure_span(environment, &fleet, &records, arguments, (&what, writers)).await?]);
+            async |writers| Ok(vec![measure_span(environment, &fleet, &records, arguments, &what, writers).await?]);
         report.rounds(&run_rounds(environment, arguments, &format!("writing, {edges} edges"), measure).await?);
     }
     Ok(report)
@@ -64,42 +76,47 @@ async fn measure_span(
     fleet: &Fleet,
     records: &Records,
     arguments: &BenchWrite,
-    (what, writers): (&str, u32),
+    what: &str,
+    writers: u32,
 ) -> Result<Measurement> {
     let voters = fleet.leader_first().await?;
-    let asked = if arguments.spread { voters.as_slice() } else { &voters[..1] };
+    let targets = if arguments.spread { voters.as_slice() } else { &voters[..1] };
     let connections = writers.min(arguments.connections) as usize;
-    let clients =
-        asked.iter().map(|name| environment.callers().client(|| fleet.client(std::slice::from_ref(name), connections)));
+    let clients = targets
+        .iter()
+        .map(|name| environment.callers().client(|| fleet.client(std::slice::from_ref(name), connections)));
     let clients = clients.collect::<Result<Vec<_>>>()?;
+
     let before = Counts::read_all(fleet, &voters).await?;
     let span = Span::starting(environment.clock.monotonic(), arguments.duration);
     let tally = environment.callers().tally(writers, |number| {
         let client = clients[number as usize % clients.len()].clone();
         write_over_tls(client, records.clone(), number, environment.clock, span)
     });
-    let all = tally.await?;
-    let did: Vec<Counts> = Counts::read_all(fleet, &voters)
+    let tallies = tally.await?;
+
+    let deltas: Vec<Counts> = Counts::read_all(fleet, &voters)
         .await?
         .into_iter()
         .zip(before)
         .map(|(after, before)| after.since(&before))
         .collect();
 
-    let (leader, followers) = did.split_first().context("there is no voter")?;
-    let writes = all.all.max(1) as f64;
+    let (leader, followers) = deltas.split_first().context("there is no voter")?;
+    let writes = tallies.operations.max(1) as f64;
     let mean = |figure: fn(&Counts) -> f64| followers.iter().map(figure).sum::<f64>() / followers.len().max(1) as f64;
-    let row = Measurement::new(what, writers, &all.latencies, Some(span.length()))
+    let row = Measurement::new(what, writers, &tallies.latencies, Some(span.length()))
         .with_figure("leader commit us", leader.commit_seconds / leader.commits.max(1.0) * 1e6)
         .with_figure("entries/fsync", writes / leader.raft_syncs.max(1.0))
         .with_figure("leader fsyncs/write", leader.raft_syncs / writes)
-        .with_figure("all fsyncs/write", did.iter().map(|counts| counts.syncs).sum::<f64>() / writes)
-        .with_figure("leader cpu us", leader.processor.as_secs_f64() * 1e6 / writes);
+        .with_figure("all fsyncs/write", deltas.iter().map(|counts| counts.syncs).sum::<f64>() / writes)
+        .with_figure("leader cpu us", leader.cpu.as_secs_f64() * 1e6 / writes);
+
     Ok(match followers {
         [] => row,
         _ => row
             .with_figure("follower fsyncs/write", mean(|counts| counts.raft_syncs) / writes)
-            .with_figure("follower cpu us", mean(|counts| counts.processor.as_secs_f64()) * 1e6 / writes),
+            .with_figure("follower cpu us", mean(|counts| counts.cpu.as_secs_f64()) * 1e6 / writes),
     })
 }
 
@@ -112,7 +129,7 @@ struct Counts {
     /// The number of commands that it proposed, and the total time from proposal to apply.
     commits: f64,
     commit_seconds: f64,
-    processor: Duration,
+    cpu: Duration,
 }
 
 impl Counts {
@@ -126,7 +143,7 @@ impl Counts {
                 syncs: metrics.value("disk_syncs_total"),
                 commits: metrics.value("consensus_commit_seconds_count"),
                 commit_seconds: metrics.value("consensus_commit_seconds_sum"),
-                processor: coarse_processor_time(&[process.pid()]),
+                cpu: coarse_cpu_time(&[process.pid()]),
             });
         }
         Ok(counts)
@@ -138,7 +155,7 @@ impl Counts {
             syncs: self.syncs - before.syncs,
             commits: self.commits - before.commits,
             commit_seconds: self.commit_seconds - before.commit_seconds,
-            processor: self.processor.saturating_sub(before.processor),
+            cpu: self.cpu.saturating_sub(before.cpu),
         }
     }
 }

@@ -1,8 +1,9 @@
-//! Runs `cinnabar bench write`, which measures writes to one control node. Each write is durable before it is answered.
+//! Runs `cinnabar bench write`, which measures writes to one control node. Each write is durable before it is
+//! acknowledged.
 //!
-//! The whole path has gRPC over TLS, sealing, one voter with fdatasync, and the reply with the secret's new metadata.
-//! The bare path proposes the same kind of command to a voter of its own, without transport, checks of the request, and
-//! sealing.
+//! The full path includes gRPC over TLS, sealing, one voter with fdatasync, and the response with the secret's new
+//! metadata. The bare path proposes the same kind of command to a separate voter, without transport, request validation
+//! or sealing.
 
 use std::sync::Arc;
 
@@ -22,10 +23,10 @@ use crate::{
 };
 
 pub(crate) async fn run(environment: &Environment, arguments: &BenchWrite) -> Result<Report> {
-    let most = arguments.writers.iter().copied().max().unwrap_or(1);
-    let counts = arguments.edges.iter().map(u16::to_string).collect::<Vec<_>>().join(", then ");
+    let max_writers = arguments.writers.iter().copied().max().unwrap_or(1);
+    let edge_counts = arguments.edges.iter().map(u16::to_string).collect::<Vec<_>>().join(", then ");
     let mut report = environment.report([
-        ("nodes", format!("1 voter, {counts} edges, all in this process; the bare path uses a separate voter")),
+        ("nodes", format!("1 voter, {edge_counts} edges, all in this process; the bare path uses a separate voter")),
         (
             "writers",
             "on dedicated threads in this process, over gRPC with TLS 1.3, by token; each writes its own secret, \
@@ -36,10 +37,11 @@ pub(crate) async fn run(environment: &Environment, arguments: &BenchWrite) -> Re
         ("connections", format!("{}, or as many as there are writers", arguments.connections)),
         ("duration", format!("{:?} per measurement and round, after a warm-up", arguments.duration)),
     ])?;
+
     for &edges in &arguments.edges {
         let cluster = environment.cluster(edges, Watchers::default()).await?;
-        let bar = environment.bar("creating records", u64::from(most));
-        let records = Records::make(&cluster, most, arguments.value_bytes, &bar).await?;
+        let bar = environment.bar("creating records", u64::from(max_writers));
+        let records = Records::populate(&cluster, max_writers, arguments.value_bytes, &bar).await?;
         bar.finish_and_clear();
 
         let what = with_edges("write over TLS", edges);
@@ -51,10 +53,10 @@ pub(crate) async fn run(environment: &Environment, arguments: &BenchWrite) -> Re
             measure_span(environment, &what, arguments, writers, writer).await
         };
         report.rounds(&run_rounds(environment, arguments, "writing", measure).await?);
-        environment.end(cluster).await?;
+        environment.tear_down(cluster).await?;
     }
 
-    let bare = BareVoter::start(environment, most, arguments.value_bytes).await?;
+    let bare = BareVoter::start(environment, max_writers, arguments.value_bytes).await?;
     let writer = |number, span| write_bare(bare.clone(), number, environment.clock, span);
     let measure = async |writers| measure_span(environment, "bare: propose, apply", arguments, writers, writer).await;
     report.rounds(&run_rounds(environment, arguments, "writing to the log alone", measure).await?);
@@ -77,6 +79,7 @@ pub(crate) async fn run_rounds(
             bar.inc(1);
         }
     }
+
     bar.finish_and_clear();
     Ok(rounds)
 }
@@ -95,14 +98,17 @@ where
     let started = environment.clock.monotonic();
     let span = Span::starting(started, arguments.duration);
     environment.disk.take()?;
-    let all = environment.callers().tally(writers, |number| writer(number, span)).await?;
+    let tallies = environment.callers().tally(writers, |number| writer(number, span)).await?;
     let syncs = environment.disk.take()?;
     let elapsed = environment.clock.monotonic() - started;
-    let groups =
+
+    let raft_syncs =
         syncs.iter().find(|(what, _)| *what == FilePurpose::RaftLog).map_or(0, |(_, latencies)| latencies.count());
-    let row = Measurement::new(what, writers, &all.latencies, Some(span.length()));
-    let row =
-        row.with_figure("entries/fsync", all.all as f64 / groups.max(1) as f64).with_figure("cpu us", all.processor_us);
+    let row = Measurement::new(what, writers, &tallies.latencies, Some(span.length()));
+    let row = row
+        .with_figure("entries/fsync", tallies.operations as f64 / raft_syncs.max(1) as f64)
+        .with_figure("cpu us", tallies.cpu_us);
+
     let mut rows = vec![row];
     rows.extend(disk::rows(&syncs, elapsed).into_iter().map(|row| row.part_of(writers)));
     Ok(rows)
@@ -137,7 +143,7 @@ async fn repeat_writes<F: Future<Output = Result<()>>>(
     loop {
         let began = clock.monotonic();
         write().await?;
-        if !tally.ended(began) {
+        if !tally.record(began) {
             return Ok(tally);
         }
     }

@@ -1,4 +1,4 @@
-//! Writes the configuration of a node. It leaves out unused keys, because released programs may not know them.
+//! Renders a node's configuration. Unused keys are omitted, because older releases may not know them.
 
 use std::{net::SocketAddr, path::Path};
 
@@ -12,46 +12,51 @@ pub struct NodeConfig<'a> {
     pub join: Option<(&'a Path, &'a [SocketAddr])>,
 }
 
-/// The place of an edge in a tree.
+/// An edge's upstreams and listeners.
 #[derive(Clone, Default)]
 pub struct Place {
     /// The edge follows these relays, and prefers the first one.
     pub relays: Vec<SocketAddr>,
-    /// It follows these control nodes if it has no relay.
+    /// The control nodes to follow if the edge has no relay.
     pub controls: Vec<SocketAddr>,
-    /// It feeds others at this address.
+    /// The address of the relay listener.
     pub listen: Option<SocketAddr>,
-    /// Overrides the address of its TLS listener.
+    /// Overrides the address of the TLS listener.
     pub tls: Option<SocketAddr>,
-    /// It serves Vault's API at this address.
+    /// The address of the Vault API listener.
     pub vault: Option<SocketAddr>,
 }
 
 impl NodeConfig<'_> {
-    /// Returns what a control node needs. The text ends within `[listen]`.
+    /// Renders a control node's configuration. The last section is `[listen]`.
     pub fn render(&self) -> String {
         let Self { directory, name, grpc, health, join } = self;
         let mut text = format!("[node]\nname = {name:?}\ndata_dir = {:?}\n", directory.join(name));
-        text.extend(
-            join.map(|(token, at)| format!("\n[join]\ntoken_file = {token:?}\n{}", list_addresses("endpoints", at))),
-        );
+        if let Some((token, endpoints)) = join {
+            text += &format!("\n[join]\ntoken_file = {token:?}\n{}", list_addresses("endpoints", endpoints));
+        }
         text + &format!("\n[listen]\ngrpc = \"{grpc}\"\nhealth = \"{health}\"\n")
     }
 
-    /// This user may read as `reader`: an account and a pattern of consumers. Without it, the node only relays. The
-    /// text ends within `[control]`.
+    /// Renders an edge's configuration. The last section is `[control]`.
+    ///
+    /// `reader` is the account and consumer pattern that the current uid may read as. Without it, the node only relays.
     pub fn render_edge(&self, edge: &Place, reader: Option<(&str, &str)>) -> String {
         let socket = self.directory.join(format!("{}.sock", self.name));
         let uid = rustix::process::getuid().as_raw();
+
         let mut text = Self { grpc: edge.tls.unwrap_or(self.grpc), ..*self }.render();
         text += &format!("unix = {{ path = {socket:?}, mode = \"0600\" }}\n");
-        text.extend(edge.vault.map(|address| format!("vault = \"{address}\"\n")));
-        text.extend(
-            edge.listen.map(|listen| format!("\n[relay]\nlisten = \"{listen}\"\nonly = {}\n", reader.is_none())),
-        );
-        text.extend(reader.map(|(account, pattern)| {
-            format!("\n[[peer]]\nuid = {uid}\naccount = {account:?}\nconsumers = [{pattern:?}]\n")
-        }));
+        if let Some(address) = edge.vault {
+            text += &format!("vault = \"{address}\"\n");
+        }
+        if let Some(listen) = edge.listen {
+            text += &format!("\n[relay]\nlisten = \"{listen}\"\nonly = {}\n", reader.is_none());
+        }
+        if let Some((account, pattern)) = reader {
+            text += &format!("\n[[peer]]\nuid = {uid}\naccount = {account:?}\nconsumers = [{pattern:?}]\n");
+        }
+
         text + "\n[control]\n" + &list_addresses("endpoints", &edge.controls) + &list_addresses("relays", &edge.relays)
     }
 }

@@ -1,7 +1,7 @@
 //! A Linux namespace in which one node has its own mounts or its own network.
 //!
-//! An idle process holds the namespace open. It exits with this process, even after a crash, and the namespace goes
-//! with it.
+//! An idle child process holds the namespace open. The child exits when this process exits or crashes, which destroys
+//! the namespace.
 
 use std::{
     io::{BufRead, BufReader, Read},
@@ -78,6 +78,7 @@ pub(super) fn run_command<'a>(words: impl Iterator<Item = &'a str>) -> Result<()
     let words: Vec<_> = words.collect();
     let (program, arguments) = words.split_first().context("the command is empty")?;
     let output = Command::new(program).args(arguments).output().with_context(|| format!("cannot run `{program}`"))?;
+
     ensure!(
         output.status.success(),
         "`{}`: {}\n{PRIVILEGES}",

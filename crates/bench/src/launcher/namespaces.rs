@@ -104,6 +104,7 @@ impl Namespaces {
         run_line(&format!("tc qdisc add dev {device} root handle 1: htb"))?;
         run_line(&format!("tc class add dev {device} parent 1: classid 1:1 htb rate 1gbit"))?;
         run_line(&format!("tc qdisc add dev {device} parent 1:1 tbf {bucket} latency 50ms"))?;
+
         for sender in senders {
             let source = self.find_host(sender)?.address;
             run_line(&format!(

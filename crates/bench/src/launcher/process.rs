@@ -50,13 +50,14 @@ impl Drop for Process {
     }
 }
 
-/// Returns the status and body of a page at a health port. It blocks.
+/// Sends a blocking GET request to a health port. Returns the status and body.
 pub fn fetch_page(address: SocketAddr, path: &str, timeout: Duration) -> io::Result<(u16, String)> {
     let mut stream = TcpStream::connect_timeout(&address, timeout)?;
     let mut response = String::new();
     stream.set_read_timeout(Some(timeout))?;
     stream.write_all(format!("GET {path} HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n\r\n").as_bytes())?;
     stream.read_to_string(&mut response)?;
+
     let status = response
         .split(' ')
         .nth(1)

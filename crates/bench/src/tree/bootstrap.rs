@@ -5,22 +5,21 @@ use std::{path::Path, time::Duration};
 use anyhow::Result;
 use seams::Clock;
 
-use super::stage::{Run, compare, edge_name};
+use super::setup::{Run, compare, edge_name};
 use crate::{
     fleet::Fleet,
     report::Report,
     usage::{self, Usage},
 };
 
-/// An edge has finished its work when it uses less than a tenth of a core for this long.
-const QUIET: Duration = Duration::from_millis(500);
-/// Wait at most this many of those periods.
-const QUIET_TRIES: u32 = 240;
+/// A node is idle once it uses less than a tenth of a core for this long.
+const IDLE_PERIOD: Duration = Duration::from_millis(500);
+const MAX_IDLE_CHECKS: u32 = 240;
 
-struct Start {
-    ready: f64,
-    /// This includes work that goes on after the edge is ready.
-    processor: f64,
+struct StartupCost {
+    ready_seconds: f64,
+    /// Includes background work after the edge becomes ready.
+    cpu_seconds: f64,
     peak_mib: f64,
 }
 
@@ -30,10 +29,11 @@ pub(super) async fn measure(run: &Run<'_>, report: &mut Report) -> Result<()> {
         None => None,
     };
     let own = start_empty_edge(run, run.own).await?;
+
     let beside = beside.as_ref();
     report.rows.extend([
-        compare("bootstrap: an empty edge to ready", "s", own.ready, beside.map(|start| start.ready))?,
-        compare("bootstrap: until it is idle", "cpu s", own.processor, beside.map(|start| start.processor))?,
+        compare("bootstrap: an empty edge to ready", "s", own.ready_seconds, beside.map(|start| start.ready_seconds))?,
+        compare("bootstrap: until it is idle", "cpu s", own.cpu_seconds, beside.map(|start| start.cpu_seconds))?,
         compare("bootstrap: its memory at most", "MiB", own.peak_mib, beside.map(|start| start.peak_mib))?,
     ]);
     report.fact(
@@ -46,36 +46,41 @@ pub(super) async fn measure(run: &Run<'_>, report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-async fn start_empty_edge(run: &Run<'_>, program: &Path) -> Result<Start> {
+async fn start_empty_edge(run: &Run<'_>, program: &Path) -> Result<StartupCost> {
     let edge = edge_name(0);
     let secrets = run.sizes.bootstrap_secrets;
+
     let mut fleet = Fleet::start(program, run.environment.dir(), 1).await?;
     fleet.grow_edges(1, &run.environment.bar("starting an edge", 1)).await?;
     fleet.stop_node(&edge).await?;
     fleet.wipe_data(&edge)?;
+
     let mut fleet = run.fill(fleet, secrets).await?.fleet;
     let bar = run.environment.bar("starting an empty edge", 2);
-    // A voter keeps recent changes in memory, and those could be all changes. After a restart it has none, and must
-    // send a snapshot.
+
+    // A voter caches recent changes, possibly the whole history. A restart clears the cache, which forces it to send a
+    // snapshot.
     for voter in fleet.leader_first().await? {
         fleet.stop_node(&voter).await?;
         fleet.start_node(&voter).await?;
         wait_until_idle(run, fleet.process(&voter)?.pid()).await;
     }
     bar.inc(1);
-    let ready = fleet.start_node(&edge).await?.as_secs_f64();
+
+    let ready_seconds = fleet.start_node(&edge).await?.as_secs_f64();
     let pid = fleet.process(&edge)?.pid();
     wait_until_idle(run, pid).await;
-    let processor = usage::coarse_processor_time(&[pid]).as_secs_f64();
+
+    let cpu_seconds = usage::coarse_cpu_time(&[pid]).as_secs_f64();
     let (_, peak) = usage::memory(pid);
-    Ok(Start { ready, processor, peak_mib: peak as f64 / f64::from(1 << 20) })
+    Ok(StartupCost { ready_seconds, cpu_seconds, peak_mib: peak as f64 / f64::from(1 << 20) })
 }
 
 async fn wait_until_idle(run: &Run<'_>, pid: u32) {
-    for _ in 0..QUIET_TRIES {
+    for _ in 0..MAX_IDLE_CHECKS {
         let usage = Usage::read(&[pid]);
-        run.environment.clock.sleep(QUIET).await;
-        if usage.spent_since() < QUIET / 10 {
+        run.environment.clock.sleep(IDLE_PERIOD).await;
+        if usage.spent_since() < IDLE_PERIOD / 10 {
             return;
         }
     }

@@ -1,4 +1,4 @@
-//! Measures the processor time that a change costs the control plane, a node that feeds others, and an edge.
+//! Measures the CPU time per change on the control plane, on an upstream node, and on an edge.
 
 use std::{path::Path, time::Duration};
 
@@ -7,27 +7,27 @@ use seams::Clock;
 
 use super::{
     light::{Followers, Identities, Upstream},
-    stage::{Run, Stage, compare, edge_name, relay_name, rotate, to_us},
+    setup::{FilledCluster, Run, compare, edge_name, relay_name, rotate, to_us},
 };
 use crate::{
     report::{Latencies, Measurement, Report},
     usage::{self, Usage},
 };
 
-/// The row `control` makes this many changes a second. More would fill two cores with the 1,000 followers and their
-/// relays.
+/// Changes per second in the row `control`. At a higher rate, the 1,000 followers and their relays would saturate two
+/// cores.
 const CONTROL_RATE: u32 = 10;
-/// The other rows make this many. Each change is then alone, and no node can batch it with the next.
-const LONE_RATE: u32 = 20;
-/// A control node keeps its questions this far apart for each edge. Without the same pause, a receipt would wait for
-/// the one before.
+/// Changes per second in the other rows: slow enough that no node can batch a change with the next.
+const UNBATCHED_RATE: u32 = 20;
+/// A control node spaces its receipt queries by this much per edge. Without the same pause, each receipt would queue
+/// behind the previous one.
 const RECEIPT_PAUSE_PER_EDGE: Duration = Duration::from_micros(200);
-/// The cost of a report of readers is the mean of this many.
+/// The number of read reports over which their cost is averaged.
 const READER_REPORTS: usize = 200;
 /// A node gets this long to return memory after its streams have caught up.
-const MEMORY_SETTLES: Duration = Duration::from_secs(1);
+const MEMORY_SETTLE_TIME: Duration = Duration::from_secs(1);
 
-/// The costs at the control plane, in microseconds of all voters together.
+/// The control plane's costs, in microseconds of CPU time summed over all voters.
 struct ControlCost {
     change: f64,
     change_with_receipt: f64,
@@ -41,24 +41,30 @@ pub(super) async fn measure_control(run: &Run<'_>, report: &mut Report) -> Resul
         Some(program) => Some(measure_direct_edges(run, program).await?.2),
         None => None,
     };
-    let (mut stage, mut identities, direct) = measure_direct_edges(run, run.own).await?;
-    let pids = stage.voter_pids().await?;
+    let (mut cluster, mut identities, direct) = measure_direct_edges(run, run.own).await?;
+
+    // The cost of a join.
+    let pids = cluster.voter_pids().await?;
     let usage = Usage::read(&pids);
-    identities.grow(run, &stage.fleet, edges).await?;
+    identities.grow(run, &cluster.fleet, edges).await?;
     let join_us = to_us(usage.spent_since()) / (edges - relays) as f64;
-    let voters = stage.fleet.voter_addresses();
+
+    let voters = cluster.fleet.voter_addresses();
     let addresses =
-        run.add_relays(&mut stage.fleet, (0..relays).map(|number| rotate(&voters, number)).collect()).await?;
-    // Only the first follower fetches the state. The others begin where it stands, because 1,000 copies would take long
-    // and show nothing.
+        run.add_relays(&mut cluster.fleet, (0..relays).map(|number| rotate(&voters, number)).collect()).await?;
+
+    // Only the first follower fetches the state. The others start at its position, because 1,000 transfers would be
+    // slow and add no information.
     let mut followers = Followers::new(run.environment.clock);
     for (number, identity) in identities.iter().enumerate() {
-        followers.add(identity, Upstream::Relay(addresses[number % relays]), followers.first_position())?;
+        followers.add(identity, Upstream::Relay(addresses[number % relays]), followers.first_head())?;
         if number == 0 {
-            followers.wait_for(stage.change_secret().await?).await?;
+            followers.wait_for(cluster.change_secret().await?).await?;
         }
     }
-    let tree = measure_voters(run, &mut stage, &followers, run.sizes.report_period).await?;
+    let tree = measure_voters(run, &mut cluster, &followers, run.sizes.report_period).await?;
+
+    // The cost of a read report.
     let usage = Usage::read(&pids);
     let calls = edges.min(READER_REPORTS);
     for (identity, relay) in identities.iter().zip(addresses.iter().cycle()).take(calls) {
@@ -81,6 +87,7 @@ pub(super) async fn measure_control(run: &Run<'_>, report: &mut Report) -> Resul
         compare("control: an edge joins", "cpu us", join_us, None)?,
         compare("control: an edge connects to report its readers", "cpu us", readers_us, None)?,
     ]);
+
     report.fact(
         "control",
         format!(
@@ -93,54 +100,60 @@ pub(super) async fn measure_control(run: &Run<'_>, report: &mut Report) -> Resul
     Ok(())
 }
 
-async fn measure_direct_edges(run: &Run<'_>, program: &Path) -> Result<(Stage, Identities, ControlCost)> {
-    let mut stage = run.start_stage(program, run.sizes.voters, run.secrets).await?;
+async fn measure_direct_edges(run: &Run<'_>, program: &Path) -> Result<(FilledCluster, Identities, ControlCost)> {
+    let mut cluster = run.start_cluster(program, run.sizes.voters, run.secrets).await?;
     let mut identities = Identities::default();
-    identities.grow(run, &stage.fleet, run.sizes.relays).await?;
-    let voters = stage.fleet.voter_addresses();
+    identities.grow(run, &cluster.fleet, run.sizes.relays).await?;
+
+    let voters = cluster.fleet.voter_addresses();
     let mut followers = Followers::new(run.environment.clock);
     for (identity, voter) in identities.iter().zip(voters.iter().cycle()) {
         followers.add(identity, Upstream::Control(*voter), None)?;
     }
-    let cost = measure_voters(run, &mut stage, &followers, run.sizes.report_period / 3).await?;
-    Ok((stage, identities, cost))
+
+    let cost = measure_voters(run, &mut cluster, &followers, run.sizes.report_period / 3).await?;
+    Ok((cluster, identities, cost))
 }
 
 async fn measure_voters(
     run: &Run<'_>,
-    stage: &mut Stage,
+    cluster: &mut FilledCluster,
     followers: &Followers,
     length: Duration,
 ) -> Result<ControlCost> {
     let clock = run.environment.clock;
     let bar = run.environment.bar("writing", 2);
-    // A question about the cluster's status can make all edges report, so it comes before the receipt that ends the
-    // preparation.
-    let pids = stage.voter_pids().await?;
-    let first = stage.change_secret().await?;
+
+    // A cluster status request can trigger reports from all edges, so send it before the receipt that completes the
+    // setup.
+    let pids = cluster.voter_pids().await?;
+    let first = cluster.change_secret().await?;
     followers.wait_for(first).await?;
-    followers.wait_for_receipt(&stage.records, first).await?;
+    followers.wait_for_receipt(&cluster.records, first).await?;
+
     let streams = followers.streams();
-    let change = stage.measure_change(&pids, CONTROL_RATE, length).await?;
+    let change = cluster.measure_change(&pids, CONTROL_RATE, length).await?;
     bar.inc(1);
+
     let usage = Usage::read(&pids);
     let mut receipts = Latencies::new()?;
     for _ in 0..run.sizes.receipts {
         let sent = clock.monotonic();
-        let position = stage.change_secret().await?;
-        followers.wait_for_receipt(&stage.records, position).await?;
+        let position = cluster.change_secret().await?;
+        followers.wait_for_receipt(&cluster.records, position).await?;
         receipts.record(clock.monotonic() - sent);
         clock.sleep((RECEIPT_PAUSE_PER_EDGE * followers.count()).max(Duration::from_secs(1) / CONTROL_RATE)).await;
     }
     let change_with_receipt = to_us(usage.spent_since()) / f64::from(run.sizes.receipts);
-    followers.check_unbroken(streams)?;
+
+    followers.check_no_redials(streams)?;
     Ok(ControlCost { change, change_with_receipt, receipts })
 }
 
-/// The costs of one stream at the node that feeds it.
+/// The cost of one replication stream to the upstream node.
 struct StreamCost {
     change_us: f64,
-    /// The node spends this on a change if it has no streams.
+    /// The node's CPU time per change when it has no streams.
     alone_us: f64,
     memory_kib: f64,
 }
@@ -150,11 +163,13 @@ pub(super) async fn measure_feeders(run: &Run<'_>, report: &mut Report) -> Resul
         Some(program) => Some(measure_control_feeder(run, program).await?.2),
         None => None,
     };
-    let (mut stage, identities, control) = measure_control_feeder(run, run.own).await?;
-    let voters = stage.fleet.voter_addresses();
-    let address = run.add_relays(&mut stage.fleet, vec![voters]).await?[0];
-    let pid = stage.fleet.process(&relay_name(0))?.pid();
-    let relay = measure_streams(run, &mut stage, &identities, Upstream::Relay(address), pid).await?;
+    let (mut cluster, identities, control) = measure_control_feeder(run, run.own).await?;
+
+    let voters = cluster.fleet.voter_addresses();
+    let address = run.add_relays(&mut cluster.fleet, vec![voters]).await?[0];
+    let pid = cluster.fleet.process(&relay_name(0))?.pid();
+    let relay = measure_streams(run, &mut cluster, &identities, Upstream::Relay(address), pid).await?;
+
     for (node, cost) in [("control node", control), ("relay", relay)] {
         let time = beside.as_ref().map(|cost| cost.change_us);
         let memory = beside.as_ref().map(|cost| cost.memory_kib);
@@ -162,10 +177,11 @@ pub(super) async fn measure_feeders(run: &Run<'_>, report: &mut Report) -> Resul
         report.rows.push(row.with_figure("cpu us without edges", cost.alone_us));
         report.rows.push(compare(format!("feeder: {node}, memory of a stream"), "KiB", cost.memory_kib, memory)?);
     }
+
     report.fact(
         "feeder",
         format!(
-            "a node with {} streams minus a node with none, at {LONE_RATE} changes per second; memory after each \
+            "a node with {} streams minus a node with none, at {UNBATCHED_RATE} changes per second; memory after each \
              has synced {} secrets. The node is a full node, and the edges are light followers. The baseline for \
              both is the other binary's control node",
             run.sizes.streams, run.sizes.caught_up_secrets
@@ -174,34 +190,40 @@ pub(super) async fn measure_feeders(run: &Run<'_>, report: &mut Report) -> Resul
     Ok(())
 }
 
-async fn measure_control_feeder(run: &Run<'_>, program: &Path) -> Result<(Stage, Identities, StreamCost)> {
-    let mut stage = run.start_stage(program, 1, run.sizes.caught_up_secrets).await?;
+async fn measure_control_feeder(run: &Run<'_>, program: &Path) -> Result<(FilledCluster, Identities, StreamCost)> {
+    let mut cluster = run.start_cluster(program, 1, run.sizes.caught_up_secrets).await?;
     let mut identities = Identities::default();
-    identities.grow(run, &stage.fleet, run.sizes.streams).await?;
-    let address = stage.fleet.voter_addresses()[0];
-    let pid = stage.voter_pids().await?[0];
-    let cost = measure_streams(run, &mut stage, &identities, Upstream::Control(address), pid).await?;
-    Ok((stage, identities, cost))
+    identities.grow(run, &cluster.fleet, run.sizes.streams).await?;
+
+    let address = cluster.fleet.voter_addresses()[0];
+    let pid = cluster.voter_pids().await?[0];
+    let cost = measure_streams(run, &mut cluster, &identities, Upstream::Control(address), pid).await?;
+    Ok((cluster, identities, cost))
 }
 
 async fn measure_streams(
     run: &Run<'_>,
-    stage: &mut Stage,
+    cluster: &mut FilledCluster,
     identities: &Identities,
     feeder: Upstream,
     pid: u32,
 ) -> Result<StreamCost> {
-    let alone_us = run.measure_rounds(stage, &[pid], LONE_RATE).await?;
+    let alone_us = run.measure_rounds(cluster, &[pid], UNBATCHED_RATE).await?;
+
     let (before, _) = usage::memory(pid);
     let mut followers = Followers::new(run.environment.clock);
-    identities.iter().try_for_each(|identity| followers.add(identity, feeder, None))?;
-    followers.wait_for(stage.change_secret().await?).await?;
-    run.environment.clock.sleep(MEMORY_SETTLES.min(run.sizes.round)).await;
+    for identity in identities.iter() {
+        followers.add(identity, feeder, None)?;
+    }
+    followers.wait_for(cluster.change_secret().await?).await?;
+    run.environment.clock.sleep(MEMORY_SETTLE_TIME.min(run.sizes.round)).await;
     let (after, _) = usage::memory(pid);
+
     let streams = followers.streams();
-    let feeding_us = run.measure_rounds(stage, &[pid], LONE_RATE).await?;
-    followers.wait_for(stage.change_secret().await?).await?;
-    followers.check_unbroken(streams)?;
+    let feeding_us = run.measure_rounds(cluster, &[pid], UNBATCHED_RATE).await?;
+    followers.wait_for(cluster.change_secret().await?).await?;
+    followers.check_no_redials(streams)?;
+
     let edges = run.sizes.streams as f64;
     Ok(StreamCost {
         change_us: (feeding_us - alone_us) / edges,
@@ -210,18 +232,31 @@ async fn measure_streams(
     })
 }
 
+/// An edge's CPU time per change, and per idle second.
+#[derive(Clone, Copy)]
+struct EdgeCost {
+    change_us: f64,
+    idle_us: f64,
+}
+
 pub(super) async fn measure_edge(run: &Run<'_>, report: &mut Report) -> Result<()> {
     let beside = match run.beside {
-        Some(program) => Some(measure_lone_change(run, program).await?),
+        Some(program) => Some(measure_edge_cost(run, program).await?),
         None => None,
     };
-    let (change, idle) = measure_lone_change(run, run.own).await?;
-    report.rows.push(compare("edge: a lone change", "cpu us", change, beside.map(|(change, _)| change))?);
-    report.rows.push(compare("edge: a second without changes", "cpu us", idle, beside.map(|(_, idle)| idle))?);
+    let own = measure_edge_cost(run, run.own).await?;
+
+    report.rows.push(compare("edge: a lone change", "cpu us", own.change_us, beside.map(|cost| cost.change_us))?);
+    report.rows.push(compare(
+        "edge: a second without changes",
+        "cpu us",
+        own.idle_us,
+        beside.map(|cost| cost.idle_us),
+    )?);
     report.fact(
         "edge",
         format!(
-            "one full edge with {} secrets and one voter, at {LONE_RATE} changes per second; idle CPU time is \
+            "one full edge with {} secrets and one voter, at {UNBATCHED_RATE} changes per second; idle CPU time is \
              subtracted",
             run.secrets
         ),
@@ -229,16 +264,17 @@ pub(super) async fn measure_edge(run: &Run<'_>, report: &mut Report) -> Result<(
     Ok(())
 }
 
-/// Returns the microseconds that an edge spends on a change, and on an idle second.
-async fn measure_lone_change(run: &Run<'_>, program: &Path) -> Result<(f64, f64)> {
-    let mut stage = run.start_stage(program, 1, run.secrets).await?;
-    stage.fleet.grow_edges(1, &run.environment.bar("starting an edge", 1)).await?;
-    let pids = stage.fleet.pids(&[edge_name(0)])?;
+async fn measure_edge_cost(run: &Run<'_>, program: &Path) -> Result<EdgeCost> {
+    let mut cluster = run.start_cluster(program, 1, run.secrets).await?;
+    cluster.fleet.grow_edges(1, &run.environment.bar("starting an edge", 1)).await?;
+    let pids = cluster.fleet.pids(&[edge_name(0)])?;
+
     // The edge may still be filling its table.
     run.environment.clock.sleep(run.sizes.round).await;
-    let idle = stage.measure_idle(&pids, run.sizes.round).await;
-    let busy = run.measure_rounds(&mut stage, &pids, LONE_RATE).await?;
-    let last = stage.change_secret().await?;
-    stage.records.wait_live(last).await?;
-    Ok((busy - idle / f64::from(LONE_RATE), idle))
+    let idle = cluster.measure_idle(&pids, run.sizes.round).await;
+    let busy = run.measure_rounds(&mut cluster, &pids, UNBATCHED_RATE).await?;
+
+    let last = cluster.change_secret().await?;
+    cluster.records.wait_live(last).await?;
+    Ok(EdgeCost { change_us: busy - idle / f64::from(UNBATCHED_RATE), idle_us: idle })
 }

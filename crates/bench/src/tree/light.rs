@@ -1,6 +1,5 @@
-//! Light followers: many edges in this process, as their upstream sees them. Each has its own identity and its own TLS
-//! connection, and acknowledges or reports as a whole edge does. But it believes every seal, keeps no record, and
-//! writes nothing to a disk.
+//! Light followers simulate many edges in this process. Each has its own identity and TLS connection, and sends the
+//! same acknowledgements and reports as a full edge. It does not verify signatures, store records or write to disk.
 
 use std::{
     net::SocketAddr,
@@ -35,19 +34,22 @@ use wire::{
     v1,
 };
 
-use super::stage::Run;
+use super::setup::Run;
 use crate::{fleet::Fleet, records::Records};
 
-/// This many join at the same time. More would mostly take each other's numbers, and have to try again.
-const JOINS_AT_ONCE: usize = 2;
-/// A follower dials again after this pause.
-const REDIAL: Duration = Duration::from_millis(250);
-/// All followers must reach a position within this time. They are asked after each pause.
+/// With higher concurrency, most joins would race for the same node id and have to retry.
+const CONCURRENT_JOINS: usize = 2;
+const REDIAL_DELAY: Duration = Duration::from_millis(250);
+/// How long all followers may take to reach a position.
 const TIMEOUT: Duration = Duration::from_secs(120);
-const PAUSE: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// A position, and the hash of the chain there.
-type Held = (Position, Hash);
+/// A follower's position, and the chain hash at that position.
+#[derive(Clone, Copy)]
+pub(super) struct ChainHead {
+    position: Position,
+    chain_hash: Hash,
+}
 
 pub(super) struct Identity {
     cluster: ClusterId,
@@ -56,8 +58,7 @@ pub(super) struct Identity {
 }
 
 impl Identity {
-    /// Makes the call with which an edge reports its readers, on a new connection as an edge does. The report names no
-    /// reader.
+    /// Sends an empty read report. Like a real edge, it opens a new connection for the call.
     pub(super) async fn report_readers(&self, upstream: SocketAddr) -> Result<()> {
         let mut client = ReadsClient::new(self.load_tls()?.channel(&upstream.to_string().parse()?));
         client.report(ReadsReport::default()).await.map(drop).context("a read report failed")
@@ -77,22 +78,25 @@ impl Identities {
     pub(super) async fn grow(&mut self, run: &Run<'_>, fleet: &Fleet, count: usize) -> Result<()> {
         let numbers = self.0.len()..count;
         let bar = &run.environment.bar("joining", numbers.len() as u64);
-        let entrance = &fleet.open_entrance(v1::NodeRole::Edge, numbers.len() as u32).await?;
+        let join_endpoint = &fleet.open_join_endpoint(v1::NodeRole::Edge, numbers.len() as u32).await?;
+
         let joins = stream::iter(numbers).map(|number| async move {
             let name = format!("light-{}", number + 1);
-            let at = |file: &str| fleet.data(&name).join(file);
+            let path = |file: &str| fleet.data(&name).join(file);
             let layout = Layout {
-                tls: TlsFiles { cert: at("node.pem"), key: at("node.key"), ca: at("ca.pem") },
-                envelope_key: at("envelope.key"),
+                tls: TlsFiles { cert: path("node.pem"), key: path("node.key"), ca: path("ca.pem") },
+                envelope_key: path("envelope.key"),
                 signing_key: None,
-                signers: at("signers"),
-                peers: at("peers"),
+                signers: path("signers"),
+                peers: path("peers"),
             };
-            let joined = entrance.enrol_edge(&layout, &name.parse()?, &[]).await?;
+
+            let joined = join_endpoint.enrol_edge(&layout, &name.parse()?, &[]).await?;
             bar.inc(1);
             anyhow::Ok(Identity { cluster: joined.cluster, node: joined.node, files: layout.tls })
         });
-        self.0.extend(joins.buffered(JOINS_AT_ONCE).try_collect::<Vec<_>>().await?);
+
+        self.0.extend(joins.buffered(CONCURRENT_JOINS).try_collect::<Vec<_>>().await?);
         Ok(())
     }
 
@@ -110,7 +114,7 @@ pub(super) enum Upstream {
 /// Dropping them closes their streams.
 pub(super) struct Followers {
     clock: RealClock,
-    held: Vec<Arc<Mutex<Option<Held>>>>,
+    heads: Vec<Arc<Mutex<Option<ChainHead>>>>,
     log: Arc<StreamLog>,
     running: JoinSet<()>,
 }
@@ -123,17 +127,18 @@ struct StreamLog {
 
 impl Followers {
     pub(super) fn new(clock: RealClock) -> Self {
-        Self { clock, held: Vec::new(), log: Arc::default(), running: JoinSet::new() }
+        Self { clock, heads: Vec::new(), log: Arc::default(), running: JoinSet::new() }
     }
 
-    /// Starts a follower that claims to hold `held` already.
-    pub(super) fn add(&mut self, identity: &Identity, upstream: Upstream, held: Option<Held>) -> Result<()> {
+    /// Starts a follower that claims to have replicated up to `head`.
+    pub(super) fn add(&mut self, identity: &Identity, upstream: Upstream, head: Option<ChainHead>) -> Result<()> {
         let &Identity { cluster, node, ref files } = identity;
         let list = |address: SocketAddr| address.to_string().parse::<HostPort>().map(|address| vec![address]);
         let upstreams = match upstream {
             Upstream::Control(address) => Upstreams::new(Vec::new(), list(address)?),
             Upstream::Relay(address) => Upstreams::new(list(address)?, Vec::new()),
         };
+
         let tls = identity.load_tls()?;
         let signer = NodeSigner::load(files)?;
         let reporter = Reporter::new(cluster, node, FEATURE_LEVEL_MAX, Arc::new(self.clock), Arc::new(OsEntropy));
@@ -142,9 +147,10 @@ impl Followers {
             node,
             dial: FeedDial::new(upstreams, tls.clone(), tls),
             reporter: reporter.signing(Arc::new(move |bytes| signer.sign(bytes))),
-            held: Arc::new(Mutex::new(held)),
+            head: Arc::new(Mutex::new(head)),
         };
-        self.held.push(follower.held.clone());
+        self.heads.push(follower.head.clone());
+
         let log = self.log.clone();
         let clock = self.clock;
         self.running.spawn(async move {
@@ -152,31 +158,31 @@ impl Followers {
                 log.dialled.fetch_add(1, Ordering::Relaxed);
                 let Err(error) = follower.follow().await;
                 *log.last_error.lock() = format!("{error:#}");
-                clock.sleep(REDIAL).await;
+                clock.sleep(REDIAL_DELAY).await;
             }
         });
         Ok(())
     }
 
     pub(super) fn count(&self) -> u32 {
-        self.held.len() as u32
+        self.heads.len() as u32
     }
 
-    pub(super) fn first_position(&self) -> Option<Held> {
-        *self.held.first()?.lock()
+    pub(super) fn first_head(&self) -> Option<ChainHead> {
+        *self.heads.first()?.lock()
     }
 
     /// Waits until every follower has received `position`.
     pub(super) async fn wait_for(&self, position: Position) -> Result<()> {
         let deadline = self.clock.monotonic() + TIMEOUT;
-        for held in &self.held {
-            while held.lock().is_none_or(|(held, _)| held < position) {
+        for head in &self.heads {
+            while head.lock().is_none_or(|head| head.position < position) {
                 ensure!(
                     self.clock.monotonic() < deadline,
                     "a light follower did not reach {position}: {}",
                     self.log.last_error.lock()
                 );
-                self.clock.sleep(PAUSE).await;
+                self.clock.sleep(POLL_INTERVAL).await;
             }
         }
         Ok(())
@@ -185,14 +191,14 @@ impl Followers {
     /// Waits for a receipt that counts every follower.
     pub(super) async fn wait_for_receipt(&self, records: &Records, position: Position) -> Result<()> {
         let deadline = self.clock.monotonic() + TIMEOUT;
-        // A receipt leaves out edges whose first report is still on its way.
+        // A receipt omits edges whose first report has not arrived yet.
         while records.wait_live(position).await? < self.count() {
             ensure!(
                 self.clock.monotonic() < deadline,
                 "not all {} light followers are known to the control plane",
                 self.count()
             );
-            self.clock.sleep(PAUSE).await;
+            self.clock.sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
@@ -204,7 +210,7 @@ impl Followers {
 
     /// Fails if a stream was dialled since [`Followers::streams`] returned `streams`. Handshakes would spoil a
     /// measurement.
-    pub(super) fn check_unbroken(&self, streams: u64) -> Result<()> {
+    pub(super) fn check_no_redials(&self, streams: u64) -> Result<()> {
         ensure!(self.streams() == streams, "a stream closed during the measurement: {}", self.log.last_error.lock());
         Ok(())
     }
@@ -215,62 +221,65 @@ struct Follower {
     node: NodeId,
     dial: FeedDial,
     reporter: Reporter,
-    held: Arc<Mutex<Option<Held>>>,
+    head: Arc<Mutex<Option<ChainHead>>>,
 }
 
 impl Follower {
-    /// Follows one stream until it ends.
+    /// Follows one stream until it closes.
     async fn follow(&mut self) -> Result<std::convert::Infallible> {
         let mut link = self.dial.dial(0).await?;
-        let hello = self.make_hello();
+        let hello = self.build_hello();
         link.sender.send(SubscribeUp { message: Some(Up::Hello(hello)) }).await?;
-        let mut snapshot_seal = Bytes::new();
+
+        let mut snapshot_signature = Bytes::new();
         loop {
             let down = link.receiver.recv().await?;
             self.reporter.observe(&down);
             match down.message {
                 Some(Message::Batch(batch)) if !batch.seal_encoded.is_empty() => {
-                    self.accept_seal(&batch.seal_encoded)?
+                    self.accept_signature(&batch.seal_encoded)?
                 }
-                Some(Message::SnapshotBegin(begin)) => snapshot_seal = begin.seal_encoded,
-                Some(Message::SnapshotEnd(_)) => self.accept_seal(&snapshot_seal)?,
-                Some(Message::Checkpoint(_)) => self.show_held(),
+                Some(Message::SnapshotBegin(begin)) => snapshot_signature = begin.seal_encoded,
+                Some(Message::SnapshotEnd(_)) => self.accept_signature(&snapshot_signature)?,
+                Some(Message::Checkpoint(_)) => self.report_head(),
                 Some(Message::Refused(rejected)) => bail!("rejected: {}", rejected.message),
                 _ => {}
             }
+
             while let Some(message) = self.reporter.take_message() {
                 link.sender.send(SubscribeUp { message: Some(message) }).await?;
             }
         }
     }
 
-    fn make_hello(&mut self) -> Hello {
-        let held = *self.held.lock();
+    fn build_hello(&mut self) -> Hello {
+        let head = *self.head.lock();
         let mut hello = Hello {
             cluster: Bytes::copy_from_slice(self.cluster.as_bytes()),
             node: self.node.get(),
-            position: held.map(|(position, _)| position.into()),
-            chain_hash: held.map(|(_, hash)| Bytes::copy_from_slice(hash.as_bytes())).unwrap_or_default(),
+            position: head.map(|head| head.position.into()),
+            chain_hash: head.map(|head| Bytes::copy_from_slice(head.chain_hash.as_bytes())).unwrap_or_default(),
             feature_level: FEATURE_LEVEL_MAX.get(),
             software: env!("CARGO_PKG_VERSION").into(),
             queues: true,
             ..Hello::default()
         };
+
         self.reporter.begin(&mut hello);
         hello
     }
 
-    fn accept_seal(&mut self, encoded: &[u8]) -> Result<()> {
+    fn accept_signature(&mut self, encoded: &[u8]) -> Result<()> {
         let BatchStatement { position, chain_hash, .. } =
             Signed::decode(encoded).context("cannot read a batch signature")?.statement;
-        *self.held.lock() = Some((position, chain_hash));
-        self.show_held();
+        *self.head.lock() = Some(ChainHead { position, chain_hash });
+        self.report_head();
         Ok(())
     }
 
-    fn show_held(&mut self) {
-        let held = *self.held.lock();
-        if let Some((position, chain_hash)) = held {
+    fn report_head(&mut self) {
+        let head = *self.head.lock();
+        if let Some(ChainHead { position, chain_hash }) = head {
             self.reporter.show(position, chain_hash);
         }
     }

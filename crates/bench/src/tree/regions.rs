@@ -1,8 +1,8 @@
 //! Measures the time from a commit until the change is readable at the last edge of several distant regions.
 //!
-//! Each region has two relays, which reach the voters through delaying proxies. Its edges reach only these relays,
-//! without a delay. The edges of the other program follow the voters through the proxies themselves. At each edge, a
-//! watch takes the time when a change is readable, and a reader checks that the positions of its answers never go back.
+//! Each region has two relays, which reach the voters through proxies that add latency. Its edges connect only to these
+//! relays, without added latency. The edges of the `--beside` binary have no relays, and follow the voters through the
+//! proxies. At each edge, a watch records when a change becomes readable, and a reader checks that reads are monotonic.
 
 use std::{convert::Infallible, path::Path, sync::Arc, time::Duration};
 
@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 use types::Position;
 use wire::v1;
 
-use super::stage::{Run, Stage, edge_name, relay_name, rotate};
+use super::setup::{FilledCluster, Run, edge_name, relay_name, rotate};
 use crate::{
     fleet::Fleet,
     launcher::Place,
@@ -26,26 +26,25 @@ use crate::{
 };
 
 const RELAYS_IN_REGION: usize = 2;
-/// A write is sent this often, or when the one before was answered.
+/// The minimum time between writes. Each write also waits for the previous response.
 const WRITE_INTERVAL: Duration = Duration::from_millis(50);
-/// Each edge's reader asks this often.
 const READ_INTERVAL: Duration = Duration::from_millis(100);
-/// A write must succeed within this time, and then be readable everywhere within it.
+/// The timeout for a write to succeed, and again for it to become readable on all edges.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Trouble {
+enum Disruption {
     None,
-    Relays,
-    Leaders,
+    KillRelays,
+    KillLeaders,
 }
 
-impl Trouble {
+impl Disruption {
     const fn describe(self) -> &'static str {
         match self {
             Self::None => "calm",
-            Self::Relays => "a relay is killed every 3 s",
-            Self::Leaders => "the leader is killed every 5 s",
+            Self::KillRelays => "a relay is killed every 3 s",
+            Self::KillLeaders => "the leader is killed every 5 s",
         }
     }
 }
@@ -58,24 +57,29 @@ struct Delays {
 
 pub(super) async fn measure(run: &Run<'_>, report: &mut Report) -> Result<()> {
     let beside = match run.beside {
-        Some(program) => measure_program(run, program, &[Trouble::None, Trouble::Leaders]).await?,
+        Some(program) => measure_program(run, program, &[Disruption::None, Disruption::KillLeaders]).await?,
         None => Vec::new(),
     };
+
     let delays = run.sizes.delays_ms;
     let edges = run.sizes.delays_ms.len() * run.sizes.edges_in_region;
     let slowest_us = delays.iter().copied().max().unwrap_or(1) as f64 * 1000.0;
     let summarise = |what: String, latencies: &Latencies| Measurement::new(what, edges as u32, latencies, None);
-    for (trouble, own) in measure_program(run, run.own, &[Trouble::None, Trouble::Relays, Trouble::Leaders]).await? {
-        let row = summarise(format!("regions: {}", trouble.describe()), &own.from_commit);
+
+    for (disruption, own) in
+        measure_program(run, run.own, &[Disruption::None, Disruption::KillRelays, Disruption::KillLeaders]).await?
+    {
+        let row = summarise(format!("regions: {}", disruption.describe()), &own.from_commit);
         let p99_us = row.p99_us;
         report.rows.push(row.with_figure("ratio of p99 to the path", p99_us / slowest_us));
         report.rows.push(summarise("from sending the write".to_owned(), &own.from_sent).part_of(edges as u32));
-        if let Some((_, beside)) = beside.iter().find(|(other, _)| *other == trouble) {
+        if let Some((_, beside)) = beside.iter().find(|(other, _)| *other == disruption) {
             let row = summarise("beside, without relays".to_owned(), &beside.from_commit).part_of(edges as u32);
             let ratio = p99_us / row.p99_us;
             report.rows.push(row.with_figure("ratio of p99", ratio));
         }
     }
+
     report.fact(
         "regions",
         format!(
@@ -88,10 +92,16 @@ pub(super) async fn measure(run: &Run<'_>, report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-/// Builds the regions, and measures them in each trouble. They get relays if relays are to be killed.
-async fn measure_program(run: &Run<'_>, program: &Path, troubles: &[Trouble]) -> Result<Vec<(Trouble, Delays)>> {
-    let Stage { mut fleet, mut records, .. } = run.start_stage(program, run.sizes.voters, 1).await?;
+/// Builds the regions, and measures them under each disruption. Relays are only added if a disruption kills them.
+async fn measure_program(
+    run: &Run<'_>,
+    program: &Path,
+    disruptions: &[Disruption],
+) -> Result<Vec<(Disruption, Delays)>> {
+    let FilledCluster { mut fleet, mut records, .. } = run.start_cluster(program, run.sizes.voters, 1).await?;
     records.bind(1, 1, &ProgressBar::hidden()).await?;
+
+    // Each region reaches each voter through a proxy that adds the region's latency.
     let mut proxies = Vec::new();
     let mut regions = Vec::new();
     for &delay in run.sizes.delays_ms {
@@ -101,37 +111,40 @@ async fn measure_program(run: &Run<'_>, program: &Path, troubles: &[Trouble]) ->
         }
         regions.push(proxies[first..].iter().map(Proxy::address).collect::<Vec<_>>());
     }
-    let has_relays = troubles.contains(&Trouble::Relays);
+
+    let has_relays = disruptions.contains(&Disruption::KillRelays);
     if has_relays {
         let upstreams =
             (0..regions.len() * RELAYS_IN_REGION).map(|number| rotate(&regions[number / RELAYS_IN_REGION], number));
         let relays = run.add_relays(&mut fleet, upstreams.collect()).await?;
         regions = relays.chunks(RELAYS_IN_REGION).map(<[_]>::to_vec).collect();
     }
+
     let edges = regions.len() * run.sizes.edges_in_region;
-    let places = (0..edges).map(|number| {
+    let topologies = (0..edges).map(|number| {
         let upstreams = rotate(&regions[number / run.sizes.edges_in_region], number);
-        let place = if has_relays {
+        let topology = if has_relays {
             Place { relays: upstreams, ..Place::default() }
         } else {
             Place { controls: upstreams, ..Place::default() }
         };
-        (edge_name(number), place)
+        (edge_name(number), topology)
     });
-    fleet.add_edges(places.collect(), &run.environment.bar("starting edges", edges as u64)).await?;
+    fleet.add_edges(topologies.collect(), &run.environment.bar("starting edges", edges as u64)).await?;
 
     let mut readers = Readers::start(&fleet, &records, edges, run.environment.clock)?;
-    let bar = run.environment.bar("writing to regions", troubles.len() as u64);
+    let bar = run.environment.bar("writing to regions", disruptions.len() as u64);
     let mut measured = Vec::new();
-    for &trouble in troubles {
+    for &disruption in disruptions {
         readers.wait_for(records.set(0).await?).await?;
-        let end = run.environment.clock.monotonic() + run.sizes.phase;
-        let (written, troubled) = tokio::join!(
-            write_until(run.environment.clock, &records, end),
-            make_trouble(run, &mut fleet, trouble, end)
+
+        let deadline = run.environment.clock.monotonic() + run.sizes.phase;
+        let (written, disrupted) = tokio::join!(
+            write_until(run.environment.clock, &records, deadline),
+            disrupt(run, &mut fleet, disruption, deadline)
         );
-        troubled?;
-        measured.push((trouble, readers.measure(written?).await?));
+        disrupted?;
+        measured.push((disruption, readers.measure(written?).await?));
         bar.inc(1);
     }
     Ok(measured)
@@ -139,16 +152,16 @@ async fn measure_program(run: &Run<'_>, program: &Path, troubles: &[Trouble]) ->
 
 struct Write {
     sent: Duration,
-    /// The commit came just before this, by the way of the response over loopback.
-    answered: Duration,
+    /// Approximates the commit time, which is earlier only by the response's trip over loopback.
+    acknowledged: Duration,
     position: Position,
 }
 
-async fn write_until(clock: RealClock, records: &Records, end: Duration) -> Result<Vec<Write>> {
+async fn write_until(clock: RealClock, records: &Records, deadline: Duration) -> Result<Vec<Write>> {
     let mut writes = Vec::new();
-    while writes.is_empty() || clock.monotonic() < end {
+    while writes.is_empty() || clock.monotonic() < deadline {
         let sent = clock.monotonic();
-        // A write is repeated until there is a leader again, so that its time includes the whole election.
+        // Retry until there is a leader again, so that the write's latency includes the whole election.
         let position = loop {
             match records.set(0).await {
                 Ok(position) => break position,
@@ -156,47 +169,50 @@ async fn write_until(clock: RealClock, records: &Records, end: Duration) -> Resu
                 Err(_) => clock.sleep(WRITE_INTERVAL).await,
             }
         };
-        writes.push(Write { sent, answered: clock.monotonic(), position });
+
+        writes.push(Write { sent, acknowledged: clock.monotonic(), position });
         clock.sleep((sent + WRITE_INTERVAL).saturating_sub(clock.monotonic())).await;
     }
     Ok(writes)
 }
 
-/// Kills a node at regular times until `end`, and starts it again soon after.
-async fn make_trouble(run: &Run<'_>, fleet: &mut Fleet, trouble: Trouble, end: Duration) -> Result<()> {
-    let every = match trouble {
-        Trouble::None => return Ok(()),
-        Trouble::Relays => Duration::from_secs(3),
-        Trouble::Leaders => Duration::from_secs(5),
+/// Periodically kills a node and restarts it soon after, until `deadline`.
+async fn disrupt(run: &Run<'_>, fleet: &mut Fleet, disruption: Disruption, deadline: Duration) -> Result<()> {
+    let interval = match disruption {
+        Disruption::None => return Ok(()),
+        Disruption::KillRelays => Duration::from_secs(3),
+        Disruption::KillLeaders => Duration::from_secs(5),
     };
     let clock = run.environment.clock;
-    let every = every.min(run.sizes.phase);
+    let interval = interval.min(run.sizes.phase);
     let regions = run.sizes.delays_ms.len();
-    let mut due = clock.monotonic() + every / 5;
+
+    let mut due = clock.monotonic() + interval / 5;
     for turn in 0.. {
-        if due >= end {
+        if due >= deadline {
             break;
         }
         clock.sleep(due.saturating_sub(clock.monotonic())).await;
-        let victim = match trouble {
-            Trouble::Leaders => fleet.leader_first().await?.swap_remove(0),
+
+        let victim = match disruption {
+            Disruption::KillLeaders => fleet.leader_first().await?.swap_remove(0),
             _ => relay_name(turn % regions * RELAYS_IN_REGION),
         };
         fleet.kill_node(&victim)?;
-        clock.sleep(every / 2).await;
+        clock.sleep(interval / 2).await;
         fleet.start_node(&victim).await?;
-        due += every;
+        due += interval;
     }
     Ok(())
 }
 
 /// The positions that a watch has seen, each with its time.
-type Seen = Arc<Mutex<Vec<(Position, Duration)>>>;
+type WatchHistory = Arc<Mutex<Vec<(Position, Duration)>>>;
 
-/// A watch and a reader at each edge. They end only if something is wrong.
+/// A watch and a reader at each edge. Their tasks exit only on error.
 struct Readers {
     clock: RealClock,
-    seen: Vec<Seen>,
+    seen: Vec<WatchHistory>,
     running: JoinSet<Result<Infallible>>,
 }
 
@@ -205,7 +221,7 @@ impl Readers {
         let mut readers = Self { clock, seen: Vec::new(), running: JoinSet::new() };
         for number in 0..edges {
             let client = dev_cluster::cluster::consumer(&fleet.socket(&edge_name(number)), 1)?;
-            let seen = Seen::default();
+            let seen = WatchHistory::default();
             readers.running.spawn(watch_edge(client.clone(), records.request(0), clock, seen.clone()));
             readers.running.spawn(read_edge(client, records.request(0), clock));
             readers.seen.push(seen);
@@ -217,10 +233,11 @@ impl Readers {
     async fn wait_for(&mut self, position: Position) -> Result<Duration> {
         let deadline = self.clock.monotonic() + TIMEOUT;
         loop {
-            if let Some(ended) = self.running.try_join_next() {
-                let Err(error) = ended?;
+            if let Some(exited) = self.running.try_join_next() {
+                let Err(error) = exited?;
                 return Err(error);
             }
+
             let times = self.seen.iter().map(|seen| {
                 let seen = seen.lock();
                 seen.get(seen.partition_point(|(seen, _)| *seen < position)).map(|(_, time)| *time)
@@ -228,6 +245,7 @@ impl Readers {
             if let Some(times) = times.collect::<Option<Vec<_>>>() {
                 return times.into_iter().max().context("there is no edge");
             }
+
             ensure!(self.clock.monotonic() < deadline, "{position} did not become readable at every edge");
             self.clock.sleep(READ_INTERVAL).await;
         }
@@ -235,16 +253,21 @@ impl Readers {
 
     async fn measure(&mut self, writes: Vec<Write>) -> Result<Delays> {
         let mut delays = Delays { from_commit: Latencies::new()?, from_sent: Latencies::new()? };
-        for Write { sent, answered, position } in writes {
+        for Write { sent, acknowledged, position } in writes {
             let readable = self.wait_for(position).await?;
-            delays.from_commit.record(readable.saturating_sub(answered));
+            delays.from_commit.record(readable.saturating_sub(acknowledged));
             delays.from_sent.record(readable.saturating_sub(sent));
         }
         Ok(delays)
     }
 }
 
-async fn watch_edge(client: Client, request: v1::GetRequest, clock: RealClock, seen: Seen) -> Result<Infallible> {
+async fn watch_edge(
+    client: Client,
+    request: v1::GetRequest,
+    clock: RealClock,
+    seen: WatchHistory,
+) -> Result<Infallible> {
     let mut watch = client.watch(request);
     let mut last = Position::default();
     loop {
@@ -262,7 +285,7 @@ async fn read_edge(client: Client, request: v1::GetRequest, clock: RealClock) ->
     }
 }
 
-/// Returns the position of a response, unless it is before the last one.
+/// Returns the position of a response. Fails if it is older than `last`.
 fn check_order(last: Position, found: &v1::Found) -> Result<Position> {
     match found.position.map(Position::from) {
         Some(position) if position >= last => Ok(position),

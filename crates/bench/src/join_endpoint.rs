@@ -1,5 +1,5 @@
-//! Lets many nodes join a cluster in a short time. They share one token, and come through a [`Proxy`], each from an
-//! address of its own.
+//! Lets many nodes join a cluster quickly. They share one token and connect through a [`Proxy`], which gives each its
+//! own source address.
 
 use std::{
     net::SocketAddr,
@@ -17,14 +17,14 @@ use wire::v1;
 
 use crate::proxy::Proxy;
 
-/// A join token, and the way to a control node.
-pub struct Entrance {
+/// A join token and a proxy to a control node.
+pub struct JoinEndpoint {
     token: PathBuf,
     proxy: Proxy,
 }
 
-impl Entrance {
-    /// Creates a join token for this many nodes, and writes it to the file `token`.
+impl JoinEndpoint {
+    /// Creates a join token for `uses` nodes, and writes it to the file `token`.
     pub(crate) async fn open(
         operator: &Client,
         control: SocketAddr,
@@ -32,11 +32,12 @@ impl Entrance {
         uses: u32,
         token: PathBuf,
     ) -> Result<Self> {
-        let http_request = v1::CreateJoinTokenRequest { role: role.into(), uses, ..Default::default() };
+        let request = v1::CreateJoinTokenRequest { role: role.into(), uses, ..Default::default() };
         let text = zeroize::Zeroizing::new(
-            operator.create_join_token(http_request).await.context("cannot create a join token")?.token,
+            operator.create_join_token(request).await.context("cannot create a join token")?.token,
         );
         runtime::write_secret_file(&token, text.as_bytes())?;
+
         Ok(Self { token, proxy: Proxy::open(control, Duration::ZERO).await? })
     }
 
@@ -48,11 +49,12 @@ impl Entrance {
         self.proxy.address()
     }
 
-    /// Makes the keys of an edge, and gets its certificate for `names`. The edge itself does not run for this.
+    /// Generates an edge's keys and obtains its certificate for `names`, without starting the edge.
     pub async fn enrol_edge(&self, layout: &Layout, name: &NodeName, names: &[String]) -> Result<Joined> {
         layout.make_dirs(&RealDisk)?;
         let key = NodeKey::read_or_create(&layout.tls.key)?;
         let envelope_key = enrol::envelope_key(&layout.envelope_key, &OsEntropy)?;
+
         let options = JoinOptions {
             layout,
             proof: Proof::JoinToken(&enrol::read_token(&self.token)?),

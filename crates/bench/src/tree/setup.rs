@@ -1,4 +1,4 @@
-//! The parts that all rows share: their sizes, and a filled cluster that takes changes at a steady pace.
+//! The setup that all rows share: their sizes, and a filled cluster that is written to at a steady rate.
 
 use std::{net::SocketAddr, path::Path, time::Duration};
 
@@ -16,8 +16,8 @@ use crate::{
     usage::Usage,
 };
 
-/// Nodes get this long to finish what came before a measurement.
-const SETTLE: Duration = Duration::from_millis(300);
+/// The time that nodes get to finish earlier work before a measurement.
+const SETTLE_TIME: Duration = Duration::from_millis(300);
 
 #[derive(Clone, Copy)]
 pub(super) struct Sizes {
@@ -31,10 +31,10 @@ pub(super) struct Sizes {
     /// The row `feeder` has this many streams, and each catches up this many secrets.
     pub(super) streams: usize,
     pub(super) caught_up_secrets: u32,
-    /// The length of one round of a measurement of processor time.
+    /// The duration of one round of a CPU time measurement.
     pub(super) round: Duration,
     pub(super) bootstrap_secrets: u32,
-    /// The time in milliseconds from the control plane to each region.
+    /// The one-way latency from the control plane to each region.
     pub(super) delays_ms: &'static [u64],
     pub(super) edges_in_region: usize,
     /// The length of each measurement of the regions.
@@ -90,16 +90,16 @@ pub(super) struct Run<'a> {
 
 impl Run<'_> {
     /// Starts voters of `program`, and creates this many secrets.
-    pub(super) async fn start_stage(&self, program: &Path, voters: u8, secrets: u32) -> Result<Stage> {
+    pub(super) async fn start_cluster(&self, program: &Path, voters: u8, secrets: u32) -> Result<FilledCluster> {
         self.fill(Fleet::start(program, self.environment.dir(), voters).await?, secrets).await
     }
 
-    pub(super) async fn fill(&self, fleet: Fleet, secrets: u32) -> Result<Stage> {
+    pub(super) async fn fill(&self, fleet: Fleet, secrets: u32) -> Result<FilledCluster> {
         let bar = self.environment.bar("filling a cluster", u64::from(secrets));
         let operator = fleet.client(&fleet.leader_first().await?, 1)?;
         let records = Records::begin(operator, fleet.account().to_owned(), secrets, self.value_bytes).await?;
         records.fill(secrets, &bar).await?;
-        Ok(Stage { fleet, records, clock: self.environment.clock, secrets, changes: 0 })
+        Ok(FilledCluster { fleet, records, clock: self.environment.clock, secrets, changes: 0 })
     }
 
     /// Starts a relay for each list of control nodes. They are named by [`relay_name`]. Returns their addresses.
@@ -109,30 +109,30 @@ impl Run<'_> {
         upstreams: Vec<Vec<SocketAddr>>,
     ) -> Result<Vec<SocketAddr>> {
         let addresses = upstreams.iter().map(|_| fleet.claim_port()).collect::<Result<Vec<_>>>()?;
-        let places = upstreams.into_iter().zip(&addresses).map(|(controls, at)| Place {
+        let topologies = upstreams.into_iter().zip(&addresses).map(|(controls, address)| Place {
             controls,
-            listen: Some(*at),
+            listen: Some(*address),
             ..Place::default()
         });
-        let relays = places.enumerate().map(|(number, place)| (relay_name(number), place)).collect();
+        let relays = topologies.enumerate().map(|(number, topology)| (relay_name(number), topology)).collect();
+
         fleet.add_edges(relays, &self.environment.bar("starting relays", addresses.len() as u64)).await?;
         Ok(addresses)
     }
 
-    /// Returns the median over the rounds of the microseconds that these processes spend on a change.
-    pub(super) async fn measure_rounds(&self, stage: &mut Stage, pids: &[u32], rate: u32) -> Result<f64> {
+    /// Returns the CPU microseconds that `pids` spend per change, as the median over all rounds.
+    pub(super) async fn measure_rounds(&self, cluster: &mut FilledCluster, pids: &[u32], rate: u32) -> Result<f64> {
         let bar = self.environment.bar("writing", u64::from(self.environment.rounds));
         let mut rounds = Vec::new();
         for _ in 0..self.environment.rounds {
-            rounds.push(stage.measure_change(pids, rate, self.sizes.round).await?);
+            rounds.push(cluster.measure_change(pids, rate, self.sizes.round).await?);
             bar.inc(1);
         }
         Ok(median(rounds))
     }
 }
 
-/// A cluster with secrets.
-pub(super) struct Stage {
+pub(super) struct FilledCluster {
     pub(super) fleet: Fleet,
     pub(super) records: Records,
     clock: RealClock,
@@ -140,19 +140,19 @@ pub(super) struct Stage {
     changes: u32,
 }
 
-impl Stage {
-    /// Changes the next secret. They take turns, so that none collects many versions.
+impl FilledCluster {
+    /// Updates the next secret, round-robin, so that none accumulates many versions.
     pub(super) async fn change_secret(&mut self) -> Result<Position> {
         self.changes += 1;
         self.records.set(self.changes % self.secrets).await
     }
 
-    /// Makes `rate` changes a second for a time. Returns the microseconds that these processes spent meanwhile, for
-    /// each change.
+    /// Writes `rate` changes per second for `length`. Returns the CPU microseconds that `pids` spent per change.
     pub(super) async fn measure_change(&mut self, pids: &[u32], rate: u32, length: Duration) -> Result<f64> {
         let pause = Duration::from_secs(1) / rate;
         let changes = (length.div_duration_f64(pause).round() as u32).max(1);
-        self.clock.sleep(SETTLE).await;
+        self.clock.sleep(SETTLE_TIME).await;
+
         let usage = Usage::read(pids);
         let began = self.clock.monotonic();
         for number in 1..=changes {
@@ -162,9 +162,10 @@ impl Stage {
         Ok(to_us(usage.spent_since()) / f64::from(changes))
     }
 
-    /// Makes no change for a time. Returns the microseconds that these processes spent in each second.
+    /// Idles for `length`. Returns the CPU microseconds that `pids` spent per second.
     pub(super) async fn measure_idle(&self, pids: &[u32], length: Duration) -> f64 {
-        self.clock.sleep(SETTLE).await;
+        self.clock.sleep(SETTLE_TIME).await;
+
         let usage = Usage::read(pids);
         let began = self.clock.monotonic();
         self.clock.sleep(length).await;
@@ -194,14 +195,14 @@ pub(super) fn to_us(time: Duration) -> f64 {
     time.as_secs_f64() * 1e6
 }
 
-/// Makes a row with one figure. If the other program has that figure too, the row also gets it, and the ratio.
+/// Creates a row with one figure. If the `--beside` binary was measured too, adds its figure and the ratio.
 pub(super) fn compare(
     what: impl Into<String>,
     unit: &'static str,
     own: f64,
     beside: Option<f64>,
 ) -> Result<Measurement> {
-    let row = Measurement::state(what)?.with_figure(unit, own);
+    let row = Measurement::without_latencies(what)?.with_figure(unit, own);
     Ok(match beside {
         Some(beside) => row.with_figure("beside", beside).with_figure("ratio", own / beside),
         None => row,
