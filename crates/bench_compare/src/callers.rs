@@ -1,18 +1,18 @@
-//! Callers that work at the same time. Each sends its next request when the last one was answered.
+//! Concurrent closed-loop callers: each sends its next request when the previous one completes.
 
 use std::time::Duration;
 
-use bench::{coarse_processor_time, processor_time};
+use bench::{coarse_cpu_time, cpu_time};
 use hdrhistogram::Histogram;
 use runtime::RealClock;
 use seams::Clock;
 
 use crate::{plan::Plan, report::Row};
 
-/// Longer times count as one minute. Times are kept to three digits.
+/// Latencies are capped at one minute, and kept with three significant digits.
 const HIGHEST_NS: u64 = 60_000_000_000;
 
-/// The time of a measurement, after the warm-up.
+/// The measured time window, which begins after the warm-up.
 #[derive(Clone, Copy)]
 pub(crate) struct Span {
     clock: RealClock,
@@ -36,9 +36,9 @@ impl Span {
     }
 }
 
-pub(crate) struct Times(Histogram<u64>);
+pub(crate) struct Latencies(Histogram<u64>);
 
-impl Times {
+impl Latencies {
     pub(crate) fn new() -> Self {
         Self(Histogram::new_with_bounds(1, HIGHEST_NS, 3).expect("bounds of a histogram"))
     }
@@ -55,55 +55,55 @@ impl Times {
         self.0.len()
     }
 
-    /// Returns the time in microseconds that this share of the operations did not exceed.
-    pub(crate) fn us_at(&self, share: f64) -> f64 {
-        self.0.value_at_quantile(share) as f64 / 1000.0
+    /// Returns the latency at `quantile`, in microseconds.
+    pub(crate) fn us_at(&self, quantile: f64) -> f64 {
+        self.0.value_at_quantile(quantile) as f64 / 1000.0
     }
 }
 
 /// The results of one caller or of all.
 pub(crate) struct Tally {
-    pub(crate) times: Times,
-    /// All operations, including those of the warm-up. Processor time is measured from the start, so it is divided by
-    /// this.
-    pub(crate) all: u64,
+    pub(crate) times: Latencies,
+    /// Includes the warm-up, because CPU time is measured from the start and divided by this count.
+    pub(crate) operations: u64,
 }
 
-/// Runs `count` callers until the span is over. `asked` gives each caller, by its number, the function that it calls
-/// again and again. One call may stand for `each` operations on their way together. The time of the call then counts
-/// for each of them.
-pub(crate) async fn all_at_once<A, F>(span: Span, count: u32, each: u32, asked: impl Fn(u32) -> A) -> Tally
+/// Runs `count` callers until the span is over. `new_caller` takes a caller's number and returns the function that it
+/// calls repeatedly. Each call performs `batch_size` operations, and its latency is recorded once for each of them.
+pub(crate) async fn run_callers<A, F>(span: Span, count: u32, batch_size: u32, new_caller: impl Fn(u32) -> A) -> Tally
 where
     A: FnMut() -> F + Send + 'static,
     F: Future<Output = ()> + Send + 'static,
 {
-    let callers: Vec<_> = (0..count)
-        .map(|number| {
-            let mut ask = asked(number);
-            tokio::spawn(async move {
-                let mut tally = Tally { times: Times::new(), all: 0 };
-                loop {
-                    let began = span.now();
-                    ask().await;
-                    let ended = span.now();
-                    tally.all += u64::from(each);
-                    if began >= span.from && ended <= span.to {
-                        (0..each).for_each(|_| tally.times.record(ended - began));
-                    }
-                    if ended > span.to {
-                        return tally;
-                    }
-                }
-            })
-        })
-        .collect();
-    let mut sum = Tally { times: Times::new(), all: 0 };
+    let callers: Vec<_> =
+        (0..count).map(|number| tokio::spawn(repeat_call(span, batch_size, new_caller(number)))).collect();
+
+    let mut sum = Tally { times: Latencies::new(), operations: 0 };
     for caller in callers {
         let tally = caller.await.expect("a caller ended early");
         sum.times.add(&tally.times);
-        sum.all += tally.all;
+        sum.operations += tally.operations;
     }
     sum
+}
+
+async fn repeat_call<F: Future<Output = ()>>(span: Span, batch_size: u32, mut call: impl FnMut() -> F) -> Tally {
+    let mut tally = Tally { times: Latencies::new(), operations: 0 };
+    loop {
+        let began = span.now();
+        call().await;
+        let ended = span.now();
+
+        tally.operations += u64::from(batch_size);
+        if began >= span.from && ended <= span.to {
+            for _ in 0..batch_size {
+                tally.times.record(ended - began);
+            }
+        }
+        if ended > span.to {
+            return tally;
+        }
+    }
 }
 
 /// One case of one system, such as `etcd` with 64 writers.
@@ -111,18 +111,19 @@ pub(crate) struct Case<'a> {
     pub(crate) case: String,
     pub(crate) system: &'a str,
     pub(crate) promise: &'a str,
-    /// The processes of the servers, whose processor time is counted.
+    /// The server processes whose CPU time is counted.
     pub(crate) pids: &'a [u32],
 }
 
 impl Case<'_> {
     /// Runs the callers for one span and returns their figures.
     pub(crate) async fn measure<F: Future<Output = Tally>>(&self, plan: &Plan, callers: impl FnOnce(Span) -> F) -> Row {
-        let servers = coarse_processor_time(self.pids);
-        let own = processor_time();
+        let server_cpu_before = coarse_cpu_time(self.pids);
+        let caller_cpu_before = cpu_time();
         let span = Span::starting(RealClock::new(), plan.duration);
         let tally = callers(span).await;
-        let each = |spent: Duration| Some(spent.as_secs_f64() * 1e6 / tally.all.max(1) as f64);
+
+        let per_operation = |spent: Duration| Some(spent.as_secs_f64() * 1e6 / tally.operations.max(1) as f64);
         Row {
             case: self.case.clone(),
             system: self.system.to_owned(),
@@ -131,8 +132,8 @@ impl Case<'_> {
             per_second: Some(tally.times.count() as f64 / span.length().as_secs_f64()),
             p50_us: Some(tally.times.us_at(0.5)),
             p99_us: Some(tally.times.us_at(0.99)),
-            server_cpu_us: each(coarse_processor_time(self.pids).saturating_sub(servers)),
-            caller_cpu_us: each(processor_time().saturating_sub(own)),
+            server_cpu_us: per_operation(coarse_cpu_time(self.pids).saturating_sub(server_cpu_before)),
+            caller_cpu_us: per_operation(cpu_time().saturating_sub(caller_cpu_before)),
             ..Row::default()
         }
     }

@@ -6,45 +6,52 @@ use futures::{StreamExt, stream};
 use indicatif::ProgressBar;
 
 use crate::{
+    cinnabar::Cinnabar,
     footprint::wait_until_idle,
-    ours::Ours,
     plan::{OTHER_CINNABAR, Plan},
-    report::{By, Row, Section},
+    report::{RatioBasis, Row, Section},
 };
 
 const WRITERS: usize = 64;
 /// The size of a long password.
 const HISTORY_VALUE_BYTES: u32 = 64;
 
-pub(crate) async fn measure(plan: &Plan, said: &impl Fn(&str)) -> Section {
+pub(crate) async fn measure(plan: &Plan, progress: &impl Fn(&str)) -> Section {
     let history = Plan { value_bytes: HISTORY_VALUE_BYTES, ..plan.clone() };
     let mut rows = Vec::new();
     for (system, program) in plan.builds() {
-        said(&format!("edge memory: {system}"));
+        progress(&format!("edge memory: {system}"));
         rows.extend(measure_edges(&history, system, program, plan.keys, plan.versions).await);
         rows.extend(measure_edges(plan, system, program, plan.stored[0], 1).await);
     }
+
     let note = "Resident memory, which includes the program's code, once the edge is idle. One edge has followed every \
          write. The other started empty afterwards, and got a snapshot. One round.";
-    Section::of("Memory of an edge", note, By::Bytes, OTHER_CINNABAR, &[rows])
+    Section::from_rounds("Memory of an edge", note, RatioBasis::Bytes, OTHER_CINNABAR, &[rows])
 }
 
 async fn measure_edges(plan: &Plan, system: &str, program: &Path, secrets: u32, versions: u32) -> Vec<Row> {
-    let mut ours = Ours::start_empty(plan, program, secrets).await;
+    let mut cinnabar = Cinnabar::start_empty(plan, program, secrets).await;
     let bar = ProgressBar::hidden();
-    ours.fleet.grow_edges(1, &bar).await.expect("an edge");
-    ours.records.fill(secrets, &bar).await.expect("secrets");
-    let records = &ours.records;
+    cinnabar.fleet.grow_edges(1, &bar).await.expect("an edge");
+    cinnabar.records.fill(secrets, &bar).await.expect("secrets");
+
+    let records = &cinnabar.records;
     let write = async |number| _ = records.set(number % secrets).await.expect("a write");
     stream::iter(secrets..secrets * versions).for_each_concurrent(WRITERS, write).await;
+
     // After a restart, the voters hold no recent changes, and must send a snapshot.
-    let voters = ours.fleet.leader_first().await.expect("a leader");
+    let voters = cinnabar.fleet.leader_first().await.expect("a leader");
     records.wait_live(records.set(0).await.expect("a write")).await.expect("a receipt");
-    voters.iter().for_each(|name| ours.fleet.kill_node(name).expect("a voter"));
-    ours.fleet.start_nodes(&voters).await.expect("the voters start");
-    ours.fleet.grow_edges(2, &bar).await.expect("an edge");
-    let pids = ours.fleet.pids(&["edge-1".to_owned(), "edge-2".to_owned()]).expect("the edges run");
+    for name in &voters {
+        cinnabar.fleet.kill_node(name).expect("a voter");
+    }
+    cinnabar.fleet.start_nodes(&voters).await.expect("the voters start");
+
+    cinnabar.fleet.grow_edges(2, &bar).await.expect("an edge");
+    let pids = cinnabar.fleet.pids(&["edge-1".to_owned(), "edge-2".to_owned()]).expect("the edges run");
     wait_until_idle(2 * plan.duration, &pids).await;
+
     let mut rows = Vec::new();
     for (pid, how) in pids.into_iter().zip(["followed", "started empty"]) {
         let (idle, peak) = bench::memory(pid);

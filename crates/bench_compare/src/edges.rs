@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use bench::Entrance;
+use bench::JoinEndpoint;
 use edge::{Edge, EdgeObserver, EdgeOptions};
 use enrol::Layout;
 use runtime::{RealClock, config::EdgeConfig, telemetry};
@@ -16,26 +16,25 @@ use tokio::sync::Notify;
 use types::Position;
 use wire::v1;
 
-use crate::{ours::Ours, process::TIMEOUT};
+use crate::{cinnabar::Cinnabar, process::TIMEOUT};
 
-/// This many edges join at the same time.
-const AT_ONCE: usize = 4;
+const CONCURRENT_JOINS: usize = 4;
 
 /// The steps of a change at an edge.
 #[derive(Clone, Copy)]
-pub(crate) enum Moment {
+pub(crate) enum Milestone {
     Verified,
     Readable,
 }
 
-/// The positions that an edge reached, each with its time: one list for each [`Moment`].
+/// The positions that an edge reached, each with its time: one list for each [`Milestone`].
 #[derive(Default)]
-struct Seen([Mutex<Vec<(Position, Duration)>>; 2]);
+struct History([Mutex<Vec<(Position, Duration)>>; 2]);
 
-impl Seen {
+impl History {
     /// Returns the time at which the edge first reached `position` or a later one.
-    fn at(&self, moment: Moment, position: Position) -> Option<Duration> {
-        let list = self.0[moment as usize].lock().unwrap_or_else(PoisonError::into_inner);
+    fn at(&self, milestone: Milestone, position: Position) -> Option<Duration> {
+        let list = self.0[milestone as usize].lock().unwrap_or_else(PoisonError::into_inner);
         let first = list.partition_point(|(seen, _)| *seen < position);
         list.get(first).map(|(_, at)| *at)
     }
@@ -43,78 +42,88 @@ impl Seen {
 
 struct Watcher {
     clock: RealClock,
-    seen: Arc<Seen>,
-    moved: Arc<Notify>,
+    seen: Arc<History>,
+    progress: Arc<Notify>,
 }
 
 impl Watcher {
-    fn note(&self, moment: Moment, position: Position) {
+    fn record(&self, milestone: Milestone, position: Position) {
         let now = self.clock.monotonic();
-        self.seen.0[moment as usize].lock().unwrap_or_else(PoisonError::into_inner).push((position, now));
-        self.moved.notify_one();
+        self.seen.0[milestone as usize].lock().unwrap_or_else(PoisonError::into_inner).push((position, now));
+        self.progress.notify_one();
     }
 }
 
 impl EdgeObserver for Watcher {
     fn verified(&self, position: Position) {
-        self.note(Moment::Verified, position);
+        self.record(Milestone::Verified, position);
     }
 
     fn readable(&self, position: Position) {
-        self.note(Moment::Readable, position);
+        self.record(Milestone::Readable, position);
     }
 }
 
 /// Dropping them removes their data.
 pub(crate) struct Edges {
     edges: Vec<Edge>,
-    seen: Vec<Arc<Seen>>,
-    moved: Arc<Notify>,
+    seen: Vec<Arc<History>>,
+    progress: Arc<Notify>,
     clock: RealClock,
     dir: tempfile::TempDir,
 }
 
 impl Edges {
     /// Starts `count` edges with their data below `data`, and waits until all have the newest state of the cluster.
-    pub(crate) async fn start(ours: &Ours, count: u32, data: &Path) -> Self {
-        let dir = tempfile::Builder::new().prefix(".edges-").tempdir_in(data).expect("a temporary folder");
-        let entrance = ours.fleet.open_entrance(v1::NodeRole::Edge, count).await.expect("a join token");
+    pub(crate) async fn start(cinnabar: &Cinnabar, count: u32, data: &Path) -> Self {
+        let dir = tempfile::Builder::new().prefix(".edges-").tempdir_in(data).expect("a temporary directory");
+        let join_endpoint = cinnabar.fleet.open_join_endpoint(v1::NodeRole::Edge, count).await.expect("a join token");
         let mut edges =
-            Self { edges: Vec::new(), seen: Vec::new(), moved: Arc::default(), clock: RealClock::new(), dir };
+            Self { edges: Vec::new(), seen: Vec::new(), progress: Arc::default(), clock: RealClock::new(), dir };
+
         let numbers: Vec<u32> = (1..=count).collect();
-        for numbers in numbers.chunks(AT_ONCE) {
-            let starting = numbers.iter().map(|number| edges.start_edge(ours, *number, &entrance));
+        for numbers in numbers.chunks(CONCURRENT_JOINS) {
+            let starting = numbers.iter().map(|number| edges.start_edge(cinnabar, *number, &join_endpoint));
             let started: Vec<_> = futures::future::join_all(starting).await;
             for (edge, seen) in started {
                 edges.edges.push(edge);
                 edges.seen.push(seen);
             }
         }
-        let position = ours.records.set(0).await.expect("a write");
-        edges.all_readable(position).await;
+
+        let position = cinnabar.records.set(0).await.expect("a write");
+        edges.wait_all_readable(position).await;
         edges
     }
 
-    async fn start_edge(&self, ours: &Ours, number: u32, entrance: &Entrance) -> (Edge, Arc<Seen>) {
+    async fn start_edge(&self, cinnabar: &Cinnabar, number: u32, join_endpoint: &JoinEndpoint) -> (Edge, Arc<History>) {
         /// A process can have only one recorder, so all edges share it.
         static METRICS: OnceLock<telemetry::Metrics> = OnceLock::new();
         let metrics = METRICS.get_or_init(|| telemetry::init_metrics().expect("a recorder of metrics")).clone();
-        let config = self.config(ours, number);
-        entrance
+
+        let config = self.config(cinnabar, number);
+        join_endpoint
             .enrol_edge(&Layout::edge(&config), &config.node.name, &config.certificate_names())
             .await
             .expect("the edge joins");
-        let seen = Arc::new(Seen::default());
-        let watcher = Watcher { clock: self.clock, seen: seen.clone(), moved: self.moved.clone() };
+
+        let seen = Arc::new(History::default());
+        let watcher = Watcher { clock: self.clock, seen: seen.clone(), progress: self.progress.clone() };
         let options = EdgeOptions { observer: Some(Arc::new(watcher)), ..EdgeOptions::new(config, metrics) };
         (Edge::start(options).await.expect("the edge starts"), seen)
     }
 
-    fn config(&self, ours: &Ours, number: u32) -> EdgeConfig {
+    fn config(&self, cinnabar: &Cinnabar, number: u32) -> EdgeConfig {
         let dir: PathBuf = self.dir.path().join(number.to_string());
-        std::fs::create_dir(&dir).expect("a folder");
-        let endpoints =
-            ours.fleet.voter_addresses().iter().map(|address| format!("\"{address}\"")).collect::<Vec<_>>().join(", ");
+        std::fs::create_dir(&dir).expect("a directory");
+
+        let endpoints = cinnabar
+            .fleet
+            .voter_addresses()
+            .iter()
+            .map(|address| format!("\"{address}\""))
+            .collect::<Vec<_>>()
+            .join(", ");
         let text = format!(
             "[node]\nname = \"bench-{number}\"\ndata_dir = {:?}\n\n[listen]\ngrpc = \"127.0.0.1:1\"\nhealth = \
              \"127.0.0.1:2\"\nunix = {{ path = {:?}, mode = \"0600\" }}\n\n[control]\nendpoints = [{endpoints}]\n\n\
@@ -124,8 +133,9 @@ impl Edges {
         );
         let file = dir.join("edge.toml");
         std::fs::write(&file, text).expect("a file");
+
         let mut config: EdgeConfig = runtime::config::load(&file).expect("a configuration");
-        // Let the system choose the ports, because nobody calls these edges.
+        // These edges receive no calls, so the OS may pick their ports.
         config.listen.grpc.set_port(0);
         config.listen.health.set_port(0);
         config
@@ -135,11 +145,11 @@ impl Edges {
         self.clock.monotonic()
     }
 
-    pub(crate) async fn all_readable(&self, position: Position) {
+    pub(crate) async fn wait_all_readable(&self, position: Position) {
         let all = async {
             for seen in &self.seen {
-                while seen.at(Moment::Readable, position).is_none() {
-                    self.moved.notified().await;
+                while seen.at(Milestone::Readable, position).is_none() {
+                    self.progress.notified().await;
                 }
             }
         };
@@ -147,12 +157,14 @@ impl Edges {
     }
 
     /// Returns the time at which each edge reached `position`.
-    pub(crate) fn moments(&self, moment: Moment, position: Position) -> impl Iterator<Item = Duration> {
-        self.seen.iter().filter_map(move |seen| seen.at(moment, position))
+    pub(crate) fn reached_at(&self, milestone: Milestone, position: Position) -> impl Iterator<Item = Duration> {
+        self.seen.iter().filter_map(move |seen| seen.at(milestone, position))
     }
 
     pub(crate) async fn stop(self) {
         let stopping = self.edges.into_iter().map(|edge| edge.shutdown(TIMEOUT));
-        futures::future::join_all(stopping).await.into_iter().for_each(|ended| ended.expect("the edge drains"));
+        for result in futures::future::join_all(stopping).await {
+            result.expect("the edge drains");
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! Runs three members of etcd, and has a client for them.
+//! A three-member etcd cluster and its client.
 
 use std::{
     net::SocketAddr,
@@ -24,7 +24,7 @@ use crate::{
         maintenance_client::MaintenanceClient, watch_client::WatchClient, watch_request::RequestUnion,
     },
     plan::HOSTS,
-    process::{Peer, until},
+    process::{Peer, wait_until},
 };
 
 struct Launch {
@@ -36,10 +36,10 @@ struct Launch {
 pub(crate) struct Etcd {
     members: Vec<Peer>,
     programs: PathBuf,
-    starts: Vec<Launch>,
+    launches: Vec<Launch>,
     namespaces: Arc<Namespaces>,
     clients: Vec<SocketAddr>,
-    trust: Option<TlsConnector>,
+    connector: Option<TlsConnector>,
     _ports: Ports,
 }
 
@@ -55,15 +55,17 @@ impl Etcd {
         let mut claim = |host| SocketAddr::from((namespaces.find_address(host), ports.claim().expect("a port").port()));
         let peers = HOSTS.map(&mut claim);
         let clients = HOSTS.map(&mut claim).to_vec();
+
         let scheme = if tls { "https" } else { "http" };
-        let (trust, files) = if tls { certificates(dir, &peers) } else { (None, Vec::new()) };
-        let all = peers
+        let (connector, tls_arguments) = if tls { write_certificates(dir, &peers) } else { (None, Vec::new()) };
+        let initial_cluster = peers
             .iter()
             .enumerate()
             .map(|(number, peer)| format!("m{number}={scheme}://{peer}"))
             .collect::<Vec<_>>()
             .join(",");
-        let starts = peers.iter().zip(&clients).enumerate().map(|(number, (peer, client))| {
+
+        let launches = peers.iter().zip(&clients).enumerate().map(|(number, (peer, client))| {
             let peer = format!("{scheme}://{peer}");
             let client = format!("{scheme}://{client}");
             let name = format!("m{number}");
@@ -74,25 +76,26 @@ impl Etcd {
                 ("initial-advertise-peer-urls", &peer),
                 ("listen-client-urls", &client),
                 ("advertise-client-urls", &client),
-                ("initial-cluster", &all),
+                ("initial-cluster", &initial_cluster),
                 ("initial-cluster-state", "new"),
                 ("log-level", "error"),
             ]
             .map(|(name, value)| format!("--{name}={value}"));
             Launch {
                 host: HOSTS[number],
-                arguments: [&arguments[..], &files[..]].concat(),
+                arguments: [&arguments[..], &tls_arguments[..]].concat(),
                 log: dir.join(format!("{name}.log")),
             }
         });
-        let starts = starts.collect();
+        let launches = launches.collect();
+
         let mut etcd = Self {
             members: Vec::new(),
             programs: programs.to_owned(),
-            starts,
+            launches,
             namespaces,
             clients,
-            trust,
+            connector,
             _ports: ports,
         };
         etcd.restart().await;
@@ -102,30 +105,34 @@ impl Etcd {
     /// Kills all members, starts them again, and waits for a leader.
     pub(crate) async fn restart(&mut self) {
         self.members.clear();
-        for Launch { host, arguments, log } in &self.starts {
+        for Launch { host, arguments, log } in &self.launches {
             self.members
                 .push(Peer::run(self.namespaces.build_command(host, &self.programs.join("etcd")).args(arguments), log));
         }
-        self.elected().await;
+        self.wait_for_leader().await;
     }
 
-    /// Waits for a leader and moves it to the first place of all lists.
-    pub(crate) async fn elected(&mut self) {
-        let leader = until("etcd to elect", async || {
-            self.members.iter_mut().for_each(Peer::must_run);
-            for (at, client) in self.clients.iter().enumerate() {
+    /// Waits for a leader and moves it to the front of all lists.
+    pub(crate) async fn wait_for_leader(&mut self) {
+        let leader = wait_until("etcd to elect", async || {
+            for member in &mut self.members {
+                member.assert_running();
+            }
+
+            for (index, client) in self.clients.iter().enumerate() {
                 let status = MaintenanceClient::new(self.channel(*client)).status(StatusRequest {}).await;
                 let status = status.map_err(|error| error.to_string())?.into_inner();
                 if status.leader != 0 && status.header.is_some_and(|header| header.member_id == status.leader) {
-                    return Ok(at);
+                    return Ok(index);
                 }
             }
             Err("nobody leads".to_owned())
         })
         .await;
+
         self.clients.swap(0, leader);
         self.members.swap(0, leader);
-        self.starts.swap(0, leader);
+        self.launches.swap(0, leader);
     }
 
     /// Returns the process ids, with the leader's first.
@@ -135,10 +142,10 @@ impl Etcd {
 
     /// The leader's host comes first.
     pub(crate) fn list_hosts(&self) -> Vec<String> {
-        self.starts.iter().map(|launch| launch.host.to_owned()).collect()
+        self.launches.iter().map(|launch| launch.host.to_owned()).collect()
     }
 
-    /// Makes a client of the leader. Its callers share the connections in turn.
+    /// Creates a client for the leader. Callers are assigned to its connections round-robin.
     pub(crate) fn client(&self, connections: u32) -> Client {
         Client { channels: (0..connections.max(1)).map(|_| self.channel(self.clients[0])).collect() }
     }
@@ -147,20 +154,21 @@ impl Etcd {
         Client { channels: vec![self.channel(self.clients[1])] }
     }
 
-    /// Makes a connection that opens at its first call.
+    /// Creates a channel that connects on first use.
     fn channel(&self, address: SocketAddr) -> Channel {
         let endpoint =
             Endpoint::from_shared(format!("http://{address}")).expect("an address").timeout(Duration::from_secs(30));
-        let trust = self.trust.clone();
+        let connector = self.connector.clone();
+
         endpoint.connect_with_connector_lazy(tower::service_fn(move |_| {
-            let trust = trust.clone();
+            let connector = connector.clone();
             async move {
                 let stream = TcpStream::connect(address).await?;
                 stream.set_nodelay(true)?;
-                Ok::<_, std::io::Error>(match trust {
+                Ok::<_, std::io::Error>(match connector {
                     None => TokioIo::new(Either::Left(stream)),
-                    Some(trust) => {
-                        TokioIo::new(Either::Right(trust.connect(ServerName::from(address.ip()), stream).await?))
+                    Some(connector) => {
+                        TokioIo::new(Either::Right(connector.connect(ServerName::from(address.ip()), stream).await?))
                     }
                 })
             }
@@ -168,9 +176,9 @@ impl Etcd {
     }
 }
 
-/// Writes a CA and one certificate for all members to files. Returns a client's side of TLS, and the arguments that
-/// name the files to etcd.
-fn certificates(dir: &Path, members: &[SocketAddr]) -> (Option<TlsConnector>, Vec<String>) {
+/// Writes a CA and one certificate for all members to files. Returns a TLS connector for clients, and the arguments
+/// that pass the files to etcd.
+fn write_certificates(dir: &Path, members: &[SocketAddr]) -> (Option<TlsConnector>, Vec<String>) {
     let authority = rcgen::KeyPair::generate().expect("a key");
     // The CA needs its own name. By default it would have the same name as the members' certificate, which would then
     // look self-signed.
@@ -179,10 +187,12 @@ fn certificates(dir: &Path, members: &[SocketAddr]) -> (Option<TlsConnector>, Ve
     parameters.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     let authority_certificate = parameters.self_signed(&authority).expect("a CA");
     let issuer = rcgen::Issuer::new(parameters, authority);
+
     let key = rcgen::KeyPair::generate().expect("a key");
     let names: Vec<_> = members.iter().map(|member| member.ip().to_string()).collect();
     let certificate =
         rcgen::CertificateParams::new(names).expect("names").signed_by(&key, &issuer).expect("a certificate");
+
     let files = [
         ("ca.pem", authority_certificate.pem()),
         ("member.pem", certificate.pem()),
@@ -191,6 +201,7 @@ fn certificates(dir: &Path, members: &[SocketAddr]) -> (Option<TlsConnector>, Ve
     for (name, text) in &files {
         std::fs::write(dir.join(name), text).expect("a file");
     }
+
     let member_key = key.serialize_der();
     let [ca, member, key] = files.map(|(name, _)| dir.join(name).display().to_string());
     let arguments = [
@@ -202,11 +213,13 @@ fn certificates(dir: &Path, members: &[SocketAddr]) -> (Option<TlsConnector>, Ve
         ("peer-trusted-ca-file", &ca),
     ]
     .map(|(name, value)| format!("--{name}={value}"));
+
     let mut roots = rustls::RootCertStore::empty();
     roots
         .add(CertificateDer::from_pem_slice(authority_certificate.pem().as_bytes()).expect("a certificate"))
         .expect("a root");
-    // If etcd knows a CA, it demands a certificate from its clients.
+
+    // With a trusted CA configured, etcd requires client certificates.
     let chain = vec![certificate.der().clone()];
     let own = PrivateKeyDer::try_from(member_key).expect("a key");
     let builder = rustls::ClientConfig::builder().with_root_certificates(roots);
@@ -226,7 +239,7 @@ impl Client {
         self.channels[number as usize % self.channels.len()].clone()
     }
 
-    /// `number` is that of the caller, and chooses the connection.
+    /// `number` identifies the caller, and selects the connection.
     pub(crate) async fn put(&self, number: u32, key: String, value: Vec<u8>) {
         self.try_put(number, key, value).await.expect("a put of etcd");
     }
@@ -235,7 +248,7 @@ impl Client {
         KvClient::new(self.channel(number)).put(PutRequest { key: key.into(), value }).await.map(drop)
     }
 
-    /// Reads from the member's own state, without asking the others. Returns the length of the value.
+    /// Performs a serializable read from the member's local state. Returns the length of the value.
     pub(crate) async fn get(&self, number: u32, key: String) -> usize {
         let request = RangeRequest { key: key.into(), serializable: true };
         let reply = KvClient::new(self.channel(number)).range(request).await.expect("a read of etcd").into_inner();
@@ -246,11 +259,12 @@ impl Client {
     pub(crate) async fn watch(&self, number: u32, key: String) -> Streaming<WatchResponse> {
         let create = WatchCreateRequest { key: key.into(), ..Default::default() };
         let first = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-        // The watch ends with the stream of requests, so the stream must stay open.
+        // Closing the request stream would cancel the watch, so keep it open.
         let requests = futures::StreamExt::chain(futures::stream::iter([first]), futures::stream::pending());
         let mut replies =
             WatchClient::new(self.channel(number)).watch(requests).await.expect("a watch of etcd").into_inner();
-        let confirmed = replies.message().await.expect("an answer").is_some_and(|reply| reply.created);
+
+        let confirmed = replies.message().await.expect("a response").is_some_and(|reply| reply.created);
         assert!(confirmed, "etcd did not open the watch");
         replies
     }

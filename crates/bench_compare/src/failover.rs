@@ -9,31 +9,31 @@ use indicatif::ProgressBar;
 use runtime::{OsEntropy, RealClock};
 use seams::Clock;
 
-use self::faults::{FAULTS, Fault, Target};
+use self::faults::{FAULTS, LeaderFault, Target};
 use crate::{
+    cinnabar::Cinnabar,
     etcd::Etcd,
-    ours::Ours,
     plan::{HOSTS, OTHER_ETCD, Plan, key},
-    process::until,
-    report::{By, NEVER, Row, Section},
+    process::wait_until,
+    report::{NEVER, RatioBasis, Row, Section},
 };
 
-/// A write that was forwarded to the old leader may wait for many seconds. Giving it up early shows the election, and
-/// not that timeout.
-const ATTEMPT: Duration = Duration::from_millis(100);
+/// A write that was forwarded to the old leader may hang for many seconds. Abandoning it early measures the election
+/// instead of that timeout.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(100);
 /// A longer time without an acknowledged write is a pause.
 const GAP_MAX: Duration = Duration::from_millis(500);
 /// After a partial fault, writes may work for a while, or between two slow syncs. They have recovered after this long
 /// without a pause.
 const STEADY_FOR: Duration = Duration::from_secs(7);
-const GIVE_UP_AFTER: Duration = Duration::from_secs(30);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Partial faults take long to measure.
 const PARTIAL_ROUNDS_MAX: u32 = 3;
 const LARGE_VALUE_BYTES: u32 = 7000;
 const IMPORT_VALUES: u32 = 90;
 const IMPORT_VALUE_BYTES: usize = 64_000;
 
-pub(crate) async fn measure(plan: &Plan, said: &impl Fn(&str)) -> Section {
+pub(crate) async fn measure(plan: &Plan, progress: &impl Fn(&str)) -> Section {
     let mut namespaces = Namespaces::default();
     for host in HOSTS {
         namespaces.add_host(host).expect("a network namespace");
@@ -43,10 +43,13 @@ pub(crate) async fn measure(plan: &Plan, said: &impl Fn(&str)) -> Section {
     let mut rounds = Vec::new();
     for round in 1..=plan.rounds {
         let mut rows = Vec::new();
-        for (fault, case) in FAULTS.into_iter().filter(|(fault, _)| !fault.is_partial() || round <= PARTIAL_ROUNDS_MAX)
-        {
+        for (fault, case) in FAULTS {
+            if fault.is_partial() && round > PARTIAL_ROUNDS_MAX {
+                continue;
+            }
+
             for (system, pause) in measure_all_systems(plan, &namespaces, fault).await {
-                said(&format!("failover, round {round}, {case}, {system}: {pause:.2?}"));
+                progress(&format!("failover, round {round}, {case}, {system}: {pause:.2?}"));
                 let p50_us = Some(pause.map_or(NEVER, |pause| pause.as_secs_f64() * 1e6));
                 rows.push(Row { case: case.to_owned(), system: system.to_owned(), count: 1, p50_us, ..Row::default() });
             }
@@ -56,20 +59,20 @@ pub(crate) async fn measure(plan: &Plan, said: &impl Fn(&str)) -> Section {
 
     let note = format!(
         "Three nodes with TLS and default settings. One writer at a follower gives up each attempt after \
-         {ATTEMPT:?}. The time runs from the fault to the end of the last pause; \"never\" means not within \
-         {GIVE_UP_AFTER:?}. The last four faults get at most {PARTIAL_ROUNDS_MAX} rounds. With dropped large \
+         {ATTEMPT_TIMEOUT:?}. The time runs from the fault to the end of the last pause; \"never\" means not within \
+         {RECOVERY_TIMEOUT:?}. The last four faults get at most {PARTIAL_ROUNDS_MAX} rounds. With dropped large \
          packets, values have {LARGE_VALUE_BYTES} bytes. The last row is the time to write {IMPORT_VALUES} values \
          of {IMPORT_VALUE_BYTES} bytes at the leader, without an election: one `secret import`, or one put each."
     );
-    Section::of("Pause in writes", &note, By::Median, "etcd", &rounds).with_ratios_to(OTHER_ETCD)
+    Section::from_rounds("Pause in writes", &note, RatioBasis::Median, "etcd", &rounds).with_ratios_to(OTHER_ETCD)
 }
 
 async fn measure_all_systems(
     plan: &Plan,
     namespaces: &Arc<Namespaces>,
-    fault: Fault,
+    fault: LeaderFault,
 ) -> Vec<(&'static str, Option<Duration>)> {
-    let value_bytes = if fault == Fault::LargePacketsDropped { LARGE_VALUE_BYTES } else { plan.value_bytes };
+    let value_bytes = if fault == LeaderFault::LargePacketsDropped { LARGE_VALUE_BYTES } else { plan.value_bytes };
     let plan = Plan { value_bytes, ..plan.clone() };
 
     let mut pauses = vec![("etcd", measure_etcd(&plan, namespaces, &plan.programs, fault).await)];
@@ -82,7 +85,12 @@ async fn measure_all_systems(
     pauses
 }
 
-async fn measure_etcd(plan: &Plan, namespaces: &Arc<Namespaces>, programs: &Path, fault: Fault) -> Option<Duration> {
+async fn measure_etcd(
+    plan: &Plan,
+    namespaces: &Arc<Namespaces>,
+    programs: &Path,
+    fault: LeaderFault,
+) -> Option<Duration> {
     let scratch = plan.dir();
     let mut etcd = Etcd::start_on(namespaces.clone(), programs, scratch.path(), true).await;
     let target = Target {
@@ -93,7 +101,7 @@ async fn measure_etcd(plan: &Plan, namespaces: &Arc<Namespaces>, programs: &Path
         scratch: scratch.path(),
     };
 
-    if fault == Fault::SlowLinks {
+    if fault == LeaderFault::SlowLinks {
         let leader = etcd.client(1);
         let import = async {
             for number in 0..IMPORT_VALUES {
@@ -101,8 +109,9 @@ async fn measure_etcd(plan: &Plan, namespaces: &Arc<Namespaces>, programs: &Path
             }
             Some(())
         };
-        let took = target.strike(fault, time_import(import)).await?;
-        etcd.elected().await;
+
+        let took = target.inject(fault, time_import(import)).await?;
+        etcd.wait_for_leader().await;
         return (etcd.pids()[0] == target.leader_pid).then_some(took);
     }
 
@@ -113,35 +122,47 @@ async fn measure_etcd(plan: &Plan, namespaces: &Arc<Namespaces>, programs: &Path
     .await
 }
 
-async fn measure_cinnabar(plan: &Plan, namespaces: &Arc<Namespaces>, program: &Path, fault: Fault) -> Option<Duration> {
+async fn measure_cinnabar(
+    plan: &Plan,
+    namespaces: &Arc<Namespaces>,
+    program: &Path,
+    fault: LeaderFault,
+) -> Option<Duration> {
     let scratch = plan.dir();
-    let ours = Ours::start_empty_on(namespaces.clone(), plan, program, 1 + IMPORT_VALUES).await;
-    ours.records.fill(1, &ProgressBar::hidden()).await.expect("a secret");
-    let hosts = ours.fleet.leader_first().await.expect("a leader");
+    let cinnabar = Cinnabar::start_empty_on(namespaces.clone(), plan, program, 1 + IMPORT_VALUES).await;
+    cinnabar.records.fill(1, &ProgressBar::hidden()).await.expect("a secret");
+    let hosts = cinnabar.fleet.leader_first().await.expect("a leader");
+
     let target = Target {
         namespaces,
         hosts,
-        leader_pid: ours.voters().await[0],
+        leader_pid: cinnabar.voters().await[0],
         programs: &plan.programs,
         scratch: scratch.path(),
     };
 
-    if fault == Fault::SlowLinks {
+    if fault == LeaderFault::SlowLinks {
         let file = scratch.path().join("import.env").display().to_string();
         let lines: Vec<_> =
             (1..=IMPORT_VALUES).map(|number| format!("{}={}\n", key(number), "v".repeat(IMPORT_VALUE_BYTES))).collect();
         std::fs::write(&file, lines.concat()).expect("a file");
 
-        let arguments = ["--account", ours.fleet.account(), "secret", "import", bench::Records::STORE, &file];
+        let arguments = ["--account", cinnabar.fleet.account(), "secret", "import", bench::Records::STORE, &file];
         let import = async {
-            ours.fleet.run_command(&target.hosts[0], &arguments).await.inspect_err(|error| eprintln!("{error:#}")).ok()
+            cinnabar
+                .fleet
+                .run_command(&target.hosts[0], &arguments)
+                .await
+                .inspect_err(|error| eprintln!("{error:#}"))
+                .ok()
         };
-        let took = target.strike(fault, time_import(import)).await?;
-        return (ours.voters().await[0] == target.leader_pid).then_some(took);
+        let took = target.inject(fault, time_import(import)).await?;
+        return (cinnabar.voters().await[0] == target.leader_pid).then_some(took);
     }
 
-    let follower = ours.fleet.client(&target.hosts[1..2], 1).expect("a client");
-    let write = async || ours.records.set_through(&follower, 0).await.map(drop).map_err(|error| format!("{error:#}"));
+    let follower = cinnabar.fleet.client(&target.hosts[1..2], 1).expect("a client");
+    let write =
+        async || cinnabar.records.set_through(&follower, 0).await.map(drop).map_err(|error| format!("{error:#}"));
     Box::pin(measure_pause(plan, &target, fault, write)).await
 }
 
@@ -154,28 +175,28 @@ async fn time_import(import: impl Future<Output = Option<()>>) -> Option<Duratio
 async fn measure_pause(
     plan: &Plan,
     target: &Target<'_>,
-    fault: Fault,
+    fault: LeaderFault,
     write: impl AsyncFn() -> Result<(), String>,
 ) -> Option<Duration> {
-    let attempt = async || tokio::time::timeout(ATTEMPT, write()).await.map_err(|error| error.to_string())?;
+    let attempt = async || tokio::time::timeout(ATTEMPT_TIMEOUT, write()).await.map_err(|error| error.to_string())?;
 
-    // The random part keeps the fault from always falling on the same phase of the heartbeat.
+    // Jitter keeps the fault from always hitting the same phase of the heartbeat.
     let warm_up = plan.duration + Duration::from_millis(u64::from(OsEntropy::bytes::<1>()[0]) * 2);
     let clock = RealClock::new();
     while clock.monotonic() < warm_up {
-        until("a write", &attempt).await;
+        wait_until("a write", &attempt).await;
     }
 
     let steady_for = if fault.is_partial() { STEADY_FOR } else { Duration::ZERO };
-    target.strike(fault, time_recovery(steady_for, attempt)).await
+    target.inject(fault, time_recovery(steady_for, attempt)).await
 }
 
 /// Returns the time until writes succeed and keep doing so for `steady_for`.
 async fn time_recovery(steady_for: Duration, attempt: impl AsyncFn() -> Result<(), String>) -> Option<Duration> {
     let clock = RealClock::new();
     let next_success = async || {
-        let left = (GIVE_UP_AFTER + steady_for).saturating_sub(clock.monotonic());
-        tokio::time::timeout(left, until("a write after the fault", &attempt)).await.ok()?;
+        let left = (RECOVERY_TIMEOUT + steady_for).saturating_sub(clock.monotonic());
+        tokio::time::timeout(left, wait_until("a write after the fault", &attempt)).await.ok()?;
         Some(clock.monotonic())
     };
 

@@ -1,19 +1,19 @@
-//! Measures writes and reads with a token over HTTPS, beside Vault. `wrk` sends all requests, in HTTP/1.1 with
+//! Compares token-authenticated writes and reads over HTTPS with Vault's. `wrk` sends all requests, using HTTP/1.1 with
 //! keep-alive.
 
 use std::{net::SocketAddr, path::Path, time::Duration};
 
-use bench::{coarse_processor_time, launcher::Ports};
+use bench::{coarse_cpu_time, launcher::Ports};
 use indicatif::ProgressBar;
 use serde::Deserialize;
 use wire::v1;
 
 use crate::{
+    cinnabar::Cinnabar,
     footprint::wait_until_idle,
-    ours::Ours,
-    plan::{OTHER_CINNABAR, Plan, key, people},
+    plan::{OTHER_CINNABAR, Plan, key, pluralise},
     process::command,
-    report::{By, Row, Section},
+    report::{RatioBasis, Row, Section},
     vault::{MOUNT, Vault},
 };
 
@@ -53,21 +53,15 @@ struct Load {
 }
 
 impl Load {
-    fn read(
-        system: &str,
-        promise: &'static str,
-        pids: &[u32],
-        (address, path): (SocketAddr, &str),
-        header: &str,
-    ) -> Self {
+    fn read(system: &str, promise: &'static str, pids: &[u32], address: SocketAddr, path: &str, header: &str) -> Self {
         let system = system.to_owned();
         let path = path.to_owned();
         let header = header.to_owned();
         Self { system, promise, pids: pids.to_vec(), address, path, header, script: String::new() }
     }
 
-    /// Makes each request write to the next key, whose number is appended to the URL. `body` has `VALUE` in place of
-    /// the value.
+    /// Turns each request into a write to the next key, whose number is appended to the URL. `VALUE` in `body` is the
+    /// placeholder for the value.
     fn write(self, plan: &Plan, method: &str, body: &str) -> Self {
         let body = body.replace("VALUE", "%s%012d");
         let fill = plan.value_bytes.saturating_sub(12);
@@ -86,11 +80,11 @@ impl Load {
         plan: &Plan,
         callers: u32,
         vault: &mut Vault,
-        said: &impl Fn(&str),
+        progress: &impl Fn(&str),
     ) -> Result<Row, String> {
         for _ in 1..VAULT_ATTEMPTS {
             match self.measure(plan, callers, vault.find_active().await).await {
-                Err(output) => said(&format!("repeating a run in which Vault failed requests:\n{output}")),
+                Err(output) => progress(&format!("repeating a run in which Vault failed requests:\n{output}")),
                 row => return row,
             }
         }
@@ -104,12 +98,14 @@ impl Load {
         let (name, token) = self.header.split_once(": ").expect("a header");
         std::fs::write(&script, format!("wrk.headers['{name}'] = '{token}'\n{}{SUMMARY}", self.script))
             .expect("a file");
+
         let mut wrk = tokio::process::Command::from(command(&plan.programs.join("wrk")));
         // The time includes the TLS handshakes, which can take Vault a second for 64 callers on a busy machine.
         let seconds = plan.duration.max(Duration::from_secs(2)).as_secs();
         wrk.args(["-t1", &format!("-c{callers}"), &format!("-d{seconds}s"), "-H", "Content-Type: application/json"]);
+
         wait_until_idle(Duration::from_millis(200), &self.pids).await;
-        let before = coarse_processor_time(&self.pids);
+        let before = coarse_cpu_time(&self.pids);
         let output = wrk
             .arg("-s")
             .arg(script)
@@ -118,13 +114,15 @@ impl Load {
             .output()
             .await
             .expect("wrk starts");
-        let spent = coarse_processor_time(&self.pids).saturating_sub(before);
+        let spent = coarse_cpu_time(&self.pids).saturating_sub(before);
+
         let text = String::from_utf8_lossy(&output.stdout);
         let summary = serde_json::from_str::<Summary>(text.lines().last().unwrap_or_default()).ok();
         let summary = summary.filter(|summary| summary.errors == 0 && summary.requests > 0);
         let summary = summary.ok_or_else(|| format!("{text}{}", String::from_utf8_lossy(&output.stderr)))?;
+
         Ok(Row {
-            case: people(callers, "caller"),
+            case: pluralise(callers, "caller"),
             system: self.system.clone(),
             promise: self.promise.to_owned(),
             count: summary.requests,
@@ -137,75 +135,84 @@ impl Load {
     }
 }
 
-pub(crate) async fn measure(plan: &Plan, program: &Path, said: &impl Fn(&str)) -> [Section; 2] {
-    said("https: starting Vault");
+pub(crate) async fn measure(plan: &Plan, program: &Path, progress: &impl Fn(&str)) -> [Section; 2] {
+    progress("https: starting Vault");
     let dir = plan.dir();
     let value = "0".repeat(plan.value_bytes as usize);
     let mut vault = Vault::start(program, dir.path(), &value).await;
+
     let kv = format!("/v1/{MOUNT}/data/bench/");
     let header = format!("X-Vault-Token: {}", vault.token);
-    let first = kv.clone() + &key(0);
-    let any = key(0).replace('0', "");
+    let first_key_path = kv.clone() + &key(0);
+    let key_prefix = key(0).replace('0', "");
     let in_vault =
-        |system, promise, path: &str| Load::read(system, promise, &vault.pids(), (vault.address, path), &header);
+        |system, promise, path: &str| Load::read(system, promise, &vault.pids(), vault.address, path, &header);
+
     let systems = [
         (VAULT, "token and policy checked, encrypted; no audit device"),
         (AUDITED_VAULT, "the same, with a file audit device"),
     ];
-    let mut reads: Vec<_> = systems.iter().map(|(system, promise)| in_vault(system, promise, &first)).collect();
+    let mut reads: Vec<_> =
+        systems.iter().map(|(system, promise)| in_vault(system, promise, &first_key_path)).collect();
     let write = |(system, promise)| {
-        in_vault(system, promise, &(kv.clone() + &any)).write(plan, "POST", r#"{"data":{"value":"VALUE"}}"#)
+        in_vault(system, promise, &(kv.clone() + &key_prefix)).write(plan, "POST", r#"{"data":{"value":"VALUE"}}"#)
     };
     let mut writes = Vec::from(systems.map(write));
 
     let mut clusters = Vec::new();
     for (system, program) in plan.builds() {
-        let ours = Ours::start_empty(plan, program, plan.keys + 1).await;
-        ours.records.fill(plan.keys, &ProgressBar::hidden()).await.expect("secrets");
-        let leader = ours.fleet.address(&ours.fleet.leader_first().await.expect("a leader")[0]).expect("an address");
-        let path = format!("/client/v4/accounts/{}/secrets_store/stores/bench/secrets/{any}", ours.fleet.account());
-        let header = format!("Authorization: Bearer {}", ours.fleet.token().expect("a token"));
+        let cinnabar = Cinnabar::start_empty(plan, program, plan.keys + 1).await;
+        cinnabar.records.fill(plan.keys, &ProgressBar::hidden()).await.expect("secrets");
+
+        let leader =
+            cinnabar.fleet.address(&cinnabar.fleet.leader_first().await.expect("a leader")[0]).expect("an address");
+        let path =
+            format!("/client/v4/accounts/{}/secrets_store/stores/bench/secrets/{key_prefix}", cinnabar.fleet.account());
+        let header = format!("Authorization: Bearer {}", cinnabar.fleet.token().expect("a token"));
         let load = Load::read(
             system,
             "token and role checked, encrypted, audited",
-            &ours.voters().await,
-            (leader, &path),
+            &cinnabar.voters().await,
+            leader,
+            &path,
             &header,
         );
         writes.push(load.write(plan, "PATCH", r#"{"value":"VALUE"}"#));
-        clusters.push((system, ours));
+        clusters.push((system, cinnabar));
     }
-    let writes = measure_rounds(plan, &writes, &mut vault, &|text| said(&format!("https writes, {text}"))).await;
+    let writes = measure_rounds(plan, &writes, &mut vault, &|text| progress(&format!("https writes, {text}"))).await;
 
     // The edges start only now, because in a real fleet they do not share the control nodes' cores.
     let mut ports = Ports::default();
-    for (system, ours) in &mut clusters {
-        let token = ours.records.bind(1, 1, &ProgressBar::hidden()).await.expect("a binding");
-        add_imported_secret(ours, &value).await;
+    for (system, cinnabar) in &mut clusters {
+        let token = cinnabar.records.bind(1, 1, &ProgressBar::hidden()).await.expect("a binding");
+        add_imported_secret(cinnabar, &value).await;
+
         // Released builds have no listener for Vault's API.
         let vault_api = (*system != OTHER_CINNABAR).then(|| ports.claim().expect("a port"));
-        let address = ours.fleet.add_tls_edge("edge-1", vault_api).await.expect("an edge");
-        let pids = ours.fleet.pids(&["edge-1".to_owned()]).expect("the edge runs");
+        let address = cinnabar.fleet.add_tls_edge("edge-1", vault_api).await.expect("an edge");
+        let pids = cinnabar.fleet.pids(&["edge-1".to_owned()]).expect("the edge runs");
+
         let promise = "token and binding checked, decrypted, counted";
         let path = format!("/v1/secrets/{}", key(0));
         let header = format!("Authorization: Bearer {}", *token);
-        reads.push(Load::read(system, promise, &pids, (address, &path), &header));
-        let header = format!("X-Vault-Token: {}", *token);
-        reads.extend(
-            vault_api.map(|address| Load::read("cinnabar, Vault API", promise, &pids, (address, &first), &header)),
-        );
+        reads.push(Load::read(system, promise, &pids, address, &path, &header));
+        if let Some(address) = vault_api {
+            let header = format!("X-Vault-Token: {}", *token);
+            reads.push(Load::read("cinnabar, Vault API", promise, &pids, address, &first_key_path, &header));
+        }
     }
-    let reads = measure_rounds(plan, &reads, &mut vault, &|text| said(&format!("https reads, {text}"))).await;
+    let reads = measure_rounds(plan, &reads, &mut vault, &|text| progress(&format!("https reads, {text}"))).await;
 
     let note = format!(
         "Three nodes, fsync on. `wrk` writes {} keys in turn at the leader, through KV version 2 or REST.",
         plan.keys
     );
-    let writes = Section::of("Writes over HTTPS", &note, By::Rate, VAULT, &writes);
-    let reads = Section::of(
+    let writes = Section::from_rounds("Writes over HTTPS", &note, RatioBasis::Rate, VAULT, &writes);
+    let reads = Section::from_rounds(
         "Reads over HTTPS",
         "`wrk` reads one key, at Vault's active node or at an edge.",
-        By::Rate,
+        RatioBasis::Rate,
         VAULT,
         &reads,
     );
@@ -213,40 +220,44 @@ pub(crate) async fn measure(plan: &Plan, program: &Path, said: &impl Fn(&str)) -
 }
 
 /// Stores and binds Vault's first key as an import from Vault would.
-async fn add_imported_secret(ours: &Ours, value: &str) {
-    let client = ours.leader(1).await;
-    let account = ours.fleet.account().to_owned();
+async fn add_imported_secret(cinnabar: &Cinnabar, value: &str) {
+    let client = cinnabar.leader(1).await;
+    let account = cinnabar.fleet.account().to_owned();
     let name = format!("{MOUNT}--bench");
     let store = v1::StoreRef { account: account.clone(), store: name.clone() };
     client.create_store(v1::CreateStoreRequest { account, name, ..Default::default() }).await.expect("a store");
+
     let value = serde_json::json!({ "value": value }).to_string().into();
     let secrets = vec![v1::NewSecret { name: key(0), value, scopes: vec!["workers".into()], ..Default::default() }];
     client
         .create_secrets(v1::CreateSecretsRequest { store: Some(store.clone()), secrets, ..Default::default() })
         .await
         .expect("a secret");
-    let consumer = ours.records.request(0).consumer;
+
+    let consumer = cinnabar.records.request(0).consumer;
     let name = types::name_store_binding(&store.store);
     let target = Some(v1::bind_request::Target::Store(store));
     client.bind(v1::BindRequest { consumer, name, target, ..Default::default() }).await.expect("a binding");
 }
 
-async fn measure_rounds(plan: &Plan, loads: &[Load], vault: &mut Vault, said: &impl Fn(&str)) -> Vec<Vec<Row>> {
+async fn measure_rounds(plan: &Plan, loads: &[Load], vault: &mut Vault, progress: &impl Fn(&str)) -> Vec<Vec<Row>> {
     let mut rounds = Vec::new();
     for round in 1..=plan.rounds {
-        said(&format!("round {round}"));
+        progress(&format!("round {round}"));
         let mut rows = Vec::new();
         for load in loads {
             if load.system == AUDITED_VAULT {
                 vault.set_audit(true).await;
             }
+
             for callers in CALLERS {
                 let row = match load.system.as_str() {
-                    VAULT | AUDITED_VAULT => load.measure_vault(plan, callers, vault, said).await,
+                    VAULT | AUDITED_VAULT => load.measure_vault(plan, callers, vault, progress).await,
                     _ => load.measure(plan, callers, load.address).await,
                 };
                 rows.push(row.unwrap_or_else(|output| panic!("{}: {output}", load.system)));
             }
+
             if load.system == AUDITED_VAULT {
                 vault.set_audit(false).await;
             }

@@ -4,17 +4,14 @@
 //!
 //! **Invariants**
 //! 1. No server outlives its handle: dropping the handle kills the process by its id.
-//! 2. A caller does the same with every system: it sends a request, waits for the reply, checks the value's length, and
-//!    takes the time.
-//! 3. The figures of a system stand beside what it promises when it answers.
+//! 2. A caller treats every system the same: it sends a request, waits for the response, checks the value's length, and
+//!    records the latency.
+//! 3. Each result is shown with the guarantees that the system gives when it responds.
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "this is a program on a terminal")]
-#![allow(
-    clippy::expect_used,
-    clippy::panic,
-    reason = "this is a measurement: what fails ends it where it stands, and says so"
-)]
+#![allow(clippy::expect_used, clippy::panic, reason = "a benchmark aborts with a message on the first failure")]
 
 mod callers;
+mod cinnabar;
 mod edge_memory;
 mod edges;
 mod etcd;
@@ -22,7 +19,6 @@ mod etcdserverpb;
 mod failover;
 mod footprint;
 mod https;
-mod ours;
 mod plan;
 mod process;
 mod propagation;
@@ -92,7 +88,12 @@ struct Arguments {
     #[arg(long, default_value_t = 100)]
     puts: u32,
     /// Secrets that are stored to measure memory, disk, a start and writes. With several numbers, each is measured.
-    #[arg(long, value_delimiter = ',', default_value = "100000", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+    #[arg(
+        long,
+        value_delimiter = ',',
+        default_value = "100000",
+        value_parser = clap::value_parser!(u32).range(1..=1_000_000)
+    )]
     stored: Vec<u32>,
     /// Measures the footprint of Cinnabar alone. Filling etcd with a million keys takes ten minutes.
     #[arg(long)]
@@ -121,9 +122,11 @@ fn main() -> ExitCode {
         );
         return ExitCode::from(2);
     }
+
     if arguments.own_network {
         bench::launcher::Namespaces::enable_routing().expect("routing can be enabled");
     }
+
     let mut plan = Plan {
         programs: arguments.programs,
         other_etcd: arguments.other_etcd,
@@ -144,14 +147,11 @@ fn main() -> ExitCode {
         edges: arguments.edges,
         puts: arguments.puts,
         stored: arguments.stored,
-        at_most: Duration::from_secs(60 * u64::from(arguments.minutes)),
+        time_limit: Duration::from_secs(60 * u64::from(arguments.minutes)),
         only: arguments.only,
     };
+
     if arguments.quick {
-        let writers = vec![1, 16];
-        let readers = vec![1, 16];
-        let watchers = vec![1, 10];
-        let edges = vec![1];
         plan = Plan {
             duration: Duration::from_millis(100),
             rounds: 1,
@@ -159,21 +159,22 @@ fn main() -> ExitCode {
             versions: 3,
             puts: 10,
             stored: vec![500, 1000],
-            writers,
-            readers,
-            watchers,
-            edges,
+            writers: vec![1, 16],
+            readers: vec![1, 16],
+            watchers: vec![1, 10],
+            edges: vec![1],
             ..plan
         };
     }
+
     let clock = RealClock::new();
     let threads = tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("a runtime");
     let began = clock.monotonic();
-    let say = |doing: &str| eprintln!("{:4} s: {doing}", (clock.monotonic() - began).as_secs());
+    let progress = |step: &str| eprintln!("{:4} s: {step}", (clock.monotonic() - began).as_secs());
     let report = threads.block_on(async {
-        // If a signal comes first, the measurement is dropped, which ends the servers that it has started.
+        // A signal drops the measurement, which kills the servers that it has started.
         tokio::select! {
-            report = run(&plan, say) => Some(report),
+            report = run(&plan, progress) => Some(report),
             () = interrupted() => None,
         }
     });
@@ -181,16 +182,17 @@ fn main() -> ExitCode {
         eprintln!("Interrupted: the servers are ended, nothing was written.");
         return ExitCode::from(INTERRUPTED);
     };
-    std::fs::create_dir_all(&arguments.out).expect("the folder can be made");
+
+    std::fs::create_dir_all(&arguments.out).expect("the directory can be created");
     for (name, text) in [("peers.md", report.markdown()), ("peers.json", report.json())] {
         std::fs::write(arguments.out.join(name), text).expect("the report can be written");
     }
     println!("{}", report.markdown());
-    say("done");
+    progress("done");
     ExitCode::SUCCESS
 }
 
-/// Waits for a signal that asks the program to end.
+/// Waits for a termination signal.
 async fn interrupted() {
     let mut signals = [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()]
         .map(|kind| signal(kind).expect("a signal"));
@@ -200,6 +202,7 @@ async fn interrupted() {
         _ = terminate.recv() => {}
         _ = hangup.recv() => {}
     }
+
     // The callers lose their servers now. Without this, each of them would print a panic.
     std::panic::set_hook(Box::new(|_| {}));
 }

@@ -23,9 +23,9 @@ pub(crate) struct Plan {
     pub(crate) programs: PathBuf,
     /// The directory with another version of etcd.
     pub(crate) other_etcd: Option<PathBuf>,
-    /// The footprints of the other systems are left out.
+    /// Whether to skip the footprints of the other systems.
     pub(crate) alone: bool,
-    /// This process has a network namespace, so it may add links and break them.
+    /// Whether this process has its own network namespace, in which it may add and break links.
     pub(crate) has_own_network: bool,
     pub(crate) cinnabar: PathBuf,
     /// Another build of Cinnabar, such as the last release.
@@ -49,14 +49,14 @@ pub(crate) struct Plan {
     pub(crate) watchers: Vec<u32>,
     /// Propagation in Cinnabar is measured with each of these numbers of edges.
     pub(crate) edges: Vec<u32>,
-    /// Each round of the propagation times this many writes.
+    /// The number of timed writes per propagation round.
     pub(crate) puts: u32,
     /// The footprint is measured with each of these numbers of secrets.
     pub(crate) stored: Vec<u32>,
     /// An edge's memory is measured with `keys` secrets that have this many versions each.
     pub(crate) versions: u32,
     /// The limit for the whole run. A section that is not done by then is left out.
-    pub(crate) at_most: Duration,
+    pub(crate) time_limit: Duration,
     /// Measure only these sections, or all if this is empty.
     pub(crate) only: Vec<String>,
 }
@@ -82,7 +82,7 @@ impl Plan {
     }
 
     pub(crate) fn dir(&self) -> tempfile::TempDir {
-        tempfile::Builder::new().prefix(".peers-").tempdir_in(&self.data).expect("a temporary folder")
+        tempfile::Builder::new().prefix(".peers-").tempdir_in(&self.data).expect("a temporary directory")
     }
 }
 
@@ -91,6 +91,6 @@ pub(crate) fn key(number: u32) -> String {
     format!("SECRET_{number}")
 }
 
-pub(crate) fn people(count: u32, one: &str) -> String {
-    if count == 1 { format!("1 {one}") } else { format!("{count} {one}s") }
+pub(crate) fn pluralise(count: u32, noun: &str) -> String {
+    if count == 1 { format!("1 {noun}") } else { format!("{count} {noun}s") }
 }

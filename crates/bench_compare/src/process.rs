@@ -10,10 +10,10 @@ use bench::launcher::Process;
 use runtime::RealClock;
 use seams::Clock;
 
-/// Every wait ends after this time.
+/// The timeout of every wait.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(300);
-/// Ask a server this often whether it is ready. Start-up times are no more exact than this.
-const POLL: Duration = Duration::from_millis(5);
+/// The readiness poll interval, which limits the precision of startup times.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Dropping it kills the server.
 pub(crate) struct Peer(Process);
@@ -35,15 +35,15 @@ impl Peer {
         self.0.child.id()
     }
 
-    /// Panics with the server's output if it has ended.
-    pub(crate) fn must_run(&mut self) {
-        if let Some(status) = self.0.child.try_wait().expect("a child can be asked") {
-            panic!("a server ended with {status}:\n{}", self.0.read_log());
+    /// Panics with the server's output if it has exited.
+    pub(crate) fn assert_running(&mut self) {
+        if let Some(status) = self.0.child.try_wait().expect("the child's status") {
+            panic!("a server exited with {status}:\n{}", self.0.read_log());
         }
     }
 }
 
-/// Prepares a program. It gets nothing from this process's environment.
+/// Builds a command with an empty environment.
 pub(crate) fn command(program: &Path) -> Command {
     let mut command = Command::new(program);
     command.env_clear().stdin(Stdio::null());
@@ -57,14 +57,14 @@ pub(crate) fn version(program: &Path) -> String {
     String::from_utf8_lossy(&output.stdout).lines().next().unwrap_or_default().to_owned()
 }
 
-/// Calls `look` until it returns a value. After [`TIMEOUT`], it panics with the last error.
-pub(crate) async fn until<T>(what: &str, mut look: impl AsyncFnMut() -> Result<T, String>) -> T {
+/// Calls `check` until it returns a value. After [`TIMEOUT`], it panics with the last error.
+pub(crate) async fn wait_until<T>(what: &str, mut check: impl AsyncFnMut() -> Result<T, String>) -> T {
     let clock = RealClock::new();
     loop {
-        match look().await {
+        match check().await {
             Ok(value) => return value,
-            Err(why) => assert!(clock.monotonic() < TIMEOUT, "waited {TIMEOUT:?} in vain for {what}: {why}"),
+            Err(error) => assert!(clock.monotonic() < TIMEOUT, "waited {TIMEOUT:?} in vain for {what}: {error}"),
         }
-        clock.sleep(POLL).await;
+        clock.sleep(POLL_INTERVAL).await;
     }
 }

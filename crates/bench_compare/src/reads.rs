@@ -5,261 +5,293 @@ use std::{path::Path, sync::Arc};
 use tokio::sync::Mutex;
 
 use crate::{
-    callers::{Case, all_at_once},
+    callers::{Case, run_callers},
+    cinnabar::{Cinnabar, Framed, Pipelined, PlainHttp},
     etcd::Etcd,
-    ours::{Framed, Ours, Pipelined, PlainHttp},
-    plan::{CONNECTIONS, Plan, key, people},
+    plan::{CONNECTIONS, Plan, key, pluralise},
     redis::Redis,
-    report::{By, Row, Section},
+    report::{RatioBasis, Row, Section},
 };
 
-/// A pipelining caller has this many lookups on their way.
+/// The number of lookups that a pipelining caller has in flight.
 const DEPTH: u32 = 32;
 
 /// Chooses the next key for a caller. The callers start at different keys.
-struct Turn {
+struct KeyCursor {
     next: u32,
     keys: u32,
 }
 
-impl Turn {
+impl KeyCursor {
     fn new(number: u32, callers: u32, keys: u32) -> Self {
         Self { next: number * (keys / callers.max(1)), keys }
     }
 
-    fn number(&mut self) -> u32 {
+    fn next_number(&mut self) -> u32 {
         self.next = (self.next + 1) % self.keys;
         self.next
     }
 
-    fn numbers(&mut self) -> Vec<u32> {
-        (0..DEPTH).map(|_| self.number()).collect()
+    fn next_numbers(&mut self) -> Vec<u32> {
+        (0..DEPTH).map(|_| self.next_number()).collect()
     }
 
-    fn key(&mut self) -> String {
-        key(self.number())
+    fn next_key(&mut self) -> String {
+        key(self.next_number())
     }
 
-    fn some(&mut self) -> Vec<String> {
-        (0..DEPTH).map(|_| self.key()).collect()
+    fn next_keys(&mut self) -> Vec<String> {
+        (0..DEPTH).map(|_| self.next_key()).collect()
     }
 }
 
-pub(crate) async fn measure(plan: &Plan, said: &impl Fn(&str)) -> [Section; 2] {
+struct ReadRows {
+    unary: Vec<Row>,
+    pipelined: Vec<Row>,
+}
+
+impl ReadRows {
+    fn append(&mut self, other: Self) {
+        self.unary.extend(other.unary);
+        self.pipelined.extend(other.pipelined);
+    }
+}
+
+pub(crate) async fn measure(plan: &Plan, progress: &impl Fn(&str)) -> [Section; 2] {
     let mut unary = Vec::new();
     let mut pipelined = Vec::new();
     for round in 1..=plan.rounds {
-        said(&format!("reads, round {round}: Redis"));
-        let (mut one, mut many) = redis_reads(plan).await;
-        said(&format!("reads, round {round}: etcd"));
-        let (etcd_one, etcd_many) = etcd_reads(plan).await;
-        one.extend(etcd_one);
-        many.extend(etcd_many);
+        progress(&format!("reads, round {round}: Redis"));
+        let mut rows = redis_reads(plan).await;
+        progress(&format!("reads, round {round}: etcd"));
+        rows.append(etcd_reads(plan).await);
         for (system, program) in plan.builds() {
-            said(&format!("reads, round {round}: {system}"));
-            let (our_one, our_many) = our_reads(plan, system, program).await;
-            one.extend(our_one);
-            many.extend(our_many);
+            progress(&format!("reads, round {round}: {system}"));
+            rows.append(cinnabar_reads(plan, system, program).await);
         }
-        unary.push(one);
-        pipelined.push(many);
+
+        unary.push(rows.unary);
+        pipelined.push(rows.pipelined);
     }
+
     let keys = plan.keys;
     let note = format!(
         "{keys} keys in turn. Redis, frames and plain HTTP: a connection for each caller. Over HTTP/2, callers \
          share {CONNECTIONS} connections."
     );
-    let unary = Section::of("Point reads, one at a time", &note, By::Rate, "Redis", &unary);
+    let unary = Section::from_rounds("Point reads, one at a time", &note, RatioBasis::Rate, "Redis", &unary);
+
     let note = format!(
         "{keys} keys in turn, {DEPTH} on their way for each caller; the next {DEPTH} go when all have come. Times \
          are those of {DEPTH} together. Redis: one pipeline of {DEPTH}. etcd, which has no such call: {DEPTH} \
          calls at once."
     );
-    [unary, Section::of("Point reads, pipelined", &note, By::Rate, "Redis", &pipelined)]
+    [unary, Section::from_rounds("Point reads, pipelined", &note, RatioBasis::Rate, "Redis", &pipelined)]
 }
 
-async fn redis_reads(plan: &Plan) -> (Vec<Row>, Vec<Row>) {
+async fn redis_reads(plan: &Plan) -> ReadRows {
     let dir = plan.dir();
     let redis = Redis::start(&plan.programs, dir.path(), false).await;
     let mut connection = redis.connection().await;
     for number in 0..plan.keys {
         connection.set(key(number), plan.value()).await;
     }
+
     let pids = redis.pids();
     let bytes = plan.value_bytes as usize;
-    let mut one = Vec::new();
-    let mut many = Vec::new();
+    let mut unary = Vec::new();
+    let mut pipelined = Vec::new();
     for &readers in &plan.readers {
         let mut connections = Vec::new();
         for _ in 0..readers {
             connections.push(redis.connection().await);
         }
         let promise = "UNIX socket, plain text, no access rules";
-        let case = Case { case: people(readers, "caller"), system: "Redis", promise, pids: &pids };
+        let case = Case { case: pluralise(readers, "caller"), system: "Redis", promise, pids: &pids };
+
         let row = case.measure(plan, |span| {
-            all_at_once(span, readers, 1, |number| {
+            run_callers(span, readers, 1, |number| {
                 let connection = connections[number as usize].clone();
-                let mut turn = Turn::new(number, readers, plan.keys);
+                let mut cursor = KeyCursor::new(number, readers, plan.keys);
                 move || {
                     let mut connection = connection.clone();
-                    let key = turn.key();
+                    let key = cursor.next_key();
                     async move { assert_eq!(connection.get(key).await, bytes) }
                 }
             })
         });
-        one.push(row.await);
+        unary.push(row.await);
+
         let row = case.measure(plan, |span| {
-            all_at_once(span, readers, DEPTH, |number| {
+            run_callers(span, readers, DEPTH, |number| {
                 let connection = connections[number as usize].clone();
-                let mut turn = Turn::new(number, readers, plan.keys);
+                let mut cursor = KeyCursor::new(number, readers, plan.keys);
                 move || {
                     let mut connection = connection.clone();
-                    let keys = turn.some();
+                    let keys = cursor.next_keys();
                     async move { assert_eq!(connection.get_all(keys).await, bytes * DEPTH as usize) }
                 }
             })
         });
-        many.push(row.await);
+        pipelined.push(row.await);
     }
-    (one, many)
+    ReadRows { unary, pipelined }
 }
 
-async fn etcd_reads(plan: &Plan) -> (Vec<Row>, Vec<Row>) {
+async fn etcd_reads(plan: &Plan) -> ReadRows {
     let dir = plan.dir();
     let etcd = Etcd::start(&plan.programs, dir.path(), false).await;
     let client = etcd.client(CONNECTIONS);
     for first in (0..plan.keys).step_by(DEPTH as usize) {
-        let some = (first..plan.keys.min(first + DEPTH)).map(|number| client.put(number, key(number), plan.value()));
-        futures::future::join_all(some).await;
+        let puts = (first..plan.keys.min(first + DEPTH)).map(|number| client.put(number, key(number), plan.value()));
+        futures::future::join_all(puts).await;
     }
+
     let pids = etcd.pids();
     let bytes = plan.value_bytes as usize;
-    let mut one = Vec::new();
-    let mut many = Vec::new();
+    let mut unary = Vec::new();
+    let mut pipelined = Vec::new();
     for &readers in &plan.readers {
         let client = etcd.client(readers.min(CONNECTIONS));
         let promise = "serializable, TCP, no TLS, plain text, no access rules";
-        let case = Case { case: people(readers, "caller"), system: "etcd", promise, pids: &pids };
+        let case = Case { case: pluralise(readers, "caller"), system: "etcd", promise, pids: &pids };
+
         let row = case.measure(plan, |span| {
-            all_at_once(span, readers, 1, |number| {
+            run_callers(span, readers, 1, |number| {
                 let client = client.clone();
-                let mut turn = Turn::new(number, readers, plan.keys);
+                let mut cursor = KeyCursor::new(number, readers, plan.keys);
                 move || {
                     let client = client.clone();
-                    let key = turn.key();
+                    let key = cursor.next_key();
                     async move { assert_eq!(client.get(number, key).await, bytes) }
                 }
             })
         });
-        one.push(row.await);
+        unary.push(row.await);
+
         let row = case.measure(plan, |span| {
-            all_at_once(span, readers, DEPTH, |number| {
+            run_callers(span, readers, DEPTH, |number| {
                 let client = client.clone();
-                let mut turn = Turn::new(number, readers, plan.keys);
+                let mut cursor = KeyCursor::new(number, readers, plan.keys);
                 move || {
                     let client = client.clone();
-                    let keys = turn.some();
+                    let keys = cursor.next_keys();
                     async move {
-                        let all = keys.into_iter().map(|key| client.get(number, key));
-                        assert_eq!(futures::future::join_all(all).await.iter().sum::<usize>(), bytes * DEPTH as usize);
+                        let reads = keys.into_iter().map(|key| client.get(number, key));
+                        assert_eq!(
+                            futures::future::join_all(reads).await.iter().sum::<usize>(),
+                            bytes * DEPTH as usize
+                        );
                     }
                 }
             })
         });
-        many.push(row.await);
+        pipelined.push(row.await);
     }
-    (one, many)
+    ReadRows { unary, pipelined }
 }
 
-async fn our_reads(plan: &Plan, system: &str, program: &Path) -> (Vec<Row>, Vec<Row>) {
-    let mut ours = Ours::start(plan, program, plan.keys).await;
-    let pids = [ours.add_edge(plan.keys).await];
+async fn cinnabar_reads(plan: &Plan, system: &str, program: &Path) -> ReadRows {
+    let mut cinnabar = Cinnabar::start(plan, program, plan.keys).await;
+    let pids = [cinnabar.add_edge(plan.keys).await];
+
     let bytes = plan.value_bytes as usize;
-    let mut one = Vec::new();
-    let mut many = Vec::new();
+    let mut unary = Vec::new();
+    let mut pipelined = Vec::new();
     for &readers in &plan.readers {
-        let reader = ours.reader(readers.min(CONNECTIONS));
+        // Unary gRPC.
+        let reader = cinnabar.reader(readers.min(CONNECTIONS));
         let promise = "UNIX socket, gRPC; caller, binding and scope checked, value decrypted";
-        let case = Case { case: people(readers, "caller"), system: &format!("{system}, gRPC"), promise, pids: &pids };
+        let case =
+            Case { case: pluralise(readers, "caller"), system: &format!("{system}, gRPC"), promise, pids: &pids };
         let row = case.measure(plan, |span| {
-            all_at_once(span, readers, 1, |number| {
+            run_callers(span, readers, 1, |number| {
                 let reader = reader.clone();
-                let mut turn = Turn::new(number, readers, plan.keys);
+                let mut cursor = KeyCursor::new(number, readers, plan.keys);
                 move || {
                     let reader = reader.clone();
-                    let key = turn.number();
+                    let key = cursor.next_number();
                     async move { assert_eq!(reader.get(key).await, bytes) }
                 }
             })
         });
-        one.push(row.await);
+        unary.push(row.await);
+
+        // Pipelined gRPC streams.
         let mut streams = Vec::new();
         for _ in 0..readers {
             streams.push(Arc::new(Mutex::new(Pipelined::open(&reader, DEPTH).await)));
         }
         let row = case.measure(plan, |span| {
-            all_at_once(span, readers, DEPTH, |number| {
+            run_callers(span, readers, DEPTH, |number| {
                 let stream = streams[number as usize].clone();
-                let mut turn = Turn::new(number, readers, plan.keys);
+                let mut cursor = KeyCursor::new(number, readers, plan.keys);
                 move || {
                     let stream = stream.clone();
-                    let keys = turn.numbers();
+                    let keys = cursor.next_numbers();
                     async move { assert_eq!(stream.lock().await.get_all(keys).await, bytes * DEPTH as usize) }
                 }
             })
         });
-        many.push(row.await);
+        pipelined.push(row.await);
         drop(streams);
+
+        // Plain HTTP.
         let mut connections = Vec::new();
         for _ in 0..readers {
-            connections.push(Arc::new(Mutex::new(PlainHttp::open(&ours).await)));
+            connections.push(Arc::new(Mutex::new(PlainHttp::open(&cinnabar).await)));
         }
         let promise = "UNIX socket, HTTP/1.1; caller, binding and scope checked, value decrypted";
         let case =
-            Case { case: people(readers, "caller"), system: &format!("{system}, plain HTTP"), promise, pids: &pids };
+            Case { case: pluralise(readers, "caller"), system: &format!("{system}, plain HTTP"), promise, pids: &pids };
         let row = case.measure(plan, |span| {
-            all_at_once(span, readers, 1, |number| {
+            run_callers(span, readers, 1, |number| {
                 let connection = connections[number as usize].clone();
-                let mut turn = Turn::new(number, readers, plan.keys);
+                let mut cursor = KeyCursor::new(number, readers, plan.keys);
                 move || {
                     let connection = connection.clone();
-                    let key = turn.number();
+                    let key = cursor.next_number();
                     async move { assert_eq!(connection.lock().await.get(key).await, bytes) }
                 }
             })
         });
-        one.push(row.await);
+        unary.push(row.await);
         drop(connections);
+
+        // Frames, one at a time.
         let mut frames = Vec::new();
         for _ in 0..readers {
-            frames.push(Arc::new(Mutex::new(Framed::open(&ours).await)));
+            frames.push(Arc::new(Mutex::new(Framed::open(&cinnabar).await)));
         }
         let promise = "UNIX socket, frames; caller, binding and scope checked, value decrypted";
-        let case = Case { case: people(readers, "caller"), system: &format!("{system}, frames"), promise, pids: &pids };
+        let case =
+            Case { case: pluralise(readers, "caller"), system: &format!("{system}, frames"), promise, pids: &pids };
         let row = case.measure(plan, |span| {
-            all_at_once(span, readers, 1, |number| {
+            run_callers(span, readers, 1, |number| {
                 let frames = frames[number as usize].clone();
-                let mut turn = Turn::new(number, readers, plan.keys);
+                let mut cursor = KeyCursor::new(number, readers, plan.keys);
                 move || {
                     let frames = frames.clone();
-                    let key = turn.number();
+                    let key = cursor.next_number();
                     async move { assert_eq!(frames.lock().await.get(key).await, bytes) }
                 }
             })
         });
-        one.push(row.await);
+        unary.push(row.await);
+
+        // Pipelined frames.
         let row = case.measure(plan, |span| {
-            all_at_once(span, readers, DEPTH, |number| {
+            run_callers(span, readers, DEPTH, |number| {
                 let frames = frames[number as usize].clone();
-                let mut turn = Turn::new(number, readers, plan.keys);
+                let mut cursor = KeyCursor::new(number, readers, plan.keys);
                 move || {
                     let frames = frames.clone();
-                    let keys = turn.numbers();
+                    let keys = cursor.next_numbers();
                     async move { assert_eq!(frames.lock().await.get_all(keys).await, bytes * DEPTH as usize) }
                 }
             })
         });
-        many.push(row.await);
+        pipelined.push(row.await);
     }
-    (one, many)
+    ReadRows { unary, pipelined }
 }

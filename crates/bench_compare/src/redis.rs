@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use redis::aio::MultiplexedConnection;
 
-use crate::process::{Peer, until};
+use crate::process::{Peer, wait_until};
 
 pub(crate) struct Redis {
     server: Option<Peer>,
@@ -14,8 +14,8 @@ pub(crate) struct Redis {
 }
 
 impl Redis {
-    /// Starts Redis with its socket in `dir`. With `durable` it keeps a log and syncs it once a second, as is usual.
-    /// Otherwise it keeps nothing on disk.
+    /// Starts Redis with its socket in `dir`. If `durable`, it keeps an append-only file and syncs it once a second,
+    /// the default policy. Otherwise it persists nothing.
     pub(crate) async fn start(programs: &Path, dir: &Path, durable: bool) -> Self {
         let socket = dir.join("redis.sock");
         let arguments = [
@@ -27,18 +27,20 @@ impl Redis {
             ("appendfsync", "everysec".to_owned()),
         ];
         let arguments: Vec<_> = arguments.into_iter().flat_map(|(name, value)| [format!("--{name}"), value]).collect();
+
         let mut redis = Self { server: None, programs: programs.to_owned(), arguments, socket };
         redis.restart().await;
         redis
     }
 
-    /// Kills the server if it runs, starts it, and waits until it answers.
+    /// Kills the server if it is running, starts it, and waits until it responds.
     pub(crate) async fn restart(&mut self) {
         self.server = None;
         let log = self.socket.with_extension("log");
         let server = self.server.insert(Peer::start(&self.programs, "redis-server", &self.arguments, &log));
-        until("Redis to answer", async || {
-            server.must_run();
+
+        wait_until("Redis to respond", async || {
+            server.assert_running();
             let mut connection = connect(&self.socket).await.map_err(|error| error.to_string())?;
             redis::cmd("PING").query_async::<String>(&mut connection).await.map_err(|error| error.to_string())
         })
@@ -75,7 +77,9 @@ impl Connection {
     /// Reads several keys in one pipeline, and returns the sum of the lengths of their values.
     pub(crate) async fn get_all(&mut self, keys: Vec<String>) -> usize {
         let mut pipe = redis::pipe();
-        keys.into_iter().for_each(|key| _ = pipe.get(key));
+        for key in keys {
+            pipe.get(key);
+        }
         pipe.query_async::<Vec<Vec<u8>>>(&mut self.0).await.expect("GETs of Redis").iter().map(Vec::len).sum()
     }
 }

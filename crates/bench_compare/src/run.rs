@@ -16,66 +16,75 @@ use crate::{
     writes,
 };
 
-/// Runs the benchmark. `said` gets a line about each step. It panics if a system cannot be started or rejects a
-/// request.
-pub(crate) async fn run(plan: &Plan, said: impl Fn(&str)) -> Report {
+/// Runs the benchmark, and reports each step to `progress`. Panics if a system fails to start or rejects a request.
+pub(crate) async fn run(plan: &Plan, progress: impl Fn(&str)) -> Report {
     let mut report = Report::default();
-    setup(plan, &mut report);
-    let end = RealClock::new().monotonic() + plan.at_most;
-    let mut late = Vec::new();
+    describe_setup(plan, &mut report);
+    let deadline = RealClock::new().monotonic() + plan.time_limit;
+    let mut timed_out = Vec::new();
+
     if plan.wants("failover") && plan.has_own_network {
-        report.sections.extend(in_time(end, failover::measure(plan, &said), "failover", &mut late).await);
+        let section = run_until(deadline, failover::measure(plan, &progress), "failover", &mut timed_out).await;
+        report.sections.extend(section);
     }
-    if let Some(vault) = plan.vault.as_ref().filter(|_| plan.wants("https")) {
-        report
-            .sections
-            .extend(in_time(end, https::measure(plan, vault, &said), "https", &mut late).await.into_iter().flatten());
+    if let Some(vault) = &plan.vault
+        && plan.wants("https")
+    {
+        let sections = run_until(deadline, https::measure(plan, vault, &progress), "https", &mut timed_out).await;
+        report.sections.extend(sections.into_iter().flatten());
     }
     if plan.wants("writes") {
-        report.sections.extend(in_time(end, writes::measure(plan, &said), "writes", &mut late).await);
+        let section = run_until(deadline, writes::measure(plan, &progress), "writes", &mut timed_out).await;
+        report.sections.extend(section);
     }
     if plan.wants("reads") {
-        report
-            .sections
-            .extend(in_time(end, reads::measure(plan, &said), "reads", &mut late).await.into_iter().flatten());
+        let sections = run_until(deadline, reads::measure(plan, &progress), "reads", &mut timed_out).await;
+        report.sections.extend(sections.into_iter().flatten());
     }
     if plan.wants("propagation") {
-        report.sections.extend(in_time(end, propagation::measure(plan, &said), "propagation", &mut late).await);
+        let section = run_until(deadline, propagation::measure(plan, &progress), "propagation", &mut timed_out).await;
+        report.sections.extend(section);
     }
     if plan.wants("edge") {
-        report.sections.extend(in_time(end, edge_memory::measure(plan, &said), "edge", &mut late).await);
+        let section = run_until(deadline, edge_memory::measure(plan, &progress), "edge", &mut timed_out).await;
+        report.sections.extend(section);
     }
     if plan.wants("footprint") {
-        report
-            .sections
-            .extend(in_time(end, footprint::measure(plan, &said), "footprint", &mut late).await.into_iter().flatten());
+        let sections = run_until(deadline, footprint::measure(plan, &progress), "footprint", &mut timed_out).await;
+        report.sections.extend(sections.into_iter().flatten());
     }
-    if !late.is_empty() {
-        report
-            .fact("left out", format!("{}: not done within {} minutes", late.join(", "), plan.at_most.as_secs() / 60));
+
+    if !timed_out.is_empty() {
+        report.fact(
+            "left out",
+            format!("{}: not done within {} minutes", timed_out.join(", "), plan.time_limit.as_secs() / 60),
+        );
     }
     report
 }
 
 /// Adds the facts about the machine and the systems that a reader needs.
-fn setup(plan: &Plan, report: &mut Report) {
+fn describe_setup(plan: &Plan, report: &mut Report) {
     let cores = std::thread::available_parallelism().map_or(0, std::num::NonZero::get);
     let load = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();
     let load = load.split(' ').take(2).collect::<Vec<_>>().join(" and ");
     report.fact("machine", format!("{cores} cores, shared by callers and servers; loopback and UNIX sockets"));
     report.fact("load at the start", format!("{load} in the last minute and five"));
+
     let build =
         if cfg!(debug_assertions) { "; the callers are a DEBUG build, so these figures say nothing" } else { "" };
     report.fact("cinnabar", format!("{}, from {}{build}", version(&plan.cinnabar), plan.cinnabar.display()));
     if let Some(beside) = &plan.beside {
         report.fact(OTHER_CINNABAR, format!("{}, from {}", version(beside), beside.display()));
     }
+
     report.fact("Vault", plan.vault.as_deref().map_or_else(|| "not measured".to_owned(), version));
     report.fact("etcd", format!("{}, as Debian builds it", version(&plan.programs.join("etcd"))));
     if let Some(other) = &plan.other_etcd {
         report.fact(OTHER_ETCD, version(&other.join("etcd")));
     }
     report.fact("Redis", format!("{}, as Debian builds it", version(&plan.programs.join("redis-server"))));
+
     report
         .fact("nodes", "etcd and cinnabar: three that vote; reads of cinnabar: one edge that follows them. Redis: one");
     report.fact("values", format!("{} random bytes", plan.value_bytes));
@@ -88,18 +97,17 @@ fn setup(plan: &Plan, report: &mut Report) {
     report.fact("callers", "all in one process; each asks again when it was answered");
 }
 
-/// Runs a section until `end`. If it is not done by then, its name is added to `late`, and its servers end when it is
-/// dropped.
-async fn in_time<T>(
-    end: Duration,
+/// Runs a section until `deadline`. On timeout, adds its name to `timed_out` and drops it, which kills its servers.
+async fn run_until<T>(
+    deadline: Duration,
     section: impl Future<Output = T>,
     name: &'static str,
-    late: &mut Vec<&'static str>,
+    timed_out: &mut Vec<&'static str>,
 ) -> Option<T> {
-    let left = end.saturating_sub(RealClock::new().monotonic());
-    let section = Box::pin(tokio::time::timeout(left, section)).await.ok();
+    let remaining = deadline.saturating_sub(RealClock::new().monotonic());
+    let section = Box::pin(tokio::time::timeout(remaining, section)).await.ok();
     if section.is_none() {
-        late.push(name);
+        timed_out.push(name);
     }
     section
 }

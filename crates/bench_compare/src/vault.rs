@@ -11,11 +11,11 @@ use serde_json::{Value, json};
 
 use crate::{
     plan::key,
-    process::{Peer, command, until},
+    process::{Peer, command, wait_until},
 };
 
 const NODES: usize = 3;
-/// With this variable, the AWS library in Vault never asks for instance metadata.
+/// Stops the AWS library in Vault from querying instance metadata.
 const NO_METADATA: &str = "AWS_EC2_METADATA_DISABLED";
 /// The mount of the KV engine, in version 2.
 pub(crate) const MOUNT: &str = "secret";
@@ -37,25 +37,43 @@ impl Vault {
     pub(crate) async fn start(program: &Path, dir: &Path, value: &str) -> Self {
         let mut ports = Ports::default();
         let addresses: Vec<_> = (0..NODES).map(|_| [(); 2].map(|()| ports.claim().expect("a port"))).collect();
+
         let identity = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).expect("a certificate");
         let write = |name: &str, text: String| {
             std::fs::write(dir.join(name), text).expect("a file");
             dir.join(name).display().to_string()
         };
         let certificate = write("vault.pem", identity.cert.pem());
-        let private = write("vault.key", identity.signing_key.serialize_pem());
+        let private_key = write("vault.key", identity.signing_key.serialize_pem());
+
         let nodes = addresses.iter().enumerate().map(|(number, [api, cluster])| {
             let data = dir.join(number.to_string());
-            std::fs::create_dir(&data).expect("a folder");
+            std::fs::create_dir(&data).expect("a directory");
             let configuration = json!({
-                "disable_mlock": true, "api_addr": format!("https://{api}"), "cluster_addr": format!("https://{cluster}"), "log_level": "warn",
+                "disable_mlock": true,
+                "api_addr": format!("https://{api}"),
+                "cluster_addr": format!("https://{cluster}"),
+                "log_level": "warn",
                 "storage": {"raft": {"path": data, "node_id": number.to_string(), "performance_multiplier": "1"}},
-                "listener": {"tcp": {"address": api, "cluster_address": cluster, "tls_cert_file": certificate, "tls_key_file": private}},
+                "listener": {"tcp": {
+                    "address": api,
+                    "cluster_address": cluster,
+                    "tls_cert_file": certificate,
+                    "tls_key_file": private_key,
+                }},
             });
-            let arguments = ["server".to_owned(), format!("-config={}", write(&format!("{number}.json"), configuration.to_string()))];
-            Peer::run(command(program).current_dir(dir).env(NO_METADATA, "true").args(arguments), &dir.join(format!("{number}.log")))
+
+            let arguments = [
+                "server".to_owned(),
+                format!("-config={}", write(&format!("{number}.json"), configuration.to_string())),
+            ];
+            Peer::run(
+                command(program).current_dir(dir).env(NO_METADATA, "true").args(arguments),
+                &dir.join(format!("{number}.log")),
+            )
         });
         let nodes = nodes.collect();
+
         let address = addresses[0][0];
         let mut vault = Self {
             nodes,
@@ -67,25 +85,30 @@ impl Vault {
             _ports: ports,
         };
 
+        // Initialise and unseal the first node.
         let keys = vault.call(address, "operator init -key-shares=1 -key-threshold=1").await;
         let unseal = format!("operator unseal {}", keys["unseal_keys_hex"][0].as_str().expect("a key"));
         vault.root_token = keys["root_token"].as_str().expect("a token").to_owned();
         vault.call(address, &unseal).await;
         vault.call(address, &format!("secrets enable -path={MOUNT} kv-v2")).await;
+
+        // Join the other nodes, and wait until all are voters.
         for &[other, _] in &addresses[1..] {
             vault.call(other, &format!("operator raft join -leader-ca-cert=@vault.pem https://{address}")).await;
             vault.call(other, &unseal).await;
         }
-        until("Vault's nodes to vote", async || {
+        wait_until("Vault's nodes to vote", async || {
             let peers = vault.try_call(address, "operator raft list-peers")?;
             let voters = peers["data"]["config"]["servers"]
                 .as_array()
                 .into_iter()
                 .flatten()
                 .filter(|server| server["voter"] == true);
-            (voters.count() == NODES).then_some(()).ok_or_else(|| peers.to_string())
+            if voters.count() == NODES { Ok(()) } else { Err(peers.to_string()) }
         })
         .await;
+
+        // Create the policy, the first secret and the benchmark's token.
         write("policy.hcl", format!("path \"{MOUNT}/data/*\" {{ capabilities = [\"read\", \"create\", \"update\"] }}"));
         vault.call(address, "policy write bench policy.hcl").await;
         vault.call(address, &format!("kv put {MOUNT}/bench/{} value={value}", key(0))).await;
@@ -102,7 +125,7 @@ impl Vault {
 
     /// Waits for an active node. A standby would forward each request to it, and so understate Vault's rate.
     pub(crate) async fn find_active(&mut self) -> SocketAddr {
-        self.address = until("an active node of Vault", async || {
+        self.address = wait_until("an active node of Vault", async || {
             let status = self.try_call(self.address, "status")?;
             status["leader_address"]
                 .as_str()
@@ -125,11 +148,14 @@ impl Vault {
 
     /// Runs a command of `vault` until it succeeds. Returns its output, if that is JSON.
     async fn call(&mut self, address: SocketAddr, arguments: &str) -> Value {
-        until("a command of Vault", async || self.try_call(address, arguments)).await
+        wait_until("a command of Vault", async || self.try_call(address, arguments)).await
     }
 
     fn try_call(&mut self, address: SocketAddr, arguments: &str) -> Result<Value, String> {
-        self.nodes.iter_mut().for_each(Peer::must_run);
+        for node in &mut self.nodes {
+            node.assert_running();
+        }
+
         let url = format!("https://{address}");
         let variables = [
             ("VAULT_ADDR", url.as_str()),
@@ -144,6 +170,7 @@ impl Vault {
             .env(NO_METADATA, "true")
             .envs(variables)
             .args(arguments.split(' '));
+
         let output = vault.output().expect("vault starts");
         if !output.status.success() {
             return Err(String::from_utf8_lossy(&output.stderr).into_owned());

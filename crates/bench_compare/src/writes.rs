@@ -3,43 +3,48 @@
 use runtime::OsEntropy;
 
 use crate::{
-    callers::{Case, all_at_once},
+    callers::{Case, run_callers},
+    cinnabar::Cinnabar,
     etcd::Etcd,
-    ours::Ours,
-    plan::{CONNECTIONS, OTHER_ETCD, Plan, key, people},
-    report::{By, Row, Section},
+    plan::{CONNECTIONS, OTHER_ETCD, Plan, key, pluralise},
+    report::{RatioBasis, Row, Section},
 };
 
 const ETCD_PLAIN: &str = "on a majority's disks; no TLS, no access rules, plain text";
 const ETCD_TLS: &str = "on a majority's disks; TLS with certificates on both sides, no access rules, plain text";
 
-pub(crate) async fn measure(plan: &Plan, said: &impl Fn(&str)) -> Section {
+pub(crate) async fn measure(plan: &Plan, progress: &impl Fn(&str)) -> Section {
     let other = format!("{OTHER_ETCD}, TLS");
     let mut versions = vec![("etcd", &plan.programs, false), ("etcd, TLS", &plan.programs, true)];
     versions.extend(plan.other_etcd.as_ref().map(|programs| (other.as_str(), programs, true)));
-    let most = plan.writers.iter().copied().max().unwrap_or(1);
+    let max_writers = plan.writers.iter().copied().max().unwrap_or(1);
+
     let mut rounds = Vec::new();
     for round in 1..=plan.rounds {
         let mut rows = Vec::new();
         for &(system, programs, tls) in &versions {
-            said(&format!("writes, round {round}: {system}"));
+            progress(&format!("writes, round {round}: {system}"));
             let dir = plan.dir();
             let etcd = Etcd::start(programs, dir.path(), tls).await;
             rows.extend(measure_etcd(plan, &etcd, system, if tls { ETCD_TLS } else { ETCD_PLAIN }).await);
         }
+
         for (system, program) in plan.builds() {
-            said(&format!("writes, round {round}: {system}"));
-            let ours = Ours::start(plan, program, most).await;
-            rows.extend(measure_ours(plan, &ours, system, &plan.writers, None).await);
+            progress(&format!("writes, round {round}: {system}"));
+            let cinnabar = Cinnabar::start(plan, program, max_writers).await;
+            rows.extend(measure_cinnabar(plan, &cinnabar, system, &plan.writers, None).await);
         }
         rounds.push(rows);
     }
+
     let note = format!(
         "Three nodes, each with its own folder on one disk, fsync on. Each writer writes its own key at the \
          leader, one write at a time; writers share {CONNECTIONS} connections. Server cpu is that of all three \
          nodes."
     );
-    Section::of("Durable writes", &note, By::Rate, "etcd", &rounds).with_ratios_to("etcd, TLS").with_ratios_to(&other)
+    Section::from_rounds("Durable writes", &note, RatioBasis::Rate, "etcd", &rounds)
+        .with_ratios_to("etcd, TLS")
+        .with_ratios_to(&other)
 }
 
 async fn measure_etcd(plan: &Plan, etcd: &Etcd, system: &str, promise: &str) -> Vec<Row> {
@@ -47,9 +52,10 @@ async fn measure_etcd(plan: &Plan, etcd: &Etcd, system: &str, promise: &str) -> 
     let mut rows = Vec::new();
     for &writers in &plan.writers {
         let client = etcd.client(writers.min(CONNECTIONS));
-        let case = Case { case: people(writers, "writer"), system, promise, pids: &pids };
+        let case = Case { case: pluralise(writers, "writer"), system, promise, pids: &pids };
+
         let row = case.measure(plan, |span| {
-            all_at_once(span, writers, 1, |number| {
+            run_callers(span, writers, 1, |number| {
                 let client = client.clone();
                 let plan = plan.clone();
                 move || {
@@ -64,29 +70,31 @@ async fn measure_etcd(plan: &Plan, etcd: &Etcd, system: &str, promise: &str) -> 
     rows
 }
 
-/// Measures each number of writers. With `among`, each write goes to any of that many secrets. Otherwise each writer
-/// has its own.
-pub(crate) async fn measure_ours(
+/// Measures each number of writers. With `random_among`, each write picks one of that many secrets at random. Otherwise
+/// each writer has its own secret.
+pub(crate) async fn measure_cinnabar(
     plan: &Plan,
-    ours: &Ours,
+    cinnabar: &Cinnabar,
     system: &str,
     writers: &[u32],
-    among: Option<u32>,
+    random_among: Option<u32>,
 ) -> Vec<Row> {
-    let pids = ours.voters().await;
+    let pids = cinnabar.voters().await;
     let mut rows = Vec::new();
     for &writers in writers {
-        let client = ours.leader(writers.min(CONNECTIONS)).await;
+        let client = cinnabar.leader(writers.min(CONNECTIONS)).await;
         let promise = "on a majority's disks; TLS among all, token, access checked, value encrypted, audited";
-        let case = Case { case: people(writers, "writer"), system, promise, pids: &pids };
+        let case = Case { case: pluralise(writers, "writer"), system, promise, pids: &pids };
+
         let row = case.measure(plan, |span| {
-            all_at_once(span, writers, 1, |number| {
+            run_callers(span, writers, 1, |number| {
                 let client = client.clone();
-                let records = ours.records.clone();
+                let records = cinnabar.records.clone();
                 move || {
                     let client = client.clone();
                     let records = records.clone();
-                    let secret = among.map_or(number, |secrets| u32::from_be_bytes(OsEntropy::bytes()) % secrets);
+                    let secret =
+                        random_among.map_or(number, |secrets| u32::from_be_bytes(OsEntropy::bytes()) % secrets);
                     async move { _ = records.set_through(&client, secret).await.expect("a write") }
                 }
             })

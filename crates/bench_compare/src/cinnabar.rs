@@ -1,5 +1,4 @@
-//! Runs a cluster of Cinnabar with three voters and perhaps an edge, each in a process of its own, and has callers for
-//! the edge.
+//! A Cinnabar cluster of three voters and an optional edge, each in its own process, and the clients for the edge.
 
 use std::{path::Path, sync::Arc};
 
@@ -21,20 +20,20 @@ use crate::{
 /// All lookups go to this edge.
 const EDGE: &str = "edge-1";
 
-pub(crate) struct Ours {
+pub(crate) struct Cinnabar {
     pub(crate) fleet: Fleet,
     pub(crate) records: Records,
 }
 
-impl Ours {
+impl Cinnabar {
     /// Starts three voters, and creates this many secrets.
     pub(crate) async fn start(plan: &Plan, program: &Path, secrets: u32) -> Self {
-        let ours = Self::start_empty(plan, program, secrets).await;
-        ours.records.fill(secrets, &ProgressBar::hidden()).await.expect("secrets");
-        ours
+        let cinnabar = Self::start_empty(plan, program, secrets).await;
+        cinnabar.records.fill(secrets, &ProgressBar::hidden()).await.expect("secrets");
+        cinnabar
     }
 
-    /// Starts three voters, and creates a store with room for this many secrets.
+    /// Starts three voters, and creates an empty store in an account with a quota of `secrets` secrets.
     pub(crate) async fn start_empty(plan: &Plan, program: &Path, secrets: u32) -> Self {
         Self::start_empty_on(Arc::default(), plan, program, secrets).await
     }
@@ -47,7 +46,7 @@ impl Ours {
         Self { fleet, records: records.without_comments() }
     }
 
-    /// Makes an operator's client that talks to the leader.
+    /// Creates an operator client for the leader.
     pub(crate) async fn leader(&self, connections: u32) -> Client {
         let names = self.fleet.leader_first().await.expect("a leader");
         self.fleet.client(&names[..1], connections as usize).expect("a client")
@@ -66,7 +65,7 @@ impl Ours {
         self.fleet.pids(&[EDGE.to_owned()]).expect("the edge runs")[0]
     }
 
-    /// Makes a reader that speaks gRPC at the edge's socket.
+    /// Creates a gRPC reader for the edge's socket.
     pub(crate) fn reader(&self, connections: u32) -> Reader {
         let client =
             Client::new(Config::unix(self.fleet.socket(EDGE)).connections(connections as usize)).expect("a client");
@@ -88,8 +87,7 @@ impl Reader {
     }
 }
 
-/// One caller's connection to the edge's socket, which speaks HTTP/1.1. The client is hyper, on which most Rust
-/// programs build.
+/// One caller's HTTP/1.1 connection to the edge's socket. The client is hyper, which most Rust programs build on.
 pub(crate) struct PlainHttp {
     sender: http1::SendRequest<Empty<Bytes>>,
     /// The path of a lookup, up to the name of the binding.
@@ -97,11 +95,12 @@ pub(crate) struct PlainHttp {
 }
 
 impl PlainHttp {
-    pub(crate) async fn open(ours: &Ours) -> Self {
-        let stream = UnixStream::connect(ours.fleet.socket(EDGE)).await.expect("a connection");
+    pub(crate) async fn open(cinnabar: &Cinnabar) -> Self {
+        let stream = UnixStream::connect(cinnabar.fleet.socket(EDGE)).await.expect("a connection");
         let (sender, connection) = http1::handshake(TokioIo::new(stream)).await.expect("a connection in HTTP");
         tokio::spawn(connection);
-        let v1::ConsumerRef { name, .. } = ours.records.request(0).consumer.unwrap_or_default();
+
+        let v1::ConsumerRef { name, .. } = cinnabar.records.request(0).consumer.unwrap_or_default();
         Self { sender, prefix: format!("/v1/consumers/worker/{name}/secrets/") }
     }
 
@@ -111,23 +110,24 @@ impl PlainHttp {
             .header(HOST, "edge")
             .body(Empty::new())
             .expect("a request");
+
         self.sender.ready().await.expect("the connection is open");
-        let answer = self.sender.send_request(request).await.expect("an answer");
-        assert!(answer.status().is_success(), "a lookup was answered with {}", answer.status());
-        answer.into_body().collect().await.expect("a value").to_bytes().len()
+        let response = self.sender.send_request(request).await.expect("a response");
+        assert!(response.status().is_success(), "a lookup returned {}", response.status());
+        response.into_body().collect().await.expect("a value").to_bytes().len()
     }
 }
 
-/// One caller's connection to the edge's socket, which speaks in frames.
+/// One caller's framed connection to the edge's socket.
 pub(crate) struct Framed {
     records: Records,
     frames: Frames,
 }
 
 impl Framed {
-    pub(crate) async fn open(ours: &Ours) -> Self {
-        let frames = Frames::open(&ours.fleet.socket(EDGE), None, TIMEOUT).await.expect("a connection in frames");
-        Self { records: ours.records.clone(), frames }
+    pub(crate) async fn open(cinnabar: &Cinnabar) -> Self {
+        let frames = Frames::open(&cinnabar.fleet.socket(EDGE), None, TIMEOUT).await.expect("a connection in frames");
+        Self { records: cinnabar.records.clone(), frames }
     }
 
     /// Looks up one key and returns the length of its value.
@@ -138,12 +138,12 @@ impl Framed {
     /// Sends all lookups at once, and returns the sum of the lengths of their values.
     pub(crate) async fn get_all(&mut self, numbers: Vec<u32>) -> usize {
         let requests = numbers.into_iter().map(|number| self.records.request(number)).collect();
-        let outcomes = self.frames.get_each(requests).await.expect("an answer");
+        let outcomes = self.frames.get_each(requests).await.expect("a response");
         outcomes.into_iter().map(|outcome| outcome.expect("a value").value.len()).sum()
     }
 }
 
-/// One caller's gRPC stream with several lookups on their way.
+/// One caller's gRPC stream with several lookups in flight.
 pub(crate) struct Pipelined {
     records: Records,
     requests: Requests,
@@ -159,14 +159,15 @@ impl Pipelined {
 
     /// Sends all lookups at once, and returns the sum of the lengths of their values.
     pub(crate) async fn get_all(&mut self, numbers: Vec<u32>) -> usize {
-        let asked = numbers.len();
+        let count = numbers.len();
         for number in numbers {
             self.tag += 1;
             self.requests.send(self.tag, self.records.request(number)).await.expect("the stream takes requests");
         }
+
         let mut bytes = 0;
-        for _ in 0..asked {
-            let (_, outcome) = self.replies.next().await.expect("the stream answers").expect("the stream goes on");
+        for _ in 0..count {
+            let (_, outcome) = self.replies.next().await.expect("a response").expect("the stream stays open");
             bytes += outcome.expect("a value").value.len();
         }
         bytes
