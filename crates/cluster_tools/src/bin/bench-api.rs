@@ -1,10 +1,10 @@
-//! Measures the API at three voters, for `scripts/bench-api`: how fast secrets are created over REST and over gRPC, how
-//! long lists take while a store grows, and if response times reveal what the responses hide.
+//! Benchmarks the API on three voters, for `scripts/bench-api`: create throughput over REST and gRPC, list latency as a
+//! store grows, and whether response times leak the existence of an account.
 #![allow(
     clippy::expect_used,
     clippy::unwrap_used,
     clippy::print_stdout,
-    reason = "a bench: it prints what it measured, and fails where it stands"
+    reason = "a benchmark prints its results, and aborts on the first failure"
 )]
 
 use std::{sync::Arc, time::Duration};
@@ -23,10 +23,10 @@ use wire::v1;
 
 /// The number of secrets in one request, when the store is filled.
 const BATCH: usize = 500;
-/// Each kind of list is measured so many times.
+/// The number of samples for each kind of list.
 const LISTS: usize = 50;
-/// The caller asks so many times for each account that it may not see.
-const UNSEEN: usize = 2000;
+/// The number of requests for each inaccessible account.
+const DENIED_REQUESTS: usize = 2000;
 /// The store whose secrets are listed. It holds nothing else.
 const LISTED: &str = "listed";
 const VALUE_BYTES: usize = 64;
@@ -47,12 +47,12 @@ struct Arguments {
 
 /// The interface over which a writer creates secrets.
 #[derive(Clone)]
-enum Way {
+enum Interface {
     Rest(Box<Rest>, String),
     Grpc(Operator),
 }
 
-impl Way {
+impl Interface {
     async fn create(&mut self, name: &str) {
         match self {
             Self::Rest(rest, secrets) => {
@@ -73,7 +73,7 @@ struct Bench {
 }
 
 /// The path of a store's secrets in the REST API.
-fn secrets_of(store: &str) -> String {
+fn secrets_path(store: &str) -> String {
     format!("/client/v4/accounts/{}/secrets_store/stores/{store}/secrets", Fleet::ACCOUNT)
 }
 
@@ -82,11 +82,12 @@ fn listed() -> Option<v1::StoreRef> {
 }
 
 impl Bench {
-    /// All clients talk to the leader, because another node would pass each write on, which takes longer.
+    /// All clients connect to the leader, because a follower would add latency by forwarding each write.
     async fn new() -> Self {
         let control = "\n[rates]\nwrites_per_second = 0\n".to_owned();
         let fleet = Fleet::start_with(3, 0, Extra { control, direct: true, ..Default::default() }).await;
         fleet.cli.ok(&["-a", Fleet::ACCOUNT, "quota", "set", "--secrets", "4000000"]).await;
+
         let (ca, token) = fleet.credentials();
         let rest = Rest::new(fleet.address(&fleet.leader().await), &ca, &token);
         Self { clock: Arc::new(RealClock::new()), fleet, rest }
@@ -96,46 +97,48 @@ impl Bench {
         self.fleet.operator_over(&[&self.fleet.leader().await], connections)
     }
 
-    async fn writes(&self, what: &str, writers: usize, way: &Way, seconds: u64) {
+    async fn measure_writes(&self, what: &str, writers: usize, interface: &Interface, seconds: u64) {
         let mut tasks = JoinSet::new();
-        let end = self.clock.monotonic() + Duration::from_secs(seconds);
+        let deadline = self.clock.monotonic() + Duration::from_secs(seconds);
         for number in 0..writers {
-            let mut way = way.clone();
+            let mut interface = interface.clone();
             let clock = self.clock.clone();
             let what = what.to_owned();
             tasks.spawn(async move {
                 let mut times = Vec::new();
                 for count in 0_u64.. {
                     let begin = clock.monotonic();
-                    if begin >= end {
+                    if begin >= deadline {
                         break;
                     }
-                    way.create(&format!("{what}_{writers}_{number}_{count}")).await;
+                    interface.create(&format!("{what}_{writers}_{number}_{count}")).await;
                     times.push(clock.monotonic() - begin);
                 }
                 times
             });
         }
+
         let times: Vec<Duration> = tasks.join_all().await.into_iter().flatten().collect();
         let rate = times.len() as u64 / seconds;
-        println!("| create over {what} | {writers} | {rate} | {} |", shown(&times));
+        println!("| create over {what} | {writers} | {rate} | {} |", format_percentiles(&times));
     }
 
     async fn fill(&self, operator: &Operator, from: usize, to: usize) {
         for start in (from..to).step_by(BATCH) {
-            let one = |number: usize| {
+            let new_secret = |number: usize| {
                 let name = format!("LISTED_{number:07}");
                 let value = vec![b'v'; VALUE_BYTES];
                 let scopes = vec!["workers".to_owned()];
                 v1::NewSecret { name, value, scopes, ..Default::default() }
             };
-            let secrets = (start..to.min(start + BATCH)).map(one).collect();
+
+            let secrets = (start..to.min(start + BATCH)).map(new_secret).collect();
             let request = v1::CreateSecretsRequest { store: listed(), secrets, ..Default::default() };
             operator.client.create_secrets(request).await.expect("secrets");
         }
     }
 
-    async fn lists(&self, operator: &Operator, count: usize) {
+    async fn measure_lists(&self, operator: &Operator, count: usize) {
         let mut rest = self.rest.clone();
         let last = count.div_ceil(100);
         let queries = [
@@ -144,16 +147,18 @@ impl Bench {
             ("by time of change", "per_page=100&order=modified&direction=desc".to_owned()),
             ("search for one name", format!("search=LISTED_{:07}", count / 2)),
         ];
+
         for (what, query) in queries {
             let mut times = Vec::new();
             for _ in 0..LISTS {
                 let begin = self.clock.monotonic();
-                let response = rest.get(&format!("{}?{query}", secrets_of(LISTED))).await;
+                let response = rest.get(&format!("{}?{query}", secrets_path(LISTED))).await;
                 times.push(self.clock.monotonic() - begin);
                 assert!(response.result().as_array().is_some_and(|found| !found.is_empty()), "{what}");
             }
-            println!("| {what} over REST | {count} | {} |", shown(&times));
+            println!("| {what} over REST | {count} | {} |", format_percentiles(&times));
         }
+
         let mut times = Vec::new();
         for _ in 0..LISTS {
             let page = Some(v1::Page { size: 100, ..Default::default() });
@@ -163,46 +168,47 @@ impl Bench {
             times.push(self.clock.monotonic() - begin);
             assert_eq!(listed.expect("a list").secrets.len(), count.min(100));
         }
-        println!("| first page over gRPC | {count} | {} |", shown(&times));
+        println!("| first page over gRPC | {count} | {} |", format_percentiles(&times));
     }
-}
 
-impl Bench {
-    /// Compares how long a caller waits when it asks for an account of others, and for one that does not exist. The
-    /// responses are the same, so the times must not differ either. The requests take turns, so that both kinds meet
-    /// the same load on the machine.
-    async fn unseen(&self, operator: &Operator) {
+    /// Compares the latency of requests for someone else's account and for a nonexistent one. The responses are
+    /// identical, so the latencies must be too. The requests alternate, so that both kinds see the same machine load.
+    async fn measure_denials(&self, operator: &Operator) {
         let others = v1::CreateAccountRequest { name: "others".into(), ..Default::default() };
         let others = operator.client.create_account(others).await.expect("an account").account.expect("it is shown").id;
+
         let grants =
             vec![v1::TokenGrant { role: "admin".into(), account: Fleet::ACCOUNT.into(), ..Default::default() }];
         let token = v1::CreateTokenRequest { name: "curious".into(), grants, ..Default::default() };
         let mut rest = self.rest.token(&operator.client.create_token(token).await.expect("a token").token);
-        let mut asked = [("account of others", others, Vec::new()), ("account of nobody", "e".repeat(32), Vec::new())];
-        for _ in 0..UNSEEN {
-            for (what, account, times) in &mut asked {
+
+        let mut cases = [("account of others", others, Vec::new()), ("account of nobody", "e".repeat(32), Vec::new())];
+        for _ in 0..DENIED_REQUESTS {
+            for (what, account, times) in &mut cases {
                 let path = format!("/client/v4/accounts/{account}/secrets_store/stores");
                 let begin = self.clock.monotonic();
                 let response = rest.get(&path).await;
                 times.push(self.clock.monotonic() - begin);
                 assert_eq!(response.status, 403, "{what}");
             }
-            asked.reverse();
+            cases.reverse();
         }
-        asked.sort_by_key(|(what, ..)| *what);
-        for (what, _, times) in &asked {
-            println!("| {what} | {} |", shown(times));
+
+        cases.sort_by_key(|(what, ..)| *what);
+        for (what, _, times) in &cases {
+            println!("| {what} | {} |", format_percentiles(times));
         }
     }
 }
 
 /// Returns the median and the 99th percentile as cells of a table.
-fn shown(times: &[Duration]) -> String {
-    let mut all = Histogram::<u64>::new(3).expect("a histogram");
+fn format_percentiles(times: &[Duration]) -> String {
+    let mut histogram = Histogram::<u64>::new(3).expect("a histogram");
     for time in times {
-        all.record(u64::try_from(time.as_micros()).expect("a short time")).expect("it fits");
+        histogram.record(u64::try_from(time.as_micros()).expect("a short time")).expect("it fits");
     }
-    let ms = |quantile: f64| all.value_at_quantile(quantile) as f64 / 1000.0;
+
+    let ms = |quantile: f64| histogram.value_at_quantile(quantile) as f64 / 1000.0;
     format!("{:.2} ms | {:.2} ms", ms(0.5), ms(0.99))
 }
 
@@ -210,25 +216,30 @@ fn shown(times: &[Duration]) -> String {
 async fn main() {
     let Arguments { writers, seconds, secrets } = Arguments::parse();
     let bench = Bench::new().await;
+
     println!("| what | writers | per second | p50 | p99 |\n|---|---|---|---|---|");
     for writers in writers {
-        let grpc = Way::Grpc(bench.operator(writers.min(16)).await);
-        let rest = Way::Rest(Box::new(bench.rest.clone()), secrets_of(STORE));
-        bench.writes("gRPC", writers, &grpc, seconds).await;
-        bench.writes("REST", writers, &rest, seconds).await;
+        let grpc = Interface::Grpc(bench.operator(writers.min(16)).await);
+        let rest = Interface::Rest(Box::new(bench.rest.clone()), secrets_path(STORE));
+        bench.measure_writes("gRPC", writers, &grpc, seconds).await;
+        bench.measure_writes("REST", writers, &rest, seconds).await;
     }
+
     println!("\n| what | secrets | p50 | p99 |\n|---|---|---|---|");
     let operator = bench.operator(1).await;
     let store = v1::CreateStoreRequest { account: Fleet::ACCOUNT.into(), name: LISTED.into(), ..Default::default() };
     operator.client.create_store(store).await.expect("a store");
+
     let mut filled = 0;
     for count in secrets {
         bench.fill(&operator, filled, count).await;
         filled = count;
-        bench.lists(&operator, count).await;
+        bench.measure_lists(&operator, count).await;
     }
+
     println!("\n| what is not seen | p50 | p99 |\n|---|---|---|");
-    bench.unseen(&operator).await;
+    bench.measure_denials(&operator).await;
+
     let nodes = bench.fleet.names(Role::Control).len();
     println!(
         "\n{nodes} voters on this machine, each a process of its own; values of {VALUE_BYTES} bytes; clients at \

@@ -3,7 +3,7 @@
 #![allow(
     clippy::expect_used,
     clippy::print_stdout,
-    reason = "a bench: it prints what it measured, and fails where it stands"
+    reason = "a benchmark prints its results, and aborts on the first failure"
 )]
 
 use clap::Parser;
@@ -42,13 +42,14 @@ fn name_secret(number: usize) -> String {
 async fn fill(operator: &Operator, count: usize) {
     for start in (0..count).step_by(BATCH) {
         let comment = "The key with which this service calls its payment provider";
-        let make = |number| v1::NewSecret {
+        let new_secret = |number| v1::NewSecret {
             name: name_secret(number),
             value: vec![b'v'; 64],
             comment: comment.into(),
             scopes: Vec::new(),
         };
-        let secrets = (start..count.min(start + BATCH)).map(make).collect();
+
+        let secrets = (start..count.min(start + BATCH)).map(new_secret).collect();
         let request = v1::CreateSecretsRequest { store: Some(operator.store()), secrets, ..Default::default() };
         operator.client.create_secrets(request).await.expect("secrets");
     }
@@ -66,6 +67,7 @@ async fn measure(pages: &Pages, rounds: u16, what: &str, path: &str, expected: &
         assert!(response.status == 200 && response.text().contains(expected), "{what}: {}", response.text());
         bytes = response.body.len();
     }
+
     times.sort_by(f64::total_cmp);
     println!("| {what} | {:.1} ms | {:.1} ms | {bytes} |", times[times.len() / 2], times[times.len() - 1]);
 }
@@ -77,9 +79,11 @@ async fn main() {
     let mut ports = Ports::default();
     prepare(&cluster.data(), nodes, ChosenPorts::EachStart, Admission::Registered)
         .expect("keys and certificates for the edges");
+
     let address = ports.claim().expect("a free port");
     cluster.configure_control(|config| config.dashboard = Some(DashboardConfig::plain(address)));
     cluster.start_control().await;
+
     let operator = cluster.operator();
     let count = secrets as usize;
     operator.found().await;
@@ -94,6 +98,7 @@ async fn main() {
     let pages = Pages::sign_in(address, &format!("http://{address}"), &cluster.operator_token()).await;
     let store = format!("/accounts/{}/stores/{STORE}", cluster.account());
     let middle = name_secret(count / 2);
+
     println!(
         "{secrets} secrets, {nodes} registered edges, {rounds} rounds\n\n| page | median | slowest | bytes |\n\
          |---|---|---|---|"
