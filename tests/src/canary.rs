@@ -21,8 +21,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-pub use memory::{Memory, NEEDED};
-pub use value::{Canary, hear, letters};
+pub use memory::{Memory, PRIVILEGES_HINT};
+pub use value::{Canary, random_alphanumeric, record_client_output};
 
 /// Length of the prefix and suffix to search for. Long enough to rule out a chance match.
 const PART_BYTES: usize = 12;
@@ -104,7 +104,7 @@ pub struct Leak {
     /// The encoding, such as `hex`.
     pub form: &'static str,
     /// The file, text or memory region that contains the match.
-    pub place: String,
+    pub location: String,
 }
 
 /// One encoding of one needle.
@@ -192,7 +192,7 @@ impl Search {
     }
 
     fn leak(&self, index: usize, location: String) -> Leak {
-        Leak { needle: self.patterns[index].needle, form: self.patterns[index].form, place: location }
+        Leak { needle: self.patterns[index].needle, form: self.patterns[index].form, location }
     }
 
     /// Searches `source` until EOF. Returns the byte count, and the first match of each pattern with its context.
@@ -273,8 +273,8 @@ fn unless_deleted<T>(result: io::Result<T>, path: &Path) -> Option<T> {
 }
 
 /// Formats one match per line.
-pub fn places(found: &BTreeSet<Leak>) -> String {
-    found.iter().map(|leak| format!("\n  {} as {} in {}", leak.needle, leak.form, leak.place)).collect()
+pub fn format_leaks(found: &BTreeSet<Leak>) -> String {
+    found.iter().map(|leak| format!("\n  {} as {} in {}", leak.needle, leak.form, leak.location)).collect()
 }
 
 #[cfg(test)]

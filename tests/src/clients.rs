@@ -6,7 +6,7 @@
 //! - [`Pages`] does the same for the dashboard.
 //! - [`Pipeline`] runs the recipes in `deploy/ci`.
 //! - [`Provider`] and [`Signer`] issue JWTs.
-//! - [`Gate`] is a proxy in front of a control node. It records requests and can drop responses.
+//! - [`RecordingProxy`] is a proxy in front of a control node. It records requests and can drop responses.
 #![allow(clippy::expect_used, clippy::unwrap_used, clippy::panic, reason = "a test fails by panicking")]
 
 mod devices;
@@ -22,7 +22,7 @@ pub use devices::{SoftHsm, SoftTpm};
 pub use issuers::{Provider, Signer};
 pub use pages::Pages;
 pub use programs::{Programs, Wrangler, installed, promtool, redocly, workerd};
-pub use proxy::{Gate, Seen};
+pub use proxy::{RecordedRequest, RecordingProxy};
 pub use recipes::Pipeline;
 pub use rest::{Rest, RestResponse};
-pub use servers::{Daemon, make_certificate};
+pub use servers::{Daemon, create_certificate};

@@ -35,12 +35,12 @@ mod settings;
 mod target;
 mod vault;
 
-pub use corpus::{committed, file as corpus_file, hex};
+pub use corpus::{file as corpus_file, hex, load_corpus};
 pub use engine::{Plan, Report, fuzz};
 pub use protocol::{descriptors, messages};
-pub use rest::end_node;
+pub use rest::stop_node;
 use target::round_trip;
-pub use target::{BYTES_PER_BYTE, Seen, Target};
+pub use target::{BYTES_PER_BYTE, Outcome, Target};
 
 pub fn targets() -> Vec<&'static Target> {
     let all = [

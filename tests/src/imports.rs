@@ -67,21 +67,21 @@ impl Sources {
     }
 
     /// Returns the modules of each cycle.
-    pub fn circles(&self) -> Vec<Vec<String>> {
+    pub fn cycles(&self) -> Vec<Vec<String>> {
         let imports: BTreeMap<&ModulePath, BTreeSet<&ModulePath>> =
             self.modules.keys().map(|name| (name, self.imports(name))).collect();
         let reached: BTreeMap<&ModulePath, BTreeSet<&ModulePath>> =
             imports.keys().map(|name| (*name, reachable_from(&imports, name))).collect();
 
-        let mut circles = BTreeSet::new();
+        let mut cycles = BTreeSet::new();
         for (name, others) in &reached {
             let cycle: BTreeSet<String> =
                 others.iter().filter(|other| reached[**other].contains(name)).map(|one| one.join("::")).collect();
             if cycle.len() > 1 {
-                circles.insert(cycle);
+                cycles.insert(cycle);
             }
         }
-        circles.into_iter().map(|cycle| cycle.into_iter().collect()).collect()
+        cycles.into_iter().map(|cycle| cycle.into_iter().collect()).collect()
     }
 
     fn imports(&self, name: &ModulePath) -> BTreeSet<&ModulePath> {
@@ -245,7 +245,7 @@ impl Visit<'_> for Module {
 mod tests {
     use super::*;
 
-    fn circles(files: &[(&str, &str)]) -> Vec<Vec<String>> {
+    fn cycles(files: &[(&str, &str)]) -> Vec<Vec<String>> {
         let dir = tempfile::tempdir().unwrap();
         for (name, text) in files {
             let path = dir.path().join(name);
@@ -253,7 +253,7 @@ mod tests {
             fs::write(path, text).unwrap();
         }
 
-        Sources::read(dir.path()).circles()
+        Sources::read(dir.path()).cycles()
     }
 
     #[test]
@@ -261,16 +261,16 @@ mod tests {
         let root = ("lib.rs", "mod a;\nmod b;\npub use a::One;\n");
 
         assert_eq!(
-            circles(&[root, ("a.rs", "use crate::b::Two;"), ("b.rs", "use crate::{\n    One, a,\n};")]),
+            cycles(&[root, ("a.rs", "use crate::b::Two;"), ("b.rs", "use crate::{\n    One, a,\n};")]),
             [["a", "b"]]
         );
-        assert_eq!(circles(&[root, ("a.rs", "use crate::b::Two;"), ("b.rs", "struct Two(crate::One);")]), [["a", "b"]]);
+        assert_eq!(cycles(&[root, ("a.rs", "use crate::b::Two;"), ("b.rs", "struct Two(crate::One);")]), [["a", "b"]]);
         assert_eq!(
-            circles(&[root, ("a.rs", "use crate::b::Two;"), ("b.rs", "make!({ x: crate::One });")]),
+            cycles(&[root, ("a.rs", "use crate::b::Two;"), ("b.rs", "make!({ x: crate::One });")]),
             [["a", "b"]]
         );
         assert_eq!(
-            circles(&[root, ("a.rs", "use crate::b::Two;"), ("b.rs", "use std::{\n    a::One,\n}; // crate::One\n")]),
+            cycles(&[root, ("a.rs", "use crate::b::Two;"), ("b.rs", "use std::{\n    a::One,\n}; // crate::One\n")]),
             [[""; 0]; 0]
         );
     }
@@ -280,7 +280,7 @@ mod tests {
         let root = ("lib.rs", "mod a;\n");
         let child = ("a/b.rs", "use super::Shared;\npub struct Two(Shared);\n");
 
-        assert_eq!(circles(&[root, ("a.rs", "mod b;\npub use b::Two;\npub struct Shared;\n"), child]), [[""; 0]; 0]);
-        assert_eq!(circles(&[root, ("a.rs", "mod b;\nuse b::Two;\npub struct Shared;\n"), child]), [["a", "a::b"]]);
+        assert_eq!(cycles(&[root, ("a.rs", "mod b;\npub use b::Two;\npub struct Shared;\n"), child]), [[""; 0]; 0]);
+        assert_eq!(cycles(&[root, ("a.rs", "mod b;\nuse b::Two;\npub struct Shared;\n"), child]), [["a", "a::b"]]);
     }
 }

@@ -13,7 +13,7 @@ pub mod support;
 /// # Panics
 /// If the variable is not a number.
 #[expect(clippy::panic, reason = "a test fails by panicking")]
-pub fn drill_number<N: std::str::FromStr>(variable: &str, default: N) -> N {
+pub fn drill_parameter<N: std::str::FromStr>(variable: &str, default: N) -> N {
     let Ok(text) = std::env::var(variable) else { return default };
     let Ok(number) = text.parse() else { panic!("{variable} is not a number: {text}") };
     number

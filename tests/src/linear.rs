@@ -89,7 +89,7 @@ pub struct Call {
 
 /// The response of an edge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Shown {
+pub enum LookupOutcome {
     Value {
         value: u64,
         version: u64,
@@ -109,7 +109,7 @@ pub struct Lookup {
     /// The position that the edge must have reached to serve this lookup.
     pub demanded: Option<Position>,
     /// Errors unrelated to the key are not recorded.
-    pub shown: Shown,
+    pub shown: LookupOutcome,
     pub began: u64,
     pub ended: u64,
 }
@@ -141,7 +141,7 @@ impl std::fmt::Display for Violation {
 
 impl History {
     /// Runs both checks and returns the first violation.
-    pub fn judge(&self) -> Result<(), Violation> {
+    pub fn verify(&self) -> Result<(), Violation> {
         self.ordered()?;
         self.linearizable()
     }
@@ -186,13 +186,20 @@ impl Recorder {
     }
 
     /// Records the response of a control node, or that none came.
-    pub fn answered(&self, client: u32, key: u32, op: Op, Began(began): Began, outcome: Outcome) {
+    pub fn record_call(&self, client: u32, key: u32, op: Op, Began(began): Began, outcome: Outcome) {
         let ended = if outcome == Outcome::Unknown { NEVER } else { self.tick() };
         self.with_history(|history| history.calls.push(Call { client, key, op, outcome, began, ended }));
     }
 
     /// Records the response of an edge.
-    pub fn shown(&self, edge: u32, key: u32, demanded: Option<Position>, Began(began): Began, shown: Shown) {
+    pub fn record_lookup(
+        &self,
+        edge: u32,
+        key: u32,
+        demanded: Option<Position>,
+        Began(began): Began,
+        shown: LookupOutcome,
+    ) {
         let ended = self.tick();
         self.with_history(|history| history.lookups.push(Lookup { edge, key, demanded, shown, began, ended }));
     }

@@ -528,7 +528,7 @@ fn import_cycles_between_files_are_small() {
     for package in members() {
         let dir = package.manifest_path.parent().expect("a manifest has a parent directory").join("src");
         let large: Vec<_> =
-            Sources::read(dir.as_std_path()).circles().into_iter().filter(|cycle| cycle.len() > FILES_MAX).collect();
+            Sources::read(dir.as_std_path()).cycles().into_iter().filter(|cycle| cycle.len() > FILES_MAX).collect();
         assert!(large.is_empty(), "{}: these files import each other: {large:?}", package.name);
     }
 }

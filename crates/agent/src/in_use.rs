@@ -65,7 +65,7 @@ impl InUse {
                 // Repeat sooner during a rollout, and after a transient error.
                 let is_urgent = match reply {
                     Ok(reply) => reply.has_candidate,
-                    Err(failure) => failure.may_pass(),
+                    Err(failure) => failure.is_transient(),
                 };
                 interval = if is_urgent { REPEAT_CANDIDATES_INTERVAL } else { REPEAT_INTERVAL };
             }
@@ -78,7 +78,7 @@ impl InUse {
 /// Whether a failed report deserves a warning. Failed reads already warn about an edge that is down, and edges of older
 /// releases do not support reports.
 fn is_rejection(failure: &cli_core::Failure) -> bool {
-    !failure.may_pass() && failure.kind() != Some(wire::ErrorKind::Unsupported)
+    !failure.is_transient() && failure.kind() != Some(wire::ErrorKind::Unsupported)
 }
 
 /// Sends this process's final report. Errors are ignored: edges of older releases reject it.

@@ -67,7 +67,7 @@ async fn render_files(session: &Session, arguments: &RenderArgs) -> Result<(), F
     // As a systemd service, keep waiting for an edge that is not up yet.
     let listed = loop {
         match edge.list_bound().await {
-            Err(failure) if arguments.watch && is_systemd_service() && failure.may_pass() => {
+            Err(failure) if arguments.watch && is_systemd_service() && failure.is_transient() => {
                 notify_waiting(&format!("waiting for the edge: {failure}"), session.global.timeout.saturating_mul(3));
                 tokio::time::sleep_until(Instant::now() + POLL_INTERVAL).await;
             }

@@ -115,13 +115,13 @@ pub enum BackupError {
     Differs { what: &'static str },
     /// The signature, or the chain of signer sets that leads to it, is invalid.
     #[error("the backup is not signed by the cluster's control nodes")]
-    Unsigned(#[source] Box<feed::Fault>),
+    Unsigned(#[source] Box<feed::VerifyError>),
     /// The recovery key has signed neither the backup's first signer set nor its generation.
     #[error(
         "cannot verify that the backup belongs to this recovery key's cluster, so it may be forged: use another \
          copy, or pass the signers hash with `--signers`"
     )]
-    Origin(#[source] Box<feed::Fault>),
+    Origin(#[source] Box<feed::VerifyError>),
     #[error("this node is not in the signer set yet: save the backup from another control node")]
     NoSigner,
     /// No command has been applied to the state yet.

@@ -151,7 +151,7 @@ fn unwrap_backup_key(header: &Header, key: &NodeKeyPair) -> Result<(Recipient, B
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeyEpochs {
     /// Destroyed epochs are not counted.
-    pub there: u64,
+    pub total: u64,
     /// Epochs whose envelope opens with the key and matches the commitment.
     pub opened: u64,
 }
@@ -170,7 +170,7 @@ pub fn key_epochs(opened: &OpenedBackup, key: &NodeKeyPair) -> Result<KeyEpochs,
         if epoch.state == KekState::Destroyed {
             continue;
         }
-        counts.there += 1;
+        counts.total += 1;
 
         let name = KekName { cluster, domain: &epoch.domain, epoch: epoch.n };
         let Some(envelope) = opened.state.envelope(&epoch.domain, epoch.n, recipient)? else { continue };

@@ -28,7 +28,7 @@ use zeroize::Zeroizing;
 
 use crate::{
     join_endpoint::JoinEndpoint,
-    launcher::{Namespaces, NodeConfig, Place, Ports},
+    launcher::{EdgeTopology, Namespaces, NodeConfig, Ports},
     node::{self, Process},
 };
 
@@ -160,7 +160,7 @@ impl Fleet {
             return Ok(());
         }
 
-        let topology = Place { controls: self.voter_addresses(), ..Place::default() };
+        let topology = EdgeTopology { controls: self.voter_addresses(), ..EdgeTopology::default() };
         bar.set_position(existing as u64);
         self.add_edges(
             (existing + 1..=wanted).map(|number| (format!("edge-{number}"), topology.clone())).collect(),
@@ -173,12 +173,13 @@ impl Fleet {
     /// Vault's API at that address.
     pub async fn add_tls_edge(&mut self, name: &str, vault: Option<SocketAddr>) -> Result<SocketAddr> {
         let tls = self.ports.claim()?;
-        let topology = Place { controls: self.voter_addresses(), tls: Some(tls), vault, ..Place::default() };
+        let topology =
+            EdgeTopology { controls: self.voter_addresses(), tls: Some(tls), vault, ..EdgeTopology::default() };
         self.add_edges(vec![(name.to_owned(), topology)], &ProgressBar::hidden()).await.map(|()| tls)
     }
 
     /// Starts either new edges or new relays, lets them join, and waits until all are ready.
-    pub(crate) async fn add_edges(&mut self, edges: Vec<(String, Place)>, bar: &ProgressBar) -> Result<()> {
+    pub(crate) async fn add_edges(&mut self, edges: Vec<(String, EdgeTopology)>, bar: &ProgressBar) -> Result<()> {
         let role = if edges.iter().any(|(_, topology)| topology.listen.is_some()) {
             v1::NodeRole::Relay
         } else {
@@ -375,7 +376,7 @@ impl Fleet {
     pub(crate) fn configure_edge(
         &mut self,
         name: &str,
-        topology: &Place,
+        topology: &EdgeTopology,
         join_endpoint: Option<&JoinEndpoint>,
         edges: usize,
     ) -> Result<PathBuf> {

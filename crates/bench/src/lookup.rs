@@ -19,7 +19,7 @@ use hyper::{
     header::{AUTHORIZATION, HOST, HeaderValue},
 };
 use hyper_util::rt::TokioIo;
-use lookup::{Authenticator, Caller, LocalUserRule, Lookup, PeerPattern, ProvenPeer, Stage};
+use lookup::{Authenticator, Caller, LocalUserRule, Lookup, LookupStage, PeerPattern, ProvenPeer};
 use runtime::RealClock;
 use seams::Clock;
 use tokio::net::UnixStream;
@@ -350,7 +350,7 @@ impl SocketCaller {
     }
 }
 
-/// The names of the stages in the report, in the order of [`Stage`].
+/// The names of the stages in the report, in the order of [`LookupStage`].
 const STAGES: [&str; 4] =
     ["find the prepared lookup", "prepare it, if there is none", "check position and age", "open"];
 
@@ -442,7 +442,7 @@ impl DirectLookups {
         for (caller, wanted) in self.by_uid.iter().cycle().take(DIRECT_LOOKUPS as usize) {
             // The start of the lookup, followed by the end of each stage.
             let mut timestamps = [self.clock.monotonic(); STAGES.len() + 1];
-            let mut end_stage = |stage: Stage| timestamps[stage as usize + 1] = self.clock.monotonic();
+            let mut end_stage = |stage: LookupStage| timestamps[stage as usize + 1] = self.clock.monotonic();
             drop(self.lookup.get_staged(caller, wanted, FreshnessTarget::default(), &mut end_stage)?);
             for (pair, latencies) in timestamps.windows(2).zip(&mut stage_latencies) {
                 latencies.record(pair[1].saturating_sub(pair[0]));

@@ -16,7 +16,7 @@ pub(crate) async fn run(file: &Path, edge: Option<PathBuf>) -> Result<(), Failur
     let mut hangups = Hangups::listen().map_err(failed)?;
     let loaded: GatewayConfig = config::load(file).map_err(misused)?;
     let metrics = start_telemetry(&loaded.log)?;
-    for warning in loaded.doubts() {
+    for warning in loaded.warnings() {
         tracing::warn!("{warning}");
     }
     let signals = process::cancelled_by_signals(Hangup::Reloads).map_err(failed)?;

@@ -137,7 +137,7 @@ pub(crate) async fn edge(arguments: &ServerArgs, passed: PassedSockets) -> Resul
         tokio::select! {
             biased;
             () = signals.cancelled() => break false,
-            () = edge.wait_until_shut_out(), if may_rejoin => break true,
+            () = edge.wait_until_revoked(), if may_rejoin => break true,
             () = hangups.wait() => {
                 config::reload(&arguments.config, &config, |new| edge.rules().replace(&new.peer, &new.unit))
             }
@@ -201,7 +201,7 @@ fn inspect_config<C: Checks>(
 
     let mut files = Preflight::default();
     check(&mut files, &config);
-    for note in config.doubts().iter().chain(&files.notes) {
+    for note in config.warnings().iter().chain(&files.notes) {
         output.say(note);
     }
     for problem in &files.problems {

@@ -6,7 +6,7 @@ pub(crate) mod vault;
 use std::{path::Path, time::Duration};
 
 use cli_core::{Failure, value};
-use import_file::{Entry, Fault, ReadOptions, locked};
+use import_file::{Entry, ParseError, ReadOptions, locked};
 
 const ERRORS_SHOWN: usize = 40;
 
@@ -61,8 +61,8 @@ pub(crate) fn read_value_files(
     Ok(entries)
 }
 
-fn reject_file(file: &str, errors: &[Fault]) -> Failure {
-    let describe = |error: &Fault| match error.line {
+fn reject_file(file: &str, errors: &[ParseError]) -> Failure {
+    let describe = |error: &ParseError| match error.line {
         0 => format!("{file}: {}", error.what),
         line => format!("{file}:{line}: {}", error.what),
     };
@@ -87,7 +87,7 @@ mod tests {
 
     #[test]
     fn parse_errors_are_listed_with_line_numbers() {
-        let errors: Vec<_> = (1..=50).map(|line| Fault { line, what: "odd".into() }).collect();
+        let errors: Vec<_> = (1..=50).map(|line| ParseError { line, what: "odd".into() }).collect();
         assert_eq!(reject_file("f", &errors[..1]).to_string(), "f:1: odd; nothing was done");
 
         let text = reject_file("f", &errors).to_string();

@@ -79,7 +79,7 @@ impl Failure {
     }
 
     /// Whether the failure is transient, so that the same call may succeed later without intervention.
-    pub fn may_pass(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         self.kind.is_some_and(ErrorKind::retryable)
     }
 

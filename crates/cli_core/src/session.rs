@@ -340,11 +340,11 @@ impl Session {
 
     /// Prompts for confirmation of an irreversible action. Without a terminal, `--yes` is required.
     pub fn confirm(&self, what: &str, yes: bool) -> Result<(), Failure> {
-        self.ask(&format!("{what} cannot be undone"), yes)
+        self.prompt_to_continue(&format!("{what} cannot be undone"), yes)
     }
 
     /// Prints `what` and prompts for confirmation. Without a terminal, `--yes` is required.
-    pub fn ask(&self, what: &str, yes: bool) -> Result<(), Failure> {
+    pub fn prompt_to_continue(&self, what: &str, yes: bool) -> Result<(), Failure> {
         use std::io::{BufRead, IsTerminal, Write};
 
         if yes {

@@ -216,7 +216,7 @@ impl AuditLog {
 
     /// Writes the entries that are only in memory, so that [`AuditLog::read`] returns everything that was emitted.
     /// Blocks.
-    pub fn store_waiting(&self) -> io::Result<()> {
+    pub fn flush_pending(&self) -> io::Result<()> {
         // A concurrent sync may already have taken the entries. It holds the `parts` lock while writing them, so
         // readers wait for it.
         if self.pending.lock().entries.is_empty() { self.check_not_failed() } else { self.sync() }

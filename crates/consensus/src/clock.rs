@@ -81,7 +81,7 @@ pub enum ClockStatus {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Clocks {
     /// The verdict on this node's own clock.
-    pub standing: ClockStatus,
+    pub status: ClockStatus,
     /// The members whose clocks are known, including this node, and how many milliseconds each clock is ahead. They are
     /// compared with the time that the quorum agrees on, or with this node's clock if no quorum agrees.
     pub ahead_ms: Vec<(NodeId, i64)>,
@@ -192,7 +192,7 @@ impl<R: Runtime> Voter<R> {
             readings.nodes.iter().zip(&readings.others).filter_map(|(node, read)| Some((*node, (*read)?.offset)));
         let ahead_ms =
             others.chain([(self.node, own)]).map(|(node, offset)| (node, offset.saturating_sub(base))).collect();
-        Clocks { standing: self.convert_verdict(verdict), ahead_ms }
+        Clocks { status: self.convert_verdict(verdict), ahead_ms }
     }
 
     pub(crate) fn convert_verdict(&self, verdict: Verdict) -> ClockStatus {

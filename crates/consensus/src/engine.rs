@@ -275,7 +275,7 @@ impl<R: Runtime> Engine for Arc<Voter<R>> {
             applied: index(metrics.last_applied),
             snapshot: index(metrics.snapshot),
             purged: index(metrics.purged),
-            snapshot_trouble: self.core.snapshot_error.lock().clone(),
+            snapshot_error: self.core.snapshot_error.lock().clone(),
             log_ends,
             scrub_failure: self.core.scrub.failure.lock().clone(),
             data_fault: self.core.integrity.own_fault(),

@@ -64,7 +64,7 @@ pub struct Status {
     /// The last entry that the newest snapshot file covers.
     pub snapshot: Option<LogIndex>,
     /// Why the last snapshot file could not be written, if it failed. The voter keeps running and retries.
-    pub snapshot_trouble: Option<String>,
+    pub snapshot_error: Option<String>,
     /// The reason why the Raft files could not be verified or replaced.
     pub scrub_failure: Option<String>,
     /// The last entry purged from the log.

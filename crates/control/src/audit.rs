@@ -29,7 +29,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use wire::ErrorKind;
 
 use crate::{api::limits::acquire_permit, core::Core, error::ApiError};
-pub(crate) use filter::{Filter, Sight};
+pub(crate) use filter::{Filter, Visibility};
 pub(crate) use notes::{
     Spool, note_denied_sign_in, note_read, note_rejection, note_start_by_recovery_key, write_notes,
 };

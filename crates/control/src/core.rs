@@ -21,8 +21,8 @@ use crate::{
     api::limits::RateLimits,
     audit::log::Audit,
     cluster::{
-        doctor::memory::Memory, enrol::enrolment::Enrolment, peers::Transport, runners::Runners, scripts::Scripts,
-        unregistered::Unregistered, usage_reports::UsageReports, watermarks::Standings,
+        doctor::memory::DoctorState, enrol::enrolment::Enrolment, peers::Transport, runners::Runners, scripts::Scripts,
+        unregistered::Unregistered, usage_reports::UsageReports, watermarks::PeerReports,
     },
     node::{backups::Backups, lookups::Lookups, recent::RecentChanges},
     operations::sorted::SortCache,
@@ -50,8 +50,8 @@ pub(crate) struct Core {
     /// the node started.
     pub(crate) leader_confirmed_ms: AtomicU64,
     /// The last status report from each other control node.
-    pub(crate) standings: Arc<Standings>,
-    pub(crate) doctor: Memory,
+    pub(crate) peer_reports: Arc<PeerReports>,
+    pub(crate) doctor: DoctorState,
     pub(crate) unregistered: Unregistered,
     /// Set if the node is configured to serve lookups.
     pub(crate) lookups: Option<Arc<Lookups>>,

@@ -6,14 +6,14 @@ use wire::v1::{FleetNode, MissingBehindRelay, NodeRole};
 
 /// The replication status of an edge or relay, ordered from worst to best.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Pace {
+pub enum SyncStatus {
     /// No control node receives its reports. Its position and upstream are the last known ones.
     Silent,
     Behind,
     UpToDate,
 }
 
-impl Pace {
+impl SyncStatus {
     pub fn of(node: &FleetNode) -> Self {
         match node.lag_revisions {
             _ if node.role() != NodeRole::Control && node.connected_to.is_empty() => Self::Silent,
@@ -25,7 +25,7 @@ impl Pace {
 
 /// Counts all nodes below one node, at any depth.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Below {
+pub struct SubtreeSummary {
     pub nodes: u64,
     pub behind: u64,
     pub silent: u64,
@@ -41,7 +41,7 @@ pub struct Branch<'a> {
     /// not known.
     pub parent: Option<usize>,
     pub depth: usize,
-    pub below: Below,
+    pub below: SubtreeSummary,
 }
 
 impl Branch<'_> {
@@ -85,7 +85,7 @@ pub fn arrange(nodes: &[FleetNode]) -> Vec<Branch<'_>> {
                     followers.get(&Some(node.node_id)).into_iter().flatten().rev().map(|&follower| (follower, index)),
                 );
                 let depth = parent.map_or(0, |parent: usize| tree[parent].depth + 1);
-                tree.push(Branch { node, parent, depth, below: Below::default() });
+                tree.push(Branch { node, parent, depth, below: SubtreeSummary::default() });
             }
         }
     }
@@ -98,20 +98,20 @@ fn count_below(tree: &mut [Branch<'_>]) {
     for index in (0..tree.len()).rev() {
         let Branch { node, parent: Some(parent), below, .. } = tree[index] else { continue };
         let sum = &mut tree[parent].below;
-        let status = Pace::of(node);
+        let status = SyncStatus::of(node);
 
         sum.nodes += below.nodes + 1;
-        sum.behind += below.behind + u64::from(status == Pace::Behind);
-        sum.silent += below.silent + u64::from(status == Pace::Silent);
+        sum.behind += below.behind + u64::from(status == SyncStatus::Behind);
+        sum.silent += below.silent + u64::from(status == SyncStatus::Silent);
         sum.lag_revisions_max = sum.lag_revisions_max.max(below.lag_revisions_max);
-        if status != Pace::Silent {
+        if status != SyncStatus::Silent {
             sum.lag_revisions_max = sum.lag_revisions_max.max(node.lag_revisions);
         }
     }
 }
 
 /// Describes the nodes below one node, such as `100 nodes, 2 behind, 1 silent`.
-pub fn describe_below(below: Below) -> String {
+pub fn describe_below(below: SubtreeSummary) -> String {
     let mut text = format!("{} {}", below.nodes, if below.nodes == 1 { "node" } else { "nodes" });
     for (count, status) in [(below.behind, "behind"), (below.silent, "silent")] {
         if count > 0 {

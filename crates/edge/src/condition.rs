@@ -7,7 +7,7 @@ use std::{
 };
 
 use runtime::{Sampler, config::Join, jobs::Jobs, tls::ServerTls};
-use seams::sleep_to_beat;
+use seams::sleep_aligned;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use wire::internal::NodeCondition;
@@ -39,7 +39,7 @@ impl ConditionWatch {
             &self.data,
             &self.join,
             &self.tls,
-            &self.source.entrance,
+            &self.source.listener_health,
             !self.source.read_status().can_store,
         )
     }
@@ -63,7 +63,7 @@ impl ConditionWatch {
         let mut stale_polls = 0;
         let mut sampler = Sampler::default();
 
-        while stop.run_until_cancelled(sleep_to_beat(&*clock, POLL_INTERVAL)).await.is_some() {
+        while stop.run_until_cancelled(sleep_aligned(&*clock, POLL_INTERVAL)).await.is_some() {
             let measuring = Arc::clone(&self);
             let measured = sampler.sample(move || measuring.measure()).await;
             let status = self.source.read_status();

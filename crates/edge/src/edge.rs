@@ -7,7 +7,7 @@ use feed::{CoreOptions, FollowerOptions};
 use futures::{FutureExt, TryFutureExt, future::BoxFuture};
 use keeper::{KeyName, KeyStore};
 use lookup::{Lookup, Serving};
-use lookup_server::{AccessLog, ListenAddresses, Listeners, LookupLimits, Offer, Rules};
+use lookup_server::{AccessLog, ListenAddresses, Listeners, LookupLimits, LookupServices, Rules};
 use runtime::{
     TokioSpawn, Undrained,
     config::{EdgeConfig, RelayConfig},
@@ -111,7 +111,7 @@ impl Edge {
             .map_err(|source| EdgeError::NodeKey { path: node_keys.path(KeyName::Envelope), source })?;
 
         // Reserve disk space and bind the sockets. No connection is accepted yet.
-        runtime::prepare_room(data);
+        runtime::prepare_disk_reserve(data);
         let listen = &config.listen;
         let rules = Rules::new(&config.peer, &config.unit);
         let is_socket_activated = !passed.is_empty();
@@ -190,7 +190,7 @@ impl Edge {
             keys,
             revocation_flag,
             follower: follower_health.subscribe(),
-            entrance: listeners.entrance(),
+            listener_health: listeners.listener_health(),
             relay: relay.clone(),
             only_relays: config.only_relays(),
         });
@@ -294,7 +294,10 @@ impl Edge {
         if let (Some(relay_config), Some(listener), Some(tls), Some(relay)) =
             (&config.relay, relay_listener, port_tls, relay)
         {
-            let limits = AcceptLimits { entrance: listeners.entrance(), ..AcceptLimits::from(&config.connections) };
+            let limits = AcceptLimits {
+                listener_health: listeners.listener_health(),
+                ..AcceptLimits::from(&config.connections)
+            };
             let serving = Arc::clone(lookup.serving());
             let upstreams = upstreams.clone();
             let RelayConfig { tunnels_max, nodes_only, .. } = *relay_config;
@@ -330,7 +333,7 @@ impl Edge {
             "health",
             Box::pin(probes.unwrap_or_else(|error| tracing::error!(%error, "the health endpoint has stopped"))),
         );
-        tasks.spawn("wipe keys", Box::pin(Arc::clone(lookup.serving()).wipe_useless_keys(tasks.token().child_token())));
+        tasks.spawn("wipe keys", Box::pin(Arc::clone(lookup.serving()).sweep_caches(tasks.token().child_token())));
         tasks.spawn(
             "status",
             Box::pin(status::watch(Arc::clone(&source), Arc::clone(&checks), tasks.token().child_token())),
@@ -381,7 +384,7 @@ impl Edge {
     }
 
     /// Completes once the control plane reports that this node was revoked or removed.
-    pub async fn wait_until_shut_out(&self) {
+    pub async fn wait_until_revoked(&self) {
         self.revoked.cancelled().await;
     }
 
@@ -498,7 +501,7 @@ fn build_services(
     source: &Arc<StatusSource>,
     readiness: Readiness,
     tasks: &TokioSpawn,
-) -> Offer {
+) -> LookupServices {
     let authenticator = rules.authenticator();
     let limits = LookupLimits {
         watches_max: config.limits.watches_max,
@@ -508,7 +511,8 @@ fn build_services(
 
     let lookup = Arc::clone(lookup);
     let name = config.node.name.clone();
-    let services = Offer::lookups(lookup, authenticator.clone(), name, limits, readiness, tasks.token().child_token());
+    let services =
+        LookupServices::lookups(lookup, authenticator.clone(), name, limits, readiness, tasks.token().child_token());
     let services = services.with_http(crate::local_view::router(Arc::clone(source), authenticator.clone()));
     let status = StatusServer::new(StatusService { source: Arc::clone(source), authenticator });
     services.with_grpc(|routes| routes.add_service(status.max_decoding_message_size(STATUS_REQUEST_BYTES_MAX)))

@@ -11,7 +11,7 @@ use feed::{
     CoreOptions, CoreParts, FeedError, Follower, FollowerCore, FollowerOptions, FollowerParts, FollowerStatus, Handoff,
     KeyReceiver, NoKeys, SyncState,
 };
-use seams::{Clock, Dial, Disk, Entropy, sleep_to_beat};
+use seams::{Clock, Dial, Disk, Entropy, sleep_aligned};
 use tokio::{runtime::Handle, sync::watch};
 use tokio_util::sync::CancellationToken;
 use types::Backoff;
@@ -147,7 +147,7 @@ impl FollowerTask {
         let add_reason = |condition: NodeCondition| NodeCondition { disk_stalled: true, ..condition };
         let wait_until_stalled = async |is_stalled: bool| {
             while (self.handoff.disk.blocked_for() >= DISK_STALLED_AFTER) != is_stalled {
-                sleep_to_beat(&*self.clock, DISK_CHECK_INTERVAL).await;
+                sleep_aligned(&*self.clock, DISK_CHECK_INTERVAL).await;
             }
         };
 

@@ -49,5 +49,5 @@ pub use dial::{FeedDial, Upstreams};
 pub use edge::{Addresses, Edge};
 pub use error::EdgeError;
 pub use options::{EdgeObserver, EdgeOptions};
-pub use revoked::is_part_of_copy;
+pub use revoked::is_replica_entry;
 pub use status::EdgeStatus;

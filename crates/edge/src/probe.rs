@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use seams::{Entropy, sleep_to_beat};
+use seams::{Entropy, sleep_aligned};
 use types::{Backoff, jitter_between};
 
 use crate::{
@@ -27,7 +27,7 @@ pub(crate) async fn probe_tunnel(source: Arc<StatusSource>, reporter: Reporter, 
     let mut failures = 0;
 
     loop {
-        sleep_to_beat(&**clock, POLL_INTERVAL).await;
+        sleep_aligned(&**clock, POLL_INTERVAL).await;
 
         // Without a feed, the whole control plane may be down.
         if !source.read_status().has_recent_checkpoint() {

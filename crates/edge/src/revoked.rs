@@ -21,7 +21,7 @@ const TEXT: &[u8] =
 
 /// Whether an entry of the data directory belongs to the replica, the envelopes or the revocation flag. An edge that
 /// rejoins starts without these.
-pub fn is_part_of_copy(name: &str) -> bool {
+pub fn is_replica_entry(name: &str) -> bool {
     // A table that was found corrupt is set aside under a longer name.
     matches!(name, "feed" | "keks" | "scripts" | "table" | "values" | FILE) || name.starts_with("table.")
 }

@@ -12,9 +12,9 @@ use lookup::{Authenticator, Lookup, LookupError};
 use lookup_server::Credential;
 use runtime::{
     health::{Check, Readiness},
-    listen::{Entrance, Peer},
+    listen::{ListenerHealth, Peer},
 };
-use seams::sleep_to_beat;
+use seams::sleep_aligned;
 use state::FEATURE_LEVEL_MAX;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
@@ -92,7 +92,7 @@ pub(crate) struct StatusSource {
     pub(crate) revocation_flag: Arc<RevocationFlag>,
     pub(crate) follower: tokio::sync::watch::Receiver<FollowerHealth>,
     pub(crate) disk: storage::IoTimer,
-    pub(crate) entrance: Entrance,
+    pub(crate) listener_health: ListenerHealth,
     pub(crate) relay: Option<Arc<feed::Relay>>,
     pub(crate) only_relays: bool,
 }
@@ -125,7 +125,7 @@ impl StatusSource {
             );
         }
 
-        let recent_rejections = self.entrance.describe_recent_rejections();
+        let recent_rejections = self.listener_health.describe_recent_rejections();
         problems.extend(recent_rejections.map(str::to_owned));
 
         // A revoked edge has dropped its keys on purpose.
@@ -147,7 +147,7 @@ impl StatusSource {
             disk_stalled,
             clock_behind,
             recent_rejections,
-            socket_lost: self.entrance.is_lost(),
+            socket_lost: self.listener_health.is_lost(),
             unlocked: self.only_relays || synced && missing.is_empty() && !serving.keys().is_locked(),
             progress: follower.progress(),
             problems,
@@ -269,7 +269,7 @@ pub(crate) async fn watch(source: Arc<StatusSource>, checks: Arc<Checks>, cancel
         tokio::select! {
             biased;
             () = cancel.cancelled() => return,
-            () = sleep_to_beat(&*clock, WATCH_INTERVAL) => {}
+            () = sleep_aligned(&*clock, WATCH_INTERVAL) => {}
             // The first state makes the edge ready immediately. This early wakeup does not count as a second poll.
             Ok(()) = positions.changed(), if status.position.is_none() => {
                 previous.retain(|problem| logged.contains(problem));

@@ -8,7 +8,7 @@ use std::{
 
 use feed::OpenTable;
 use seams::{Disk, Table, TableError};
-use storage::{SledOptions, SplitTable, ValueFiles, open_anew, open_or_set_aside, table::Visit};
+use storage::{SledOptions, SplitTable, ValueFiles, open_empty, open_or_set_aside, table::Visit};
 
 /// Opens the table in `data/table` and `data/values`. If the table is corrupt, or the process died twice while opening
 /// it, the files move to `data/table.damaged-N` for inspection, and an empty table replaces them.
@@ -38,7 +38,7 @@ impl feed::Tables for SledTables {
     }
 
     fn reset(&mut self) -> Result<Box<dyn Table>, TableError> {
-        let records = open_anew(&self.dir, self.options.clone(), Some(&self.values))?;
+        let records = open_empty(&self.dir, self.options.clone(), Some(&self.values))?;
         Ok(Box::new(SplitTable::new(Box::new(records), self.values.clone())))
     }
 }

@@ -54,7 +54,8 @@ fn classify_failure(status: &Status) -> AttemptError {
                 ))
             }
             ConnectError::Handshake { .. } => {
-                let advice = if error.is_about_time() { "; compare the clocks of both machines" } else { "" };
+                let advice =
+                    if error.is_validity_period_error() { "; compare the clocks of both machines" } else { "" };
                 AttemptError::Untrusted(format!("the TLS handshake failed{source}{advice}"))
             }
             ConnectError::Tcp { .. } | ConnectError::Timeout { .. } => {

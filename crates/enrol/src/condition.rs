@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use runtime::{config::Join, listen::Entrance, tls::ServerTls};
+use runtime::{config::Join, listen::ListenerHealth, tls::ServerTls};
 use wire::internal::NodeCondition;
 
 /// A restore writes a new operator token to this file in the data directory.
@@ -13,17 +13,17 @@ pub fn measure_condition(
     data_dir: &Path,
     join: &Join,
     tls: &ServerTls,
-    entrance: &Entrance,
+    listener_health: &ListenerHealth,
     has_write_failed: bool,
 ) -> NodeCondition {
     // Zero means that the size is unknown.
-    let space = runtime::measure_room(data_dir).unwrap_or_default();
+    let space = runtime::measure_disk_space(data_dir).unwrap_or_default();
     NodeCondition {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         disk_free_bytes: space.free_bytes,
         disk_bytes: space.bytes,
         cannot_store: has_write_failed || space.is_read_only,
-        refuses_callers: entrance.describe_recent_rejections().is_some(),
+        refuses_callers: listener_health.describe_recent_rejections().is_some(),
         certificate_ends_ms: tls.own_certificate().not_after.get(),
         certificate_begins_ms: tls.own_certificate().not_before.get(),
         reload_failed: runtime::config::has_reload_failed(),

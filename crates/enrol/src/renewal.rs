@@ -23,7 +23,7 @@ use runtime::{
     health::{Check, Readiness},
     tls::{CertifiedRole, ClientTls, Endorsements, PeerCertificate, TlsError, TlsIdentity},
 };
-use seams::{Clock, Entropy, sleep_to_beat};
+use seams::{Clock, Entropy, sleep_aligned};
 use tokio_util::sync::CancellationToken;
 use tonic::{Response, Status, transport::Channel};
 use types::{Backoff, FeatureLevel, NodeName, UnixMillis};
@@ -245,7 +245,7 @@ impl Renewal {
                 let wait = self.renew_when_due(&mut progress).await;
                 let polls_trust = self.trust.is_some() && wait >= 2 * TRUST_INTERVAL;
                 let pause =
-                    if polls_trust { sleep_to_beat(&*self.clock, TRUST_INTERVAL) } else { self.clock.sleep(wait) };
+                    if polls_trust { sleep_aligned(&*self.clock, TRUST_INTERVAL) } else { self.clock.sleep(wait) };
                 pause.await;
             }
         };

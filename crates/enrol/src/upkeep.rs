@@ -15,7 +15,7 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use keeper::NodeKeys;
 use runtime::health::{Check, Readiness};
-use seams::{BoxFuture, Clock, Entropy, sleep_to_beat};
+use seams::{BoxFuture, Clock, Entropy, sleep_aligned};
 use state::record::RootRotationRecord;
 use tokio_util::sync::CancellationToken;
 use types::{Backoff, NodeName, jitter_between};
@@ -108,7 +108,7 @@ impl KeyUpkeep {
     pub fn run(mut self, stop: CancellationToken) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             while stop.run_until_cancelled(self.do_due_work()).await.is_some() {
-                stop.run_until_cancelled(sleep_to_beat(&*self.parts.clock, POLL_INTERVAL)).await;
+                stop.run_until_cancelled(sleep_aligned(&*self.parts.clock, POLL_INTERVAL)).await;
             }
         })
     }

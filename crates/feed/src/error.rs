@@ -1,4 +1,4 @@
-//! This crate's errors: [`Fault`] for input that a follower rejects, [`FeedError`] for anything that aborts an
+//! This crate's errors: [`VerifyError`] for input that a follower rejects, [`FeedError`] for anything that aborts an
 //! operation.
 
 use std::{error::Error, fmt::Display, io};
@@ -14,7 +14,7 @@ use types::{ChainId, ClusterId, Generation, NodeId, Position, UnixMillis};
 /// kind of data, such as "batch". The follower does not reconnect to the peer for `retry_after_ms`.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-pub enum Fault {
+pub enum VerifyError {
     /// The bytes do not decode as a known format.
     #[error("malformed {what}: {detail}")]
     Malformed { what: &'static str, detail: String },
@@ -116,7 +116,7 @@ pub enum Fault {
     Fork { at: Position, detail: String, retry_after_ms: u64 },
 }
 
-impl Fault {
+impl VerifyError {
     pub(crate) fn malformed(what: &'static str, detail: impl Display) -> Self {
         Self::Malformed { what, detail: detail.to_string() }
     }
@@ -181,7 +181,7 @@ impl Fault {
 pub enum FeedError {
     /// The input was rejected. The last good state stays in service.
     #[error("refused ({})", .0.name())]
-    Fault(#[from] Fault),
+    VerifyError(#[from] VerifyError),
     #[error("the stream to {peer} closed: {reason}")]
     Closed { peer: String, reason: String },
     /// No new change set or checkpoint came for too long.
@@ -264,9 +264,9 @@ impl FeedError {
         match self {
             Self::Rejected { retry_after_ms, .. }
             | Self::Revoked { retry_after_ms, .. }
-            | Self::Fault(Fault::Fork { retry_after_ms, .. } | Fault::OtherGeneration { retry_after_ms, .. }) => {
-                *retry_after_ms
-            }
+            | Self::VerifyError(
+                VerifyError::Fork { retry_after_ms, .. } | VerifyError::OtherGeneration { retry_after_ms, .. },
+            ) => *retry_after_ms,
             _ => 0,
         }
     }

@@ -15,7 +15,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use state::ChainHead;
 use types::{ChainId, Generation, Hash, Position, Revision, UnixMillis};
 
-use crate::Fault;
+use crate::VerifyError;
 
 const FORMAT: u8 = 1;
 const HEAD_BYTES: usize = 57;
@@ -36,10 +36,13 @@ pub(crate) fn encode<'a>(head: &ChainHead, rest: impl IntoIterator<Item = &'a [u
 }
 
 /// Returns the head and the bytes after it.
-pub(crate) fn decode(what: &'static str, mut bytes: Bytes) -> Result<(ChainHead, Bytes), Fault> {
+pub(crate) fn decode(what: &'static str, mut bytes: Bytes) -> Result<(ChainHead, Bytes), VerifyError> {
     if bytes.len() < HEAD_BYTES || bytes[0] != FORMAT {
         let format = bytes.first().copied();
-        return Err(Fault::Malformed { what, detail: format!("a head of {} bytes, format {format:?}", bytes.len()) });
+        return Err(VerifyError::Malformed {
+            what,
+            detail: format!("a head of {} bytes, format {format:?}", bytes.len()),
+        });
     }
 
     bytes.advance(1);

@@ -22,8 +22,8 @@
 //!    signed statement whose signer set descends from the pinned set.
 //! 2. A position is durable in the edge log or a snapshot file before it is published or acknowledged (P8).
 //! 3. Published positions never decrease, even after a restart or corruption (P3). See [`HighWaterMark`].
-//! 4. A batch that fails verification changes nothing and closes the stream (P5). [`Fault::name`] identifies the failed
-//!    check.
+//! 4. A batch that fails verification changes nothing and closes the stream (P5). [`VerifyError::name`] identifies the
+//!    failed check.
 //! 5. `Publisher::applied` and `Publisher::ticked` never block on an edge. A slow edge falls out of the window and
 //!    receives a snapshot.
 //! 6. This crate has no decryption keys, so it cannot decrypt a record.
@@ -33,8 +33,8 @@
 //! each follower is one task. Time, randomness, disks and streams come from `seams`, and blocking work goes through
 //! [`Offload`], so everything can run in a deterministic single-threaded simulation.
 //!
-//! **Failure**: a [`Fault`] is input that a follower rejects; it closes the stream and resyncs. A [`FeedError`] aborts
-//! an operation.
+//! **Failure**: a [`VerifyError`] is input that a follower rejects; it closes the stream and resyncs. A [`FeedError`]
+//! aborts an operation.
 //!
 //! **Not implemented**: partial replicas, and threshold signatures over batches. The formats allow for both.
 
@@ -61,7 +61,7 @@ pub use acks::{AckRow, Acks, AcksOptions, LastSeen, Liveness, Report, StreamClai
 pub use blocking::{Inline, Offload};
 pub use chain_points::{ChainPointsError, decode_chain_points, encode_chain_points};
 pub use changes::{Changes, Changing};
-pub use error::{Fault, FeedError};
+pub use error::{FeedError, VerifyError};
 pub use follower::{
     Base, CoreOptions, CoreParts, DurablePosition, Follower, FollowerCore, FollowerOptions, FollowerParts,
     FollowerStatus, HandleOutcome, Handoff, HighWaterMark, KeyReceiver, LARGE_VALUE_KEY, NoKeys, OpenTable, Publish,

@@ -47,7 +47,7 @@ pub struct PublisherOptions {
     pub subscribers_max: usize,
     /// If set, a node without streams computes the root of a small state only at ticks. An edge that connects later
     /// then catches up in fewer, longer batches.
-    pub is_sealed_at_ticks_only: bool,
+    pub signs_at_ticks_only: bool,
 }
 
 impl PublisherOptions {
@@ -62,7 +62,7 @@ impl PublisherOptions {
             cuts_max: 4,
             turns_max: 8,
             subscribers_max: 10_000,
-            is_sealed_at_ticks_only: false,
+            signs_at_ticks_only: false,
         }
     }
 }
@@ -241,7 +241,7 @@ impl Publisher {
     fn release(&self, applied: &mut Applied) {
         // Compute the state root only if a stream needs it, or if it is cheap.
         let state = applied.state.propagated();
-        let is_due = applied.tick.is_some() || !self.fanout.options.is_sealed_at_ticks_only;
+        let is_due = applied.tick.is_some() || !self.fanout.options.signs_at_ticks_only;
         let needs_root = self.subscribers() > 0 || (is_due && state.len() < SMALL_STATE_RECORDS);
 
         if !applied.pending.is_empty() || (applied.lacks_state_root && needs_root) {

@@ -26,7 +26,7 @@ use types::{ClusterId, FeatureLevel, Generation, Hash, NodeId, Position};
 use wire::internal as proto;
 use zeroize::Zeroizing;
 
-use crate::{Fault, messages::CHAIN};
+use crate::{VerifyError, messages::CHAIN};
 
 /// A control node's key for batches and checkpoints. It is wiped when dropped, has no `Debug`, and can be exported only
 /// as the bytes of its file.
@@ -121,8 +121,8 @@ pub fn sign_signer_set(key: &SigningKey, node: NodeId, cluster: ClusterId, next:
 
 /// Checks that `next` may follow `set`: its version is one higher, its threshold can be reached, and enough members of
 /// `set` have signed it.
-pub fn verify_successor(cluster: ClusterId, set: &SignerSetRecord, next: &SignerSetRecord) -> Result<(), Fault> {
-    let reject = |detail: String| Fault::UntrustedSignerSet { version: next.version, detail };
+pub fn verify_successor(cluster: ClusterId, set: &SignerSetRecord, next: &SignerSetRecord) -> Result<(), VerifyError> {
+    let reject = |detail: String| VerifyError::UntrustedSignerSet { version: next.version, detail };
     if Some(next.version) != set.version.checked_add(1) {
         return Err(reject(format!("it does not follow set {}", set.version)));
     }
@@ -175,9 +175,9 @@ impl Anchor {
 }
 
 /// Checks that the recovery key signed this statement, and that it belongs to this cluster and chain.
-fn verify_generation(cluster: ClusterId, recovery: &[u8; 32], signed: &SignedGeneration) -> Result<(), Fault> {
+fn verify_generation(cluster: ClusterId, recovery: &[u8; 32], signed: &SignedGeneration) -> Result<(), VerifyError> {
     let statement = &signed.statement;
-    let reject = |detail: String| Err(Fault::UntrustedGeneration { generation: statement.generation(), detail });
+    let reject = |detail: String| Err(VerifyError::UntrustedGeneration { generation: statement.generation(), detail });
     if statement.cluster != cluster {
         return reject(format!("its statement is for cluster {}", statement.cluster));
     }
@@ -199,8 +199,8 @@ pub(crate) fn level_in_force(state: &Propagated) -> FeatureLevel {
 pub(crate) fn read_generation_start(
     state: &Propagated,
     generation: Generation,
-) -> Result<Option<SignedGeneration>, Fault> {
-    let malformed = |detail: String| Fault::UntrustedGeneration { generation, detail };
+) -> Result<Option<SignedGeneration>, VerifyError> {
+    let malformed = |detail: String| VerifyError::UntrustedGeneration { generation, detail };
     let Some(record) = state.generation_record(generation).map_err(|error| malformed(error.to_string()))? else {
         return Ok(None);
     };
@@ -258,10 +258,10 @@ impl Trust {
     /// Verifies the statement that begins a new generation, for a follower at `have`. The statement only allows a
     /// snapshot of that generation, and the snapshot must contain the same statement. Statements of the current or an
     /// older generation are ignored.
-    pub(crate) fn announce(&mut self, have: Position, signed: SignedGeneration) -> Result<(), Fault> {
+    pub(crate) fn announce(&mut self, have: Position, signed: SignedGeneration) -> Result<(), VerifyError> {
         let statement = &signed.statement;
         let generation = statement.generation();
-        let reject = |detail: String| Err(Fault::UntrustedGeneration { generation, detail });
+        let reject = |detail: String| Err(VerifyError::UntrustedGeneration { generation, detail });
         let Some(recovery) = &self.anchor.recovery else {
             return reject("this node has no recovery key to verify it with; enrol this node again".into());
         };
@@ -300,7 +300,7 @@ impl Trust {
     /// Returns the trust that applies at `state`, by verifying each signer set from the newest trusted one to the one
     /// in force. If `state` has a newer generation, verification starts at that generation's first set, which the
     /// recovery key must have signed for.
-    pub(crate) fn follow(&self, state: &Propagated) -> Result<Self, Fault> {
+    pub(crate) fn follow(&self, state: &Propagated) -> Result<Self, VerifyError> {
         let version = set_in_force(state);
         let generation = state.generation();
 
@@ -313,7 +313,7 @@ impl Trust {
             } else {
                 format!("set {trusted} was already active")
             };
-            return Err(Fault::UntrustedSignerSet { version, detail });
+            return Err(VerifyError::UntrustedSignerSet { version, detail });
         }
 
         // Start at the newest trusted set.
@@ -322,7 +322,7 @@ impl Trust {
             None => Arc::new(self.find_starting_set(state)?),
         };
         if set.version > version {
-            return Err(Fault::UntrustedSignerSet {
+            return Err(VerifyError::UntrustedSignerSet {
                 version,
                 detail: format!("set {} was already active", set.version),
             });
@@ -330,7 +330,7 @@ impl Trust {
 
         // Verify each successor up to the set in force.
         for next in set.version + 1..=version {
-            let record = signer_set_at(state, next).ok_or_else(|| Fault::UntrustedSignerSet {
+            let record = signer_set_at(state, next).ok_or_else(|| VerifyError::UntrustedSignerSet {
                 version: next,
                 detail: "its record is missing or corrupt".into(),
             })?;
@@ -360,9 +360,9 @@ impl Trust {
 
     /// Returns the set at which the generation of `state` starts for this edge: the one that the signed statement
     /// names, or the pinned one.
-    fn find_starting_set(&self, state: &Propagated) -> Result<SignerSetRecord, Fault> {
+    fn find_starting_set(&self, state: &Propagated) -> Result<SignerSetRecord, VerifyError> {
         let generation = state.generation();
-        let untrusted = |detail: &str| Fault::UntrustedGeneration { generation, detail: detail.into() };
+        let untrusted = |detail: &str| VerifyError::UntrustedGeneration { generation, detail: detail.into() };
         if generation < self.generation.max(self.floor) {
             return Err(untrusted("this node has already accepted a newer one"));
         }
@@ -388,8 +388,8 @@ impl Trust {
     }
 
     /// Finds the pinned set among the sets of version `first` and later.
-    fn find_pinned_set(&self, state: &Propagated, first: u32) -> Result<SignerSetRecord, Fault> {
-        let reject = |detail: &str| Fault::UntrustedSignerSet { version: first, detail: detail.into() };
+    fn find_pinned_set(&self, state: &Propagated, first: u32) -> Result<SignerSetRecord, VerifyError> {
+        let reject = |detail: &str| VerifyError::UntrustedSignerSet { version: first, detail: detail.into() };
         let mut sets = (first..=u32::MAX).map_while(|version| signer_set_at(state, version)).peekable();
         if sets.peek().is_none() {
             return Err(reject("its record is missing or corrupt"));
@@ -416,18 +416,18 @@ impl Trust {
         what: &'static str,
         at: Position,
         signed: &Signed<T>,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), VerifyError> {
         let signer = signed.signer;
         let got = signed.signer_set;
         let want = self.set.as_ref().map_or(0, |set| set.version);
         let set = match &self.set {
             Some(set) if got == want => set,
-            _ => return Err(Fault::WrongSignerSet { what, at, got, want }),
+            _ => return Err(VerifyError::WrongSignerSet { what, at, got, want }),
         };
 
-        let key = set.key_of(signer).ok_or(Fault::UnknownSigner { what, at, signer, set: want })?;
+        let key = set.key_of(signer).ok_or(VerifyError::UnknownSigner { what, at, signer, set: want })?;
         if self.revoked.contains(&signer) {
-            return Err(Fault::RevokedSigner { what, at, signer });
+            return Err(VerifyError::RevokedSigner { what, at, signer });
         }
 
         let key = self.keys.iter().find(|parsed| parsed.as_bytes() == key);
@@ -436,7 +436,7 @@ impl Trust {
         {
             Ok(())
         } else {
-            Err(Fault::BadSignature { what, at, signer })
+            Err(VerifyError::BadSignature { what, at, signer })
         }
     }
 
@@ -475,10 +475,14 @@ impl Trust {
 /// state's generation. In the first generation it must have signed the first signer set, which happens at bootstrap.
 ///
 /// # Errors
-/// [`Fault::UntrustedGeneration`] or [`Fault::UntrustedSignerSet`] if the key has signed neither. Such a state could be
-/// forged.
-pub fn anchor_by_recovery_key(state: &Propagated, cluster: ClusterId, recovery: [u8; 32]) -> Result<Anchor, Fault> {
-    let reject = |detail: &str| Fault::UntrustedSignerSet { version: 1, detail: detail.into() };
+/// [`VerifyError::UntrustedGeneration`] or [`VerifyError::UntrustedSignerSet`] if the key has signed neither. Such a
+/// state could be forged.
+pub fn anchor_by_recovery_key(
+    state: &Propagated,
+    cluster: ClusterId,
+    recovery: [u8; 32],
+) -> Result<Anchor, VerifyError> {
+    let reject = |detail: &str| VerifyError::UntrustedSignerSet { version: 1, detail: detail.into() };
     let first = first_set(state)?;
     let anchor = Anchor { recovery: Some(recovery), ..Anchor::from_signer_set(cluster, &first) };
 
@@ -500,14 +504,14 @@ pub fn anchor_by_recovery_key(state: &Propagated, cluster: ClusterId, recovery: 
 /// proves only that `state` agrees with itself. Returns the anchor that was used.
 ///
 /// # Errors
-/// [`Fault`] if a signer set does not follow from the one before, or if no valid member made the signature.
+/// [`VerifyError`] if a signer set does not follow from the one before, or if no valid member made the signature.
 pub fn verify_signed<T: Statement>(
     state: &Propagated,
     cluster: ClusterId,
     anchor: Option<Anchor>,
     what: &'static str,
     signed: &Signed<T>,
-) -> Result<Anchor, Fault> {
+) -> Result<Anchor, VerifyError> {
     let first = first_set(state)?;
     let recovery = state.recovery().ok().flatten().map(|record| record.signing_key);
     let anchor = anchor.unwrap_or_else(|| Anchor { recovery, ..Anchor::from_signer_set(cluster, &first) });
@@ -516,8 +520,8 @@ pub fn verify_signed<T: Statement>(
 }
 
 /// Returns the first signer set of the generation of `state`.
-fn first_set(state: &Propagated) -> Result<SignerSetRecord, Fault> {
-    let missing = || Fault::UntrustedSignerSet { version: 1, detail: "its record is missing or corrupt".into() };
+fn first_set(state: &Propagated) -> Result<SignerSetRecord, VerifyError> {
+    let missing = || VerifyError::UntrustedSignerSet { version: 1, detail: "its record is missing or corrupt".into() };
     state.first_signer_set().ok().flatten().ok_or_else(missing)
 }
 

@@ -33,7 +33,7 @@ use types::{ClusterId, Hash, Position, UnixMillis};
 use wire::internal as proto;
 
 use crate::{
-    Fault, head,
+    VerifyError, head,
     messages::{CHAIN, ChainPoint, chain_points_from_proto},
     sign::{Anchor, Trust},
 };
@@ -167,10 +167,10 @@ pub(crate) struct PartialSnapshot {
     pub(crate) chunks: u32,
 }
 
-fn decode_meta(meta: &Bytes) -> Result<(ChainHead, Vec<Hash>), Fault> {
+fn decode_meta(meta: &Bytes) -> Result<(ChainHead, Vec<Hash>), VerifyError> {
     let (head, mut rest) = head::decode("snapshot header", meta.clone())?;
     if rest.len() != 32 * usize::from(BUCKETS) {
-        return Err(Fault::Malformed {
+        return Err(VerifyError::Malformed {
             what: "snapshot header",
             detail: format!("{} bytes of bucket hashes", rest.len()),
         });
@@ -208,25 +208,25 @@ impl SnapshotBuilder {
         trust: &Trust,
         bytes_max: u64,
         before: Option<Self>,
-    ) -> Result<Self, Fault> {
-        let signed =
-            Signed::<BatchStatement>::decode(&begin.seal_encoded).map_err(|error| Fault::malformed("batch", error))?;
+    ) -> Result<Self, VerifyError> {
+        let signed = Signed::<BatchStatement>::decode(&begin.seal_encoded)
+            .map_err(|error| VerifyError::malformed("batch", error))?;
         let statement = signed.statement;
         let (head, hashes) = decode_meta(&begin.meta)?;
         let at = statement.position;
 
         if statement.cluster != trust.cluster {
-            return Err(Fault::WrongCluster { got: statement.cluster, want: trust.cluster });
+            return Err(VerifyError::WrongCluster { got: statement.cluster, want: trust.cluster });
         }
         if (statement.chain, head.chain) != (CHAIN, CHAIN) {
-            return Err(Fault::WrongChain { got: statement.chain, want: CHAIN });
+            return Err(VerifyError::WrongChain { got: statement.chain, want: CHAIN });
         }
         if head.position != at || begin.position.map(Position::from) != Some(at) || head.hash != statement.chain_hash {
-            return Err(Fault::SnapshotWhole { at, detail: "its head does not match the signed head".into() });
+            return Err(VerifyError::SnapshotWhole { at, detail: "its head does not match the signed head".into() });
         }
 
         if !trust.may_move(held.position(), at) {
-            return Err(Fault::WrongGeneration { got: at, have: held.position() });
+            return Err(VerifyError::WrongGeneration { got: at, have: held.position() });
         }
         if trust.knows(at, signed.signer_set) {
             trust.verify("batch", at, &signed)?;
@@ -234,10 +234,10 @@ impl SnapshotBuilder {
 
         // If the sender understates the size here, `add_chunk` catches it.
         if begin.memory_bytes > bytes_max {
-            return Err(Fault::IndexFull { at, got: begin.memory_bytes, max: bytes_max });
+            return Err(VerifyError::IndexFull { at, got: begin.memory_bytes, max: bytes_max });
         }
         if state_root_of_buckets(&hashes) != Some(statement.state_root) {
-            return Err(Fault::SnapshotWhole {
+            return Err(VerifyError::SnapshotWhole {
                 at,
                 detail: "its bucket hashes do not match the signed state root".into(),
             });
@@ -263,7 +263,7 @@ impl SnapshotBuilder {
                 bytes_max,
                 chain_points: chain_points_from_proto(&begin.marks, at),
             }),
-            _ => Err(Fault::Protocol("the control node resumed a snapshot that it had not started")),
+            _ => Err(VerifyError::Protocol("the control node resumed a snapshot that it had not started")),
         }
     }
 
@@ -271,8 +271,12 @@ impl SnapshotBuilder {
     /// but their origin is not verified.
     ///
     /// # Errors
-    /// [`Fault`] if the first message contradicts itself or belongs to another cluster.
-    pub fn begin_untrusted(cluster: ClusterId, begin: &proto::SnapshotBegin, bytes_max: u64) -> Result<Self, Fault> {
+    /// [`VerifyError`] if the first message contradicts itself or belongs to another cluster.
+    pub fn begin_untrusted(
+        cluster: ClusterId,
+        begin: &proto::SnapshotBegin,
+        bytes_max: u64,
+    ) -> Result<Self, VerifyError> {
         let anchor = Anchor { first_signer_set: Hash::ZERO, recovery: None };
         Self::begin(begin, &Propagated::empty(), &Trust::new(cluster, anchor), bytes_max, None)
     }
@@ -299,10 +303,10 @@ impl SnapshotBuilder {
     /// Checks one chunk and keeps its records, or rejects it as a whole.
     ///
     /// # Errors
-    /// [`Fault::SnapshotChunk`] if it is not the next chunk, is truncated, or has a bucket with a wrong hash.
-    /// [`Fault::IndexFull`] if its records exceed the memory limit.
-    pub fn add_chunk(&mut self, chunk: &proto::SnapshotChunk) -> Result<(), Fault> {
-        let reject = |detail: String| Fault::SnapshotChunk { at: self.head.position, chunk: chunk.index, detail };
+    /// [`VerifyError::SnapshotChunk`] if it is not the next chunk, is truncated, or has a bucket with a wrong hash.
+    /// [`VerifyError::IndexFull`] if its records exceed the memory limit.
+    pub fn add_chunk(&mut self, chunk: &proto::SnapshotChunk) -> Result<(), VerifyError> {
+        let reject = |detail: String| VerifyError::SnapshotChunk { at: self.head.position, chunk: chunk.index, detail };
         if chunk.index != self.next || chunk.index >= self.chunks {
             return Err(reject(format!("expected chunk {} of {}", self.next, self.chunks)));
         }
@@ -325,7 +329,7 @@ impl SnapshotBuilder {
             let (key, value) = take_record(&mut rest).ok_or_else(|| reject("a record is truncated".into()))?;
             bytes += record_weight(&key, value.len(), self.base.inline_max());
             if bytes > self.bytes_max {
-                return Err(Fault::IndexFull { at: self.head.position, got: bytes, max: self.bytes_max });
+                return Err(VerifyError::IndexFull { at: self.head.position, got: bytes, max: self.bytes_max });
             }
 
             let content = Content::copied(key, value);
@@ -358,10 +362,10 @@ impl SnapshotBuilder {
     ///
     /// The time in a snapshot's head is not signed, so it is capped at `proven_time`. Otherwise, after the next
     /// corruption, a time far in the future would keep the edge from publishing until then.
-    pub(crate) fn finish(mut self, proven_time: UnixMillis) -> Result<(Propagated, Bytes), Fault> {
+    pub(crate) fn finish(mut self, proven_time: UnixMillis) -> Result<(Propagated, Bytes), VerifyError> {
         self.head.time = self.head.time.min(proven_time);
         let at = self.head.position;
-        let missing = |detail: String| Fault::SnapshotWhole { at, detail };
+        let missing = |detail: String| VerifyError::SnapshotWhole { at, detail };
         if self.next != self.chunks {
             return Err(missing(format!("only {} of {} chunks arrived", self.next, self.chunks)));
         }
@@ -392,7 +396,7 @@ impl SnapshotBuilder {
         if state.state_root() == self.state_root || mutation::is_on(Mutation::SnapshotUnproven) {
             Ok((state, self.signed))
         } else {
-            Err(Fault::SignedStateRoot { at })
+            Err(VerifyError::SignedStateRoot { at })
         }
     }
 }

@@ -9,7 +9,7 @@ use std::{
 };
 
 use runtime::config::{
-    ByteSize, Checks, ConsumerPattern, Fault, LogConfig, check_range, check_range_ms, duration, parse_account,
+    ByteSize, Checks, ConsumerPattern, InvalidSetting, LogConfig, check_range, check_range_ms, duration, parse_account,
     show_account,
 };
 use serde::{Deserialize, Serialize};
@@ -186,14 +186,14 @@ impl GatewayConfig {
 }
 
 impl Checks for GatewayConfig {
-    const NEEDED: Option<(&'static str, &'static str)> =
+    const REQUIRED_KEY: Option<(&'static str, &'static str)> =
         Some(("account", "is missing: set it at the top of the file to an id from `cinnabar account list`"));
 
     fn resolved(self) -> Self {
         self
     }
 
-    fn doubts(&self) -> Vec<String> {
+    fn warnings(&self) -> Vec<String> {
         if self.upstream.is_empty() {
             vec!["there is no [[upstream]], so this gateway rejects every request".to_owned()]
         } else {
@@ -201,7 +201,7 @@ impl Checks for GatewayConfig {
         }
     }
 
-    fn check(&self) -> Result<(), Fault> {
+    fn check(&self) -> Result<(), InvalidSetting> {
         ConsumerName::new(self.name.as_str()).map_err(|error| ("name", error.to_string()))?;
         BindingName::new(self.binding())
             .map_err(|error| ("store", format!("cannot be used as a store binding: {error}")))?;

@@ -104,11 +104,17 @@ pub async fn run(config: GatewayConfig, metrics: Metrics) -> Result<Running, Run
         &threads,
         None,
         accept_browsers(http, None, limits.clone(), &tasks),
-        BrowserConnection::move_here,
+        BrowserConnection::move_to_current_runtime,
         &tasks,
     );
     for (socket, bound) in sockets {
-        serve_listener(&threads, Some(socket), accept_unix(bound, &limits, &tasks), UnixConnection::move_here, &tasks);
+        serve_listener(
+            &threads,
+            Some(socket),
+            accept_unix(bound, &limits, &tasks),
+            UnixConnection::move_to_current_runtime,
+            &tasks,
+        );
     }
 
     tokio::spawn(tasks.token().clone().run_until_cancelled_owned(probe_edge(make_edge(), readiness.check("edge"))));
@@ -173,7 +179,7 @@ fn serve_listener<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     threads: &Arc<ServingThreads>,
     socket: Option<Arc<Socket>>,
     mut incoming: impl Stream<Item = io::Result<Connection<S>>> + Unpin + Send + 'static,
-    move_here: fn(Connection<S>) -> io::Result<Connection<S>>,
+    move_to_current_runtime: fn(Connection<S>) -> io::Result<Connection<S>>,
     tasks: &TokioSpawn,
 ) {
     let threads = threads.clone();
@@ -186,7 +192,7 @@ fn serve_listener<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
             let gateway = gateway.clone();
             let stop = tasks.token().child_token();
             let serving = async move {
-                match move_here(stream) {
+                match move_to_current_runtime(stream) {
                     Ok(stream) => serve_connection(gateway, origin, stream, stop).await,
                     Err(error) => tracing::warn!(%error, "cannot serve a connection"),
                 }

@@ -12,7 +12,7 @@ use hyper::{
     Method, Uri,
     http::uri::{Authority, Scheme},
 };
-use runtime::config::{ConsumerPattern, Fault, FileMode, UnixListen};
+use runtime::config::{ConsumerPattern, FileMode, InvalidSetting, UnixListen};
 use types::{ConsumerRef, NodeName};
 
 pub(crate) use self::template::HeaderRule;
@@ -58,7 +58,7 @@ impl Socket {
 }
 
 impl Upstreams {
-    pub(crate) fn new(config: &GatewayConfig) -> Result<Self, Fault> {
+    pub(crate) fn new(config: &GatewayConfig) -> Result<Self, InvalidSetting> {
         let mut upstreams: Vec<Arc<Upstream>> = Vec::new();
         for table in &config.upstream {
             // The names have no `_`, so that each secret `GATEWAY_UPSTREAM_ALIAS` belongs to one upstream.
@@ -66,7 +66,7 @@ impl Upstreams {
                 return Err(("upstream.name", "must be 1 to 63 lowercase letters, digits and '-'".into()));
             }
 
-            let with_context = |(key, message): Fault| (key, format!("in {}, {message}", table.name));
+            let with_context = |(key, message): InvalidSetting| (key, format!("in {}, {message}", table.name));
             let upstream = Upstream::new(&config.name, table).map_err(with_context)?;
 
             if upstreams.iter().any(|other| other.name == upstream.name) {
@@ -101,7 +101,7 @@ impl Upstreams {
 }
 
 impl Upstream {
-    fn new(gateway: &str, table: &UpstreamConfig) -> Result<Self, Fault> {
+    fn new(gateway: &str, table: &UpstreamConfig) -> Result<Self, InvalidSetting> {
         let preset = Preset::find(&table.name);
         let missing = |key| {
             (key, format!("this is missing, and no preset supplies it. The presets are {}", Preset::list_names()))
@@ -225,7 +225,7 @@ fn parse_url(url: &str) -> Result<(Scheme, Authority, String), &'static str> {
 }
 
 /// Checks that the upstream has allowed callers or a socket, and returns the socket.
-fn check_access(table: &UpstreamConfig) -> Result<Option<Socket>, Fault> {
+fn check_access(table: &UpstreamConfig) -> Result<Option<Socket>, InvalidSetting> {
     match (table.socket.clone(), table.group.clone()) {
         (Some(path), Some(group)) => {
             let socket = Socket { path, group };

@@ -16,7 +16,7 @@
 use types::{CURLY_QUOTES, describe_invisible, is_visible};
 use zeroize::Zeroizing;
 
-use crate::{Entry, Fault, FileForm, ParsedFile, check_name, is_surely_name};
+use crate::{Entry, FileForm, ParseError, ParsedFile, check_name, is_surely_name};
 
 pub(super) fn parse(text: &str, form: FileForm) -> ParsedFile {
     // The kind of line break depends on the editor that wrote the file, and must not change a value.
@@ -120,11 +120,11 @@ impl StrayLines {
         self.count += 1;
     }
 
-    fn report(&mut self, errors: &mut Vec<Fault>) {
+    fn report(&mut self, errors: &mut Vec<ParseError>) {
         let Self { first, count, hint } = std::mem::take(self);
         let more = if count > 1 { format!(" in this line and the {} after it", count - 1) } else { String::new() };
         if count > 0 {
-            errors.push(Fault::new(first, format!("expected NAME=VALUE{more}. {hint}")));
+            errors.push(ParseError::new(first, format!("expected NAME=VALUE{more}. {hint}")));
         }
     }
 }
@@ -231,7 +231,7 @@ fn read_entry(rest: &mut Cursor<'_>, name: &str, form: FileForm, parsed: &mut Pa
             line,
         }),
         Ok(_) => {}
-        Err(what) => parsed.errors.push(Fault::new(line, format!("{shown}: {what}"))),
+        Err(what) => parsed.errors.push(ParseError::new(line, format!("{shown}: {what}"))),
     }
 }
 

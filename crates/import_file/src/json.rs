@@ -10,7 +10,7 @@ use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visi
 use types::{escape_invisible, join_first};
 use zeroize::Zeroizing;
 
-use crate::{Entry, Fault, ParsedFile, check_name};
+use crate::{Entry, ParseError, ParsedFile, check_name};
 
 const SHAPE: &str =
     "expected {\"NAME\": \"VALUE\", …}, {\"NAME\": {\"value\": …}, …} or [{\"name\": …, \"value\": …}, …]";
@@ -27,7 +27,7 @@ pub(super) fn parse(text: &str) -> ParsedFile {
     match TreeReader(&line).deserialize(&mut json).and_then(|tree| json.end().map(|()| tree)) {
         Ok(Part { line, node: Node::Object(members) }) => {
             if let Some(advice) = recognise_other_file(&members) {
-                parsed.errors.push(Fault::new(line, advice));
+                parsed.errors.push(ParseError::new(line, advice));
                 return parsed;
             }
             for (name, part) in members {
@@ -44,13 +44,13 @@ pub(super) fn parse(text: &str) -> ParsedFile {
                 match part.node {
                     Node::Object(members) => read_secret(part.line, None, members, &mut parsed),
                     other => {
-                        parsed.errors.push(Fault::new(part.line, format!("{SHAPE}, but this is {}", other.kind())))
+                        parsed.errors.push(ParseError::new(part.line, format!("{SHAPE}, but this is {}", other.kind())))
                     }
                 }
             }
         }
         Ok(Part { line, node }) => {
-            parsed.errors.push(Fault::new(line, format!("{SHAPE}, but this is {}", node.kind())))
+            parsed.errors.push(ParseError::new(line, format!("{SHAPE}, but this is {}", node.kind())))
         }
         Err(error) => parsed.errors.push(explain_syntax_error(text, &error)),
     }
@@ -138,12 +138,12 @@ fn read_secret(line: usize, key: Option<String>, members: Vec<(String, Part)>, p
     }
 
     if !errors.is_empty() {
-        parsed.errors.push(Fault::new(line, format!("{shown}: {}", errors.join("; "))));
+        parsed.errors.push(ParseError::new(line, format!("{shown}: {}", errors.join("; "))));
     }
 }
 
 /// Explains why a text is not JSON. The library's own message is not shown, because it may hold a part of a value.
-fn explain_syntax_error(text: &str, error: &serde_json::Error) -> Fault {
+fn explain_syntax_error(text: &str, error: &serde_json::Error) -> ParseError {
     let start: usize = text.split_inclusive('\n').take(error.line().saturating_sub(1)).map(str::len).sum();
     // The library counts a line break as column 0 of the next line.
     let at = (start + error.column()).saturating_sub(1).min(text.len());
@@ -164,7 +164,7 @@ fn explain_syntax_error(text: &str, error: &serde_json::Error) -> Fault {
     } else {
         (error.line(), format!("column {}", error.column()))
     };
-    Fault::new(line, format!("invalid JSON at {column}: {why}"))
+    ParseError::new(line, format!("invalid JSON at {column}: {why}"))
 }
 
 /// Counts lines while feeding the parser, which reads one byte at a time.
@@ -351,7 +351,7 @@ mod tests {
         ] {
             let ParsedFile { errors, .. } = parse(text);
             assert_eq!(errors.len(), 1, "{text}: {errors:?}");
-            let Fault { line: at, what } = &errors[0];
+            let ParseError { line: at, what } = &errors[0];
             assert!(
                 *at == line && what.contains(words) && !what.contains("s3") && !what.contains("5273"),
                 "{text}: {errors:?}"

@@ -44,12 +44,12 @@ pub struct Entry {
 
 /// An error in a file. `line` is 0 if it concerns the whole file.
 #[derive(Debug)]
-pub struct Fault {
+pub struct ParseError {
     pub line: usize,
     pub what: String,
 }
 
-impl Fault {
+impl ParseError {
     fn new(line: usize, what: impl Into<String>) -> Self {
         Self { line, what: what.into() }
     }
@@ -58,7 +58,7 @@ impl Fault {
 #[derive(Default)]
 struct ParsedFile {
     entries: Vec<Entry>,
-    errors: Vec<Fault>,
+    errors: Vec<ParseError>,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -70,9 +70,9 @@ pub struct ReadOptions {
 }
 
 /// Returns the secrets of a file, or all its errors in line order.
-pub fn parse(bytes: &[u8], options: ReadOptions) -> Result<Vec<Entry>, Vec<Fault>> {
+pub fn parse(bytes: &[u8], options: ReadOptions) -> Result<Vec<Entry>, Vec<ParseError>> {
     let text = types::decode_text(bytes).map(Zeroizing::new).map_err(|error| {
-        vec![Fault::new(
+        vec![ParseError::new(
             error.line,
             format!("{error}. Store a binary value separately with `cinnabar secret create --file`"),
         )]
@@ -90,7 +90,7 @@ pub fn parse(bytes: &[u8], options: ReadOptions) -> Result<Vec<Entry>, Vec<Fault
 
     check_entries(&entries, &mut errors);
     if entries.is_empty() && errors.is_empty() {
-        errors.push(Fault::new(0, "it contains no secrets"));
+        errors.push(ParseError::new(0, "it contains no secrets"));
     }
 
     errors.sort_by_key(|error| error.line);
@@ -112,11 +112,11 @@ fn begins_like_json(text: &str) -> bool {
 }
 
 /// Checks what the cluster would reject, so that a dry run finds it too.
-fn check_entries(entries: &[Entry], errors: &mut Vec<Fault>) {
+fn check_entries(entries: &[Entry], errors: &mut Vec<ParseError>) {
     let mut seen = BTreeMap::new();
     let mut empty = Vec::new();
     for Entry { name, value, line, scopes, comment } in entries {
-        let mut report = |what| errors.push(Fault::new(*line, what));
+        let mut report = |what| errors.push(ParseError::new(*line, what));
         if value.is_empty() {
             empty.push((*line, name.as_str()));
         }
@@ -136,10 +136,10 @@ fn check_entries(entries: &[Entry], errors: &mut Vec<Fault>) {
 
     match empty.as_slice() {
         [] => {}
-        [(line, name)] => errors.push(Fault::new(*line, format!("{name} has no value. {SKIP_EMPTY_ADVICE}"))),
+        [(line, name)] => errors.push(ParseError::new(*line, format!("{name} has no value. {SKIP_EMPTY_ADVICE}"))),
         [(first, _), ..] => {
             let names: Vec<_> = empty.iter().map(|(line, name)| format!("{name} (line {line})")).collect();
-            errors.push(Fault::new(*first, format!("no value for {}. {SKIP_EMPTY_ADVICE}", names.join(", "))));
+            errors.push(ParseError::new(*first, format!("no value for {}. {SKIP_EMPTY_ADVICE}", names.join(", "))));
         }
     }
 }
@@ -154,12 +154,12 @@ fn is_surely_name(text: &str) -> bool {
 
 /// Returns an error for an invalid name, with a suggested replacement. If `is_sure` is false, the text may be part of a
 /// value, and is not shown.
-fn check_name(line: usize, name: &str, is_sure: bool) -> Option<Fault> {
+fn check_name(line: usize, name: &str, is_sure: bool) -> Option<ParseError> {
     let error = types::SecretName::new(name).err()?;
     if let Some(invalid) = name.chars().find(|c| !c.is_ascii_alphanumeric() && !"_-".contains(*c))
         && !is_sure
     {
-        return Some(Fault::new(
+        return Some(ParseError::new(
             line,
             format!("a name may contain only letters, digits, `-` and `_`, not `{invalid}`"),
         ));
@@ -177,7 +177,7 @@ fn check_name(line: usize, name: &str, is_sure: bool) -> Option<Fault> {
         }
         _ => error.to_string(),
     };
-    Some(Fault::new(line, what))
+    Some(ParseError::new(line, what))
 }
 
 /// Whether the entries look like the fields of one credential file, such as a service account key.
@@ -193,7 +193,7 @@ mod tests {
 
     use super::*;
 
-    fn parse_as(text: &[u8], form: Option<FileForm>) -> Result<Vec<Entry>, Vec<Fault>> {
+    fn parse_as(text: &[u8], form: Option<FileForm>) -> Result<Vec<Entry>, Vec<ParseError>> {
         parse(text, ReadOptions { form, skip_empty: false })
     }
 

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use wire::parse::{FreshnessTarget, LookupTarget};
 
-use crate::{Caller, Lookup, LookupError, OpenedValue, Query, Stage, serving::View};
+use crate::{Caller, Lookup, LookupError, LookupStage, OpenedValue, Query, serving::View};
 
 impl Lookup {
     /// Looks up one value in the current state.
@@ -87,13 +87,13 @@ impl Lookup {
         caller: &Caller,
         wanted: &LookupTarget,
         freshness: FreshnessTarget,
-        end_stage: &mut dyn FnMut(Stage),
+        end_stage: &mut dyn FnMut(LookupStage),
     ) -> Result<OpenedValue, LookupError> {
         let view = self.serving().view();
         let query = Query { caller, wanted, freshness };
 
         let found = self.decrypt(&self.authorize_blocking(view.as_deref(), &query, &mut *end_stage)?);
-        end_stage(Stage::Open);
+        end_stage(LookupStage::Open);
         found
     }
 

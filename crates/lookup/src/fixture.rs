@@ -127,7 +127,7 @@ impl Fixture {
         let dek = keys.mint_dek(&entropy, &domain(), epoch(), ACCOUNT).unwrap();
 
         let clock = Arc::new(ManualClock::at(START));
-        let serving = Arc::new(Serving::new(clock.clone(), keys).keeping_prepared(4096));
+        let serving = Arc::new(Serving::new(clock.clone(), keys).with_cache_capacity(4096));
         let lookup = Arc::new(Lookup::new(serving.clone(), &"edge-1".parse().unwrap()));
 
         let mut fixture = Self {

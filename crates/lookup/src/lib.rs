@@ -51,7 +51,7 @@ pub use caller::{Authenticator, Caller, LocalUserRule, PeerPattern, ProvenPeer, 
 pub use error::LookupError;
 pub use found::{OpenedValue, Tag};
 pub use listing::{BoundName, Listing, Unreadable, count_excluded};
-pub use path::{Authorized, Lookup, ResolvedVersion, Stage};
+pub use path::{Authorized, Lookup, LookupStage, ResolvedVersion};
 pub use prepare::Query;
 pub use prepared::RawTarget;
 pub use rollout_health::{CandidateResult, RolloutReports};

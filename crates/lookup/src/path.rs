@@ -47,7 +47,7 @@ const DISK_READS_MAX: usize = 64;
 
 /// The stages of a lookup, in order. `cinnabar bench lookup` times each one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stage {
+pub enum LookupStage {
     /// Search the cache of prepared lookups.
     Find,
     /// On a cache miss, run all checks and derive the value's key.
@@ -142,7 +142,7 @@ impl Lookup {
         &self,
         view: Option<&View>,
         query: &Query<'_>,
-        end_stage: impl FnMut(Stage),
+        end_stage: impl FnMut(LookupStage),
     ) -> Result<Authorized, LookupError> {
         // `DiskRead::Block` never yields `None`, so `Unreadable` is only a placeholder.
         self.find_or_prepare(view, query, DiskRead::Block, end_stage)
@@ -157,14 +157,14 @@ impl Lookup {
         view: Option<&View>,
         query: &Query<'_>,
         disk: DiskRead,
-        mut end_stage: impl FnMut(Stage),
+        mut end_stage: impl FnMut(LookupStage),
     ) -> Result<Option<Authorized>, LookupError> {
         let serving = &*self.serving;
         let view = require_view(serving, view, query)?;
 
         // Reuse an earlier result if the records that it depends on are unchanged.
         let cached = serving.prepared().find(serving, view, query.caller, query.wanted.into());
-        end_stage(Stage::Find);
+        end_stage(LookupStage::Find);
 
         // Otherwise run all checks, and cache the result.
         let prepared = match cached {
@@ -174,11 +174,11 @@ impl Lookup {
                 None => return Ok(None),
             },
         };
-        end_stage(Stage::Prepare);
+        end_stage(LookupStage::Prepare);
 
         // Freshness depends on the time and the request, so it is never cached.
         let age = check_freshness(serving, view, query.freshness)?;
-        end_stage(Stage::Fresh);
+        end_stage(LookupStage::Fresh);
 
         Ok(Some(Authorized { prepared, position: view.position(), age }))
     }

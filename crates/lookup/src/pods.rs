@@ -186,7 +186,7 @@ fn check_token(
         let claims: Vec<_> = token
             .matchable_claims()
             .iter()
-            .map(|(name, value)| format!("{}={value}", state::record::name_claim(name)))
+            .map(|(name, value)| format!("{}={value}", state::record::claim_display_name(name)))
             .collect();
         let what = format!("no issuer rule maps this token to a consumer; its claims include {}", claims.join(" "));
         return Err(LookupError::Revoked { what, position: state.position() });

@@ -174,7 +174,7 @@ impl Serving {
     ///
     /// # Errors
     /// Returns [`LookupError`] if the replica is corrupt.
-    pub fn judge_rollouts(&self) -> Result<RolloutReports, LookupError> {
+    pub fn evaluate_rollouts(&self) -> Result<RolloutReports, LookupError> {
         let mut reports = RolloutReports::default();
         let Some(view) = self.view().clone() else { return Ok(reports) };
         let Some(edge) = view.edge else { return Ok(reports) };

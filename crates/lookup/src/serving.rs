@@ -17,7 +17,7 @@ use std::{
 use arc_swap::{ArcSwapOption, Guard};
 use parking_lot::Mutex;
 use seal::KeyRing;
-use seams::{Clock, sleep_to_beat};
+use seams::{Clock, sleep_aligned};
 use state::{Propagated, ServedState, record::DomainSet};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -130,7 +130,7 @@ impl Serving {
     /// Caches only about `count` prepared lookups. Tests that start many nodes would spend most of their time on a
     /// cache of the default size.
     #[must_use]
-    pub fn keeping_prepared(self, count: usize) -> Self {
+    pub fn with_cache_capacity(self, count: usize) -> Self {
         Self { prepared: PreparedLookups::new(count), ..self }
     }
 
@@ -221,8 +221,8 @@ impl Serving {
 
     /// Evicts invalid cached lookups and wipes their keys, until `stop` is cancelled. Runs on a timer, because tokens
     /// also expire while the node is disconnected.
-    pub async fn wipe_useless_keys(self: Arc<Self>, stop: CancellationToken) {
-        while stop.run_until_cancelled(sleep_to_beat(&*self.clock, SWEEP_INTERVAL)).await.is_some() {
+    pub async fn sweep_caches(self: Arc<Self>, stop: CancellationToken) {
+        while stop.run_until_cancelled(sleep_aligned(&*self.clock, SWEEP_INTERVAL)).await.is_some() {
             if let Some(view) = &*self.view.load() {
                 self.prepared.sweep(&self, view);
             }

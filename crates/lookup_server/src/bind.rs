@@ -8,15 +8,15 @@ use runtime::{
     TokioSpawn,
     config::{ConnectionLimits, UnixListen, VaultMounts},
     listen::{
-        AcceptLimits, BindError, Entrance, PassedSockets, UnixSocket, accept_tls, accept_unix, adopt_unix, bind_tcp,
-        bind_unix,
+        AcceptLimits, BindError, ListenerHealth, PassedSockets, UnixSocket, accept_tls, accept_unix, adopt_unix,
+        bind_tcp, bind_unix,
     },
     tls::ServerTls,
 };
 use seams::{Clock, Spawn};
 use tokio::net::TcpListener;
 
-use crate::{Offer, Rules, credentials, dispatch::Dispatcher, grpc, turn_away, vault};
+use crate::{LookupServices, Rules, credentials, dispatch::Dispatcher, grpc, turn_away, vault};
 
 /// The configured addresses of the listeners. Each comes with its key in the configuration.
 #[derive(Clone, Copy, Debug)]
@@ -37,7 +37,7 @@ pub struct Listeners {
     /// These sockets were passed, but the configuration does not name them.
     unconfigured: PassedSockets,
     rules: Rules,
-    entrance: Entrance,
+    listener_health: ListenerHealth,
 }
 
 enum CredentialSocket {
@@ -94,7 +94,15 @@ impl Listeners {
             (_, None) => None,
         };
 
-        Ok(Self { unix, credentials, tls, vault, unconfigured: passed, rules, entrance: Entrance::default() })
+        Ok(Self {
+            unix,
+            credentials,
+            tls,
+            vault,
+            unconfigured: passed,
+            rules,
+            listener_health: ListenerHealth::default(),
+        })
     }
 
     /// Returns the address of the TLS listener. If the configured port is 0, it has the port that the system chose.
@@ -107,20 +115,20 @@ impl Listeners {
     }
 
     /// Returns a handle that reports whether connections were rejected.
-    pub fn entrance(&self) -> Entrance {
-        self.entrance.clone()
+    pub fn listener_health(&self) -> ListenerHealth {
+        self.listener_health.clone()
     }
 
     /// Serves until the token of `tasks` is cancelled.
     pub fn open(
         self,
-        offer: Offer,
+        offer: LookupServices,
         limits: &ConnectionLimits,
         tls: ServerTls,
         tasks: &TokioSpawn,
         clock: &Arc<dyn Clock>,
     ) {
-        let accept = AcceptLimits { entrance: self.entrance, ..AcceptLimits::from(limits) };
+        let accept = AcceptLimits { listener_health: self.listener_health, ..AcceptLimits::from(limits) };
         let service = offer.service;
         let routes = offer.routes.prepare();
 

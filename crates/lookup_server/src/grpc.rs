@@ -41,12 +41,12 @@ const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A connection that can be aborted from outside.
 pub(crate) trait Cut {
     /// Aborts the connection when `end` completes.
-    fn cut_after(self, end: BoxFuture<'static, ()>) -> Self;
+    fn abort_after(self, end: BoxFuture<'static, ()>) -> Self;
 }
 
 impl<S> Cut for Connection<S> {
-    fn cut_after(self, end: BoxFuture<'static, ()>) -> Self {
-        Connection::cut_after(self, end)
+    fn abort_after(self, end: BoxFuture<'static, ()>) -> Self {
+        Connection::abort_after(self, end)
     }
 }
 
@@ -78,7 +78,7 @@ pub(crate) fn serve<S>(
         let expired = timer.sleep(age_max.saturating_sub(age));
         let stopped = cutting.clone().cancelled_owned();
         connection.map(|connection| {
-            connection.cut_after(Box::pin(open.track_future(select(expired, Box::pin(stopped)).map(drop))))
+            connection.abort_after(Box::pin(open.track_future(select(expired, Box::pin(stopped)).map(drop))))
         })
     });
 

@@ -232,8 +232,8 @@ impl<S: Connected<ConnectInfo = Peer>> Connected for AnyAuthority<S> {
 }
 
 impl<S: Cut> Cut for AnyAuthority<S> {
-    fn cut_after(self, end: BoxFuture<'static, ()>) -> Self {
-        Self { stream: self.stream.cut_after(end), ..self }
+    fn abort_after(self, end: BoxFuture<'static, ()>) -> Self {
+        Self { stream: self.stream.abort_after(end), ..self }
     }
 }
 

@@ -2,7 +2,7 @@
 //! framed protocol; the TLS listener supports HTTP and gRPC. An edge also has a socket from which systemd loads unit
 //! credentials.
 //!
-//! [`Listeners::bind`] binds the addresses or inherits sockets from systemd. [`Offer`] lists the services, and
+//! [`Listeners::bind`] binds the addresses or inherits sockets from systemd. [`LookupServices`] lists the services, and
 //! [`Listeners::open`] serves them. A middleware layer converts the transport's authenticated identity
 //! ([`runtime::listen::Peer`]) into a [`lookup::ProvenPeer`], while the services validate tokens. The `service` module
 //! implements the three protocols, and the crate `lookup` authorises and resolves each lookup.
@@ -31,7 +31,7 @@ mod turn_away;
 pub use access_log::{AccessLog, HolderReports};
 pub use bind::{ListenAddresses, Listeners};
 pub use health::HealthService;
-pub use offer::{LookupLimits, Offer};
+pub use offer::{LookupLimits, LookupServices};
 pub use rules::Rules;
 pub use service::{Credential, build_error_response, vault};
 pub use turn_away::{turn_away, turn_away_waiting};

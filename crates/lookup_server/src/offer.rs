@@ -26,7 +26,7 @@ pub struct LookupLimits {
     pub request_timeout: Duration,
 }
 
-pub struct Offer {
+pub struct LookupServices {
     /// Serves frames and systemd credentials.
     pub(crate) service: Service,
     /// Serves gRPC and HTTP.
@@ -34,7 +34,7 @@ pub struct Offer {
     pub(crate) readiness: Readiness,
 }
 
-impl Offer {
+impl LookupServices {
     /// Creates the lookup and health services of the node `name`. Watches and lookup streams close when `stop` is
     /// cancelled.
     pub fn lookups(

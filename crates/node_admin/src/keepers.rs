@@ -158,7 +158,7 @@ fn load_store(path: &Path) -> Result<(KeyStore, PathBuf), Failure> {
 
 const fn count_config_errors(error: &ConfigError) -> usize {
     match error {
-        ConfigError::Several { mistakes, .. } => mistakes.len(),
+        ConfigError::Several { errors, .. } => errors.len(),
         ConfigError::Parse { .. } => 1,
         ConfigError::Read { .. } | ConfigError::ReadOnce { .. } | ConfigError::Check { .. } => 0,
     }

@@ -124,19 +124,19 @@ fn verify(global: &Global, arguments: &SnapshotVerify) -> Result<(), Failure> {
         bindings: contents.bindings,
         nodes: contents.nodes,
         operator_tokens: contents.operator_tokens,
-        key_epochs: epochs.there,
+        key_epochs: epochs.total,
         key_epochs_opened: epochs.opened,
         opened_as: opened_as.to_string(),
         signers: anchor.first_signer_set.to_string(),
     };
     print(out, &report(path, checked, Some(contents), origin))?;
 
-    if epochs.opened < epochs.there {
+    if epochs.opened < epochs.total {
         return Err(Failure::failed(format!(
             "the backup is complete, but this key cannot decrypt {} of its {} key epochs, so it cannot restore \
              their secrets",
-            epochs.there - epochs.opened,
-            epochs.there
+            epochs.total - epochs.opened,
+            epochs.total
         )));
     }
     Ok(())

@@ -3,7 +3,7 @@
 use serde_json::Value;
 use state::{
     RuleRef,
-    record::{RuleRecord, RuleResult, name_claim},
+    record::{RuleRecord, RuleResult, claim_display_name},
 };
 
 use crate::token::{Purpose, SignedToken, ValidToken, sanitize};
@@ -39,7 +39,7 @@ impl SignedToken {
         }
 
         for (pointer, wanted) in &rule.claims {
-            let name = || name_claim(pointer).to_owned();
+            let name = || claim_display_name(pointer).to_owned();
             match self.claims.pointer(pointer) {
                 None => return Some(Mismatch::Missing { name: name() }),
                 Some(Value::Array(all)) if all.iter().any(|item| claim_matches(item, wanted)) => {}

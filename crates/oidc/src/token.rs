@@ -4,7 +4,7 @@ use std::{ops::Deref, time::Duration};
 
 use jsonwebtoken::{Algorithm, DecodingKey, TokenData, crypto, dangerous};
 use serde_json::Value;
-use state::record::{Claims, IssuerKey, IssuerRecord, PublicKey, name_claim};
+use state::record::{Claims, IssuerKey, IssuerRecord, PublicKey, claim_display_name};
 use types::{ClusterId, IssuerName, PrincipalName, UnixMillis, escape_invisible};
 
 /// How far ahead an issuer's clock may be. Expiry times get no such leeway.
@@ -342,7 +342,7 @@ fn read_time(claims: &Value, name: &'static str) -> Result<Option<UnixMillis>, T
 
 fn read_text<'a>(claims: &'a Value, pointer: &'static str) -> Result<&'a str, TokenError> {
     let text = claims.pointer(pointer).and_then(Value::as_str).filter(|text| !text.is_empty());
-    text.ok_or(TokenError::Claim { name: name_claim(pointer) })
+    text.ok_or(TokenError::Claim { name: claim_display_name(pointer) })
 }
 
 /// Returns `None` unless there is exactly one audience.

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use runtime::config::{Checks, Fault, HostPort, duration};
+use runtime::config::{Checks, HostPort, InvalidSetting, duration};
 use serde::{Deserialize, Serialize};
 
 /// Keeps a user name, with its random suffix, within MySQL's limit of 32 characters.
@@ -68,10 +68,10 @@ impl Default for RotatorConfig {
 }
 
 impl Checks for RotatorConfig {
-    const NEEDED: Option<(&'static str, &'static str)> =
+    const REQUIRED_KEY: Option<(&'static str, &'static str)> =
         Some(("rotate", "is missing; add a [[rotate]] section for each group of secrets"));
 
-    fn check(&self) -> Result<(), Fault> {
+    fn check(&self) -> Result<(), InvalidSetting> {
         let require = |holds: bool, key, rule: &str| if holds { Ok(()) } else { Err((key, rule.to_owned())) };
         require(self.check_every >= Duration::from_millis(100), "check_every", "must be at least 100ms")?;
         // An attempt has ten minutes for `create`, `test` and `list`.

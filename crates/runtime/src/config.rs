@@ -87,28 +87,28 @@ pub enum ConfigError {
     /// Several errors, in file order.
     #[error(
         "the configuration {path} has {} errors:{}",
-        mistakes.len(),
-        mistakes.iter().map(|error| format!("\n  {error}")).collect::<String>()
+        errors.len(),
+        errors.iter().map(|error| format!("\n  {error}")).collect::<String>()
     )]
-    Several { path: PathBuf, mistakes: Vec<ConfigError> },
+    Several { path: PathBuf, errors: Vec<ConfigError> },
 }
 
 /// A validation error: the full dotted key, and the message.
-pub type Fault = (&'static str, String);
+pub type InvalidSetting = (&'static str, String);
 
 /// Validation hooks for the top-level type of a configuration file.
 pub trait Checks: Serialize + DeserializeOwned + Default {
     /// A required section or top-level key, and the error message for a file that lacks it.
-    const NEEDED: Option<(&'static str, &'static str)> = None;
+    const REQUIRED_KEY: Option<(&'static str, &'static str)> = None;
 
     /// Removes defaults that conflict with keys set in the file.
     fn drop_defaults(&mut self, _file: &toml::Table) {}
 
     /// Validates fields against each other and against the server's limits. Returns the first error.
-    fn check(&self) -> Result<(), Fault>;
+    fn check(&self) -> Result<(), InvalidSetting>;
 
     /// Returns warnings about a valid but probably incomplete configuration. `config check` prints them.
-    fn doubts(&self) -> Vec<String> {
+    fn warnings(&self) -> Vec<String> {
         Vec::new()
     }
 
@@ -134,7 +134,7 @@ pub fn load<C: Checks>(path: &Path) -> Result<C, ConfigError> {
     })?;
 
     let config = parse(path, &text)?;
-    match C::NEEDED {
+    match C::REQUIRED_KEY {
         Some((key, message)) if toml::from_str::<toml::Table>(&text).is_ok_and(|file| !file.contains_key(key)) => {
             Err(ConfigError::Check { path: path.to_owned(), line: None, key, message: message.to_owned() })
         }
@@ -192,7 +192,7 @@ fn deserialize_collecting_errors<C: Checks>(path: &Path, text: &str) -> Result<C
     match (config, sorted.len()) {
         (Some(config), 0) => Ok(config),
         (_, 1) => Err(sorted.remove(0)),
-        _ => Err(ConfigError::Several { path: path.to_owned(), mistakes: sorted }),
+        _ => Err(ConfigError::Several { path: path.to_owned(), errors: sorted }),
     }
 }
 
@@ -349,7 +349,12 @@ fn exactly_one<T>(mut items: impl Iterator<Item = T>) -> Option<T> {
 }
 
 /// Returns an error for `key` unless `got` is in `min..=max`.
-pub fn check_range<T: PartialOrd + std::fmt::Display>(key: &'static str, got: T, min: T, max: T) -> Result<(), Fault> {
+pub fn check_range<T: PartialOrd + std::fmt::Display>(
+    key: &'static str,
+    got: T,
+    min: T,
+    max: T,
+) -> Result<(), InvalidSetting> {
     if got < min || got > max {
         return Err((key, format!("is {got}, must be {min} to {max}")));
     }
@@ -357,7 +362,7 @@ pub fn check_range<T: PartialOrd + std::fmt::Display>(key: &'static str, got: T,
 }
 
 /// Like [`check_range`], for a duration and a range in milliseconds.
-pub fn check_range_ms(key: &'static str, got: std::time::Duration, min: u128, max: u128) -> Result<(), Fault> {
+pub fn check_range_ms(key: &'static str, got: std::time::Duration, min: u128, max: u128) -> Result<(), InvalidSetting> {
     check_range(key, got.as_millis(), min, max).map_err(|(key, message)| (key, format!("{message} milliseconds")))
 }
 

@@ -58,7 +58,7 @@ pub fn is_stored_on_disk(path: &Path) -> bool {
     const TMPFS_MAGIC: rustix::fs::FsWord = 0x0102_1994;
     let is_in_memory = || rustix::fs::statfs(path).is_ok_and(|stat| stat.f_type == TMPFS_MAGIC);
     path.metadata().is_ok_and(|stat| stat.len() > 0)
-        && !(is_in_memory() && crate::measure_room(path).unwrap_or_default().is_read_only)
+        && !(is_in_memory() && crate::measure_disk_space(path).unwrap_or_default().is_read_only)
 }
 
 #[derive(Debug, thiserror::Error)]

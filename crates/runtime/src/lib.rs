@@ -49,6 +49,6 @@ pub use files::{
 };
 pub use level::{LEVEL_MAX_VARIABLE, LevelMaxError, feature_level_max};
 pub use lock::{DataLock, DataLockError};
-pub use reserve::{DiskSpace, measure_room, prepare_room};
+pub use reserve::{DiskSpace, measure_disk_space, prepare_disk_reserve};
 pub use sampler::Sampler;
 pub use tasks::{TokioSpawn, Undrained};

@@ -48,7 +48,7 @@ pub use relay::{Tunnels, accept_at_relay};
 pub use unix::{UnixSocket, accept_unix, adopt_unix, bind_unix, bind_unix_for_group};
 
 pub use self::bind::{BindError, bind_tcp};
-pub use self::slots::{Entrance, network};
+pub use self::slots::{ListenerHealth, network};
 use self::{
     connection::Transport,
     slots::{Slot, SlotOwner, Slots},
@@ -70,7 +70,7 @@ pub struct AcceptLimits {
     /// A connection whose handshake takes longer is dropped.
     pub handshake_timeout: Duration,
     /// Records rejected clients, for health reports.
-    pub entrance: Entrance,
+    pub listener_health: ListenerHealth,
 }
 
 impl From<&ConnectionLimits> for AcceptLimits {
@@ -79,7 +79,7 @@ impl From<&ConnectionLimits> for AcceptLimits {
             connections_max: limits.connections_max,
             handshakes_max: limits.handshakes_max,
             handshake_timeout: limits.handshake_timeout,
-            entrance: Entrance::default(),
+            listener_health: ListenerHealth::default(),
         }
     }
 }

@@ -22,7 +22,7 @@ pub struct DiskSpace {
 }
 
 /// Measures the file system that holds `dir`.
-pub fn measure_room(dir: &Path) -> io::Result<DiskSpace> {
+pub fn measure_disk_space(dir: &Path) -> io::Result<DiskSpace> {
     let stat = statvfs(dir)?;
     Ok(DiskSpace {
         free_bytes: stat.f_bavail.saturating_mul(stat.f_frsize),
@@ -33,9 +33,9 @@ pub fn measure_room(dir: &Path) -> io::Result<DiskSpace> {
 
 /// Releases the reserve if the disk is full, and recreates it when there is plenty of space. Failures are only logged,
 /// because the node may still be able to start.
-pub fn prepare_room(dir: &Path) {
+pub fn prepare_disk_reserve(dir: &Path) {
     let file = dir.join(RESERVE_FILE);
-    let free = match measure_room(dir) {
+    let free = match measure_disk_space(dir) {
         Ok(space) => space.free_bytes,
         Err(error) => return tracing::debug!(%error, "cannot determine free disk space"),
     };
@@ -72,8 +72,8 @@ mod tests {
     #[test]
     fn reserve_file_is_not_sparse() {
         let dir = tempfile::tempdir().unwrap();
-        prepare_room(dir.path());
-        prepare_room(dir.path());
+        prepare_disk_reserve(dir.path());
+        prepare_disk_reserve(dir.path());
 
         let stat = fs::metadata(dir.path().join(RESERVE_FILE)).unwrap();
         assert!(stat.blocks() * 512 >= RESERVE_BYTES, "{} blocks", stat.blocks());

@@ -26,7 +26,7 @@ pub async fn timeout<T>(clock: &dyn Clock, limit: Duration, work: impl Future<Ou
 
 /// Sleeps until the monotonic clock reaches a multiple of `period`, which takes 0.8 to 1.8 periods. Loops that sleep
 /// this way share a thread wake-up, which costs far more than most of their work.
-pub fn sleep_to_beat(clock: &dyn Clock, period: Duration) -> BoxFuture<'static, ()> {
+pub fn sleep_aligned(clock: &dyn Clock, period: Duration) -> BoxFuture<'static, ()> {
     let minimum = period * 4 / 5;
     let overshoot = (clock.monotonic() + minimum).as_nanos() % period.as_nanos().max(1);
     clock.sleep(minimum + period - Duration::from_nanos(u64::try_from(overshoot).unwrap_or_default()))

@@ -18,7 +18,7 @@ mod transport;
 #[cfg(feature = "sim")]
 pub mod sim;
 
-pub use clock::{Clock, Spawn, sleep_to_beat, timeout};
+pub use clock::{Clock, Spawn, sleep_aligned, timeout};
 pub use contained::{contained, is_contained};
 pub use disk::{Disk, DiskFile, FileAccess, OpenMode, PendingFile};
 pub use entropy::Entropy;

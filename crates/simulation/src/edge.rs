@@ -338,8 +338,9 @@ impl Edge {
 
         let process = Process::new();
         let clock = Arc::new(SimClock::new(self.skew.clone()));
-        let serving =
-            Arc::new(Serving::new(clock.clone(), self.keys.clone()).for_edge(self.node).keeping_prepared(PREPARED_MAX));
+        let serving = Arc::new(
+            Serving::new(clock.clone(), self.keys.clone()).for_edge(self.node).with_cache_capacity(PREPARED_MAX),
+        );
         let name = format!("edge-{}", self.node).parse().expect("a name");
         let lookup = Arc::new(Lookup::new(serving.clone(), &name));
 

@@ -66,14 +66,14 @@ pub const SEEN: &[(Mutation, Plan)] = &[
 
 /// The other bugs, each with the crate and the test that catch it.
 pub const SEEN_ELSEWHERE: &[(Mutation, &str, &str)] = &[
-    (Mutation::AppendAcknowledgedEarly, "consensus", "append_that_is_acknowledged_early_is_caught"),
+    (Mutation::AppendAcknowledgedEarly, "consensus", "early_append_acknowledgement_is_caught"),
     (Mutation::AuditLeftBehind, "consensus", "snapshot_ahead_of_the_audit_log_is_caught"),
-    (Mutation::PurgedEarly, "consensus", "log_that_is_purged_early_is_caught"),
-    (Mutation::EndBelieved, "storage", "block_that_is_believed_for_its_end_is_caught_where_a_disk_writes_in_any_order"),
-    (Mutation::FailedSyncBelieved, "storage", "log_that_believes_a_sync_after_a_failed_one_is_caught"),
-    (Mutation::OwnClockBelieved, "consensus", "leader_that_believes_its_own_clock_is_caught"),
-    (Mutation::SnapshotMerged, "consensus", "snapshot_that_is_received_takes_the_place_of_all_that_was_there"),
-    (Mutation::BackupUnnoticed, "feed", "position_presented_counts_only_when_its_history_is_ours_and_readers_see_it"),
+    (Mutation::PurgedEarly, "consensus", "early_log_purge_is_caught"),
+    (Mutation::EndBelieved, "storage", "trusting_block_end_is_caught_with_reordered_writes"),
+    (Mutation::FailedSyncBelieved, "storage", "skipping_rewrite_after_failed_sync_is_caught"),
+    (Mutation::OwnClockBelieved, "consensus", "leader_trusting_own_clock_is_caught"),
+    (Mutation::SnapshotMerged, "consensus", "received_snapshot_replaces_entire_state"),
+    (Mutation::BackupUnnoticed, "feed", "hello_position_counts_only_if_on_chain_and_published"),
     (Mutation::ReadPermissionIgnored, "control", RULES),
     (Mutation::ReachIgnored, "control", RULES),
     (Mutation::QuotaIgnored, "control", RULES),
@@ -84,7 +84,7 @@ pub const SEEN_ELSEWHERE: &[(Mutation, &str, &str)] = &[
 ];
 
 /// A single test covers all rules of the API in a table.
-const RULES: &str = "rule_of_the_api_that_is_left_out_is_caught_by_the_test_of_what_it_protects";
+const RULES: &str = "disabling_any_api_rule_fails_its_check";
 
 /// Returns the plan that triggers a deliberate bug, if the simulation can detect that bug.
 pub fn find_plan(mutation: Mutation) -> Option<Plan> {

@@ -30,7 +30,7 @@ use seams::mutation;
 use state::{ChangeSet, Propagated, ServedState, State, record::SecretRecord};
 use types::{Hash, NodeId, Position, SealedValue, SecretId, StoreId, UnixMillis, ValueId, Version};
 
-pub(super) use self::lookups::{LookupRequest, LookupResponse};
+pub(super) use self::lookups::{LookupRequest, LookupResponse, ServedValue};
 use super::{
     clock::{elapsed, true_wall},
     history::History,

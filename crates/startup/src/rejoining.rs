@@ -58,7 +58,7 @@ pub(crate) fn erase_former_node(config: &EdgeConfig) -> Result<(), Failure> {
     let data = &config.node.data_dir;
     let marker = data.join(STARTING_OVER);
     let names = RealDisk.list(data).map_err(|error| describe_failure("list", data, &error))?;
-    let replica_files = names.iter().filter(|name| edge::is_part_of_copy(name)).map(|name| data.join(name));
+    let replica_files = names.iter().filter(|name| edge::is_replica_entry(name)).map(|name| data.join(name));
     let Layout { tls, envelope_key, signers, peers, .. } = Layout::edge(config);
     let locked_keys = KeyFiles::edge(config).locked().to_owned();
 

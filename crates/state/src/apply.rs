@@ -156,17 +156,17 @@ impl State {
 
     /// Dry-runs a command, and returns the [`Rejection`] that `apply` would return on this state. Control nodes call
     /// this before they write files for a command.
-    pub fn rehearse_body(
+    pub fn dry_run_body(
         &self,
         principal: Principal,
         body: &CommandBody,
         now: UnixMillis,
     ) -> Result<Result<(), Rejection>, Halt> {
-        self.rehearse_modified(principal, body, &[], now)
+        self.dry_run_with_modifiers(principal, body, &[], now)
     }
 
-    /// Like [`State::rehearse_body`], for a command with modifiers.
-    pub fn rehearse_modified(
+    /// Like [`State::dry_run_body`], for a command with modifiers.
+    pub fn dry_run_with_modifiers(
         &self,
         principal: Principal,
         body: &CommandBody,

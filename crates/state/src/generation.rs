@@ -155,7 +155,7 @@ pub struct GenerationPlan {
     /// The time on the machine that runs the restore.
     pub time: UnixMillis,
     /// The highest revision that any edge may hold. The new generation begins above it and above the restored revision.
-    /// If this revision is unknown, use the restored one plus [`REVISIONS_SPARED`].
+    /// If this revision is unknown, use the restored one plus [`RESTORE_REVISION_GAP`].
     pub above: Revision,
     /// The newest generation that edges may have followed, if an earlier restore began one above the restored state.
     pub supersedes: Generation,
@@ -174,7 +174,7 @@ pub struct GenerationPlan {
 
 /// The number of revisions to skip if the edges' revisions are unknown. This is more than any control plane produces
 /// between two backups.
-pub const REVISIONS_SPARED: u64 = 1 << 32;
+pub const RESTORE_REVISION_GAP: u64 = 1 << 32;
 
 /// The first state of a new generation.
 #[derive(Clone, Debug)]

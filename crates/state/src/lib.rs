@@ -72,7 +72,7 @@ pub use digest::{bucket_of, leaf as record_hash};
 pub use feature::Feature;
 pub use format::FormatError;
 pub use generation::{
-    GenerationError, GenerationPlan, GenerationStatement, NewGeneration, REVISIONS_SPARED, SignedGeneration,
+    GenerationError, GenerationPlan, GenerationStatement, NewGeneration, RESTORE_REVISION_GAP, SignedGeneration,
     begin_generation,
 };
 pub use key::{EnvelopeHolder, JobId, Key, KeyError, Keyspace, Prefix, ReminderKind, TypedKey};

@@ -37,10 +37,10 @@ pub const NODES_MAX: u32 = 10_000;
 pub const MEMBER_NODES_MAX: u32 = 200_000;
 /// How long an edge or relay stays in the registry after it leaves or is revoked. Relays use the record to notify the
 /// node.
-pub const FORMER_NODES_LISTED_FOR: Duration = Duration::from_secs(24 * 60 * 60);
+pub const FORMER_NODE_RETENTION: Duration = Duration::from_secs(24 * 60 * 60);
 /// The delay from the first pending departure until the leader announces a new epoch. The rest of the hour is reserved
 /// for distributing envelopes.
-pub const DEPARTURES_SHARED_FOR: Duration = Duration::from_secs(50 * 60);
+pub const DEPARTURE_BATCH_WINDOW: Duration = Duration::from_secs(50 * 60);
 pub const OPERATOR_TOKENS_MAX: u32 = 10_000;
 pub const GRANTS_MAX: usize = 64;
 /// Maximum number of scopes that restrict one operator token.
@@ -117,7 +117,7 @@ pub const OWN_SECRET_BYTES_MAX: u64 = 64 << 20;
 /// Maximum number of old per-Worker secret values that one upload removes.
 pub const OWN_VALUES_DROPPED_MAX: usize = 256;
 /// Default quota for the total size of an account's scripts: 2 GiB.
-pub const SCRIPT_QUOTA_USUAL: u64 = 2 << 30;
+pub const SCRIPT_QUOTA_DEFAULT: u64 = 2 << 30;
 /// Maximum number of tags per worker, and of routes.
 pub const WORKER_LABELS_MAX: usize = 100;
 /// Maximum number of join tokens of one cluster. Expired ones count while they are still listed.

@@ -29,7 +29,7 @@ pub use enrolment::{AuthorityRecord, CertifiedRecord, FormerAuthority, JoinToken
 pub use issuers::{
     Claims, ClientSecret, IssuerKey, IssuerKeys, IssuerOptions, IssuerRecord, IssuerSettings, IssuersEdition,
     JoinedRules, LoginRecord, LoginTerms, Preset, PublicKey, RuleLoginsRecord, RuleRecord, RuleResult, SignInEndpoints,
-    name_claim,
+    claim_display_name,
 };
 pub use kek_rotation::{KekRotationRecord, KeySettingsRecord, OriginRecord, ResealRecord};
 pub use keys::{

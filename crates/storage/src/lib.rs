@@ -28,7 +28,7 @@ pub use snapshot::{SnapshotDir, SnapshotError, SnapshotInfo, SnapshotReader, Sna
 #[cfg(any(test, feature = "sim"))]
 pub use table::MemTable;
 pub use table::{
-    Durable, OpenedTable, SledOptions, SledTable, WriteBehind, WriteBehindError, WriteBehindOptions, open_anew,
+    Durable, OpenedTable, SledOptions, SledTable, WriteBehind, WriteBehindError, WriteBehindOptions, open_empty,
     open_or_set_aside,
 };
 pub use timer::{IoTimer, TimedIo};

@@ -18,8 +18,8 @@ use seams::Clock;
 use super::{Leak, Search};
 
 /// The hint printed when the kernel denies access.
-pub const NEEDED: &str = "reading the memory and environment of a hardened process requires root, and in a container \
-                          CAP_SYS_PTRACE (docker run --cap-add SYS_PTRACE)";
+pub const PRIVILEGES_HINT: &str = "reading the memory and environment of a hardened process requires root, and in a container CAP_SYS_PTRACE \
+     (docker run --cap-add SYS_PTRACE)";
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Size of one page's entry in `/proc/PID/pagemap`.
 const ENTRY_BYTES: u64 = 8;
@@ -47,7 +47,7 @@ impl Memory {
     pub fn of(pid: u32) -> io::Result<Self> {
         let open = |name: &str| {
             File::open(format!("/proc/{pid}/{name}"))
-                .map_err(|error| io::Error::new(error.kind(), format!("{error}: {NEEDED}")))
+                .map_err(|error| io::Error::new(error.kind(), format!("{error}: {PRIVILEGES_HINT}")))
         };
         Ok(Self { pid, file: open("mem")?, pages: open("pagemap")? })
     }
@@ -179,12 +179,12 @@ mod tests {
 
     #[test]
     fn search_finds_value_in_own_memory() {
-        let value = super::super::letters(40);
+        let value = super::super::random_alphanumeric(40);
         let search = Search::new(&[&Needle::of("value", value.as_bytes())]);
 
         let (bytes, found) = Memory::of(std::process::id()).unwrap().search(&search, "this process");
 
         assert!(bytes > 1 << 16, "{bytes}");
-        assert!(found.iter().any(|leak| leak.form == "raw" && leak.place.contains(&value)), "{found:?}");
+        assert!(found.iter().any(|leak| leak.form == "raw" && leak.location.contains(&value)), "{found:?}");
     }
 }

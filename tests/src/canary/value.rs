@@ -21,7 +21,7 @@ use seams::Entropy;
 use types::Position;
 use wire::v1;
 
-use super::{Leak, Memory, Needle, Search, places};
+use super::{Leak, Memory, Needle, Search, format_leaks};
 use crate::process::{Server, until};
 
 /// Reserved for the canary: no test creates an account with this name.
@@ -34,7 +34,7 @@ const FREE_TIMEOUT: Duration = Duration::from_secs(10);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Returns random letters and digits.
-pub fn letters(count: usize) -> String {
+pub fn random_alphanumeric(count: usize) -> String {
     const LETTERS: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789";
     let mut bytes = vec![0; count];
     OsEntropy.fill(&mut bytes);
@@ -45,7 +45,7 @@ pub fn letters(count: usize) -> String {
 static CLIENT_OUTPUT: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
 /// Records output that a client received. Every [`Canary`] in this process searches it.
-pub fn hear(output: &str) {
+pub fn record_client_output(output: &str) {
     CLIENT_OUTPUT.lock().unwrap_or_else(PoisonError::into_inner).push(output.to_owned());
 }
 
@@ -62,7 +62,7 @@ pub struct Canary {
 impl Canary {
     /// Chooses a random value, but does not write it yet.
     pub fn random() -> Self {
-        let value = letters(40);
+        let value = random_alphanumeric(40);
         let search = Search::new(&[&Needle::of("the canary", value.as_bytes())]);
         let earlier_outputs = CLIENT_OUTPUT.lock().unwrap_or_else(PoisonError::into_inner).len();
         Self { value, search, earlier_outputs, written: None }
@@ -114,17 +114,17 @@ impl Canary {
         .await;
     }
 
-    /// Runs [`finds`](Self::finds), and panics if the value has leaked.
-    pub fn ends(&self, nodes: impl IntoIterator<Item = Server>, dir: &Path) {
-        let found = self.finds(nodes.into_iter().collect(), dir, FREE_TIMEOUT);
-        assert!(found.is_empty(), "P2: a secret's value was left behind:{}", places(&found));
+    /// Runs [`find_leaks`](Self::find_leaks), and panics if the value has leaked.
+    pub fn assert_no_leaks(&self, nodes: impl IntoIterator<Item = Server>, dir: &Path) {
+        let found = self.find_leaks(nodes.into_iter().collect(), dir, FREE_TIMEOUT);
+        assert!(found.is_empty(), "P2: a secret's value was left behind:{}", format_leaks(&found));
     }
 
     /// Searches `nodes`, the recorded client output and every file under `dir` for the value. The nodes get
     /// `free_timeout` to free their connection buffers, and are then killed.
     ///
     /// Panics if the value was never written, because the search would pass vacuously.
-    pub fn finds(&self, nodes: Vec<Server>, dir: &Path, free_timeout: Duration) -> BTreeSet<Leak> {
+    pub fn find_leaks(&self, nodes: Vec<Server>, dir: &Path, free_timeout: Duration) -> BTreeSet<Leak> {
         assert!(
             self.is_written(),
             "the canary was never written: this test would find nothing, whatever is left behind"

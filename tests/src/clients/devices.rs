@@ -38,7 +38,7 @@ impl SoftHsm {
         );
         assert!(output.status.success(), "{output:?}");
 
-        hsm.make_key("root-1", "--sensitive");
+        hsm.create_key("root-1", "--sensitive");
         hsm
     }
 
@@ -60,7 +60,7 @@ impl SoftHsm {
     }
 
     /// `protection` is `--sensitive` or `--extractable`.
-    pub fn make_key(&self, label: &str, protection: &str) {
+    pub fn create_key(&self, label: &str, protection: &str) {
         let output = self.pkcs11_tool(&["--keygen", "--key-type", "aes:32", "--label", label, "--private", protection]);
         assert!(output.status.success(), "{output:?}");
     }

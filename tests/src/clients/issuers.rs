@@ -23,7 +23,7 @@ pub struct Provider {
 
 impl Provider {
     pub async fn start(home: &Path) -> Self {
-        Self::start_with(&Self::prepare_person(home), "http").await
+        Self::start_with(&Self::interactive_environment(home), "http").await
     }
 
     pub async fn start_with(programs: &Programs, scheme: &str) -> Self {
@@ -40,7 +40,7 @@ impl Provider {
     pub const PROGRAM: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/browser/provider.mjs");
 
     /// Returns an interactive (non-CI) environment that can run [`Provider::PROGRAM`].
-    pub fn prepare_person(home: &Path) -> Programs {
+    pub fn interactive_environment(home: &Path) -> Programs {
         let dir = installed("node-oidc");
         Programs::new(home, "").without("CI").with(&[("CINNABAR_CLIENTS", dir.parent().unwrap().to_str().unwrap())])
     }

@@ -22,13 +22,13 @@ pub struct Pages {
 }
 
 impl Pages {
-    pub fn stranger(address: SocketAddr, origin: &str) -> Self {
+    pub fn unauthenticated(address: SocketAddr, origin: &str) -> Self {
         Self { address, origin: origin.to_owned(), base: String::new(), cookie: String::new() }
     }
 
     /// Submits the sign-in form with `token`.
     pub async fn sign_in(address: SocketAddr, origin: &str, token: &str) -> Self {
-        let signed_out = Self::stranger(address, origin);
+        let signed_out = Self::unauthenticated(address, origin);
         let response = signed_out.post("/sign-in", &[("token", token)]).await;
         assert_eq!(response.status, 303, "{}", response.text());
 

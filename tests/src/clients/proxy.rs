@@ -21,7 +21,7 @@ use super::Rest;
 const HOP_BY_HOP_HEADERS: [&str; 5] = ["host", "connection", "content-length", "transfer-encoding", "accept-encoding"];
 
 #[derive(Clone, Debug)]
-pub struct Seen {
+pub struct RecordedRequest {
     pub method: String,
     /// The path with its query.
     pub path: String,
@@ -32,26 +32,26 @@ pub struct Seen {
     pub status: u16,
 }
 
-impl Seen {
+impl RecordedRequest {
     pub fn header(&self, name: &str) -> Option<&str> {
         self.headers.iter().find(|(header, _)| header == name).map(|(_, value)| value.as_str())
     }
 }
 
 /// Listens on loopback until dropped.
-pub struct Gate {
+pub struct RecordingProxy {
     address: SocketAddr,
-    requests: Arc<Mutex<Vec<Seen>>>,
+    requests: Arc<Mutex<Vec<RecordedRequest>>>,
     responses_to_drop: Arc<AtomicUsize>,
     _tasks: JoinSet<()>,
 }
 
-impl Gate {
+impl RecordingProxy {
     /// Starts a proxy for the node behind `rest`. The token of `rest` is unused, because clients send their own.
     pub async fn open(rest: &Rest) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("an address");
-        let requests: Arc<Mutex<Vec<Seen>>> = Arc::default();
+        let requests: Arc<Mutex<Vec<RecordedRequest>>> = Arc::default();
         let responses_to_drop: Arc<AtomicUsize> = Arc::default();
 
         let mut tasks = JoinSet::new();
@@ -70,12 +70,12 @@ impl Gate {
     }
 
     /// Drops this many upcoming responses. The node executes each request, but the client's connection just closes.
-    pub fn lose(&self, responses: usize) {
+    pub fn drop_responses(&self, responses: usize) {
         self.responses_to_drop.store(responses, Ordering::SeqCst);
     }
 
     /// Returns the requests received since the last call.
-    pub fn seen(&self) -> Vec<Seen> {
+    pub fn take_requests(&self) -> Vec<RecordedRequest> {
         std::mem::take(&mut self.requests.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
@@ -83,7 +83,7 @@ impl Gate {
 async fn accept_connections(
     listener: TcpListener,
     rest: Rest,
-    requests: Arc<Mutex<Vec<Seen>>>,
+    requests: Arc<Mutex<Vec<RecordedRequest>>>,
     responses_to_drop: Arc<AtomicUsize>,
 ) {
     let mut connections = JoinSet::new();
@@ -101,7 +101,7 @@ async fn accept_connections(
 async fn forward_requests(
     mut client: BufStream<TcpStream>,
     mut rest: Rest,
-    requests: &Mutex<Vec<Seen>>,
+    requests: &Mutex<Vec<RecordedRequest>>,
     responses_to_drop: &AtomicUsize,
 ) -> io::Result<()> {
     loop {
@@ -127,11 +127,11 @@ async fn forward_requests(
     }
 }
 
-async fn read_request(client: &mut BufStream<TcpStream>) -> io::Result<Seen> {
+async fn read_request(client: &mut BufStream<TcpStream>) -> io::Result<RecordedRequest> {
     let line = read_line(client).await?;
     let mut words = line.split(' ').map(str::to_owned);
     let (method, path) = words.next().zip(words.next()).ok_or_else(|| io::Error::other(line.clone()))?;
-    let mut request = Seen { method, path, headers: Vec::new(), body: Vec::new(), status: 0 };
+    let mut request = RecordedRequest { method, path, headers: Vec::new(), body: Vec::new(), status: 0 };
 
     loop {
         let line = read_line(client).await?;

@@ -15,7 +15,7 @@ use tokio::{
 };
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
-use crate::canary::hear;
+use crate::canary::record_client_output;
 
 /// Long enough to cover a failover.
 pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -124,7 +124,7 @@ impl Rest {
     }
 
     /// Sends a request with a JSON body. Panics if there is no response.
-    pub async fn ask(&mut self, method: &str, path: &str, body: &Value) -> RestResponse {
+    pub async fn request(&mut self, method: &str, path: &str, body: &Value) -> RestResponse {
         self.drop_closed_connection();
         let sent = self.send(method, path, &[("Content-Type", "application/json")], body.to_string().as_bytes()).await;
         sent.unwrap_or_else(|error| panic!("{method} {path}: {error}"))
@@ -182,7 +182,7 @@ impl Rest {
         let (response, stream) = timeout(RESPONSE_TIMEOUT, exchange).await.map_err(io::Error::other)??;
 
         if response.status >= 400 {
-            hear(&format!("{:?} {}", response.headers, String::from_utf8_lossy(&response.body)));
+            record_client_output(&format!("{:?} {}", response.headers, String::from_utf8_lossy(&response.body)));
         }
         let closes = response.header("connection").is_some_and(|value| value.eq_ignore_ascii_case("close"));
         self.stream = (!closes).then_some(stream);

@@ -64,7 +64,7 @@ impl Drop for Daemon {
 }
 
 /// Writes a self-signed certificate for `localhost` and its key, and returns their paths.
-pub fn make_certificate(directory: &Path) -> [String; 2] {
+pub fn create_certificate(directory: &Path) -> [String; 2] {
     let [cert, key] = ["pem", "key"].map(|extension| format!("{}/localhost.{extension}", directory.display()));
     let arguments =
         "req -config /dev/null -x509 -newkey rsa:2048 -nodes -subj /CN=localhost -addext subjectAltName=DNS:localhost"

@@ -12,7 +12,7 @@ use seams::sim::SimEntropy;
 use state::{AuditEntry, AuditOutcome, AuditPrincipal, CommandKind, Origin};
 use types::{Hash, LogIndex, NodeId, Position, UnixMillis};
 
-use super::{Seen, Target, hex, replicated::CLUSTER};
+use super::{Outcome, Target, hex, replicated::CLUSTER};
 
 pub(super) const TARGETS: &[Target] =
     &[Target::new("audit_export", &["node_admin/src/audit/check.rs"], export_seeds, fuzz_export)
@@ -136,20 +136,20 @@ fn encode_export(entries: &[AuditEntryLine]) -> Vec<u8> {
     text.join("\n").into_bytes()
 }
 
-fn fuzz_export(bytes: &[u8]) -> Seen {
+fn fuzz_export(bytes: &[u8]) -> Outcome {
     let mut checker = Checker::new(None, vec![(NODE, key().public())]);
     let lines = || bytes.split_inclusive(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
     let result = lines().try_for_each(|line| checker.check_line(line));
     let Checked { begin, entries, first, last, signed_by, checked, not_checked, faults, faults_more } =
         match result.and_then(|()| checker.end()) {
             Ok(checked) => checked,
-            Err(failure) => return Seen::Rejected(failure.to_string()),
+            Err(failure) => return Outcome::Rejected(failure.to_string()),
         };
 
     assert_eq!(begin.format, AUDIT_EXPORT_FORMAT);
     if let Some(fault) = faults.last() {
         let count = (faults.len() as u64 + faults_more).min(3);
-        return Seen::Read(format!("{count} faults, {fault}; {} checked, {} not", checked.len(), not_checked.len()));
+        return Outcome::Read(format!("{count} faults, {fault}; {} checked, {} not", checked.len(), not_checked.len()));
     }
 
     // Verification passed, so the entries must be the signed ones.
@@ -164,5 +164,5 @@ fn fuzz_export(bytes: &[u8]) -> Seen {
         (read.len() as u64, read[0].sequence, read.last().map(|entry| entry.sequence))
     );
 
-    Seen::Read(format!("no fault, {} checked, {} not", checked.len(), not_checked.len()))
+    Outcome::Read(format!("no fault, {} checked, {} not", checked.len(), not_checked.len()))
 }

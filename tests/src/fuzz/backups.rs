@@ -8,7 +8,7 @@ use seams::sim::SimEntropy;
 use sha2::{Digest, Sha256};
 
 use super::{
-    Seen, Target,
+    Outcome, Target,
     replicated::{CLUSTER, history},
 };
 
@@ -103,16 +103,16 @@ fn append_crc(bytes: &mut Vec<u8>, from: usize) {
     bytes.extend_from_slice(&crc.to_be_bytes());
 }
 
-fn fuzz_framing(bytes: &[u8]) -> Seen {
+fn fuzz_framing(bytes: &[u8]) -> Outcome {
     let checked = match backup::check(bytes) {
         Ok(checked) => checked,
-        Err(error) => return Seen::Rejected(error.to_string()),
+        Err(error) => return Outcome::Rejected(error.to_string()),
     };
     assert_eq!(checked.length, bytes.len() as u64, "a backup spans the whole file");
 
     match backup::open(bytes, keys().recovery.opening(), backup::Origin::Unproven) {
         Ok(_) => panic!("an unsigned backup was accepted"),
-        Err(error) => Seen::Read(format!("{} chunks; {error}", checked.chunks)),
+        Err(error) => Outcome::Read(format!("{} chunks; {error}", checked.chunks)),
     }
 }
 
@@ -154,12 +154,12 @@ fn content_seeds() -> Vec<Vec<u8>> {
     vec![record(), chunk]
 }
 
-fn fuzz_content(bytes: &[u8]) -> Seen {
+fn fuzz_content(bytes: &[u8]) -> Outcome {
     let backup = backup(&[bytes.to_vec()]);
     match backup::open(&backup[..], keys().recovery.opening(), backup::Origin::Unproven) {
         Ok(_) => panic!("an unsigned backup was accepted"),
         // The header declares zero records, so this error means that all records were decoded.
-        Err(error @ backup::BackupError::Differs { what: "record count" }) => Seen::Read(error.to_string()),
-        Err(error) => Seen::Rejected(error.to_string()),
+        Err(error @ backup::BackupError::Differs { what: "record count" }) => Outcome::Read(error.to_string()),
+        Err(error) => Outcome::Rejected(error.to_string()),
     }
 }

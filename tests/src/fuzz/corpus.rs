@@ -11,7 +11,7 @@ pub fn file(target: &str) -> PathBuf {
 }
 
 /// Loads a target's corpus, which is empty if the file is missing. Panics on invalid hex.
-pub fn committed(target: &str) -> Vec<Vec<u8>> {
+pub fn load_corpus(target: &str) -> Vec<Vec<u8>> {
     let path = file(target);
     let Ok(text) = fs::read_to_string(&path) else { return Vec::new() };
 

@@ -10,9 +10,9 @@ use runtime::RealClock;
 use seams::Clock;
 
 use super::{
-    BYTES_PER_BYTE, Seen, Target, committed,
+    BYTES_PER_BYTE, Outcome, Target,
     corpus::{file, hex},
-    mutate,
+    load_corpus, mutate,
     random::Random,
 };
 
@@ -69,7 +69,7 @@ pub fn fuzz(target: &'static Target, plan: &Plan) -> Report {
         kept.push(seed);
     }
     assert!(!kept.is_empty(), "{}: no seeds", target.name);
-    for input in committed(target.name) {
+    for input in load_corpus(target.name) {
         behaviours.insert(report.run(target, plan, &input).0);
         kept.push(input);
     }
@@ -109,8 +109,8 @@ impl Report {
             Ok((seen, allocated)) => {
                 self.allocated_max = self.allocated_max.max(allocated);
                 let (word, text, read) = match seen {
-                    Seen::Rejected(text) => ("rejected", text, false),
-                    Seen::Read(text) => ("read", text, true),
+                    Outcome::Rejected(text) => ("rejected", text, false),
+                    Outcome::Read(text) => ("read", text, true),
                 };
                 self.read += u64::from(read);
 
@@ -124,7 +124,7 @@ impl Report {
 }
 
 /// Runs one input. The error names the invariant that it breaks.
-fn run_input(target: &Target, plan: &Plan, input: &[u8]) -> Result<(Seen, usize), String> {
+fn run_input(target: &Target, plan: &Plan, input: &[u8]) -> Result<(Outcome, usize), String> {
     let before = (plan.allocated)();
     let seen = panic::catch_unwind(AssertUnwindSafe(|| (target.run)(input))).map_err(|panic| panic_message(&*panic))?;
 

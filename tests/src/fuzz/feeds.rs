@@ -10,7 +10,7 @@ use types::{ChainId, NodeId};
 use wire::internal::{SnapshotBegin, SnapshotChunk};
 
 use super::{
-    Seen, Target,
+    Outcome, Target,
     replicated::{CLUSTER, batch_statement, generation, history},
     target::round_trip_form,
 };
@@ -33,8 +33,8 @@ pub(super) const TARGETS: &[Target] = &[
 ];
 
 /// The first byte selects the format.
-fn fuzz_stored(bytes: &[u8]) -> Seen {
-    let Some((form, bytes)) = bytes.split_first() else { return Seen::Rejected("empty".into()) };
+fn fuzz_stored(bytes: &[u8]) -> Outcome {
+    let Some((form, bytes)) = bytes.split_first() else { return Outcome::Rejected("empty".into()) };
     let form = &feed::FORMS[usize::from(*form) % feed::FORMS.len()];
     round_trip_form(form.name, form.reread, bytes)
 }
@@ -128,16 +128,16 @@ fn new_builder(index: usize) -> SnapshotBuilder {
     SnapshotBuilder::begin_untrusted(CLUSTER, &cuts()[index].0, 1 << 20).expect("a snapshot that begins well")
 }
 
-fn fuzz_chunk(input: &[u8]) -> Seen {
+fn fuzz_chunk(input: &[u8]) -> Outcome {
     thread_local! {
         /// A rejected chunk does not change the builder, so the next input can use it again.
         static BUILDERS: RefCell<Vec<Option<SnapshotBuilder>>> = const { RefCell::new(Vec::new()) };
     }
 
-    let Some((number, rest)) = input.split_first() else { return Seen::Rejected("empty".into()) };
-    let Some((length, rest)) = rest.split_first_chunk() else { return Seen::Rejected("no list".into()) };
+    let Some((number, rest)) = input.split_first() else { return Outcome::Rejected("empty".into()) };
+    let Some((length, rest)) = rest.split_first_chunk() else { return Outcome::Rejected("no list".into()) };
     let Some((proof, records)) = rest.split_at_checked(usize::from(u16::from_le_bytes(*length))) else {
-        return Seen::Rejected("a list that is cut off".into());
+        return Outcome::Rejected("a list that is cut off".into());
     };
 
     let number = usize::from(*number) % cuts().len();
@@ -151,11 +151,11 @@ fn fuzz_chunk(input: &[u8]) -> Seen {
         match snapshot.add_chunk(&sent) {
             Ok(()) => {
                 assert!(snapshot.add_chunk(&sent).is_err(), "a chunk is taken once");
-                Seen::Read(format!("{} buckets", proof.len() / 2))
+                Outcome::Read(format!("{} buckets", proof.len() / 2))
             }
             Err(error) => {
                 builders[number] = Some(snapshot);
-                Seen::Rejected(error.to_string())
+                Outcome::Rejected(error.to_string())
             }
         }
     })

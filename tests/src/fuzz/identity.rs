@@ -4,7 +4,7 @@ use std::{path::Path, sync::OnceLock};
 
 use runtime::tls::{PeerCertificate, PeerIdentity};
 
-use super::{Seen, Target};
+use super::{Outcome, Target};
 
 pub(super) const TARGETS: &[Target] = &[
     Target::new(
@@ -42,7 +42,7 @@ fn name_seeds() -> Vec<Vec<u8>> {
     texts.into_iter().chain(["worker/web".to_owned()]).map(String::into_bytes).collect()
 }
 
-fn fuzz_name(bytes: &[u8]) -> Seen {
+fn fuzz_name(bytes: &[u8]) -> Outcome {
     let text = String::from_utf8_lossy(bytes);
 
     // Route patterns resemble these names, so the same inputs exercise their parser.
@@ -53,15 +53,15 @@ fn fuzz_name(bytes: &[u8]) -> Seen {
     let account = types::AccountId::from_bytes([1; 16]);
     if let Ok(consumer) = types::ConsumerRef::parse(account, &text) {
         assert_eq!(types::ConsumerRef::parse(account, &format!("{}/{}", consumer.kind, consumer.name)), Ok(consumer));
-        return Seen::Read("consumer of an account".into());
+        return Outcome::Read("consumer of an account".into());
     }
 
     match PeerIdentity::parse(&text) {
         Ok(identity) => {
             assert_eq!(identity.to_string(), text, "an identity has one name");
-            Seen::Read(if identity.node().is_some() { "node".into() } else { "consumer".into() })
+            Outcome::Read(if identity.node().is_some() { "node".into() } else { "consumer".into() })
         }
-        Err(_) => Seen::Rejected("no identity".into()),
+        Err(_) => Outcome::Rejected("no identity".into()),
     }
 }
 
@@ -99,34 +99,34 @@ fn material() -> &'static Material {
     })
 }
 
-fn certificate(bytes: &[u8]) -> Seen {
+fn certificate(bytes: &[u8]) -> Outcome {
     match PeerCertificate::read(bytes) {
-        Ok(read) => Seen::Read(format!("{} names", read.names.len())),
-        Err(error) => Seen::Rejected(error.to_string().chars().take(30).collect()),
+        Ok(read) => Outcome::Read(format!("{} names", read.names.len())),
+        Err(error) => Outcome::Rejected(error.to_string().chars().take(30).collect()),
     }
 }
 
-fn request(bytes: &[u8]) -> Seen {
+fn request(bytes: &[u8]) -> Outcome {
     match enrol::CertificateRequest::read(bytes) {
-        Ok(read) => Seen::Read(format!("{} names", read.names.len())),
-        Err(error) => Seen::Rejected(error.to_string()),
+        Ok(read) => Outcome::Read(format!("{} names", read.names.len())),
+        Err(error) => Outcome::Rejected(error.to_string()),
     }
 }
 
-fn fuzz_file(bytes: &[u8]) -> Seen {
-    let Some((tag, bytes)) = bytes.split_first() else { return Seen::Rejected("empty".into()) };
+fn fuzz_file(bytes: &[u8]) -> Outcome {
+    let Some((tag, bytes)) = bytes.split_first() else { return Outcome::Rejected("empty".into()) };
     let path = Path::new("file");
 
     let read = if tag % 2 == 0 {
         enrol::Peers::decode(path, bytes).map(|peers| format!("{} peers", peers.0.len()))
     } else if bytes.starts_with(b"CBN-LCK") {
         return keeper::LockedFile::decode(path, bytes)
-            .map_or_else(|error| Seen::Rejected(error.to_string()), |_| Seen::Read("locked keys".into()));
+            .map_or_else(|error| Outcome::Rejected(error.to_string()), |_| Outcome::Read("locked keys".into()));
     } else {
         enrol::BootstrapData::decode(path, bytes).map(|_| "founding".to_owned())
     };
     match read {
-        Ok(text) => Seen::Read(text),
-        Err(error) => Seen::Rejected(error.to_string()),
+        Ok(text) => Outcome::Read(text),
+        Err(error) => Outcome::Rejected(error.to_string()),
     }
 }

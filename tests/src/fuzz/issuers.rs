@@ -4,7 +4,7 @@ use oidc::{Discovery, SignedToken, TokenError};
 use state::record::{IssuerKeys, IssuerRecord, IssuerSettings, Preset};
 use types::UnixMillis;
 
-use super::{Seen, Target};
+use super::{Outcome, Target};
 
 pub(super) const TARGETS: &[Target] =
     &[Target::new("issuer_text", &["oidc/src/token.rs", "oidc/src/keys.rs"], seeds, read)
@@ -23,13 +23,13 @@ fn seeds() -> Vec<Vec<u8>> {
     [TOKEN, KEYS, discovery.as_str(), r#"{"id_token":"a"}"#].map(|text| text.as_bytes().to_vec()).into()
 }
 
-fn read(bytes: &[u8]) -> Seen {
+fn read(bytes: &[u8]) -> Outcome {
     if bytes.starts_with(b"{") {
         let keys = oidc::read_keys(bytes).map(|_| "keys");
         let discovery = Discovery::read(URL, bytes)
             .map(|read| if read.sign_in_endpoints().is_ok() { "for people" } else { "discovery" });
         let read = oidc::read_tokens(bytes).map(|_| "answer").or(discovery).or(keys);
-        return read.map_or_else(|error| Seen::Rejected(error.to_string()), |what| Seen::Read(what.to_owned()));
+        return read.map_or_else(|error| Outcome::Rejected(error.to_string()), |what| Outcome::Read(what.to_owned()));
     }
 
     let settings = IssuerSettings {
@@ -45,8 +45,8 @@ fn read(bytes: &[u8]) -> Seen {
 
     match SignedToken::verify(&String::from_utf8_lossy(bytes), &[issuer]).err().expect("no token has a valid signature")
     {
-        TokenError::Signature => Seen::Read("token".to_owned()),
-        TokenError::UnknownIssuer { .. } => Seen::Rejected("another issuer".to_owned()),
-        error => Seen::Rejected(error.to_string()),
+        TokenError::Signature => Outcome::Read("token".to_owned()),
+        TokenError::UnknownIssuer { .. } => Outcome::Rejected("another issuer".to_owned()),
+        error => Outcome::Rejected(error.to_string()),
     }
 }

@@ -18,7 +18,7 @@ use seams::{Disk, OpenMode, sim::SimDisk};
 use sha2::{Digest, Sha256};
 use storage::{Drive, LogOptions, LogWriter, Slot, SnapshotDir, SnapshotReader, SplitTable, ValueFiles, completion};
 
-use super::{Seen, Target, round_trip};
+use super::{Outcome, Target, round_trip};
 
 pub(super) const TARGETS: &[Target] = &[
     Target::new(
@@ -136,12 +136,12 @@ fn unpack(input: &[u8], dir: &str) -> SimDisk {
     disk
 }
 
-fn fuzz_log(input: &[u8]) -> Seen {
+fn fuzz_log(input: &[u8]) -> Outcome {
     let disk = unpack(input, DIR);
     let open = || LogWriter::open(Arc::new(disk.clone()), options(), Drive::Inline);
     let (writer, reader) = match open() {
         Ok(opened) => opened,
-        Err(error) => return Seen::Rejected(error.to_string()),
+        Err(error) => return Outcome::Rejected(error.to_string()),
     };
 
     let (bounds, _) = reader.bounds();
@@ -161,7 +161,7 @@ fn fuzz_log(input: &[u8]) -> Seen {
         "a log opens with other slots the second time"
     );
 
-    Seen::Read(format!("{} entries, cut {cut}, {}", bounds.end - bounds.start, entries.err().unwrap_or_default()))
+    Outcome::Read(format!("{} entries, cut {cut}, {}", bounds.end - bounds.start, entries.err().unwrap_or_default()))
 }
 
 fn put_crc(bytes: &mut [u8], at: usize, crc: u32) {
@@ -233,7 +233,7 @@ fn snapshot_seeds() -> Vec<Vec<u8>> {
     vec![file(0, 0), file(1, 3), file(20, 40)]
 }
 
-fn fuzz_snapshot(bytes: &[u8]) -> Seen {
+fn fuzz_snapshot(bytes: &[u8]) -> Outcome {
     let disk = SimDisk::new();
     let path = Path::new("file.snap");
     disk.open(path, OpenMode::CreateNew).expect("a new file").write_all_at(bytes, 0).expect("written");
@@ -241,9 +241,9 @@ fn fuzz_snapshot(bytes: &[u8]) -> Seen {
     match SnapshotReader::open(&disk, path).and_then(SnapshotReader::verify) {
         Ok(info) => {
             assert_eq!(info.bytes, bytes.len() as u64);
-            Seen::Read(format!("{} records", info.records))
+            Outcome::Read(format!("{} records", info.records))
         }
-        Err(error) => Seen::Rejected(error.to_string()),
+        Err(error) => Outcome::Rejected(error.to_string()),
     }
 }
 
@@ -301,7 +301,7 @@ fn value_seeds() -> Vec<Vec<u8>> {
     vec![disk.read(&value_path(&disk)).expect("the file")]
 }
 
-fn fuzz_value(bytes: &[u8]) -> Seen {
+fn fuzz_value(bytes: &[u8]) -> Outcome {
     use seams::Table;
     let disk = disk_with_value();
     let file = disk.open(&value_path(&disk), OpenMode::Write).expect("the file");
@@ -310,10 +310,10 @@ fn fuzz_value(bytes: &[u8]) -> Seen {
     match split_table(&disk).get(&KEY) {
         Ok(Some(value)) => {
             assert!(bytes.ends_with(&value), "a value that was never there");
-            Seen::Read("value".into())
+            Outcome::Read("value".into())
         }
-        Ok(None) => Seen::Rejected("no value".into()),
-        Err(error) => Seen::Rejected(error.to_string()),
+        Ok(None) => Outcome::Rejected("no value".into()),
+        Err(error) => Outcome::Rejected(error.to_string()),
     }
 }
 
@@ -336,14 +336,14 @@ fn table_record_parts(input: &[u8]) -> Option<(&[u8], &[u8])> {
     rest.split_at_checked(usize::from(*length))
 }
 
-fn fuzz_table_record(input: &[u8]) -> Seen {
-    let Some((key, stored)) = table_record_parts(input) else { return Seen::Rejected("no record".into()) };
+fn fuzz_table_record(input: &[u8]) -> Outcome {
+    let Some((key, stored)) = table_record_parts(input) else { return Outcome::Rejected("no record".into()) };
     match storage::table::decode_record("get", key, stored) {
         Ok(value) => {
             assert_eq!(storage::table::encode_record(key, value), stored, "a record has one form");
-            Seen::Read("record".into())
+            Outcome::Read("record".into())
         }
-        Err(error) => Seen::Rejected(error.to_string()),
+        Err(error) => Outcome::Rejected(error.to_string()),
     }
 }
 

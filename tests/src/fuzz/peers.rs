@@ -5,7 +5,7 @@ use std::sync::OnceLock;
 use consensus::Form;
 use openraft_rt_tokio::TokioRuntime;
 
-use super::{Seen, Target, replicated::history, target::round_trip_form};
+use super::{Outcome, Target, replicated::history, target::round_trip_form};
 
 pub(super) const TARGETS: &[Target] = &[
     Target::new(
@@ -28,8 +28,8 @@ fn forms() -> &'static [Form] {
 }
 
 /// The first byte selects the format.
-fn fuzz_format(bytes: &[u8], range: std::ops::Range<usize>) -> Seen {
-    let Some((form, bytes)) = bytes.split_first() else { return Seen::Rejected("empty".into()) };
+fn fuzz_format(bytes: &[u8], range: std::ops::Range<usize>) -> Outcome {
+    let Some((form, bytes)) = bytes.split_first() else { return Outcome::Rejected("empty".into()) };
     let form = &forms()[range.start + usize::from(*form) % range.len()];
     round_trip_form(form.name, form.reread, bytes)
 }
@@ -113,7 +113,7 @@ fn seeds(range: std::ops::Range<usize>) -> Vec<Vec<u8>> {
     for form in 0..range.len() {
         let candidates = samples().into_iter().map(|sample| [vec![form as u8], sample].concat());
         let before = seeds.len();
-        seeds.extend(candidates.filter(|seed| matches!(fuzz_format(seed, range.clone()), Seen::Read(_))));
+        seeds.extend(candidates.filter(|seed| matches!(fuzz_format(seed, range.clone()), Outcome::Read(_))));
         assert!(seeds.len() > before, "no sample of {}", forms()[range.start + form].name);
     }
     seeds

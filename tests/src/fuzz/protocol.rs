@@ -12,7 +12,7 @@ use prost_types::{
 };
 use wire::{internal, parse, v1};
 
-use super::{Seen, Target};
+use super::{Outcome, Target};
 
 pub(super) const TARGETS: &[Target] = &[
     Target::new(
@@ -153,14 +153,14 @@ pub fn messages() -> Vec<&'static str> {
 }
 
 /// The first byte selects the message.
-fn read(lists: &[&[Kind]], bytes: &[u8]) -> Seen {
-    let Some((kind, bytes)) = bytes.split_first() else { return Seen::Rejected("empty".into()) };
+fn read(lists: &[&[Kind]], bytes: &[u8]) -> Outcome {
+    let Some((kind, bytes)) = bytes.split_first() else { return Outcome::Rejected("empty".into()) };
     let (name, read) =
         lists.iter().copied().flatten().cycle().nth(usize::from(*kind)).expect("the lists are not empty");
 
     match read(bytes) {
-        Ok(text) => Seen::Read(format!("{name}: {text}")),
-        Err(text) => Seen::Rejected(text),
+        Ok(text) => Outcome::Read(format!("{name}: {text}")),
+        Err(text) => Outcome::Rejected(text),
     }
 }
 
@@ -254,7 +254,7 @@ fn frames() -> Vec<Vec<u8>> {
 }
 
 /// Splits off complete frames until none is left.
-fn frame(bytes: &[u8]) -> Seen {
+fn frame(bytes: &[u8]) -> Outcome {
     use wire::frames::{append_bytes, decode, split};
 
     let mut rest = bytes;
@@ -272,8 +272,8 @@ fn frame(bytes: &[u8]) -> Seen {
                 rest = left;
                 count += 1;
             }
-            Ok(None) => return Seen::Read(format!("{} frames, {} read", count.min(3), read.min(3))),
-            Err(error) => return Seen::Rejected(error.to_string()),
+            Ok(None) => return Outcome::Read(format!("{} frames, {} read", count.min(3), read.min(3))),
+            Err(error) => return Outcome::Rejected(error.to_string()),
         }
     }
 }

@@ -9,7 +9,7 @@ use state::{
 };
 use types::{ChainId, ClusterId, Generation, Hash, LogIndex, NodeId, Position, Revision, SealedValue, UnixMillis};
 
-use super::{Seen, Target, round_trip};
+use super::{Outcome, Target, round_trip};
 
 pub(super) const TARGETS: &[Target] = &[
     Target::new("command", &["state/src/command.rs", "state/src/format.rs"], || history().commands.clone(), command),
@@ -90,12 +90,12 @@ impl History {
     }
 }
 
-fn command(bytes: &[u8]) -> Seen {
+fn command(bytes: &[u8]) -> Outcome {
     let outcome = round_trip(bytes, Command::decode, |command| command.encode().to_vec(), "command");
     match (outcome, Command::decode(bytes)) {
-        (Seen::Read(_), Ok(command)) => {
+        (Outcome::Read(_), Ok(command)) => {
             // Formatting an arbitrary command must not panic either.
-            Seen::Read(format!("{} {command:?} {}", command.body.kind(), apply(&command)))
+            Outcome::Read(format!("{} {command:?} {}", command.body.kind(), apply(&command)))
         }
         (outcome, _) => outcome,
     }
@@ -113,7 +113,7 @@ fn apply(command: &Command) -> String {
     }
 }
 
-fn change_set(bytes: &[u8]) -> Seen {
+fn change_set(bytes: &[u8]) -> Outcome {
     let decode = |bytes: &[u8]| ChangeSet::decode(Bytes::copy_from_slice(bytes));
     let outcome = round_trip(
         bytes,
@@ -121,12 +121,12 @@ fn change_set(bytes: &[u8]) -> Seen {
         |set| ChangeSet::from_claims(set.header, set.changes.clone(), set.hash).encoded().to_vec(),
         "change set",
     );
-    let (Ok(set), Seen::Read(_)) = (decode(bytes), &outcome) else { return outcome };
+    let (Ok(set), Outcome::Read(_)) = (decode(bytes), &outcome) else { return outcome };
 
     let mut propagated = state::Propagated::empty();
     match propagated.accept(&set) {
-        Ok(_) => Seen::Read(format!("accepted, {} changes", set.changes.len())),
-        Err(error) => Seen::Read(format!("{error}")),
+        Ok(_) => Outcome::Read(format!("accepted, {} changes", set.changes.len())),
+        Err(error) => Outcome::Read(format!("{error}")),
     }
 }
 
@@ -141,8 +141,8 @@ fn records() -> Vec<Vec<u8>> {
 }
 
 /// The first byte selects the keyspace.
-fn record(bytes: &[u8]) -> Seen {
-    let Some((number, bytes)) = bytes.split_first() else { return Seen::Rejected("empty".into()) };
+fn record(bytes: &[u8]) -> Outcome {
+    let Some((number, bytes)) = bytes.split_first() else { return Outcome::Rejected("empty".into()) };
     let keyspace = Keyspace::ALL[usize::from(*number) % Keyspace::ALL.len()];
     round_trip(bytes, |bytes| keyspace.rewrite_record(bytes), |record| record.to_vec(), &format!("{keyspace:?}"))
 }
@@ -151,12 +151,12 @@ fn keys() -> Vec<Vec<u8>> {
     history().records.iter().map(|(key, _)| key.as_bytes().to_vec()).collect()
 }
 
-fn key(bytes: &[u8]) -> Seen {
+fn key(bytes: &[u8]) -> Outcome {
     let outcome =
         round_trip(bytes, |bytes| Key::from_bytes(bytes).decode(), |key| key.encode().as_bytes().to_vec(), "key");
     if let Ok(key) = Key::from_bytes(bytes).decode() {
         assert_eq!(key.encode().as_bytes(), bytes, "a key has one form");
-        return Seen::Read(format!("{:?}", Key::from_bytes(bytes).keyspace()));
+        return Outcome::Read(format!("{:?}", Key::from_bytes(bytes).keyspace()));
     }
 
     // Errors print keys that do not decode, so printing must work for any bytes.
@@ -164,7 +164,7 @@ fn key(bytes: &[u8]) -> Seen {
     outcome
 }
 
-fn audit_entry(bytes: &[u8]) -> Seen {
+fn audit_entry(bytes: &[u8]) -> Outcome {
     let _ = AuditEntry::hash_of(bytes);
     round_trip(bytes, AuditEntry::decode, |entry| entry.encode().to_vec(), "audit entry")
 }
@@ -224,8 +224,8 @@ fn checkpoint() -> Vec<u8> {
     })
 }
 
-fn statement(bytes: &[u8]) -> Seen {
-    fn check<T: Statement>(bytes: &[u8]) -> Seen {
+fn statement(bytes: &[u8]) -> Outcome {
+    fn check<T: Statement>(bytes: &[u8]) -> Outcome {
         round_trip(bytes, Signed::<T>::decode, |signed| signed.encode().to_vec(), "statement")
     }
 
@@ -236,12 +236,12 @@ fn statement(bytes: &[u8]) -> Seen {
         round_trip(bytes, SignedGeneration::decode, |signed| signed.encode().to_vec(), "generation"),
     ];
 
-    let read = all.iter().position(|outcome| matches!(outcome, Seen::Read(_)));
+    let read = all.iter().position(|outcome| matches!(outcome, Outcome::Read(_)));
     match read {
         Some(index) => {
-            Seen::Read(["batch", "checkpoint", "acknowledgement", "archive", "generation"][index].to_owned())
+            Outcome::Read(["batch", "checkpoint", "acknowledgement", "archive", "generation"][index].to_owned())
         }
-        None => Seen::Rejected(format!("{:?}", all[0])),
+        None => Outcome::Rejected(format!("{:?}", all[0])),
     }
 }
 
@@ -263,7 +263,7 @@ fn states() -> Vec<Vec<u8>> {
     seeds
 }
 
-fn state(mut bytes: &[u8]) -> Seen {
+fn state(mut bytes: &[u8]) -> Outcome {
     let mut records = Vec::new();
     while let Some((length, rest)) = bytes.split_first_chunk() {
         let Some((key, rest)) = rest.split_at_checked(usize::from(u16::from_be_bytes(*length))) else { break };
@@ -277,9 +277,9 @@ fn state(mut bytes: &[u8]) -> Seen {
         Ok(state) => {
             let again = State::from_records(state.records()).expect("a state's own records are a state");
             assert_eq!(again.state_root(), state.state_root());
-            Seen::Read(format!("{} records", state.record_count()))
+            Outcome::Read(format!("{} records", state.record_count()))
         }
-        Err(error) => Seen::Rejected(error.to_string()),
+        Err(error) => Outcome::Rejected(error.to_string()),
     }
 }
 
@@ -287,7 +287,7 @@ fn sealed() -> Vec<u8> {
     [&[1][..], &[9; 12], b"ciphertext", &[3; 16]].concat()
 }
 
-fn sealed_value(bytes: &[u8]) -> Seen {
+fn sealed_value(bytes: &[u8]) -> Outcome {
     let outcome = round_trip(
         bytes,
         |bytes| SealedValue::from_bytes(bytes.to_vec()),

@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 use tonic::codegen::http::{HeaderName, HeaderValue, Method, Request, StatusCode, Uri};
 use types::{ClusterId, NodeId};
 
-use super::{Seen, Target};
+use super::{Outcome, Target};
 
 const FILES: &[&str] =
     &["control/src/api/rest/bindings.rs", "control/src/api/rest/body.rs", "control/src/api/rest/forms.rs"];
@@ -156,8 +156,8 @@ fn part_seeds() -> Vec<Vec<u8>> {
 }
 
 /// The first byte selects the parser. A part that a client copies from a response must parse to the same value.
-fn fuzz_part(bytes: &[u8]) -> Seen {
-    let Some((index, bytes)) = bytes.split_first() else { return Seen::Rejected("empty".into()) };
+fn fuzz_part(bytes: &[u8]) -> Outcome {
+    let Some((index, bytes)) = bytes.split_first() else { return Outcome::Rejected("empty".into()) };
     let RestForm { name, read } = &rest_forms()[usize::from(*index) % rest_forms().len()];
 
     match read(bytes) {
@@ -172,9 +172,9 @@ fn fuzz_part(bytes: &[u8]) -> Seen {
             }
 
             // Only the length of the text counts as behaviour. If its content did, nearly every input would seem new.
-            Seen::Read(format!("{name} {}", said.len().ilog2()))
+            Outcome::Read(format!("{name} {}", said.len().ilog2()))
         }
-        Err(error) => Seen::Rejected(format!("{name}: {error}")),
+        Err(error) => Outcome::Rejected(format!("{name}: {error}")),
     }
 }
 
@@ -261,7 +261,7 @@ fn request(bytes: &[u8], token: &str) -> Option<Request<Bytes>> {
 static NODE: Mutex<Option<Arc<Node>>> = Mutex::new(None);
 
 /// Stops the node, if one was started, and removes its directory.
-pub fn end_node() {
+pub fn stop_node() {
     drop(NODE.lock().unwrap_or_else(PoisonError::into_inner).take());
 }
 
@@ -411,9 +411,9 @@ impl Node {
 }
 
 /// Sends one request and checks the invariants.
-fn fuzz_request(bytes: &[u8]) -> Seen {
+fn fuzz_request(bytes: &[u8]) -> Outcome {
     let node = Node::shared();
-    let Some(request) = request(bytes, &node.token) else { return Seen::Rejected("no HTTP".into()) };
+    let Some(request) = request(bytes, &node.token) else { return Outcome::Rejected("no HTTP".into()) };
     let method = request.method().clone();
     let path = request.uri().path().to_owned();
     let must_hide_canary = has_canary_only_as_value(&request);
@@ -432,7 +432,7 @@ fn fuzz_request(bytes: &[u8]) -> Seen {
     }
 
     let entries = response.body["result"].as_array().map_or(0, |result| result.len().min(3));
-    Seen::Read(format!("{method} {} {code} {} {entries}", response.status, message.as_str().unwrap_or_default()))
+    Outcome::Read(format!("{method} {} {code} {} {entries}", response.status, message.as_str().unwrap_or_default()))
 }
 
 /// Whether the canary appears only as a secret's value. A response may echo any other part of the request.

@@ -17,7 +17,7 @@ use types::{
     StoreId, ValueId,
 };
 
-use super::{Seen, Target, round_trip};
+use super::{Outcome, Target, round_trip};
 
 pub(super) const TARGETS: &[Target] = &[
     Target::new(
@@ -156,15 +156,15 @@ fn material() -> &'static Material {
     })
 }
 
-fn to_outcome<T, E: std::fmt::Display>(result: Result<T, E>, kind: &str) -> Seen {
+fn to_outcome<T, E: std::fmt::Display>(result: Result<T, E>, kind: &str) -> Outcome {
     match result {
-        Ok(_) => Seen::Read(kind.to_owned()),
-        Err(error) => Seen::Rejected(error.to_string()),
+        Ok(_) => Outcome::Read(kind.to_owned()),
+        Err(error) => Outcome::Rejected(error.to_string()),
     }
 }
 
-fn fuzz_key_wrap(bytes: &[u8]) -> Seen {
-    let Some((tag, bytes)) = bytes.split_first() else { return Seen::Rejected("empty".into()) };
+fn fuzz_key_wrap(bytes: &[u8]) -> Outcome {
+    let Some((tag, bytes)) = bytes.split_first() else { return Outcome::Rejected("empty".into()) };
     let name = kek_name(&material().domain);
     if tag % 2 == 1 {
         return round_trip(
@@ -183,8 +183,8 @@ fn fuzz_key_wrap(bytes: &[u8]) -> Seen {
     }
 }
 
-fn envelope(bytes: &[u8]) -> Seen {
-    let Some((tag, bytes)) = bytes.split_first() else { return Seen::Rejected("empty".into()) };
+fn envelope(bytes: &[u8]) -> Outcome {
+    let Some((tag, bytes)) = bytes.split_first() else { return Outcome::Rejected("empty".into()) };
     let material = material();
     let node = &material.node;
 
@@ -195,13 +195,13 @@ fn envelope(bytes: &[u8]) -> Seen {
     }
 }
 
-fn fuzz_value(bytes: &[u8]) -> Seen {
+fn fuzz_value(bytes: &[u8]) -> Outcome {
     // Chunks of backups are sealed in the same way as values, but under another key.
     let mut opener = BackupOpener::new(&BackupKey::take(&mut [9; 32]), [0; 32]);
     assert!(opener.open(true, bytes, &mut Vec::new()).is_err(), "what was never sealed opens");
 
     match SealedValue::from_bytes(bytes.to_vec()) {
-        Err(error) => Seen::Rejected(error.to_string()),
+        Err(error) => Outcome::Rejected(error.to_string()),
         Ok(sealed) => {
             let opened = seal::open_value(&material().dek, &context(material()), &sealed);
             assert!(opened.is_err() || bytes == material().value, "a changed value opens");
@@ -210,12 +210,12 @@ fn fuzz_value(bytes: &[u8]) -> Seen {
     }
 }
 
-fn fuzz_public_key(bytes: &[u8]) -> Seen {
+fn fuzz_public_key(bytes: &[u8]) -> Outcome {
     round_trip(bytes, NodePublicKey::decode, NodePublicKey::encode, "public key")
 }
 
-fn fuzz_key_file(bytes: &[u8]) -> Seen {
-    let Some((tag, bytes)) = bytes.split_first() else { return Seen::Rejected("empty".into()) };
+fn fuzz_key_file(bytes: &[u8]) -> Outcome {
+    let Some((tag, bytes)) = bytes.split_first() else { return Outcome::Rejected("empty".into()) };
     match tag % 3 {
         0 => round_trip(bytes, NodeKeyPair::from_file_bytes, |key| key.to_file_bytes().to_vec(), "node key"),
         1 => {
@@ -250,7 +250,7 @@ fn token_seeds() -> Vec<Vec<u8>> {
     texts.iter().map(|text| text.expose().as_bytes().to_vec()).collect()
 }
 
-fn token(bytes: &[u8]) -> Seen {
+fn token(bytes: &[u8]) -> Outcome {
     let text = String::from_utf8_lossy(bytes);
     let all = [
         OperatorToken::parse(&text).map(|token| token.text()),
@@ -264,7 +264,7 @@ fn token(bytes: &[u8]) -> Seen {
         match read {
             Ok(again) => {
                 assert_eq!(again.expose(), text, "a token has one text");
-                return Seen::Read(kind.to_owned());
+                return Outcome::Read(kind.to_owned());
             }
             Err(error) => {
                 let message = error.to_string();
@@ -274,7 +274,7 @@ fn token(bytes: &[u8]) -> Seen {
             }
         }
     }
-    Seen::Rejected(last_error)
+    Outcome::Rejected(last_error)
 }
 
 /// Maps characters into the token alphabet, so that the parser reaches the checksum (the last five characters). The

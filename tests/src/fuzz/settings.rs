@@ -4,7 +4,7 @@ use std::{fs, path::Path};
 
 use runtime::config::{self, Checks, ControlConfig, EdgeConfig};
 
-use super::{Seen, Target};
+use super::{Outcome, Target};
 
 pub(super) const TARGETS: &[Target] = &[
     Target::new(
@@ -118,16 +118,16 @@ fn samples(role: &str) -> Vec<Vec<u8>> {
     texts
 }
 
-fn fuzz_config<C: Checks>(bytes: &[u8]) -> Seen {
+fn fuzz_config<C: Checks>(bytes: &[u8]) -> Outcome {
     let text = String::from_utf8_lossy(bytes);
     match config::parse::<C>(Path::new("file.toml"), &text) {
         Ok(config) => {
             let written = config::render(&config).expect("a configuration can be written");
             let again = config::parse::<C>(Path::new("file.toml"), &written).expect("what was rendered parses");
             assert_eq!(config::render(&again).expect("again"), written, "round trip changed the configuration");
-            Seen::Read(format!("{} bytes", written.len()))
+            Outcome::Read(format!("{} bytes", written.len()))
         }
-        Err(error) => Seen::Rejected(error.to_string()),
+        Err(error) => Outcome::Rejected(error.to_string()),
     }
 }
 
@@ -137,14 +137,14 @@ fn contexts() -> Vec<Vec<u8>> {
     vec![text.into()]
 }
 
-fn context(bytes: &[u8]) -> Seen {
+fn context(bytes: &[u8]) -> Outcome {
     let text = String::from_utf8_lossy(bytes);
     match cli_core::Contexts::parse(Path::new("contexts.toml"), &text) {
         Ok(contexts) => {
             let chosen = contexts.choose(None).map(|(_, context)| context.addresses().len());
-            Seen::Read(format!("{} contexts, {}", contexts.contexts.len(), chosen.unwrap_or_default()))
+            Outcome::Read(format!("{} contexts, {}", contexts.contexts.len(), chosen.unwrap_or_default()))
         }
-        Err(error) => Seen::Rejected(error.to_string()),
+        Err(error) => Outcome::Rejected(error.to_string()),
     }
 }
 
@@ -157,7 +157,7 @@ fn import_seeds() -> Vec<Vec<u8>> {
     texts.map(|text| text.as_bytes().to_vec()).into()
 }
 
-fn fuzz_import(bytes: &[u8]) -> Seen {
+fn fuzz_import(bytes: &[u8]) -> Outcome {
     match import_file::parse(bytes, import_file::ReadOptions::default()) {
         Ok(entries) => {
             let found: Vec<_> = entries.into_iter().map(|entry| (entry.name, entry.value.len())).collect();
@@ -168,8 +168,8 @@ fn fuzz_import(bytes: &[u8]) -> Seen {
                 found.iter().all(|(name, length)| *length > 0 && types::SecretName::new(name.as_str()).is_ok()),
                 "{found:?}"
             );
-            Seen::Read(format!("{} secrets", found.len()))
+            Outcome::Read(format!("{} secrets", found.len()))
         }
-        Err(errors) => Seen::Rejected(errors.into_iter().map(|error| error.what).collect::<Vec<_>>().join("; ")),
+        Err(errors) => Outcome::Rejected(errors.into_iter().map(|error| error.what).collect::<Vec<_>>().join("; ")),
     }
 }

@@ -15,7 +15,7 @@ const SUITE_INPUTS: u64 = 2000;
 
 /// The outcome of one input.
 #[derive(Debug)]
-pub enum Seen {
+pub enum Outcome {
     /// The decoder rejected it with this message.
     Rejected(String),
     /// The decoder accepted it. The text summarises the result.
@@ -31,7 +31,7 @@ pub struct Target {
     /// Returns valid inputs to mutate.
     pub seeds: fn() -> Vec<Vec<u8>>,
     /// Feeds one input to the decoder.
-    pub run: fn(&[u8]) -> Seen,
+    pub run: fn(&[u8]) -> Outcome,
     /// Recomputes the checksums of a mutated input.
     pub repair: Option<fn(&mut [u8])>,
     /// A dictionary of strings to insert into inputs.
@@ -48,7 +48,7 @@ impl Target {
         name: &'static str,
         reads: &'static [&'static str],
         seeds: fn() -> Vec<Vec<u8>>,
-        run: fn(&[u8]) -> Seen,
+        run: fn(&[u8]) -> Outcome,
     ) -> Self {
         Self {
             name,
@@ -64,7 +64,7 @@ impl Target {
     }
 
     /// Creates an unregistered target, for testing the engine itself.
-    pub const fn for_tests(name: &'static str, run: fn(&[u8]) -> Seen) -> Self {
+    pub const fn for_tests(name: &'static str, run: fn(&[u8]) -> Outcome) -> Self {
         Self::new(name, &[], || vec![vec![0; 16]], run)
     }
 
@@ -86,13 +86,13 @@ impl Target {
 }
 
 /// Like [`round_trip`], for a format whose crate exposes a combined decode-and-encode function.
-pub(super) fn round_trip_form(name: &str, reread: fn(Bytes) -> Result<Bytes, String>, bytes: &[u8]) -> Seen {
+pub(super) fn round_trip_form(name: &str, reread: fn(Bytes) -> Result<Bytes, String>, bytes: &[u8]) -> Outcome {
     match reread(Bytes::copy_from_slice(bytes)) {
         Ok(written) => {
             assert_eq!(reread(written.clone()).as_ref(), Ok(&written), "{name}: round trip changed the encoding");
-            Seen::Read(name.to_owned())
+            Outcome::Read(name.to_owned())
         }
-        Err(error) => Seen::Rejected(format!("{name}: {error}")),
+        Err(error) => Outcome::Rejected(format!("{name}: {error}")),
     }
 }
 
@@ -103,10 +103,10 @@ pub(super) fn round_trip<T, E: Display>(
     decode: impl Fn(&[u8]) -> Result<T, E>,
     encode: impl Fn(&T) -> Vec<u8>,
     kind: &str,
-) -> Seen {
+) -> Outcome {
     let read = match decode(bytes) {
         Ok(read) => read,
-        Err(error) => return Seen::Rejected(error.to_string()),
+        Err(error) => return Outcome::Rejected(error.to_string()),
     };
 
     let written = encode(&read);
@@ -114,5 +114,5 @@ pub(super) fn round_trip<T, E: Display>(
         Ok(again) => assert!(encode(&again) == written, "{kind}: round trip changed the encoding"),
         Err(error) => panic!("{kind}: the re-encoded value is rejected: {error}"),
     }
-    Seen::Read(format!("{kind} of {}", written.len()))
+    Outcome::Read(format!("{kind} of {}", written.len()))
 }

@@ -4,7 +4,7 @@ use import_file::vault;
 use lookup_server::vault::{Login, Route};
 use runtime::config::VaultMounts;
 
-use super::{Seen, Target};
+use super::{Outcome, Target};
 
 pub(super) const TARGETS: &[Target] = &[
     Target::new(
@@ -33,7 +33,7 @@ fn request_seeds() -> Vec<Vec<u8>> {
     .into()
 }
 
-fn fuzz_request(bytes: &[u8]) -> Seen {
+fn fuzz_request(bytes: &[u8]) -> Outcome {
     let text = String::from_utf8_lossy(bytes);
     assert_eq!(Login::from_token(&text).to_token(), text);
 
@@ -51,7 +51,7 @@ fn fuzz_request(bytes: &[u8]) -> Seen {
     };
 
     assert!(!parsed.as_ref().is_err_and(|rejection| rejection.status == 404), "a client would delete its copy");
-    parsed.map_or_else(|rejection| Seen::Rejected(rejection.errors.concat()), Seen::Read)
+    parsed.map_or_else(|rejection| Outcome::Rejected(rejection.errors.concat()), Outcome::Read)
 }
 
 fn response_seeds() -> Vec<Vec<u8>> {
@@ -64,7 +64,7 @@ fn response_seeds() -> Vec<Vec<u8>> {
     .into()
 }
 
-fn fuzz_response(bytes: &[u8]) -> Seen {
+fn fuzz_response(bytes: &[u8]) -> Outcome {
     let text = String::from_utf8_lossy(bytes);
     let secret = vault::read_secret(&text, true).map(|(fields, _)| fields);
     if let Some(fields) = secret {
@@ -77,5 +77,9 @@ fn fuzz_response(bytes: &[u8]) -> Seen {
         vault::read_keys(&text).is_some(),
         vault::is_absent(&text),
     ];
-    if found.contains(&true) { Seen::Read(format!("{found:?}")) } else { Seen::Rejected("another shape".to_owned()) }
+    if found.contains(&true) {
+        Outcome::Read(format!("{found:?}"))
+    } else {
+        Outcome::Rejected("another shape".to_owned())
+    }
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use types::Position;
 
-use super::{Call, History, Lookup, Op, Outcome, Shown, Violation};
+use super::{Call, History, Lookup, LookupOutcome, Op, Outcome, Violation};
 
 /// A write or deletion that was acknowledged.
 #[derive(Clone, Copy)]
@@ -105,7 +105,7 @@ fn check_edges_monotonic(lookups: &[Lookup]) -> Result<(), Violation> {
     // Events per edge: time, returned position, and whether the event is the lookup's end.
     let mut edges: BTreeMap<u32, Vec<(u64, Position, bool)>> = BTreeMap::new();
     for lookup in lookups {
-        if let Shown::Value { position, .. } = lookup.shown {
+        if let LookupOutcome::Value { position, .. } = lookup.shown {
             edges
                 .entry(lookup.edge)
                 .or_default()
@@ -174,7 +174,9 @@ fn check_lookup(
     known: &mut KnownVersions,
 ) -> Result<(), Violation> {
     let changes = keys.get(&lookup.key).map_or(&[][..], Vec::as_slice);
-    let Shown::Value { value, version, position } = lookup.shown else { return check_absent(lookup, history, changes) };
+    let LookupOutcome::Value { value, version, position } = lookup.shown else {
+        return check_absent(lookup, history, changes);
+    };
     if lookup.demanded.is_some_and(|demanded| position < demanded) {
         return reject(format!("less was shown than was demanded: {lookup:?}"));
     }

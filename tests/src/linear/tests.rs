@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 use types::{Generation, Position, Revision};
 
-use super::{Call, History, Lookup, NEVER, Op, Outcome, Shown, wgl};
+use super::{Call, History, Lookup, LookupOutcome, NEVER, Op, Outcome, wgl};
 
 fn at(revision: u64) -> Position {
     Position::new(Generation::new(1), Revision::new(revision))
@@ -38,12 +38,12 @@ fn lost(began: u64, op: Op) -> Call {
     call(began, NEVER, op, Outcome::Unknown)
 }
 
-fn lookup(began: u64, ended: u64, demanded: Option<u64>, shown: Shown) -> Lookup {
+fn lookup(began: u64, ended: u64, demanded: Option<u64>, shown: LookupOutcome) -> Lookup {
     Lookup { edge: 1, key: 0, demanded: demanded.map(at), shown, began, ended }
 }
 
-fn value(value: u64, version: u64, revision: u64) -> Shown {
-    Shown::Value { value, version, position: at(revision) }
+fn value(value: u64, version: u64, revision: u64) -> LookupOutcome {
+    LookupOutcome::Value { value, version, position: at(revision) }
 }
 
 /// Asserts that the linearizability check accepts `calls` if and only if `valid`.
@@ -183,7 +183,7 @@ fn order_check_accepts_consistent_histories() {
     );
     assert_ordered(
         &calls,
-        &[lookup(4, 5, None, Shown::Absent), lookup(6, 7, Some(1), Shown::Absent)],
+        &[lookup(4, 5, None, LookupOutcome::Absent), lookup(6, 7, Some(1), LookupOutcome::Absent)],
         true,
         "absent before it is bound",
     );
@@ -199,7 +199,7 @@ fn order_check_accepts_consistent_histories() {
     let gone = [calls, vec![call(4, 7, Op::Delete, deleted(8))]].concat();
     assert_ordered(
         &gone,
-        &[lookup(5, 6, Some(5), Shown::Absent), lookup(8, 9, Some(8), Shown::Absent)],
+        &[lookup(5, 6, Some(5), LookupOutcome::Absent), lookup(8, 9, Some(8), LookupOutcome::Absent)],
         true,
         "absent once it is deleted",
     );
@@ -242,7 +242,7 @@ fn order_check_rejects_inconsistent_histories() {
         ("a value that nobody wrote", value(99, 2, 6)),
         ("another version's value", value(10, 2, 6)),
         ("an older version than its position has", value(10, 1, 6)),
-        ("absent though it is there", Shown::Absent),
+        ("absent though it is there", LookupOutcome::Absent),
     ] {
         assert_ordered(&calls, &[lookup(6, 7, Some(5), shown)], false, what);
     }

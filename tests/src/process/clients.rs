@@ -7,11 +7,11 @@ use types::Position;
 use wire::v1;
 
 use super::TIMEOUT;
-use crate::canary::hear;
+use crate::canary::record_client_output;
 
-/// [`Operator::found`] creates this store.
+/// [`Operator::create_defaults`] creates this store.
 pub const STORE: &str = "default";
-/// [`Operator::found`] creates this consumer, `worker/web`.
+/// [`Operator::create_defaults`] creates this consumer, `worker/web`.
 pub const CONSUMER: &str = "web";
 pub(super) const ACCOUNT_NAME: &str = "shop";
 pub(super) const CONTEXT: &str = "test";
@@ -30,7 +30,7 @@ impl Operator {
     }
 
     /// Creates the account, its store and its consumer.
-    pub async fn found(&self) {
+    pub async fn create_defaults(&self) {
         let account =
             v1::CreateAccountRequest { name: ACCOUNT_NAME.into(), id: self.account.clone(), ..Default::default() };
         self.client.create_account(account).await.expect("an account");
@@ -128,7 +128,7 @@ impl Operator {
     }
 
     /// Waits until every edge has reached `position`.
-    pub async fn live(&self, position: Position) {
+    pub async fn until_live(&self, position: Position) {
         let reply = self.client.wait_live(position, TIMEOUT).await.expect("a response");
         assert_eq!(reply.edges_live, reply.edges_known, "behind {position} are: {:?}", reply.behind);
     }
@@ -177,7 +177,7 @@ impl Reader {
 
 /// Records an error for the canary search.
 fn record_error<T>(result: Result<T, ClientError>) -> Result<T, ClientError> {
-    result.inspect_err(|error| hear(&format!("{error:?}")))
+    result.inspect_err(|error| record_client_output(&format!("{error:?}")))
 }
 
 pub fn consumer_ref(account: &str, kind: v1::ConsumerKind, name: &str) -> v1::ConsumerRef {

@@ -274,7 +274,7 @@ impl Drop for Cluster {
         // and so the canary was never written.
         if !std::thread::panicking() && self.canary.is_written() {
             let nodes: Vec<_> = self.control.take().into_iter().chain(self.edges.drain(..).flatten()).collect();
-            self.canary.ends(nodes, self.dir.path());
+            self.canary.assert_no_leaks(nodes, self.dir.path());
         }
     }
 }

@@ -9,7 +9,7 @@ use std::{
 };
 
 use super::{TIMEOUT, server::clean_command, wait::until_within};
-use crate::canary::hear;
+use crate::canary::record_client_output;
 
 /// Runs `cinnabar` with a context file of its own.
 pub struct Cli {
@@ -80,7 +80,7 @@ impl Cli {
     }
 
     /// Runs a command that may fail, and prints nothing.
-    pub async fn quiet(&self, arguments: &[&str]) -> Run {
+    pub async fn try_run(&self, arguments: &[&str]) -> Run {
         self.pipe(b"", arguments).await
     }
 
@@ -127,7 +127,7 @@ pub async fn run_within(timeout: Duration, program: &mut Command, what: &str, st
     let read =
         |name: &str| String::from_utf8_lossy(&fs::read(path(name)).expect("the output can be read")).into_owned();
     let run = Run { code: status.code().unwrap_or(-1), stdout: read("stdout"), stderr: read("stderr") };
-    hear(&run.stdout);
-    hear(&run.stderr);
+    record_client_output(&run.stdout);
+    record_client_output(&run.stderr);
     run
 }

@@ -18,7 +18,7 @@ use std::{
     time::Duration,
 };
 
-use bench::launcher::{NodeConfig, Place};
+use bench::launcher::{EdgeTopology, NodeConfig};
 use client::{Client, ClientError, Config, Retries, Tls, Token};
 use tempfile::TempDir;
 use wire::v1;
@@ -67,7 +67,7 @@ struct Node {
     frozen: bool,
     /// Set if the data directory is on a private disk.
     disk: Option<SmallDisk>,
-    /// An edge's listening sockets, bound at its first start if [`Extra::held_sockets`] is set.
+    /// An edge's listening sockets, bound at its first start if [`FleetOptions::held_sockets`] is set.
     sockets: Option<[OwnedFd; 2]>,
 }
 
@@ -78,22 +78,22 @@ pub struct Fleet {
     nodes: BTreeMap<String, Node>,
     /// The proxies in front of the nodes, which inject partitions and latency.
     pub net: Net,
-    /// The nodes' network namespaces, which inject packet loss. Only used with [`Extra::apart`].
+    /// The nodes' network namespaces, which inject packet loss. Only used with [`FleetOptions::network_namespaces`].
     pub namespaces: Namespaces,
     /// Runs commands as the first operator.
     pub cli: Cli,
     ports: Ports,
-    extra: Extra,
+    extra: FleetOptions,
     /// Environment variables for every server.
     environment: Vec<(String, String)>,
-    /// Simulates power loss. Only set for [`Disks::Forgetful`] and [`Disks::Lying`].
+    /// Simulates power loss. Only set for [`Disks::LoseUnsynced`] and [`Disks::IgnoreSyncs`].
     power: Option<Power>,
     // Must be the last field, so that all processes exit before the directory is removed.
     dir: TempDir,
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct Extra {
+pub struct FleetOptions {
     /// Appended to each control node's configuration. Here and in `edge`, `{node}` is its name and `{socket}` its
     /// socket path.
     pub control: String,
@@ -103,8 +103,8 @@ pub struct Extra {
     pub direct: bool,
     pub disks: Disks,
     /// Runs each node in a network namespace ([`Namespaces`]) instead of behind a proxy. The test must call
-    /// [`in_own_network`](super::in_own_network) first.
-    pub apart: bool,
+    /// [`reexec_in_network_namespace`](super::reexec_in_network_namespace) first.
+    pub network_namespaces: bool,
     /// Keeps the edges' sockets open as systemd does, so that connections queue while an edge restarts.
     pub held_sockets: bool,
     /// Each control node serves the dashboard, with plain HTTP on loopback.
@@ -124,25 +124,25 @@ pub enum Disks {
     /// Like plain disks, but a test can [delay their syncs](Fleet::delay_syncs).
     Delayable,
     /// Writes that were not synced are lost.
-    Forgetful,
+    LoseUnsynced,
     /// Synced writes are lost as well, because these disks only pretend to sync.
-    Lying,
+    IgnoreSyncs,
 }
 
 impl Fleet {
-    /// Starts a cluster of `controls` voters and `edges` edges, and waits until all are ready. [`Operator::found`] then
-    /// adds the default account, store and consumer.
+    /// Starts a cluster of `controls` voters and `edges` edges, and waits until all are ready.
+    /// [`Operator::create_defaults`] then adds the default account, store and consumer.
     pub async fn start(controls: usize, edges: usize) -> Self {
-        Self::start_with(controls, edges, Extra::default()).await
+        Self::start_with(controls, edges, FleetOptions::default()).await
     }
 
     /// Like [`start`](Self::start), with other settings.
-    pub async fn start_with(controls: usize, edges: usize, extra: Extra) -> Self {
+    pub async fn start_with(controls: usize, edges: usize, extra: FleetOptions) -> Self {
         let mut fleet = Self::bootstrapped(extra, &[], false).await;
         let voters: Vec<_> = (2..=controls).map(|number| format!("control-{number}")).collect();
         let edges: Vec<_> = (1..=edges).map(|number| format!("edge-{number}")).collect();
         fleet.add_all(&voters, &edges).await;
-        fleet.operator().found().await;
+        fleet.operator().create_defaults().await;
         fleet
     }
 
@@ -181,7 +181,7 @@ impl Fleet {
 
     /// Bootstraps a single-voter cluster that holds only the [`Canary`], and waits until it is ready. All servers get
     /// `environment`. With `echo`, operator commands and their output are printed.
-    pub async fn bootstrapped(extra: Extra, environment: &[(&str, &str)], echo: bool) -> Self {
+    pub async fn bootstrapped(extra: FleetOptions, environment: &[(&str, &str)], echo: bool) -> Self {
         let dir = TempDir::with_prefix("cinnabar-").expect("a temporary directory");
         for name in ["logs", "cli"] {
             fs::create_dir(dir.path().join(name)).expect("a directory");
@@ -190,7 +190,7 @@ impl Fleet {
         let contexts = dir.path().join("cli/contexts.toml");
         let cli = Cli::new(&dir.path().join("cli"), &contexts).with_echo(echo).with_program(extra.release.clone());
         let power = match extra.disks {
-            Disks::Forgetful | Disks::Lying => Some(Power::new(dir.path(), extra.disks == Disks::Lying)),
+            Disks::LoseUnsynced | Disks::IgnoreSyncs => Some(Power::new(dir.path(), extra.disks == Disks::IgnoreSyncs)),
             Disks::Plain | Disks::Delayable => None,
         };
         let environment = environment.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
@@ -250,17 +250,18 @@ impl Fleet {
         self.config(name).display().to_string()
     }
 
-    /// Assigns a new node's addresses and starts its proxy, or creates its network namespace with [`Extra::apart`].
+    /// Assigns a new node's addresses and starts its proxy, or creates its network namespace with
+    /// [`FleetOptions::network_namespaces`].
     async fn register_node(&mut self, name: &str, role: Role) {
         let mut grpc = self.ports.claim().expect("a free port");
         let mut health = self.ports.claim().expect("a free port");
-        if self.extra.apart {
+        if self.extra.network_namespaces {
             let address = self.namespaces.add_host(name).expect("the node gets a network").into();
             grpc.set_ip(address);
             health.set_ip(address);
         }
 
-        let direct = self.extra.direct || self.extra.apart;
+        let direct = self.extra.direct || self.extra.network_namespaces;
         let advertised = if direct { grpc } else { self.ports.claim().expect("a free port") };
         if !direct {
             self.net.start_proxy(name, advertised, grpc).await;
@@ -283,7 +284,8 @@ impl Fleet {
         let mut text = match node.role {
             Role::Control => config.render() + &format!("advertise = \"{}\"\n", node.advertised),
             Role::Edge => {
-                config.render_edge(&Place { controls: controls.clone(), ..Place::default() }, Some(READER))
+                config
+                    .render_edge(&EdgeTopology { controls: controls.clone(), ..EdgeTopology::default() }, Some(READER))
                     + QUICK_RECONNECT
             }
         };
@@ -389,7 +391,7 @@ impl Fleet {
 
         if self.cli.echoes() {
             until(&format!("{name} to be added"), async || {
-                let run = self.cli.quiet(&["cluster", "add", name]).await;
+                let run = self.cli.try_run(&["cluster", "add", name]).await;
                 if run.code == 0 { Ok(()) } else { Err(run.stderr) }
             })
             .await;
@@ -579,12 +581,12 @@ impl Fleet {
     }
 
     /// Whether a node is running, and neither frozen nor partitioned.
-    pub fn is_well(&self, name: &str) -> bool {
+    pub fn is_healthy(&self, name: &str) -> bool {
         self.nodes[name].server.is_some() && !self.nodes[name].frozen && !self.net.is_isolated(name)
     }
 
     /// Lists the unhealthy nodes with the reason, such as `edge-1 (down)`.
-    pub fn away(&self) -> Vec<String> {
+    pub fn list_unhealthy(&self) -> Vec<String> {
         let reason = |name: &str, node: &Node| match node {
             Node { server: None, .. } => Some("down"),
             Node { frozen: true, .. } => Some("frozen"),
@@ -605,7 +607,7 @@ impl Fleet {
 
     /// Thaws or restarts a node as needed, and waits until it is ready. Also heals all partitions.
     pub async fn repair(&mut self, name: &str) {
-        self.net.mend();
+        self.net.heal();
         if self.nodes[name].frozen {
             self.thaw(name);
         }
@@ -624,7 +626,7 @@ impl Fleet {
         self.nodes[name].grpc
     }
 
-    /// The address at which a control node serves the dashboard. The cluster needs [`Extra::dashboard`].
+    /// The address at which a control node serves the dashboard. The cluster needs [`FleetOptions::dashboard`].
     pub fn dashboard(&self, name: &str) -> SocketAddr {
         self.nodes[name].dashboard.expect("a control node with a dashboard")
     }
@@ -644,11 +646,11 @@ impl Fleet {
 
     /// Returns the first operator. Its client tries these control nodes in turn, bypassing their proxies.
     pub fn operator_at(&self, names: &[&str]) -> Operator {
-        self.operator_over(names, 1)
+        self.operator_with_connections(names, 1)
     }
 
     /// Like [`operator_at`](Self::operator_at), with several connections to each node.
-    pub fn operator_over(&self, names: &[&str], connections: usize) -> Operator {
+    pub fn operator_with_connections(&self, names: &[&str], connections: usize) -> Operator {
         Operator::new(Client::new(self.operator_config(names).connections(connections)).expect("a client"), ACCOUNT)
     }
 
@@ -661,11 +663,11 @@ impl Fleet {
 
     /// Returns the default consumer on an edge's socket, authenticated by uid. It does not retry.
     pub fn reader(&self, name: &str) -> Reader {
-        self.reader_over(name, 1)
+        self.reader_with_connections(name, 1)
     }
 
     /// Like [`reader`](Self::reader), with several connections.
-    pub fn reader_over(&self, name: &str, connections: usize) -> Reader {
+    pub fn reader_with_connections(&self, name: &str, connections: usize) -> Reader {
         let config = Config::unix(self.socket(name)).retries(Retries::NONE).connections(connections);
         Reader::new(Client::new(config).expect("a client"), ACCOUNT)
     }
@@ -690,9 +692,9 @@ impl Drop for Fleet {
         // Skip the search if the test has already failed and is printing its logs.
         if !std::thread::panicking() {
             let nodes: Vec<_> = self.nodes.values_mut().filter_map(|node| node.server.take()).collect();
-            self.canary.ends(nodes, self.dir.path());
+            self.canary.assert_no_leaks(nodes, self.dir.path());
             for disk in self.nodes.values().filter_map(|node| node.disk.as_ref()) {
-                self.canary.ends([], &disk.dir());
+                self.canary.assert_no_leaks([], &disk.dir());
             }
         }
     }

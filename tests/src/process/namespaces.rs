@@ -12,7 +12,7 @@ const NETWORK_VARIABLE: &str = "CINNABAR_TEST_NETWORK";
 ///
 /// In the parent process, waits for the child to pass and returns false, so the caller should return. In the child,
 /// returns true, and the caller runs the test body.
-pub fn in_own_network(test: &str) -> bool {
+pub fn reexec_in_network_namespace(test: &str) -> bool {
     if std::env::var_os(NETWORK_VARIABLE).is_some() {
         Namespaces::enable_routing().expect("routing can be enabled");
         return true;

@@ -115,13 +115,13 @@ impl Net {
     }
 
     /// Blocks both directions between two servers.
-    pub fn part(&self, one: &str, other: &str) {
-        self.part_one_way(one, other);
-        self.part_one_way(other, one);
+    pub fn partition(&self, one: &str, other: &str) {
+        self.partition_one_way(one, other);
+        self.partition_one_way(other, one);
     }
 
     /// Stops everything that `from` sends to `to`. The other direction still works.
-    pub fn part_one_way(&self, from: &str, to: &str) {
+    pub fn partition_one_way(&self, from: &str, to: &str) {
         self.blocked.send_modify(|blocked| _ = blocked.insert((from.to_owned(), to.to_owned())));
     }
 
@@ -131,10 +131,10 @@ impl Net {
     }
 
     /// Partitions a server from all other registered servers.
-    pub fn part_from_all(&self, name: &str) {
+    pub fn isolate(&self, name: &str) {
         let others: Vec<String> = self.callers.lock().unwrap_or_else(PoisonError::into_inner).keys().cloned().collect();
         for other in others.iter().filter(|other| *other != name) {
-            self.part(name, other);
+            self.partition(name, other);
         }
         self.isolated.lock().unwrap_or_else(PoisonError::into_inner).insert(name.to_owned());
     }
@@ -145,7 +145,7 @@ impl Net {
     }
 
     /// Removes all partitions.
-    pub fn mend(&self) {
+    pub fn heal(&self) {
         self.isolated.lock().unwrap_or_else(PoisonError::into_inner).clear();
         self.blocked.send_modify(BlockedRoutes::clear);
     }
@@ -329,17 +329,17 @@ mod tests {
         stream.write_all(&byte).await.unwrap();
         stream.read_exact(&mut byte).await.unwrap();
 
-        net.part("somebody else", "server");
+        net.partition("somebody else", "server");
         stream.write_all(&byte).await.unwrap();
         stream.read_exact(&mut byte).await.unwrap();
 
-        net.part("client", "server");
+        net.partition("client", "server");
         stream.write_all(&[2]).await.unwrap();
         // We cannot prove that the byte never arrives, only that the write succeeded and nothing is readable yet.
         tokio::task::yield_now().await;
         assert_eq!(stream.try_read(&mut byte).unwrap_err().kind(), io::ErrorKind::WouldBlock);
 
-        net.mend();
+        net.heal();
         stream.read_exact(&mut byte).await.unwrap();
         assert_eq!(byte, [2]);
     }
@@ -359,12 +359,12 @@ mod tests {
         stream.read_exact(&mut byte).await.unwrap();
 
         // The second byte reaches the server, but its echo is held until the partition heals.
-        net.part_one_way("server", "client");
+        net.partition_one_way("server", "client");
         stream.write_all(&[2]).await.unwrap();
         tokio::task::yield_now().await;
         assert_eq!(stream.try_read(&mut byte).unwrap_err().kind(), io::ErrorKind::WouldBlock);
 
-        net.mend();
+        net.heal();
         stream.read_exact(&mut byte).await.unwrap();
         assert_eq!(byte, [2]);
     }

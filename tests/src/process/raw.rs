@@ -20,7 +20,7 @@ use tonic::{
     transport::{Channel, Endpoint},
 };
 
-use crate::canary::hear;
+use crate::canary::record_client_output;
 
 /// The final status of a call.
 #[derive(Debug)]
@@ -89,7 +89,7 @@ pub async fn try_call(
     let headers = if head.headers.contains_key("grpc-status") { head.headers } else { trailers };
     let code = headers.get("grpc-status").and_then(|code| code.to_str().ok()?.parse().ok()).unwrap_or(-1);
     let status = tonic::Status::from_header_map(&headers).unwrap_or_else(|| tonic::Status::unknown("no status"));
-    hear(&format!("{headers:?} {status:?}"));
+    record_client_output(&format!("{headers:?} {status:?}"));
     Ok(RawResponse { code, error: wire::PublicError::from_status(&status) })
 }
 
@@ -99,7 +99,7 @@ pub async fn begin(channel: &mut Channel, path: &str, body: Vec<u8>) -> Result<R
 }
 
 /// Sends the first bytes of a request that never completes, and waits for the response headers.
-pub async fn begin_only(
+pub async fn send_partial(
     channel: &mut Channel,
     path: &str,
     token: Option<&str>,

@@ -94,22 +94,22 @@ impl Runner {
     }
 
     /// Opens a connection for requests to this host.
-    pub async fn visitor(&self, host: &str) -> Visitor {
+    pub async fn connect(&self, host: &str) -> WorkerClient {
         let stream = TcpStream::connect(self.http).await.expect("the workers' port is open");
         stream.set_nodelay(true).expect("an option of TCP");
         let (sender, connection) = http1::handshake(TokioIo::new(stream)).await.expect("a connection");
         tokio::spawn(connection);
-        Visitor { sender, host: host.to_owned() }
+        WorkerClient { sender, host: host.to_owned() }
     }
 
     /// Sends one request on a new connection, and returns the status and body.
     pub async fn get(&self, host: &str, path: &str) -> (u16, String) {
-        let response = self.visitor(host).await.ask(path, &[], "").await;
+        let response = self.connect(host).await.request(path, &[], "").await;
         (response.status, response.body)
     }
 
     /// Waits until a worker responds with `text`.
-    pub async fn until_says(&self, host: &str, path: &str, text: &str) {
+    pub async fn until_responds(&self, host: &str, path: &str, text: &str) {
         let wanted = format!("{host}{path} to say {text:?}");
         until(&wanted, async || match self.get(host, path).await {
             (200, body) if body.trim_end() == text => Ok(()),
@@ -120,22 +120,22 @@ impl Runner {
 }
 
 /// An HTTP client with one connection and a fixed `Host` header.
-pub struct Visitor {
+pub struct WorkerClient {
     sender: http1::SendRequest<Full<Bytes>>,
     host: String,
 }
 
 #[derive(Debug)]
-pub struct Visited {
+pub struct WorkerResponse {
     pub status: u16,
     /// The id of the worker version that served the request.
     pub version: String,
     pub body: String,
 }
 
-impl Visitor {
+impl WorkerClient {
     /// Sends a POST request if there is a body, and a GET request otherwise.
-    pub async fn ask(&mut self, path: &str, headers: &[(&str, &str)], body: &str) -> Visited {
+    pub async fn request(&mut self, path: &str, headers: &[(&str, &str)], body: &str) -> WorkerResponse {
         let method = if body.is_empty() { "GET" } else { "POST" };
         let mut request = Request::builder().method(method).uri(path).header(header::HOST, &self.host);
         for (name, value) in headers {
@@ -154,6 +154,6 @@ impl Visitor {
             .to_owned();
         let status = response.status().as_u16();
         let body = response.into_body().collect().await.expect("a complete response").to_bytes();
-        Visited { status, version, body: String::from_utf8_lossy(&body).into_owned() }
+        WorkerResponse { status, version, body: String::from_utf8_lossy(&body).into_owned() }
     }
 }

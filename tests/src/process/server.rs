@@ -152,7 +152,7 @@ impl Server {
     }
 
     /// Waits for the process to exit on its own.
-    pub async fn ended(&mut self) -> ExitStatus {
+    pub async fn until_exit(&mut self) -> ExitStatus {
         let name = self.name.clone();
         until(&format!("{name} to end"), async || self.exited().ok_or_else(|| "still running".to_owned())).await
     }
@@ -160,7 +160,7 @@ impl Server {
     /// Sends SIGTERM, and returns the exit status.
     pub async fn stop(mut self) -> ExitStatus {
         self.terminate();
-        self.ended().await
+        self.until_exit().await
     }
 }
 

@@ -74,7 +74,7 @@ impl Writers {
     }
 
     /// Waits until `more` further writes are acknowledged.
-    pub async fn go_on(&mut self, more: usize) {
+    pub async fn until_acknowledged(&mut self, more: usize) {
         let wanted = self.acknowledged() + more;
         until("writes to be acknowledged", async || {
             while let Some(result) = self.tasks.try_join_next() {
@@ -110,12 +110,12 @@ impl Writers {
     }
 
     /// Returns the longest time between two acknowledgements of any writers since the last call.
-    pub fn longest_silence(&self) -> Duration {
+    pub fn take_longest_gap(&self) -> Duration {
         Duration::from_millis(self.longest_gap_ms.swap(0, Ordering::Relaxed))
     }
 
     /// Stops the writers once their in-flight writes complete.
-    pub async fn end(mut self) -> Written {
+    pub async fn finish(mut self) -> Written {
         self.stopping.store(true, Ordering::Relaxed);
         until("the writers to end", async || {
             while let Some(result) = self.tasks.try_join_next() {
@@ -184,7 +184,7 @@ impl Written {
     ///
     /// `last` is a position that every reader has reached. `after` lists values that the test itself wrote afterwards,
     /// at most one per writer.
-    pub async fn judge(&self, operator: &Operator, readers: &[Reader], last: Position, after: &[(usize, &[u8])]) {
+    pub async fn verify(&self, operator: &Operator, readers: &[Reader], last: Position, after: &[(usize, &[u8])]) {
         for (number, sent) in self.0.iter().enumerate() {
             let sent = locked(sent).clone();
             let after = after.iter().find(|(writer, _)| *writer == number).map(|(_, value)| *value);
@@ -294,14 +294,14 @@ impl Readers {
     }
 
     /// Stops the readers, and returns the number of successful lookups. Panics if any lookup failed.
-    pub async fn end(self) -> u64 {
-        let (successes, failures) = self.end_with_failures().await;
+    pub async fn finish(self) -> u64 {
+        let (successes, failures) = self.finish_with_failures().await;
         assert_eq!(failures.first(), None, "{} lookups have failed", failures.len());
         successes
     }
 
     /// Stops the readers, and returns the number of successful lookups and the errors of the others.
-    pub async fn end_with_failures(mut self) -> (u64, Vec<String>) {
+    pub async fn finish_with_failures(mut self) -> (u64, Vec<String>) {
         self.stopping.store(true, Ordering::Relaxed);
         let mut failures = Vec::new();
         while let Some(result) = self.tasks.join_next().await {

@@ -25,8 +25,8 @@ pub async fn start() -> (Cluster, PathBuf) {
     cluster.start_edge(1).await;
 
     let operator = cluster.operator();
-    operator.found().await;
-    operator.live(operator.create_bound("DB", VALUE.as_bytes()).await).await;
+    operator.create_defaults().await;
+    operator.until_live(operator.create_bound("DB", VALUE.as_bytes()).await).await;
     (cluster, path)
 }
 

@@ -18,7 +18,7 @@ impl TestCluster {
     }
 
     /// Three control nodes and an edge.
-    pub async fn of_three() -> Self {
+    pub async fn with_three_voters() -> Self {
         Self { fleet: Fleet::start(3, 1).await }
     }
 
@@ -88,7 +88,13 @@ pub async fn run_wrangler(which: Wrangler, user: &Programs, stdin: &str, argumen
 }
 
 /// Runs a wrangler command that must fail and print every string in `expected`.
-pub async fn reject_wrangler(which: Wrangler, user: &Programs, stdin: &str, arguments: &[&str], expected: &[&str]) {
+pub async fn assert_wrangler_fails(
+    which: Wrangler,
+    user: &Programs,
+    stdin: &str,
+    arguments: &[&str],
+    expected: &[&str],
+) {
     let run = user.wrangler(which, stdin.as_bytes(), arguments).await;
     let output = format!("{}{}", run.stdout, run.stderr);
 

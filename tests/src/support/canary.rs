@@ -10,7 +10,7 @@ use wire::{ErrorKind, v1};
 
 use super::at_rest::assert_owner_only_permissions;
 use crate::{
-    canary::{Needle, letters},
+    canary::{Needle, random_alphanumeric},
     process::{Cli, Cluster, Operator, Reader, Run, TIMEOUT, raw},
 };
 
@@ -32,7 +32,11 @@ impl Canaries {
             *byte |= 0x80;
         }
 
-        Self { text: format!("{}\"\\\n\tü<&%{}", letters(20), letters(20)), word: letters(40), bytes }
+        Self {
+            text: format!("{}\"\\\n\tü<&%{}", random_alphanumeric(20), random_alphanumeric(20)),
+            word: random_alphanumeric(40),
+            bytes,
+        }
     }
 }
 
@@ -60,7 +64,7 @@ impl Outputs {
 }
 
 /// A cluster whose interfaces have all handled the canary values.
-pub struct Used {
+pub struct ExercisedCluster {
     pub cluster: Cluster,
     pub operator: Operator,
     /// The three values come first, and then the two tokens.
@@ -71,7 +75,7 @@ pub struct Used {
     pub token_file: PathBuf,
 }
 
-pub async fn use_values_everywhere() -> Used {
+pub async fn use_values_everywhere() -> ExercisedCluster {
     let mut cluster = Cluster::prepare(2);
     cluster.configure_control(|config| {
         config.log.filter = "trace".into();
@@ -89,7 +93,7 @@ pub async fn use_values_everywhere() -> Used {
     let canaries = Canaries::new();
     let mut said = Outputs::default();
     let operator = cluster.operator();
-    operator.found().await;
+    operator.create_defaults().await;
     let (_, consumer_token) = operator.consumer_token().await;
     let operator_token = cluster.operator_token();
     let cli = cluster.cli().await;
@@ -115,7 +119,7 @@ pub async fn use_values_everywhere() -> Used {
         Needle::of("operator token", operator_token.as_bytes()),
         Needle::of("consumer token", consumer_token.as_bytes()),
     ];
-    Used { cluster, operator, needles, said, shown, token_file }
+    ExercisedCluster { cluster, operator, needles, said, shown, token_file }
 }
 
 /// Records successful responses too, because a bug in these operations could easily return a value.
@@ -266,7 +270,7 @@ async fn write_values(cluster: &Cluster, operator: &Operator, canaries: &Canarie
         operator.set("TEXT", canaries.text.as_bytes()).await;
     }
 
-    operator.live(operator.set("WORD", canaries.word.as_bytes()).await.1).await;
+    operator.until_live(operator.set("WORD", canaries.word.as_bytes()).await.1).await;
     assert_eq!(cluster.reader(1).get("LARGE").await.unwrap().value, large.as_bytes());
 }
 
@@ -399,7 +403,7 @@ async fn run_commands(cli: &Cli, canaries: &Canaries, token_file: &std::path::Pa
 /// Reads the values from both edges, with every kind of connection and call.
 async fn read_values(cluster: &Cluster, operator: &Operator, canaries: &Canaries, token: &str, outputs: &mut Outputs) {
     let position = operator.set("TEXT", canaries.text.as_bytes()).await.1;
-    operator.live(position).await;
+    operator.until_live(position).await;
 
     let consumer = ConsumerRef::parse(cluster.account().parse().unwrap(), "worker/web").unwrap();
     let pki = TestPki::ensure(

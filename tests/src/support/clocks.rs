@@ -2,7 +2,7 @@
 
 use tempfile::TempDir;
 
-use crate::process::{Extra, Fleet, Tier, WallClock};
+use crate::process::{Fleet, FleetOptions, Tier, WallClock};
 
 pub const DAY: i64 = 86_400;
 
@@ -13,11 +13,12 @@ pub async fn start(voters: &[String]) -> (TempDir, WallClock, Fleet) {
     let variables = clock.environment();
     let environment = variables.each_ref().map(|(name, value)| (*name, value.as_str()));
 
-    let mut fleet = Fleet::bootstrapped(Extra { direct: true, ..Extra::default() }, &environment, false).await;
+    let mut fleet =
+        Fleet::bootstrapped(FleetOptions { direct: true, ..FleetOptions::default() }, &environment, false).await;
     fleet.cli.set_environment(&environment);
     fleet.add_all(voters, &[]).await;
 
-    fleet.operator().found().await;
+    fleet.operator().create_defaults().await;
     fleet.operator().create_bound("DB", b"one").await;
 
     fleet.add_to_tree("relay-1", Tier::Relay, &[]).await;

@@ -2,7 +2,7 @@
 
 use wire::v1;
 
-use crate::process::{Extra, Fleet};
+use crate::process::{Fleet, FleetOptions};
 
 /// A worker that is deployed in every test.
 pub const WORKER: &str = "shop";
@@ -11,7 +11,8 @@ pub const TAKEN: &str = "TAKEN";
 
 /// With `url`, all control nodes serve the dashboard under that one address, as behind a proxy.
 pub async fn start(controls: usize, edges: usize, url: Option<&str>) -> Fleet {
-    let extra = Extra { dashboard: true, dashboard_url: url.map(str::to_owned), direct: true, ..Default::default() };
+    let extra =
+        FleetOptions { dashboard: true, dashboard_url: url.map(str::to_owned), direct: true, ..Default::default() };
     let fleet = Fleet::start_with(controls, edges, extra).await;
     let operator = fleet.operator();
     operator.create_bound(TAKEN, b"taken").await;

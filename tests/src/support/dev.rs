@@ -23,7 +23,7 @@ pub struct Dev {
 impl Drop for Dev {
     fn drop(&mut self) {
         if !std::thread::panicking() {
-            self.canary.ends(self.server.take(), self.dir.path());
+            self.canary.assert_no_leaks(self.server.take(), self.dir.path());
         }
     }
 }

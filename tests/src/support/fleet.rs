@@ -26,7 +26,7 @@ pub fn text(path: &Path) -> String {
 }
 
 /// The quoted value of a key in a node's configuration file.
-pub fn configured(fleet: &Fleet, node: &str, key: &str) -> String {
+pub fn config_value(fleet: &Fleet, node: &str, key: &str) -> String {
     let file = fs::read_to_string(fleet.config(node)).unwrap();
     let value = file.lines().find_map(|line| line.strip_prefix(&format!("{key} = \"")));
     value.and_then(|value| value.strip_suffix('"')).unwrap_or_else(|| panic!("{node} has no {key}")).to_owned()
@@ -43,22 +43,22 @@ pub fn contexts(fleet: &Fleet) -> PathBuf {
 }
 
 /// A client that connects directly to one control node and never retries. `token` defaults to the first operator's.
-pub fn once(fleet: &Fleet, node: &str, token: Option<&str>) -> Client {
+pub fn client_without_retries(fleet: &Fleet, node: &str, token: Option<&str>) -> Client {
     let context = context(fleet);
     let tls = Tls { ca_pem: context.ca.clone(), identity: None, server_name: None };
     let token = Token::new(token.map_or(context.token.clone(), str::to_owned)).unwrap();
-    let config = Config::tls([configured(fleet, node, "grpc")], tls).token(token).retries(Retries::NONE);
+    let config = Config::tls([config_value(fleet, node, "grpc")], tls).token(token).retries(Retries::NONE);
     Client::new(config).unwrap()
 }
 
 /// All control nodes except `node`.
-pub fn others(fleet: &Fleet, node: &str) -> Vec<String> {
+pub fn other_controls(fleet: &Fleet, node: &str) -> Vec<String> {
     fleet.names(Role::Control).into_iter().filter(|name| name != node).collect()
 }
 
 /// The sum of all samples of a metric at a node, or `None` if it has none.
 pub fn metric(fleet: &Fleet, node: &str, name: &str) -> Option<f64> {
-    let (_, page) = http(configured(fleet, node, "health").parse().unwrap(), "/metrics").ok()?;
+    let (_, page) = http(config_value(fleet, node, "health").parse().unwrap(), "/metrics").ok()?;
     let samples = page.lines().filter(|line| line.strip_prefix(name).is_some_and(|rest| rest.starts_with(['{', ' '])));
     samples.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).reduce(|sum, sample| sum + sample)
 }
@@ -69,14 +69,14 @@ pub fn log(fleet: &Fleet, node: &str) -> String {
 }
 
 /// The control node that an edge follows, if any.
-pub async fn followed_by(fleet: &Fleet, edge: &str) -> Option<String> {
+pub async fn upstream_of(fleet: &Fleet, edge: &str) -> Option<String> {
     let nodes = fleet.cli.ok(&["--format", "json", "fleet"]).await.json();
     let row = nodes.as_array().unwrap().iter().find(|row| row["node"] == edge).cloned();
     row.and_then(|row| row["connected_to"].as_str().map(str::to_owned))
 }
 
 /// Returns the observation for `node` in a `doctor` finding of this kind. An empty `node` means the whole cluster.
-pub fn find_seen<'a>(report: &'a Value, kind: &str, node: &str) -> Option<&'a str> {
+pub fn find_observation<'a>(report: &'a Value, kind: &str, node: &str) -> Option<&'a str> {
     let finding = report["findings"].as_array()?.iter().find(|finding| finding["kind"] == kind)?;
     assert!(finding["causes"] != "" && finding["remedy"] != "", "{finding}");
     finding["cases"].as_array()?.iter().find(|case| case["node"].as_str().unwrap_or("") == node)?["seen"].as_str()
@@ -84,7 +84,7 @@ pub fn find_seen<'a>(report: &'a Value, kind: &str, node: &str) -> Option<&'a st
 
 pub async fn until_reported(fleet: &Fleet, what: &str, is_wanted: impl Fn(&Value) -> bool) -> Value {
     until(what, async || {
-        let run = fleet.cli.quiet(&["--format", "json", "doctor"]).await;
+        let run = fleet.cli.try_run(&["--format", "json", "doctor"]).await;
         let report: Value = serde_json::from_str(&run.stdout).map_err(|_| format!("{run:?}"))?;
         assert_eq!(run.code, i32::from(report["safe"] == false), "{run:?}");
         if is_wanted(&report) { Ok(report) } else { Err(run.stdout) }
@@ -94,12 +94,12 @@ pub async fn until_reported(fleet: &Fleet, what: &str, is_wanted: impl Fn(&Value
 
 /// Waits until `doctor` has a finding of each kind that names the node, and returns its report.
 pub async fn until_diagnosed(fleet: &Fleet, findings: &[(&str, &str)]) -> Value {
-    let has_all = |report: &Value| findings.iter().all(|(kind, node)| find_seen(report, kind, node).is_some());
+    let has_all = |report: &Value| findings.iter().all(|(kind, node)| find_observation(report, kind, node).is_some());
     until_reported(fleet, &format!("doctor to find {findings:?}"), has_all).await
 }
 
 /// Waits until `doctor` reports the cluster as safe and all edges as up to date.
-pub async fn until_no_fault(fleet: &Fleet) {
+pub async fn until_healthy(fleet: &Fleet) {
     let is_healthy =
         |report: &Value| report["safe"] == true && report["summary"]["edges"] == report["summary"]["edges_up_to_date"];
     until_reported(fleet, "doctor to find no fault", is_healthy).await;
@@ -126,15 +126,15 @@ pub async fn until_all_unreachable(fleet: &Fleet) {
 /// Starts the writers, waits until their secrets reach all edges, and starts a reader on each edge.
 pub async fn clients(fleet: &Fleet) -> (Writers, Readers) {
     let writers = Writers::start((0..WRITERS).map(|_| fleet.operator()).collect()).await;
-    fleet.operator().live(writers.bound()).await;
+    fleet.operator().until_live(writers.bound()).await;
     (writers, Readers::start(fleet.readers()))
 }
 
 /// Waits for writes to resume, and prints how long `fault` interrupted them. `scripts/drill` shows this output.
 #[expect(clippy::print_stdout, reason = "a drill shows what each fault costs")]
-pub async fn go_on(writers: &mut Writers, fault: &str) -> Duration {
-    writers.go_on(WRITES).await;
-    let pause = writers.longest_silence();
+pub async fn until_writes_resume(writers: &mut Writers, fault: &str) -> Duration {
+    writers.until_acknowledged(WRITES).await;
+    let pause = writers.take_longest_gap();
     println!("{fault}: no write for {pause:?}");
     pause
 }
@@ -145,10 +145,10 @@ pub const AFTER_EXIT: Duration = Duration::from_secs(3);
 pub const AFTER_SILENCE: Duration = Duration::from_secs(4);
 pub const AFTER_ONE_WAY_LOSS: Duration = Duration::from_secs(6);
 
-/// Like [`go_on`], but also bounds the outage. Only tests in the `failover` group may call this, because they run
-/// alone.
+/// Like [`until_writes_resume`], but also bounds the outage. Only tests in the `failover` group may call this, because
+/// they run alone.
 pub async fn fail_over(writers: &mut Writers, fault: &str, bound: Duration) {
-    let pause = go_on(writers, fault).await;
+    let pause = until_writes_resume(writers, fault).await;
     assert!(
         pause <= bound,
         "{fault}: writes paused for {pause:?}, and docs/reference/failure-modes.md allows {bound:?}"
@@ -157,20 +157,20 @@ pub async fn fail_over(writers: &mut Writers, fault: &str, bound: Duration) {
 
 /// Checks that every acknowledged write is at every edge exactly once, that no read was rejected, and that all control
 /// nodes agree.
-pub async fn judge(fleet: &Fleet, writers: Writers, readers: Readers) {
-    let written = writers.end().await;
-    assert!(readers.end().await > 0);
+pub async fn verify_workload(fleet: &Fleet, writers: Writers, readers: Readers) {
+    let written = writers.finish().await;
+    assert!(readers.finish().await > 0);
 
     let operator = fleet.operator();
     let last = operator.set("COUNTER_0", b"the last").await.1;
-    operator.live(last).await;
+    operator.until_live(last).await;
 
     let controls: Vec<_> =
         fleet.names(Role::Control).into_iter().map(|name| (name.clone(), fleet.operator_at(&[&name]))).collect();
     until_converged(&controls, last).await;
 
     let everywhere: Vec<_> = fleet.readers().into_iter().map(|(_, reader)| reader).collect();
-    written.judge(&operator, &everywhere, last, &[(0, b"the last")]).await;
+    written.verify(&operator, &everywhere, last, &[(0, b"the last")]).await;
 }
 
 /// Waits until an edge serves `value` as `DB` from a recently checkpointed replica.
@@ -184,7 +184,7 @@ pub async fn until_served_fresh(fleet: &Fleet, edge: &str, value: &[u8]) {
     .await;
 }
 
-pub async fn until_ready_page_says(fleet: &mut Fleet, node: &str, expected: &str) {
+pub async fn until_not_ready(fleet: &mut Fleet, node: &str, expected: &str) {
     until(&format!("{node} to say: {expected}"), async || match fleet.server(node).health("/readyz") {
         Ok((503, page)) if page.contains(expected) => Ok(()),
         other => Err(format!("{other:?}")),
@@ -232,13 +232,13 @@ pub fn write_import_file(fleet: &Fleet, secrets: usize, value_bytes: usize) -> P
 }
 
 /// Waits until `survivor` accepts a write and reports a leader other than `lost`.
-pub async fn takes_over(fleet: &Fleet, survivor: &str, lost: &str) {
+pub async fn until_failover(fleet: &Fleet, survivor: &str, lost: &str) {
     let writes = async {
         let operator = fleet.operator_at(&[survivor]);
         operator.set("AFTERWARDS", lost.as_bytes()).await
     };
 
-    let client = once(fleet, survivor, None);
+    let client = client_without_retries(fleet, survivor, None);
     let what = format!("{survivor} to name another leader than {lost}");
     let new_leader = until(&what, async || {
         let members = client
@@ -256,8 +256,8 @@ pub async fn takes_over(fleet: &Fleet, survivor: &str, lost: &str) {
 /// Waits until the audit log has `count` node key replacements, and only the CA is left to rotate.
 pub async fn until_replaced(fleet: &Fleet, count: usize) {
     until("the keys to be replaced", async || {
-        let done = fleet.cli.quiet(&["audit", "list", "--action", "replace-node-keys", "--outcome", "done"]).await;
-        let status = fleet.cli.quiet(&["--format", "json", "key", "status"]).await;
+        let done = fleet.cli.try_run(&["audit", "list", "--action", "replace-node-keys", "--outcome", "done"]).await;
+        let status = fleet.cli.try_run(&["--format", "json", "key", "status"]).await;
         let is_due = status.code != 0 || ["\"node_keys\"", "\"keks\""].iter().any(|step| status.stdout.contains(step));
         if done.stdout.matches("replace-node-keys").count() == count && !is_due {
             Ok(())
@@ -269,7 +269,7 @@ pub async fn until_replaced(fleet: &Fleet, count: usize) {
 }
 
 /// The position in an edge's reply, or position zero if there is none.
-pub fn shown(found: &wire::v1::Found) -> Position {
+pub fn position_of(found: &wire::v1::Found) -> Position {
     found.position.map(Position::from).unwrap_or_default()
 }
 

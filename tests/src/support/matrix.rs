@@ -2,7 +2,8 @@
 //! account and on another one. Expected results come from the two tables behind `docs/reference/permissions.md`: what
 //! each call requires (`control::rpcs`), and which roles grant it (`state::Right`).
 //!
-//! The default suite uses a representative subset of callers ([`Caller::tells`]). `scripts/drill matrix` uses them all.
+//! The default suite uses a representative subset of callers ([`Caller::is_representative`]). `scripts/drill matrix`
+//! uses them all.
 //!
 //! Calls must be repeatable, so they request something impossible, such as a duplicate name or a nonexistent node. The
 //! test only distinguishes authorization errors from other errors.
@@ -17,7 +18,7 @@ use futures::future::join_all;
 use state::{Permission, Right, Role};
 use wire::{ErrorKind, v1};
 
-use crate::process::{Extra, Fleet, raw};
+use crate::process::{Fleet, FleetOptions, raw};
 
 /// The result of a call, as far as permissions are concerned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -245,7 +246,7 @@ impl Caller {
 
     /// Whether this caller is needed to distinguish the rules. That covers all cluster-wide callers, but only on the
     /// first account (`own`), and the most privileged account-scoped caller.
-    pub fn tells(&self, own: bool) -> bool {
+    pub fn is_representative(&self, own: bool) -> bool {
         let is_most_privileged =
             self.role == Role::SuperAdministrator && Permission::ALL.iter().all(|other| self.permission >= *other);
         if self.account.is_some() { is_most_privileged } else { own }
@@ -274,7 +275,7 @@ async fn start_cluster() -> (Fleet, [Tenant; 2], Vec<Caller>) {
     let control =
         "\n[rates]\nwrites_per_second = 0\nfailed_logins_per_minute = 0\nfailed_logins_in_all_per_minute = 0\n"
             .to_owned();
-    let fleet = Fleet::start_with(1, 0, Extra { control, ..Default::default() }).await;
+    let fleet = Fleet::start_with(1, 0, FleetOptions { control, ..Default::default() }).await;
     let tenants = [Tenant::new(&fleet, "own").await, Tenant::new(&fleet, "other").await];
     let callers = Caller::all(&fleet, &tenants[0].account).await;
     (fleet, tenants, callers)
@@ -365,7 +366,7 @@ pub async fn check_routes(select: Select) {
         for (tenant, own) in tenants.iter().zip([true, false]) {
             for caller in callers.iter().filter(|caller| select(caller, own)) {
                 let path = route.path(tenant, &calls::fresh(&fleet, tenant, route.fresh).await);
-                let response = route.ask(&mut root.token(&caller.token), &path, tenant).await;
+                let response = route.request(&mut root.token(&caller.token), &path, tenant).await;
 
                 let actual = routes::verdict(&response);
                 let expected = match caller.expected(need, &tenant.account, route.path.contains("{account_id}")) {
@@ -383,7 +384,7 @@ pub async fn check_routes(select: Select) {
             }
 
             let path = route.path(tenant, "BOUND");
-            let response = route.ask(&mut root.with_credentials(&[]), &path, tenant).await;
+            let response = route.request(&mut root.with_credentials(&[]), &path, tenant).await;
             assert_eq!(routes::verdict(&response), Verdict::Unauthenticated, "{} {path}: {response:?}", route.method);
         }
     }

@@ -12,7 +12,7 @@ use tokio::net::TcpListener;
 use super::api::text;
 use crate::{
     clients::Programs,
-    process::{Extra, Fleet, Run, Server, binary, until},
+    process::{Fleet, FleetOptions, Run, Server, binary, until},
 };
 
 /// A cluster with the app `shop`. In a command, `~` stands for the directory that holds `ca.pem` and `token`.
@@ -21,8 +21,8 @@ pub struct Fixture {
 }
 
 impl Fixture {
-    pub async fn start(edges: usize, extra: Extra) -> Self {
-        let fixture = Self { fleet: Fleet::start_with(1, edges, Extra { direct: true, ..extra }).await };
+    pub async fn start(edges: usize, extra: FleetOptions) -> Self {
+        let fixture = Self { fleet: Fleet::start_with(1, edges, FleetOptions { direct: true, ..extra }).await };
         fixture.pipe("DB=one", "app create shop --from -").await;
         fixture.write("ca.pem", &fixture.fleet.credentials().0);
         fixture

@@ -15,9 +15,9 @@ impl Machine {
     pub async fn start(secrets: &[(&str, &str)]) -> Self {
         let cluster = Cluster::start(1).await;
         let operator = cluster.operator();
-        operator.found().await;
+        operator.create_defaults().await;
         for (name, value) in secrets {
-            operator.live(operator.create_bound(name, value.as_bytes()).await).await;
+            operator.until_live(operator.create_bound(name, value.as_bytes()).await).await;
         }
         Self { cluster, operator, dir: tempfile::tempdir().unwrap() }
     }

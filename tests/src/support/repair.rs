@@ -9,15 +9,16 @@ use std::{
 use wire::v1;
 
 use super::fleet::{
-    hash_files, log, others, text, until_diagnosed, until_no_fault, until_ready_page_says, until_served_fresh,
+    hash_files, log, other_controls, text, until_diagnosed, until_healthy, until_not_ready, until_served_fresh,
 };
-use crate::process::{Extra, Fleet, Role, until};
+use crate::process::{Fleet, FleetOptions, Role, until};
 
 pub const CANNOT_REPAIR: &str = "cannot repair this node yet";
 
 /// Starts a cluster in which `DB` has version 1 on every node.
 pub async fn start_cluster(voters: usize, edges: usize, control: &str) -> Fleet {
-    let fleet = Fleet::start_with(voters, edges, Extra { control: control.to_owned(), ..Extra::default() }).await;
+    let fleet =
+        Fleet::start_with(voters, edges, FleetOptions { control: control.to_owned(), ..FleetOptions::default() }).await;
     fleet.operator().create_bound("DB", b"one").await;
     assert_version_everywhere(&fleet, 1).await;
     fleet
@@ -101,7 +102,7 @@ async fn restore_in_place(fleet: &mut Fleet, node: &str, backup: &str) {
 pub async fn recover_from_the_only_intact_voter(voters: usize) {
     let mut fleet = start_cluster(voters, 1, "").await;
     let intact = fleet.leader().await;
-    let corrupt = others(&fleet, &intact);
+    let corrupt = other_controls(&fleet, &intact);
     let hash_corrupt =
         |fleet: &Fleet| corrupt.iter().map(|node| hash_files(&fleet.data(node).join("raft"))).collect::<Vec<_>>();
 
@@ -115,7 +116,7 @@ pub async fn recover_from_the_only_intact_voter(voters: usize) {
     }
     for node in &corrupt {
         until_diagnosed(&fleet, &[("control_went_back", node), ("no_majority", &intact)]).await;
-        until_ready_page_says(&mut fleet, node, "Recover from quorum loss").await;
+        until_not_ready(&mut fleet, node, "Recover from quorum loss").await;
         until_logged(&fleet, node, CANNOT_REPAIR).await;
     }
 
@@ -126,6 +127,6 @@ pub async fn recover_from_the_only_intact_voter(voters: usize) {
 
     let backup = save_from_data(&fleet, &intact).await;
     restore_in_place(&mut fleet, &intact, &backup).await;
-    until_no_fault(&fleet).await;
+    until_healthy(&fleet).await;
     until_served_fresh(&fleet, "edge-1", b"one").await;
 }

@@ -55,7 +55,7 @@ pub async fn connect(socket: &Path) -> Result<Http, String> {
     Ok(sender)
 }
 
-pub async fn ask(http: &mut Http) -> Result<Vec<u8>, String> {
+pub async fn lookup_over_http(http: &mut Http) -> Result<Vec<u8>, String> {
     let request = Request::get("/v1/secrets/DB").header("host", "edge").body(Empty::new()).unwrap();
     let response = http.send_request(request).await.map_err(|error| format!("{error:?}"))?;
     Ok(response.into_body().collect().await.map_err(|error| format!("{error:?}"))?.to_bytes().to_vec())
@@ -104,7 +104,7 @@ pub async fn restart_under_lookups(restarts: u32, rate: u32) {
     let mut edge = held.start_edge(&cluster);
 
     let operator = cluster.operator();
-    operator.found().await;
+    operator.create_defaults().await;
     let position = operator.create_bound("DB", b"one").await;
     let (_, token) = operator.consumer_token().await;
 
@@ -122,7 +122,7 @@ pub async fn restart_under_lookups(restarts: u32, rate: u32) {
     // Open-loop load: one-shot clients arrive at a fixed rate regardless of latency, and never retry.
     let ticks = IntervalStream::new(tokio::time::interval(Duration::from_secs(1) / rate)).take_until(stop.cancelled());
     let one_shot = ticks.for_each_concurrent(WAITING_MAX, |_| {
-        record_lookup(&tallies[0], async { ask(&mut connect(&socket).await?).await })
+        record_lookup(&tallies[0], async { lookup_over_http(&mut connect(&socket).await?).await })
     });
 
     let mut http = connect(&socket).await.unwrap();
@@ -130,7 +130,7 @@ pub async fn restart_under_lookups(restarts: u32, rate: u32) {
         if http.ready().await.is_err() {
             http = connect(&socket).await?;
         }
-        ask(&mut http).await
+        lookup_over_http(&mut http).await
     });
 
     let mut frames = Frames::open(&socket, None, TIMEOUT).await.unwrap();
@@ -160,7 +160,7 @@ pub async fn restart_under_lookups(restarts: u32, rate: u32) {
 
             if restart < restarts {
                 edge.terminate();
-                assert!(edge.ended().await.success());
+                assert!(edge.until_exit().await.success());
                 edge = held.start_edge(&cluster);
             }
         }

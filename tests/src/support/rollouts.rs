@@ -2,10 +2,10 @@
 
 use wire::v1::{self, RolloutState};
 
-use crate::process::{Extra, Fleet, Tier, until};
+use crate::process::{Fleet, FleetOptions, Tier, until};
 
 pub async fn start(controls: usize) -> Fleet {
-    let mut fleet = Fleet::start_with(controls, 0, Extra { direct: true, ..Extra::default() }).await;
+    let mut fleet = Fleet::start_with(controls, 0, FleetOptions { direct: true, ..FleetOptions::default() }).await;
     fleet.add_to_tree("relay", Tier::Relay, &[]).await;
     fleet.add_to_tree("edge-1", Tier::Edge, &["relay"]).await;
     fleet.cli.ok(&["node", "label", "edge-1", "canary=true"]).await;

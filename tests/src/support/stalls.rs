@@ -4,14 +4,18 @@ use std::time::Duration;
 
 use wire::ErrorKind;
 
-use super::fleet::{find_seen, log, others, until_diagnosed, until_ready_page_says};
-use crate::process::{Disks, Extra, Fleet, Role, until};
+use super::fleet::{find_observation, log, other_controls, until_diagnosed, until_not_ready};
+use crate::process::{Disks, Fleet, FleetOptions, Role, until};
 
 pub const HUNG: Duration = Duration::from_secs(3600);
 
 pub async fn start_cluster(voters: usize, edges: usize) -> Fleet {
-    let fleet =
-        Fleet::start_with(voters, edges, Extra { disks: Disks::Delayable, direct: true, ..Extra::default() }).await;
+    let fleet = Fleet::start_with(
+        voters,
+        edges,
+        FleetOptions { disks: Disks::Delayable, direct: true, ..FleetOptions::default() },
+    )
+    .await;
     fleet.operator().create_bound("DB", b"one").await;
     fleet
 }
@@ -33,7 +37,7 @@ pub async fn until_denied(fleet: &Fleet, edge: &str, binding: &str, kind: ErrorK
 pub async fn stall_quorum(voters: usize) {
     let mut fleet = start_cluster(voters, 0).await;
     let leader = fleet.leader().await;
-    let hung: Vec<_> = others(&fleet, &leader).into_iter().take(1).chain([leader.clone()]).collect();
+    let hung: Vec<_> = other_controls(&fleet, &leader).into_iter().take(1).chain([leader.clone()]).collect();
 
     for node in &hung {
         fleet.delay_syncs(node, HUNG);
@@ -41,16 +45,16 @@ pub async fn stall_quorum(voters: usize) {
 
     let report = until_diagnosed(&fleet, &[("writes_stalled", &leader), ("disk_stalled", &leader)]).await;
     assert_eq!(report["safe"], false);
-    assert_eq!(find_seen(&report, "no_spare_voter", ""), None, "its advice needs a write");
+    assert_eq!(find_observation(&report, "no_spare_voter", ""), None, "its advice needs a write");
 
     until("cluster status to warn", async || {
-        let run = fleet.cli.quiet(&["cluster", "status"]).await;
+        let run = fleet.cli.try_run(&["cluster", "status"]).await;
         if run.stderr.contains("no write has completed") { Ok(()) } else { Err(format!("{run:?}")) }
     })
     .await;
 
     for node in fleet.names(Role::Control) {
-        until_ready_page_says(&mut fleet, &node, "[-] progress").await;
+        until_not_ready(&mut fleet, &node, "[-] progress").await;
         fleet.until_health(&node, "/livez", 200).await;
     }
     assert!(!log(&fleet, &leader).contains("giving up leadership"));

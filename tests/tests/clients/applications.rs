@@ -30,13 +30,13 @@ fn curl(cluster: &Cluster, path: &str, extra_args: &[&str]) -> (String, Vec<u8>)
 async fn exec_service_survives_edge_restarts_outages_and_updates() {
     let mut cluster = Cluster::start(1).await;
     let operator = cluster.operator();
-    operator.found().await;
-    operator.live(operator.create_bound("API_KEY", b"one").await).await;
+    operator.create_defaults().await;
+    operator.until_live(operator.create_bound("API_KEY", b"one").await).await;
 
     let socket = cluster.edge_config(1).listen.unix.path;
     let mut edge = cluster.take_edge(1);
     edge.terminate();
-    edge.ended().await;
+    edge.until_exit().await;
 
     let dir = tempfile::tempdir().unwrap();
     // The service records its value at each start, and exits with a distinctive code on SIGTERM.
@@ -96,10 +96,10 @@ async fn exec_service_survives_edge_restarts_outages_and_updates() {
 async fn curl_lookup_returns_value_or_error_status() {
     let cluster = Cluster::start(1).await;
     let operator = cluster.operator();
-    operator.found().await;
+    operator.create_defaults().await;
     // Use the canary value, so logs and memory are scanned for it when the cluster stops.
     let value = cluster.canary().value().as_bytes().to_vec();
-    operator.live(operator.create_bound("API_KEY", &value).await).await;
+    operator.until_live(operator.create_bound("API_KEY", &value).await).await;
 
     for extra_args in [&[][..], &["--http2-prior-knowledge"]] {
         assert_eq!(
@@ -131,8 +131,8 @@ async fn curl_lookup_returns_value_or_error_status() {
 async fn service_access_guide_examples_read_a_secret() {
     let cluster = Cluster::start(1).await;
     let operator = cluster.operator();
-    operator.found().await;
-    operator.live(operator.create_bound("DB", b"hunter2").await).await;
+    operator.create_defaults().await;
+    operator.until_live(operator.create_bound("DB", b"hunter2").await).await;
 
     let socket = cluster.edge_config(1).listen.unix.path.display().to_string();
     let page = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/guides/service-access.md")).unwrap();
@@ -174,9 +174,9 @@ print("too large" if len(value) > 1 << 20 else value.decode())
 async fn systemd_unit_gets_its_credential_or_fails_to_start() {
     let mut cluster = Cluster::start(1).await;
     let operator = cluster.operator();
-    operator.found().await;
+    operator.create_defaults().await;
     let value = cluster.canary().value().to_owned();
-    operator.live(operator.create_bound("DB", value.as_bytes()).await).await;
+    operator.until_live(operator.create_bound("DB", value.as_bytes()).await).await;
 
     let dir = tempfile::tempdir().unwrap();
     let socket = dir.path().join("socket");
@@ -218,9 +218,9 @@ async fn systemd_unit_gets_its_credential_or_fails_to_start() {
 async fn usage_reports_last_read_and_unused_secrets() {
     let mut cluster = Cluster::start(1).await;
     let operator = cluster.operator();
-    operator.found().await;
-    operator.live(operator.create_bound("DB", b"hunter2").await).await;
-    operator.live(operator.create_bound("IDLE", b"hunter3").await).await;
+    operator.create_defaults().await;
+    operator.until_live(operator.create_bound("DB", b"hunter2").await).await;
+    operator.until_live(operator.create_bound("IDLE", b"hunter3").await).await;
 
     cluster.take_edge(1).kill();
     cluster.configure_edge(1, |config| config.control.reads_every = "100ms".parse().unwrap());

@@ -160,7 +160,7 @@ async fn check_empty_lists_and_unknown_ids(cli: &Cli) {
         assert!(unknown.stderr.contains(&format!("no token {id}")), "{unknown:?}");
 
         let pasted = seal::OperatorToken::generate(&runtime::OsEntropy).text().expose().to_owned();
-        let run = cli.quiet(&["token", verb, &pasted]).await;
+        let run = cli.try_run(&["token", verb, &pasted]).await;
         assert!(run.code != 0 && !format!("{run:?}").contains(&pasted[8..]), "{run:?}");
     }
 }

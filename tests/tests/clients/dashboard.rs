@@ -4,9 +4,9 @@
 use std::fs;
 
 use tests::{
-    canary::{Needle, Search, letters, places},
-    clients::{Daemon, Programs, Provider, make_certificate},
-    process::{CONSUMER, Extra, Fleet, Ports, consumer_ref},
+    canary::{Needle, Search, format_leaks, random_alphanumeric},
+    clients::{Daemon, Programs, Provider, create_certificate},
+    process::{CONSUMER, Fleet, FleetOptions, Ports, consumer_ref},
     support::dashboard::{WORKER, fetch_newest, start},
 };
 use wire::v1;
@@ -27,7 +27,7 @@ async fn run_walkthrough(fleet: &Fleet, programs: &Programs, name: &str) {
 /// Reads a binding at the edge, once the edge has every change.
 async fn read(fleet: &Fleet, consumer: &str, binding: &str) -> Vec<u8> {
     let operator = fleet.operator();
-    operator.live(operator.client.status(v1::ShowStatusRequest {}).await.unwrap().position.unwrap().into()).await;
+    operator.until_live(operator.client.status(v1::ShowStatusRequest {}).await.unwrap().position.unwrap().into()).await;
 
     let reader = fleet.reader("edge-1");
     let consumer = Some(consumer_ref(Fleet::ACCOUNT, v1::ConsumerKind::Worker, consumer));
@@ -58,7 +58,7 @@ async fn heavy_dashboard_guide_works_by_mouse_and_keyboard() {
 #[tokio::test(flavor = "multi_thread")]
 async fn browser_submits_any_value_without_leaking_it() {
     let fleet = start(1, 1, None).await;
-    let marker = letters(40);
+    let marker = random_alphanumeric(40);
     let programs = browser_programs(&fleet).with(&[("MARKER", &marker)]);
 
     let binary = Vec::from_iter(0..=u8::MAX);
@@ -83,7 +83,7 @@ async fn browser_submits_any_value_without_leaking_it() {
     // The directory holds the nodes' logs and data, the browser profile, and a record of all URLs and responses.
     assert!(fs::read_to_string(programs.home().join("answers.txt")).unwrap().contains("MARKED"));
     let (_, found) = Search::new(&[&Needle::of("the marker", marker.as_bytes())]).dir(fleet.dir(), &[]);
-    assert!(found.is_empty(), "{}", places(&found));
+    assert!(found.is_empty(), "{}", format_leaks(&found));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -98,8 +98,8 @@ async fn heavy_browser_adds_issuer_and_signs_in_with_sso() {
 async fn heavy_browser_behind_nginx_populates_three_environments() {
     let home = tempfile::tempdir().unwrap();
     let mut ports = Ports::default();
-    let marker = letters(40);
-    let [cert, key] = make_certificate(home.path());
+    let marker = random_alphanumeric(40);
+    let [cert, key] = create_certificate(home.path());
     let proxy_address = ports.claim().unwrap();
     let dashboard_address = ports.claim().unwrap();
 
@@ -107,7 +107,7 @@ async fn heavy_browser_behind_nginx_populates_three_environments() {
         "\n[dashboard]\nlisten = '{dashboard_address}'\nurl = 'https://localhost:{}'\ncert = '{cert}'\nkey = '{key}'\n",
         proxy_address.port()
     );
-    let fleet = Fleet::start_with(1, 1, Extra { control, direct: true, ..Default::default() }).await;
+    let fleet = Fleet::start_with(1, 1, FleetOptions { control, direct: true, ..Default::default() }).await;
     fleet.cli.ok(&["quota", "set", "--secrets", "110"]).await;
 
     // Start nginx with the configuration from the guide.

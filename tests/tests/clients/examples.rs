@@ -196,11 +196,11 @@ async fn heavy_cloudflare_examples_run_in_deployed_worker() {
 
     let proxy = format!("proxy = \"{}\"\n", start_mock_proxy().await);
     let runner = Runner::start(&cluster.fleet, "edge-1", &workerd(), &proxy).await;
-    runner.until_says("api.test", "/parallel", "[401,200]").await;
+    runner.until_responds("api.test", "/parallel", "[401,200]").await;
 
-    let mut visitor = runner.visitor("api.test").await;
+    let mut visitor = runner.connect("api.test").await;
     let mut run_example = async |example: &str, body: &str| {
-        let response = visitor.ask(&format!("/{example}"), &[], body).await;
+        let response = visitor.request(&format!("/{example}"), &[], body).await;
         serde_json::from_str::<Value>(&response.body)
             .unwrap_or_else(|error| panic!("{example}: {error}: {response:?}\n{}", runner.log()))
     };

@@ -90,7 +90,7 @@ async fn render_filters_round_trip_or_reject_each_value() {
     let home = tempfile::tempdir().unwrap();
     let programs = Programs::new(home.path(), "");
     let home = home.path();
-    operator.found().await;
+    operator.create_defaults().await;
 
     let socket = cluster.edge_config(1).listen.unix.path;
     let out = home.join("out");
@@ -104,7 +104,7 @@ async fn render_filters_round_trip_or_reject_each_value() {
             plan += &format!("[[file]]\npath = '{number}/{name}'\ntemplate = '{number}.{name}'\n");
         }
     }
-    operator.live(operator.create_bound("STORE", b"/+7/\nAA\n").await).await;
+    operator.until_live(operator.create_bound("STORE", b"/+7/\nAA\n").await).await;
     plan += "[[file]]\npath = '0/binary'\nsecret = 'STORE'\ndecode = 'base64'\n";
 
     fs::write(home.join("render.toml"), plan).unwrap();

@@ -6,7 +6,7 @@ use std::{fs, net::SocketAddr};
 
 use tests::{
     clients::{Programs, Wrangler, workerd},
-    process::{Extra, Fleet, Ports, Runner, Server, http, until},
+    process::{Fleet, FleetOptions, Ports, Runner, Server, http, until},
     support::api::{TestCluster, run_wrangler, text},
 };
 use tokio::process::{Child, Command};
@@ -34,7 +34,8 @@ impl Fixture {
         let uid = rustix::process::getuid().as_raw();
         let account = Fleet::ACCOUNT;
         let edge = format!("\n[[peer]]\nuid = {uid}\naccount = \"{account}\"\nconsumers = [\"gateway/main\"]\n");
-        let cluster = TestCluster { fleet: Fleet::start_with(1, 1, Extra { edge, ..Extra::default() }).await };
+        let cluster =
+            TestCluster { fleet: Fleet::start_with(1, 1, FleetOptions { edge, ..FleetOptions::default() }).await };
         let fleet = &cluster.fleet;
 
         let mut ports = Ports::default();
@@ -185,6 +186,6 @@ secrets_store_secrets = [
     run_wrangler(Wrangler::New, &user, "", &["deploy"]).await;
 
     let runner = Runner::start(&cluster.fleet, "edge-1", &workerd(), "network = [\"local\"]\n").await;
-    runner.until_says("pun.localhost", "/own", "Hello! Your key ends in 333.").await;
+    runner.until_responds("pun.localhost", "/own", "Hello! Your key ends in 333.").await;
     assert_eq!(runner.get("pun.localhost", "/").await, (200, "Hello! Your key ends in 111.".to_owned()));
 }

@@ -11,9 +11,9 @@ async fn https_connection_serves_values_before_and_after_error() {
     cluster.start_edge(1).await;
 
     let operator = cluster.operator();
-    operator.found().await;
+    operator.create_defaults().await;
     let (_, token) = operator.consumer_token().await;
-    operator.live(operator.create_bound("DB", b"one").await).await;
+    operator.until_live(operator.create_bound("DB", b"one").await).await;
 
     let ca = cluster.data().join("trusted.pem");
     let address = cluster.edge_config(1).listen.grpc;

@@ -11,8 +11,8 @@ use keeper::{KeyName, KeyStore};
 use runtime::config::{self, ControlConfig, EdgeConfig};
 use tests::{
     clients::{SoftHsm, SoftTpm},
-    process::{Extra, Fleet, Role, Server, http, until},
-    support::fleet::{configured, log, text, until_all_unreachable},
+    process::{Fleet, FleetOptions, Role, Server, http, until},
+    support::fleet::{config_value, log, text, until_all_unreachable},
 };
 
 const CONTROLS: [&str; 3] = ["control-1", "control-2", "control-3"];
@@ -76,7 +76,7 @@ async fn expect_start_blocks(fleet: &mut Fleet, node: &str, reason: &str) {
 /// Starts a node that must exit immediately, and returns its last log line.
 async fn expect_start_fails(fleet: &mut Fleet, node: &str) -> String {
     fleet.launch(node);
-    assert_eq!(fleet.server(node).ended().await.code(), Some(1));
+    assert_eq!(fleet.server(node).until_exit().await.code(), Some(1));
     fleet.kill(node);
     log(fleet, node).lines().last().unwrap().to_owned()
 }
@@ -87,22 +87,22 @@ async fn node_keys_require_own_keeper_or_recovery_key() {
     let device_path = |name: &str| devices.path().join(name);
     let hsms = CONTROLS.map(|node| SoftHsm::new(&device_path(node)));
     let tpm = SoftTpm::start(&device_path("tpm")).await;
-    let extra = Extra {
+    let extra = FleetOptions {
         control: SoftHsm::section(&device_path("{node}"), "root-1"),
         edge: SoftTpm::section(&device_path("tpm")),
-        ..Extra::default()
+        ..FleetOptions::default()
     };
 
     let mut fleet = Fleet::start_with(3, 1, extra).await;
     let position = fleet.operator().create_bound("DB", b"kept").await;
-    fleet.operator().live(position).await;
+    fleet.operator().until_live(position).await;
     assert!(log(&fleet, "edge-1").contains("its join token is still on disk"));
 
     // The root cannot be extracted from its token. Extractable keys and ambiguous labels are rejected.
-    hsms[0].make_key("open", "--extractable");
+    hsms[0].create_key("open", "--extractable");
     assert_eq!((hsms[0].read_key("root-1"), hsms[0].read_key("open").map(|key| key.len())), (None, Some(32)));
     for _ in 0..2 {
-        hsms[0].make_key("twice", "--sensitive");
+        hsms[0].create_key("twice", "--sensitive");
     }
 
     for (key, reason) in
@@ -186,12 +186,12 @@ async fn node_keys_require_own_keeper_or_recovery_key() {
     expect_start_blocks(&mut fleet, "control-2", "no AES key has the label").await;
     fleet.stop("control-2").await;
     let config = text(&fleet.config("control-2"));
-    let health = configured(&fleet, "control-2", "health").parse().unwrap();
+    let health = config_value(&fleet, "control-2", "health").parse().unwrap();
     assert!(
         fleet.cli.expect(1, &["keeper", "test", "--config", &config]).await.stderr.contains("next startup would block")
     );
 
-    hsms[1].make_key("root-2", "--sensitive");
+    hsms[1].create_key("root-2", "--sensitive");
     set_keepers(&fleet, "control-2", &SoftHsm::section(&device_path("control-2"), "root-2"));
     let arguments = ["control", "--config", &config, "--recovery-key-file", &text(&fleet.recovery_key())];
     let recovered = Server::start("control-2", &arguments, &[], &fleet.logs().join("control-2.log"), Some(health));
@@ -210,7 +210,7 @@ async fn node_keys_require_own_keeper_or_recovery_key() {
 async fn heavy_keeper_migration_survives_kills_restore_and_unlock() {
     let mut fleet = Fleet::start(1, 1).await;
     let position = fleet.operator().create_bound("DB", b"kept").await;
-    fleet.operator().live(position).await;
+    fleet.operator().until_live(position).await;
 
     // An edge that has joined does not regenerate a lost key.
     fleet.kill("edge-1");
@@ -237,7 +237,7 @@ async fn heavy_keeper_migration_survives_kills_restore_and_unlock() {
         for call in ["wrap", "unwrap"] {
             fs::write(&kill_trigger, call).unwrap();
             fleet.launch(node);
-            assert_eq!(fleet.server(node).ended().await.signal(), Some(9));
+            assert_eq!(fleet.server(node).until_exit().await.signal(), Some(9));
         }
 
         fs::write(&kill_trigger, "").unwrap();

@@ -49,7 +49,7 @@ async fn external_secrets_operator_gets_values_through_its_webhook() {
     let cluster = TestCluster::new(1).await;
     let operator = cluster.fleet.operator();
     let (_, token) = operator.consumer_token().await;
-    operator.live(operator.create_bound("DB", b"hunter2").await).await;
+    operator.until_live(operator.create_bound("DB", b"hunter2").await).await;
     let consumer = format!("worker/{}", CONSUMER);
     cluster.fleet.cli.ok(&["bind", &consumer, "--store", STORE, "--wait"]).await;
 

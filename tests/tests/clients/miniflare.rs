@@ -34,7 +34,9 @@ async fn worker_with_kv_and_d1_reads_its_secrets_and_keeps_its_data() {
     }
 
     for (user, entries) in [("ana", 1), ("bob", 2)] {
-        operator.live(operator.set("DB_CREDENTIALS", format!(r#"{{"username":"{user}"}}"#).as_bytes()).await.1).await;
+        operator
+            .until_live(operator.set("DB_CREDENTIALS", format!(r#"{{"username":"{user}"}}"#).as_bytes()).await.1)
+            .await;
         let run = programs.node(&[include_str!("../../../docs/examples/miniflare.mjs"), request].concat()).await;
         assert!(run.stdout.contains(&format!("{user} has {entries} entries")), "{run:?}");
     }

@@ -12,7 +12,7 @@ use runtime::RealClock;
 use seams::Clock;
 use tests::{
     clients::{Wrangler, workerd},
-    process::{Extra, Fleet, Ports, Runner, Server, Tier, until, until_within},
+    process::{Fleet, FleetOptions, Ports, Runner, Server, Tier, until, until_within},
     support::api::{TestCluster, run_wrangler, text},
 };
 use tokio::{
@@ -60,7 +60,7 @@ struct Fixture {
 
 impl Fixture {
     async fn start(controls: usize, edges: usize, services: &[Service]) -> Self {
-        let mut fleet = Fleet::start_with(controls, 0, Extra { direct: true, ..Extra::default() }).await;
+        let mut fleet = Fleet::start_with(controls, 0, FleetOptions { direct: true, ..FleetOptions::default() }).await;
         fleet.add_to_tree("relay", Tier::Relay, &[]).await;
         for number in 1..=edges {
             fleet

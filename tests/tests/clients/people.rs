@@ -3,9 +3,9 @@
 use std::fs;
 
 use tests::{
-    canary::{Needle, Search, letters, places},
-    clients::{Daemon, Pages, Provider, Wrangler, make_certificate},
-    process::{Extra, Fleet, Ports, binary},
+    canary::{Needle, Search, format_leaks, random_alphanumeric},
+    clients::{Daemon, Pages, Provider, Wrangler, create_certificate},
+    process::{Fleet, FleetOptions, Ports, binary},
 };
 
 const DASHBOARD: &str = "https://secrets.example";
@@ -13,7 +13,7 @@ const DASHBOARD: &str = "https://secrets.example";
 #[tokio::test(flavor = "multi_thread")]
 async fn sso_login_grants_group_roles_in_cli_and_dashboard() {
     let extra =
-        Extra { dashboard: true, dashboard_url: Some(DASHBOARD.to_owned()), direct: true, ..Default::default() };
+        FleetOptions { dashboard: true, dashboard_url: Some(DASHBOARD.to_owned()), direct: true, ..Default::default() };
     let fleet = Fleet::start_with(2, 0, extra).await;
     let provider = Provider::start(&fleet.dir().join("provider")).await;
     fleet
@@ -34,7 +34,7 @@ async fn sso_login_grants_group_roles_in_cli_and_dashboard() {
         ("PROGRAM", Provider::PROGRAM),
         ("BROWSER", "./browser"),
     ];
-    let person = Provider::prepare_person(&fleet.dir().join("person")).with(&variables);
+    let person = Provider::interactive_environment(&fleet.dir().join("person")).with(&variables);
     fs::write(person.home().join("cluster.pem"), fleet.credentials().0).unwrap();
 
     let shell = async |script: &str| person.shell(&Wrangler::Old.call(), b"", script).await;
@@ -51,7 +51,8 @@ async fn sso_login_grants_group_roles_in_cli_and_dashboard() {
     assert!(run.stderr.contains(r#"sent groups=["guests"]"#), "{run:?}");
 
     // A dashboard sign-in starts on one control node and completes on the other.
-    let [first, second] = ["control-1", "control-2"].map(|name| Pages::stranger(fleet.dashboard(name), DASHBOARD));
+    let [first, second] =
+        ["control-1", "control-2"].map(|name| Pages::unauthenticated(fleet.dashboard(name), DASHBOARD));
     assert!(first.get("/sign-in").await.text().contains("Sign in with company"));
     let to_provider = first.get("/sign-in/provider?issuer=company&next=/tokens").await;
     let cookie = to_provider.header("set-cookie").and_then(|line| line.split(';').next()).unwrap();
@@ -103,7 +104,7 @@ async fn sso_login_grants_group_roles_in_cli_and_dashboard() {
 async fn confidential_client_signs_in_through_proxy_after_key_rotation() {
     let home = tempfile::tempdir().unwrap();
     let mut ports = Ports::default();
-    let secret = format!("{}+/~:", letters(30));
+    let secret = format!("{}+/~:", random_alphanumeric(30));
     let address = ports.claim().unwrap();
     let redirect = format!("http://localhost:{}/done", ports.claim().unwrap().port());
     let config = format!("Listen 127.0.0.1\nPort {}\nBasicAuth node letmein\nLogLevel Connect\n", address.port());
@@ -111,13 +112,13 @@ async fn confidential_client_signs_in_through_proxy_after_key_rotation() {
 
     let environment =
         [("https_proxy", &*format!("http://node:letmein@{address}")), ("no_proxy", ".internal,127.0.0.1")];
-    let fleet = Fleet::bootstrapped(Extra { direct: true, ..Default::default() }, &environment, false).await;
+    let fleet = Fleet::bootstrapped(FleetOptions { direct: true, ..Default::default() }, &environment, false).await;
 
-    let [cert, key] = make_certificate(home.path());
+    let [cert, key] = create_certificate(home.path());
     let cinnabar = binary().display().to_string();
     let control = fleet.address("control-1").to_string();
     fs::write(&key, [fs::read(&cert).unwrap(), fs::read(&key).unwrap()].concat()).unwrap();
-    let person = Provider::prepare_person(home.path()).with(&[
+    let person = Provider::interactive_environment(home.path()).with(&[
         ("NODE_EXTRA_CA_CERTS", &cert),
         ("TLS_FILE", &key),
         ("CLIENT_SECRET", &secret),
@@ -188,5 +189,5 @@ async fn confidential_client_signs_in_through_proxy_after_key_rotation() {
     }
 
     let (_, found) = Search::new(&[&Needle::of("the client secret", secret.as_bytes())]).dir(fleet.dir(), &[]);
-    assert!(found.is_empty(), "{}", places(&found));
+    assert!(found.is_empty(), "{}", format_leaks(&found));
 }

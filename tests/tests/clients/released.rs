@@ -181,7 +181,7 @@ async fn add_keeper_and_rotate(releases: impl IntoIterator<Item = Release>) {
         control.kill();
         let _recovered = cluster.start_control_by_recovery_key().await;
         until("the start by the recovery key to be in the audit log", async || {
-            let entries = cluster.cli.quiet(&["audit", "list", "--format", "json"]).await.stdout;
+            let entries = cluster.cli.try_run(&["audit", "list", "--format", "json"]).await.stdout;
             if entries.contains("nodes.start_by_recovery_key") { Ok(()) } else { Err(entries) }
         })
         .await;

@@ -1,7 +1,7 @@
 //! A gateway on another machine, called with curl.
 
 use tests::{
-    process::{Extra, Fleet, Ports, Tier, until},
+    process::{Fleet, FleetOptions, Ports, Tier, until},
     support::{
         api::text,
         remote::{Fixture, expect_text, serve, until_logged},
@@ -10,7 +10,7 @@ use tests::{
 
 #[tokio::test(flavor = "multi_thread")]
 async fn remote_gateway_fails_over_only_to_current_edge() {
-    let mut fixture = Fixture::start(2, Extra::default()).await;
+    let mut fixture = Fixture::start(2, FleetOptions::default()).await;
     let mut ports = Ports::default();
     fixture.fleet.add_to_tree("relay", Tier::Relay, &[]).await;
     fixture.fleet.add_to_tree("stale", Tier::Edge, &["relay"]).await;

@@ -10,7 +10,7 @@ use std::{
 use serde_json::Value;
 use tests::{
     clients::{Programs, Wrangler, installed},
-    process::{Extra, Fleet, Ports, binary, until},
+    process::{Fleet, FleetOptions, Ports, binary, until},
     support::api::text,
 };
 
@@ -63,7 +63,7 @@ fn guide_commands() -> Vec<String> {
 impl Fixture {
     /// Follows the guide up to the first rotation.
     async fn start(kind: &str, controls: usize, edges: usize) -> Self {
-        let fleet = Fleet::start_with(controls, edges, Extra { direct: true, ..Default::default() }).await;
+        let fleet = Fleet::start_with(controls, edges, FleetOptions { direct: true, ..Default::default() }).await;
         let mut ports = Ports::default();
         let [port, second] = [(); 2].map(|()| ports.claim().unwrap().port().to_string());
         let home = fleet.dir().join("db");

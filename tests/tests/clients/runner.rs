@@ -88,7 +88,7 @@ async fn last_working_version_serves_until_replacement_starts() {
 
     fixture.runner.kill_workerds();
     for name in ["api.localhost", "web.localhost"] {
-        fixture.runner.until_says(name, "/", "good").await;
+        fixture.runner.until_responds(name, "/", "good").await;
     }
 
     // This version has a compatibility date that no `workerd` supports. It still runs.
@@ -104,9 +104,9 @@ async fn last_working_version_serves_until_replacement_starts() {
     api["shares"].as_array_mut().unwrap().push(json!({ "version": "0a", "basis_points": 0 }));
     fixture.deploy(&[&api]);
     fixture.until_reported(&["api.0a running", "api.4 running"]).await;
-    let mut visitor = fixture.runner.visitor("api.localhost").await;
-    assert_eq!(visitor.ask("/", &[(OVERRIDES, "api=\"0-a\"")], "").await.version, "0a");
-    assert_eq!(visitor.ask("/", &[(OVERRIDES, "api=\"1\"")], "").await.version, "4");
+    let mut visitor = fixture.runner.connect("api.localhost").await;
+    assert_eq!(visitor.request("/", &[(OVERRIDES, "api=\"0-a\"")], "").await.version, "0a");
+    assert_eq!(visitor.request("/", &[(OVERRIDES, "api=\"1\"")], "").await.version, "4");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -117,7 +117,7 @@ async fn worker_stops_when_own_secret_is_deleted_or_edge_rejects() {
     };
     let web = worker("web", &[&version("1", FORWARD, &[api_binding(None)])]);
     fixture.deploy(&[&api(false), &web]);
-    fixture.runner.until_says("web.localhost", "/", "one").await;
+    fixture.runner.until_responds("web.localhost", "/", "one").await;
 
     fixture.reject("unavailable");
     fixture.runner.until_logs("cannot fetch deployments").await;
@@ -131,7 +131,7 @@ async fn worker_stops_when_own_secret_is_deleted_or_edge_rejects() {
         .await;
         assert_eq!((fixture.runner.readiness().0, fixture.runner.get("api.localhost", "/").await.0), (503, 503));
         fixture.deploy(&[&api(false), &web]);
-        fixture.runner.until_says("web.localhost", "/", "one").await;
+        fixture.runner.until_responds("web.localhost", "/", "one").await;
     }
     assert_eq!(fixture.runner.log().matches("stopping all Workers").count(), 2);
 
@@ -161,7 +161,7 @@ async fn looping_worker_is_restarted_without_blocking_others() {
     });
 
     assert_eq!(spun.0, 502);
-    fixture.runner.until_says("spin.localhost", "/", "rested").await;
+    fixture.runner.until_responds("spin.localhost", "/", "rested").await;
     assert!(fixture.runner.log().lines().any(|line| line.contains("limits.busy_max") && line.contains("\"spin\"")));
 }
 
@@ -175,7 +175,7 @@ async fn websocket_survives_deploy_of_bound_worker() {
         return new Response(null, { status: 101, webSocket: client })";
     let chat = worker("chat", &[&version("1", echo, &[api_binding(None)])]);
     fixture.deploy(&[&worker("api", &[&version_returning("1", "one")]), &chat]);
-    fixture.runner.until_says("chat.localhost", "/", "one").await;
+    fixture.runner.until_responds("chat.localhost", "/", "one").await;
 
     let mut socket = TcpStream::connect(fixture.runner.http).await.unwrap();
     let head = "GET / HTTP/1.1\r\nHost: chat.localhost\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\
@@ -184,7 +184,7 @@ async fn websocket_survives_deploy_of_bound_worker() {
     read_until(&mut socket, "\r\n\r\n").await;
 
     fixture.deploy(&[&worker("api", &[&version_returning("2", "two")]), &chat]);
-    fixture.runner.until_says("chat.localhost", "/", "two").await;
+    fixture.runner.until_responds("chat.localhost", "/", "two").await;
     // The old `api` process is unused and exits. The old `chat` process keeps running beside the two new ones.
     until(
         "a process to exit",
@@ -211,7 +211,7 @@ async fn worker_sandbox_has_cache_and_logs_but_no_loopback() {
         return Response.json([url.pathname, await caches.default.match(request) ?? 'miss', request.cf, fetched])";
     let own_port = json!({ "type": "text", "name": "PORT", "text": fixture.runner.http.port().to_string() });
     fixture.deploy(&[&worker("all", &[&version("1", script, &[own_port])])]);
-    fixture.runner.until_says("ALL.localhost.", "/a/../%62", r#"["/b","miss",{},"refused"]"#).await;
+    fixture.runner.until_responds("ALL.localhost.", "/a/../%62", r#"["/b","miss",{},"refused"]"#).await;
 
     fixture.runner.get("all.localhost", "/long").await;
     fixture.runner.until_logs("skipped a log line").await;
@@ -262,7 +262,7 @@ async fn consecutive_deploys_under_load_fail_no_request() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_many_consecutive_deploys_fail_no_request() {
-    deploy_in_a_row(tests::drill_number("CINNABAR_DRILL_DEPLOYS", 50)).await;
+    deploy_in_a_row(tests::drill_parameter("CINNABAR_DRILL_DEPLOYS", 50)).await;
 }
 
 #[expect(clippy::print_stdout, reason = "`scripts/drill` shows the figures")]
@@ -287,14 +287,14 @@ async fn deploy_in_a_row(changes: u32) {
     .await;
 
     let runner = Runner::start(fleet, "edge-1", &workerd(), "").await;
-    runner.until_says("web.localhost", "/", "0 undefined stored").await;
+    runner.until_responds("web.localhost", "/", "0 undefined stored").await;
 
     let is_done = AtomicBool::new(false);
     let callers = join_all(["api.localhost", "web.localhost"].repeat(4).into_iter().map(async |host| {
-        let mut visitor = runner.visitor(host).await;
+        let mut visitor = runner.connect(host).await;
         let mut versions = Vec::new();
         while !is_done.load(Ordering::Relaxed) {
-            let response = visitor.ask("/", &[], ["", "a body"][versions.len() % 2]).await;
+            let response = visitor.request("/", &[], ["", "a body"][versions.len() % 2]).await;
             assert_eq!(response.status, 200, "{host}: {response:?}");
             versions.push(response.body);
         }
@@ -306,14 +306,18 @@ async fn deploy_in_a_row(changes: u32) {
         let secrets = format!("/client/v4/accounts/{}/workers/scripts/api/secrets", Fleet::ACCOUNT);
         for round in 1..=rounds {
             deploy_api(round).await;
-            rest.ask("PUT", &secrets, &json!({ "name": "KEY", "text": format!("key-{round}"), "type": "secret_text" }))
-                .await
-                .result();
+            rest.request(
+                "PUT",
+                &secrets,
+                &json!({ "name": "KEY", "text": format!("key-{round}"), "type": "secret_text" }),
+            )
+            .await
+            .result();
 
             // Most changes arrive faster than a process starts. Wait for some to take effect, so requests also hit
             // handovers.
             if round % 3 == 0 || round == rounds {
-                runner.until_says("web.localhost", "/", &format!("{round} key-{round} stored")).await;
+                runner.until_responds("web.localhost", "/", &format!("{round} key-{round} stored")).await;
             }
         }
         is_done.store(true, Ordering::Relaxed);

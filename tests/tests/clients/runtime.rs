@@ -6,7 +6,7 @@ use std::fs;
 use tests::{
     clients::{Wrangler, workerd},
     process::{Fleet, Ports, Runner, http, until},
-    support::api::{TestCluster, reject_wrangler, run_wrangler},
+    support::api::{TestCluster, assert_wrangler_fails, run_wrangler},
 };
 
 use super::workers::project;
@@ -48,15 +48,15 @@ async fn heavy_all_module_kinds_run_and_broken_workers_are_isolated() {
     run_wrangler(NEW, &user, "", &["deploy", "--env", "staging"]).await;
 
     let runner = Runner::start(&cluster.fleet, "edge-1", &workerd(), "").await;
-    runner.until_says("kinds.localhost", "/", r#"["a note",5,2,"live",36,true]"#).await;
-    runner.until_says("kinds-staging.localhost", "/", r#"["a note",5,2,"staging",36,true]"#).await;
+    runner.until_responds("kinds.localhost", "/", r#"["a note",5,2,"live",36,true]"#).await;
+    runner.until_responds("kinds-staging.localhost", "/", r#"["a note",5,2,"staging",36,true]"#).await;
 
     project(
         &user,
         &(worker_config("kv") + "kv_namespaces = [{ binding = \"CACHE\", id = \"0123\" }]\n"),
         &[("index.js", "export default {}")],
     );
-    reject_wrangler(NEW, &user, "", &["deploy"], &["CACHE", "KV", "10021"]).await;
+    assert_wrangler_fails(NEW, &user, "", &["deploy"], &["CACHE", "KV", "10021"]).await;
 
     // One Worker throws during startup, and another hangs.
     project(&user, &worker_config("fails"), &[("index.js", "throw new Error('no'); export default { fetch() {} };")]);
@@ -66,8 +66,8 @@ async fn heavy_all_module_kinds_run_and_broken_workers_are_isolated() {
     project(&user, &worker_config("good"), &[("index.js", "export default { fetch: () => new Response('good') };")]);
     run_wrangler(NEW, &user, "", &["deploy"]).await;
 
-    runner.until_says("good.localhost", "/", "good").await;
-    runner.until_says("kinds.localhost", "/", r#"["a note",5,2,"live",36,true]"#).await;
+    runner.until_responds("good.localhost", "/", "good").await;
+    runner.until_responds("kinds.localhost", "/", r#"["a note",5,2,"live",36,true]"#).await;
     for name in ["fails", "hangs"] {
         let (status, body) = runner.get(&format!("{name}.localhost"), "/").await;
         assert!(status == 503 && body.contains("failed to start"), "{status} {body}");
@@ -76,7 +76,7 @@ async fn heavy_all_module_kinds_run_and_broken_workers_are_isolated() {
     assert!(status == 200 && body.contains("a version that failed to start: fails, hangs"), "{body}");
 
     runner.kill_workerds();
-    runner.until_says("good.localhost", "/", "good").await;
+    runner.until_responds("good.localhost", "/", "good").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -84,7 +84,7 @@ async fn standalone_workerd_reads_bound_secrets() {
     let cluster = TestCluster::new(1).await;
     let operator = cluster.fleet.operator();
     operator.consumer_token().await;
-    operator.live(operator.create_bound("DB", b"hunter2").await).await;
+    operator.until_live(operator.create_bound("DB", b"hunter2").await).await;
     let socket = cluster.fleet.socket("edge-1").display().to_string();
     let printed = cluster.fleet.cli.ok(&["worker", "config", "worker/web", "--edge", &socket]).await.stdout;
 

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use tests::{
-    clients::{Gate, Programs, Seen},
+    clients::{Programs, RecordedRequest, RecordingProxy},
     process::Run,
     support::api::{TestCluster, text},
 };
@@ -61,9 +61,9 @@ async fn check_lost_responses(cluster: &TestCluster) {
     let (user, account) = sdk_user(cluster, "lossy").await;
     let mut rest = cluster.rest("control-1");
     let stores = format!("/client/v4/accounts/{account}/secrets_store/stores");
-    let store = text(&rest.ask("POST", &stores, &json!({ "name": "lossy" })).await.result(), "id");
+    let store = text(&rest.request("POST", &stores, &json!({ "name": "lossy" })).await.result(), "id");
 
-    let proxy = Gate::open(&rest).await;
+    let proxy = RecordingProxy::open(&rest).await;
     let user = user.with(&[("CLOUDFLARE_BASE_URL", &proxy.base()), ("STORE", &store)]);
     let create = async |library: &str, user: &Programs| match library {
         "node" => user.node(CREATE_NODE).await,
@@ -75,11 +75,11 @@ async fn check_lost_responses(cluster: &TestCluster) {
     for library in libraries {
         let name = format!("LOST_{}", library.replace('.', "_"));
         user = user.with(&[("NAME", &name)]);
-        proxy.lose(2);
+        proxy.drop_responses(2);
         let run = create(library, &user).await;
         assert_success(&run);
 
-        let seen = proxy.seen();
+        let seen = proxy.take_requests();
         let attempts: Vec<_> = seen.iter().map(|seen| (seen.status, retry_count(seen))).collect();
         assert_eq!(attempts, [(200, 0), (200, 1), (200, 2)], "{library}: every attempt gets the same response");
         let shown = rest.get(&format!("{stores}/{store}/secrets?search={name}")).await.result();
@@ -89,7 +89,7 @@ async fn check_lost_responses(cluster: &TestCluster) {
         // Sent as a new request, the same creation is a conflict. The SDK must not retry it.
         let run = create(library, &user).await;
         assert_ne!(run.code, 0, "{library}: {run:?}");
-        let seen = proxy.seen();
+        let seen = proxy.take_requests();
         let attempts: Vec<_> = seen.iter().map(|seen| (seen.status, retry_count(seen))).collect();
         assert_eq!(attempts, [(409, 0)], "{library}");
     }
@@ -98,6 +98,6 @@ async fn check_lost_responses(cluster: &TestCluster) {
     assert_eq!(quota["secrets"]["usage"], libraries.len());
 }
 
-fn retry_count(seen: &Seen) -> usize {
+fn retry_count(seen: &RecordedRequest) -> usize {
     seen.header("x-stainless-retry-count").map_or(0, |count| count.parse().unwrap())
 }

@@ -137,11 +137,11 @@ async fn replay(
     let mut rest = cluster.rest("control-1");
     let stores = format!("/client/v4/accounts/{account}/secrets_store/stores");
     for block in blocks {
-        let store = text(&rest.ask("POST", &stores, &json!({ "name": "guide" })).await.result(), "id");
+        let store = text(&rest.request("POST", &stores, &json!({ "name": "guide" })).await.result(), "id");
         let secrets = format!("{stores}/{store}/secrets");
         for name in block.existing {
             let new = json!([{ "name": name, "value": "v", "scopes": ["workers"] }]);
-            rest.ask("POST", &secrets, &new).await.result();
+            rest.request("POST", &secrets, &new).await.result();
         }
 
         user = user.with(&[("STORE_ID", &store)]);
@@ -167,7 +167,7 @@ async fn replay(
 
         // The next block needs an empty account.
         for store in rest.get(&stores).await.result().as_array().unwrap() {
-            rest.ask("DELETE", &format!("{stores}/{}?force=true", text(store, "id")), &Value::Null).await.result();
+            rest.request("DELETE", &format!("{stores}/{}?force=true", text(store, "id")), &Value::Null).await.result();
         }
     }
 }
@@ -236,7 +236,7 @@ async fn check_documented_requests(cluster: &TestCluster) {
     let quota = format!("/client/v4/accounts/{account}/secrets_store/quota");
 
     assert!(rest.get(&stores).await.result().is_array());
-    let store = rest.ask("POST", &stores, &json!({ "name": "my-store" })).await.result();
+    let store = rest.request("POST", &stores, &json!({ "name": "my-store" })).await.result();
     assert_eq!(store["name"], "my-store");
     let store = format!("{stores}/{}", text(&store, "id"));
     let secrets = format!("{store}/secrets");
@@ -250,7 +250,7 @@ async fn check_documented_requests(cluster: &TestCluster) {
         "scopes": ["workers"],
         "comment": "Optional description"
     });
-    let created = rest.ask("POST", &secrets, &one).await.result();
+    let created = rest.request("POST", &secrets, &one).await.result();
     for (field, value) in
         [("name", json!("my_secret")), ("scopes", json!(["workers"])), ("comment", json!("Optional description"))]
     {
@@ -265,27 +265,29 @@ async fn check_documented_requests(cluster: &TestCluster) {
         { "name": "secret_one", "value": "value1", "scopes": ["workers"] },
         { "name": "secret_two", "value": "value2", "scopes": ["workers", "ai-gateway"] },
     ]);
-    let both = rest.ask("POST", &secrets, &two).await.result();
+    let both = rest.request("POST", &secrets, &two).await.result();
     assert_eq!(both[1]["scopes"], json!(["ai_gateway", "workers"]));
 
     let got = rest.get(&format!("{secrets}/{id}")).await.result();
     assert_eq!((got["id"].clone(), got.get("value")), (json!(id), None));
     let patch = json!({ "value": "new_value", "comment": "Updated value" });
-    assert_eq!(rest.ask("PATCH", &format!("{secrets}/{id}"), &patch).await.result()["comment"], "Updated value");
-    let copy =
-        rest.ask("POST", &format!("{secrets}/{id}/duplicate"), &json!({ "name": "new_secret_name" })).await.result();
+    assert_eq!(rest.request("PATCH", &format!("{secrets}/{id}"), &patch).await.result()["comment"], "Updated value");
+    let copy = rest
+        .request("POST", &format!("{secrets}/{id}/duplicate"), &json!({ "name": "new_secret_name" }))
+        .await
+        .result();
     assert_eq!(copy["scopes"], json!(["workers"]), "scopes default to the source's");
     assert_eq!(rest.get(&quota).await.result()["secrets"]["usage"], 4);
 
     // The guide shows a different error code and message (see `docs/reference/compatibility.md`).
-    let rejected = rest.ask("POST", &secrets, &one).await;
+    let rejected = rest.request("POST", &secrets, &one).await;
     assert_eq!(rejected.rejection().0, 409);
     assert!(rejected.rejection().2.starts_with("secret_name_already_exists"), "{rejected:?}");
 
-    rest.ask("DELETE", &format!("{secrets}/{id}"), &Value::Null).await.result();
+    rest.request("DELETE", &format!("{secrets}/{id}"), &Value::Null).await.result();
     let ids = json!({ "secret_ids": [both[0]["id"], both[1]["id"]] });
-    assert_eq!(rest.ask("DELETE", &secrets, &ids).await.status, 202);
-    rest.ask("DELETE", &format!("{secrets}/{}", text(&copy, "id")), &Value::Null).await.result();
-    rest.ask("DELETE", &store, &Value::Null).await.result();
+    assert_eq!(rest.request("DELETE", &secrets, &ids).await.status, 202);
+    rest.request("DELETE", &format!("{secrets}/{}", text(&copy, "id")), &Value::Null).await.result();
+    rest.request("DELETE", &store, &Value::Null).await.result();
     assert_eq!(rest.get(&quota).await.result()["secrets"]["usage"], 0);
 }

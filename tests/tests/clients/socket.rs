@@ -18,7 +18,7 @@ async fn python_grpc_reads_from_socket_with_default_options() {
     let cluster = TestCluster::new(1).await;
     let operator = cluster.fleet.operator();
     let (_, token) = operator.consumer_token().await;
-    operator.live(operator.create_bound("DB", b"hunter2").await).await;
+    operator.until_live(operator.create_bound("DB", b"hunter2").await).await;
 
     let socket = cluster.fleet.socket("edge-1").display().to_string();
     let user = cluster.user("python", &token, None).with(&[("SOCKET", &socket), ("TOKEN", &token)]);

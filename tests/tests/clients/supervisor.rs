@@ -64,8 +64,8 @@ impl Fixture {
         let cluster = Cluster::start(1).await;
         let dir = tempfile::tempdir().unwrap();
         let operator = cluster.operator();
-        operator.found().await;
-        operator.live(operator.create_bound("KEY", b"one").await).await;
+        operator.create_defaults().await;
+        operator.until_live(operator.create_bound("KEY", b"one").await).await;
 
         fs::write(dir.path().join("program.py"), PROGRAM).unwrap();
         fs::write(dir.path().join("tree.sh"), TREE).unwrap();

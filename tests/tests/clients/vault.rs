@@ -5,7 +5,7 @@ use std::{fs, path::Path};
 use serde_json::{Value, json};
 use tests::{
     clients::{Daemon, Programs, Signer, Wrangler, installed},
-    process::{Extra, Fleet, Ports, Run, until},
+    process::{Fleet, FleetOptions, Ports, Run, until},
     support::api::text,
 };
 
@@ -20,7 +20,7 @@ struct Fixture {
 impl Fixture {
     async fn start() -> Self {
         let edge = "\n[vault]\nkv1_mounts = ['team/old']\n".to_owned();
-        let mut fleet = Fleet::start_with(1, 2, Extra { edge, direct: true, ..Default::default() }).await;
+        let mut fleet = Fleet::start_with(1, 2, FleetOptions { edge, direct: true, ..Default::default() }).await;
 
         let mut ports = Ports::default();
         let mut urls = Vec::new();

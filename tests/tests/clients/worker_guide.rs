@@ -50,20 +50,20 @@ async fn heavy_guide_migration_and_rotation_fail_no_request() {
     deploy(&[], DIRECT).await;
     run("own", &["secret", "put", "API_KEY"]).await;
     let runner = Runner::start(&cluster.fleet, "edge-1", &workerd(), "").await;
-    runner.until_says(HOST, "/", "own").await;
+    runner.until_responds(HOST, "/", "own").await;
 
     let is_done = Cell::new(false);
     let steps = async {
         // Migrate from a per-Worker secret to the store.
         let first = create("api_key", "first").await;
         deploy(&[("API_KEY", "api_key")], FROM_STORE).await;
-        runner.until_says(HOST, "/", "first").await;
+        runner.until_responds(HOST, "/", "first").await;
         run("", &["secret", "delete", "API_KEY"]).await;
 
         // Rotate to a second secret.
         create("api_key_v2", "second").await;
         deploy(&[("API_KEY", "api_key"), ("NEXT", "api_key_v2")], FROM_STORE).await;
-        runner.until_says(HOST, "/", "second").await;
+        runner.until_responds(HOST, "/", "second").await;
         deploy(&[("API_KEY", "api_key_v2")], FROM_STORE).await;
         let waited = cli.ok(&["worker", "wait", "shop"]).await;
         assert!(waited.stderr.contains("running on 1/1 runners"), "{}", waited.stderr);

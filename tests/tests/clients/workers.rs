@@ -7,7 +7,7 @@ use serde_json::Value;
 use tests::{
     clients::{Programs, Wrangler, workerd},
     process::{Fleet, Role, Runner, until},
-    support::api::{TestCluster, reject_wrangler, run_wrangler, text},
+    support::api::{TestCluster, assert_wrangler_fails, run_wrangler, text},
 };
 use wire::v1;
 
@@ -74,7 +74,7 @@ async fn heavy_deployed_worker_follows_updates_and_survives_outage() {
     let workerd = workerd();
     let edges = start_runners(&cluster.fleet, &workerd).await;
     for edge in &edges {
-        edge.until_says(HOST, "/", "one first").await;
+        edge.until_responds(HOST, "/", "one first").await;
         assert_eq!(edge.get("other.example.com", "/").await.0, 404);
     }
 
@@ -88,7 +88,7 @@ async fn heavy_deployed_worker_follows_updates_and_survives_outage() {
     // A new value must arrive without a deployment or a restart.
     cluster.fleet.operator().set("API_KEY", b"second").await;
     for edge in &edges {
-        edge.until_says(HOST, "/", "one second").await;
+        edge.until_responds(HOST, "/", "one second").await;
     }
 
     // Traffic is split between two versions in the chosen ratio. A caller that sends a version key always gets the same
@@ -98,27 +98,27 @@ async fn heavy_deployed_worker_follows_updates_and_survives_outage() {
     let [old, new] = versions(NEW, &user).await.try_into().unwrap();
     run_wrangler(NEW, &user, "", &["versions", "deploy", &format!("{old}@10%"), &format!("{new}@90%"), "--yes"]).await;
     for edge in &edges {
-        edge.until_says(HOST, "/", "two second").await;
-        let mut visitor = edge.visitor(HOST).await;
+        edge.until_responds(HOST, "/", "two second").await;
+        let mut visitor = edge.connect(HOST).await;
         let mut old_hits = 0;
         for _ in 0..500 {
-            old_hits += u32::from(visitor.ask("/", &[], "").await.body.starts_with("one"));
+            old_hits += u32::from(visitor.request("/", &[], "").await.body.starts_with("one"));
         }
         assert!((40..=60).contains(&old_hits), "{old_hits} of 500 requests went to the version with 10 %");
 
         let key = [("Cloudflare-Workers-Version-Key", "user-17")];
-        let first = visitor.ask("/", &key, "").await.version;
+        let first = visitor.request("/", &key, "").await.version;
         for _ in 0..20 {
-            assert_eq!(visitor.ask("/", &key, "").await.version, first);
+            assert_eq!(visitor.request("/", &key, "").await.version, first);
         }
     }
 
     run_wrangler(NEW, &user, "", &["rollback", &old, "--yes", "--message", "back"]).await;
     for edge in &edges {
-        edge.until_says(HOST, "/", "one second").await;
-        let mut visitor = edge.visitor(HOST).await;
+        edge.until_responds(HOST, "/", "one second").await;
+        let mut visitor = edge.connect(HOST).await;
         for _ in 0..20 {
-            assert_eq!(visitor.ask("/", &[], "").await.body, "one second");
+            assert_eq!(visitor.request("/", &[], "").await.body, "one second");
         }
     }
 
@@ -134,7 +134,7 @@ async fn heavy_deployed_worker_follows_updates_and_survives_outage() {
         cluster.fleet.launch(edge);
     }
     for edge in &start_runners(&cluster.fleet, &workerd).await {
-        edge.until_says(HOST, "/", "one second").await;
+        edge.until_responds(HOST, "/", "one second").await;
     }
 }
 
@@ -187,9 +187,9 @@ async fn check_worker_commands(wrangler: Wrangler, cluster: &TestCluster) {
     assert!(named("OWN") && !named("LATER") && !shown.contains("of its own"), "{shown}");
     assert!(run("", &["deployments", "list"]).await.stdout.contains(&first));
 
-    reject_wrangler(wrangler, &user, "", &["tail"], &["cinnabar worker run", "10021"]).await;
+    assert_wrangler_fails(wrangler, &user, "", &["tail"], &["cinnabar worker run", "10021"]).await;
     run("", &["delete", "--force"]).await;
-    reject_wrangler(wrangler, &user, "", &["versions", "list"], &["no Worker shop", "10007"]).await;
+    assert_wrangler_fails(wrangler, &user, "", &["versions", "list"], &["no Worker shop", "10007"]).await;
 }
 
 /// Deploys and changes secrets, which the two versions of wrangler do with different requests.

@@ -7,7 +7,7 @@
 use tests::{
     clients::{Programs, Wrangler},
     process::{Fleet, Run},
-    support::api::{TestCluster, reject_wrangler, rows, run_wrangler},
+    support::api::{TestCluster, assert_wrangler_fails, rows, run_wrangler},
 };
 
 /// Builds the arguments of a remote `secrets-store` command.
@@ -20,7 +20,7 @@ async fn expect_success(version: Wrangler, user: &Programs, stdin: &str, argumen
 }
 
 async fn expect_rejection(version: Wrangler, user: &Programs, stdin: &str, arguments: &[&str], message: &str) {
-    reject_wrangler(version, user, stdin, &secrets_store(arguments), &[message]).await;
+    assert_wrangler_fails(version, user, stdin, &secrets_store(arguments), &[message]).await;
 }
 
 /// The last id in a command's output. A copy names the source before the new secret.

@@ -10,7 +10,7 @@ use std::{
 use runtime::tls::PeerCertificate;
 use tests::{
     clients::{Programs, Wrangler, installed},
-    process::{Extra, Fleet, Role, Run, until},
+    process::{Fleet, FleetOptions, Role, Run, until},
     support::api::text,
 };
 use types::CONTROL_SERVER_NAME;
@@ -136,7 +136,7 @@ async fn examples_write_exactly_once_through_failover() {
 #[tokio::test(flavor = "multi_thread")]
 async fn standard_grpc_services_and_error_details_work() {
     let edge = format!("\n[certificates]\nnames = ['{}.', 'edge.example']\n", CONTROL_SERVER_NAME.to_uppercase());
-    let fleet = Fleet::start_with(1, 1, Extra { edge, ..Default::default() }).await;
+    let fleet = Fleet::start_with(1, 1, FleetOptions { edge, ..Default::default() }).await;
 
     // An edge's certificate never gets the control nodes' server name.
     let names = PeerCertificate::read_pem(&fleet.data("edge-1").join("identity/node.pem"))

@@ -143,7 +143,7 @@ impl Types {
                 .split_terminator('.')
                 .fold(&defaults, |table, name| table[name].get(0).unwrap_or(&table[name]));
 
-            if C::NEEDED.is_some_and(|(needed, _)| needed == section.path) {
+            if C::REQUIRED_KEY.is_some_and(|(needed, _)| needed == section.path) {
                 section.presence = Presence::Required;
             }
 
@@ -151,7 +151,7 @@ impl Types {
             if let Some(key) = section
                 .keys
                 .iter_mut()
-                .find(|key| section.path.is_empty() && C::NEEDED.is_some_and(|(name, _)| name == key.name))
+                .find(|key| section.path.is_empty() && C::REQUIRED_KEY.is_some_and(|(name, _)| name == key.name))
             {
                 key.required = true;
                 section.presence = Presence::Required;

@@ -46,7 +46,7 @@ fn run(name: &str, plan: &Plan) -> Report {
 
     let target: &'static Target = fuzz::target(name).unwrap_or_else(|| panic!("no target {name}"));
     let report = fuzz::fuzz(target, plan);
-    fuzz::end_node();
+    fuzz::stop_node();
 
     println!(
         "{name}: {} inputs, {} of them read; {} behaviours known, {} found; one input allocated at most {} bytes",
@@ -120,7 +120,7 @@ targets! {
 
 #[test]
 fn every_target_has_a_corpus() {
-    let without: Vec<_> = TESTED_TARGETS.iter().filter(|name| fuzz::committed(name).is_empty()).collect();
+    let without: Vec<_> = TESTED_TARGETS.iter().filter(|name| fuzz::load_corpus(name).is_empty()).collect();
     assert!(
         without.is_empty(),
         "tests/corpus has no inputs for {without:?}: scripts/fuzz --keep --target NAME finds some"
@@ -150,11 +150,11 @@ fn fuzzer_reports_panics_and_excessive_allocations() {
         if bytes.len() > 8 && bytes[4] == 0xff {
             panic!("byte 4");
         }
-        fuzz::Seen::Read("read".into())
+        fuzz::Outcome::Read("read".into())
     });
     static TRUSTS_LENGTH: Target = Target::for_tests("believes", |bytes| {
         let claimed = bytes.first_chunk().map_or(0, |length| u32::from_le_bytes(*length) as usize);
-        fuzz::Seen::Read(format!("{}", Vec::<u8>::with_capacity(claimed.min(1 << 30)).capacity() > 0))
+        fuzz::Outcome::Read(format!("{}", Vec::<u8>::with_capacity(claimed.min(1 << 30)).capacity() > 0))
     });
 
     for (target, expected) in [(&PANICS, "it panics: byte 4"), (&TRUSTS_LENGTH, "bytes made it allocate")] {

@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use runtime::config::{Checks, DurationOrNever, Fault, FileMode};
+use runtime::config::{Checks, DurationOrNever, FileMode, InvalidSetting};
 use serde::{Deserialize, Serialize};
 
 /// The output directory if neither the configuration nor systemd's `RuntimeDirectory=` sets one. `/run` is in memory.
@@ -121,7 +121,7 @@ impl Plan {
 }
 
 impl Checks for Plan {
-    fn check(&self) -> Result<(), Fault> {
+    fn check(&self) -> Result<(), InvalidSetting> {
         if self.consumer.is_empty() {
             return Err(("consumer", "is missing; specify a consumer, such as \"worker/shop\"".into()));
         }

@@ -83,7 +83,7 @@ pub(super) async fn prepare_fallback(
 
     // The outer `Err` is a transient failure, and is retried.
     let try_once = async || match read_launch(edge, arguments, held, health).await {
-        Err(failure) if failure.may_pass() => Err(failure),
+        Err(failure) if failure.is_transient() => Err(failure),
         result => Ok(result),
     };
     match try_once().await {

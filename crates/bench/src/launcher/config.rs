@@ -14,7 +14,7 @@ pub struct NodeConfig<'a> {
 
 /// An edge's upstreams and listeners.
 #[derive(Clone, Default)]
-pub struct Place {
+pub struct EdgeTopology {
     /// The edge follows these relays, and prefers the first one.
     pub relays: Vec<SocketAddr>,
     /// The control nodes to follow if the edge has no relay.
@@ -41,7 +41,7 @@ impl NodeConfig<'_> {
     /// Renders an edge's configuration. The last section is `[control]`.
     ///
     /// `reader` is the account and consumer pattern that the current uid may read as. Without it, the node only relays.
-    pub fn render_edge(&self, edge: &Place, reader: Option<(&str, &str)>) -> String {
+    pub fn render_edge(&self, edge: &EdgeTopology, reader: Option<(&str, &str)>) -> String {
         let socket = self.directory.join(format!("{}.sock", self.name));
         let uid = rustix::process::getuid().as_raw();
 

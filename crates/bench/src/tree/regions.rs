@@ -19,7 +19,7 @@ use wire::v1;
 use super::setup::{FilledCluster, Run, edge_name, relay_name, rotate};
 use crate::{
     fleet::Fleet,
-    launcher::Place,
+    launcher::EdgeTopology,
     proxy::Proxy,
     records::Records,
     report::{Latencies, Measurement, Report},
@@ -124,9 +124,9 @@ async fn measure_program(
     let topologies = (0..edges).map(|number| {
         let upstreams = rotate(&regions[number / run.sizes.edges_in_region], number);
         let topology = if has_relays {
-            Place { relays: upstreams, ..Place::default() }
+            EdgeTopology { relays: upstreams, ..EdgeTopology::default() }
         } else {
-            Place { controls: upstreams, ..Place::default() }
+            EdgeTopology { controls: upstreams, ..EdgeTopology::default() }
         };
         (edge_name(number), topology)
     });

@@ -10,7 +10,7 @@ use types::Position;
 use crate::{
     environment::Environment,
     fleet::Fleet,
-    launcher::Place,
+    launcher::EdgeTopology,
     records::Records,
     report::{Measurement, median},
     usage::Usage,
@@ -109,10 +109,10 @@ impl Run<'_> {
         upstreams: Vec<Vec<SocketAddr>>,
     ) -> Result<Vec<SocketAddr>> {
         let addresses = upstreams.iter().map(|_| fleet.claim_port()).collect::<Result<Vec<_>>>()?;
-        let topologies = upstreams.into_iter().zip(&addresses).map(|(controls, address)| Place {
+        let topologies = upstreams.into_iter().zip(&addresses).map(|(controls, address)| EdgeTopology {
             controls,
             listen: Some(*address),
-            ..Place::default()
+            ..EdgeTopology::default()
         });
         let relays = topologies.enumerate().map(|(number, topology)| (relay_name(number), topology)).collect();
 

@@ -15,7 +15,7 @@ use wire::v1;
 use super::setup::{Run, edge_name, rotate, to_us};
 use crate::{
     fleet::Fleet,
-    launcher::Place,
+    launcher::EdgeTopology,
     proxy::Proxy,
     report::{Latencies, Measurement, Report},
     usage::Usage,
@@ -70,7 +70,8 @@ pub(super) async fn measure(run: &Run<'_>, report: &mut Report) -> Result<()> {
     let relays = run
         .add_relays(&mut cluster.fleet, (0..sizes.storm_relays).map(|number| rotate(&voters, number)).collect())
         .await?;
-    let topologies = (0..sizes.storm_edges).map(|number| Place { relays: rotate(&relays, number), ..Place::default() });
+    let topologies = (0..sizes.storm_edges)
+        .map(|number| EdgeTopology { relays: rotate(&relays, number), ..EdgeTopology::default() });
     let edges = enrol_edges(run, &mut cluster.fleet, topologies.collect()).await?;
 
     let pids = cluster.voter_pids().await?;
@@ -117,7 +118,7 @@ pub(super) async fn measure(run: &Run<'_>, report: &mut Report) -> Result<()> {
 }
 
 /// Configures and enrols edges without starting them. Returns their names.
-async fn enrol_edges(run: &Run<'_>, fleet: &mut Fleet, topologies: Vec<Place>) -> Result<Vec<String>> {
+async fn enrol_edges(run: &Run<'_>, fleet: &mut Fleet, topologies: Vec<EdgeTopology>) -> Result<Vec<String>> {
     let bar = run.environment.bar("joining", topologies.len() as u64);
     let join_endpoint = fleet.open_join_endpoint(v1::NodeRole::Edge, topologies.len() as u32).await?;
 

@@ -69,7 +69,7 @@ async fn create(session: &Session, arguments: &AppCreate) -> Result<(), Failure>
     let max_value_len = new.iter().map(|entry| entry.value.len()).max().unwrap_or(0);
     imports::check_quota(&client, &store.account, new.len(), max_value_len).await?;
 
-    session.ask(
+    session.prompt_to_continue(
         &format!("a store or consumer named {name} is already in use, and the app would share its secrets"),
         *yes || !app.name_in_use,
     )?;

@@ -272,7 +272,7 @@ fn find_progress(status: v1::ClusterStatusReply, node: &str) -> Option<(u64, u64
 async fn remove(session: &Session, node: String, force: bool, yes: bool) -> Result<(), Failure> {
     let prompt =
         format!("this removes {node} from the cluster's membership; undo it with `cluster add` and `cluster promote`");
-    session.ask(&prompt, yes)?;
+    session.prompt_to_continue(&prompt, yes)?;
 
     let reply = session.control()?.cluster_remove(v1::ClusterRemoveRequest { node, force }).await?;
     session.out.say(

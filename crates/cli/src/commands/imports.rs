@@ -109,7 +109,7 @@ pub(super) fn review_file(session: &Session, arguments: &ImportArgs, entries: &[
              --file FILE`. Importing it splits it into {} secrets",
             entries.len()
         );
-        if arguments.dry_run { session.out.say(&prompt) } else { session.ask(&prompt, arguments.yes)? }
+        if arguments.dry_run { session.out.say(&prompt) } else { session.prompt_to_continue(&prompt, arguments.yes)? }
     }
     Ok(())
 }

@@ -333,7 +333,7 @@ pub(super) async fn warn_of_cancellations(session: &Session, client: &Client, st
     let preview = Box::pin(preview_cancellations(session, client, store, changed));
     let failed_transiently = match tokio::time::timeout(PREVIEW_TIMEOUT, preview).await {
         Ok(Ok(())) => false,
-        Ok(Err(failure)) => failure.may_pass(),
+        Ok(Err(failure)) => failure.is_transient(),
         Err(_) => true,
     };
 

@@ -127,7 +127,8 @@ async fn retire(session: &Session, secret: &v1::SecretRef, name: String, yes: bo
         let waits = tracked
             .filter(|user| !user.waiting_for.is_empty())
             .map(|user| format!(", and {} is waiting for {}", user.name, user.waiting_for.join("; ")));
-        session.ask(&format!("whoever still uses {name} loses access{}", waits.unwrap_or_default()), yes)?;
+        session
+            .prompt_to_continue(&format!("whoever still uses {name} loses access{}", waits.unwrap_or_default()), yes)?;
     }
 
     let next = if name == ORIGINAL_USER {

@@ -390,7 +390,8 @@ async fn delete_secret(
         rollouts::warn_of_siblings(session, client, &session.secret_by_id(&found)?).await;
     }
     let description = deletion::describe_secret(secret, preview.as_ref());
-    session.ask(&if readers.is_empty() { description } else { format!("{description}. {readers}") }, yes)?;
+    session
+        .prompt_to_continue(&if readers.is_empty() { description } else { format!("{description}. {readers}") }, yes)?;
 
     let request =
         v1::DeleteSecretsRequest { store: Some(store.clone()), secrets: vec![found.id], force, ..Default::default() };

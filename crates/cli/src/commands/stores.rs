@@ -276,7 +276,10 @@ async fn move_store(
     let losing = domains::list_losing_edges(client, &before.domain, &domain).await?;
     if !losing.is_empty() {
         let edges = join_first(&losing, EDGES_SHOWN);
-        session.ask(&format!("edges outside key domain {domain} will stop serving {}: {edges}", before.name), yes)?;
+        session.prompt_to_continue(
+            &format!("edges outside key domain {domain} will stop serving {}: {edges}", before.name),
+            yes,
+        )?;
     }
 
     let request = v1::MoveStoreRequest { store: Some(session.store(&before.id)?), domain, ..Default::default() };
@@ -324,7 +327,7 @@ async fn delete_store(
         session.out.say(dependents);
     }
     let description = deletion::describe_store(store, preview.as_ref());
-    session.ask(
+    session.prompt_to_continue(
         &dependents.map_or_else(|| description.clone(), |dependents| format!("{description}. {dependents}")),
         yes,
     )?;

@@ -182,7 +182,7 @@ async fn warn_or_prompt(
 /// Prompts for confirmation on a terminal, unless already confirmed. Otherwise prints a warning.
 pub(super) fn confirm_loss(session: &Session, warning: &str, is_confirmed: bool) -> Result<(), Failure> {
     if std::io::stdin().is_terminal() && !is_confirmed {
-        return session.ask(warning, false);
+        return session.prompt_to_continue(warning, false);
     }
     session.out.say(&format!("warning: {warning}"));
     Ok(())

@@ -16,7 +16,7 @@ use seams::Clock;
 use serde_json::json;
 use tests::{
     clients::Rest,
-    process::{Extra, Fleet, Operator, Role, STORE},
+    process::{Fleet, FleetOptions, Operator, Role, STORE},
 };
 use tokio::task::JoinSet;
 use wire::v1;
@@ -57,7 +57,7 @@ impl Interface {
         match self {
             Self::Rest(rest, secrets) => {
                 let new = json!([{ "name": name, "value": "v".repeat(VALUE_BYTES), "scopes": ["workers"] }]);
-                assert_eq!(rest.ask("POST", secrets, &new).await.status, 200);
+                assert_eq!(rest.request("POST", secrets, &new).await.status, 200);
             }
             Self::Grpc(operator) => {
                 operator.try_create(name, &[b'v'; VALUE_BYTES]).await.expect("a secret");
@@ -85,7 +85,7 @@ impl Bench {
     /// All clients connect to the leader, because a follower would add latency by forwarding each write.
     async fn new() -> Self {
         let control = "\n[rates]\nwrites_per_second = 0\n".to_owned();
-        let fleet = Fleet::start_with(3, 0, Extra { control, direct: true, ..Default::default() }).await;
+        let fleet = Fleet::start_with(3, 0, FleetOptions { control, direct: true, ..Default::default() }).await;
         fleet.cli.ok(&["-a", Fleet::ACCOUNT, "quota", "set", "--secrets", "4000000"]).await;
 
         let (ca, token) = fleet.credentials();
@@ -94,7 +94,7 @@ impl Bench {
     }
 
     async fn operator(&self, connections: usize) -> Operator {
-        self.fleet.operator_over(&[&self.fleet.leader().await], connections)
+        self.fleet.operator_with_connections(&[&self.fleet.leader().await], connections)
     }
 
     async fn measure_writes(&self, what: &str, writers: usize, interface: &Interface, seconds: u64) {

@@ -86,7 +86,7 @@ async fn main() {
 
     let operator = cluster.operator();
     let count = secrets as usize;
-    operator.found().await;
+    operator.create_defaults().await;
     let quota = v1::SetQuotaRequest {
         account: cluster.account().into(),
         secrets_max: Some(secrets.into()),

@@ -97,14 +97,14 @@ impl Bench {
     /// Measures the latency of sequential requests.
     async fn measure_latency(&self, requests: usize) {
         let workers = ["plain", "reader"];
-        let mut visitors = join_all(workers.map(async |name| self.edges[0].visitor(&host(name)).await)).await;
+        let mut visitors = join_all(workers.map(async |name| self.edges[0].connect(&host(name)).await)).await;
 
         let mut times = [const { Vec::new() }; 2];
         for turn in 0..=requests / REQUESTS_PER_TURN {
             for (visitor, times) in visitors.iter_mut().zip(&mut times) {
                 for _ in 0..REQUESTS_PER_TURN {
                     let begin = self.clock.monotonic();
-                    visitor.ask("/", &[], "").await;
+                    visitor.request("/", &[], "").await;
                     // The first turn only warms up, and is not counted.
                     if turn > 0 {
                         times.push(self.clock.monotonic() - begin);
@@ -121,13 +121,13 @@ impl Bench {
     /// Measures throughput with concurrent callers.
     async fn measure_throughput(&self, requests: usize, callers: usize) {
         for name in ["plain", "reader", "plain", "reader"] {
-            let visitors = join_all((0..callers).map(async |_| self.edges[0].visitor(&host(name)).await)).await;
+            let visitors = join_all((0..callers).map(async |_| self.edges[0].connect(&host(name)).await)).await;
             let begin = self.clock.monotonic();
             let runs = visitors.into_iter().map(async |mut visitor| {
                 let mut times = Vec::new();
                 for _ in 0..requests.div_ceil(callers) {
                     let begin = self.clock.monotonic();
-                    visitor.ask("/", &[], "").await;
+                    visitor.request("/", &[], "").await;
                     times.push(self.clock.monotonic() - begin);
                 }
                 times
@@ -140,11 +140,15 @@ impl Bench {
     }
 
     /// Returns the time until every edge has sent the expected response. Call it right after a change is acknowledged.
-    async fn wait_for_all_edges(&self, name: &str, is_expected: impl Fn(&tests::process::Visited) -> bool) -> Duration {
+    async fn wait_for_all_edges(
+        &self,
+        name: &str,
+        is_expected: impl Fn(&tests::process::WorkerResponse) -> bool,
+    ) -> Duration {
         let begin = self.clock.monotonic();
         let waits = self.edges.iter().map(async |edge| {
-            let mut visitor = edge.visitor(&host(name)).await;
-            while !is_expected(&visitor.ask("/", &[], "").await) {}
+            let mut visitor = edge.connect(&host(name)).await;
+            while !is_expected(&visitor.request("/", &[], "").await) {}
         });
         join_all(waits).await;
         self.clock.monotonic() - begin
@@ -181,14 +185,14 @@ async fn measure_traffic_split(bench: &Bench, versions: &[String; 2], requests: 
     let deploy = v1::DeployWorkerRequest { worker: worker("reader"), shares, ..Default::default() };
     bench.operator.client.deploy_worker(deploy).await.expect("a deployment");
 
-    let is_first = |response: &tests::process::Visited| response.version == versions[0];
+    let is_first = |response: &tests::process::WorkerResponse| response.version == versions[0];
     bench.wait_for_all_edges("reader", is_first).await;
     bench.wait_for_all_edges("reader", |response| !is_first(response)).await;
 
-    let mut visitor = bench.edges[0].visitor(&host("reader")).await;
+    let mut visitor = bench.edges[0].connect(&host("reader")).await;
     let mut count = 0;
     for _ in 0..requests {
-        count += usize::from(is_first(&visitor.ask("/", &[], "").await));
+        count += usize::from(is_first(&visitor.request("/", &[], "").await));
     }
     println!("\nThe version with 10 % answered {count} of {requests} requests.");
 }
@@ -211,7 +215,7 @@ async fn main() {
     let mut edges = Vec::new();
     for edge in ["edge-1", "edge-2"] {
         edges.push(Runner::start(&fleet, edge, &workerd, "").await);
-        edges.last().expect("a runner").until_says(&host("reader"), "/", "first").await;
+        edges.last().expect("a runner").until_responds(&host("reader"), "/", "first").await;
     }
 
     let bench = Bench { clock: Arc::new(RealClock::new()), operator, edges };

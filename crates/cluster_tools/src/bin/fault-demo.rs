@@ -19,7 +19,7 @@ use std::{
 use cli_core::Keyboard;
 use runtime::RealClock;
 use seams::Clock;
-use tests::process::{Extra, Fleet, Operator, Reader, Role};
+use tests::process::{Fleet, FleetOptions, Operator, Reader, Role};
 use types::Position;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -40,7 +40,7 @@ async fn run(once: bool) {
         "Three control nodes and two edges, each a process of its own on loopback. What an operator types is shown.\n"
     );
 
-    let mut fleet = Fleet::bootstrapped(Extra::default(), &[], true).await;
+    let mut fleet = Fleet::bootstrapped(FleetOptions::default(), &[], true).await;
     for name in ["control-2", "control-3"] {
         fleet.add_voter(name).await;
     }
@@ -49,7 +49,7 @@ async fn run(once: bool) {
     }
 
     let operator = fleet.operator();
-    operator.found().await;
+    operator.create_defaults().await;
     operator.create_bound(SECRET, b"0").await;
     fleet.cli.ok(&["fleet"]).await;
 
@@ -102,7 +102,7 @@ impl ClientStats {
     /// Returns a status line: the leader, each edge's position, the client counters, and the unavailable nodes.
     async fn line(&self, fleet: &Fleet) -> String {
         let leader = fleet.try_leader().await.unwrap_or_else(|| "nobody".to_owned());
-        let away: Vec<String> = fleet.away();
+        let away: Vec<String> = fleet.list_unhealthy();
 
         let mut positions = Vec::new();
         for (name, reader) in fleet.readers() {
@@ -201,7 +201,7 @@ impl NodeFault {
         match self {
             Self::Kill => fleet.kill(name),
             Self::Freeze => fleet.freeze(name),
-            Self::Cut => fleet.net.part_from_all(name),
+            Self::Cut => fleet.net.isolate(name),
         }
     }
 }
@@ -230,7 +230,7 @@ async fn run_interactive(fleet: &mut Fleet, stats: &ClientStats, mut keyboard: K
                 }
                 println!("  {} is chosen", names[chosen]);
             }
-            Some(key @ ('k' | 'f' | 'x')) if !fleet.is_well(&name) => {
+            Some(key @ ('k' | 'f' | 'x')) if !fleet.is_healthy(&name) => {
                 println!("  {key}: {name} is away already; r repairs it")
             }
             Some(key @ ('k' | 'f' | 'x')) => {

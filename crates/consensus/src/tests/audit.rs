@@ -159,10 +159,10 @@ fn read_last_and_seek_work_across_parts_and_gaps() {
 
     for entry in chain(1..5).iter().chain(&chain(8..15)) {
         emit(&log, std::slice::from_ref(entry));
-        log.store_waiting().unwrap();
+        log.flush_pending().unwrap();
     }
     emit(&log, &chain(15..16));
-    log.store_waiting().unwrap();
+    log.flush_pending().unwrap();
     assert_eq!(log.bounds(), (1, 16), "what waited is stored, too");
 
     let last = |range: std::ops::Range<u64>, count| -> Vec<u64> {
@@ -185,7 +185,7 @@ fn read_last_and_seek_work_across_parts_and_gaps() {
     let disk = SimDisk::new();
     let log = open(&disk, None);
     emit(&log, &chain(1..40));
-    log.store_waiting().unwrap();
+    log.flush_pending().unwrap();
     assert_eq!(
         log.read_last(0..31, 9).unwrap().iter().map(|(sequence, _)| *sequence).collect::<Vec<_>>(),
         (22..31).collect::<Vec<_>>()
@@ -202,7 +202,7 @@ fn paged_reads_across_parts_skip_no_entry() {
     // Each part has a hundred entries.
     for entries in chain(1..1000).chunks(10) {
         emit(&log, entries);
-        log.store_waiting().unwrap();
+        log.flush_pending().unwrap();
     }
 
     for bytes_max in [1, 300, 5_000, 40_000, usize::MAX] {

@@ -70,7 +70,7 @@ async fn is_leader(cluster: &Cluster, index: usize) -> bool {
 }
 
 fn clock_status(voter: &Consensus) -> ClockStatus {
-    voter.clocks().standing
+    voter.clocks().status
 }
 
 #[test]

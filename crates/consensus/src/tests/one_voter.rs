@@ -245,13 +245,13 @@ fn snapshot_write_is_retried_after_full_disk() {
             let rejected = voter.snapshot().await.unwrap_err();
             let ReadError::Unavailable { reason } = rejected else { panic!("{rejected}") };
             assert!(reason.contains("the disk is full"), "{reason}");
-            assert_eq!(voter.status().snapshot_trouble, Some(reason.clone()));
+            assert_eq!(voter.status().snapshot_error, Some(reason.clone()));
 
             fixture.disk.set_faults(DiskFaults::default());
             for number in first..first + 100 {
                 voter.propose(create_account(number)).await.unwrap();
             }
-            while voter.status().snapshot_trouble.is_some() {
+            while voter.status().snapshot_error.is_some() {
                 SimRuntime::sleep(Duration::from_millis(100)).await;
             }
             voter.shutdown().await;

@@ -156,7 +156,7 @@ async fn catch_up_for_unknown_token(core: &Core, access: Access, head: &Parts) -
 
     if !core.is_leader()
         && (session.is_some() || matches!(token, Credential::Token(_)))
-        && let Some(_permit) = core.limits.place_to_ask()
+        && let Some(_permit) = core.limits.try_acquire_catch_up_permit()
     {
         // On error, admission decides on whatever state this node has by then.
         let _ = core.newest_state().await;

@@ -353,7 +353,7 @@ impl Core {
         let state = loop {
             match timeout(&*self.clock, NEWEST_TIMEOUT, &mut newest).await {
                 Some(Ok(state)) => break state,
-                _ if !self.is_led().await => break self.state_within_lease()?,
+                _ if !self.has_leader_with_quorum().await => break self.state_within_lease()?,
                 Some(Err(error)) => return Err(error),
                 None => {}
             }

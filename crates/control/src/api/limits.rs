@@ -86,7 +86,7 @@ impl RateLimits {
     }
 
     /// Returns a permit to query the leader for an unknown caller. Without a permit, the leader must not be queried.
-    pub(crate) fn place_to_ask(&self) -> Option<SemaphorePermit<'_>> {
+    pub(crate) fn try_acquire_catch_up_permit(&self) -> Option<SemaphorePermit<'_>> {
         self.catch_ups.try_acquire().ok()
     }
 
@@ -99,7 +99,7 @@ impl RateLimits {
     }
 
     /// Serializes the issuer key fetches that unknown keys trigger.
-    pub(crate) async fn turn_to_fetch_keys(&self) -> Option<SemaphorePermit<'_>> {
+    pub(crate) async fn acquire_key_fetch_permit(&self) -> Option<SemaphorePermit<'_>> {
         self.key_fetch_lock.acquire().await.ok()
     }
 

@@ -175,7 +175,7 @@ pub(crate) async fn serve(
             serve_in_frames(&feed_core, connection);
             None
         }
-        other => Some(other.map(|connection| connection.cut_by(close_signal.clone()))),
+        other => Some(other.map(|connection| connection.abort_on(close_signal.clone()))),
     });
 
     let server = tonic::transport::Server::builder()

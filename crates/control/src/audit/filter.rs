@@ -1,4 +1,4 @@
-//! A [`Filter`] selects the requested entries, and a [`Sight`] those that the caller may see.
+//! A [`Filter`] selects the requested entries, and a [`Visibility`] those that the caller may see.
 
 use state::{
     AuditEntry, AuditOutcome, AuditPrincipal, CallRow, CommandKind, GrantScope, NotedPrincipal, RejectionKind, State,
@@ -13,9 +13,9 @@ use crate::{api::caller::Caller, error::ApiError, operations::resolve};
 
 /// A caller may read entries about anything within these scopes.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Sight(Vec<GrantScope>);
+pub(crate) struct Visibility(Vec<GrantScope>);
 
-impl Sight {
+impl Visibility {
     /// Collects the scopes of the grants that allow the caller to read the log.
     pub(crate) fn for_caller(caller: &Caller) -> Self {
         let scopes = caller.grants().iter().map(|grant| grant.scope);
@@ -264,14 +264,14 @@ impl Filter {
     }
 
     /// Returns the entry if it matches and is visible. A note keeps only its matching, visible rows.
-    pub(crate) fn pick(&self, sight: &Sight, entry: AuditEntry) -> Option<AuditEntry> {
-        self.pick_with_row_indexes(sight, entry).map(|(entry, _)| entry)
+    pub(crate) fn pick(&self, visibility: &Visibility, entry: AuditEntry) -> Option<AuditEntry> {
+        self.pick_with_row_indexes(visibility, entry).map(|(entry, _)| entry)
     }
 
     /// Like [`Filter::pick`], but also returns each remaining row's index in the stored note.
     pub(crate) fn pick_with_row_indexes(
         &self,
-        sight: &Sight,
+        visibility: &Visibility,
         mut entry: AuditEntry,
     ) -> Option<(AuditEntry, Vec<usize>)> {
         if !self.actions.is_empty() && !self.actions.contains(&entry.action) {
@@ -279,10 +279,10 @@ impl Filter {
         }
 
         if let AuditOutcome::Noted { notes, .. } = &mut entry.outcome {
-            let whole = self.is_whole_but_actions() && sight.is_whole();
+            let whole = self.is_whole_but_actions() && visibility.is_whole();
             let rows = std::mem::take(&mut notes.rows).into_iter().enumerate();
-            let picked =
-                rows.filter(|(_, row)| sight.covers(narrowest_scope(row.account, row.store)) && self.matches_row(row));
+            let picked = rows
+                .filter(|(_, row)| visibility.covers(narrowest_scope(row.account, row.store)) && self.matches_row(row));
             let (indexes, rows): (Vec<_>, Vec<_>) = picked.unzip();
             notes.rows = rows;
             return (whole || !indexes.is_empty()).then_some((entry, indexes));
@@ -290,8 +290,8 @@ impl Filter {
 
         let sees_source = entry
             .copied_from()
-            .is_some_and(|(store, _)| sight.covers(narrowest_scope(entry.target.account, Some(*store))));
-        let is_visible = sees_source || sight.covers(reach(&entry));
+            .is_some_and(|(store, _)| visibility.covers(narrowest_scope(entry.target.account, Some(*store))));
+        let is_visible = sees_source || visibility.covers(reach(&entry));
         (is_visible && self.matches(&entry)).then_some((entry, Vec::new()))
     }
 

@@ -16,7 +16,7 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) async fn serve_entries(core: &Arc<Core>, range: Range<u64>) -> Result<ReadAuditReply, ApiError> {
     let read = read_log(core, move |log| {
         // If this fails, the voter stops and logs why. The stored entries are still valid.
-        let _ = log.store_waiting();
+        let _ = log.flush_pending();
         log.read(range, REPLY_BYTES)
     });
     let stored = read.await?;

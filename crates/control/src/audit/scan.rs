@@ -45,7 +45,7 @@ pub(crate) fn scan<T>(
     span: &Span,
     mut select: impl FnMut(AuditEntry, &Bytes) -> Option<T>,
 ) -> Result<Page<T>, Arc<LogError>> {
-    log.store_waiting().map_err(|error| LogError::Corrupt {
+    log.flush_pending().map_err(|error| LogError::Corrupt {
         file: "audit".into(),
         offset: 0,
         detail: error.to_string(),

@@ -26,7 +26,7 @@ use runtime::{
     Sampler,
     config::ControlConfig,
     jobs::{Job, JobResult, Outcome, step},
-    listen::Entrance,
+    listen::ListenerHealth,
     tls::ServerTls,
 };
 use state::{State, limits::PAGE_MAX};
@@ -107,7 +107,7 @@ pub(crate) async fn diagnose_voters(
 }
 
 /// Repeats the scan if that is cheap, so that an operator sees the effect of a fix immediately.
-pub(crate) async fn refresh_stock_if_quick(core: &Arc<Core>, state: &State) -> Result<(), ApiError> {
+pub(crate) async fn rescan_if_quick(core: &Arc<Core>, state: &State) -> Result<(), ApiError> {
     if core.doctor.scan().took > QUICK_SCAN_MAX {
         return Ok(());
     }
@@ -149,10 +149,15 @@ fn run_scan(core: &Core, state: &State) -> Result<(), state::RecordError> {
 }
 
 /// Starts the jobs that report this node's condition to its peers and export findings as metrics.
-pub(crate) fn start(core: &Arc<Core>, config: &ControlConfig, tls: ServerTls, entrance: Entrance) {
+pub(crate) fn start(core: &Arc<Core>, config: &ControlConfig, tls: ServerTls, listener_health: ListenerHealth) {
     core.spawn(
         "report this node's condition",
-        report_condition(Arc::new(ConditionSource { core: core.clone(), config: config.clone(), tls, entrance })),
+        report_condition(Arc::new(ConditionSource {
+            core: core.clone(),
+            config: config.clone(),
+            tls,
+            listener_health,
+        })),
     );
     setup::watch(core, Arc::new(config.clone()));
 
@@ -168,7 +173,7 @@ struct ConditionSource {
     core: Arc<Core>,
     config: ControlConfig,
     tls: ServerTls,
-    entrance: Entrance,
+    listener_health: ListenerHealth,
 }
 
 impl ConditionSource {
@@ -176,7 +181,7 @@ impl ConditionSource {
     fn measure(&self, has_stopped: bool) -> ControlCondition {
         let data_dir = &self.config.node.data_dir;
         let has_write_failed =
-            self.core.consensus.status().snapshot_trouble.is_some() || has_stopped && !is_writable(data_dir);
+            self.core.consensus.status().snapshot_error.is_some() || has_stopped && !is_writable(data_dir);
         let corrupt_files = consensus::list_corrupt_files(&*self.core.enrolment.disk, &data_dir.join(LOG_DIR));
 
         ControlCondition {
@@ -184,7 +189,7 @@ impl ConditionSource {
                 data_dir,
                 &self.config.join,
                 &self.tls,
-                &self.entrance,
+                &self.listener_health,
                 has_write_failed,
             )),
             // A directory that cannot be listed is reported too.
@@ -224,15 +229,15 @@ async fn report_condition(source: Arc<ConditionSource>) {
             ..measured
         };
 
-        core.standings.record_condition(core.node, Some(condition));
+        core.peer_reports.record_condition(core.node, Some(condition));
         if has_stopped {
-            return core.standings.notify_change();
+            return core.peer_reports.notify_change();
         }
 
         // Record the cluster's progress, as the baseline for detecting lag.
         let comparable = members.iter().filter(|node| !status.peer_faults.contains_key(node));
         let index = comparable
-            .filter_map(|node| core.standings.condition(*node))
+            .filter_map(|node| core.peer_reports.condition(*node))
             .map(|condition| condition.applied_index)
             .max();
         let position = core.consensus.local_state().position();
@@ -266,7 +271,7 @@ fn is_writable(dir: &Path) -> bool {
 
 /// If Raft has stopped by itself, waits for the reason to reach the peers. They would otherwise see only a timeout.
 pub(crate) async fn wait_for_last_report(core: &Core) {
-    if core.consensus.stopped().now_or_never().is_some() && !core.standings.hears().is_empty() {
+    if core.consensus.stopped().now_or_never().is_some() && !core.peer_reports.hears().is_empty() {
         core.pause(LAST_REPORT_TIMEOUT).await;
     }
 }

@@ -9,7 +9,7 @@
 //!    a key endorses.
 //! 2. The certificate authority's key is opened for one certificate at a time, and wiped afterwards. A locked node can
 //!    do this, too.
-//! 3. [`Visitors`] bounds the work that any number of unauthenticated clients can cause.
+//! 3. [`JoinLimiter`] bounds the work that any number of unauthenticated clients can cause.
 
 pub(crate) mod authority;
 pub(crate) mod describe;
@@ -28,5 +28,5 @@ pub(crate) mod signers;
 pub(crate) mod terms;
 pub(crate) mod voting;
 
-pub(crate) use limits::{Renewals, Visitors};
+pub(crate) use limits::{JoinLimiter, RenewalLimiter};
 pub(crate) use own::set_up_renewal;

@@ -39,7 +39,7 @@ fn forget_acknowledgements(core: &Core) {
     for row in acks.rows().iter().filter(|row| !row.connected) {
         if state.node_even_former(row.node).is_ok_and(|record| record.is_some_and(|record| record.revoked.is_some())) {
             acks.forget(row.node);
-            core.standings.forget_certificate(row.node);
+            core.peer_reports.forget_certificate(row.node);
         }
     }
 }

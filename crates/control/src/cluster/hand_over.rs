@@ -203,7 +203,7 @@ async fn try_each_node<M: Message, R: Message + Default>(
 fn rank_members(core: &Core) -> Vec<(NodeId, String)> {
     let members = core.consensus.membership();
     let all = members.voters.into_iter().chain(members.learners).filter(|(node, _)| *node != core.node);
-    let rank = |node: NodeId| match core.standings.last_report(node) {
+    let rank = |node: NodeId| match core.peer_reports.last_report(node) {
         Some(report) if report.standing.unlocked && report.now => 0,
         Some(report) if report.standing.unlocked => 1,
         _ => 2,

@@ -72,7 +72,7 @@ pub(crate) async fn identify_holder(
         ApiError::new(ErrorKind::Busy, "this node is checking too many unknown tokens: try again")
             .with_retry_after(RETRY_AFTER)
     };
-    let _permit = core.limits.place_to_ask().ok_or_else(busy)?;
+    let _permit = core.limits.try_acquire_catch_up_permit().ok_or_else(busy)?;
 
     let (verified, state) = verify_with_newest_keys(core, text).await?;
     let message = match verified.and_then(&accept) {
@@ -149,7 +149,7 @@ pub(crate) async fn verify_with_newest_keys(
 
 async fn fetch_for_unknown_key(core: Arc<Core>, issuers: Vec<IssuerName>) -> Result<(), ApiError> {
     // After a key rotation, many requests arrive together. They wait here for the first one's fetch.
-    let _guard = core.limits.turn_to_fetch_keys().await;
+    let _guard = core.limits.acquire_key_fetch_permit().await;
     for issuer in &issuers {
         let record = core.consensus.local_state().issuer(issuer)?;
         if let Some(record) = record
@@ -169,7 +169,7 @@ pub(crate) fn request_keys(core: &Arc<Core>, issuers: impl IntoIterator<Item = I
         {
             let task_core = core.clone();
             core.spawn("fetch keys", async move {
-                let _guard = task_core.limits.turn_to_fetch_keys().await;
+                let _guard = task_core.limits.acquire_key_fetch_permit().await;
                 refresh_or_warn(task_core.clone(), issuer, record).await;
             });
         }

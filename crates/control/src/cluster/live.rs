@@ -29,16 +29,16 @@ impl Core {
     /// Waits until `position` is live on every edge that counts. Also waits while another running control node is
     /// unreachable from here, because its edges are then unknown. Cancel safe.
     pub(crate) async fn wait_live(&self, position: Position, domain: Option<&KeyDomain>) -> Liveness {
-        let mut peer_changes = self.standings.subscribe();
+        let mut peer_changes = self.peer_reports.subscribe();
         loop {
             peer_changes.read_latest();
-            if self.heard_elsewhere().is_empty() {
+            if self.connected_elsewhere().is_empty() {
                 let live = self
                     .publisher
                     .acks()
                     .wait_live(position, |node| counts_for_receipts(&self.consensus.local_state(), node, domain))
                     .await;
-                if self.heard_elsewhere().is_empty() {
+                if self.connected_elsewhere().is_empty() {
                     return live;
                 }
             }
@@ -48,8 +48,8 @@ impl Core {
     }
 
     /// Lists the members that are silent here but connected to another node. Their subscribers' positions are unknown.
-    pub(crate) fn heard_elsewhere(&self) -> Vec<NodeId> {
-        let elsewhere = self.standings.heard_elsewhere(self.node);
+    pub(crate) fn connected_elsewhere(&self) -> Vec<NodeId> {
+        let elsewhere = self.peer_reports.connected_elsewhere(self.node);
         if elsewhere.is_empty() {
             return Vec::new();
         }
@@ -65,7 +65,7 @@ impl Core {
     /// Returns the lowest position among the edges that count. Returns `None` if there is no such edge, if one has not
     /// reported yet, or if there may be edges unknown to this node.
     pub(crate) fn live_everywhere(&self, state: &State, domain: Option<&KeyDomain>) -> Option<Position> {
-        if !self.heard_elsewhere().is_empty() {
+        if !self.connected_elsewhere().is_empty() {
             return None;
         }
 

@@ -22,7 +22,7 @@ impl Core {
     /// Whether the other members report that this node was removed. Its own log may end before the entry that removed
     /// it.
     pub(crate) fn is_removed(&self) -> bool {
-        self.standings.is_dropped(self.node, self.consensus.status().last_log.map_or(0, LogIndex::get))
+        self.peer_reports.is_dropped(self.node, self.consensus.status().last_log.map_or(0, LogIndex::get))
     }
 }
 

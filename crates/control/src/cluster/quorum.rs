@@ -28,7 +28,7 @@ impl Core {
     /// Whether this node follows a leader that has a quorum. Heartbeats alone do not prove that, because both nodes may
     /// be in a minority partition, so this queries the leader's contact with the members. A leader that does not
     /// respond is assumed to have a quorum. A node with a stalled disk cannot follow any leader.
-    pub(crate) async fn is_led(&self) -> bool {
+    pub(crate) async fn has_leader_with_quorum(&self) -> bool {
         if is_disk_stalled(&self.consensus.health()) || self.leader().await.is_none() {
             return false;
         }
@@ -74,7 +74,8 @@ impl Core {
 
     fn name_unreachable_voters(&self) -> Vec<String> {
         let voters = self.consensus.membership().voters;
-        let unreachable = voters.into_iter().filter(|(node, _)| *node != self.node && !self.standings.is_heard(*node));
+        let unreachable =
+            voters.into_iter().filter(|(node, _)| *node != self.node && !self.peer_reports.is_connected(*node));
         self.name_nodes(unreachable.map(|(node, _)| node))
     }
 }

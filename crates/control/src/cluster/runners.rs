@@ -123,19 +123,19 @@ impl Report {
 }
 
 /// Stores an edge's report, and forwards it to the other control nodes.
-pub(crate) async fn take_from_edge(
+pub(crate) async fn publish_report(
     core: &Core,
     edge: NodeId,
     report: RunnerReport,
 ) -> Result<RunnerReported, ApiError> {
     let report = RunnerReport { edge: edge.get(), ..report };
-    keep_report(core, &report)?;
+    store_report(core, &report)?;
     // A control node that misses this report gets the next one.
     core.forward_report(|channel| async { RunnersClient::new(channel).report(report.clone()).await.is_ok() }).await;
     Ok(RunnerReported {})
 }
 
-pub(crate) fn keep_report(core: &Core, report: &RunnerReport) -> Result<RunnerReported, ApiError> {
+pub(crate) fn store_report(core: &Core, report: &RunnerReport) -> Result<RunnerReported, ApiError> {
     if report.versions.len().max(report.accounts.len()) > VERSIONS_MAX {
         return Err(FieldError::too_large("versions", format_args!("has more than {VERSIONS_MAX} entries")).into());
     }

@@ -14,8 +14,8 @@
 //! 2. A node that is silent for [`SILENCE_MAX`] counts as gone. Its subscribers keep their last reported positions and
 //!    age from then on. A receipt waits for them until they appear at another node or are ten minutes old.
 //! 3. If a node is silent here but connected to a peer that is connected here, nothing counts as live everywhere. The
-//!    silent node is running, and its subscribers' positions are unknown ([`Standings::heard_elsewhere`]). A node that
-//!    no peer can reach delays nothing.
+//!    silent node is running, and its subscribers' positions are unknown ([`PeerReports::connected_elsewhere`]). A node
+//!    that no peer can reach delays nothing.
 //! 4. A restarted node has lost its table, so it queries its peers for when they last saw each edge ([`mod@recall`]).
 //!
 //! **Concurrency**: one task listens to all other nodes, and each of them gets a stream of its own from this node.
@@ -46,7 +46,7 @@ use wire::internal;
 
 pub(crate) use self::{
     listen::listen,
-    peer_reports::{ControlStatus, Standings},
+    peer_reports::{ControlStatus, PeerReports},
     recall::recall,
     reporter::Reporter,
     service::PeersService,
@@ -85,7 +85,7 @@ pub(crate) trait PeerCalls: Send + Sync + 'static {
 pub(crate) struct Exchange {
     pub(crate) node: NodeId,
     pub(crate) acks: Arc<Acks>,
-    pub(crate) standings: Arc<Standings>,
+    pub(crate) peer_reports: Arc<PeerReports>,
     pub(crate) clock: Arc<dyn Clock>,
     /// Returns this node's report about itself.
     pub(crate) own: Box<dyn Fn() -> ControlStatus + Send + Sync>,
@@ -105,7 +105,7 @@ impl Exchange {
         Arc::new(Self {
             node: core.node,
             acks: core.publisher.acks().clone(),
-            standings: core.standings.clone(),
+            peer_reports: core.peer_reports.clone(),
             clock: core.clock.clone(),
             own: Box::new(own),
         })
@@ -123,7 +123,7 @@ impl Exchange {
             heard_ms_ago: to_millis(report.heard_ago),
             claimed_ms_ago: to_millis(report.claimed_ago),
             feature_level: report.level.get(),
-            certificate_ends_ms: self.standings.certificate_ends(report.node).map_or(0, UnixMillis::get),
+            certificate_ends_ms: self.peer_reports.certificate_ends(report.node).map_or(0, UnixMillis::get),
             keepers: report.keepers.as_deref().cloned(),
             condition: report.condition.clone(),
             behind_relay: report.behind_relay,
@@ -136,9 +136,9 @@ impl Exchange {
             feature_level: own.level.get(),
             unlocked: own.unlocked,
             certificate_ends_ms: own.certificate_ends.map_or(0, UnixMillis::get),
-            hears: self.standings.hears().into_iter().map(NodeId::get).collect(),
-            keepers: self.standings.keepers(self.node).as_deref().cloned(),
-            condition: self.standings.condition(self.node),
+            hears: self.peer_reports.hears().into_iter().map(NodeId::get).collect(),
+            keepers: self.peer_reports.keepers(self.node).as_deref().cloned(),
+            condition: self.peer_reports.condition(self.node),
             wanted: Some(self.acks.wanted_here().into()),
         };
         (internal::WatermarksReply { rows: rows.collect(), standing: Some(standing) }, version)
@@ -147,7 +147,7 @@ impl Exchange {
     fn merge_report(&self, from: NodeId, reply: internal::WatermarksReply) {
         let reports: Vec<Report> = reply.rows.iter().map(parse_report).collect();
         for row in &reply.rows {
-            self.standings.record_certificate(NodeId::new(row.node), parse_expiry(row.certificate_ends_ms));
+            self.peer_reports.record_certificate(NodeId::new(row.node), parse_expiry(row.certificate_ends_ms));
         }
 
         if let Some(reported) = reply.standing {
@@ -164,9 +164,9 @@ impl Exchange {
                 None => self.acks.want_sparingly(standing.applied),
             }
 
-            self.standings.record_keepers(from, reported.keepers);
-            self.standings.record_condition(from, reported.condition);
-            self.standings.record_report(
+            self.peer_reports.record_keepers(from, reported.keepers);
+            self.peer_reports.record_condition(from, reported.condition);
+            self.peer_reports.record_report(
                 from,
                 standing,
                 reported.hears.into_iter().map(NodeId::new),
@@ -179,7 +179,7 @@ impl Exchange {
 
     fn mark_silent(&self, from: NodeId) {
         self.acks.disconnect_reporter(from);
-        self.standings.mark_silent(from, self.clock.monotonic());
+        self.peer_reports.mark_silent(from, self.clock.monotonic());
     }
 }
 

@@ -34,7 +34,7 @@ pub(crate) fn start_upkeep(core: &Arc<Core>, readiness: Readiness, root_key: Pat
     }
 
     let reading = core.clone();
-    let standings = core.standings.clone();
+    let peer_reports = core.peer_reports.clone();
     let node = core.node;
     let upkeep = KeyUpkeep::new(UpkeepParts {
         keys: core.node_keys.clone(),
@@ -44,7 +44,7 @@ pub(crate) fn start_upkeep(core: &Arc<Core>, readiness: Readiness, root_key: Pat
         entropy: core.entropy.clone(),
         root_key: Some(root_key),
         read_rotation: Box::new(move || reading.consensus.local_state().root_rotation().ok().flatten()),
-        publish: Box::new(move |report| standings.record_keepers(node, Some(report))),
+        publish: Box::new(move |report| peer_reports.record_keepers(node, Some(report))),
     });
 
     core.spawn("look after keepers", upkeep.run(core.tasks.token().child_token()));
@@ -75,8 +75,8 @@ fn describe_nodes(
             _ if record.revoked.is_some() => continue,
             NodeRole::Control => (
                 v1::NodeRole::Control,
-                node == core.node || core.standings.is_heard(node),
-                core.standings.keepers(node),
+                node == core.node || core.peer_reports.is_connected(node),
+                core.peer_reports.keepers(node),
             ),
             NodeRole::Edge => (v1::NodeRole::Edge, is_connected(node), acks.keepers(node)),
             NodeRole::Relay => (v1::NodeRole::Relay, is_connected(node), acks.keepers(node)),
@@ -118,7 +118,7 @@ fn is_lagging(report: &KeeperReport, rotation_ms: u64, unseen_for: Option<Durati
 }
 
 /// Returns true if the node has reported that its keys are stored unencrypted.
-pub(crate) fn is_clear(node: &v1::NodeKeepers) -> bool {
+pub(crate) fn has_unencrypted_keys(node: &v1::NodeKeepers) -> bool {
     node.reported && node.keepers.is_empty()
 }
 
@@ -139,7 +139,7 @@ fn summarize(nodes: Vec<v1::NodeKeepers>, all: bool) -> v1::KeeperOverview {
         let mut is_shown = all || node.role() == v1::NodeRole::Control;
         for (count, applies) in [
             // A relay's keys decrypt no secret.
-            (&mut overview.clear, is_clear(&node) && node.role() != v1::NodeRole::Relay),
+            (&mut overview.clear, has_unencrypted_keys(&node) && node.role() != v1::NodeRole::Relay),
             (&mut overview.failing, !node.problem.is_empty()),
             (&mut overview.lagging, node.lags),
             (&mut overview.replacing, node.replacement() != v1::KeyReplacement::Unspecified),

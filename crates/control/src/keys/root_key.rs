@@ -14,7 +14,7 @@ use crate::{
     core::Core,
     error::ApiError,
     keys::{self, keepers},
-    operations::write::convert_judgement,
+    operations::write::convert_check_result,
 };
 
 /// Opens this node's root key file, so that an epoch can be sealed for it. Returns `None` if it is missing or retired,
@@ -41,8 +41,8 @@ pub(crate) fn list_blockers(core: &Core, state: &State) -> Result<Vec<String>, A
         blockers.push(format!("the feature level is {level}, not {needed}"));
     } else if blockers.is_empty() {
         let rehearsed =
-            state.rehearse_body(Principal::Node { node: core.node }, &CommandBody::RetireRootKey, core.now());
-        blockers.extend(convert_judgement(rehearsed).err().map(|rejection| rejection.into_public().message));
+            state.dry_run_body(Principal::Node { node: core.node }, &CommandBody::RetireRootKey, core.now());
+        blockers.extend(convert_check_result(rehearsed).err().map(|rejection| rejection.into_public().message));
     }
     Ok(blockers)
 }
@@ -62,7 +62,7 @@ fn describe_blocker(node: &v1::NodeKeepers) -> Option<String> {
 pub(crate) async fn retire_if_due(core: &Core) -> Result<(), ApiError> {
     let state = core.consensus.local_state();
     // Do the cheap local check first, because a cluster without keepers runs this twice a second forever.
-    let has_keeper = core.standings.keepers(core.node).is_some_and(|report| !report.keepers.is_empty());
+    let has_keeper = core.peer_reports.keepers(core.node).is_some_and(|report| !report.keepers.is_empty());
     if !has_keeper || count_epochs(&state)? == 0 || !list_blockers(core, &state)?.is_empty() {
         return Ok(());
     }

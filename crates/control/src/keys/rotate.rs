@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use state::{
     CommandBody, Feature, KekStep, NewEpoch, RecordError, State,
-    limits::DEPARTURES_SHARED_FOR,
+    limits::DEPARTURE_BATCH_WINDOW,
     record::{KekEpochRecord, KekRotationRecord, KekState},
 };
 use types::{KeyDomain, UnixMillis};
@@ -100,7 +100,7 @@ async fn follow_departures(
 /// Returns when the leader will announce the shared epoch for a domain's departures, or `None` if none is pending.
 pub(crate) fn find_departures_due(state: &State, domain: &KeyDomain) -> Result<Option<UnixMillis>, ApiError> {
     let waiting = state.list_waiting_departures(domain)?;
-    Ok(waiting.iter().map(|(_, departures)| departures.first.plus(DEPARTURES_SHARED_FOR)).min())
+    Ok(waiting.iter().map(|(_, departures)| departures.first.plus(DEPARTURE_BATCH_WINDOW)).min())
 }
 
 async fn announce_next(core: &Core, state: &State, domain: &KeyDomain) -> Result<CommandBody, ApiError> {
@@ -122,7 +122,7 @@ async fn continue_rotation(
 
         // Throttle epochs caused by node key replacements. While a whole fleet replaces its keys, each new epoch is
         // outdated at once, and costs an envelope for every node.
-        let pause = PAUSE_PER_NODE.saturating_mul(state.count_members()?).min(DEPARTURES_SHARED_FOR);
+        let pause = PAUSE_PER_NODE.saturating_mul(state.count_members()?).min(DEPARTURE_BATCH_WINDOW);
         if newest.is_some_and(|newest| newest.n < *replaces && keys::now(core, state) < newest.created.plus(pause)) {
             continue;
         }

@@ -12,7 +12,7 @@ use runtime::{
     config::{ControlConfig, NewCluster},
     health::Check,
     jobs::Job,
-    listen::Entrance,
+    listen::ListenerHealth,
 };
 use seal::{FileRoot, NodePublicKey, RootProvider};
 use state::{
@@ -52,7 +52,7 @@ pub(crate) struct Checks {
     pub(crate) clock: Check,
     pub(crate) accepting: Check,
     /// The source of the connection rejections that `accepting` reports.
-    pub(crate) entrance: Entrance,
+    pub(crate) listener_health: ListenerHealth,
     pub(crate) snapshot_file: Check,
     pub(crate) replayed: Check,
     pub(crate) unlocked: Check,
@@ -62,14 +62,24 @@ pub(crate) struct Checks {
 /// Brings the node up, waiting for its peers for as long as necessary. Fails only if waiting cannot help.
 pub(crate) async fn bring_up(core: &Arc<Core>, parts: Startup) -> Result<(), ControlError> {
     let Startup { config, root, signing_key, register, checks } = parts;
-    let Checks { member, quorum, progress, clock, accepting, entrance, snapshot_file, replayed, unlocked, serving } =
-        checks;
+    let Checks {
+        member,
+        quorum,
+        progress,
+        clock,
+        accepting,
+        listener_health,
+        snapshot_file,
+        replayed,
+        unlocked,
+        serving,
+    } = checks;
 
     membership::watch(core, member.clone());
     quorum::watch(core, quorum.clone());
     progress::watch(core, progress);
     clock::watch(core.clone(), clock);
-    watch_resources(core.clone(), accepting, entrance, snapshot_file);
+    watch_resources(core.clone(), accepting, listener_health, snapshot_file);
 
     // Wait until the log is replayed and confirmed by a quorum.
     loop {
@@ -209,14 +219,14 @@ async fn add_recovery_slot(core: &Core) {
 }
 
 /// Reports rejected connections and failed snapshot writes in `/readyz`. The node stays ready in both cases.
-fn watch_resources(core: Arc<Core>, accepting: Check, entrance: Entrance, snapshot_file: Check) {
+fn watch_resources(core: Arc<Core>, accepting: Check, listener_health: ListenerHealth, snapshot_file: Check) {
     core.jobs.clone().watch(Job::new("check_resources", POLL_INTERVAL), move || {
-        match entrance.describe_recent_rejections() {
+        match listener_health.describe_recent_rejections() {
             None => accepting.ready(),
             Some(why) => accepting.ready_with_limits(why),
         }
 
-        match core.consensus.status().snapshot_trouble {
+        match core.consensus.status().snapshot_error {
             None => snapshot_file.ready(),
             Some(trouble) => snapshot_file
                 .ready_with_limits(format!("the last snapshot write failed, so the Raft log keeps growing: {trouble}")),

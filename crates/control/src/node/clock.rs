@@ -44,7 +44,7 @@ pub(crate) fn watch(core: Arc<Core>, check: Check) {
     check.ready();
 
     core.jobs.clone().watch(Job::new("check_clock", POLL_INTERVAL), move || {
-        match core.consensus.clocks().standing {
+        match core.consensus.clocks().status {
             ClockStatus::Differs { ahead_ms } => {
                 skewed_checks += 1;
                 if skewed_checks >= SKEWED_CHECKS_MIN {

@@ -69,7 +69,7 @@ pub(crate) fn build_publisher(
     options.window = WindowLimits { bytes_max: config.limits.window_bytes.bytes() as usize, ..options.window };
     options.subscribers_max = config.limits.subscribers_max;
     options.cuts_max = config.limits.snapshots_sent_max;
-    options.is_sealed_at_ticks_only = true;
+    options.signs_at_ticks_only = true;
 
     let parts = PublisherParts {
         clock: clock.clone(),

@@ -18,7 +18,7 @@ use runtime::{
     health::{self, Check, Readiness},
     jobs::Jobs,
     listen::{AcceptLimits, accept_tls},
-    prepare_room,
+    prepare_disk_reserve,
     tls::{ClientCertificates, PeerIdentity, ServerTls},
 };
 use seal::{KeyRing, NodeKeyPair};
@@ -41,7 +41,7 @@ use crate::{
     cluster::{
         bootstrap, doctor,
         enrol::{
-            Renewals, Visitors,
+            JoinLimiter, RenewalLimiter,
             enrolment::{Enrolment, open_root},
         },
         integrity,
@@ -49,7 +49,7 @@ use crate::{
         runners,
         scripts::{self, Scripts},
         usage, usage_reports,
-        watermarks::{self, Exchange, PeersService, Standings},
+        watermarks::{self, Exchange, PeerReports, PeersService},
     },
     core::Core,
     keys::keepers,
@@ -144,8 +144,8 @@ impl Control {
             names: config.certificate_names(),
             shared_settings: config.render_shared_settings(),
             certified_by: std::sync::atomic::AtomicU32::new(0),
-            visitors: Visitors::default(),
-            renewals: Renewals::default(),
+            join_limiter: JoinLimiter::default(),
+            renewals: RenewalLimiter::default(),
         };
         let (signing, previous) = parse_key(&node_keys, KeyName::Signing, SigningKey::read_with_previous)?;
         let signing_public = signing.public();
@@ -161,7 +161,7 @@ impl Control {
         let lookups = config.lookups.enabled().then(|| Arc::new(Lookups::new(node, clock.clone(), ring.clone())));
 
         // Open the audit log and the other files.
-        prepare_room(data);
+        prepare_disk_reserve(data);
         let audit_options = AuditOptions {
             dir: data.join("audit"),
             bytes_max: config.audit.bytes_max.bytes(),
@@ -252,8 +252,8 @@ impl Control {
             publisher,
             recent,
             leader_confirmed_ms: to_millis(clock.monotonic()).into(),
-            standings: Arc::new(Standings::default()),
-            doctor: doctor::memory::Memory::default(),
+            peer_reports: Arc::new(PeerReports::default()),
+            doctor: doctor::memory::DoctorState::default(),
             unregistered: Default::default(),
             lookups,
             dashboard: OnceLock::new(),
@@ -315,8 +315,8 @@ impl Control {
 
         // Accept connections.
         let limits = AcceptLimits::from(&config.connections);
-        let entrance = limits.entrance.clone();
-        doctor::start(&core, &config, tls.clone(), entrance.clone());
+        let listener_health = limits.listener_health.clone();
+        doctor::start(&core, &config, tls.clone(), listener_health.clone());
         let connections = accept_tls(listener, tls.with_http1().with_feed().with_node_calls(), limits, &core.tasks);
         let peers = PeersService { core: core.clone(), exchange };
         let server = serve(core.clone(), raft, peers, readiness.clone(), connections, config.connections.clone());
@@ -329,7 +329,7 @@ impl Control {
             progress: readiness.check("progress"),
             clock: readiness.check("clock"),
             accepting: readiness.check("accepting"),
-            entrance,
+            listener_health,
             snapshot_file: readiness.check("snapshot file"),
             replayed: readiness.check("log replayed"),
             unlocked: readiness.check("keys unlocked"),

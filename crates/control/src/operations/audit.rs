@@ -13,7 +13,7 @@ use crate::{
         caller::Caller,
         operation::{Need, Operation},
     },
-    audit::{Filter, Page, Sight, Span, filter, read_log, scan, show},
+    audit::{Filter, Page, Span, Visibility, filter, read_log, scan, show},
     core::Core,
     error::ApiError,
 };
@@ -21,7 +21,7 @@ pub(crate) use export::{EXPORT, Parts};
 
 /// An audit log query, with its names resolved in the newest state.
 pub(crate) struct AuditQuery {
-    pub(crate) sight: Sight,
+    pub(crate) visibility: Visibility,
     pub(crate) filter: Filter,
     pub(crate) state: State,
 }
@@ -34,17 +34,17 @@ pub(crate) async fn resolve_query(
 ) -> Result<AuditQuery, ApiError> {
     let unresolved = filter::UnresolvedFilter::read(filter.unwrap_or_default())?;
     let (caller, state) = &core.identify_on_newest(call).await?;
-    let sight = require_sight(caller)?;
-    Ok(AuditQuery { sight, filter: unresolved.resolve(state, caller)?, state: state.clone() })
+    let visibility = require_sight(caller)?;
+    Ok(AuditQuery { visibility, filter: unresolved.resolve(state, caller)?, state: state.clone() })
 }
 
 /// Returns the part of the log that the caller may read. Denies a caller who may read none of it.
-pub(crate) fn require_sight(caller: &Caller) -> Result<Sight, ApiError> {
-    let sight = Sight::for_caller(caller);
-    if sight.is_empty() {
+pub(crate) fn require_sight(caller: &Caller) -> Result<Visibility, ApiError> {
+    let visibility = Visibility::for_caller(caller);
+    if visibility.is_empty() {
         caller.require_somewhere()?;
     }
-    Ok(sight)
+    Ok(visibility)
 }
 
 pub(crate) static LIST: Operation<v1::ListAuditRequest, v1::ListAuditReply> =
@@ -63,13 +63,13 @@ async fn list(core: Arc<Core>, call: Call, message: v1::ListAuditRequest) -> Res
         limit => limit.min(PAGE_MAX),
     };
 
-    let AuditQuery { sight, filter, state } = resolve_query(&core, &call, message.filter).await?;
+    let AuditQuery { visibility, filter, state } = resolve_query(&core, &call, message.filter).await?;
     let head = state.audit_head()?;
     let span = Span { since: filter.since, before: filter.before, cursor, newest_first: !message.oldest_first, limit };
     let Page { items, next, held_from, missing } = read_log(&core, move |log| {
         scan(log, &span, |entry, stored| {
             filter
-                .pick(&sight, entry)
+                .pick(&visibility, entry)
                 .map(|entry| show::with_names(&state, &entry.target, show::entry(&entry, stored, false)))
         })
     })

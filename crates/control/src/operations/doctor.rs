@@ -30,6 +30,6 @@ async fn diagnose(core: Arc<Core>, call: Call, _: v1::DiagnoseRequest) -> Result
 
     core.refresh_receipts(state.position()).await;
     let leader = core.leader().await;
-    doctor::refresh_stock_if_quick(&core, &state).await?;
+    doctor::rescan_if_quick(&core, &state).await?;
     doctor::diagnose(&core, state, leader).await
 }

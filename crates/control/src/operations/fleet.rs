@@ -64,7 +64,7 @@ fn show_node(
         node_name: record.name.to_string(),
         role: show_role(record.role).into(),
         certificate_ends_ms: core
-            .standings
+            .peer_reports
             .certificate_ends(node)
             .map_or(0, UnixMillis::get)
             .max(condition.certificate_ends_ms),
@@ -100,7 +100,7 @@ fn describe_control(core: &Core, state: &State, node: NodeId, shown: &mut v1::Fl
         return Some(state.position());
     }
 
-    let report = core.standings.last_report(node)?;
+    let report = core.peer_reports.last_report(node)?;
     let silent_for =
         if report.now { std::time::Duration::ZERO } else { core.clock.monotonic().saturating_sub(report.at) };
     shown.seen_ms = now.get().saturating_sub(to_millis(silent_for)).max(1);

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use oidc::Purpose;
 use state::{
     CommandBody, CommandKind, IssuerEdit, Modifier, Right, State,
-    record::{IssuerKeys, IssuerRecord, IssuerSettings, Preset, name_claim},
+    record::{IssuerKeys, IssuerRecord, IssuerSettings, Preset, claim_display_name},
 };
 use types::IssuerName;
 use wire::{parse, parse::FieldError, v1};
@@ -39,7 +39,11 @@ fn show_issuer(state: &State, name: &IssuerName, record: IssuerRecord) -> Result
         all_rules: options.all_rules,
         userinfo: options.userinfo,
         redirect_uri: options.redirect_uri,
-        identifying_claims: options.identifying_claims.iter().map(|pointer| name_claim(pointer).to_owned()).collect(),
+        identifying_claims: options
+            .identifying_claims
+            .iter()
+            .map(|pointer| claim_display_name(pointer).to_owned())
+            .collect(),
         url: settings.url,
         preset: settings.preset.name().to_owned(),
         client_id: settings.client_id.unwrap_or_default(),

@@ -179,9 +179,10 @@ async fn identify_person(
     let warning = missing.into_inner();
     let hint = warning.as_deref().or((!options.userinfo).then_some("userinfo is turned off for this issuer"));
     let hint = hint.map(|hint| format!(". Note: {hint}")).unwrap_or_default();
-    let identified = identified.map_err(|mut error| {
+    let identified = identified.map_err(|error| {
+        let mut error = error.into_public();
         error.message += &hint;
-        error
+        ApiError::from(error)
     });
     Ok((identified.inspect_err(log_denial)?, warning))
 }
@@ -211,7 +212,12 @@ async fn propose_login(core: &Core, call: &Call, login: NewLogin) -> Result<Repl
     )?;
 
     let state = core.consensus.local_state();
-    write::convert_judgement(state.rehearse_modified(principal, &body, &call.modifiers, keys::now(core, &state)))?;
+    write::convert_check_result(state.dry_run_with_modifiers(
+        principal,
+        &body,
+        &call.modifiers,
+        keys::now(core, &state),
+    ))?;
     drop(state);
 
     Ok(core.propose(call, principal, body).await?.body)

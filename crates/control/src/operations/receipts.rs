@@ -60,7 +60,7 @@ async fn wait_live(core: Arc<Core>, call: Call, message: v1::WaitLiveRequest) ->
     let (live, unheard) = tokio::select! {
         biased;
         live = core.wait_live(position, domain) => (live, Vec::new()),
-        () = core.clock.sleep(wait) => (core.count_live(position, domain), core.heard_elsewhere()),
+        () = core.clock.sleep(wait) => (core.count_live(position, domain), core.connected_elsewhere()),
         () = core.tasks.token().cancelled() => {
             return Err(ApiError::new(ErrorKind::Unavailable, "the node is shutting down: try another node"));
         }

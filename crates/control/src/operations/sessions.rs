@@ -81,7 +81,7 @@ async fn find_token_of_code(core: &Core, call: &Call, code: Option<[u8; 32]>) ->
     }
 
     core.limits.count_unknown_token(call.address)?;
-    match code.and_then(|_| core.limits.place_to_ask()) {
+    match code.and_then(|_| core.limits.try_acquire_catch_up_permit()) {
         Some(_permit) => find(&core.newest_state().await?),
         None => Ok(None),
     }

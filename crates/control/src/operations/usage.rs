@@ -25,7 +25,7 @@ use wire::{
 
 use super::{
     bad_page_token, lists::run_scan, page_token, parse_page, resolve, resolve::parse_required,
-    secrets::edits::parse_edits, show, write::convert_judgement,
+    secrets::edits::parse_edits, show, write::convert_check_result,
 };
 use crate::{
     api::{
@@ -127,7 +127,7 @@ async fn preview_secret_change(
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let secret = resolve::secret(state, caller, &target)?;
 
-    let scopes = convert_judgement(state.scopes_after(secret.id, &secret.record, &edits))?;
+    let scopes = convert_check_result(state.scopes_after(secret.id, &secret.record, &edits))?;
     let before = state.scopes_of(&secret.record)?;
     let after = scopes.within(read_store_scopes(state, secret.store.id)?);
     let removed = before.without(after);

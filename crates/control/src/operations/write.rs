@@ -181,7 +181,7 @@ pub(crate) fn authorize_command(
     caller: &Caller,
     body: &CommandBody,
 ) -> Result<(), ApiError> {
-    convert_judgement(state.authorize_body(caller.principal(), body, core.now()))
+    convert_check_result(state.authorize_body(caller.principal(), body, core.now()))
 }
 
 /// Rejects a command that `apply` would reject on this state, for whatever reason. Call this before work that is
@@ -192,7 +192,7 @@ pub(crate) fn rehearse_command(
     caller: &Caller,
     body: &CommandBody,
 ) -> Result<(), ApiError> {
-    convert_judgement(state.rehearse_body(caller.principal(), body, core.now()))
+    convert_check_result(state.dry_run_body(caller.principal(), body, core.now()))
 }
 
 /// Rejects `what` unless `feature` is enabled. This keeps a command out of the log while some nodes cannot decode it.
@@ -204,7 +204,7 @@ pub(super) fn require_feature(state: &State, feature: Feature, what: &str) -> Re
 }
 
 /// Converts the result of a state machine check. A `Halt` means that the state is corrupt.
-pub(crate) fn convert_judgement<T>(result: Result<Result<T, state::Rejection>, state::Halt>) -> Result<T, ApiError> {
+pub(crate) fn convert_check_result<T>(result: Result<Result<T, state::Rejection>, state::Halt>) -> Result<T, ApiError> {
     let result = result.map_err(|halt| {
         tracing::error!(%halt, "cannot check a command");
         ApiError::new(ErrorKind::Internal, "this node's state is corrupt; see its log")
@@ -234,7 +234,7 @@ impl Core {
             };
 
             // At older feature levels, the proposer runs the checks that `apply` lacks.
-            convert_judgement(legacy::checks::check_and_strip_preconditions(self, &state, &mut command))?;
+            convert_check_result(legacy::checks::check_and_strip_preconditions(self, &state, &mut command))?;
             legacy::checks::reject_own_secret_write(&state, &command)?;
             drop(state);
 

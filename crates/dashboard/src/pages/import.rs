@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use import_file::{Entry, Fault, FileForm, ReadOptions, locked};
+use import_file::{Entry, FileForm, ParseError, ReadOptions, locked};
 use maud::{Markup, html};
 use wire::{ErrorKind, v1};
 
@@ -106,10 +106,10 @@ pub(super) fn parse(request: &PageRequest) -> Result<Vec<Entry>, Problem> {
     Ok(entries)
 }
 
-fn render_errors(errors: &[Fault]) -> Markup {
+fn render_errors(errors: &[ParseError]) -> Markup {
     html! {
         ul {
-            @for Fault { line, what } in errors.iter().take(ERRORS_SHOWN) {
+            @for ParseError { line, what } in errors.iter().take(ERRORS_SHOWN) {
                 @let what = what.replace("add --skip-empty to leave it out", "tick \"Skip empty values\"");
                 li { @if *line > 0 { "Line " (line) ": " } (ui::with_code(&types::escape_invisible(&what))) }
             }

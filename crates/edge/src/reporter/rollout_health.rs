@@ -59,7 +59,7 @@ impl HealthJob {
     async fn send_if_due(&mut self) -> JobResult {
         // Evaluate the rollouts.
         let serving = self.serving.clone();
-        let due = tokio::task::spawn_blocking(move || serving.judge_rollouts()).await??;
+        let due = tokio::task::spawn_blocking(move || serving.evaluate_rollouts()).await??;
         let is_empty = due == RolloutReports::default();
         let success = if self.serving.has_rollouts() { Outcome::RunAgainIn(POLL_INTERVAL) } else { Outcome::Done };
 

@@ -29,7 +29,7 @@ use seal::{ConsumerToken, DekWrap, Kek, KekName, KeyRing, MintedDek, ValueContex
 use seams::{Clock, Entropy, Link, LinkClosed, RecvHalf, SendHalf};
 use state::{
     Command, CommandBody, EnvelopeHolder, GenerationPlan, InitCluster, NewDek, NewEpoch, NewNode, NewSecret, Origin,
-    Principal, REVISIONS_SPARED, SealedInput, Stage, State, begin_generation,
+    Principal, RESTORE_REVISION_GAP, SealedInput, Stage, State, begin_generation,
     record::{AuthorityRecord, EnvelopeRecord, MemberKey, NodeRole, RecoveryRecord, SettingsRecord, WrappedDek},
 };
 use tokio::{net::TcpListener, runtime::Handle, sync::mpsc};
@@ -331,7 +331,7 @@ impl TestCluster {
         let signing = SigningKey::generate(&OsEntropy);
         let plan = GenerationPlan {
             time: self.clock.wall(),
-            above: Revision::new(backup.position().revision.get() + REVISIONS_SPARED),
+            above: Revision::new(backup.position().revision.get() + RESTORE_REVISION_GAP),
             signers: vec![MemberKey { node: CONTROL, key: signing.public() }],
             threshold: 1,
             ..GenerationPlan::default()

@@ -13,7 +13,7 @@
 //!
 //! **Concurrency**: the core has one owner at a time. Any method may block on the disk.
 //!
-//! **Failure**: after [`FeedError::Fault`] or a rejection, the stream must be closed. After [`FeedError::Log`],
+//! **Failure**: after [`FeedError::VerifyError`] or a rejection, the stream must be closed. After [`FeedError::Log`],
 //! [`FeedError::Disk`] or [`FeedError::Snapshot`], it is unknown what is durable, so the core must be dropped and
 //! reopened. A failed table is replaced at once. If large values were lost with it, the error is [`FeedError::Table`],
 //! and the core must be reopened too.
@@ -42,7 +42,7 @@ use super::{
     values::Values,
     verify::{StagedChanges, VerifiedState, join_batches, read_change_set, verify_batch, verify_checkpoint},
 };
-use crate::{Fault, FeedError, Relay, SnapshotBuilder, blocking::block_on, sign::level_in_force};
+use crate::{FeedError, Relay, SnapshotBuilder, VerifyError, blocking::block_on, sign::level_in_force};
 
 /// The bytes added to the size of each change set, so that empty ones count towards limits too.
 pub(super) const SET_OVERHEAD: usize = 64;
@@ -70,7 +70,7 @@ pub struct HandleOutcome {
     /// Whether the upstream reported that this edge is in its snapshot queue.
     pub queued: bool,
     /// Errors that did not close the stream: checkpoints that are not newer than the last one.
-    pub passed_over: Vec<Fault>,
+    pub skipped: Vec<VerifyError>,
 }
 
 /// The state and the files of a follower.
@@ -229,14 +229,14 @@ impl FollowerCore {
         staged: &mut StagedChanges,
         outcome: &mut HandleOutcome,
     ) -> Result<(), FeedError> {
-        let message = message.message.ok_or(Fault::Protocol("an empty message"))?;
+        let message = message.message.ok_or(VerifyError::Protocol("an empty message"))?;
         if !self.unsigned.is_empty() && !may_interrupt_batch(&message) {
-            return Err(Fault::Unsigned { have: staged.held.state.position() }.into());
+            return Err(VerifyError::Unsigned { have: staged.held.state.position() }.into());
         }
 
         match message {
             Message::Welcome(welcome) if welcome.cluster[..] == self.options.cluster.as_bytes()[..] => Ok(()),
-            Message::Welcome(_) => Err(Fault::Protocol("the server belongs to another cluster").into()),
+            Message::Welcome(_) => Err(VerifyError::Protocol("the server belongs to another cluster").into()),
             Message::Batch(batch) => self.stage_batch(batch, staged, outcome),
             Message::Checkpoint(checkpoint) => self.stage_checkpoint(&checkpoint.checkpoint_encoded, staged, outcome),
             Message::SnapshotBegin(begin) => {
@@ -328,15 +328,15 @@ impl FollowerCore {
         Ok(())
     }
 
-    fn buffer_unsigned(&mut self, sets: &[Bytes]) -> Result<(), Fault> {
+    fn buffer_unsigned(&mut self, sets: &[Bytes]) -> Result<(), VerifyError> {
         if sets.is_empty() {
-            return Err(Fault::Protocol("a batch without change sets"));
+            return Err(VerifyError::Protocol("a batch without change sets"));
         }
 
         let bytes: usize = self.unsigned.iter().chain(sets).map(|set| set.len() + SET_OVERHEAD).sum();
         if bytes > self.options.unsigned_bytes_max {
             let max = self.options.unsigned_bytes_max as u64;
-            return Err(Fault::TooLarge { what: "change sets without a signature", got: bytes as u64, max });
+            return Err(VerifyError::TooLarge { what: "change sets without a signature", got: bytes as u64, max });
         }
 
         // Copy the change sets, because a slice of one small record would keep the large receive buffer in memory.
@@ -352,13 +352,13 @@ impl FollowerCore {
 
     /// Rejects a state that has an unsupported feature level or needs too much memory. A state that is smaller than the
     /// previous one is exempt from the memory limit, so that a delete can free memory.
-    pub(super) fn check_limits(&self, before: &Propagated, after: &Propagated) -> Result<(), Fault> {
+    pub(super) fn check_limits(&self, before: &Propagated, after: &Propagated) -> Result<(), VerifyError> {
         let level = level_in_force(after);
         let known = self.options.level_max;
         if level > known {
             let detail =
                 format!("it needs feature level {level}, but this node supports only up to {known}: upgrade this node");
-            return Err(Fault::BadChangeSet { at: after.position(), detail });
+            return Err(VerifyError::BadChangeSet { at: after.position(), detail });
         }
 
         // Without a table, large values stay in memory too.
@@ -369,7 +369,7 @@ impl FollowerCore {
         if got <= max || after.bytes() < before.bytes() {
             return Ok(());
         }
-        Err(Fault::IndexFull { at: after.position(), got, max })
+        Err(VerifyError::IndexFull { at: after.position(), got, max })
     }
 
     fn stage_checkpoint(
@@ -381,7 +381,7 @@ impl FollowerCore {
         // The upstream confirms the held state, so it is not sending a snapshot.
         self.abandon_snapshot();
         if staged.held.signed.is_none() {
-            return Err(Fault::Protocol("a checkpoint arrived before any state").into());
+            return Err(VerifyError::Protocol("a checkpoint arrived before any state").into());
         }
 
         let base = staged.held.state.time_base();
@@ -398,9 +398,9 @@ impl FollowerCore {
                 outcome.fresh = true;
             }
             // This upstream may be a tick behind the previous one. Its checkpoint is then old, but not wrong.
-            Err(fault @ Fault::OldCheckpoint { .. }) => {
+            Err(fault @ VerifyError::OldCheckpoint { .. }) => {
                 fault.count_rejection();
-                outcome.passed_over.push(fault);
+                outcome.skipped.push(fault);
             }
             Err(fault) => return Err(fault.into()),
         }
@@ -726,8 +726,8 @@ fn rejection_to_error(rejected: &proto::Refused, at: Position) -> FeedError {
     let retry_after_ms = rejected.retry_after_ms;
 
     match kind {
-        RefusedKind::Fork => Fault::Fork { at, detail, retry_after_ms }.into(),
-        RefusedKind::Generation => Fault::OtherGeneration { at, detail, retry_after_ms }.into(),
+        RefusedKind::Fork => VerifyError::Fork { at, detail, retry_after_ms }.into(),
+        RefusedKind::Generation => VerifyError::OtherGeneration { at, detail, retry_after_ms }.into(),
         _ => FeedError::Rejected { peer: String::new(), kind: kind.as_str_name(), message: detail, retry_after_ms },
     }
 }

@@ -10,10 +10,14 @@ use super::{
     record,
     verify::{StagedChanges, VerifiedState, read_change_set},
 };
-use crate::Fault;
+use crate::VerifyError;
 
 /// Accepts change sets without checking them against the signed statement.
-pub(super) fn stage_unverified(sets: Vec<Bytes>, signed: &Bytes, staged: &mut StagedChanges) -> Result<(), Fault> {
+pub(super) fn stage_unverified(
+    sets: Vec<Bytes>,
+    signed: &Bytes,
+    staged: &mut StagedChanges,
+) -> Result<(), VerifyError> {
     for encoded in sets {
         let set = read_change_set(encoded)?;
         let _ = staged.held.state.accept(&set);

@@ -38,7 +38,7 @@ use wire::internal as proto;
 
 use super::FollowerCore;
 use crate::{
-    Fault, FeedError,
+    FeedError, VerifyError,
     chain_points::{CHAIN_POINT_BYTES, put_chain_points, read_chain_points},
     messages::ChainPoint,
 };
@@ -60,8 +60,8 @@ impl FollowerCore {
     /// Verifies the statement that begins a new generation. Without it, the edge accepts nothing of that generation. An
     /// edge that holds nothing needs no statement, because its pinned signer set decides.
     pub(super) fn accept_generation(&mut self, begun: &proto::GenerationBegun) -> Result<(), FeedError> {
-        let signed =
-            SignedGeneration::decode(&begun.signed_encoded).map_err(|error| Fault::malformed("generation", error))?;
+        let signed = SignedGeneration::decode(&begun.signed_encoded)
+            .map_err(|error| VerifyError::malformed("generation", error))?;
 
         if self.held.signed.is_some() {
             self.held.trust.announce(self.held.state.position(), signed)?;

@@ -11,7 +11,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use crate::Fault;
+use crate::VerifyError;
 
 const FORMAT: u8 = 1;
 const HEADER: usize = 3;
@@ -28,8 +28,8 @@ pub(crate) fn encode(change_set: &[u8], signed: Option<&[u8]>) -> Bytes {
 }
 
 /// Returns the bytes of the change set, and of the signed statement if there is one.
-pub(crate) fn decode(entry: &Bytes) -> Result<(Bytes, Option<Bytes>), Fault> {
-    let malformed = |detail: String| Fault::Malformed { what: "edge log entry", detail };
+pub(crate) fn decode(entry: &Bytes) -> Result<(Bytes, Option<Bytes>), VerifyError> {
+    let malformed = |detail: String| VerifyError::Malformed { what: "edge log entry", detail };
     let Some((&[format, low, high], _)) = entry.split_first_chunk::<HEADER>() else {
         return Err(malformed(format!("{} bytes", entry.len())));
     };

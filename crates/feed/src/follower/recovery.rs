@@ -30,7 +30,7 @@ use super::{
     values::Values,
     verify::{VerifiedState, read_change_set, verify_batch, verify_checkpoint, verify_former_checkpoint},
 };
-use crate::{Fault, FeedError, sign::Trust};
+use crate::{FeedError, VerifyError, sign::Trust};
 
 const LOG_DIR: &str = "log";
 /// How many corrupt logs are kept for inspection.
@@ -206,15 +206,15 @@ impl FollowerCore {
     }
 
     /// Applies the log's entries to the held state, batch by batch.
-    fn replay_log(&mut self) -> Result<(), Fault> {
+    fn replay_log(&mut self) -> Result<(), VerifyError> {
         let mut index = self.held.state.position().revision.get() + 1;
         let mut sets = Vec::new();
         let mut replayed = 0_u64;
         while index < self.reader.next_index() {
             let entries = self.reader.read(index..self.reader.next_index(), REPLAY_BYTES);
-            let entries = entries.map_err(|error| Fault::malformed("edge log", error))?;
+            let entries = entries.map_err(|error| VerifyError::malformed("edge log", error))?;
             if entries.is_empty() {
-                return Err(Fault::Malformed { what: "edge log", detail: format!("entry {index} is missing") });
+                return Err(VerifyError::Malformed { what: "edge log", detail: format!("entry {index} is missing") });
             }
 
             for (at, entry) in entries {
@@ -332,7 +332,7 @@ fn open_table(parts: &mut CoreParts, values: &Arc<Values>, trust: &Trust) -> (Op
     }
 
     let content = loader.verify_content(trust).unwrap_or_else(|error| {
-        if let FeedError::Fault(fault) = &error {
+        if let FeedError::VerifyError(fault) = &error {
             fault.count_rejection();
         }
         report_corrupt_table(&error);

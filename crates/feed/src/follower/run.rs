@@ -282,7 +282,7 @@ impl Follower {
         match written {
             Ok(position) => {
                 tracing::info!(%position, "snapshot file written");
-                self.core.cut_log()
+                self.core.truncate_log()
             }
             Err(error) => {
                 // The log is not truncated. The next attempt follows after another `snapshot_every_bytes` of log.

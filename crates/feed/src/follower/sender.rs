@@ -5,7 +5,7 @@
 use std::{fmt, sync::Arc, time::Duration};
 
 use super::{FollowerCore, HandleOutcome};
-use crate::{Fault, Relay, SnapshotBuilder};
+use crate::{Relay, SnapshotBuilder, VerifyError};
 
 /// The progress of a snapshot is logged this often.
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
@@ -46,10 +46,10 @@ pub(super) struct Sender {
 
 impl Sender {
     /// Records the start of a snapshot. A relay that kept restarting one could appear alive forever.
-    pub(super) fn begin_snapshot(&mut self) -> Result<(), Fault> {
+    pub(super) fn begin_snapshot(&mut self) -> Result<(), VerifyError> {
         self.queue_position = None;
         if std::mem::replace(&mut self.sends_snapshot, true) && self.is_relay {
-            return Err(Fault::Protocol("a snapshot started before the previous one finished"));
+            return Err(VerifyError::Protocol("a snapshot started before the previous one finished"));
         }
         Ok(())
     }

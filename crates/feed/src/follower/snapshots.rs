@@ -18,7 +18,7 @@ use super::{
     verify::{StagedChanges, VerifiedState, verify_state},
 };
 use crate::{
-    Fault, FeedError, SnapshotBuilder, head,
+    FeedError, SnapshotBuilder, VerifyError, head,
     sign::{Trust, read_generation_start},
 };
 
@@ -39,9 +39,9 @@ impl FollowerCore {
     }
 
     /// Rejects a snapshot that is not newer than the held state.
-    fn check_newer(&self, got: Position) -> Result<(), Fault> {
+    fn check_newer(&self, got: Position) -> Result<(), VerifyError> {
         let have = self.held.state.position();
-        if self.held.signed.is_some() && got <= have { Err(Fault::SnapshotBack { got, have }) } else { Ok(()) }
+        if self.held.signed.is_some() && got <= have { Err(VerifyError::SnapshotBack { got, have }) } else { Ok(()) }
     }
 
     pub(super) fn receive_chunk(
@@ -50,7 +50,7 @@ impl FollowerCore {
         outcome: &mut HandleOutcome,
     ) -> Result<(), FeedError> {
         let builder =
-            self.builder.as_mut().ok_or(Fault::Protocol("a snapshot chunk arrived before the snapshot began"))?;
+            self.builder.as_mut().ok_or(VerifyError::Protocol("a snapshot chunk arrived before the snapshot began"))?;
         // One wrong chunk makes the whole snapshot suspect, so drop the earlier chunks too.
         builder.add_chunk(chunk).inspect_err(|_| self.builder = None)?;
 
@@ -61,7 +61,7 @@ impl FollowerCore {
 
     /// Installs a complete snapshot: makes its file durable, restarts the log after it, then publishes it.
     pub(super) fn install_snapshot(&mut self, outcome: &mut HandleOutcome) -> Result<(), FeedError> {
-        let builder = self.builder.take().ok_or(Fault::Protocol("a snapshot ended before it began"))?;
+        let builder = self.builder.take().ok_or(VerifyError::Protocol("a snapshot ended before it began"))?;
         // The held state may have moved on since the snapshot began.
         self.check_newer(builder.position())?;
         self.sender.sends_snapshot = false;
@@ -191,7 +191,7 @@ impl FollowerCore {
 
     /// Truncates the log after a snapshot file was written. The log still reaches back to the older of the two files,
     /// so that startup works if the newer one is corrupt.
-    pub fn cut_log(&mut self) -> Result<(), FeedError> {
+    pub fn truncate_log(&mut self) -> Result<(), FeedError> {
         let _timed = self.time_disk_work();
         let failed = FeedError::snapshot("listing");
         self.snapshots.keep_newest(SNAPSHOTS_KEPT).map_err(failed)?;

@@ -52,7 +52,7 @@ impl FollowerStatus {
         // The error may quote an upstream, and a relay must not be able to inject log lines.
         let chain = types::escape_invisible(&types::with_causes(error)).into_owned();
 
-        if let FeedError::Fault(fault) = error {
+        if let FeedError::VerifyError(fault) = error {
             fault.count_rejection();
             if fault.needs_alert() {
                 tracing::error!(

@@ -186,7 +186,7 @@ impl Follower {
         if self.core.time_base != time_base {
             self.offset = Offset::new(now, self.parts.clock.wall());
         }
-        for fault in &outcome.passed_over {
+        for fault in &outcome.skipped {
             tracing::debug!(fault = fault.name(), "skipped: {fault}");
         }
         if outcome.queued {

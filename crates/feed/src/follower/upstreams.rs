@@ -209,7 +209,7 @@ impl UpstreamSelector {
 impl Peer {
     fn record_end(&mut self, error: &FeedError, stream: StreamRecord, now: Duration, random: u64) {
         // A stream that was only silent is no strike: while the control plane is down, every upstream is silent.
-        let has_failed = matches!(error, FeedError::Behind { .. } | FeedError::Fault(_));
+        let has_failed = matches!(error, FeedError::Behind { .. } | FeedError::VerifyError(_));
         let pause = if has_failed || stream.was_current || self.passes >= PASSES_REQUIRED {
             next_backoff(STRIKE_BACKOFF, &mut self.strikes, random)
         } else {

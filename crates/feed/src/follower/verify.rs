@@ -9,7 +9,7 @@ use state::{BatchStatement, ChainError, ChangeSet, CheckpointStatement, Propagat
 use types::{ClusterId, Position, UnixMillis};
 use wire::internal::{self as proto, SubscribeDown, subscribe_down::Message};
 
-use crate::{Fault, fanout::Touched, is_valid_signature, messages::CHAIN, sign::Trust};
+use crate::{VerifyError, fanout::Touched, is_valid_signature, messages::CHAIN, sign::Trust};
 
 /// A state with its signed statement, and the signers that are trusted there.
 #[derive(Clone)]
@@ -58,8 +58,8 @@ pub(super) fn join_batches(messages: &VecDeque<SubscribeDown>) -> Option<(usize,
     Some((batches.len(), proto::Batch { change_sets_encoded, seal_encoded: last.seal_encoded.clone() }))
 }
 
-pub(super) fn read_change_set(encoded: Bytes) -> Result<Arc<ChangeSet>, Fault> {
-    let set = ChangeSet::decode(encoded).map_err(|error| Fault::malformed("change set", error))?;
+pub(super) fn read_change_set(encoded: Bytes) -> Result<Arc<ChangeSet>, VerifyError> {
+    let set = ChangeSet::decode(encoded).map_err(|error| VerifyError::malformed("change set", error))?;
     Ok(Arc::new(set))
 }
 
@@ -69,12 +69,12 @@ pub(super) fn verify_batch(
     held: &VerifiedState,
     sets: &[Arc<ChangeSet>],
     signed: &Bytes,
-) -> Result<VerifiedState, Fault> {
+) -> Result<VerifiedState, VerifyError> {
     let mut next = held.state.clone();
     for set in sets {
         let position = set.header.position;
         if set.header.chain != CHAIN {
-            return Err(Fault::WrongChain { got: set.header.chain, want: CHAIN });
+            return Err(VerifyError::WrongChain { got: set.header.chain, want: CHAIN });
         }
         next.accept(set).map_err(|error| chain_fault(error, next.position(), position))?;
     }
@@ -87,7 +87,7 @@ pub(super) fn verify_batch(
 
 /// Checks a state against its signed statement. The signer set in force comes from that state itself, so it must
 /// descend from the trusted one.
-pub(super) fn verify_state(state: Propagated, trust: &Trust, signed: &Bytes) -> Result<VerifiedState, Fault> {
+pub(super) fn verify_state(state: Propagated, trust: &Trust, signed: &Bytes) -> Result<VerifiedState, VerifyError> {
     check_statement(state, trust, signed, false)
 }
 
@@ -96,13 +96,13 @@ fn check_statement(
     trust: &Trust,
     signed: &Bytes,
     has_same_signers: bool,
-) -> Result<VerifiedState, Fault> {
-    let signed = Signed::<BatchStatement>::decode(signed).map_err(|error| Fault::malformed("batch", error))?;
+) -> Result<VerifiedState, VerifyError> {
+    let signed = Signed::<BatchStatement>::decode(signed).map_err(|error| VerifyError::malformed("batch", error))?;
     let statement = &signed.statement;
     let at = statement.position;
     check_cluster_and_chain(trust.cluster, statement)?;
     if at != state.position() {
-        return Err(Fault::StatementElsewhere { signed: at, have: state.position() });
+        return Err(VerifyError::StatementElsewhere { signed: at, have: state.position() });
     }
 
     // Check the signer set and the signature.
@@ -111,13 +111,13 @@ fn check_statement(
 
     // Check that the signed hashes are those of this state.
     if statement.chain_hash != state.chain_hash() && !mutation::is_on(Mutation::ChainUnchecked) {
-        return Err(Fault::SignedChainHash { at });
+        return Err(VerifyError::SignedChainHash { at });
     }
     if statement.state_root != state.state_root()
         && !mutation::is_on(Mutation::ChainUnchecked)
         && !mutation::is_on(Mutation::SnapshotUnproven)
     {
-        return Err(Fault::SignedStateRoot { at });
+        return Err(VerifyError::SignedStateRoot { at });
     }
 
     Ok(VerifiedState { state, trust, signed: Some(signed) })
@@ -128,29 +128,29 @@ pub(super) fn verify_checkpoint(
     held: &VerifiedState,
     last: UnixMillis,
     encoded: &Bytes,
-) -> Result<Signed<CheckpointStatement>, Fault> {
+) -> Result<Signed<CheckpointStatement>, VerifyError> {
     let VerifiedState { state, trust, .. } = held;
     let signed =
-        Signed::<CheckpointStatement>::decode(encoded).map_err(|error| Fault::malformed("checkpoint", error))?;
+        Signed::<CheckpointStatement>::decode(encoded).map_err(|error| VerifyError::malformed("checkpoint", error))?;
     let batch = &signed.statement.batch();
     let at = batch.position;
     let have = state.position();
 
     check_cluster_and_chain(trust.cluster, batch)?;
     if at.generation != have.generation {
-        return Err(Fault::WrongGeneration { got: at, have });
+        return Err(VerifyError::WrongGeneration { got: at, have });
     }
     trust.verify("checkpoint", at, &signed)?;
 
     // The checkpoint is authentic. Check that it fits the held state and is new.
     if at > have {
-        return Err(Fault::CheckpointAhead { got: at, have });
+        return Err(VerifyError::CheckpointAhead { got: at, have });
     }
     if at == have && (batch.chain_hash, batch.state_root) != (state.chain_hash(), state.state_root()) {
-        return Err(Fault::CheckpointFork { at });
+        return Err(VerifyError::CheckpointFork { at });
     }
     if (signed.statement.time <= last || at < state.time_base()) && !mutation::is_on(Mutation::CheckpointRepeated) {
-        return Err(Fault::OldCheckpoint { got: signed.statement.time, have: last });
+        return Err(VerifyError::OldCheckpoint { got: signed.statement.time, have: last });
     }
 
     Ok(signed)
@@ -175,26 +175,26 @@ pub(super) fn verify_former_checkpoint(held: &VerifiedState, encoded: &Bytes) ->
     is_valid_signature(key, &statement.signing_bytes(), &signed.signature).then_some(signed)
 }
 
-fn chain_fault(error: ChainError, have: Position, got: Position) -> Fault {
+fn chain_fault(error: ChainError, have: Position, got: Position) -> VerifyError {
     match error {
-        ChainError::Chain { chain, own, .. } => Fault::WrongChain { got: chain, want: own },
-        ChainError::Generation { .. } => Fault::WrongGeneration { got, have },
-        ChainError::Gap { .. } => Fault::Gap { have, got },
-        ChainError::Repeat { .. } => Fault::Repeat { have, got },
-        ChainError::Previous { .. } => Fault::WrongPrevious { at: got },
+        ChainError::Chain { chain, own, .. } => VerifyError::WrongChain { got: chain, want: own },
+        ChainError::Generation { .. } => VerifyError::WrongGeneration { got, have },
+        ChainError::Gap { .. } => VerifyError::Gap { have, got },
+        ChainError::Repeat { .. } => VerifyError::Repeat { have, got },
+        ChainError::Previous { .. } => VerifyError::WrongPrevious { at: got },
         ChainError::OwnHash { .. } | ChainError::ChangesRoot { .. } => {
-            Fault::WrongHash { at: got, detail: error.to_string() }
+            VerifyError::WrongHash { at: got, detail: error.to_string() }
         }
-        other => Fault::BadChangeSet { at: got, detail: other.to_string() },
+        other => VerifyError::BadChangeSet { at: got, detail: other.to_string() },
     }
 }
 
-fn check_cluster_and_chain(cluster: ClusterId, statement: &BatchStatement) -> Result<(), Fault> {
+fn check_cluster_and_chain(cluster: ClusterId, statement: &BatchStatement) -> Result<(), VerifyError> {
     if statement.cluster != cluster {
-        return Err(Fault::WrongCluster { got: statement.cluster, want: cluster });
+        return Err(VerifyError::WrongCluster { got: statement.cluster, want: cluster });
     }
     if statement.chain != CHAIN {
-        return Err(Fault::WrongChain { got: statement.chain, want: CHAIN });
+        return Err(VerifyError::WrongChain { got: statement.chain, want: CHAIN });
     }
     Ok(())
 }

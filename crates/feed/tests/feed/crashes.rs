@@ -99,7 +99,7 @@ impl Run {
         let Some(core) = &mut self.core else { return };
         if let Some(job) = core.begin_snapshot() {
             job.run().unwrap();
-            core.cut_log().unwrap();
+            core.truncate_log().unwrap();
         }
     }
 

@@ -276,7 +276,11 @@ pub(crate) fn only_authentic_newer_checkpoint_is_accepted() {
         [("the same again", good), ("an older one", change(|s| s.time = UnixMillis::new(START_MS + 1000)))]
     {
         let handled = deliver(&mut core, checkpoint(&old));
-        assert_eq!(handled.passed_over.iter().map(feed::Fault::name).collect::<Vec<_>>(), ["old_checkpoint"], "{case}");
+        assert_eq!(
+            handled.skipped.iter().map(feed::VerifyError::name).collect::<Vec<_>>(),
+            ["old_checkpoint"],
+            "{case}"
+        );
         assert!(!handled.fresh, "{case} is no sign of life");
     }
     assert_eq!(edge.observer.checkpoint().map(|seen| seen.time.get()), Some(START_MS + 2000));

@@ -426,7 +426,7 @@ fn run(seed: u64) {
                     && let Some(job) = open.begin_snapshot()
                 {
                     job.run().unwrap();
-                    open.cut_log().unwrap();
+                    open.truncate_log().unwrap();
                 }
             }
             6 if core.as_ref().unwrap().synced().map(|synced| synced.position) < Some(cluster.position()) => {
@@ -513,7 +513,7 @@ fn large_values_load_from_snapshot_when_table_predates_log() {
         cluster.commit(vec![put(1, bytes_of(1, version, LARGE))]);
         follow(&cluster, &mut core);
         core.begin_snapshot().unwrap().run().unwrap();
-        core.cut_log().unwrap();
+        core.truncate_log().unwrap();
     }
     core.close().unwrap();
 

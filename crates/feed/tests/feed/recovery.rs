@@ -234,7 +234,7 @@ fn truncated_log_supports_restart_from_either_snapshot() {
         deliver(&mut core, batch(&cluster.sets[cluster.sets.len() - 4..], Some(&cluster.sign())));
         assert!(core.snapshot_due());
         core.begin_snapshot().unwrap().run().unwrap();
-        core.cut_log().unwrap();
+        core.truncate_log().unwrap();
         assert!(!core.snapshot_due());
     }
 
@@ -272,7 +272,7 @@ fn snapshot_in_newer_format_fails_startup_and_is_kept() {
         cluster.write(1);
         follow(&cluster, &mut core);
         core.begin_snapshot().unwrap().run().unwrap();
-        core.cut_log().unwrap();
+        core.truncate_log().unwrap();
     }
     core.close().unwrap();
 
@@ -325,7 +325,7 @@ fn threaded_core_recovers_after_restart() {
     }
 
     core.begin_snapshot().unwrap().run().unwrap();
-    core.cut_log().unwrap();
+    core.truncate_log().unwrap();
     core.close().unwrap();
 
     let core = edge.open_with(storage::Drive::Thread);

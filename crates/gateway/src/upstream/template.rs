@@ -6,7 +6,7 @@ use hyper::{
     HeaderMap,
     header::{HeaderName, HeaderValue, InvalidHeaderValue},
 };
-use runtime::config::Fault;
+use runtime::config::InvalidSetting;
 use types::SecretName;
 
 use crate::{
@@ -32,7 +32,11 @@ enum Part {
 
 impl HeaderRule {
     /// `prefix` is `GATEWAY_UPSTREAM`.
-    pub(super) fn new(headers: &BTreeMap<String, String>, prefix: &str, aliases: &[String]) -> Result<Self, Fault> {
+    pub(super) fn new(
+        headers: &BTreeMap<String, String>,
+        prefix: &str,
+        aliases: &[String],
+    ) -> Result<Self, InvalidSetting> {
         let mut templates = Vec::new();
         let mut placeholders = Vec::new();
         for (name, template) in headers {

@@ -5,7 +5,7 @@ use state::{TypedKey, record::SettingsRecord};
 use types::{Scope, SecretId, Version};
 use wire::ErrorKind;
 
-use crate::{Age, FreshnessTarget, LookupError, LookupTarget, Serving, Stage, VersionChoice, fixture::*};
+use crate::{Age, FreshnessTarget, LookupError, LookupStage, LookupTarget, Serving, VersionChoice, fixture::*};
 
 #[test]
 fn lookup_returns_value_version_position_and_age() {
@@ -375,7 +375,7 @@ fn staged_lookup_reports_each_stage() {
         .unwrap();
 
     assert_eq!(found.version.get(), 1);
-    assert_eq!(stages, [Stage::Find, Stage::Prepare, Stage::Fresh, Stage::Open]);
+    assert_eq!(stages, [LookupStage::Find, LookupStage::Prepare, LookupStage::Fresh, LookupStage::Open]);
 }
 
 #[test]

@@ -45,7 +45,7 @@ fn cache_entries_are_wiped_by_sweep_or_node_revocation() {
     assert_eq!(fixture.serving.prepared().len(), 1);
 
     // Let 30 seconds pass without a checkpoint, as on a disconnected edge.
-    let mut wiping = Box::pin(fixture.serving.clone().wipe_useless_keys(CancellationToken::new()));
+    let mut wiping = Box::pin(fixture.serving.clone().sweep_caches(CancellationToken::new()));
     for _ in 0..300 {
         assert!(wiping.as_mut().now_or_never().is_none());
         fixture.advance(Duration::from_millis(100));

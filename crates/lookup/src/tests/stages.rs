@@ -65,9 +65,9 @@ fn relabelled_edge_restarts_soak_and_needs_new_reader() {
         label_edge(&mut fixture, canary);
         fixture.publish();
         assert!(!is_read || fixture.get().is_ok());
-        assert_eq!(fixture.serving.judge_rollouts().unwrap().health, []);
+        assert_eq!(fixture.serving.evaluate_rollouts().unwrap().health, []);
         fixture.advance(Duration::from_millis(1));
-        fixture.serving.judge_rollouts().unwrap().health.pop().map(|report| report.outcome)
+        fixture.serving.evaluate_rollouts().unwrap().health.pop().map(|report| report.outcome)
     };
 
     assert_eq!(judge_after_soak("true", true), Some(HealthOutcome::Healthy));
@@ -104,7 +104,7 @@ fn candidate_is_served_only_while_stage_includes_edge() {
     label_edge(&mut fixture, "false");
     expect_change_to(&mut fixture, "first", 1);
 
-    stage(&mut fixture, &[canary, ReachedStage::Places { last: u64::MAX }]);
+    stage(&mut fixture, &[canary, ReachedStage::Ranks { last: u64::MAX }]);
     expect_change_to(&mut fixture, "second", 2);
     fixture.remove(TypedKey::Staged { secret });
     expect_change_to(&mut fixture, "first", 1);
@@ -122,9 +122,9 @@ fn make_canary() -> Fixture {
 
 /// Lets the soak time pass, and returns the state of the only reader.
 fn soak(fixture: &Fixture) -> Option<ReaderState> {
-    fixture.serving.judge_rollouts().unwrap();
+    fixture.serving.evaluate_rollouts().unwrap();
     fixture.advance(Duration::from_millis(1));
-    Some(fixture.serving.judge_rollouts().unwrap().evidence[&at(2)].readers.get(&fixture.first())?["worker/web"])
+    Some(fixture.serving.evaluate_rollouts().unwrap().evidence[&at(2)].readers.get(&fixture.first())?["worker/web"])
 }
 
 #[test]
@@ -196,11 +196,11 @@ fn request_reader_needs_success_and_fails_on_sustained_errors() {
         for _ in 0..times {
             report(result).unwrap();
         }
-        assert_eq!((soak(&fixture), fixture.serving.judge_rollouts().unwrap().health), (Some(state), vec![]));
+        assert_eq!((soak(&fixture), fixture.serving.evaluate_rollouts().unwrap().health), (Some(state), vec![]));
     }
 
     report(CandidateResult::Error).unwrap();
-    assert!(matches!(fixture.serving.judge_rollouts().unwrap().health[0].outcome, HealthOutcome::Failed { .. }));
+    assert!(matches!(fixture.serving.evaluate_rollouts().unwrap().health[0].outcome, HealthOutcome::Failed { .. }));
 }
 
 #[test]
@@ -217,6 +217,6 @@ fn suspect_report_fails_rollout_only_at_feature_level_8() {
 
         read(&fixture, &caller);
         fixture.lookup.report_result(&caller, &wanted("API_KEY"), CandidateResult::Suspect("no\nlogin")).unwrap();
-        assert_eq!(fixture.serving.judge_rollouts().unwrap().health.pop().map(|report| report.outcome), failure);
+        assert_eq!(fixture.serving.evaluate_rollouts().unwrap().health.pop().map(|report| report.outcome), failure);
     }
 }

@@ -63,7 +63,7 @@ impl Sink {
             fs::set_permissions(&self.path, Permissions::from_mode(self.directory_mode))?;
         }
 
-        let room = runtime::measure_room(&self.path)?;
+        let room = runtime::measure_disk_space(&self.path)?;
         if room.free_bytes < FREE_BYTES_MIN.min(room.bytes / 10) {
             return Err(io::Error::new(io::ErrorKind::StorageFull, "the disk is nearly full"));
         }

@@ -49,7 +49,7 @@ use seams::{Clock, Disk};
 use serde::Serialize;
 use state::{
     AuditEntry, EnvelopeHolder, FEATURE_LEVEL_MAX, GenerationPlan, Key, Keyspace, NewGeneration, NewNode,
-    REVISIONS_SPARED, State, TypedKey, Write,
+    RESTORE_REVISION_GAP, State, TypedKey, Write,
     record::{AuthorityRecord, EnvelopeRecord, MemberKey, NodeRecord, NodeRole, TrustRecord},
 };
 use types::{ClusterId, NodeId, Revision, UnixMillis};
@@ -469,7 +469,7 @@ fn build_node(plan: &Plan<'_>, opened: &OpenedBackup, withdrawals: &mut Withdraw
         |record: &NodeRecord| record.revoked.is_none() && (plan.new_cluster || record.role == NodeRole::Control);
     let generation_plan = GenerationPlan {
         time: plan.now,
-        above: Revision::new(plan.followed.position().revision.get().saturating_add(REVISIONS_SPARED)),
+        above: Revision::new(plan.followed.position().revision.get().saturating_add(RESTORE_REVISION_GAP)),
         supersedes: plan.followed.generation(),
         nodes: vec![NewNode {
             id: node,

@@ -448,7 +448,7 @@ impl Withdrawals {
                 Principal::Operator { token }
             };
 
-            match state.rehearse_body(principal, &body, now)? {
+            match state.dry_run_body(principal, &body, now)? {
                 Ok(()) => {}
                 // The target was created after the backup, or an earlier withdrawal already removed it.
                 Err(rejection) if rejection.kind == RejectionKind::NotFound => continue,

@@ -4,7 +4,7 @@ use std::{path::PathBuf, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-use super::{ByteSize, Fault, check_range, check_range_ms, units::duration};
+use super::{ByteSize, InvalidSetting, check_range, check_range_ms, units::duration};
 
 /// The access log records who read which secret on this node, and who was denied. It never delays a lookup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,7 +32,7 @@ impl Default for AccessLogConfig {
 }
 
 impl AccessLogConfig {
-    pub(super) fn check(&self) -> Result<(), Fault> {
+    pub(super) fn check(&self) -> Result<(), InvalidSetting> {
         if self.path.as_ref().is_some_and(|path| path.as_os_str().is_empty()) {
             return Err(("access_log.path", "is empty: specify a directory, or set enabled = false".into()));
         }

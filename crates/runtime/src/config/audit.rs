@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{ByteSize, DurationOrNever, Fault, check_range};
+use super::{ByteSize, DurationOrNever, InvalidSetting, check_range};
 
 /// Audit log retention on this node. When old entries are deleted, the node records where the hash chain continues.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,7 +33,7 @@ impl Default for AuditConfig {
 }
 
 impl AuditConfig {
-    pub(super) fn check(&self) -> Result<(), Fault> {
+    pub(super) fn check(&self) -> Result<(), InvalidSetting> {
         check_range("audit.bytes_max", self.bytes_max, BYTES_MAX_FLOOR, ByteSize::from_bytes(1 << 50))?;
         match self.age_max.duration() {
             Some(age) if age < AGE_MAX_FLOOR => Err(("audit.age_max", "must be at least \"1h\", or \"never\"".into())),

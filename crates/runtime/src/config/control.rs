@@ -11,9 +11,9 @@ use serde::{Deserialize, Serialize};
 use types::{NodeId, NodeName};
 
 use super::{
-    AccessLogConfig, AuditConfig, ByteSize, Checks, ConnectionLimits, DashboardConfig, DurationOrNever, Fault,
-    HostPort, Join, KeeperConfig, LogConfig, Node, PeerRule, Rates, Shutdown, SnapshotsConfig, TlsFiles, UnixListen,
-    check_range, check_range_ms,
+    AccessLogConfig, AuditConfig, ByteSize, Checks, ConnectionLimits, DashboardConfig, DurationOrNever, HostPort,
+    InvalidSetting, Join, KeeperConfig, LogConfig, Node, PeerRule, Rates, Shutdown, SnapshotsConfig, TlsFiles,
+    UnixListen, check_range, check_range_ms,
     keepers::check_keepers,
     sections::{check_names, identity_path, resolve_paths},
     units::duration,
@@ -107,7 +107,7 @@ impl ControlLookups {
         self.unix.is_some() || self.grpc.is_some()
     }
 
-    fn check(&self, listen: &ControlListen, peer: &[PeerRule]) -> Result<(), Fault> {
+    fn check(&self, listen: &ControlListen, peer: &[PeerRule]) -> Result<(), InvalidSetting> {
         let taken = |at: SocketAddr| at.port() != 0 && (at == listen.grpc || at == listen.health);
         if self.grpc.is_some_and(taken) {
             return Err(("lookups.grpc", "conflicts with listen.grpc or listen.health; use another port".into()));
@@ -447,12 +447,12 @@ pub(super) const LOG_SEGMENT_BYTES_MAX: ByteSize = ByteSize::from_mib(2048);
 pub(super) const CHANGE_SET_BYTES_MAX: u64 = 8 << 20;
 
 impl Checks for ControlConfig {
-    const NEEDED: Option<(&'static str, &'static str)> = Some((
+    const REQUIRED_KEY: Option<(&'static str, &'static str)> = Some((
         "node",
         "is missing. Add a [node] section with `name` and `data_dir`, as in the sample deploy/control.toml",
     ));
 
-    fn doubts(&self) -> Vec<String> {
+    fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         if self.join.token_file.is_some() && self.join.endpoints.is_empty() {
             let warning =
@@ -471,7 +471,7 @@ impl Checks for ControlConfig {
         self
     }
 
-    fn check(&self) -> Result<(), Fault> {
+    fn check(&self) -> Result<(), InvalidSetting> {
         self.node.check()?;
         self.join.check(false)?;
         check_keepers(&self.keeper, &self.node.data_dir)?;

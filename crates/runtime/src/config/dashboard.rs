@@ -7,7 +7,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::{Fault, units::is_host};
+use super::{InvalidSetting, units::is_host};
 
 /// Add this section to enable the dashboard. Provide your own TLS certificate: browsers do not trust the cluster CA,
 /// and you must not add it to their trust stores. The `[connections]` limits also apply to this listener.
@@ -46,7 +46,7 @@ impl DashboardConfig {
     }
 
     /// Returns `url` as browsers send it in `Origin`. `bound` is `listen` with the port that was actually bound.
-    pub fn origin(&self, bound: SocketAddr) -> Result<String, Fault> {
+    pub fn origin(&self, bound: SocketAddr) -> Result<String, InvalidSetting> {
         let url = self.url.clone().unwrap_or_else(|| format!("http://{bound}"));
         let reject = |problem: &str| ("dashboard.url", problem.to_owned());
         let url = WebOrigin::parse(&url).ok_or_else(|| {
@@ -67,7 +67,7 @@ impl DashboardConfig {
     }
 
     /// `taken` are the node's other addresses.
-    pub(super) fn check(&self, taken: impl IntoIterator<Item = SocketAddr>) -> Result<(), Fault> {
+    pub(super) fn check(&self, taken: impl IntoIterator<Item = SocketAddr>) -> Result<(), InvalidSetting> {
         let overlaps = |other: SocketAddr| {
             other.ip() == self.listen.ip() || other.ip().is_unspecified() || self.listen.ip().is_unspecified()
         };

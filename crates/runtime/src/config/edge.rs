@@ -10,9 +10,9 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    AccessLogConfig, ByteSize, Checks, ConnectionLimits, ConsumerPattern, DurationOrNever, Fault, FileMode, HostPort,
-    Join, KeeperConfig, LogConfig, Node, PeerRule, RelayConfig, Shutdown, TlsFiles, UnitRule, UnixListen, check_range,
-    check_range_ms,
+    AccessLogConfig, ByteSize, Checks, ConnectionLimits, ConsumerPattern, DurationOrNever, FileMode, HostPort,
+    InvalidSetting, Join, KeeperConfig, LogConfig, Node, PeerRule, RelayConfig, Shutdown, TlsFiles, UnitRule,
+    UnixListen, check_range, check_range_ms,
     control::{CHANGE_SET_BYTES_MAX, LOG_SEGMENT_BYTES_MAX, node_name, strip_trailing_dot},
     keepers::check_keepers,
     sections::{MAX_WAIT_MS, check_names, identity_path, resolve_paths, socket_mode},
@@ -105,7 +105,7 @@ pub struct VaultMounts {
 }
 
 impl VaultMounts {
-    fn check(&self) -> Result<(), Fault> {
+    fn check(&self) -> Result<(), InvalidSetting> {
         for (key, mounts) in [("vault.kv1_mounts", &self.kv1_mounts), ("vault.kv2_mounts", &self.kv2_mounts)] {
             if let Some(mount) = mounts.iter().find(|mount| !types::vault_path::is_valid(mount)) {
                 return Err((key, format!("contains {mount:?}; write a path without a leading or trailing slash")));
@@ -295,7 +295,7 @@ impl Default for EdgeLimits {
 }
 
 impl Checks for EdgeConfig {
-    const NEEDED: Option<(&'static str, &'static str)> = Some((
+    const REQUIRED_KEY: Option<(&'static str, &'static str)> = Some((
         "node",
         "is missing. Add a [node] section with `name` and `data_dir`, as in the sample deploy/edge.toml",
     ));
@@ -307,7 +307,7 @@ impl Checks for EdgeConfig {
         }
     }
 
-    fn doubts(&self) -> Vec<String> {
+    fn warnings(&self) -> Vec<String> {
         let default = ControlPlane::default().endpoints;
         let shared_gateways = super::peers::find_shared_gateways(&self.peer);
 
@@ -331,7 +331,7 @@ impl Checks for EdgeConfig {
         self
     }
 
-    fn check(&self) -> Result<(), Fault> {
+    fn check(&self) -> Result<(), InvalidSetting> {
         self.node.check()?;
         self.join.check(!self.only_relays())?;
         check_keepers(&self.keeper, &self.node.data_dir)?;
@@ -377,12 +377,12 @@ impl Checks for EdgeConfig {
 }
 
 /// Checks how often a node reports who read which secrets.
-pub(super) fn check_reads_every(key: &'static str, every: DurationOrNever) -> Result<(), Fault> {
+pub(super) fn check_reads_every(key: &'static str, every: DurationOrNever) -> Result<(), InvalidSetting> {
     every.duration().map_or(Ok(()), |every| check_range_ms(key, every, READS_INTERVAL_MIN_MS, MAX_WAIT_MS))
 }
 
 impl EdgeConfig {
-    fn check_control(&self) -> Result<(), Fault> {
+    fn check_control(&self) -> Result<(), InvalidSetting> {
         let control = &self.control;
         if control.endpoints.is_empty() && control.relays.is_empty() {
             let message = "is empty; list at least one control node, such as \"control-1.example:7400\", or a relay in \
@@ -409,7 +409,7 @@ impl EdgeConfig {
         check_reads_every("control.reads_every", control.reads_every)
     }
 
-    fn check_limits(&self) -> Result<(), Fault> {
+    fn check_limits(&self) -> Result<(), InvalidSetting> {
         let limits = &self.limits;
         let mib = ByteSize::from_mib(1);
         let tib = ByteSize::from_bytes(1 << 40);

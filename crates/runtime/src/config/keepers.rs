@@ -9,7 +9,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::{Fault, check_range_ms, units::duration};
+use super::{InvalidSetting, check_range_ms, units::duration};
 
 /// Auto-unseal. A keeper encrypts the node's private keys at rest in `identity/keys.locked`, so that a stolen disk
 /// reveals no values. Without a keeper, the keys are stored unencrypted. After you add one, the next start encrypts the
@@ -100,7 +100,7 @@ const fn default_timeout() -> Duration {
 const KEEPERS_MAX: usize = 8;
 const NAME_BYTES_MAX: usize = 63;
 
-pub(super) fn check_keepers(keepers: &[KeeperConfig], data_dir: &Path) -> Result<(), Fault> {
+pub(super) fn check_keepers(keepers: &[KeeperConfig], data_dir: &Path) -> Result<(), InvalidSetting> {
     if keepers.len() > KEEPERS_MAX {
         return Err((
             "keeper",
@@ -120,7 +120,7 @@ pub(super) fn check_keepers(keepers: &[KeeperConfig], data_dir: &Path) -> Result
 }
 
 impl KeeperConfig {
-    fn check_name(&self) -> Result<(), Fault> {
+    fn check_name(&self) -> Result<(), InvalidSetting> {
         let has_valid_chars = self.name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
         if !has_valid_chars || !(1..=NAME_BYTES_MAX).contains(&self.name.len()) {
             return Err(("keeper.name", format!("must have 1 to {NAME_BYTES_MAX} letters, digits, `-`, `_` or `.`")));
@@ -128,7 +128,7 @@ impl KeeperConfig {
         Ok(())
     }
 
-    fn check_keys_of_kind(&self) -> Result<(), Fault> {
+    fn check_keys_of_kind(&self) -> Result<(), InvalidSetting> {
         let Self { name, kind, .. } = self;
         let has_path = |path: &Option<PathBuf>| path.as_ref().is_some_and(|path| !path.as_os_str().is_empty());
         let has_text = |text: Option<&String>| text.is_some_and(|text| !text.is_empty());
@@ -162,7 +162,7 @@ impl KeeperConfig {
         Ok(())
     }
 
-    fn check_values(&self, data_dir: &Path) -> Result<(), Fault> {
+    fn check_values(&self, data_dir: &Path) -> Result<(), InvalidSetting> {
         let name = &self.name;
         if self.env.keys().any(|variable| variable.is_empty() || variable.contains(['=', '\0'])) {
             return Err((

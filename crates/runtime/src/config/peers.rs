@@ -49,7 +49,7 @@ impl PeerRule {
         }
     }
 
-    pub(super) fn check(&self) -> Result<(), super::Fault> {
+    pub(super) fn check(&self) -> Result<(), super::InvalidSetting> {
         if self.user.is_some() == self.uid.is_some() {
             return Err(("peer.user", "each rule needs either `user` or `uid`, but not both".into()));
         }

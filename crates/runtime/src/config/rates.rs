@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Fault, check_range};
+use super::{InvalidSetting, check_range};
 
 /// Per-client rate limits. A request over a limit fails with `busy` and a retry delay. Each node counts separately, in
 /// memory. 0 disables a limit.
@@ -43,7 +43,7 @@ impl Default for Rates {
 }
 
 impl Rates {
-    pub(super) fn check(&self) -> Result<(), Fault> {
+    pub(super) fn check(&self) -> Result<(), InvalidSetting> {
         check_range("rates.writes_per_second", self.writes_per_second, 0, RATE_MAX)?;
         check_range("rates.writes_burst", self.writes_burst, 1, RATE_MAX)?;
         check_range("rates.failed_logins_per_minute", self.failed_logins_per_minute, 0, RATE_MAX)?;

@@ -4,7 +4,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
-use super::{ByteSize, EdgeConfig, Fault, check_range, control::CHANGE_SET_BYTES_MAX};
+use super::{ByteSize, EdgeConfig, InvalidSetting, check_range, control::CHANGE_SET_BYTES_MAX};
 
 /// Add this section to run the node as a relay. Other edges replicate from it and reach the control nodes through it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,7 +67,7 @@ impl RelayConfig {
         }
     }
 
-    pub(super) fn check(&self, edge: &EdgeConfig) -> Result<(), Fault> {
+    pub(super) fn check(&self, edge: &EdgeConfig) -> Result<(), InvalidSetting> {
         if self.listen.port() != 0 && [edge.listen.grpc, edge.listen.health].contains(&self.listen) {
             return Err(("relay.listen", "conflicts with listen.grpc or listen.health; use another port".into()));
         }

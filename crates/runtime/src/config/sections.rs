@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use types::{ClusterId, NodeId, NodeName};
 
 use super::{
-    Fault, check_range, check_range_ms,
+    InvalidSetting, check_range, check_range_ms,
     units::{FileMode, HostPort, duration, is_host},
 };
 
@@ -48,7 +48,7 @@ impl Node {
         }
     }
 
-    pub(super) fn check(&self) -> Result<(), Fault> {
+    pub(super) fn check(&self) -> Result<(), InvalidSetting> {
         if self.data_dir.as_os_str().is_empty() {
             return Err(("node.data_dir", "is empty: set it to the node's data directory".into()));
         }
@@ -159,7 +159,7 @@ impl Join {
     }
 
     /// Validates the pod token settings, which only an edge may use.
-    pub(super) fn check(&self, is_edge: bool) -> Result<(), Fault> {
+    pub(super) fn check(&self, is_edge: bool) -> Result<(), InvalidSetting> {
         match (&self.pod_token_file, &self.pin_file) {
             (Some(_), _) if !is_edge => {
                 Err(("join.pod_token_file", "is only for edges; this node needs join.token_file".into()))
@@ -174,7 +174,7 @@ impl Join {
 }
 
 /// Checks that the names fit into a certificate.
-pub(super) fn check_names(key: &'static str, names: &[String]) -> Result<(), Fault> {
+pub(super) fn check_names(key: &'static str, names: &[String]) -> Result<(), InvalidSetting> {
     check_range(key, names.len(), 0, CERTIFICATE_NAMES_MAX - 8)?;
     match names.iter().find(|name| !is_host(name)) {
         Some(wrong) => Err((key, format!("contains {wrong:?}, which is neither a DNS name nor an address"))),
@@ -198,7 +198,7 @@ pub struct UnixListen {
 const SOCKET_PATH_MAX: usize = 103;
 
 impl UnixListen {
-    pub fn check(&self, key: &'static str) -> Result<(), Fault> {
+    pub fn check(&self, key: &'static str) -> Result<(), InvalidSetting> {
         match self.path.as_os_str().len() {
             0..=SOCKET_PATH_MAX => Ok(()),
             length => Err((
@@ -262,7 +262,7 @@ impl Default for ConnectionLimits {
 }
 
 impl ConnectionLimits {
-    pub(super) fn check(&self) -> Result<(), Fault> {
+    pub(super) fn check(&self) -> Result<(), InvalidSetting> {
         check_range("connections.connections_max", self.connections_max, 1, 1 << 20)?;
         check_range("connections.handshakes_max", self.handshakes_max, 1, 1 << 16)?;
         check_range("connections.streams_max", self.streams_max, 1, 1 << 16)?;
@@ -297,7 +297,7 @@ pub struct LogConfig {
 }
 
 impl LogConfig {
-    pub fn check(&self) -> Result<(), Fault> {
+    pub fn check(&self) -> Result<(), InvalidSetting> {
         crate::telemetry::parse_filter(&self.filter).map(drop).map_err(|error| ("log.filter", error.to_string()))
     }
 }
@@ -329,7 +329,7 @@ impl Default for Shutdown {
 }
 
 impl Shutdown {
-    pub(super) fn check(&self) -> Result<(), Fault> {
+    pub(super) fn check(&self) -> Result<(), InvalidSetting> {
         check_range_ms("shutdown.deadline", self.deadline, 100, 600_000)
     }
 }

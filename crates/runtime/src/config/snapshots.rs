@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use super::{DurationOrNever, Fault, check_range, check_range_ms};
+use super::{DurationOrNever, InvalidSetting, check_range, check_range_ms};
 
 /// Scheduled backups. The leader writes a full backup and verifies it by reading it back. Any control node can become
 /// the leader, so use the same settings on all of them.
@@ -36,7 +36,7 @@ impl Default for SnapshotsConfig {
 }
 
 impl SnapshotsConfig {
-    pub(super) fn check(&self) -> Result<(), Fault> {
+    pub(super) fn check(&self) -> Result<(), InvalidSetting> {
         if let Some(every) = self.every.duration() {
             check_range_ms("snapshots.every", every, INTERVAL_MIN_MS, INTERVAL_MAX_MS)?;
             if !self.folder.is_absolute() {

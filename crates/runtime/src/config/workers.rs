@@ -9,7 +9,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 use types::{AccountId, HostPattern, RoutePattern};
 
-use super::{Checks, Fault, HostPort, LogConfig, check_range, check_range_ms, units::duration};
+use super::{Checks, HostPort, InvalidSetting, LogConfig, check_range, check_range_ms, units::duration};
 
 /// Configuration for `cinnabar worker run`, which runs deployed Workers on the same machine as an edge.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -157,7 +157,7 @@ fn is_network(text: &str) -> bool {
 }
 
 impl WorkersConfig {
-    fn check_accounts(&self) -> Result<(), Fault> {
+    fn check_accounts(&self) -> Result<(), InvalidSetting> {
         let route_accounts = self.route.iter().filter_map(|route| Some(("route.account", route.account.as_ref()?)));
         for (key, id) in self.account.iter().map(|account| ("account.id", &account.id)).chain(route_accounts) {
             id.parse::<AccountId>()
@@ -189,7 +189,7 @@ impl Checks for WorkersConfig {
         self
     }
 
-    fn check(&self) -> Result<(), Fault> {
+    fn check(&self) -> Result<(), InvalidSetting> {
         if self.listen.http == self.listen.health && self.listen.http.port() != 0 {
             return Err(("listen.health", "conflicts with listen.http; use another port".into()));
         }

@@ -164,13 +164,13 @@ impl<S> Connection<S> {
 
     /// Aborts the connection when `token` is cancelled, even if the client keeps a stream open.
     #[must_use]
-    pub fn cut_by(self, token: CancellationToken) -> Self {
-        self.cut_after(token.cancelled_owned())
+    pub fn abort_on(self, token: CancellationToken) -> Self {
+        self.abort_after(token.cancelled_owned())
     }
 
     /// Aborts the connection when `signal` completes.
     #[must_use]
-    pub fn cut_after(self, signal: impl Future<Output = ()> + Send + 'static) -> Self {
+    pub fn abort_after(self, signal: impl Future<Output = ()> + Send + 'static) -> Self {
         Self { abort: Some(Box::pin(signal)), ..self }
     }
 
@@ -181,7 +181,7 @@ impl<S> Connection<S> {
 
 impl BrowserConnection {
     /// Re-registers a plaintext socket with this thread's runtime, to avoid wake-ups from the runtime that accepted it.
-    pub fn move_here(self) -> io::Result<Self> {
+    pub fn move_to_current_runtime(self) -> io::Result<Self> {
         let Either::Right(stream) = self.stream else { return Ok(self) };
         Ok(Self { stream: Either::Right(TcpStream::from_std(stream.into_std()?)?), ..self })
     }
@@ -201,7 +201,7 @@ impl TlsConnection {
 
 impl UnixConnection {
     /// Re-registers the socket with this thread's runtime, to avoid wake-ups from the runtime that accepted it.
-    pub fn move_here(self) -> io::Result<Self> {
+    pub fn move_to_current_runtime(self) -> io::Result<Self> {
         Ok(Self { stream: UnixStream::from_std(self.stream.into_std()?)?, ..self })
     }
 

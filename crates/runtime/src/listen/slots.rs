@@ -56,7 +56,7 @@ const CONNECTIONS_MIN: usize = 16;
 
 /// Tracks whether clients can reach a listener. Clones share the state.
 #[derive(Clone, Debug, Default)]
-pub struct Entrance {
+pub struct ListenerHealth {
     rejections: Arc<Mutex<Rejections>>,
     /// The number of UNIX sockets whose files are missing and cannot be recreated.
     lost: Arc<AtomicUsize>,
@@ -82,7 +82,7 @@ impl Rejections {
     }
 }
 
-impl Entrance {
+impl ListenerHealth {
     /// Whether any UNIX socket is unreachable.
     pub fn is_lost(&self) -> bool {
         self.lost.load(Ordering::Relaxed) > 0
@@ -125,7 +125,7 @@ struct Shared {
     handshakes_max: usize,
     table: Mutex<Table>,
     freed: Notify,
-    entrance: Entrance,
+    listener_health: ListenerHealth,
 }
 
 /// The owner of a slot, for counting shares. A caller is stored as a hash, so that nothing here can be used as a
@@ -202,7 +202,7 @@ impl Slots {
             handshakes_max: limits.handshakes_max.max(1),
             table: Mutex::default(),
             freed: Notify::new(),
-            entrance: limits.entrance.clone(),
+            listener_health: limits.listener_health.clone(),
         }))
     }
 
@@ -228,15 +228,15 @@ impl Slots {
                 Some(oldest) => {
                     let oldest_owner = table.entries.get(&oldest).map_or(from, |entry| entry.from);
                     table.evict_after_grace(oldest)?;
-                    self.0.entrance.record_rejection(oldest_owner);
+                    self.0.listener_health.record_rejection(oldest_owner);
                 }
                 None => match table.find_owner_over_share((self.0.connections_max / SHARES).max(1), from) {
                     Some((owner, oldest)) => {
-                        self.0.entrance.record_rejection(owner);
+                        self.0.listener_health.record_rejection(owner);
                         table.evict(oldest, "share");
                     }
                     None => {
-                        self.0.entrance.record_rejection(from);
+                        self.0.listener_health.record_rejection(from);
                         return Ok(None);
                     }
                 },
@@ -264,7 +264,7 @@ impl Slots {
     /// Records that `accept` failed for lack of a file descriptor. A later check would miss this, because an eviction
     /// has freed one by then.
     pub(super) fn record_descriptor_exhaustion(&self) {
-        self.0.entrance.rejections.lock().last = Some(Instant::now());
+        self.0.listener_health.rejections.lock().last = Some(Instant::now());
     }
 }
 
@@ -528,11 +528,11 @@ mod tests {
         for number in 0..8 {
             held.push(caller(&slots, 1, number).await.unwrap());
         }
-        assert_eq!(slots.0.entrance.describe_recent_rejections(), None);
+        assert_eq!(slots.0.listener_health.describe_recent_rejections(), None);
 
         // An address that leaks connections can continue, because it gives up its oldest ones.
         held.push(caller(&slots, 1, 100).await.unwrap());
-        assert!(slots.0.entrance.describe_recent_rejections().is_some());
+        assert!(slots.0.listener_health.describe_recent_rejections().is_some());
 
         // It loses slots until it has only its share, a quarter. Clients with less lose none.
         for number in 2..8 {

@@ -26,7 +26,7 @@ fn limits(connections_max: usize) -> AcceptLimits {
         connections_max,
         handshakes_max: 2,
         handshake_timeout: Duration::from_secs(60),
-        entrance: Entrance::default(),
+        listener_health: ListenerHealth::default(),
     }
 }
 
@@ -84,7 +84,7 @@ async fn abort_fails_blocked_write_and_later_reads() {
     let mut stream = accept_unix(bind_unix(&listen).unwrap(), &limits(1), &tasks);
     let mut client = UnixStream::connect(&listen.path).await.unwrap();
     client.write_all(b"request").await.unwrap();
-    let mut connection = stream.next().await.unwrap().unwrap().cut_by(abort.clone());
+    let mut connection = stream.next().await.unwrap().unwrap().abort_on(abort.clone());
     connection.write_all(b"fits").await.unwrap();
 
     let writing = tokio::spawn(async move {
@@ -165,10 +165,10 @@ async fn removed_unix_socket_file_is_recreated() {
     let mut stream = accept_unix(bind_unix(&listen).unwrap(), &limits, &tasks);
 
     fs::remove_file(&listen.path).unwrap();
-    let entrance = limits.entrance.clone();
+    let listener_health = limits.listener_health.clone();
     // Another file has taken the name of the socket. It must not be removed.
     fs::write(&listen.path, b"").unwrap();
-    while !entrance.is_lost() {
+    while !listener_health.is_lost() {
         seams::Clock::sleep(&RealClock::new(), Duration::from_millis(50)).await;
     }
 
@@ -179,7 +179,7 @@ async fn removed_unix_socket_file_is_recreated() {
             Err(_) => seams::Clock::sleep(&RealClock::new(), Duration::from_millis(50)).await,
         }
     };
-    assert!(stream.next().await.unwrap().is_ok() && !entrance.is_lost());
+    assert!(stream.next().await.unwrap().is_ok() && !listener_health.is_lost());
 
     tasks.drain(Duration::from_secs(60)).await.unwrap();
     assert!(!listen.path.exists(), "the new one goes with the server, too");

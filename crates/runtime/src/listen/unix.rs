@@ -229,7 +229,7 @@ pub fn accept_unix(
 ) -> ReceiverStream<io::Result<UnixConnection>> {
     let (ready, receiver) = mpsc::channel(READY_MAX);
     let slots = Slots::new(limits);
-    let entrance = limits.entrance.clone();
+    let listener_health = limits.listener_health.clone();
     let cancel = tasks.token().child_token();
 
     let accepting = async move {
@@ -246,7 +246,7 @@ pub fn accept_unix(
                     // The listener is idle, so check that its file still exists.
                     let was_lost = socket.is_lost;
                     let is_lost = !socket.restore();
-                    entrance.record_socket_check(was_lost, is_lost);
+                    listener_health.record_socket_check(was_lost, is_lost);
                     continue;
                 }
             };

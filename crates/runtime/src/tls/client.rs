@@ -95,7 +95,7 @@ pub enum ConnectError {
 
 impl ConnectError {
     /// Whether either side considers the other's certificate expired or not yet valid, which usually means clock skew.
-    pub fn is_about_time(&self) -> bool {
+    pub fn is_validity_period_error(&self) -> bool {
         use rustls::CertificateError::{NotValidYet, NotValidYetContext};
         let Self::Handshake { source, .. } = self else { return false };
         match source.get_ref().and_then(|inner| inner.downcast_ref()) {

@@ -262,7 +262,7 @@ fn find_candidate(state: &Propagated, secret: SecretId, edge: NodeId) -> Result<
     let selection = state.selection(staged.rollout)?.unwrap_or_default();
     let has_edge = |stage: &ReachedStage| match stage {
         ReachedStage::Label { key, value } => node.labels.get(key) == Some(value),
-        ReachedStage::Places { last } => staged.reach.place_of(edge) <= *last,
+        ReachedStage::Ranks { last } => staged.reach.rank_of(edge) <= *last,
         ReachedStage::Selected => selection.edges.contains_key(&edge),
     };
     Ok((staged.reach.stages.iter().any(has_edge) && !selection.failed.contains(&edge)).then_some(staged.version))

@@ -5,7 +5,7 @@ use types::IssuerName;
 use crate::{
     AuditDetail, AuditIdentity, CommandBody, IssuerEdit, Modifier, RuleRef,
     limits::{CLAIM_BYTES_MAX, CLAIMS_MAX, DOMAINS_MAX},
-    record::{Claims, IssuerKeys, RuleResult, name_claim},
+    record::{Claims, IssuerKeys, RuleResult, claim_display_name},
 };
 
 pub(crate) fn describe_detail(body: &CommandBody) -> Option<AuditDetail> {
@@ -76,7 +76,7 @@ fn describe_rule(rule: &RuleRef, claims: &Claims) -> AuditDetail {
     let claims = claims
         .iter()
         .take(CLAIMS_MAX)
-        .map(|(pointer, value)| (truncate(name_claim(pointer)), truncate(value)))
+        .map(|(pointer, value)| (truncate(claim_display_name(pointer)), truncate(value)))
         .collect();
 
     let identity = AuditIdentity { issuer: rule.issuer.clone(), rule: Some(rule.name.clone()), claims };

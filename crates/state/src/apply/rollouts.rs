@@ -204,7 +204,7 @@ fn advance_stage(view: &mut View<'_>, at: key::Rollout, mut record: RolloutRecor
     let reached = match stage.clone() {
         PlanStage::Label { key, value } => ReachedStage::Label { key, value },
         PlanStage::Share { .. } if view.has(key::Selection { rollout: at.rollout }) => ReachedStage::Selected,
-        PlanStage::Share { percent } => ReachedStage::Places { last: find_last_rank(view, &record.reach, percent)? },
+        PlanStage::Share { percent } => ReachedStage::Ranks { last: find_last_rank(view, &record.reach, percent)? },
     };
     record.reach.stages.push(reached);
     record.stage_began = view.time;
@@ -231,7 +231,7 @@ fn advance_stage(view: &mut View<'_>, at: key::Rollout, mut record: RolloutRecor
 /// Finds the rank of the last edge within a percentage. A fixed fraction of the rank space would often include no edge
 /// of a small fleet, or too many.
 fn find_last_rank(view: &View<'_>, reach: &Reach, percent: u8) -> Result<u64, Halt> {
-    let ranks = view.state.each_edge_of(&reach.domain).map(|found| found.map(|(edge, _)| reach.place_of(edge)));
+    let ranks = view.state.each_edge_of(&reach.domain).map(|found| found.map(|(edge, _)| reach.rank_of(edge)));
     let mut ranks = ranks.collect::<Result<Vec<u64>, _>>()?;
     ranks.sort_unstable();
     ranks.truncate((ranks.len() * usize::from(percent)).div_ceil(100));

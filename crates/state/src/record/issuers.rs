@@ -12,7 +12,7 @@ use crate::{MemberRef, RuleRef, format::stored};
 pub type Claims = BTreeMap<String, String>;
 
 /// Returns a claim's display name: `ref` for the pointer `/ref`, and the pointer itself for a nested claim.
-pub fn name_claim(pointer: &str) -> &str {
+pub fn claim_display_name(pointer: &str) -> &str {
     pointer.strip_prefix('/').filter(|name| !name.contains(['/', '~'])).unwrap_or(pointer)
 }
 

@@ -64,8 +64,8 @@ pub enum ReachedStage {
         key: String,
         value: String,
     },
-    /// All edges whose [rank](Reach::place_of) is at most `last`.
-    Places {
+    /// All edges whose [rank](Reach::rank_of) is at most `last`.
+    Ranks {
         last: u64,
     },
     /// The edges that the [`SelectionRecord`] lists for this stage.
@@ -79,7 +79,7 @@ impl Reach {
     }
 
     /// An edge's rank. Percentage stages select the lowest ranks first. Ranks are stable, but differ between secrets.
-    pub fn place_of(&self, edge: NodeId) -> u64 {
+    pub fn rank_of(&self, edge: NodeId) -> u64 {
         let hash = hash_parts("cinnabar rollout place v1", &[self.seed.as_bytes(), &edge.get().to_be_bytes()]);
         hash.as_bytes().first_chunk().copied().map_or(0, u64::from_be_bytes)
     }
@@ -93,7 +93,7 @@ impl Reach {
     ) -> impl Iterator<Item = bool> {
         self.stages.iter().zip(1..).map(move |(stage, number)| match stage {
             ReachedStage::Label { key, value } => labels.get(key) == Some(value),
-            ReachedStage::Places { last } => self.place_of(edge) <= *last,
+            ReachedStage::Ranks { last } => self.rank_of(edge) <= *last,
             ReachedStage::Selected => selection.edges.get(&edge) == Some(&number),
         })
     }

@@ -315,7 +315,7 @@ impl Survey<'_> {
                 let ranked = secret.readers.iter().filter(|reader| reader.rank() == rank).map(|reader| reader.edge.id);
                 let mut added: Vec<NodeId> =
                     ranked.filter(|edge| pool.insert(*edge) && !included.contains(edge)).collect();
-                added.sort_by_cached_key(|edge| reach.place_of(*edge));
+                added.sort_by_cached_key(|edge| reach.rank_of(*edge));
                 let wanted = (pool.len() * usize::from(*percent)).div_ceil(100);
                 let already_included = pool.intersection(&included).count();
                 added.truncate(wanted.saturating_sub(already_included));
@@ -446,7 +446,7 @@ impl State {
             };
 
             let report = evidence.edges.get(&id).copied().filter(|report| report.stage == reach.stage());
-            let order = reach.place_of(id);
+            let order = reach.rank_of(id);
             edges.push(SurveyedEdge { id, name: node.name, order, stage, is_in_plan, failed_consumer, report });
         }
         Ok(edges)

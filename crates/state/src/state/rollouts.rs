@@ -205,7 +205,7 @@ impl State {
 
         let survey = self.survey_rollout(rollout, record)?;
         if !survey.last_stage_has_edges {
-            let is_share = matches!(record.reach.stages.last(), Some(ReachedStage::Places { .. }));
+            let is_share = matches!(record.reach.stages.last(), Some(ReachedStage::Ranks { .. }));
             return Ok(if is_share && survey.edges > 0 { RolloutStep::ChooseAgain } else { RolloutStep::NoEdges });
         }
         if survey.silent.len() > record.plan.silent_edges as usize {

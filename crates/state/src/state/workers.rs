@@ -7,7 +7,7 @@ use types::{AccountId, ConsumerRef, SecretId, Version, WorkerName, WorkerVersion
 use super::State;
 use crate::{
     Feature, Prefix, RecordError, key,
-    limits::SCRIPT_QUOTA_USUAL,
+    limits::SCRIPT_QUOTA_DEFAULT,
     propagated::decode_content as decode,
     record::{ReplacedVersion, WorkerLimitsRecord, WorkerUsageRecord, WorkerVersionRecord},
 };
@@ -35,7 +35,7 @@ impl State {
 
     /// The maximum total size of an account's scripts.
     pub fn script_quota(&self, account: AccountId) -> Result<u64, RecordError> {
-        Ok(self.read_control(key::ScriptQuota { account })?.unwrap_or(SCRIPT_QUOTA_USUAL))
+        Ok(self.read_control(key::ScriptQuota { account })?.unwrap_or(SCRIPT_QUOTA_DEFAULT))
     }
 
     /// Adds up the bytes that the workers of an account hold.

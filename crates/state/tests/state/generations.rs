@@ -2,7 +2,8 @@
 
 use state::{
     AuditEntry, AuditPrincipal, CommandBody, CommandKind, EnvelopeHolder, GenerationError, GenerationPlan, Key,
-    Keyspace, REVISIONS_SPARED, SignedGeneration, State, Statement, StatementError, TypedKey, Write, begin_generation,
+    Keyspace, RESTORE_REVISION_GAP, SignedGeneration, State, Statement, StatementError, TypedKey, Write,
+    begin_generation,
     record::{EnvelopeRecord, MemberKey, NodeRole},
 };
 use types::{Generation, KekEpoch, KeyDomain, NodeId, Position, Revision, UnixMillis};
@@ -175,7 +176,7 @@ fn invalid_generation_plan_is_rejected_with_cause() {
     let records: Vec<_> = fixture.state.records().filter(|(other, _)| *other != key).collect();
     // Without this record the state root does not match the head, so the records cannot be loaded.
     assert!(State::from_records(records).is_err());
-    assert!(REVISIONS_SPARED > u64::from(u32::MAX));
+    assert!(RESTORE_REVISION_GAP > u64::from(u32::MAX));
 }
 
 #[test]

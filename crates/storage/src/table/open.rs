@@ -95,7 +95,7 @@ pub fn open_or_set_aside(
 
 /// Unconditionally moves the directory aside and replaces it with an empty table. The caller must have dropped the old
 /// table.
-pub fn open_anew(dir: &Path, options: SledOptions, values: Option<&ValueFiles>) -> Result<SledTable, TableError> {
+pub fn open_empty(dir: &Path, options: SledOptions, values: Option<&ValueFiles>) -> Result<SledTable, TableError> {
     let aside = set_aside(dir, values)?;
     tracing::error!(folder = %aside.display(), "moved the table aside; it will be rebuilt automatically");
     let mut table = SledTable::open(dir, options)?;

@@ -74,7 +74,7 @@ impl Fleet {
     /// [`break_disk`](Self::break_disk) but needs a loop device.
     ///
     /// Call this at most once per node. A second disk would start with the data from before the first.
-    pub fn give_disk(&mut self, name: &str, bytes: u64, can_fail: bool) {
+    pub fn attach_disk(&mut self, name: &str, bytes: u64, can_fail: bool) {
         assert!(self.node(name).server.is_none(), "{name} must be down");
         assert!(self.node(name).disk.is_none(), "{name} has a disk of its own");
         self.node(name).disk = Some(SmallDisk::mount_over(&self.data(name), bytes, can_fail));

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use super::{Fleet, Place, QUICK_RECONNECT, READER, Role};
+use super::{EdgeTopology, Fleet, QUICK_RECONNECT, READER, Role};
 
 /// A node's function in the tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,11 +23,11 @@ impl Fleet {
         let role = if tier == Tier::Relay { "relay" } else { "edge" };
         self.cli.ok(&["node", "token", "create", role, "--name", name, "--out", &token]).await;
 
-        let topology = Place {
+        let topology = EdgeTopology {
             controls: if relays.is_empty() { self.list_controls_except(name) } else { Vec::new() },
             relays: relays.iter().map(|relay| self.read_relay_port(relay)).collect(),
             listen: (tier != Tier::Edge).then(|| self.ports.claim().expect("a free port")),
-            ..Place::default()
+            ..EdgeTopology::default()
         };
         let text = self
             .describe_node(name, Some((token.as_ref(), &[])))

@@ -44,13 +44,13 @@ impl Route {
         Self { fresh, ..self }
     }
 
-    pub async fn ask(&self, rest: &mut Rest, path: &str, tenant: &Tenant) -> RestResponse {
+    pub async fn request(&self, rest: &mut Rest, path: &str, tenant: &Tenant) -> RestResponse {
         match (self.body)(tenant) {
             Value::String(parts) => {
                 let kind = [("Content-Type", &*format!("multipart/form-data; boundary={BOUNDARY}"))];
                 rest.send(self.method, path, &kind, parts.as_bytes()).await.unwrap()
             }
-            body => rest.ask(self.method, path, &body).await,
+            body => rest.request(self.method, path, &body).await,
         }
     }
 

@@ -152,7 +152,7 @@ impl Cluster {
         for level in in_force + 1..=FEATURE_LEVEL_MAX.get().into() {
             // The nodes report their new build a moment after they are ready.
             until(&format!("feature level {level}"), async || {
-                let run = self.cli.quiet(&["cluster", "level", "raise", "--yes"]).await;
+                let run = self.cli.try_run(&["cluster", "level", "raise", "--yes"]).await;
                 if run.code == 0 { Ok(()) } else { Err(run.stderr) }
             })
             .await;

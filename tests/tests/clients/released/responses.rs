@@ -48,7 +48,7 @@ impl RecordedResponse {
     /// The first difference, if a recorded value is missing or has changed.
     pub(super) async fn check(&self, cli: &Cli) -> Result<(), String> {
         let Self { command, hashed, recorded } = self;
-        let run = cli.quiet(&command.split(' ').collect::<Vec<_>>()).await;
+        let run = cli.try_run(&command.split(' ').collect::<Vec<_>>()).await;
 
         let difference = if run.code != 0 {
             Some(run.stderr)

@@ -16,7 +16,7 @@ use seams::Clock;
 use serde_json::{Value, json};
 use tests::{
     clients::{Rest, RestResponse},
-    drill_number,
+    drill_parameter,
     process::{Fleet, Role, until},
     support::api::{TestCluster, text},
 };
@@ -238,7 +238,7 @@ impl Load {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_rest_clients_stay_consistent_through_leader_kills() {
-    let mut cluster = TestCluster::of_three().await;
+    let mut cluster = TestCluster::with_three_voters().await;
     let accounts = [("left", Fleet::ACCOUNT.to_owned()), ("right", cluster.account("right").await)];
     let mut created = Vec::new();
     let mut first = cluster.rest("control-1");
@@ -246,13 +246,13 @@ async fn heavy_rest_clients_stay_consistent_through_leader_kills() {
         cluster.fleet.cli.ok(&["-a", &id, "quota", "set", "--secrets", "100000"]).await;
         let token = cluster.token(name, &[format!("admin@{id}")]).await;
         let stores = format!("/client/v4/accounts/{id}/secrets_store/stores");
-        let store = text(&first.ask("POST", &stores, &json!({ "name": "load" })).await.result(), "id");
+        let store = text(&first.request("POST", &stores, &json!({ "name": "load" })).await.result(), "id");
         created.push(Arc::new(Account { id, store, token }));
     }
     let accounts: [_; 2] = created.try_into().ok().unwrap();
 
     let nodes = cluster.fleet.names(Role::Control).iter().map(|name| cluster.fleet.address(name)).collect();
-    let clients = drill_number("CINNABAR_DRILL_CLIENTS", CLIENTS);
+    let clients = drill_parameter("CINNABAR_DRILL_CLIENTS", CLIENTS);
     let mut load = Load {
         clients,
         accounts,
@@ -272,7 +272,7 @@ async fn heavy_rest_clients_stay_consistent_through_leader_kills() {
     }
     load.wait_for_progress().await;
 
-    for _ in 0..drill_number("CINNABAR_DRILL_KILLS", KILLS) {
+    for _ in 0..drill_parameter("CINNABAR_DRILL_KILLS", KILLS) {
         let leader = cluster.fleet.leader().await;
         cluster.fleet.kill(&leader);
         load.wait_for_progress().await;

@@ -10,9 +10,9 @@ use std::{
 
 use seams::{Entropy, sim::SimEntropy};
 use tests::{
-    drill_number,
+    drill_parameter,
     process::{Fleet, Readers, Role, Writers, http, until},
-    support::fleet::{configured, judge, log, text, until_silent},
+    support::fleet::{config_value, log, text, until_silent, verify_workload},
 };
 
 /// Writes that must be acknowledged before each round of corruption.
@@ -21,12 +21,12 @@ const WRITES: usize = 2;
 /// Number of rounds. Each round corrupts every file once, and consecutive rounds alternate the kind of corruption.
 /// `CINNABAR_DRILL_ROUNDS` overrides the number.
 fn rounds() -> u64 {
-    drill_number("CINNABAR_DRILL_ROUNDS", 4)
+    drill_parameter("CINNABAR_DRILL_ROUNDS", 4)
 }
 
 /// Seed for the corruption offsets, and for the order in which nodes are killed. `CINNABAR_DRILL_SEED` overrides it.
 pub(crate) fn seed() -> u64 {
-    drill_number("CINNABAR_DRILL_SEED", 1)
+    drill_parameter("CINNABAR_DRILL_SEED", 1)
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -121,7 +121,7 @@ impl Victim {
     async fn expect_heal_or_exit(&mut self, fleet: &mut Fleet) {
         let Some(CorruptFile { file, original, description }) = self.corrupt.take() else { return };
         let node = self.node;
-        let health = configured(fleet, node, "health").parse().unwrap();
+        let health = config_value(fleet, node, "health").parse().unwrap();
         let status = until(&format!("{node} to be ready, or to exit, with {description}"), async || {
             match (fleet.server(node).exited(), http(health, "/readyz")) {
                 (Some(status), _) => Ok(Some(status)),
@@ -190,14 +190,14 @@ async fn heavy_corrupt_file_is_healed_or_reported_with_remedy() {
     let mut fleet = Fleet::start(3, 2).await;
     let mut writers = Writers::start((0..2).map(|_| fleet.operator()).collect()).await;
     fleet.operator().create_bound("HEALED", b"0").await;
-    fleet.operator().live(writers.bound()).await;
+    fleet.operator().until_live(writers.bound()).await;
     let readers = Readers::start(vec![("edge-2".to_owned(), fleet.reader("edge-2"))]);
 
     // Both nodes are tested at the same time, because each is started as often as it has files.
     let mut victims = ["control-3", "edge-1"].map(|node| Victim::new(&fleet, node));
     for round in 0..rounds() {
         let entropy = SimEntropy::new(seed() + round);
-        writers.go_on(WRITES).await;
+        writers.until_acknowledged(WRITES).await;
         for victim in &mut victims {
             fleet.stop(victim.node).await;
             victim.list_files();
@@ -227,5 +227,5 @@ async fn heavy_corrupt_file_is_healed_or_reported_with_remedy() {
         let output = log(&fleet, node);
         assert!(!output.contains("panicked"), "{node} ended in a panic:\n{output}");
     }
-    judge(&fleet, writers, readers).await;
+    verify_workload(&fleet, writers, readers).await;
 }

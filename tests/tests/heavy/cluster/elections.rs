@@ -7,11 +7,11 @@ use bench::launcher::Process;
 use runtime::RealClock;
 use seams::Clock;
 use tests::{
-    process::{Disks, Extra, Fleet, LinkConditions, Role},
+    process::{Disks, Fleet, FleetOptions, LinkConditions, Role},
     support::fleet::{read_term, text, write_import_file},
 };
 
-async fn start_cluster(extra: Extra) -> Fleet {
+async fn start_cluster(extra: FleetOptions) -> Fleet {
     let fleet = Fleet::start_with(3, 0, extra).await;
     fleet.operator().create_bound("DB", b"one").await;
     fleet
@@ -44,14 +44,14 @@ async fn assert_no_election(fleet: &Fleet, condition: &str, workload: impl Futur
 
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_slow_lossy_links_cause_no_election() {
-    let fleet = start_cluster(Extra::default()).await;
+    let fleet = start_cluster(FleetOptions::default()).await;
     fleet.net.set_conditions(LinkConditions { delay: Duration::from_millis(150), lost_one_in: 50 });
     assert_no_election(&fleet, "300 ms round trip, 2% loss", write_periodically(&fleet)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_busy_cores_cause_no_election() {
-    let fleet = start_cluster(Extra { direct: true, ..Extra::default() }).await;
+    let fleet = start_cluster(FleetOptions { direct: true, ..FleetOptions::default() }).await;
     let spin = |_| {
         Process::start(
             Command::new("sh").args(["-c", "while kill -0 $PPID; do :; done"]),
@@ -67,7 +67,7 @@ async fn heavy_busy_cores_cause_no_election() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_slow_disks_on_all_voters_cause_no_election() {
-    let fleet = start_cluster(Extra { direct: true, disks: Disks::Delayable, ..Extra::default() }).await;
+    let fleet = start_cluster(FleetOptions { direct: true, disks: Disks::Delayable, ..FleetOptions::default() }).await;
     let delay_all = |delay| {
         for node in fleet.names(Role::Control) {
             fleet.delay_syncs(&node, delay);
@@ -84,7 +84,7 @@ async fn heavy_slow_disks_on_all_voters_cause_no_election() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_large_import_causes_no_election() {
-    let fleet = start_cluster(Extra { direct: true, ..Extra::default() }).await;
+    let fleet = start_cluster(FleetOptions { direct: true, ..FleetOptions::default() }).await;
     fleet.cli.ok(&["quota", "set", "--secrets", "200000", "--stores", "20"]).await;
     let file = text(&write_import_file(&fleet, 10_000, 64));
 

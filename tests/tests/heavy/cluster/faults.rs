@@ -6,11 +6,11 @@ use std::time::Duration;
 use client::Client;
 use seams::{Entropy, sim::SimEntropy};
 use tests::{
-    drill_number,
+    drill_parameter,
     process::{Fleet, Readers, Role, Writers, until},
     support::fleet::{
-        AFTER_EXIT, AFTER_SILENCE, clients, fail_over, go_on, judge, once, others, takes_over, until_all_unreachable,
-        until_silent,
+        AFTER_EXIT, AFTER_SILENCE, client_without_retries, clients, fail_over, other_controls, until_all_unreachable,
+        until_failover, until_silent, until_writes_resume, verify_workload,
     },
 };
 use types::Position;
@@ -20,7 +20,7 @@ use super::corruption::seed;
 
 /// Number of kills in a row.
 fn kills() -> usize {
-    drill_number("CINNABAR_DRILL_KILLS", 10)
+    drill_parameter("CINNABAR_DRILL_KILLS", 10)
 }
 
 /// Writes at each control node, and reads each value at every edge.
@@ -29,7 +29,7 @@ async fn check_every_node_participates(fleet: &Fleet) {
         let operator = fleet.operator_at(&[&control]);
         let secret = control.to_uppercase().replace('-', "_");
         let position = operator.create_bound(&secret, control.as_bytes()).await;
-        operator.live(position).await;
+        operator.until_live(position).await;
 
         for (edge, reader) in fleet.readers() {
             let found = reader
@@ -46,7 +46,7 @@ async fn heavy_killing_nodes_under_load_loses_no_write() {
     let mut fleet = Fleet::start(3, 2).await;
     check_every_node_participates(&fleet).await;
     let (mut writers, readers) = clients(&fleet).await;
-    readers.end().await;
+    readers.finish().await;
 
     for name in kill_order(&fleet, &fleet.leader().await) {
         kill_and_restart(&mut fleet, &mut writers, &name).await;
@@ -66,13 +66,13 @@ async fn heavy_killing_nodes_under_load_loses_no_write() {
     }
 
     let readers = Readers::start(fleet.readers());
-    go_on(&mut writers, "all killed at once").await;
-    judge(&fleet, writers, readers).await;
+    until_writes_resume(&mut writers, "all killed at once").await;
+    verify_workload(&fleet, writers, readers).await;
 }
 
 /// The nodes to kill: the leader, an edge and a follower, and then repeated seeded shuffles of all nodes.
 fn kill_order(fleet: &Fleet, leader: &str) -> Vec<String> {
-    let first = [leader.to_owned(), "edge-1".to_owned(), others(fleet, leader).remove(0)];
+    let first = [leader.to_owned(), "edge-1".to_owned(), other_controls(fleet, leader).remove(0)];
     let entropy = SimEntropy::new(seed());
     let nodes = [fleet.names(Role::Control), fleet.names(Role::Edge)].concat();
     let drawn = std::iter::repeat_with(move || {
@@ -102,7 +102,7 @@ async fn kill_and_restart(fleet: &mut Fleet, writers: &mut Writers, name: &str) 
 
     let after = if is_edge { edge_position(fleet, name).await } else { before };
     assert!(after >= before, "{name} went back from {before} to {after} when it was killed");
-    assert!(readers.end().await > 0);
+    assert!(readers.finish().await > 0);
 }
 
 /// Polls until the revoked token is rejected. Until then a node may return other errors, but must never accept the
@@ -125,18 +125,18 @@ async fn heavy_frozen_or_partitioned_leader_is_replaced_and_rejoins() {
 
     for fault in ["frozen", "cut off"] {
         let leader = fleet.leader().await;
-        let survivors = others(&fleet, &leader);
+        let survivors = other_controls(&fleet, &leader);
         let grant = v1::TokenGrant { role: "super-administrator".into(), ..Default::default() };
         let thief = v1::CreateTokenRequest { name: "thief".into(), grants: vec![grant], ..Default::default() };
-        let created = once(&fleet, &leader, None).create_token(thief).await.unwrap();
-        let thief = once(&fleet, &leader, Some(&created.token));
+        let created = client_without_retries(&fleet, &leader, None).create_token(thief).await.unwrap();
+        let thief = client_without_retries(&fleet, &leader, Some(&created.token));
         thief.who_am_i(v1::WhoAmIRequest {}).await.unwrap();
 
         match fault {
             "frozen" => fleet.freeze(&leader),
-            _ => fleet.net.part_from_all(&leader),
+            _ => fleet.net.isolate(&leader),
         }
-        tokio::join!(takes_over(&fleet, &survivors[0], &leader), takes_over(&fleet, &survivors[1], &leader));
+        tokio::join!(until_failover(&fleet, &survivors[0], &leader), until_failover(&fleet, &survivors[1], &leader));
         fail_over(&mut writers, &format!("{leader} {fault}"), AFTER_SILENCE).await;
         until_silent(&fleet, &leader).await;
 
@@ -151,14 +151,14 @@ async fn heavy_frozen_or_partitioned_leader_is_replaced_and_rejoins() {
     }
 
     check_frozen_node_finds_recreated_secret(&mut fleet).await;
-    judge(&fleet, writers, readers).await;
+    verify_workload(&fleet, writers, readers).await;
 }
 
 /// A secret is deleted and recreated under the same name while one node is frozen. A write queued at that node
 /// must find the new secret, whether the node handles it before or after the log entries that it missed.
 async fn check_frozen_node_finds_recreated_secret(fleet: &mut Fleet) {
     let leader = fleet.leader().await;
-    let frozen = others(fleet, &leader).remove(0);
+    let frozen = other_controls(fleet, &leader).remove(0);
     let at_frozen = fleet.operator_at(&[&frozen]);
     let at_leader = fleet.operator_at(&[&leader]);
     at_leader.create_bound("A", b"1").await;

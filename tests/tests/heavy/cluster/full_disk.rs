@@ -4,8 +4,11 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use tests::{
-    process::{Extra, Fleet, Operator, Readers, until},
-    support::fleet::{AFTER_EXIT, clients, fail_over, find_seen, judge, log, metric, others, text, until_diagnosed},
+    process::{Fleet, FleetOptions, Operator, Readers, until},
+    support::fleet::{
+        AFTER_EXIT, clients, fail_over, find_observation, log, metric, other_controls, text, until_diagnosed,
+        verify_workload,
+    },
 };
 
 use super::manual::Drill;
@@ -17,15 +20,15 @@ const DISK_BYTES: u64 = 96 << 20;
 static LARGE: [u8; 60_000] = [b'v'; 60_000];
 
 /// Small log segments. A node notices a full disk only when it needs the next segment.
-fn small_segments() -> Extra {
+fn small_segments() -> FleetOptions {
     let limits = "\n[limits]\nlog_segment_bytes = \"1MiB\"\n".to_owned();
-    Extra { control: limits.clone(), edge: limits, ..Extra::default() }
+    FleetOptions { control: limits.clone(), edge: limits, ..FleetOptions::default() }
 }
 
 /// Restarts a node with its data on a small disk.
 async fn restart_on_small_disk(fleet: &mut Fleet, node: &str, fragile: bool) {
     fleet.stop(node).await;
-    fleet.give_disk(node, DISK_BYTES, fragile);
+    fleet.attach_disk(node, DISK_BYTES, fragile);
     fleet.start_node(node).await;
 }
 
@@ -81,9 +84,9 @@ async fn heavy_disk_failure_stops_voter_but_edge_keeps_serving() {
     let operator = fleet.operator();
     operator.try_create("LARGE", &LARGE).await.unwrap();
     let (mut writers, readers) = clients(&fleet).await;
-    readers.end().await;
+    readers.finish().await;
 
-    let voter = others(&fleet, &fleet.leader().await).remove(0);
+    let voter = other_controls(&fleet, &fleet.leader().await).remove(0);
     restart_on_small_disk(&mut fleet, "edge-1", false).await;
     restart_on_small_disk(&mut fleet, &voter, false).await;
     fleet.cli.ok(&["cluster", "transfer", &voter]).await;
@@ -98,7 +101,7 @@ async fn heavy_disk_failure_stops_voter_but_edge_keeps_serving() {
         assert!(last.contains(part), "{part} is not said: {last}");
     }
     let report = until_diagnosed(&fleet, &[("control_silent", &voter), ("disk_failing", &voter)]).await;
-    assert!(find_seen(&report, "control_silent", &voter).unwrap().contains("the disk is full"), "{report}");
+    assert!(find_observation(&report, "control_silent", &voter).unwrap().contains("the disk is full"), "{report}");
 
     fail_over(&mut writers, &format!("no room at {voter}"), AFTER_EXIT).await;
     fleet.clear_disk(&voter);
@@ -106,7 +109,7 @@ async fn heavy_disk_failure_stops_voter_but_edge_keeps_serving() {
 
     // An edge's disk is full.
     let bound = operator.create_bound("SHOWN", b"before").await;
-    operator.live(bound).await;
+    operator.until_live(bound).await;
     fleet.fill_disk("edge-1");
     write_until_storage_fails(&mut fleet, "edge-1", &operator).await;
     until_diagnosed(&fleet, &[("disk_failing", "edge-1")]).await;
@@ -129,15 +132,15 @@ async fn heavy_disk_failure_stops_voter_but_edge_keeps_serving() {
     assert!(fleet.server("edge-1").exited().is_none(), "an edge keeps serving with a full disk");
 
     fleet.clear_disk("edge-1");
-    operator.live(operator.set("SHOWN", b"after").await.1).await;
+    operator.until_live(operator.set("SHOWN", b"after").await.1).await;
     until_readyz_contains(&mut fleet, "edge-1", "[+] following ready").await;
     fleet.until_health(&voter, "/readyz", 200).await;
-    drill.end(&fleet, &mut writers).await;
-    judge(&fleet, writers, Readers::start(fleet.readers())).await;
+    drill.finish(&fleet, &mut writers).await;
+    verify_workload(&fleet, writers, Readers::start(fleet.readers())).await;
 
     // When a disk fails, the kernel remounts it read-only without warning.
     restart_on_small_disk(&mut fleet, "edge-2", true).await;
-    let node = others(&fleet, &voter).remove(0);
+    let node = other_controls(&fleet, &voter).remove(0);
     restart_on_small_disk(&mut fleet, &node, true).await;
     fleet.cli.ok(&["cluster", "transfer", &node]).await;
     let readers = Readers::start(fleet.readers());
@@ -148,7 +151,7 @@ async fn heavy_disk_failure_stops_voter_but_edge_keeps_serving() {
         last.contains(&text(&fleet.data(&node))) && last.contains("fix the cause, then restart the node"),
         "{last}"
     );
-    operator.live(operator.set("SHOWN", b"without the leader").await.1).await;
+    operator.until_live(operator.set("SHOWN", b"without the leader").await.1).await;
 
     fleet.break_disk("edge-2");
     write_until_storage_fails(&mut fleet, "edge-2", &operator).await;
@@ -159,5 +162,5 @@ async fn heavy_disk_failure_stops_voter_but_edge_keeps_serving() {
     let position = operator.set("SHOWN", b"not kept").await.1;
     assert_eq!(reader.get("SHOWN").await.unwrap().value, b"without the leader", "what is not durable is not shown");
     assert!(reader.get_at("SHOWN", position).await.is_err());
-    assert!(readers.end().await > 0, "an edge keeps serving from a read-only disk");
+    assert!(readers.finish().await > 0, "an edge keeps serving from a read-only disk");
 }

@@ -5,7 +5,8 @@ use std::time::Duration;
 use tests::{
     process::{Fleet, LinkConditions, until},
     support::fleet::{
-        clients, followed_by, go_on, judge, log, metric, others, until_diagnosed, until_no_fault, until_silent,
+        clients, log, metric, other_controls, until_diagnosed, until_healthy, until_silent, until_writes_resume,
+        upstream_of, verify_workload,
     },
 };
 
@@ -16,15 +17,15 @@ async fn heavy_partitioned_slow_and_lossy_links_lose_no_write() {
 
     // Two voters cannot reach each other, but both reach the third.
     let leader = fleet.leader().await;
-    for (number, other) in others(&fleet, &leader).into_iter().enumerate() {
-        fleet.net.part(&leader, &other);
-        go_on(&mut writers, &format!("{leader} partitioned from {other}")).await;
+    for (number, other) in other_controls(&fleet, &leader).into_iter().enumerate() {
+        fleet.net.partition(&leader, &other);
+        until_writes_resume(&mut writers, &format!("{leader} partitioned from {other}")).await;
         // The nodes take 5 s to detect the partition, so check the diagnosis only once.
         if number == 0 {
             until_diagnosed(&fleet, &[("link_cut", &leader)]).await;
         }
-        fleet.net.mend();
-        go_on(&mut writers, "healed").await;
+        fleet.net.heal();
+        until_writes_resume(&mut writers, "healed").await;
     }
 
     for cut_inbound in [false, true] {
@@ -36,12 +37,12 @@ async fn heavy_partitioned_slow_and_lossy_links_lose_no_write() {
     fleet.net.set_conditions(LinkConditions { lost_one_in: 50, ..slow });
     let leader = fleet.leader().await;
     fleet.kill(&leader);
-    go_on(&mut writers, "leader killed over slow links").await;
+    until_writes_resume(&mut writers, "leader killed over slow links").await;
     until_silent(&fleet, &leader).await;
     fleet.start_node(&leader).await;
 
     fleet.net.set_conditions(LinkConditions::default());
-    judge(&fleet, writers, readers).await;
+    verify_workload(&fleet, writers, readers).await;
     check_idle_cluster_keeps_leader(&fleet, slow).await;
 }
 
@@ -59,22 +60,22 @@ async fn check_idle_cluster_keeps_leader(fleet: &Fleet, slow: LinkConditions) {
     .await;
 
     assert_eq!(fleet.leader().await, leader, "nobody had a reason to elect another");
-    until_no_fault(fleet).await;
+    until_healthy(fleet).await;
     fleet.operator_at(&[&leader]).try_create("IDLE", b"v").await.unwrap();
 }
 
 /// Cuts one direction between an edge and its upstream. The edge must switch to another upstream, and log why.
 async fn check_edge_switches_upstream(fleet: &Fleet, cut_inbound: bool) {
     let upstream =
-        until("the edge to follow somebody", async || followed_by(fleet, "edge-1").await.ok_or_else(String::new)).await;
+        until("the edge to follow somebody", async || upstream_of(fleet, "edge-1").await.ok_or_else(String::new)).await;
     let (from, to) = if cut_inbound { (upstream.as_str(), "edge-1") } else { ("edge-1", upstream.as_str()) };
     let log_offset = log(fleet, "edge-1").len();
-    fleet.net.part_one_way(from, to);
+    fleet.net.partition_one_way(from, to);
 
     let operator = fleet.operator();
     let position = operator.create_bound(if cut_inbound { "DEAF" } else { "DUMB" }, b"v").await;
     // The edge must get the change while the connection is still cut.
-    operator.live(position).await;
+    operator.until_live(position).await;
 
     let output = log(fleet, "edge-1")[log_offset..].to_owned();
     let dropped = output.lines().any(|line| {
@@ -83,5 +84,5 @@ async fn check_edge_switches_upstream(fleet: &Fleet, cut_inbound: bool) {
             || line.contains("the stream to") && line.contains("closed")
     });
     assert!(dropped, "edge-1 did not log why it switched upstream:\n{output}");
-    fleet.net.mend();
+    fleet.net.heal();
 }

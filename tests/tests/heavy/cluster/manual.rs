@@ -9,7 +9,7 @@ mod troubleshooting;
 use std::{fs, path::Path};
 
 use serde_json::Value;
-use tests::process::{Extra, Fleet, Reader, Readers, Writers, until};
+use tests::process::{Fleet, FleetOptions, Reader, Readers, Writers, until};
 
 /// The edges that the readers use. A procedure that removes an edge uses a third one.
 const EDGES: [&str; 2] = ["edge-1", "edge-2"];
@@ -40,7 +40,7 @@ impl Drill {
     }
 
     /// Prints the row, and fails the test if a write was lost or a read has failed.
-    pub(super) async fn end(self, fleet: &Fleet, writers: &mut Writers) {
+    pub(super) async fn finish(self, fleet: &Fleet, writers: &mut Writers) {
         let procedure = self.procedure;
         assert_eq!(self.end_with_losses(fleet, writers).await, 0, "{procedure} lost writes");
     }
@@ -48,14 +48,14 @@ impl Drill {
     /// Prints the row, and returns the number of lost writes. It fails the test if a read has failed.
     #[expect(clippy::print_stdout, reason = "a drill shows what each procedure costs")]
     async fn end_with_losses(self, fleet: &Fleet, writers: &mut Writers) -> u64 {
-        writers.go_on(WRITES).await;
+        writers.until_acknowledged(WRITES).await;
         let acknowledged = writers.acknowledged() - self.acknowledged_before;
         let mut lost = 0;
         for edge in EDGES {
             lost = lost.max(writers.count_lost(&fleet.reader(edge)).await);
         }
 
-        let (served, failures) = self.readers.end_with_failures().await;
+        let (served, failures) = self.readers.finish_with_failures().await;
         println!("manual: | {} | {acknowledged} | {lost} | {served} | {} |", self.procedure, failures.len());
         assert_eq!(failures, Vec::<String>::new(), "{}", self.procedure);
         lost
@@ -69,13 +69,13 @@ struct Site {
 }
 
 impl Site {
-    async fn start(edges: usize, extra: Extra) -> Self {
+    async fn start(edges: usize, extra: FleetOptions) -> Self {
         Self::start_writer(Fleet::start_with(3, edges, extra).await).await
     }
 
     async fn start_writer(fleet: Fleet) -> Self {
         let writers = Writers::start(vec![fleet.operator()]).await;
-        fleet.operator().live(writers.bound()).await;
+        fleet.operator().until_live(writers.bound()).await;
         Self { fleet, writers }
     }
 
@@ -89,9 +89,9 @@ impl Site {
     }
 
     async fn run_as(&mut self, drill: Drill, steps: impl AsyncFnOnce(&mut Self)) {
-        self.writers.go_on(WRITES).await;
+        self.writers.until_acknowledged(WRITES).await;
         Box::pin(steps(self)).await;
-        drill.end(&self.fleet, &mut self.writers).await;
+        drill.finish(&self.fleet, &mut self.writers).await;
     }
 
     async fn restart(&mut self, node: &str) {
@@ -132,6 +132,6 @@ async fn until_certified(fleet: &Fleet) {
     .await;
 }
 
-fn with_held_sockets() -> Extra {
-    Extra { held_sockets: true, ..Extra::default() }
+fn with_held_sockets() -> FleetOptions {
+    FleetOptions { held_sockets: true, ..FleetOptions::default() }
 }

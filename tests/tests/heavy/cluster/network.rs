@@ -2,28 +2,28 @@
 //! connection or acknowledges a packet that is later dropped.
 
 use tests::{
-    process::{Extra, Fleet, LinkFault, Role, in_own_network, until},
+    process::{Fleet, FleetOptions, LinkFault, Role, reexec_in_network_namespace, until},
     support::fleet::{
-        AFTER_ONE_WAY_LOSS, AFTER_SILENCE, clients, fail_over, go_on, judge, log, others, read_term, text,
-        until_diagnosed, until_no_fault, until_ready_page_says, until_silent, write_import_file,
+        AFTER_ONE_WAY_LOSS, AFTER_SILENCE, clients, fail_over, log, other_controls, read_term, text, until_diagnosed,
+        until_healthy, until_not_ready, until_silent, until_writes_resume, verify_workload, write_import_file,
     },
 };
 
 #[test]
 #[ignore = "needs root: it gives each node its own network"]
 fn heavy_leader_with_one_way_packet_loss_is_replaced() {
-    if in_own_network("cluster::network::heavy_leader_with_one_way_packet_loss_is_replaced") {
+    if reexec_in_network_namespace("cluster::network::heavy_leader_with_one_way_packet_loss_is_replaced") {
         tokio::runtime::Runtime::new().unwrap().block_on(lose_packets_one_way());
     }
 }
 
 async fn lose_packets_one_way() {
-    let fleet = Fleet::start_with(3, 1, Extra { apart: true, ..Extra::default() }).await;
+    let fleet = Fleet::start_with(3, 1, FleetOptions { network_namespaces: true, ..FleetOptions::default() }).await;
     let (mut writers, readers) = clients(&fleet).await;
 
     for cut_inbound in [false, true] {
         let leader = fleet.leader().await;
-        let links: Vec<_> = others(&fleet, &leader)
+        let links: Vec<_> = other_controls(&fleet, &leader)
             .into_iter()
             .map(|other| if cut_inbound { (other, leader.clone()) } else { (leader.clone(), other) })
             .collect();
@@ -40,22 +40,22 @@ async fn lose_packets_one_way() {
         for (from, to) in &links {
             fleet.namespaces.reconnect(from, to).unwrap();
         }
-        go_on(&mut writers, "healed").await;
+        until_writes_resume(&mut writers, "healed").await;
     }
 
-    judge(&fleet, writers, readers).await;
+    verify_workload(&fleet, writers, readers).await;
 }
 
 #[test]
 #[ignore = "needs root: it gives each node its own network"]
 fn heavy_large_import_crosses_slow_links_without_an_election() {
-    if in_own_network("cluster::network::heavy_large_import_crosses_slow_links_without_an_election") {
+    if reexec_in_network_namespace("cluster::network::heavy_large_import_crosses_slow_links_without_an_election") {
         tokio::runtime::Runtime::new().unwrap().block_on(import_over_slow_links());
     }
 }
 
 async fn import_over_slow_links() {
-    let mut fleet = Fleet::start_with(3, 1, Extra { apart: true, ..Extra::default() }).await;
+    let mut fleet = Fleet::start_with(3, 1, FleetOptions { network_namespaces: true, ..FleetOptions::default() }).await;
     let voters = fleet.names(Role::Control);
     let senders: Vec<_> = voters.iter().map(String::as_str).collect();
 
@@ -71,27 +71,27 @@ async fn import_over_slow_links() {
     fleet.cli.ok(&["secret", "import", "default", &text(&write_import_file(&fleet, 90, 64_000))]).await;
     fleet.start_node("control-3").await;
     let operator = fleet.operator();
-    operator.live(operator.bind("LAST", "IMPORTED_89").await).await;
+    operator.until_live(operator.bind("LAST", "IMPORTED_89").await).await;
 
     assert_eq!(fleet.reader("edge-1").get("LAST").await.unwrap().value.len(), 64_000);
     assert_eq!(read_term(&fleet).await, term);
-    until_no_fault(&fleet).await;
+    until_healthy(&fleet).await;
 }
 
 #[test]
 #[ignore = "needs root: it gives each node its own network"]
 fn heavy_leader_losing_large_packets_yields_only_to_quorum() {
-    if in_own_network("cluster::network::heavy_leader_losing_large_packets_yields_only_to_quorum") {
+    if reexec_in_network_namespace("cluster::network::heavy_leader_losing_large_packets_yields_only_to_quorum") {
         tokio::runtime::Runtime::new().unwrap().block_on(lose_large_packets());
     }
 }
 
 async fn lose_large_packets() {
-    let mut fleet = Fleet::start_with(3, 0, Extra { apart: true, ..Extra::default() }).await;
+    let mut fleet = Fleet::start_with(3, 0, FleetOptions { network_namespaces: true, ..FleetOptions::default() }).await;
     let operator = fleet.operator();
     operator.create_bound("DB", b"one").await;
     let leader = fleet.leader().await;
-    let followers = others(&fleet, &leader);
+    let followers = other_controls(&fleet, &leader);
     for follower in &followers {
         fleet.namespaces.impair(&[&leader], follower, LinkFault::DropLargerThan { bytes: 1400 }).unwrap();
     }
@@ -99,7 +99,7 @@ async fn lose_large_packets() {
 
     assert_ne!(fleet.cli.pipe(&[b'a'; 7000], &["secret", "set", "default/DB", "--timeout", "2s"]).await.code, 0);
     until_diagnosed(&fleet, &[("writes_stalled", &leader)]).await;
-    until_ready_page_says(&mut fleet, &leader, "no log entry has been applied").await;
+    until_not_ready(&mut fleet, &leader, "no log entry has been applied").await;
     assert!(!log(&fleet, &leader).contains("giving up leadership"));
 
     fleet.namespaces.reconnect(&followers[0], &followers[1]).unwrap();
@@ -111,16 +111,16 @@ async fn lose_large_packets() {
 #[test]
 #[ignore = "needs root: it gives each node its own network"]
 fn heavy_leader_that_receives_no_large_packets_is_replaced() {
-    if in_own_network("cluster::network::heavy_leader_that_receives_no_large_packets_is_replaced") {
+    if reexec_in_network_namespace("cluster::network::heavy_leader_that_receives_no_large_packets_is_replaced") {
         tokio::runtime::Runtime::new().unwrap().block_on(lose_forwarded_writes());
     }
 }
 
 async fn lose_forwarded_writes() {
-    let fleet = Fleet::start_with(3, 0, Extra { apart: true, ..Extra::default() }).await;
+    let fleet = Fleet::start_with(3, 0, FleetOptions { network_namespaces: true, ..FleetOptions::default() }).await;
     fleet.operator().create_bound("DB", b"one").await;
     let leader = fleet.leader().await;
-    let followers = others(&fleet, &leader);
+    let followers = other_controls(&fleet, &leader);
     fleet
         .namespaces
         .impair(&[&followers[0], &followers[1]], &leader, LinkFault::DropLargerThan { bytes: 1400 })

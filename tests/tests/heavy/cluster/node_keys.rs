@@ -4,7 +4,7 @@ use std::fs;
 
 use tests::{
     process::{Fleet, Tier, until},
-    support::fleet::{clients, judge, text, until_replaced, until_reported, until_served_fresh},
+    support::fleet::{clients, text, until_replaced, until_reported, until_served_fresh, verify_workload},
 };
 
 #[tokio::test(flavor = "multi_thread")]
@@ -12,7 +12,7 @@ async fn heavy_node_key_rotation_tolerates_load_and_offline_nodes() {
     let mut fleet = Fleet::start(3, 2).await;
     let (writers, readers) = clients(&fleet).await;
     fleet.cli.ok(&["key", "rotate", "node", "control-1", "control-2", "control-3", "edge-1", "--timeout", "50s"]).await;
-    judge(&fleet, writers, readers).await;
+    verify_workload(&fleet, writers, readers).await;
 
     // These two nodes miss both the running nodes' next keys and the next CA.
     fleet.kill("edge-2");

@@ -4,7 +4,7 @@
 use client::{Client, Config, Tls, Token};
 use tests::{
     process::{Fleet, Readers, Role, until},
-    support::fleet::{clients, configured, context, go_on, judge, until_silent},
+    support::fleet::{clients, config_value, context, until_silent, until_writes_resume, verify_workload},
 };
 use wire::v1;
 
@@ -21,7 +21,7 @@ async fn heavy_replacing_every_voter_keeps_data_and_client_trust() {
     let mut fleet = Fleet::start(3, 2).await;
     let first = context(&fleet);
     let file = fleet.dir().join("trust.pem");
-    let addresses: Vec<_> = fleet.names(Role::Control).iter().map(|name| configured(&fleet, name, "grpc")).collect();
+    let addresses: Vec<_> = fleet.names(Role::Control).iter().map(|name| config_value(&fleet, name, "grpc")).collect();
     // The configuration of a program that knows only the original addresses, CA and token.
     let initial_config = || {
         let tls = Tls { ca_pem: first.ca.clone(), ..Tls::default() };
@@ -29,19 +29,19 @@ async fn heavy_replacing_every_voter_keeps_data_and_client_trust() {
     };
     let client = Client::new(initial_config().trust_file(&file)).unwrap();
     let (mut writers, readers) = clients(&fleet).await;
-    readers.end().await;
+    readers.finish().await;
 
     let readers = Readers::start(vec![("edge-2".to_owned(), fleet.reader("edge-2"))]);
     fleet.kill("edge-1");
     fleet.lose_disk("edge-1");
-    go_on(&mut writers, "edge-1 lost").await;
+    until_writes_resume(&mut writers, "edge-1 lost").await;
     until_silent(&fleet, "edge-1").await;
     fleet.replace_edge("edge-1", "edge-3").await;
 
     for (issuing, lost, new) in [(2, "control-1", "control-4"), (3, "control-2", "control-5")] {
         fleet.kill(lost);
         fleet.lose_disk(lost);
-        go_on(&mut writers, &format!("{lost} lost")).await;
+        until_writes_resume(&mut writers, &format!("{lost} lost")).await;
         until_silent(&fleet, lost).await;
 
         fleet.replace_voter(lost, new).await;
@@ -55,7 +55,7 @@ async fn heavy_replacing_every_voter_keeps_data_and_client_trust() {
             if is_only_ca && followed { Ok(()) } else { Err(format!("{} {shown}", client.trust_held())) }
         })
         .await;
-        go_on(&mut writers, &format!("{lost} replaced and revoked")).await;
+        until_writes_resume(&mut writers, &format!("{lost} replaced and revoked")).await;
     }
 
     // A new program that knows only the first CA cannot connect. With the trust file of the running client it can.
@@ -79,5 +79,5 @@ async fn heavy_replacing_every_voter_keeps_data_and_client_trust() {
     let rejected = fleet.cli.pipe(b"", &["node", "revoke", "control-3", "--yes"]).await;
     assert!(rejected.code != 0 && rejected.stderr.contains("already revoked"), "{rejected:?}");
     who_am_i(&client).await.unwrap();
-    judge(&fleet, writers, readers).await;
+    verify_workload(&fleet, writers, readers).await;
 }

@@ -4,8 +4,10 @@ use std::{fs, os::unix::fs::PermissionsExt, path::Path};
 
 use seal::RecoveryKey;
 use tests::{
-    process::{Extra, Fleet, Role, until},
-    support::fleet::{configured, context, contexts, join_tokens, once, others, shown, text},
+    process::{Fleet, FleetOptions, Role, until},
+    support::fleet::{
+        client_without_retries, config_value, context, contexts, join_tokens, other_controls, position_of, text,
+    },
 };
 use types::{Generation, Position};
 use wire::v1;
@@ -27,7 +29,7 @@ async fn verify_backup(fleet: &Fleet, file: &Path) -> Option<serde_json::Value> 
     let file = text(file);
     let recovery = text(&fleet.recovery_key());
     let run =
-        fleet.cli.quiet(&["--format", "json", "snapshot", "verify", &file, "--recovery-key-file", &recovery]).await;
+        fleet.cli.try_run(&["--format", "json", "snapshot", "verify", &file, "--recovery-key-file", &recovery]).await;
     if run.stderr.contains("cannot open") { None } else { Some(run.json()) }
 }
 
@@ -55,15 +57,15 @@ async fn heavy_backup_is_restored_under_running_edges() {
     let scheduled = tempfile::tempdir().unwrap();
     let dir = scheduled.path().join("archives");
     let control = format!("\n[snapshots]\nfolder = \"{}\"\nevery = \"1s\"\nkeep = {BACKUPS_KEPT}\n", dir.display());
-    let mut fleet = Fleet::start_with(3, 2, Extra { control, ..Extra::default() }).await;
+    let mut fleet = Fleet::start_with(3, 2, FleetOptions { control, ..FleetOptions::default() }).await;
     let operator = fleet.operator();
     operator.create_bound("KEPT", b"as it was saved").await;
     let saved_at = operator.create_bound("CHANGED", b"before").await;
-    operator.live(saved_at).await;
+    operator.until_live(saved_at).await;
 
     // Scheduled backups run on the current leader, which also deletes the oldest ones.
     let first = until_scheduled_backup(&fleet, &dir, "").await;
-    let follower = others(&fleet, &fleet.leader().await).remove(0);
+    let follower = other_controls(&fleet, &fleet.leader().await).remove(0);
     fleet.cli.ok(&["cluster", "transfer", &follower]).await;
     until_scheduled_backup(&fleet, &dir, &first).await;
     until("the oldest backups to be deleted", async || {
@@ -73,10 +75,10 @@ async fn heavy_backup_is_restored_under_running_edges() {
     .await;
 
     // A manual backup from a follower must contain every write that was acknowledged before it.
-    let follower = others(&fleet, &fleet.leader().await).remove(0);
+    let follower = other_controls(&fleet, &fleet.leader().await).remove(0);
     let mut known = cli_core::Contexts::load(&contexts(&fleet)).unwrap();
     let follower_context =
-        cli_core::Context { control: configured(&fleet, &follower, "grpc"), members: Vec::new(), ..context(&fleet) };
+        cli_core::Context { control: config_value(&fleet, &follower, "grpc"), members: Vec::new(), ..context(&fleet) };
     known.contexts.insert("follower".to_owned(), follower_context);
     known.save(&contexts(&fleet)).unwrap();
 
@@ -143,7 +145,7 @@ async fn heavy_backup_is_restored_under_running_edges() {
     fleet.kill("edge-gone");
     let readers = |fleet: &Fleet| fleet.readers().into_iter().filter(|(name, _)| name != "edge-gone");
     let (_, lost) = operator.set("CHANGED", b"after").await;
-    operator.live(lost).await;
+    operator.until_live(lost).await;
 
     let config = text(&fleet.config("control-1"));
     let restore = ["snapshot", "restore", &file, "--config", &config, "--recovery-key-file", &recovery];
@@ -168,7 +170,8 @@ async fn heavy_backup_is_restored_under_running_edges() {
     fleet.cli.ok(&restore).await;
     fleet.start_node("control-1").await;
     let token = fs::read_to_string(fleet.data("control-1").join("operator.token")).unwrap();
-    let identity = once(&fleet, "control-1", Some(token.trim())).who_am_i(v1::WhoAmIRequest {}).await.unwrap();
+    let identity =
+        client_without_retries(&fleet, "control-1", Some(token.trim())).who_am_i(v1::WhoAmIRequest {}).await.unwrap();
     assert_eq!(
         (identity.name.as_str(), identity.all_accounts),
         ("recovery", true),
@@ -181,7 +184,7 @@ async fn heavy_backup_is_restored_under_running_edges() {
     for (name, reader) in readers(&fleet) {
         let found =
             until(&format!("{name} to follow the new generation"), async || match reader.get("CHANGED").await {
-                Ok(found) if shown(&found).generation == next_generation => Ok(found),
+                Ok(found) if position_of(&found).generation == next_generation => Ok(found),
                 other => Err(format!("{other:?}")),
             })
             .await;
@@ -218,7 +221,7 @@ async fn heavy_backup_is_restored_under_running_edges() {
     let operator = fleet.operator();
     let position = operator.create_bound("NEW", b"written after").await;
     assert_eq!(position.generation, next_generation);
-    operator.live(position).await;
+    operator.until_live(position).await;
     fleet.add_all(&["control-4", "control-5"].map(str::to_owned), &["edge-3".to_owned()]).await;
     for (name, reader) in readers(&fleet) {
         assert_eq!(reader.get_at("NEW", position).await.unwrap().value, b"written after", "{name}");

@@ -8,8 +8,10 @@ use std::sync::{
 
 use state::FEATURE_LEVEL_MAX;
 use tests::{
-    process::{Extra, Fleet, Operator, Readers, Role, Writers, until},
-    support::fleet::{judge, log, once, others, text, until_diagnosed, until_no_fault},
+    process::{Fleet, FleetOptions, Operator, Readers, Role, Writers, until},
+    support::fleet::{
+        client_without_retries, log, other_controls, text, until_diagnosed, until_healthy, verify_workload,
+    },
 };
 use tokio::task::JoinHandle;
 use wire::v1;
@@ -75,7 +77,8 @@ fn find_release() -> std::path::PathBuf {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_voter_repairs_itself_from_previous_release_leader() {
-    let mut fleet = Fleet::start_with(3, 1, Extra { release: Some(find_release()), ..Extra::default() }).await;
+    let mut fleet =
+        Fleet::start_with(3, 1, FleetOptions { release: Some(find_release()), ..FleetOptions::default() }).await;
     fleet.operator().create_bound("DB", b"one").await;
     fleet.use_current_build();
 
@@ -85,7 +88,7 @@ async fn heavy_voter_repairs_itself_from_previous_release_leader() {
         fleet.stop(node).await;
         std::fs::remove_dir_all(fleet.data(node).join("raft")).unwrap();
         fleet.start_node(node).await;
-        until_no_fault(&fleet).await;
+        until_healthy(&fleet).await;
         assert_eq!(log(&fleet, node).matches("this node has repaired itself").count(), repairs);
     }
 
@@ -95,7 +98,7 @@ async fn heavy_voter_repairs_itself_from_previous_release_leader() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_rolling_upgrade_under_load_fails_no_request() {
-    let extra = Extra { held_sockets: true, release: Some(find_release()), ..Extra::default() };
+    let extra = FleetOptions { held_sockets: true, release: Some(find_release()), ..FleetOptions::default() };
     let mut fleet = Fleet::bootstrapped(extra, &[("CINNABAR_LEVEL_MAX", &OLDER.to_string())], false).await;
     for voter in ["control-2", "control-3"] {
         fleet.add_voter(voter).await;
@@ -104,9 +107,9 @@ async fn heavy_rolling_upgrade_under_load_fails_no_request() {
         fleet.add_edge(edge).await;
     }
 
-    fleet.operator().found().await;
+    fleet.operator().create_defaults().await;
     let mut writers = Writers::start((0..2).map(|_| fleet.operator()).collect()).await;
-    fleet.operator().live(writers.bound()).await;
+    fleet.operator().until_live(writers.bound()).await;
     let retrying_client = RetryingClient::start(fleet.operator()).await;
     until("every node to report the older level", async || {
         let nodes = fleet.cli.ok(&["--format", "json", "fleet"]).await.json();
@@ -126,12 +129,12 @@ async fn heavy_rolling_upgrade_under_load_fails_no_request() {
     fleet.set_environment(&[]);
     fleet.use_current_build();
     let leader = fleet.leader().await;
-    let mut order: Vec<String> = others(&fleet, &leader);
+    let mut order: Vec<String> = other_controls(&fleet, &leader);
     order.push(leader.clone());
     order.extend(fleet.names(Role::Edge));
     for name in &order {
-        writers.go_on(WRITES).await;
-        let rejected = fleet.cli.quiet(&["cluster", "level", "raise", "--to", &NEWEST.to_string(), "--yes"]).await;
+        writers.until_acknowledged(WRITES).await;
+        let rejected = fleet.cli.try_run(&["cluster", "level", "raise", "--to", &NEWEST.to_string(), "--yes"]).await;
         assert!(rejected.code != 0 && rejected.stderr.contains(&format!("up to {OLDER}")), "{rejected:?}");
 
         let others: Vec<_> = fleet.readers().into_iter().filter(|(edge, _)| edge != name).collect();
@@ -147,7 +150,7 @@ async fn heavy_rolling_upgrade_under_load_fails_no_request() {
             other => Err(format!("{other:?}")),
         })
         .await;
-        assert!(readers.end().await > 0);
+        assert!(readers.finish().await > 0);
     }
 
     until_diagnosed(&fleet, &[("level_not_raised", "")]).await;
@@ -155,7 +158,7 @@ async fn heavy_rolling_upgrade_under_load_fails_no_request() {
     fleet.cli.ok(&["cluster", "level", "raise", "--to", &NEWEST.to_string(), "--yes"]).await;
     for control in fleet.names(Role::Control) {
         until(&format!("the newest level at {control}"), async || {
-            let status = once(&fleet, &control, None)
+            let status = client_without_retries(&fleet, &control, None)
                 .status(v1::ShowStatusRequest {})
                 .await
                 .map_err(|error| error.error.to_string())?;
@@ -164,12 +167,12 @@ async fn heavy_rolling_upgrade_under_load_fails_no_request() {
         .await;
     }
 
-    writers.go_on(WRITES).await;
-    drill.end(&fleet, &mut writers).await;
+    writers.until_acknowledged(WRITES).await;
+    drill.finish(&fleet, &mut writers).await;
     retrying_client.stop().await;
-    judge(&fleet, writers, readers).await;
+    verify_workload(&fleet, writers, readers).await;
 
-    until_no_fault(&fleet).await;
+    until_healthy(&fleet).await;
     for node in fleet.names(Role::Control) {
         let log = log(&fleet, &node);
         assert!(!log.contains("has lost data") && !log.contains("different state"), "a false alert at {node}:\n{log}");

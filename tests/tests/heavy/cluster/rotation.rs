@@ -14,9 +14,9 @@ use std::{
 use runtime::RealClock;
 use seams::Clock;
 use tests::{
-    drill_number,
-    process::{Extra, Fleet, Operator, Role, TIMEOUT, until},
-    support::fleet::{clients, judge},
+    drill_parameter,
+    process::{Fleet, FleetOptions, Operator, Role, TIMEOUT, until},
+    support::fleet::{clients, verify_workload},
 };
 use wire::v1;
 
@@ -49,7 +49,7 @@ async fn fill_store(operator: &Operator, count: usize) {
 
     let target = Some(v1::bind_request::Target::Store(operator.store()));
     let request = v1::BindRequest { consumer: Some(operator.web()), name: "ALL".into(), target, ..Default::default() };
-    operator.live(operator.client.bind(request).await.unwrap().receipt.unwrap().position.unwrap().into()).await;
+    operator.until_live(operator.client.bind(request).await.unwrap().receipt.unwrap().position.unwrap().into()).await;
 }
 
 /// One HTTP connection to an edge's socket.
@@ -146,13 +146,16 @@ async fn assert_fully_resealed(operator: &Operator, count: usize) -> v1::ResealS
 
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_rotation_and_reseal_are_invisible_to_readers() {
-    let count = drill_number("CINNABAR_DRILL_VALUES", 100_000);
+    let count = drill_parameter("CINNABAR_DRILL_VALUES", 100_000);
     let keeper_dir = tempfile::tempdir().unwrap();
     runtime::write_secret_file(&keeper_dir.path().join("root"), &[7; 32]).unwrap();
     let keeper = format!("\n[[keeper]]\nname = 'root'\nkind = 'file'\npath = {:?}\n", keeper_dir.path().join("root"));
-    let fleet =
-        Fleet::start_with(3, 2, Extra { control: keeper.clone(), edge: keeper, direct: true, ..Extra::default() })
-            .await;
+    let fleet = Fleet::start_with(
+        3,
+        2,
+        FleetOptions { control: keeper.clone(), edge: keeper, direct: true, ..FleetOptions::default() },
+    )
+    .await;
 
     let operator = fleet.operator();
     let stopping = Arc::new(AtomicBool::new(false));
@@ -180,8 +183,8 @@ async fn heavy_rotation_and_reseal_are_invisible_to_readers() {
 
     let job = assert_fully_resealed(&operator, count).await;
     let writes = writers.acknowledged();
-    let silence = writers.longest_silence();
-    judge(&fleet, writers, readers).await;
+    let silence = writers.take_longest_gap();
+    verify_workload(&fleet, writers, readers).await;
 
     // Edges receive the resealed value as a change, so its position moves. It is no longer pending, because they have
     // caught up.
@@ -202,7 +205,7 @@ async fn heavy_rotation_and_reseal_are_invisible_to_readers() {
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_rotation_and_reseal_finish_despite_leader_kills() {
     let count = 600;
-    let mut fleet = Fleet::start_with(3, 1, Extra { direct: true, ..Extra::default() }).await;
+    let mut fleet = Fleet::start_with(3, 1, FleetOptions { direct: true, ..FleetOptions::default() }).await;
     let operator = fleet.operator();
     let stopping = Arc::new(AtomicBool::new(false));
     fill_store(&operator, count).await;
@@ -227,7 +230,7 @@ async fn heavy_rotation_and_reseal_finish_despite_leader_kills() {
     }
 
     assert_fully_resealed(&operator, count).await;
-    operator.live(operator.create_bound("AFTER", b"after").await).await;
+    operator.until_live(operator.create_bound("AFTER", b"after").await).await;
     stopping.store(true, Ordering::Relaxed);
     caller.join().unwrap();
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tests::{
-    process::{Disks, Extra, Fleet, until},
+    process::{Disks, Fleet, FleetOptions, until},
     support::stalls::{HUNG, stall_quorum, until_denied},
 };
 use wire::ErrorKind;
@@ -15,8 +15,12 @@ async fn heavy_control_node_whose_disk_hangs_suspends_lookups() {
     let control = format!(
         "[lookups.unix]\npath = '{{socket}}'\n[[peer]]\nuid = {uid}\naccount = '{account}'\nconsumers = ['worker/*']\n"
     );
-    let fleet =
-        Fleet::start_with(3, 0, Extra { control, disks: Disks::Delayable, direct: true, ..Extra::default() }).await;
+    let fleet = Fleet::start_with(
+        3,
+        0,
+        FleetOptions { control, disks: Disks::Delayable, direct: true, ..FleetOptions::default() },
+    )
+    .await;
 
     fleet.operator().create_bound("DB", b"one").await;
     let hung = fleet.leader().await;

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use tests::{
-    process::{Extra, Fleet, Tier, until},
-    support::fleet::{find_seen, metric, until_diagnosed},
+    process::{Fleet, FleetOptions, Tier, until},
+    support::fleet::{find_observation, metric, until_diagnosed},
 };
 
 const CONTROLS: [&str; 3] = ["control-1", "control-2", "control-3"];
@@ -13,7 +13,7 @@ const RECEIPT_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_receipts_and_diagnosis_cover_edges_behind_relays() {
-    let mut fleet = Fleet::start_with(3, 0, Extra { direct: true, ..Extra::default() }).await;
+    let mut fleet = Fleet::start_with(3, 0, FleetOptions { direct: true, ..FleetOptions::default() }).await;
     fleet.add_to_tree("top", Tier::Relay, &[]).await;
     fleet.add_to_tree("middle", Tier::RelayingEdge, &["top"]).await;
     fleet.add_to_tree("leaf", Tier::Edge, &["middle"]).await;
@@ -50,7 +50,10 @@ async fn heavy_receipts_and_diagnosis_cover_edges_behind_relays() {
     // A dead relay is reported as the cause, instead of the edges behind it.
     fleet.kill("top");
     let report = until_diagnosed(&fleet, &[("relay_silent", "top")]).await;
-    assert!(find_seen(&report, "relay_silent", "top").unwrap().ends_with("along with 2 downstream nodes"), "{report}");
+    assert!(
+        find_observation(&report, "relay_silent", "top").unwrap().ends_with("along with 2 downstream nodes"),
+        "{report}"
+    );
     assert!(report["findings"].as_array().unwrap().iter().all(|finding| finding["kind"] != "edge_silent"), "{report}");
 
     let missed = fleet.cli.expect(7, &["--timeout", "1s", "secret", "rollback", &name, "22", "--wait"]).await.stderr;

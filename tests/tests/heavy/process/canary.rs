@@ -3,25 +3,25 @@
 use std::{collections::BTreeSet, fs};
 
 use tests::{
-    canary::{Memory, NEEDED, Needle, Search, letters, places},
+    canary::{Memory, Needle, PRIVILEGES_HINT, Search, format_leaks, random_alphanumeric},
     process::{Cluster, until},
-    support::canary::{Used, use_values_everywhere},
+    support::canary::{ExercisedCluster, use_values_everywhere},
 };
 
 #[tokio::test]
 #[ignore = "needs root: it reads the memory and the environment of hardened processes"]
 async fn heavy_canaries_are_absent_from_memory_and_environment() {
-    let Used { cluster, operator, needles, .. } = use_values_everywhere().await;
+    let ExercisedCluster { cluster, operator, needles, .. } = use_values_everywhere().await;
     let search = Search::new(&needles.each_ref());
     for server in cluster.servers() {
-        let environment =
-            fs::read(format!("/proc/{}/environ", server.pid())).unwrap_or_else(|error| panic!("{error}: {NEEDED}"));
+        let environment = fs::read(format!("/proc/{}/environ", server.pid()))
+            .unwrap_or_else(|error| panic!("{error}: {PRIVILEGES_HINT}"));
         assert!(String::from_utf8_lossy(&environment).contains("CINNABAR_ANY_PORT"), "the environment was looked at");
         assert_eq!(search.bytes(server.name(), &environment), BTreeSet::new());
     }
 
-    let name = format!("NAME_{}", letters(40));
-    operator.live(operator.create_bound(&name, b"no mark").await).await;
+    let name = format!("NAME_{}", random_alphanumeric(40));
+    operator.until_live(operator.create_bound(&name, b"no mark").await).await;
     drop(operator);
     assert_not_in_memory(&cluster, &needles[..3], &name).await;
 }
@@ -47,7 +47,7 @@ async fn assert_not_in_memory(cluster: &Cluster, values: &[Needle], name: &str) 
 
         until(&format!("{} to have freed all values", server.name()), async || {
             let (_, found) = memory.search(&values, server.name());
-            if found.is_empty() { Ok(()) } else { Err(places(&found)) }
+            if found.is_empty() { Ok(()) } else { Err(format_leaks(&found)) }
         })
         .await;
     }

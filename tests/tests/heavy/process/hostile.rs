@@ -14,7 +14,7 @@ use std::{
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit, setrlimit};
 use tests::{
     process::{Cluster, Fleet, Server, raw, until},
-    support::fleet::{clients, go_on, judge, until_diagnosed},
+    support::fleet::{clients, until_diagnosed, until_writes_resume, verify_workload},
 };
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -103,8 +103,8 @@ async fn heavy_floods_and_garbage_do_not_block_legitimate_clients() {
 
     let mut cluster = Cluster::start(1).await;
     let operator = cluster.operator();
-    operator.found().await;
-    operator.live(operator.create_bound("API_KEY", b"s3cret").await).await;
+    operator.create_defaults().await;
+    operator.until_live(operator.create_bound("API_KEY", b"s3cret").await).await;
     let control_before = resident_bytes(cluster.control());
     let edge_before = resident_bytes(cluster.edge(1));
 
@@ -208,7 +208,7 @@ async fn check_floods_and_slow_writers(cluster: &Cluster) {
 /// others.
 async fn check_unread_responses(cluster: &Cluster) {
     let operator = cluster.operator();
-    operator.live(operator.set("API_KEY", &[b'v'; 65_000]).await.1).await;
+    operator.until_live(operator.set("API_KEY", &[b'v'; 65_000]).await.1).await;
     let reader = cluster.reader(1);
     let wanted = vec![v1::Wanted { binding: "API_KEY".into(), ..Default::default() }; 256];
     let many = v1::GetManyRequest { consumer: reader.request("").consumer, wanted, freshness: None };
@@ -239,7 +239,7 @@ async fn check_unread_responses(cluster: &Cluster) {
     for number in 0..20 {
         operator.set("API_KEY", format!("value {number}").as_bytes()).await;
     }
-    operator.live(operator.set("API_KEY", b"last").await.1).await;
+    operator.until_live(operator.set("API_KEY", b"last").await.1).await;
     assert_eq!(cluster.reader(1).get("API_KEY").await.unwrap().value, b"last");
     drop(unread);
 }
@@ -301,7 +301,7 @@ async fn heavy_edge_and_leader_survive_descriptor_exhaustion() {
     let before = resident_bytes(fleet.server(&leader));
     let (held, limit) = exhaust_descriptors(fleet.server(&leader), address).await;
     // The cluster must take writes, through this node or through another.
-    go_on(&mut writers, &format!("no descriptors at {leader}")).await;
+    until_writes_resume(&mut writers, &format!("no descriptors at {leader}")).await;
     until_diagnosed(&fleet, &[("callers_refused", &leader)]).await;
 
     drop(held);
@@ -316,7 +316,7 @@ async fn heavy_edge_and_leader_survive_descriptor_exhaustion() {
     })
     .await;
     assert_unharmed(fleet.server(&leader), before);
-    judge(&fleet, writers, readers).await;
+    verify_workload(&fleet, writers, readers).await;
 }
 
 /// Unauthenticated clients announce a message of the maximum size, and never send it. They must be rejected
@@ -337,7 +337,7 @@ async fn check_announced_messages(cluster: &Cluster) {
         let calls = (0..200).map(|_| {
             let mut channel = channel.clone();
             let announced = announced.clone();
-            async move { raw::begin_only(&mut channel, path, None, announced).await.unwrap() }
+            async move { raw::send_partial(&mut channel, path, None, announced).await.unwrap() }
         });
         for response in futures::future::join_all(calls).await {
             let status = tonic::Status::from_header_map(response.headers()).expect("a rejection");

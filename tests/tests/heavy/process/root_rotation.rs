@@ -4,7 +4,7 @@ use std::{fs, path::Path};
 
 use serde_json::{Value, json};
 use tests::{
-    process::{Extra, Fleet, Role, until},
+    process::{Fleet, FleetOptions, Role, until},
     support::fleet::until_diagnosed,
 };
 
@@ -30,13 +30,16 @@ async fn heavy_root_rotation_survives_leader_kill_and_offline_edge() {
     fs::write(&script, NEW_KEEPER).unwrap();
     let old = format!("\n[[keeper]]\nname = 'old'\nkind = 'file'\npath = {old_key:?}\n");
 
-    let mut fleet =
-        Fleet::start_with(3, 1, Extra { control: old.clone(), edge: old.clone(), direct: true, ..Extra::default() })
-            .await;
+    let mut fleet = Fleet::start_with(
+        3,
+        1,
+        FleetOptions { control: old.clone(), edge: old.clone(), direct: true, ..FleetOptions::default() },
+    )
+    .await;
     assert!(!fleet.data("control-1").join("identity/root.key").exists(), "a root key file would defeat the keeper");
     let nodes = [fleet.names(Role::Control), fleet.names(Role::Edge)].concat();
     let written = fleet.operator().create_bound("KEPT", b"kept").await;
-    fleet.operator().live(written).await;
+    fleet.operator().until_live(written).await;
     // Keep the addresses of all control nodes in the context.
     fleet.cli.ok(&["cluster", "members"]).await;
 
@@ -65,7 +68,7 @@ async fn heavy_root_rotation_survives_leader_kill_and_offline_edge() {
 
     let waiting = format!("Root key rotation is waiting for {leader} (down), edge-1 (down). Keep the old root key.");
     until("the others to be done", async || {
-        let run = fleet.cli.quiet(&["key", "rotate", "root", "--resume", "--timeout", "1s"]).await;
+        let run = fleet.cli.try_run(&["key", "rotate", "root", "--resume", "--timeout", "1s"]).await;
         if run.code == 7 && run.stderr.contains(&waiting) { Ok(()) } else { Err(run.stderr) }
     })
     .await;
@@ -93,7 +96,7 @@ async fn heavy_root_rotation_survives_leader_kill_and_offline_edge() {
     fleet.kill("edge-1");
     fleet.start_node("edge-1").await;
     until("the rotation to count as unsafe", async || {
-        let run = fleet.cli.quiet(&["key", "rotate", "root", "--resume"]).await;
+        let run = fleet.cli.try_run(&["key", "rotate", "root", "--resume"]).await;
         if run.code != 0 && run.stderr.contains("Keep all root keys") && !run.stdout.contains("can be deleted") {
             Ok(())
         } else {

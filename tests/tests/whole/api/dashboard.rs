@@ -35,7 +35,7 @@ async fn dashboard_sets_security_headers_and_prevents_csrf_and_replay() {
     let fleet = start(1, 0, None).await;
     let address = fleet.dashboard("control-1");
     let pages = sign_in(&fleet, &fleet.credentials().1).await;
-    let anonymous = Pages::stranger(address, &pages.origin);
+    let anonymous = Pages::unauthenticated(address, &pages.origin);
     let path = account_path("/stores/default/secrets/TAKEN/value");
     let form = [("source", "generate"), ("length", "40"), ("request_id", "0123456789abcdef0123456789abcdef")];
 
@@ -131,14 +131,14 @@ async fn dashboard_sessions_and_bindings_are_consistent_across_nodes() {
     let nodes = ["control-1", "control-2", "control-3"].map(|name| fleet.dashboard(name));
 
     let code = client.create_sign_in_code(v1::CreateSignInCodeRequest {}).await.unwrap().code;
-    let first = Pages::stranger(nodes[0], URL).post("/sign-in", &[("code", &code)]).await;
+    let first = Pages::unauthenticated(nodes[0], URL).post("/sign-in", &[("code", &code)]).await;
     let cookie = first.header("set-cookie").unwrap();
     assert!(
         cookie.starts_with("__Host-")
             && ["; Secure", "; HttpOnly", "; SameSite=Lax"].iter().all(|part| cookie.contains(part))
     );
     assert_eq!(
-        Pages::stranger(nodes[1], URL).post("/sign-in", &[("code", &code)]).await.status,
+        Pages::unauthenticated(nodes[1], URL).post("/sign-in", &[("code", &code)]).await.status,
         401,
         "a link works once"
     );
@@ -202,8 +202,9 @@ async fn dashboard_sessions_and_bindings_are_consistent_across_nodes() {
     for (next, expected) in
         [(&*path, &*path), ("//other.example", "/"), ("/\\other.example", "/"), ("https://other.example", "/")]
     {
-        let signed_in =
-            Pages::stranger(nodes[2], URL).post("/sign-in", &[("token", &fleet.credentials().1), ("next", next)]).await;
+        let signed_in = Pages::unauthenticated(nodes[2], URL)
+            .post("/sign-in", &[("token", &fleet.credentials().1), ("next", next)])
+            .await;
         assert_eq!(signed_in.header("location"), Some(expected));
     }
 

@@ -20,12 +20,13 @@ impl Tenant {
         let account = cluster.account(name).await;
         let mut rest = cluster.rest("control-1");
         let stores = format!("/client/v4/accounts/{account}/secrets_store/stores");
-        let store = text(&rest.ask("POST", &stores, &json!({ "name": format!("{name}-store") })).await.result(), "id");
+        let store =
+            text(&rest.request("POST", &stores, &json!({ "name": format!("{name}-store") })).await.result(), "id");
 
         let new = json!([
             { "name": format!("{name}_SECRET"), "value": "v", "scopes": ["workers"], "comment": format!("{name} only") }
         ]);
-        let created = rest.ask("POST", &format!("{stores}/{store}/secrets"), &new).await.result();
+        let created = rest.request("POST", &format!("{stores}/{store}/secrets"), &new).await.result();
         Self { account, store, secret: text(&created[0], "id") }
     }
 
@@ -316,8 +317,8 @@ async fn check_foreign_ids_appear_unknown(cluster: &TestCluster, mine: &Tenant, 
                 ("POST", "/duplicate", json!({ "name": "COPY", "scopes": ["workers"] })),
             ] {
                 let [theirs, nobodys] = [&other, &unknown].map(|path| format!("{path}{tail}"));
-                let foreign = NormalisedError::new(&rest.ask(method, &theirs, &body).await, &theirs);
-                let missing = NormalisedError::new(&rest.ask(method, &nobodys, &body).await, &nobodys);
+                let foreign = NormalisedError::new(&rest.request(method, &theirs, &body).await, &theirs);
+                let missing = NormalisedError::new(&rest.request(method, &nobodys, &body).await, &nobodys);
                 assert_eq!(foreign, missing, "{role}: {method} {theirs}");
 
                 // Only in its own account may a token learn that something does not exist.

@@ -20,7 +20,7 @@ fn matrix_covers_every_role_permission() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rpc_permissions_hold_for_sampled_callers() {
-    check_calls(Caller::tells).await;
+    check_calls(Caller::is_representative).await;
 }
 
 /// The matrix must list exactly the calls that the protocol has.
@@ -36,7 +36,7 @@ fn matrix_has_every_call() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rest_permissions_hold_for_sampled_callers() {
-    check_routes(Caller::tells).await;
+    check_routes(Caller::is_representative).await;
 }
 
 /// These calls need no role. The tests of the crates `control` and `lookup_server`, and `remote.rs`, cover them.

@@ -8,7 +8,7 @@ use seams::Clock;
 use serde_json::json;
 use tests::{
     clients::Signer,
-    process::{Extra, Fleet, Ports, Server, until},
+    process::{Fleet, FleetOptions, Ports, Server, until},
     support::api::text,
 };
 
@@ -142,14 +142,18 @@ async fn start_edge(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn pod_edge_rejoins_from_old_disk_unless_revoked() {
-    let extra = Extra { control: "\n[certificates]\nlifetime = '5s'\n".to_owned(), direct: true, ..Extra::default() };
+    let extra = FleetOptions {
+        control: "\n[certificates]\nlifetime = '5s'\n".to_owned(),
+        direct: true,
+        ..FleetOptions::default()
+    };
     let fleet = Fleet::start_with(1, 0, extra).await;
     let mut ports = Ports::default();
     let kubernetes = Signer::register(&fleet.cli, "kubernetes").await;
     fleet.cli.ok(&["issuer", "rule", "create", "kubernetes/edges", "--service-account", "shop/edge", "--edge"]).await;
     let mut start = async |uid: &str| start_edge(&fleet, &kubernetes, &mut ports, "machine", uid, "kept").await;
     let expect_exit = async |mut edge: Server, reason: &str| {
-        assert!(!edge.ended().await.success() && edge.log().contains(reason), "{}", edge.log());
+        assert!(!edge.until_exit().await.success() && edge.log().contains(reason), "{}", edge.log());
     };
 
     // The machine stays off until its certificate has expired, so it cannot learn of its removal from the feed.

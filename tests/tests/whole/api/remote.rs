@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use serde_json::json;
 use tests::{
     clients::Signer,
-    process::{Extra, Tier, until},
+    process::{FleetOptions, Tier, until},
     support::{
         api::text,
         remote::{Fixture, expect_text, serve, until_logged},
@@ -35,7 +35,7 @@ async fn start_load_balancer(servers: [SocketAddr; 2]) -> (String, Arc<Mutex<usi
 
 #[tokio::test(flavor = "multi_thread")]
 async fn remote_readers_survive_token_renewal_failover_and_ca_rotation() {
-    let mut fixture = Fixture::start(2, Extra::default()).await;
+    let mut fixture = Fixture::start(2, FleetOptions::default()).await;
     let first = fixture.issue_token("shop").await;
     let edges = [fixture.url("edge-1"), fixture.url("edge-2")].join(",");
     fixture.write("render.toml", "consumer = 'shop'\n[[file]]\npath = '~/db'\nsecret = 'shop/DB'\n");
@@ -88,9 +88,11 @@ async fn remote_readers_survive_token_renewal_failover_and_ca_rotation() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn remote_exec_behind_load_balancer_sticks_to_its_edge() {
-    let mut fixture =
-        Fixture::start(1, Extra { edge: "\n[connections]\nconnection_age_max = '1s'\n".into(), ..Extra::default() })
-            .await;
+    let mut fixture = Fixture::start(
+        1,
+        FleetOptions { edge: "\n[connections]\nconnection_age_max = '1s'\n".into(), ..FleetOptions::default() },
+    )
+    .await;
     fixture.fleet.add_to_tree("relay", Tier::Relay, &[]).await;
     fixture.fleet.add_to_tree("edge-2", Tier::Edge, &["relay"]).await;
     fixture.issue_token("shop").await;
@@ -129,7 +131,7 @@ async fn remote_exec_behind_load_balancer_sticks_to_its_edge() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_shot_remote_exec_does_not_advance_rollout() {
-    let fixture = Fixture::start(1, Extra::default()).await;
+    let fixture = Fixture::start(1, FleetOptions::default()).await;
     fixture.issue_token("shop").await;
     fixture.operate("node label edge-1 canary=true").await;
     fixture.pipe("bad", "secret set shop/DB --stages canary=true --soak 1s").await;
@@ -149,7 +151,7 @@ async fn one_shot_remote_exec_does_not_advance_rollout() {
 #[tokio::test(flavor = "multi_thread")]
 async fn developer_reads_require_grant_and_are_logged() {
     let control = "\n[lookups]\ngrpc = '127.0.0.1:0'\n".to_owned();
-    let fixture = Fixture::start(1, Extra { control, ..Extra::default() }).await;
+    let fixture = Fixture::start(1, FleetOptions { control, ..FleetOptions::default() }).await;
     let company = Signer::register(&fixture.fleet.cli, "generic").await;
     let audience = text(&fixture.operate("issuer audiences").await, "login");
     fixture.operate("role grant developers super-administrator").await;
@@ -188,7 +190,7 @@ async fn developer_reads_require_grant_and_are_logged() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn control_plane_credentials_are_never_sent_to_edges() {
-    let fixture = Fixture::start(1, Extra::default()).await;
+    let fixture = Fixture::start(1, FleetOptions::default()).await;
     let (url, connections) = start_load_balancer([fixture.fleet.address("edge-1"); 2]).await;
     let login = Signer::register(&fixture.fleet.cli, "gitlab")
         .await
@@ -210,7 +212,7 @@ async fn control_plane_credentials_are_never_sent_to_edges() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn ci_read_recipes_work_without_control_plane() {
-    let mut fixture = Fixture::start(1, Extra::default()).await;
+    let mut fixture = Fixture::start(1, FleetOptions::default()).await;
     fixture.pipe(r#"{"DB": "100%\nsecond"}"#, "app create shop-ci --from -").await;
     fixture.write("npm", "#!/bin/sh\necho ${#DB}$CINNABAR_CONSUMER_TOKEN");
     fs::set_permissions(fixture.expand("~/npm"), fs::Permissions::from_mode(0o700)).unwrap();
@@ -307,7 +309,7 @@ async fn unknown_signing_key_triggers_rate_limited_fetch() {
         bearer.path()
     );
 
-    let fixture = Fixture::start(1, Extra { control, ..Extra::default() }).await;
+    let fixture = Fixture::start(1, FleetOptions { control, ..FleetOptions::default() }).await;
     fixture.operate("issuer create kubernetes --url https://localhost:1").await;
     fixture.operate("issuer rule create kubernetes/shop --claim sub=shop --consumer shop --wait").await;
     let audience = text(&fixture.operate("issuer audiences").await, "lookup");

@@ -15,7 +15,7 @@ use seams::Clock;
 use state::EnvelopeHolder;
 use tests::{
     process::{Cli, Fleet, Reader, Role, until},
-    support::fleet::{configured, context, contexts, text},
+    support::fleet::{config_value, context, contexts, text},
 };
 use types::{ClusterId, ConsumerRef, NodeId, Position};
 use wire::{ErrorKind, v1};
@@ -133,10 +133,10 @@ fn read_context_ca(file: &Path) -> String {
 /// `control-3` is stolen and revoked while `edge-2` is stopped. `edge-3` keeps running.
 pub(crate) async fn control_node_is_stolen(fleet: &mut Fleet) {
     let operator = fleet.operator();
-    operator.live(operator.create_bound("STOLEN", b"1").await).await;
+    operator.until_live(operator.create_bound("STOLEN", b"1").await).await;
     let thief = Thief::rob(fleet, "control-3").await;
-    let edge = configured(fleet, "edge-3", "grpc");
-    let control = configured(fleet, "control-1", "grpc");
+    let edge = config_value(fleet, "edge-3", "grpc");
+    let control = config_value(fleet, "control-1", "grpc");
     let old_ca = context(fleet).ca;
 
     let server = thief.serve().await;

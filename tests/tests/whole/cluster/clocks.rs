@@ -6,7 +6,7 @@ use tests::{
     process::{Fleet, until},
     support::{
         clocks::{DAY, start},
-        fleet::{until_diagnosed, until_no_fault, until_served_fresh},
+        fleet::{until_diagnosed, until_healthy, until_served_fresh},
     },
 };
 
@@ -32,8 +32,8 @@ async fn reset_time_recovers_from_future_clocks_without_losing_writes() {
     clock.set_ahead(365 * DAY);
     let next_month = runtime::date(runtime::RealClock::wall_millis() + 30 * 86_400_000);
     until("the voters to agree on the wrong time", async || {
-        fleet.cli.quiet(&["secret", "edit", "default/DB", "--comment", "ahead"]).await;
-        let entries = fleet.cli.quiet(&["audit", "list", "--since", &next_month]).await;
+        fleet.cli.try_run(&["secret", "edit", "default/DB", "--comment", "ahead"]).await;
+        let entries = fleet.cli.try_run(&["audit", "list", "--since", &next_month]).await;
         entries.stdout.find("change-secret").ok_or(entries.stderr)
     })
     .await;
@@ -52,9 +52,9 @@ async fn reset_time_recovers_from_future_clocks_without_losing_writes() {
 
     // Cluster time has expired this token.
     fs::write(&contexts, as_ana).unwrap();
-    assert!(fleet.cli.quiet(&["store", "list"]).await.stderr.contains("cluster reset-time"));
+    assert!(fleet.cli.try_run(&["store", "list"]).await.stderr.contains("cluster reset-time"));
     until_ok(&fleet, b"", &["cluster", "reset-time"]).await;
-    until_no_fault(&fleet).await;
+    until_healthy(&fleet).await;
     assert_eq!(fleet.cli.ok(&["--format", "json", "cluster", "reset-time"]).await.json()["moved_ms"], 0);
 
     fleet.cli.ok(&["key", "rotate", "kek"]).await;

@@ -3,7 +3,7 @@
 use std::fs;
 
 use tests::{
-    process::{Extra, Fleet, Ports, Role, TIMEOUT},
+    process::{Fleet, FleetOptions, Ports, Role, TIMEOUT},
     support::fleet::text,
 };
 
@@ -24,11 +24,11 @@ async fn put_behind_relay(fleet: &mut Fleet, ports: &mut Ports) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn departed_edge_frees_its_name_and_stays_revocable() {
-    let mut fleet = Fleet::start_with(1, 2, Extra { direct: true, ..Extra::default() }).await;
+    let mut fleet = Fleet::start_with(1, 2, FleetOptions { direct: true, ..FleetOptions::default() }).await;
     let mut ports = Ports::default();
     put_behind_relay(&mut fleet, &mut ports).await;
     let operator = fleet.operator();
-    operator.live(operator.create_bound("A", b"before").await).await;
+    operator.until_live(operator.create_bound("A", b"before").await).await;
 
     let leave = ["node", "leave", "--config", &text(&fleet.config("edge-1"))];
     fleet.cli.ok(&leave).await;

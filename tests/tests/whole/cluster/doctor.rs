@@ -6,8 +6,8 @@ use std::{collections::BTreeMap, fs};
 use tests::{
     process::{Fleet, Role, until},
     support::fleet::{
-        find_seen, log, metric, others, restore_disk_image, save_disk_image, text, until_diagnosed,
-        until_ready_page_says, until_reported,
+        find_observation, log, metric, other_controls, restore_disk_image, save_disk_image, text, until_diagnosed,
+        until_not_ready, until_reported,
     },
 };
 
@@ -20,7 +20,7 @@ async fn start_from_older_disk(fleet: &mut Fleet, node: &str) -> String {
 
     // The last voter is down, so this write needs the acknowledgement of `node`.
     let leader = fleet.leader().await;
-    let last = others(fleet, node).into_iter().find(|other| *other != leader).unwrap();
+    let last = other_controls(fleet, node).into_iter().find(|other| *other != leader).unwrap();
     fleet.kill(&last);
     fleet.operator_at(&[&leader]).create_bound("LOST_THERE", b"value").await;
 
@@ -35,7 +35,7 @@ async fn doctor_reports_each_failing_node_through_quorum_loss() {
     fleet.cli.ok(&["snapshot", "save", &text(&fleet.dir().join("first.cbsnap"))]).await;
 
     let healthy = until("a diagnosis without faults", async || {
-        let run = fleet.cli.quiet(&["--format", "json", "doctor"]).await;
+        let run = fleet.cli.try_run(&["--format", "json", "doctor"]).await;
         if run.code != 0 {
             return Err(format!("{run:?}"));
         }
@@ -51,13 +51,13 @@ async fn doctor_reports_each_failing_node_through_quorum_loss() {
     );
 
     fleet.kill("edge-1");
-    let older = others(&fleet, &fleet.leader().await).remove(0);
+    let older = other_controls(&fleet, &fleet.leader().await).remove(0);
     let last = start_from_older_disk(&mut fleet, &older).await;
     until_diagnosed(&fleet, &[("control_went_back", &older)]).await;
     let shown = fleet.cli.expect(1, &["doctor"]).await.stdout;
     assert!(shown.contains("repairs itself") && shown.contains("NOT SAFE"), "{shown}");
     assert!(fleet.cli.ok(&["cluster", "status"]).await.stderr.contains(&format!("{older} has lost data")));
-    until_ready_page_says(&mut fleet, &older, "was rolled back").await;
+    until_not_ready(&mut fleet, &older, "was rolled back").await;
 
     fleet.kill(&older);
     fleet.start_node(&last).await;
@@ -72,7 +72,7 @@ async fn doctor_reports_each_failing_node_through_quorum_loss() {
     // This node never gets the entry that removes it.
     fleet.cli.ok(&["cluster", "remove", &older, "--yes"]).await;
     fleet.launch(&older);
-    until_ready_page_says(&mut fleet, &older, "was removed from the cluster").await;
+    until_not_ready(&mut fleet, &older, "was removed from the cluster").await;
     fleet.kill(&older);
 
     fleet.cli.ok(&["node", "revoke", "edge-1", "--yes"]).await;
@@ -82,7 +82,7 @@ async fn doctor_reports_each_failing_node_through_quorum_loss() {
         "{report}"
     );
 
-    let survivor = others(&fleet, &older).into_iter().find(|node| *node != leader).unwrap();
+    let survivor = other_controls(&fleet, &older).into_iter().find(|node| *node != leader).unwrap();
     fleet.kill(&leader);
     until_diagnosed(&fleet, &[("no_majority", &survivor), ("control_silent", &leader)]).await;
 
@@ -120,7 +120,7 @@ async fn doctor_reports_unusable_dashboard_and_backup_directory() {
         fleet.start_node("control-1").await;
 
         let report = until_diagnosed(&fleet, &[("dashboard_fails", "control-1"), ("backup_fails", "control-1")]).await;
-        assert!(find_seen(&report, "dashboard_fails", "control-1").unwrap().contains(cause), "{report}");
+        assert!(find_observation(&report, "dashboard_fails", "control-1").unwrap().contains(cause), "{report}");
     }
 }
 
@@ -135,12 +135,14 @@ async fn doctor_reports_failing_job_until_it_recovers() {
     fleet.start_node("control-1").await;
 
     let report = until_diagnosed(&fleet, &[("job_failing", "control-1")]).await;
-    let seen = find_seen(&report, "job_failing", "control-1").unwrap();
+    let seen = find_observation(&report, "job_failing", "control-1").unwrap();
     assert!(seen.contains("save_level") && seen.contains(level.to_str().unwrap()), "{seen}");
 
     std::fs::remove_dir(&level).unwrap();
-    until_reported(&fleet, "the job to recover", |report| find_seen(report, "job_failing", "control-1").is_none())
-        .await;
+    until_reported(&fleet, "the job to recover", |report| {
+        find_observation(report, "job_failing", "control-1").is_none()
+    })
+    .await;
     let log = log(&fleet, "control-1");
     assert_eq!(log.matches("save_level").count(), 2, "{log}");
 }

@@ -1,22 +1,22 @@
 //! Elections after the leader is killed.
 
 use tests::{
-    process::{Extra, Fleet, Role},
-    support::fleet::{log, others, takes_over},
+    process::{Fleet, FleetOptions, Role},
+    support::fleet::{log, other_controls, until_failover},
 };
 
 #[tokio::test(flavor = "multi_thread")]
 async fn early_election_follows_killed_leader_but_not_frozen_one() {
     const REJECTION: &str = "the leader refuses connections";
     // The test network's proxies would accept connections for a dead node.
-    let mut fleet = Fleet::start_with(3, 0, Extra { direct: true, ..Default::default() }).await;
+    let mut fleet = Fleet::start_with(3, 0, FleetOptions { direct: true, ..Default::default() }).await;
     let has_noticed =
         |fleet: &Fleet| fleet.names(Role::Control).iter().any(|name| log(fleet, name).contains(REJECTION));
     fleet.operator().create_bound("AFTERWARDS", b"value").await;
 
     let frozen = fleet.leader().await;
     fleet.freeze(&frozen);
-    takes_over(&fleet, &others(&fleet, &frozen)[0], &frozen).await;
+    until_failover(&fleet, &other_controls(&fleet, &frozen)[0], &frozen).await;
     fleet.thaw(&frozen);
 
     // A node has applied a write when it responds. So each of them has the new leader's stream open afterwards.
@@ -27,6 +27,6 @@ async fn early_election_follows_killed_leader_but_not_frozen_one() {
 
     let killed = fleet.leader().await;
     fleet.kill(&killed);
-    takes_over(&fleet, &others(&fleet, &killed)[0], &killed).await;
+    until_failover(&fleet, &other_controls(&fleet, &killed)[0], &killed).await;
     assert!(has_noticed(&fleet));
 }

@@ -19,7 +19,7 @@ use client::ClientError;
 use runtime::RealClock;
 use seams::{Clock, Entropy, sim::SimEntropy};
 use tests::{
-    linear::{History, NEVER, Op, Outcome, Recorder, Shown, Violation},
+    linear::{History, LookupOutcome, NEVER, Op, Outcome, Recorder, Violation},
     process::{Fleet, Operator, Reader, Role, until},
 };
 use tokio::{sync::Semaphore, task::JoinSet};
@@ -134,7 +134,7 @@ impl Caller {
     async fn run_operation(&mut self, key: u32, op: Op) {
         let began = self.fixture.recorder.begin();
         let outcome = self.send(key, op).await.unwrap_or_else(|error| outcome_of_error(&error));
-        self.fixture.recorder.answered(self.number, key, op, began, outcome);
+        self.fixture.recorder.record_call(self.number, key, op, began, outcome);
 
         match outcome {
             Outcome::Written { version, position } => {
@@ -222,7 +222,7 @@ async fn record_lookup(
     };
 
     let shown = match found {
-        Ok(found) => Shown::Value {
+        Ok(found) => LookupOutcome::Value {
             value: String::from_utf8(found.value)
                 .ok()
                 .and_then(|text| text.parse().ok())
@@ -230,7 +230,7 @@ async fn record_lookup(
             version: found.version,
             position: Position::from(found.position.expect("a position")),
         },
-        Err(error) if matches!(error.kind(), ErrorKind::NotBound | ErrorKind::Absent) => Shown::Absent,
+        Err(error) if matches!(error.kind(), ErrorKind::NotBound | ErrorKind::Absent) => LookupOutcome::Absent,
         Err(error)
             if error.kind().retryable()
                 || matches!(error.kind(), ErrorKind::NotSynced | ErrorKind::DeadlineExceeded) =>
@@ -240,10 +240,10 @@ async fn record_lookup(
         Err(error) => panic!("edge {edge} rejected a lookup: {error}: {}", error.error),
     };
 
-    fixture.recorder.shown(edge, key, min_position, began, shown);
+    fixture.recorder.record_lookup(edge, key, min_position, began, shown);
     match shown {
-        Shown::Value { position, .. } => Some(position),
-        Shown::Absent => Some(Position::default()),
+        LookupOutcome::Value { position, .. } => Some(position),
+        LookupOutcome::Absent => Some(Position::default()),
     }
 }
 
@@ -288,9 +288,9 @@ async fn record_history_under_faults(fleet: &mut Fleet) -> History {
     fleet.until_health(&leader, "/readyz", 200).await;
 
     let leader = fleet.leader().await;
-    fleet.net.part_from_all(&leader);
+    fleet.net.isolate(&leader);
     fixture.run_phase(PHASE_OPERATIONS).await;
-    fleet.net.mend();
+    fleet.net.heal();
     fixture.run_phase(PHASE_OPERATIONS).await;
     fleet.until_health(&leader, "/readyz", 200).await;
     fixture.run_phase(PHASE_OPERATIONS).await;
@@ -360,12 +360,12 @@ fn with_an_old_value(history: &History) -> History {
     };
 
     for lookup in &mut falsified.lookups {
-        if let Shown::Value { version, position, .. } = lookup.shown
+        if let LookupOutcome::Value { version, position, .. } = lookup.shown
             && version > 1
             && written(lookup.key, version).is_some()
             && let Some(value) = written(lookup.key, version - 1)
         {
-            lookup.shown = Shown::Value { value, version: version - 1, position };
+            lookup.shown = LookupOutcome::Value { value, version: version - 1, position };
             return falsified;
         }
     }
@@ -408,7 +408,7 @@ async fn history_is_linearizable_under_leader_kill_and_partition() {
     );
     println!("{} lookups", history.lookups.len());
 
-    let verdict = history.judge();
+    let verdict = history.verify();
     assert_eq!(verdict, Ok(()), "{}", verdict.as_ref().map_or_else(Violation::to_string, |()| String::new()));
 
     // Guard against a history that passes only because it is trivial.

@@ -5,7 +5,7 @@ use std::{fs, path::PathBuf};
 
 use tests::{
     process::Fleet,
-    support::fleet::{find_seen, log, text, until_diagnosed, until_replaced, until_served_fresh},
+    support::fleet::{find_observation, log, text, until_diagnosed, until_replaced, until_served_fresh},
 };
 
 type Files = Vec<(PathBuf, Vec<u8>)>;
@@ -38,7 +38,7 @@ fn launch_thief(fleet: &mut Fleet, node: &str, stolen: &Files) {
 #[tokio::test(flavor = "multi_thread")]
 async fn keys_from_before_first_keeper_are_useless_and_reported() {
     let mut fleet = Fleet::start(3, 1).await;
-    fleet.operator().live(fleet.operator().create_bound("DB", b"before").await).await;
+    fleet.operator().until_live(fleet.operator().create_bound("DB", b"before").await).await;
 
     let edge = add_keeper(&mut fleet, "edge-1").await;
     let control = add_keeper(&mut fleet, "control-3").await;
@@ -46,7 +46,7 @@ async fn keys_from_before_first_keeper_are_useless_and_reported() {
     fleet.operator().set("DB", b"later").await;
     until_served_fresh(&fleet, "edge-1", b"later").await;
     let report = until_diagnosed(&fleet, &[("old_keys_hold_ca", "control-3")]).await;
-    assert_eq!(["edge-1", "control-3"].map(|node| find_seen(&report, "old_key_used", node)), [None, None]);
+    assert_eq!(["edge-1", "control-3"].map(|node| find_observation(&report, "old_key_used", node)), [None, None]);
 
     let backup = text(&fleet.dir().join("all.cbsnap"));
     let old_key = text(&fleet.data("control-3").join("identity/envelope.key"));
@@ -87,7 +87,7 @@ async fn old_node_keys_with_root_key_cannot_open_new_kek() {
 #[tokio::test(flavor = "multi_thread")]
 async fn restore_with_an_audit_export_keeps_replaced_keys_invalid() {
     let mut fleet = Fleet::start(1, 1).await;
-    fleet.operator().live(fleet.operator().create_bound("DB", b"before").await).await;
+    fleet.operator().until_live(fleet.operator().create_bound("DB", b"before").await).await;
     let [backup, export] = ["all.cbsnap", "audit.jsonl"].map(|name| text(&fleet.dir().join(name)));
     fleet.cli.ok(&["snapshot", "save", &backup]).await;
 

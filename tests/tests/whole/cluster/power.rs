@@ -3,8 +3,8 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use tests::{
-    process::{Disks, Extra, Fleet, Operator, Readers, Role, TIMEOUT, until},
-    support::fleet::{clients, judge, until_all_unreachable, until_no_fault},
+    process::{Disks, Fleet, FleetOptions, Operator, Readers, Role, TIMEOUT, until},
+    support::fleet::{clients, until_all_unreachable, until_healthy, verify_workload},
 };
 use types::Position;
 use wire::{ErrorKind, v1};
@@ -28,16 +28,17 @@ async fn track_durable_position(operator: Operator, durable: Arc<Mutex<Position>
 
 #[tokio::test(flavor = "multi_thread")]
 async fn power_cut_of_all_nodes_loses_no_acknowledged_write() {
-    let mut fleet = Fleet::start_with(3, 2, Extra { disks: Disks::Forgetful, ..Extra::default() }).await;
+    let mut fleet =
+        Fleet::start_with(3, 2, FleetOptions { disks: Disks::LoseUnsynced, ..FleetOptions::default() }).await;
     fleet.operator().create_bound("RECEIPTS", b"a value").await;
     let (mut writers, readers) = clients(&fleet).await;
     // The edges are about to die, and would reject reads.
-    readers.end().await;
+    readers.finish().await;
 
     for cut in 1..=CUTS {
         let durable = Arc::<Mutex<Position>>::default();
         let tracker = tokio::spawn(track_durable_position(fleet.operator(), durable.clone()));
-        writers.go_on(WRITES).await;
+        writers.until_acknowledged(WRITES).await;
         until("a receipt", async || {
             assert!(!tracker.is_finished(), "receipts come");
             let none = *durable.lock().unwrap_or_else(PoisonError::into_inner) == Position::default();
@@ -70,21 +71,22 @@ async fn power_cut_of_all_nodes_loses_no_acknowledged_write() {
         for control in fleet.names(Role::Control) {
             fleet.until_health(&control, "/readyz", 200).await;
         }
-        writers.go_on(WRITES).await;
-        assert!(readers.end().await > 0);
+        writers.until_acknowledged(WRITES).await;
+        assert!(readers.finish().await > 0);
     }
 
-    until_no_fault(&fleet).await;
+    until_healthy(&fleet).await;
     let readers = Readers::start(fleet.readers());
-    judge(&fleet, writers, readers).await;
+    verify_workload(&fleet, writers, readers).await;
 }
 
 /// Proves that the test above can fail: on disks that only pretend to sync, acknowledged writes are lost.
 #[tokio::test(flavor = "multi_thread")]
 async fn power_cut_loses_writes_if_disks_ignore_sync() {
-    let mut fleet = Fleet::start_with(1, 1, Extra { disks: Disks::Lying, ..Extra::default() }).await;
+    let mut fleet =
+        Fleet::start_with(1, 1, FleetOptions { disks: Disks::IgnoreSyncs, ..FleetOptions::default() }).await;
     let operator = fleet.operator();
-    operator.live(operator.create_bound("A", b"acknowledged").await).await;
+    operator.until_live(operator.create_bound("A", b"acknowledged").await).await;
     assert_eq!(fleet.reader("edge-1").get("A").await.unwrap().value, b"acknowledged");
 
     fleet.cut_power();

@@ -5,9 +5,9 @@ use std::fs;
 use runtime::{RealClock, tls::PeerCertificate};
 use seams::Clock;
 use tests::{
-    process::{Extra, Fleet, Tier, until},
+    process::{Fleet, FleetOptions, Tier, until},
     support::{
-        fleet::{followed_by, log, until_diagnosed, until_no_fault},
+        fleet::{log, until_diagnosed, until_healthy, upstream_of},
         workers::fetch,
     },
 };
@@ -16,7 +16,7 @@ use wire::v1;
 const SHORT_CERTIFICATES: &str = "\n[certificates]\nlifetime = \"3s\"\n";
 
 async fn start_control_node() -> Fleet {
-    Fleet::start_with(1, 0, Extra { direct: true, ..Extra::default() }).await
+    Fleet::start_with(1, 0, FleetOptions { direct: true, ..FleetOptions::default() }).await
 }
 
 async fn restart_control_node(fleet: &mut Fleet, change: impl FnOnce(String) -> String) {
@@ -37,7 +37,7 @@ async fn until_read(fleet: &Fleet, edge: &str, binding: &str, value: &[u8]) {
 }
 
 async fn until_following(fleet: &Fleet, edge: &str, relay: &str) {
-    until(&format!("{edge} to follow {relay}"), async || match followed_by(fleet, edge).await {
+    until(&format!("{edge} to follow {relay}"), async || match upstream_of(fleet, edge).await {
         Some(followed) if followed == relay => Ok(()),
         other => Err(format!("{other:?}")),
     })
@@ -55,7 +55,7 @@ async fn deploy(fleet: &Fleet, content: &'static str) -> String {
     let worker = Some(v1::WorkerRef { account: Fleet::ACCOUNT.into(), name: "shop".into() });
     let upload = v1::UploadWorkerRequest { worker, script: Some(script), deploy: true, ..Default::default() };
     let receipt = fleet.operator().client.upload_worker(upload).await.unwrap().receipt.unwrap();
-    fleet.operator().live(receipt.position.unwrap().into()).await;
+    fleet.operator().until_live(receipt.position.unwrap().into()).await;
     storage::scripts::hash_of_script(content.as_bytes()).to_string()
 }
 
@@ -82,7 +82,7 @@ async fn edge_behind_two_relays_has_every_feature() {
     fleet.cli.ok(&["key", "rotate", "kek"]).await;
     let operator = fleet.operator();
     let position = operator.create_bound("DB", b"under the new key").await;
-    operator.live(position).await;
+    operator.until_live(position).await;
     assert_eq!(fleet.reader("edge-1").get("DB").await.unwrap().value, b"under the new key");
     let name = format!("{}/DB", operator.store().store);
     until("the read to be reported", async || {
@@ -117,7 +117,7 @@ async fn edge_fails_over_between_relays_and_back() {
     }
     fleet.add_to_tree("edge-1", Tier::Edge, &["near", "far"]).await;
     let operator = fleet.operator();
-    operator.live(operator.create_bound("DB", b"first").await).await;
+    operator.until_live(operator.create_bound("DB", b"first").await).await;
     until_following(&fleet, "edge-1", "near").await;
 
     fleet.kill("near");
@@ -149,5 +149,5 @@ async fn doctor_reports_closed_tunnel_but_accepts_nodes_only() {
 
     restart_relay(&mut fleet, "nodes_only = true").await;
     fleet.add_to_tree("edge-2", Tier::Edge, &["top"]).await;
-    until_no_fault(&fleet).await;
+    until_healthy(&fleet).await;
 }

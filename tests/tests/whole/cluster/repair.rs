@@ -7,8 +7,8 @@ use tests::{
     process::{Fleet, Role, until},
     support::{
         fleet::{
-            hash_files, log, metric, others, restore_disk_image, save_disk_image, until_diagnosed, until_no_fault,
-            until_served_fresh,
+            hash_files, log, metric, other_controls, restore_disk_image, save_disk_image, until_diagnosed,
+            until_healthy, until_served_fresh,
         },
         repair::{
             CANNOT_REPAIR, assert_version_everywhere, flip_bit, list_files, read_version,
@@ -21,7 +21,7 @@ const SHORT_LOG: &str = "\n[limits]\nsnapshot_entries = 100\n";
 
 async fn find_leader_and_followers(fleet: &Fleet) -> [String; 3] {
     let leader = fleet.leader().await;
-    let [first, second] = others(fleet, &leader).try_into().unwrap();
+    let [first, second] = other_controls(fleet, &leader).try_into().unwrap();
     [leader, first, second]
 }
 
@@ -51,7 +51,7 @@ async fn deleted_voter_log_loses_no_acknowledged_write() {
 
     fleet.launch(&leader);
     assert_version_everywhere(&fleet, 2).await;
-    until_no_fault(&fleet).await;
+    until_healthy(&fleet).await;
     until_served_fresh(&fleet, "edge-1", b"two").await;
 }
 
@@ -70,7 +70,7 @@ async fn every_voter_in_turn_repairs_a_corrupt_log() {
     }
 
     assert_version_everywhere(&fleet, 1).await;
-    until_no_fault(&fleet).await;
+    until_healthy(&fleet).await;
     until_diagnosed(&fleet, &[("corruption_found", "control-1")]).await;
 }
 
@@ -95,7 +95,7 @@ async fn leader_replaces_its_corrupt_snapshot_for_a_lagging_follower() {
 
     fleet.launch(&other);
     assert_version_everywhere(&fleet, version).await;
-    until_no_fault(&fleet).await;
+    until_healthy(&fleet).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -126,7 +126,7 @@ async fn log_corruption_below_snapshot_on_all_voters_loses_nothing() {
         fleet.launch(node);
     }
     assert_version_everywhere(&fleet, version).await;
-    until_no_fault(&fleet).await;
+    until_healthy(&fleet).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -183,10 +183,10 @@ async fn voter_rolled_back_to_single_node_state_exits() {
 
     restore_disk_image(&mut fleet, first_node);
     fleet.launch(first_node);
-    assert_eq!(fleet.server(first_node).ended().await.code(), Some(1));
+    assert_eq!(fleet.server(first_node).until_exit().await.code(), Some(1));
 
     // The first node may have reported to only one of the others.
-    for node in others(&fleet, first_node) {
+    for node in other_controls(&fleet, first_node) {
         let series = r#"cinnabar_control_findings{kind="control_diverged",grade="fault"}"#;
         until(&format!("{node} to report the divergence"), async || match metric(&fleet, &node, series) {
             Some(1.0) => Ok(()),
@@ -206,7 +206,7 @@ async fn sole_voter_with_a_corrupt_log_exits_and_changes_nothing() {
     let before = hash_files(&fleet.data(node).join("raft"));
 
     fleet.launch(node);
-    assert_eq!(fleet.server(node).ended().await.code(), Some(1));
+    assert_eq!(fleet.server(node).until_exit().await.code(), Some(1));
     let logged = log(&fleet, node);
     assert!(logged.contains(".seg is corrupt") && logged.contains("Recover from quorum loss"), "{logged}");
     assert_eq!(hash_files(&fleet.data(node).join("raft")), before);
@@ -242,7 +242,7 @@ async fn undetected_rollback_stops_node_holding_the_lost_write() {
     assert_eq!(fleet.operator().set("DB", b"other history").await.0, 2);
 
     fleet.launch(&holder);
-    assert_eq!(fleet.server(&holder).ended().await.code(), Some(1));
+    assert_eq!(fleet.server(&holder).until_exit().await.code(), Some(1));
     until_diagnosed(&fleet, &[("control_diverged", &holder), ("edge_diverged", "edge-1")]).await;
     let waited = fleet.cli.pipe(b"three", &["secret", "set", "default/DB", "--wait", "--timeout", "3s"]).await;
     assert!(waited.code != 0 && waited.stderr.contains("edge-1"), "{waited:?}");
@@ -263,5 +263,5 @@ async fn undetected_rollback_stops_node_holding_the_lost_write() {
     fleet.start_node("edge-1").await;
     fleet.replace_voter(&holder, "control-4").await;
     until_served_fresh(&fleet, "edge-1", b"three").await;
-    until_no_fault(&fleet).await;
+    until_healthy(&fleet).await;
 }

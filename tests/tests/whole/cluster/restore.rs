@@ -4,7 +4,7 @@ use std::fs;
 
 use tests::{
     process::{Fleet, until},
-    support::fleet::{contexts, join_tokens, shown, text},
+    support::fleet::{contexts, join_tokens, position_of, text},
 };
 use types::Generation;
 
@@ -13,7 +13,7 @@ async fn edge_ignores_superseded_control_plane_and_new_cluster() {
     let mut fleet = Fleet::start(1, 1).await;
     let operator = fleet.operator();
     let position = operator.create_bound("KEPT", b"as it was saved").await;
-    operator.live(position).await;
+    operator.until_live(position).await;
     let file = text(&fleet.dir().join("a.cbsnap"));
     let recovery = text(&fleet.recovery_key());
     let token = fleet.cli.ok(&["--format", "json", "node", "token", "list"]).await.json()[0]["token_id"]
@@ -31,7 +31,7 @@ async fn edge_ignores_superseded_control_plane_and_new_cluster() {
     fleet.cli.ok(&["snapshot", "restore", &file, "--config", &config, "--recovery-key-file", &recovery]).await;
     fleet.start_node("control-1").await;
     let new = fleet.operator().create_bound("NEW", b"of the new generation").await;
-    fleet.operator().live(new).await;
+    fleet.operator().until_live(new).await;
 
     // The old control node returns at the same address and accepts writes. It is outdated, not malicious.
     fleet.kill("control-1");
@@ -49,7 +49,7 @@ async fn edge_ignores_superseded_control_plane_and_new_cluster() {
     .await;
     for (name, value) in [("KEPT", &b"as it was saved"[..]), ("NEW", b"of the new generation")] {
         let found = edge.get(name).await.unwrap();
-        assert_eq!((&found.value[..], shown(&found).generation), (value, new.generation));
+        assert_eq!((&found.value[..], position_of(&found).generation), (value, new.generation));
     }
 
     // The old control node goes away again, and the edge continues with the restored one.
@@ -58,7 +58,7 @@ async fn edge_ignores_superseded_control_plane_and_new_cluster() {
     fs::rename(fleet.dir().join("after"), &data).unwrap();
     fleet.start_node("control-1").await;
     let next = fleet.operator().create_bound("NEXT", b"and on").await;
-    fleet.operator().live(next).await;
+    fleet.operator().until_live(next).await;
     assert_eq!(edge.get_at("NEXT", next).await.unwrap().value, b"and on");
 
     // The same backup is restored as a new cluster. It keeps the secrets, but none of the edges.
@@ -131,7 +131,7 @@ async fn superseding_restore_keeps_edges_and_revocations() {
         .await;
 
         let position = fleet.operator().create_bound("NEW", b"written after").await;
-        fleet.operator().live(position).await;
+        fleet.operator().until_live(position).await;
         assert_eq!(position.generation, Generation::new(generation));
         assert_eq!(fleet.reader("edge-1").get_at("DB", position).await.unwrap().value, b"saved");
         let (_, changed) = fleet.operator().set("DB", b"changed").await;

@@ -104,13 +104,13 @@ async fn stolen_node_keys_are_useless_after_revocation() {
 /// `edge-1` is stolen, and revoked while it is partitioned.
 async fn edge_is_stolen(fleet: &mut Fleet) {
     let operator = fleet.operator();
-    operator.live(operator.create_bound("A", b"before").await).await;
+    operator.until_live(operator.create_bound("A", b"before").await).await;
     let stolen = StolenKeys::take(fleet, "edge-1").await;
 
-    fleet.net.part_from_all("edge-1");
+    fleet.net.isolate("edge-1");
     fleet.cli.ok(&["node", "revoke", "edge-1", "--yes"]).await;
     let (_, after) = operator.set("A", b"after").await;
-    operator.live(after).await;
+    operator.until_live(after).await;
 
     // The edge cannot know that it is revoked. Like any partitioned edge, it serves its old data for
     // `edge_offline_max`.
@@ -120,7 +120,7 @@ async fn edge_is_stolen(fleet: &mut Fleet) {
     assert_eq!(partitioned.get("A").await.unwrap().value, b"before");
 
     // Once reconnected, it must stop serving, and report that in errors, readiness, metrics and its log.
-    fleet.net.mend();
+    fleet.net.heal();
     until_rejected(fleet, "edge-1").await;
     fleet.until_health("edge-1", "/readyz", 503).await;
     until("its metrics to say so", async || {
@@ -168,9 +168,9 @@ async fn edge_is_stolen(fleet: &mut Fleet) {
 
     // The edge stays revoked after a restart without a network, because of a mark on its disk.
     fleet.stop("edge-1").await;
-    fleet.net.part_from_all("edge-1");
+    fleet.net.isolate("edge-1");
     fleet.launch("edge-1");
     until_rejected(fleet, "edge-1").await;
     fleet.kill("edge-1");
-    fleet.net.mend();
+    fleet.net.heal();
 }

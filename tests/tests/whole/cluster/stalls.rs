@@ -5,7 +5,7 @@ use std::{fs, process::Command, time::Duration};
 use tests::{
     process::{Fleet, Ports, Server, Tier, until},
     support::{
-        fleet::{configured, log, once, text, until_diagnosed, until_no_fault, until_ready_page_says},
+        fleet::{client_without_retries, config_value, log, text, until_diagnosed, until_healthy, until_not_ready},
         stalls::{HUNG, stall_quorum, start_cluster, until_denied, write_eventually},
     },
 };
@@ -23,9 +23,9 @@ async fn leader_with_hung_disk_is_replaced_and_rejects_clients() {
 
     fleet.delay_syncs(&hung, HUNG);
     until_diagnosed(&fleet, &[("disk_stalled", &hung), ("no_spare_voter", "")]).await;
-    until_ready_page_says(&mut fleet, &hung, "a write to this node's disk has taken").await;
+    until_not_ready(&mut fleet, &hung, "a write to this node's disk has taken").await;
 
-    let client = once(&fleet, &hung, None);
+    let client = client_without_retries(&fleet, &hung, None);
     until("the node to turn clients away", async || match client.who_am_i(wire::v1::WhoAmIRequest {}).await {
         Err(error) if error.error.message.contains("use another control node") => Ok(()),
         other => Err(format!("{other:?}")),
@@ -35,7 +35,7 @@ async fn leader_with_hung_disk_is_replaced_and_rejects_clients() {
     assert_ne!(fleet.leader().await, hung);
 
     fleet.delay_syncs(&hung, Duration::ZERO);
-    until_no_fault(&fleet).await;
+    until_healthy(&fleet).await;
     fleet.until_health(&hung, "/readyz", 200).await;
 }
 
@@ -51,7 +51,7 @@ async fn edges_with_hung_disks_still_enforce_revocations() {
     fleet.add_to_tree("edge-2", Tier::Edge, &["relay"]).await;
     let edges = ["edge-1", "edge-2"];
     let operator = fleet.operator();
-    operator.live(operator.create_bound("REVOKED", b"secret").await).await;
+    operator.until_live(operator.create_bound("REVOKED", b"secret").await).await;
 
     for edge in edges {
         fleet.delay_syncs(edge, HUNG);
@@ -79,7 +79,7 @@ async fn edges_with_hung_disks_still_enforce_revocations() {
     for edge in edges {
         fleet.delay_syncs(edge, Duration::ZERO);
     }
-    operator.live(write_eventually(&fleet, b"three").await).await;
+    operator.until_live(write_eventually(&fleet, b"three").await).await;
     assert_eq!(fleet.reader("edge-2").get("DB").await.unwrap().value, b"three");
     assert!(!log(&fleet, "relay").contains("share an identity"));
 }
@@ -94,7 +94,7 @@ async fn clone_edge(fleet: &mut Fleet, edge: &str, ports: &mut Ports) -> Server 
     let mut config =
         fs::read_to_string(fleet.config(edge)).unwrap().replace(&text(&fleet.data(edge)), &text(&fleet.data(&name)));
     for listener in ["grpc", "health"] {
-        config = config.replace(&configured(fleet, edge, listener), &ports.claim().unwrap().to_string());
+        config = config.replace(&config_value(fleet, edge, listener), &ports.claim().unwrap().to_string());
     }
     fs::write(fleet.config(&name), config).unwrap();
 

@@ -12,8 +12,8 @@ use std::{
 use serde_json::Value;
 use state::EnvelopeHolder;
 use tests::{
-    process::{Extra, Fleet, Readers, until},
-    support::fleet::{hash_files, log, once, others, text},
+    process::{Fleet, FleetOptions, Readers, until},
+    support::fleet::{client_without_retries, hash_files, log, other_controls, text},
 };
 use types::{NodeId, Position};
 
@@ -36,9 +36,9 @@ async fn restore_from_sole_survivor_keeps_acknowledged_writes() {
     let root = keys.path().join("root");
     runtime::write_secret_file(&root, &[7; 32]).unwrap();
     let control = format!("\n[[keeper]]\nname = \"file\"\nkind = \"file\"\npath = \"{}\"\n", root.display());
-    let mut fleet = Fleet::start_with(3, 2, Extra { control, ..Extra::default() }).await;
+    let mut fleet = Fleet::start_with(3, 2, FleetOptions { control, ..FleetOptions::default() }).await;
     let operator = fleet.operator();
-    operator.live(operator.create_bound("COUNTER_0", b"0").await).await;
+    operator.until_live(operator.create_bound("COUNTER_0", b"0").await).await;
 
     let readers = Readers::start(fleet.readers());
     let acknowledged = Arc::new(AtomicU64::new(0));
@@ -55,7 +55,7 @@ async fn restore_from_sole_survivor_keeps_acknowledged_writes() {
     // With the third node down, every acknowledged write has reached the survivor. The survivor never learns that the
     // last one is committed.
     let leader = fleet.leader().await;
-    let [lost, survivor] = others(&fleet, &leader).try_into().unwrap();
+    let [lost, survivor] = other_controls(&fleet, &leader).try_into().unwrap();
     fleet.kill(&lost);
     let before = acknowledged.load(Ordering::Relaxed);
     until("more writes", async || {
@@ -127,7 +127,7 @@ async fn restore_from_sole_survivor_keeps_acknowledged_writes() {
     let operator = fleet.operator_at(&[&survivor]);
     let position = operator.create_bound("NEW", b"written after").await;
     assert!(position.generation > saved["position"].as_str().unwrap().parse::<Position>().unwrap().generation);
-    operator.live(position).await;
+    operator.until_live(position).await;
 
     let acknowledged = acknowledged.load(Ordering::Relaxed);
     for (name, reader) in fleet.readers() {
@@ -140,14 +140,14 @@ async fn restore_from_sole_survivor_keeps_acknowledged_writes() {
             "{name} has {value}, and {acknowledged} was acknowledged"
         );
     }
-    assert!(readers.end().await > 0);
+    assert!(readers.finish().await > 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn restore_preserves_revocations_made_after_backup() {
     let scheduled = tempfile::tempdir().unwrap();
     let control = format!("\n[snapshots]\nfolder = \"{}\"\nevery = \"1d\"\n", scheduled.path().display());
-    let mut fleet = Fleet::start_with(1, 2, Extra { control, ..Extra::default() }).await;
+    let mut fleet = Fleet::start_with(1, 2, FleetOptions { control, ..FleetOptions::default() }).await;
     fleet.cli.ok(&["key", "domain", "create", "eu"]).await;
     fleet.add_edge_for_domains("edge-eu", "global,eu").await;
     let operator = fleet.operator();
@@ -162,7 +162,7 @@ async fn restore_preserves_revocations_made_after_backup() {
     }
 
     // The backup role can save a backup, but cannot list the fleet.
-    let nightly = once(&fleet, "control-1", backup_token["token"].as_str());
+    let nightly = client_without_retries(&fleet, "control-1", backup_token["token"].as_str());
     let mut parts = nightly.save_snapshot().await.unwrap();
     while parts.next().await.unwrap().is_some() {}
     assert_eq!(nightly.list_fleet(Default::default()).await.unwrap_err().kind(), wire::ErrorKind::Denied);
@@ -251,7 +251,7 @@ async fn restore_preserves_revocations_made_after_backup() {
     until_new_authority(&fleet).await;
     let operator = fleet.operator();
     let position = operator.create_bound("NEW", b"written after").await;
-    operator.live(position).await;
+    operator.until_live(position).await;
     let edge = fleet.reader("edge-1");
     assert_eq!(edge.get_at("REBOUND", position).await.unwrap().value, b"value");
     assert!(edge.get("UNBOUND").await.is_err());
@@ -298,7 +298,7 @@ async fn restore_preserves_revocations_made_after_backup() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn restore_merges_revocations_from_several_audit_exports() {
-    let mut fleet = Fleet::start_with(1, 0, Extra::default()).await;
+    let mut fleet = Fleet::start_with(1, 0, FleetOptions::default()).await;
     let operator = fleet.operator();
     operator.create_bound("DB", b"value").await;
     let [(rolled, _), _] = [operator.consumer_token().await, operator.consumer_token().await];

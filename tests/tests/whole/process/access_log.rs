@@ -9,7 +9,7 @@ use std::{
 
 use client::{Client, Frames};
 use tests::{
-    process::{Cli, Cluster, Extra, Fleet, Reader, Server, command, http, until},
+    process::{Cli, Cluster, Fleet, FleetOptions, Reader, Server, command, http, until},
     support::access_log::{VALUE, count, read_lines, start},
 };
 use tokio::{
@@ -147,7 +147,7 @@ async fn until_prints(cli: &Cli, command: &str, texts: &[&str]) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn newly_joined_control_node_reports_no_lost_reads() {
     let control = "\n[lookups]\ngrpc = '127.0.0.1:0'\nreads_every = '200ms'\n".to_owned();
-    let mut fleet = Fleet::start_with(1, 0, Extra { control, ..Extra::default() }).await;
+    let mut fleet = Fleet::start_with(1, 0, FleetOptions { control, ..FleetOptions::default() }).await;
     let operator = fleet.operator();
     operator.create_bound("DB", VALUE.as_bytes()).await;
 
@@ -180,7 +180,7 @@ async fn usage_tracks_holders_across_edge_restart_and_crash() {
     cluster.reader(1).get_at("DB", position).await.unwrap();
     assert!(!until_prints(&cli, USAGE, &["v1 (old)", &pid, "v2"]).await.contains("incomplete"));
 
-    operator.live(operator.unbind("DB").await).await;
+    operator.until_live(operator.unbind("DB").await).await;
     cluster.reader(1).get("DB").await.unwrap_err();
     until_prints(&cli, &format!("{USAGE} --denied"), &["not_bound", "worker/web"]).await;
 

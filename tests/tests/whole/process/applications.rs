@@ -11,10 +11,10 @@ use tests::{
 async fn render_updates_files_and_runs_change_hook() {
     let cluster = Cluster::start(1).await;
     let operator = cluster.operator();
-    operator.found().await;
+    operator.create_defaults().await;
     let value = cluster.canary().value().to_owned();
     let conf_of = |value: &str| format!("password = {}\n", serde_json::to_string(value).unwrap());
-    operator.live(operator.create_bound("DB", value.as_bytes()).await).await;
+    operator.until_live(operator.create_bound("DB", value.as_bytes()).await).await;
 
     let dir = tempfile::tempdir().unwrap();
     let plan = dir.path().join("render.toml");

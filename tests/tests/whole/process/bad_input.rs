@@ -41,8 +41,8 @@ async fn create(operator: &Operator, items: Vec<v1::NewSecret>) -> Result<(), Cl
 async fn servers_reject_invalid_input_and_keep_serving() {
     let cluster = Cluster::start(1).await;
     let operator = cluster.operator();
-    operator.found().await;
-    operator.live(operator.create_bound("API_KEY", b"s3cret").await).await;
+    operator.create_defaults().await;
+    operator.until_live(operator.create_bound("API_KEY", b"s3cret").await).await;
 
     // This must come first, because it requests a previous value before there is one.
     check_edge_validation(&cluster).await;
@@ -305,7 +305,7 @@ async fn get(reader: &Reader, request: v1::GetRequest) -> Result<(), ClientError
 async fn check_malformed_messages(cluster: &Cluster) {
     let operator = cluster.operator();
     let (_, consumer_token) = operator.consumer_token().await;
-    operator.live(operator.set("API_KEY", b"s3cret").await.1).await;
+    operator.until_live(operator.set("API_KEY", b"s3cret").await.1).await;
     let operator_token = cluster.operator_token();
 
     let set =

@@ -8,14 +8,14 @@
 use std::{collections::BTreeSet, fs, path::PathBuf, time::Duration};
 
 use tests::{
-    canary::{Needle, Search, hear, places},
+    canary::{Needle, Search, format_leaks, record_client_output},
     process::{Cluster, Server, until},
-    support::canary::{Used, use_values_everywhere},
+    support::canary::{ExercisedCluster, use_values_everywhere},
 };
 
 #[tokio::test]
 async fn values_and_tokens_leak_into_no_file_or_output() {
-    let Used { cluster, operator, needles, said, shown, token_file } = use_values_everywhere().await;
+    let ExercisedCluster { cluster, operator, needles, said, shown, token_file } = use_values_everywhere().await;
     drop(operator);
 
     let search = Search::new(&needles.each_ref());
@@ -41,7 +41,7 @@ async fn values_and_tokens_leak_into_no_file_or_output() {
         assert!(files > 0, "{} holds files", dir.display());
         found.extend(sightings);
     }
-    assert_eq!(found, BTreeSet::new(), "found: {}", places(&found));
+    assert_eq!(found, BTreeSet::new(), "found: {}", format_leaks(&found));
 
     // Check that the search was meaningful.
     let snapshots = fs::read_dir(cluster.control_config().node.data_dir.join("raft/snapshots")).unwrap().count();
@@ -69,9 +69,9 @@ fn assert_search_finds_planted_needles(
             fs::write(&plant, [&[0; 5000][..], bytes, &[0; 5000]].concat()).unwrap();
             let (_, found) = search.dir(&dir, token_files);
             assert!(
-                found
-                    .iter()
-                    .any(|sighting| sighting.form == form && sighting.place.starts_with(&plant.display().to_string())),
+                found.iter().any(
+                    |sighting| sighting.form == form && sighting.location.starts_with(&plant.display().to_string())
+                ),
                 "{form} was not found"
             );
         }
@@ -113,15 +113,15 @@ async fn leave_canary_everywhere(expected: &[&str]) {
 
     let leaked_file = leak_dir.join("left");
     fs::write(&leaked_file, value.bytes().map(|byte| format!("{byte:02x}")).collect::<String>()).unwrap();
-    hear(&format!("a table with {value} in it"));
+    record_client_output(&format!("a table with {value} in it"));
 
-    let found = cluster.canary().finds(vec![leaky], &leak_dir, Duration::ZERO);
+    let found = cluster.canary().find_leaks(vec![leaky], &leak_dir, Duration::ZERO);
     let leaked_file = leaked_file.display().to_string();
     for location in expected.iter().copied().chain([leaked_file.as_str()]) {
         assert!(
-            found.iter().any(|sighting| sighting.place.starts_with(location)),
+            found.iter().any(|sighting| sighting.location.starts_with(location)),
             "not found: {location}; found:{}",
-            places(&found)
+            format_leaks(&found)
         );
     }
 

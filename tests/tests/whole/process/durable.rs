@@ -14,7 +14,7 @@ const WRITES: usize = 40;
 async fn killed_control_node_keeps_acknowledged_writes_exactly_once() {
     let mut cluster = Cluster::start(2).await;
     let operator = cluster.operator();
-    operator.found().await;
+    operator.create_defaults().await;
     operator.create_bound("API_KEY", b"first").await;
 
     let set = |value: &[u8]| v1::SetValueRequest {
@@ -25,7 +25,7 @@ async fn killed_control_node_keeps_acknowledged_writes_exactly_once() {
     };
     let first = operator.client.set_value(set(b"second")).await.unwrap();
     let mut writers = Writers::start((0..WRITERS).map(|_| cluster.operator()).collect()).await;
-    writers.go_on(WRITES).await;
+    writers.until_acknowledged(WRITES).await;
 
     cluster.take_control().kill();
     let config = cluster.control_client(Some(&cluster.operator_token()), None).retries(Retries::NONE);
@@ -39,11 +39,11 @@ async fn killed_control_node_keeps_acknowledged_writes_exactly_once() {
     let other = operator.client.set_value(set(b"third")).await.unwrap_err();
     assert_eq!(other.kind(), ErrorKind::RequestReused, "{}", other.error);
 
-    writers.go_on(WRITES).await;
-    let written = writers.end().await;
+    writers.until_acknowledged(WRITES).await;
+    let written = writers.finish().await;
     let last = operator.set("COUNTER_0", b"the last").await.1;
-    operator.live(last).await;
-    written.judge(&operator, &[cluster.reader(1), cluster.reader(2)], last, &[(0, b"the last")]).await;
+    operator.until_live(last).await;
+    written.verify(&operator, &[cluster.reader(1), cluster.reader(2)], last, &[(0, b"the last")]).await;
 
     cluster.take_edge(2).kill();
     let cli = cluster.cli().await;
@@ -57,6 +57,6 @@ async fn killed_control_node_keeps_acknowledged_writes_exactly_once() {
     assert!(row["connected"] == false && row["lag_revisions"] == 1, "{row}");
 
     cluster.start_edge(2).await;
-    operator.live(operator.set("API_KEY", b"fourth").await.1).await;
+    operator.until_live(operator.set("API_KEY", b"fourth").await.1).await;
     assert_eq!(cluster.reader(2).get("API_KEY").await.unwrap().value, b"fourth");
 }

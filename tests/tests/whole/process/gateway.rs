@@ -61,7 +61,7 @@ impl Fixture {
 
     /// Stores the first key, and returns the token of `container/shop`.
     async fn set_up(&self) -> String {
-        self.cluster.operator().found().await;
+        self.cluster.operator().create_defaults().await;
         assert_eq!(
             self.cli.pipe(FIRST.as_bytes(), &["secret", "create", SECRET, "--scope", "ai_gateway"]).await.code,
             0
@@ -260,5 +260,5 @@ async fn gateway_finishes_open_requests_across_reload_and_shutdown() {
 
     drop(held);
     assert_eq!(open.await.unwrap().0, 200);
-    assert!(fixture.gateway.ended().await.success());
+    assert!(fixture.gateway.until_exit().await.success());
 }

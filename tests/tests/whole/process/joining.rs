@@ -34,7 +34,7 @@ struct Fixture {
 impl Drop for Fixture {
     fn drop(&mut self) {
         if !std::thread::panicking() {
-            self.canary.ends([], self.dir.path());
+            self.canary.assert_no_leaks([], self.dir.path());
         }
     }
 }
@@ -74,7 +74,7 @@ impl Fixture {
 
     async fn init(&self) -> Run {
         self.cli
-            .quiet(&[
+            .try_run(&[
                 "cluster",
                 "init",
                 "--config",
@@ -95,9 +95,9 @@ impl Fixture {
     }
 
     /// Ends a test: stops the nodes and searches them for the canary too.
-    fn ends(&self, nodes: impl IntoIterator<Item = Server>) {
+    fn assert_no_leaks(&self, nodes: impl IntoIterator<Item = Server>) {
         assert!(self.canary.is_written());
-        self.canary.ends(nodes, self.dir.path());
+        self.canary.assert_no_leaks(nodes, self.dir.path());
     }
 
     async fn start(&self, name: &str, role: &str, health: SocketAddr) -> Server {
@@ -258,7 +258,7 @@ async fn edge_needs_its_token_only_to_join() {
     // The token is used up. Another node that presents it must be rejected, with advice on what to do.
     let other = fixture.edge("edge-2", &account, &join_section(&token));
     let mut rejected = fixture.launch("edge-2", "edge", other);
-    assert_eq!(rejected.ended().await.code(), Some(1));
+    assert_eq!(rejected.until_exit().await.code(), Some(1));
     assert!(
         rejected.log().contains("the join token is not valid") && rejected.log().contains("node token"),
         "{}",
@@ -281,7 +281,7 @@ async fn edge_needs_its_token_only_to_join() {
     let control = fixture.start_control().await;
     let edge = fixture.start("edge-1", "edge", health).await;
     fixture.assert_write_reaches_edge(&account, "edge-1", "SECOND", "two").await;
-    fixture.ends([control, edge]);
+    fixture.assert_no_leaks([control, edge]);
 }
 
 #[tokio::test]
@@ -293,7 +293,7 @@ async fn failed_join_reports_its_cause() {
 
     let health = fixture.edge("without", account, "");
     let mut edge = fixture.launch("without", "edge", health);
-    assert_eq!(edge.ended().await.code(), Some(1));
+    assert_eq!(edge.until_exit().await.code(), Some(1));
     assert!(
         edge.log().contains("no certificate yet") && edge.log().contains("cinnabar node token create edge"),
         "{}",
@@ -307,7 +307,7 @@ async fn failed_join_reports_its_cause() {
     let token = elsewhere.token("edge", "edge").await;
     let health = fixture.edge("foreign", account, &join_section(&token));
     let mut edge = fixture.launch("foreign", "edge", health);
-    assert_eq!(edge.ended().await.code(), Some(1));
+    assert_eq!(edge.until_exit().await.code(), Some(1));
     assert!(edge.log().contains("no CA with the join token's fingerprint"), "{}", edge.log());
     assert!(!fixture.at("foreign/identity/node.pem").exists());
 
@@ -331,7 +331,7 @@ async fn failed_join_reports_its_cause() {
     for (name, token) in [("revoked", &revoked), ("expired", &expired)] {
         let health = fixture.edge(name, account, &join_section(token));
         let mut edge = fixture.launch(name, "edge", health);
-        assert_eq!(edge.ended().await.code(), Some(1), "{name}");
+        assert_eq!(edge.until_exit().await.code(), Some(1), "{name}");
         let log = edge.log();
         assert!(
             log.contains("the join token is not valid")
@@ -346,14 +346,14 @@ async fn failed_join_reports_its_cause() {
     let for_edge = fixture.token("edge", "for-edge").await;
     let health = fixture.configure_joining_control("no-edge", &for_edge);
     let mut control = fixture.launch("no-edge", "control", health);
-    assert_eq!(control.ended().await.code(), Some(1));
+    assert_eq!(control.until_exit().await.code(), Some(1));
     let log = control.log();
     assert!(log.contains("for the role `edge`") && log.contains("`cinnabar node token create control`"), "{log}");
 
     let for_control = fixture.token("control", "for-control").await;
     let health = fixture.edge("no-control", account, &join_section(&for_control));
     let mut edge = fixture.launch("no-control", "edge", health);
-    assert_eq!(edge.ended().await.code(), Some(1));
+    assert_eq!(edge.until_exit().await.code(), Some(1));
     assert!(
         edge.log().contains("for the role `control`") && edge.log().contains("`cinnabar node token create edge`"),
         "{}",
@@ -371,13 +371,13 @@ async fn failed_join_reports_its_cause() {
     runtime::write_secret_file(&mistyped, b"cbj_nonsense").unwrap();
     let health = fixture.edge("mistyped", account, &join_section(&mistyped));
     let mut edge = fixture.launch("mistyped", "edge", health);
-    assert_eq!(edge.ended().await.code(), Some(1));
+    assert_eq!(edge.until_exit().await.code(), Some(1));
     assert!(
         edge.log().contains("mistyped.token has no usable join token") && !edge.log().contains("nonsense"),
         "{}",
         edge.log()
     );
-    fixture.ends([first, joined]);
+    fixture.assert_no_leaks([first, joined]);
 }
 
 #[tokio::test]
@@ -391,7 +391,7 @@ async fn certificates_renew_while_serving_and_after_expiry() {
     let second_health = fixture.configure_joining_control("control-2", &token);
     let second = fixture.launch("control-2", "control", second_health);
     until("control-2 to be added", async || {
-        let run = fixture.cli.quiet(&["cluster", "add", "control-2"]).await;
+        let run = fixture.cli.try_run(&["cluster", "add", "control-2"]).await;
         if run.code == 0 { Ok(()) } else { Err(run.stderr) }
     })
     .await;
@@ -432,5 +432,5 @@ async fn certificates_renew_while_serving_and_after_expiry() {
     let control = fixture.start_control().await;
     let edge = fixture.start("edge-1", "edge", health).await;
     fixture.assert_write_reaches_edge(&account, "edge-1", "THIRD", "three").await;
-    fixture.ends([second, control, edge]);
+    fixture.assert_no_leaks([second, control, edge]);
 }

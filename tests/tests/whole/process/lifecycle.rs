@@ -16,7 +16,7 @@ use wire::ErrorKind;
 async fn sigterm_drains_control_node_without_losing_writes() {
     let mut cluster = Cluster::start(1).await;
     let operator = cluster.operator();
-    operator.found().await;
+    operator.create_defaults().await;
 
     // Each writer counts its acknowledged writes until the first rejection.
     let acknowledged = Arc::new(Mutex::new(Vec::new()));
@@ -49,7 +49,7 @@ async fn sigterm_drains_control_node_without_losing_writes() {
 
     let mut control = cluster.take_control();
     control.terminate();
-    let status = control.ended().await;
+    let status = control.until_exit().await;
     assert_eq!(status.code(), Some(0), "{}", control.log());
 
     while let Some(rejected) = writers.join_next().await {
@@ -64,7 +64,7 @@ async fn sigterm_drains_control_node_without_losing_writes() {
 
     cluster.start_control().await;
     let last = operator.set("COUNTER_0", b"last").await.1;
-    operator.live(last).await;
+    operator.until_live(last).await;
     let reader = cluster.reader(1);
 
     let acknowledged = acknowledged.lock().unwrap().clone();
@@ -80,8 +80,8 @@ async fn sigterm_drains_control_node_without_losing_writes() {
 async fn sigterm_stops_edge_despite_open_streams() {
     let mut cluster = Cluster::start(1).await;
     let operator = cluster.operator();
-    operator.found().await;
-    operator.live(operator.create_bound("API_KEY", b"s3cret").await).await;
+    operator.create_defaults().await;
+    operator.until_live(operator.create_bound("API_KEY", b"s3cret").await).await;
     let reader = cluster.reader(1);
     let mut watch = reader.client.watch(reader.request("API_KEY"));
     assert_eq!(watch.next().await.unwrap().unwrap().value, b"s3cret");
@@ -98,7 +98,7 @@ async fn sigterm_stops_edge_despite_open_streams() {
     })
     .await;
 
-    let status = edge.ended().await;
+    let status = edge.until_exit().await;
     assert_eq!(status.code(), Some(0), "{}", edge.log());
     assert!(!socket.exists(), "the socket is gone with its server");
     let rejected = reader.get("API_KEY").await.unwrap_err();
@@ -179,7 +179,7 @@ async fn fails_to_start(cluster: &Cluster, role: &str, file: &Path) -> String {
     let log = cluster.logs().join("failed-start.log");
     let _ = fs::remove_file(&log);
     let mut server = Server::start(role, &[role, "--config", &file.display().to_string()], &[], &log, None);
-    let status = server.ended().await;
+    let status = server.until_exit().await;
     assert!(!status.success(), "{}", server.log());
     server.log()
 }
@@ -188,8 +188,8 @@ async fn fails_to_start(cluster: &Cluster, role: &str, file: &Path) -> String {
 async fn startup_rejects_newer_format_foreign_data_and_readable_keys() {
     let mut cluster = Cluster::start(1).await;
     let operator = cluster.operator();
-    operator.found().await;
-    operator.live(operator.create_bound("API_KEY", b"s3cret").await).await;
+    operator.create_defaults().await;
+    operator.until_live(operator.create_bound("API_KEY", b"s3cret").await).await;
     assert_eq!(cluster.take_control().stop().await.code(), Some(0));
     assert_eq!(cluster.take_edge(1).stop().await.code(), Some(0));
 

@@ -76,7 +76,7 @@ async fn peer_rpcs_accept_only_control_nodes() {
             "/cinnabar.internal.v1.Peers/Watermarks",
         ] {
             let mut channel = raw::connect(address, &cluster.ca_pem(), files.as_ref());
-            let response = raw::begin_only(&mut channel, path, None, vec![0, 0, 0x7f, 0, 0]).await;
+            let response = raw::send_partial(&mut channel, path, None, vec![0, 0, 0x7f, 0, 0]).await;
             let code = response
                 .as_ref()
                 .ok()
@@ -160,7 +160,7 @@ async fn subscribe(channel: Channel, cluster: &Cluster, node: u64) -> Result<(),
 async fn incomplete_request_times_out_and_frees_its_stream() {
     let cluster = start_control_node().await;
     let operator = cluster.operator();
-    operator.found().await;
+    operator.create_defaults().await;
     operator.try_create("API_KEY", b"first").await.unwrap();
 
     let streams_max = cluster.control_config().connections.streams_max;
@@ -173,7 +173,7 @@ async fn incomplete_request_times_out_and_frees_its_stream() {
         let mut channel = channel.clone();
         let token = token.clone();
         calls.spawn(async move {
-            raw::begin_only(&mut channel, "/cinnabar.v1.Secrets/SetValue", Some(&token), vec![0, 0, 0x7f, 0, 0]).await
+            raw::send_partial(&mut channel, "/cinnabar.v1.Secrets/SetValue", Some(&token), vec![0, 0, 0x7f, 0, 0]).await
         });
     }
     while let Some(response) = calls.join_next().await {

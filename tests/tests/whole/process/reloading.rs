@@ -32,8 +32,8 @@ async fn reload_applies_valid_rules_to_open_connections() {
     cluster.start_edge(1).await;
 
     let operator = cluster.operator();
-    operator.found().await;
-    operator.live(operator.create_bound("DB", b"one").await).await;
+    operator.create_defaults().await;
+    operator.until_live(operator.create_bound("DB", b"one").await).await;
     let reader = cluster.reader(1);
     let file = cluster.edge_file(1);
     let rules = cluster.edge_config(1).peer;

@@ -12,7 +12,7 @@ async fn render_and_watch_resume_after_token_replacement() {
     let machine = Machine::start(&[("DB", "one")]).await;
     let (id, old) = machine.operator.consumer_token().await;
     let (_, new) = machine.operator.consumer_token().await;
-    machine.operator.live(machine.operator.set("DB", b"first").await.1).await;
+    machine.operator.until_live(machine.operator.set("DB", b"first").await.1).await;
     machine.write("token", &old);
 
     machine.plan("token_file = 'HERE/token'\n[[file]]\npath = 'db'\nsecret = 'DB'");
@@ -62,7 +62,12 @@ async fn render_failure_blocks_its_set_and_config_error_blocks_all() {
         ("path = 'key'\nsecret = 'KEY'", 4, "other"),
     ] {
         plan(key);
-        assert_eq!(machine.render("once", &[]).ended().await.code(), Some(code), "{key}: {}", machine.read("once"));
+        assert_eq!(
+            machine.render("once", &[]).until_exit().await.code(),
+            Some(code),
+            "{key}: {}",
+            machine.read("once")
+        );
         assert_eq!(["other", "crt", "reloaded"].map(|name| machine.read(name)), [other, "", ""], "{key}");
     }
 
@@ -101,7 +106,7 @@ async fn only_the_failed_hook_is_retried() {
 #[tokio::test(flavor = "multi_thread")]
 async fn file_is_rerendered_after_destroy_template_edit_or_removal() {
     let machine = Machine::start(&[("SIGN", "old")]).await;
-    machine.operator.live(machine.operator.set("SIGN", b"new").await.1).await;
+    machine.operator.until_live(machine.operator.set("SIGN", b"new").await.1).await;
 
     // Use one process per change, so that a render triggered by one change cannot hide a missed one.
     let mut renders = Vec::new();
@@ -152,17 +157,17 @@ async fn hung_hook_blocks_only_its_own_files() {
     assert_eq!(machine.read("a"), "a1", "the command may be reading it");
 
     render.terminate();
-    assert!(render.ended().await.success());
+    assert!(render.until_exit().await.success());
     machine.until_has("ended", "ended").await;
 
     plan("100ms");
-    assert_eq!(machine.render("late", &[]).ended().await.code(), Some(1));
+    assert_eq!(machine.render("late", &[]).until_exit().await.code(), Some(1));
     assert!(machine.read("late").contains("sh timed out after 100ms"), "{}", machine.read("late"));
 
     plan("never");
     machine.write("reload", "cd $1; cat a >>reloaded");
     for _ in 0..2 {
-        assert!(machine.render("log", &[]).ended().await.success());
+        assert!(machine.render("log", &[]).until_exit().await.success());
         assert_eq!(machine.read("reloaded"), "a2", "it runs although the file is not new, but only once");
     }
 }
@@ -179,10 +184,10 @@ async fn second_render_does_not_repeat_running_hook() {
 
     let mut first = machine.render("log", &[]);
     machine.until_has("runs", "run").await;
-    assert!(machine.render("second", &[]).ended().await.success());
+    assert!(machine.render("second", &[]).until_exit().await.success());
 
     machine.write("done", "");
-    assert!(first.ended().await.success());
+    assert!(first.until_exit().await.success());
     assert_eq!(machine.read("runs"), "run");
 }
 

@@ -4,7 +4,7 @@ use std::{fs, time::Duration};
 
 use tests::{
     process::{Cluster, TIMEOUT, until},
-    support::restarts::{HeldSockets, ask, connect, restart_under_lookups},
+    support::restarts::{HeldSockets, connect, lookup_over_http, restart_under_lookups},
 };
 
 #[tokio::test(flavor = "multi_thread")]
@@ -20,7 +20,7 @@ async fn edge_rejects_clients_on_held_socket_it_cannot_serve() {
     let assert_rejected = async |words: &str| {
         let mut waiting = connect(&config.listen.unix.path).await.unwrap();
         let edge = held.start_edge(&cluster);
-        tokio::time::timeout(TIMEOUT, ask(&mut waiting)).await.expect(words).unwrap_err();
+        tokio::time::timeout(TIMEOUT, lookup_over_http(&mut waiting)).await.expect(words).unwrap_err();
         until(words, async || edge.log().contains(words).then_some(()).ok_or_else(|| edge.log())).await;
     };
 

@@ -7,7 +7,7 @@ use tests::process::{Fleet, Ports, http};
 #[tokio::test(flavor = "multi_thread")]
 async fn dashboard_command_finds_the_configured_node() {
     let mut fleet = Fleet::start(2, 0).await;
-    let off = fleet.cli.quiet(&["dashboard"]).await;
+    let off = fleet.cli.try_run(&["dashboard"]).await;
     assert!(off.code != 0 && off.stdout.is_empty() && off.stderr.contains("add [dashboard]"), "{off:?}");
 
     let mut ports = Ports::default();

@@ -48,7 +48,7 @@ async fn rest_and_cli_parse_times_identically() {
     let secret = format!("{account}/secrets_store/stores/default/secrets/GREETING");
 
     for &(text, meaning) in TIMES {
-        let patched = rest.ask("PATCH", &secret, &json!({"expires": text})).await;
+        let patched = rest.request("PATCH", &secret, &json!({"expires": text})).await;
         // People paste a time into a URL without escaping its `+`.
         let searched = rest
             .get(&format!("{account}/logs/audit?since={}&before=9999-12-31T23:59:59.999Z", text.replace(' ', "%20")))
@@ -60,7 +60,7 @@ async fn rest_and_cli_parse_times_identically() {
                 // REST also shows the fraction of the second.
                 assert_eq!(patched.result()["expires"].as_str().unwrap()[..19], meaning[..19], "{text}");
                 assert_eq!(searched.status, 200, "{text}");
-                rest.ask("PATCH", &secret, &json!({"expires": ""})).await.result();
+                rest.request("PATCH", &secret, &json!({"expires": ""})).await.result();
                 assert_eq!(cli.ok(&edit).await.json()["expires"], meaning, "{text}");
             }
             None => {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use display::{
     format_position, format_time, role_name, some_or_dash,
-    tree::{Branch, Pace, describe_below},
+    tree::{Branch, SyncStatus, describe_below},
 };
 use wire::v1::{FleetNode, NodeRole};
 
@@ -84,12 +84,12 @@ impl Drawing<'_> {
     /// Orders nodes with followers first, then unhealthy edges, then the remaining edges.
     fn group(&self, followers: Vec<usize>) -> Vec<Item> {
         let mut items = Vec::new();
-        let mut edges = BTreeMap::<Pace, Vec<usize>>::new();
+        let mut edges = BTreeMap::<SyncStatus, Vec<usize>>::new();
         for index in followers {
             if self.tree[index].feeds() {
                 items.push(Item::One(index));
             } else {
-                edges.entry(Pace::of(self.tree[index].node)).or_default().push(index);
+                edges.entry(SyncStatus::of(self.tree[index].node)).or_default().push(index);
             }
         }
 
@@ -107,7 +107,7 @@ impl Drawing<'_> {
         let Branch { node, below, .. } = self.tree[index];
         let mut state = Vec::from_iter(self.describe_state(index));
         if below.nodes > 0 {
-            let verb = if Pace::of(node) == Pace::Silent { "served" } else { "serves" };
+            let verb = if SyncStatus::of(node) == SyncStatus::Silent { "served" } else { "serves" };
             state.push(format!("{verb} {}", describe_below(below)));
         }
 
@@ -132,14 +132,14 @@ impl Drawing<'_> {
 
     fn describe_state(&self, index: usize) -> Option<String> {
         let Branch { node, parent, .. } = self.tree[index];
-        let is_cut_off = parent.is_some_and(|parent| Pace::of(self.tree[parent].node) == Pace::Silent);
-        match Pace::of(node) {
+        let is_cut_off = parent.is_some_and(|parent| SyncStatus::of(self.tree[parent].node) == SyncStatus::Silent);
+        match SyncStatus::of(node) {
             _ if node.role() == NodeRole::Control => None,
             // The node may be healthy, and may even follow another relay that cannot reach a control node.
-            Pace::Silent if is_cut_off => Some("unknown: last seen through this relay".to_owned()),
-            Pace::Silent => Some(describe_silence(node)),
-            Pace::Behind => Some("behind".to_owned()),
-            Pace::UpToDate => Some("up to date".to_owned()),
+            SyncStatus::Silent if is_cut_off => Some("unknown: last seen through this relay".to_owned()),
+            SyncStatus::Silent => Some(describe_silence(node)),
+            SyncStatus::Behind => Some("behind".to_owned()),
+            SyncStatus::UpToDate => Some("up to date".to_owned()),
         }
     }
 }

@@ -23,7 +23,7 @@ use super::{
 use crate::{
     api::{call::Call, operation::Operation, rpcs::find_operation},
     audit,
-    audit::{Page, SearchResult, Sight, Span},
+    audit::{Page, SearchResult, Span, Visibility},
     core::Core,
     error::ApiError,
     operations::audit::{AuditQuery, LIST, resolve_query},
@@ -128,7 +128,7 @@ async fn check_filter(core: Arc<Core>, call: Call, filter: v1::AuditFilter) -> R
 
 async fn search_events(core: Arc<Core>, call: Call, query: EventQuery) -> Result<SearchResult<Value>, ApiError> {
     let account_filter = v1::AuditFilter { account: query.account.clone(), ..Default::default() };
-    let AuditQuery { sight, filter, state } = resolve_query(&core, &call, Some(account_filter)).await?;
+    let AuditQuery { visibility, filter, state } = resolve_query(&core, &call, Some(account_filter)).await?;
     let account = filter.account.ok_or_else(|| ApiError::new(ErrorKind::NotFound, "no account"))?;
     let renderer = Arc::new(AccountEvents { account, name: account_name(&state, account)? });
     drop(state);
@@ -137,14 +137,14 @@ async fn search_events(core: Arc<Core>, call: Call, query: EventQuery) -> Result
     if let Some(EventRef { sequence, id }) = history_of {
         // Read the event to find its resource.
         let renderer = renderer.clone();
-        let sight = sight.clone();
+        let visibility = visibility.clone();
         let filter = filter.clone();
         let single_entry =
             Span { cursor: Some(sequence.saturating_add(1)), newest_first: true, limit: 1, since: None, before: None };
         let Page { items, .. } = audit::read_log(&core, move |log| {
             audit::scan(log, &single_entry, |entry, _| {
                 Some(if entry.sequence == sequence {
-                    renderer.events(&filter, &sight, entry, Format::V2)
+                    renderer.events(&filter, &visibility, entry, Format::V2)
                 } else {
                     Vec::new()
                 })
@@ -164,7 +164,7 @@ async fn search_events(core: Arc<Core>, call: Call, query: EventQuery) -> Result
 
     let filters = Arc::new(filters);
     audit::search(&core, &call, span, query.count_min, move |entry| {
-        let mut events = renderer.events(&filter, &sight, entry, format);
+        let mut events = renderer.events(&filter, &visibility, entry, format);
         events.retain(|event| filters.iter().all(|filter| filter.matches(event)));
         events
     })
@@ -226,8 +226,8 @@ fn classify_call(row: &CallRow) -> &'static str {
 impl AccountEvents {
     /// Renders the parts of an entry that match the filter and are visible to the caller. An event's id includes its
     /// row index in the stored note, so it is the same for every caller.
-    fn events(&self, filter: &audit::Filter, sight: &Sight, entry: AuditEntry, format: Format) -> Vec<Value> {
-        let Some((entry, row_indexes)) = filter.pick_with_row_indexes(sight, entry) else { return Vec::new() };
+    fn events(&self, filter: &audit::Filter, visibility: &Visibility, entry: AuditEntry, format: Format) -> Vec<Value> {
+        let Some((entry, row_indexes)) = filter.pick_with_row_indexes(visibility, entry) else { return Vec::new() };
         let show = |event: Event<'_>| match format {
             Format::V1 => self.v1(event),
             Format::V2 => self.v2(event),

@@ -24,7 +24,7 @@ use crate::{
     },
     cluster::enrol::{
         self,
-        terms::{Proof, no_token},
+        terms::{Proof, invalid_join_token},
     },
     core::Core,
     error::ApiError,
@@ -42,15 +42,15 @@ async fn join(core: Arc<Core>, call: Call, mut message: JoinRequest) -> Result<J
     };
     message.token.zeroize();
 
-    let visitors = &core.enrolment.visitors;
+    let join_limiter = &core.enrolment.join_limiter;
     let now = core.clock.monotonic();
-    let _permit = match proof.as_ref().filter(|proof| proof.is_of_pod() || is_usable(&core, proof.hash)) {
-        Some(proof) => visitors.enter_with_token(proof.hash, now)?,
-        None => visitors.enter(call.address, now)?,
+    let _permit = match proof.as_ref().filter(|proof| proof.is_pod_token() || is_usable(&core, proof.hash)) {
+        Some(proof) => join_limiter.enter_with_token(proof.hash, now)?,
+        None => join_limiter.enter(call.address, now)?,
     };
 
     // This future is boxed because it is large.
-    Box::pin(enrol::join::join(&core, &call, &proof.ok_or_else(no_token)?, message)).await
+    Box::pin(enrol::join::join(&core, &call, &proof.ok_or_else(invalid_join_token)?, message)).await
 }
 
 /// Checks only the local state, so that an unauthenticated client causes no work on other nodes.
@@ -63,14 +63,14 @@ static DESCRIBE: Operation<DescribeJoinRequest, DescribeJoinReply> =
 
 async fn describe(core: Arc<Core>, call: Call, message: DescribeJoinRequest) -> Result<DescribeJoinReply, ApiError> {
     let token = JoinToken::hash_of_secret(&message.token);
-    let visitors = &core.enrolment.visitors;
+    let join_limiter = &core.enrolment.join_limiter;
     let now = core.clock.monotonic();
     let _permit = match token.filter(|token| is_usable(&core, *token)) {
-        Some(token) => visitors.enter_with_token(token, now)?,
-        None => visitors.enter(call.address, now)?,
+        Some(token) => join_limiter.enter_with_token(token, now)?,
+        None => join_limiter.enter(call.address, now)?,
     };
 
-    enrol::describe::describe(&core, token.ok_or_else(no_token)?).await
+    enrol::describe::describe(&core, token.ok_or_else(invalid_join_token)?).await
 }
 
 static BECOME_MEMBER: Operation<(Option<Peer>, BecomeMemberRequest), BecomeMemberReply> =
@@ -88,7 +88,7 @@ static RECOVER: Operation<RecoverRequest, RecoverReply> =
     Operation::repeatable_change("enrol.recover", Need::OwnProof, &recover);
 
 async fn recover(core: Arc<Core>, call: Call, message: RecoverRequest) -> Result<RecoverReply, ApiError> {
-    let _permit = core.enrolment.visitors.enter(call.address, core.clock.monotonic())?;
+    let _permit = core.enrolment.join_limiter.enter(call.address, core.clock.monotonic())?;
     enrol::recover::recover(&core, &call, message).await
 }
 

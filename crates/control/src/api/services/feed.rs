@@ -94,7 +94,7 @@ impl Feed for Services {
 async fn admit(core: &Arc<Core>, peer: Option<&Peer>) -> Result<(Session, UnixMillis), ApiError> {
     check_open(core)?;
     let (node, key, expires) = identify_subscriber(core, peer).await?;
-    core.standings.record_certificate(node, Some(expires));
+    core.peer_reports.record_certificate(node, Some(expires));
     Ok((Session { node, public_key: Some(key), hello_timeout: HELLO_TIMEOUT, send_timeout: SEND_TIMEOUT }, expires))
 }
 

@@ -15,8 +15,8 @@ impl Runners for Services {
 
         // Only a control node may forward an edge's report, and a forwarded report is not forwarded again.
         Ok(Response::new(match sender.role {
-            NodeRole::Control => runners::keep_report(&self.0, &report)?,
-            _ => runners::take_from_edge(&self.0, sender.id, report).await?,
+            NodeRole::Control => runners::store_report(&self.0, &report)?,
+            _ => runners::publish_report(&self.0, sender.id, report).await?,
         }))
     }
 }

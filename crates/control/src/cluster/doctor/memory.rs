@@ -17,7 +17,7 @@ pub(super) const BEHIND_AFTER: Duration = Duration::from_secs(10);
 const BEHIND_RELAY_AFTER: Duration = feed::ROLL_CALL_INTERVAL.saturating_add(Duration::from_secs(15));
 
 #[derive(Default)]
-pub(crate) struct Memory {
+pub(crate) struct DoctorState {
     /// Oldest first. At most one sample is older than [`BEHIND_RELAY_AFTER`].
     progress: Mutex<VecDeque<(Duration, Progress)>>,
     scan: Mutex<Scan>,
@@ -57,7 +57,7 @@ pub(super) struct Scan {
     pub(super) took: Duration,
 }
 
-impl Memory {
+impl DoctorState {
     pub(super) fn record_progress(&self, now: Duration, progress: Progress) {
         let mut history = self.progress.lock();
         history.push_back((now, progress));

@@ -117,7 +117,7 @@ impl Core {
     /// Returns a node's last report about its software and machine.
     pub(crate) fn find_condition(&self, node: NodeId, role: NodeRole) -> Option<NodeCondition> {
         match role {
-            NodeRole::Control => self.standings.condition(node)?.machine,
+            NodeRole::Control => self.peer_reports.condition(node)?.machine,
             NodeRole::Edge | NodeRole::Relay => self.publisher.acks().condition(node),
         }
     }
@@ -130,7 +130,7 @@ pub(super) fn take(core: &Core, state: &State, leader: Option<NodeId>) -> Result
         members: core.consensus.membership(),
         status: core.consensus.status(),
         clocks: core.consensus.clocks(),
-        heard_elsewhere: core.heard_elsewhere(),
+        connected_elsewhere: core.connected_elsewhere(),
         due: core.doctor.due_progress(core.clock.monotonic()),
     };
 
@@ -215,16 +215,16 @@ struct Surveyor<'a> {
     members: Membership,
     status: Status,
     clocks: Clocks,
-    heard_elsewhere: Vec<NodeId>,
+    connected_elsewhere: Vec<NodeId>,
     due: Option<Progress>,
 }
 
 impl Surveyor<'_> {
     fn describe_control(&self, id: NodeId, node: &mut Node) {
         let core = self.core;
-        let standings = &self.core.standings;
-        let report = standings.last_report(id);
-        let condition = standings.condition(id);
+        let peer_reports = &self.core.peer_reports;
+        let report = peer_reports.last_report(id);
+        let condition = peer_reports.condition(id);
 
         node.role = match (self.members.votes(id), self.members.is_member(id)) {
             (true, _) => ClusterRole::Voter,
@@ -232,12 +232,12 @@ impl Surveyor<'_> {
             (false, false) => ClusterRole::NonMember,
         };
         node.contact = match report {
-            _ if id == core.node || standings.is_heard(id) => Contact::Connected,
-            _ if self.heard_elsewhere.contains(&id) => Contact::ConnectedElsewhere,
+            _ if id == core.node || peer_reports.is_connected(id) => Contact::Connected,
+            _ if self.connected_elsewhere.contains(&id) => Contact::ConnectedElsewhere,
             report => Contact::Silent(report.map(|report| core.clock.monotonic().saturating_sub(report.at))),
         };
 
-        node.keepers = standings.keepers(id);
+        node.keepers = peer_reports.keepers(id);
         node.clock_ahead_ms = self.clocks.ahead_ms(id);
         node.data_fault =
             if id == core.node { self.status.data_fault.clone() } else { self.status.peer_faults.get(&id).cloned() };
@@ -270,11 +270,11 @@ impl Surveyor<'_> {
         };
 
         let peers =
-            if id == core.node { Some(standings.hears().into_iter().collect()) } else { standings.heard_by(id) };
+            if id == core.node { Some(peer_reports.hears().into_iter().collect()) } else { peer_reports.peers_of(id) };
         if let Some(peers) = peers {
             let members = self.members.voters.iter().chain(&self.members.learners).map(|(other, _)| *other);
             let is_running = |other: &NodeId| {
-                *other == core.node || standings.is_heard(*other) || self.heard_elsewhere.contains(other)
+                *other == core.node || peer_reports.is_connected(*other) || self.connected_elsewhere.contains(other)
             };
             node.unreachable_peers =
                 core.name_nodes(members.filter(|other| *other != id && is_running(other) && !peers.contains(other)));

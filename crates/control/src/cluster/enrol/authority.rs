@@ -60,7 +60,7 @@ pub(super) fn share_key(
 }
 
 /// Creates the CA that replaces the current one. The command is valid only for `state`.
-pub(super) fn make_successor(core: &Core, state: &State, terms: Terms) -> Result<RotateAuthority, ApiError> {
+pub(super) fn make_successor(core: &Core, state: &State, terms: TrustOverlap) -> Result<RotateAuthority, ApiError> {
     let (record, pkcs8) = open(core, state)?;
     let current = Issuer::open(&record.certificate, pkcs8.expose()).map_err(not_issued)?;
     if current.name().starts_with(DEVELOPMENT_CA_PREFIX) {
@@ -91,7 +91,7 @@ pub(super) fn make_successor(core: &Core, state: &State, terms: Terms) -> Result
 
 /// How long the previous CA stays trusted.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Terms {
+pub(crate) struct TrustOverlap {
     /// The minimum, in log time.
     pub(crate) keep_ms: u64,
     /// The maximum. With `None`, the CA is trusted as long as a node needs it.

@@ -4,7 +4,7 @@
 use state::{Feature, State, record::NodeRole};
 use wire::internal::DescribeJoinReply;
 
-use super::{join::role_name, terms::no_token};
+use super::{join::role_name, terms::invalid_join_token};
 use crate::{core::Core, error::ApiError, keys};
 
 /// Returns the `@role@address…` suffix of a join token. It is empty below feature level 9, because the new node may run
@@ -22,8 +22,10 @@ pub(crate) fn format_hints(core: &Core, state: &State, role: NodeRole) -> Result
 
 pub(crate) async fn describe(core: &Core, token: [u8; 32]) -> Result<DescribeJoinReply, ApiError> {
     let state = core.newest_state().await?;
-    let token =
-        state.join_token(token)?.filter(|token| token.is_usable(keys::now(core, &state))).ok_or_else(no_token)?;
+    let token = state
+        .join_token(token)?
+        .filter(|token| token.is_usable(keys::now(core, &state)))
+        .ok_or_else(invalid_join_token)?;
 
     Ok(DescribeJoinReply {
         name: token.name.map(|name| name.to_string()).unwrap_or_default(),

@@ -11,7 +11,7 @@ use seal::{FileRoot, NodeKeyPair, SealError};
 use seams::Disk;
 use types::RootKeyId;
 
-use super::{Renewals, Visitors};
+use super::{JoinLimiter, RenewalLimiter};
 
 pub(crate) struct Enrolment {
     /// Decrypts the KEKs and the CA key that are wrapped for this node.
@@ -29,8 +29,8 @@ pub(crate) struct Enrolment {
     pub(crate) shared_settings: String,
     /// The number of the CA that issued this node's certificate, if the registry has not recorded it yet. Otherwise 0.
     pub(crate) certified_by: AtomicU32,
-    pub(crate) visitors: Visitors,
-    pub(crate) renewals: Renewals,
+    pub(crate) join_limiter: JoinLimiter,
+    pub(crate) renewals: RenewalLimiter,
     /// Held while recording the use of an old key, so that a flood of requests produces one entry.
     pub(crate) noting_old_key: Arc<tokio::sync::Mutex<()>>,
 }

@@ -65,7 +65,7 @@ pub(crate) async fn join(core: &Core, call: &Call, proof: &Proof, message: JoinR
         let node = enrol.node.id;
         let role = enrol.node.role;
         let name = enrol.node.name.clone();
-        if joining.replace || proof.is_of_pod() {
+        if joining.replace || proof.is_pod_token() {
             leave::remove_predecessor(core, call, &state, proof, &terms, &name).await?;
         }
 

@@ -55,7 +55,7 @@ pub(super) async fn remove_predecessor(
     // Labels are ignored for a pod: rules assign none, so an operator has added them. A pod's token can claim only the
     // name of its own machine.
     let matches_terms =
-        (proof.is_of_pod() || record.labels == terms.labels) && state.domains_of_node(node)? == terms.domains;
+        (proof.is_pod_token() || record.labels == terms.labels) && state.domains_of_node(node)? == terms.domains;
     if (terms.role, record.role) != (NodeRole::Edge, NodeRole::Edge) || !state.supports(Feature::NodeRemoval)? {
         return Ok(());
     }
@@ -73,7 +73,7 @@ pub(super) async fn remove_predecessor(
         .acks()
         .row(node)
         .is_none_or(|row| row.unseen_for.map_or(!row.active, |unseen| unseen >= SILENCE_MIN));
-    if !is_silent || core.now().since(record.created) < SILENCE_MIN || !core.heard_elsewhere().is_empty() {
+    if !is_silent || core.now().since(record.created) < SILENCE_MIN || !core.connected_elsewhere().is_empty() {
         let message = format!(
             "the edge {name} may still be running. This node will replace it once it has been unreachable for a minute"
         );

@@ -31,13 +31,13 @@ const RENEWALS_WINDOW: Duration = Duration::from_secs(60);
 const NODES_MAX: usize = 16_384;
 
 /// Limits the rate and concurrency of requests from unauthenticated clients.
-pub(crate) struct Visitors {
+pub(crate) struct JoinLimiter {
     permits: Arc<Semaphore>,
     addresses: RateLimiter<IpAddr>,
     tokens: RateLimiter<[u8; 32]>,
 }
 
-impl Default for Visitors {
+impl Default for JoinLimiter {
     fn default() -> Self {
         Self {
             permits: Arc::new(Semaphore::new(CONCURRENT_MAX)),
@@ -47,7 +47,7 @@ impl Default for Visitors {
     }
 }
 
-impl Visitors {
+impl JoinLimiter {
     /// Admits a request. The caller keeps the permit until the response is ready.
     pub(crate) fn enter(&self, from: Option<IpAddr>, now: Duration) -> Result<OwnedSemaphorePermit, ApiError> {
         self.acquire_permit(from.is_some_and(|address| self.addresses.count(network(address), now).is_err()))
@@ -71,15 +71,15 @@ impl Visitors {
     }
 }
 
-pub(crate) struct Renewals(RateLimiter<Option<NodeId>>);
+pub(crate) struct RenewalLimiter(RateLimiter<Option<NodeId>>);
 
-impl Default for Renewals {
+impl Default for RenewalLimiter {
     fn default() -> Self {
         Self(RateLimiter::new(RENEWALS_MAX, RENEWALS_WINDOW, NODES_MAX))
     }
 }
 
-impl Renewals {
+impl RenewalLimiter {
     /// Counts an attempt. `node` is set if the caller has proved that it holds the node's registered key. All other
     /// callers share one limit.
     pub(crate) fn enter(&self, node: Option<NodeId>, now: Duration) -> Result<(), ApiError> {
@@ -146,69 +146,69 @@ mod tests {
 
     #[test]
     fn join_rate_limit_is_per_address() {
-        let visitors = Visitors::default();
+        let join_limiter = JoinLimiter::default();
         let at = Duration::from_secs;
         for _ in 0..PER_ADDRESS_MAX {
-            drop(visitors.enter(address(1), at(100)).unwrap());
+            drop(join_limiter.enter(address(1), at(100)).unwrap());
         }
 
-        let rejected = visitors.enter(address(1), at(109)).err().unwrap();
+        let rejected = join_limiter.enter(address(1), at(109)).err().unwrap();
         assert_eq!(rejected.kind, ErrorKind::Busy);
 
-        assert!(visitors.enter(address(2), at(109)).is_ok());
+        assert!(join_limiter.enter(address(2), at(109)).is_ok());
         assert!(
-            (0..1000).all(|_| visitors.enter_with_token([7; 32], at(109)).is_ok()),
+            (0..1000).all(|_| join_limiter.enter_with_token([7; 32], at(109)).is_ok()),
             "edges behind a relay share its address"
         );
-        assert!(visitors.enter(address(1), at(110)).is_ok());
+        assert!(join_limiter.enter(address(1), at(110)).is_ok());
     }
 
     #[test]
     fn ipv6_network_shares_one_join_rate_limit() {
-        let visitors = Visitors::default();
+        let join_limiter = JoinLimiter::default();
         let ipv6 = |network: u16, host: u16| Some(IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, network, 0, 0, 0, host)));
         let now = Duration::from_secs(1);
         for host in 0..PER_ADDRESS_MAX as u16 {
-            drop(visitors.enter(ipv6(1, host), now).unwrap());
+            drop(join_limiter.enter(ipv6(1, host), now).unwrap());
         }
 
-        assert!(visitors.enter(ipv6(1, u16::MAX), now).is_err());
-        assert!(visitors.enter(ipv6(2, 1), now).is_ok());
+        assert!(join_limiter.enter(ipv6(1, u16::MAX), now).is_err());
+        assert!(join_limiter.enter(ipv6(2, 1), now).is_ok());
 
         // A server that listens for both IP versions sees an IPv4 address in its IPv6 form.
         let mapped = |number: u32| Some(IpAddr::V6(Ipv4Addr::from(number).to_ipv6_mapped()));
         for number in 0..=PER_ADDRESS_MAX {
-            assert!(visitors.enter(mapped(number), now).is_ok(), "each IPv4 address counts by itself");
+            assert!(join_limiter.enter(mapped(number), now).is_ok(), "each IPv4 address counts by itself");
         }
     }
 
     #[test]
     fn concurrent_joins_are_bounded() {
-        let visitors = Visitors::default();
+        let join_limiter = JoinLimiter::default();
         let now = Duration::from_secs(1);
         let held: Vec<_> =
-            (0..CONCURRENT_MAX as u32).map(|number| visitors.enter(address(number), now).unwrap()).collect();
-        assert!(visitors.enter(address(99), now).is_err());
+            (0..CONCURRENT_MAX as u32).map(|number| join_limiter.enter(address(number), now).unwrap()).collect();
+        assert!(join_limiter.enter(address(99), now).is_err());
 
         drop(held);
-        assert!(visitors.enter(address(99), now).is_ok());
+        assert!(join_limiter.enter(address(99), now).is_ok());
     }
 
     #[test]
     fn full_address_table_delays_new_addresses() {
-        let visitors = Visitors::default();
+        let join_limiter = JoinLimiter::default();
         for number in 0..ADDRESSES_MAX as u32 {
-            drop(visitors.enter(address(number), Duration::from_secs(1)).unwrap());
+            drop(join_limiter.enter(address(number), Duration::from_secs(1)).unwrap());
         }
 
-        assert!(visitors.enter(address(u32::MAX), Duration::from_secs(2)).is_err());
-        assert!(visitors.enter(address(5), Duration::from_secs(2)).is_ok());
-        assert!(visitors.enter(address(u32::MAX), Duration::from_secs(11)).is_ok());
+        assert!(join_limiter.enter(address(u32::MAX), Duration::from_secs(2)).is_err());
+        assert!(join_limiter.enter(address(5), Duration::from_secs(2)).is_ok());
+        assert!(join_limiter.enter(address(u32::MAX), Duration::from_secs(11)).is_ok());
     }
 
     #[test]
     fn renewal_rate_limit_is_per_node() {
-        let renewals = Renewals::default();
+        let renewals = RenewalLimiter::default();
         let node = NodeId::new(1);
         let now = Duration::from_secs(5);
         for _ in 0..RENEWALS_MAX {
@@ -224,7 +224,7 @@ mod tests {
 
     #[test]
     fn full_renewal_table_delays_new_nodes() {
-        let renewals = Renewals::default();
+        let renewals = RenewalLimiter::default();
         for node in 0..NODES_MAX as u64 {
             renewals.enter(Some(NodeId::new(node)), Duration::ZERO).unwrap();
         }

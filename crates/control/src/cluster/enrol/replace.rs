@@ -11,7 +11,7 @@ use state::{CommandBody, Principal, State};
 use types::NodeId;
 use wire::ErrorKind;
 
-use super::authority::{self, Terms};
+use super::authority::{self, TrustOverlap};
 use crate::{
     api::call::{Call, own_call},
     core::Core,
@@ -27,7 +27,7 @@ const EXPOSED_FOR_MS: u64 = 10 * 60 * 1000;
 
 /// Replaces the CA if a revoked node has had its key.
 pub(crate) async fn rotate_if_exposed(core: &Core) -> Result<(), ApiError> {
-    let terms = Terms { keep_ms: 0, drop_after_ms: Some(EXPOSED_FOR_MS) };
+    let terms = TrustOverlap { keep_ms: 0, drop_after_ms: Some(EXPOSED_FOR_MS) };
     for _ in 0..ATTEMPTS_MAX {
         let state = core.newest_state().await?;
         let is_exposed = state.trust()?.is_some_and(|trust| trust.exposed.is_some());
@@ -44,7 +44,7 @@ pub(crate) async fn try_rotate(
     call: &Call,
     principal: Principal,
     state: &State,
-    terms: Terms,
+    terms: TrustOverlap,
 ) -> Result<bool, ApiError> {
     let new = authority::make_successor(core, state, terms)?;
     let number = new.number;

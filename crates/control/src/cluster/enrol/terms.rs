@@ -18,7 +18,7 @@ use crate::{
     core::Core,
     error::{ApiError, unexpected},
     keys,
-    operations::write::convert_judgement,
+    operations::write::convert_check_result,
 };
 
 /// The attributes that a proof grants to a joining node.
@@ -66,7 +66,7 @@ impl Proof {
         Ok(Self { hash: hash_text(machine.token_id), pod: Some((admission, terms)) })
     }
 
-    pub(crate) const fn is_of_pod(&self) -> bool {
+    pub(crate) const fn is_pod_token(&self) -> bool {
         self.pod.is_some()
     }
 
@@ -76,16 +76,16 @@ impl Proof {
             if let Some(node) = state.find_admitted_node(admission.machine, public_key)? {
                 return Ok(JoinStatus::Member(node));
             }
-            convert_judgement(state.judge_admission(admission, self.hash))?;
+            convert_check_result(state.judge_admission(admission, self.hash))?;
             return Ok(JoinStatus::New(terms.clone()));
         }
 
-        let token = state.join_token(self.hash)?.ok_or_else(no_token)?;
+        let token = state.join_token(self.hash)?.ok_or_else(invalid_join_token)?;
         if let Some(node) = state.find_enrolled_node(&token, public_key)? {
             return Ok(JoinStatus::Member(node));
         }
         if !token.is_usable(keys::now(core, state)) {
-            return Err(no_token());
+            return Err(invalid_join_token());
         }
 
         let domains = state.domains_of_join_token(&token)?;
@@ -104,7 +104,7 @@ impl Proof {
 
 /// Returns the same error for an unknown, used up, expired or revoked token, so that an unauthenticated client learns
 /// nothing from it.
-pub(crate) fn no_token() -> ApiError {
+pub(crate) fn invalid_join_token() -> ApiError {
     ApiError::new(
         ErrorKind::Unauthenticated,
         "the join token is not valid: it may be used up, expired or revoked. Create another with `cinnabar node \

@@ -36,7 +36,7 @@ impl PeerCalls for Core {
             };
             let stream = self.peers_client(node)?.watermarks(request).await.map_err(|status| {
                 if PublicError::from_status(&status).kind == ErrorKind::Revoked {
-                    self.standings.record_own_revocation();
+                    self.peer_reports.record_own_revocation();
                 }
                 failed(node, status.message())
             })?;

@@ -27,7 +27,7 @@ pub(crate) async fn listen(
     let mut streams: FuturesUnordered<BoxFuture<'static, NodeId>> = FuturesUnordered::new();
     loop {
         // This node's own certificate is renewed while it runs, too.
-        exchange.standings.record_certificate(exchange.node, (exchange.own)().certificate_ends);
+        exchange.peer_reports.record_certificate(exchange.node, (exchange.own)().certificate_ends);
 
         // Start a listener for each new member, and stop those of former members.
         let others = calls.other_members();
@@ -50,7 +50,7 @@ pub(crate) async fn listen(
             }
         }
 
-        let silent = listening.keys().filter(|node| !exchange.standings.is_heard(**node)).count();
+        let silent = listening.keys().filter(|node| !exchange.peer_reports.is_connected(**node)).count();
         metrics::gauge!("cinnabar_control_peers_silent").set(silent as f64);
 
         tokio::select! {

@@ -1,7 +1,7 @@
 //! The other control nodes' reported status and connectivity, and the expiry of each node's certificate.
 //!
-//! Connectivity decides whether a receipt is complete ([`Standings::heard_elsewhere`]). A locked node uses the reports
-//! to choose where to forward requests. Everything else is only displayed.
+//! Connectivity decides whether a receipt is complete ([`PeerReports::connected_elsewhere`]). A locked node uses the
+//! reports to choose where to forward requests. Everything else is only displayed.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -32,7 +32,7 @@ const CERTIFICATES_MAX: usize = 100_000;
 /// Remember at most this many control nodes, which is far more than a cluster has.
 const CONTROLS_MAX: usize = 1000;
 
-pub(crate) struct Standings {
+pub(crate) struct PeerReports {
     inner: Mutex<Inner>,
     /// Changes whenever a node reconnects or goes silent, here or at a peer.
     changed: Changing<u64>,
@@ -63,13 +63,13 @@ pub(crate) struct LastReport {
     pub(crate) now: bool,
 }
 
-impl Default for Standings {
+impl Default for PeerReports {
     fn default() -> Self {
         Self { inner: Mutex::default(), changed: Changing::new(0) }
     }
 }
 
-impl Standings {
+impl PeerReports {
     /// Records a control node's status and connected peers.
     pub(crate) fn record_report(
         &self,
@@ -112,7 +112,7 @@ impl Standings {
     }
 
     /// Lists the nodes that are silent at this node (`own`), but connected to one of its connected peers.
-    pub(crate) fn heard_elsewhere(&self, own: NodeId) -> BTreeSet<NodeId> {
+    pub(crate) fn connected_elsewhere(&self, own: NodeId) -> BTreeSet<NodeId> {
         let inner = self.lock();
         let is_connected_here = |node: &NodeId| inner.controls.get(node).is_some_and(|known| known.now);
         inner.peers.values().flatten().copied().filter(|node| *node != own && !is_connected_here(node)).collect()
@@ -128,7 +128,7 @@ impl Standings {
         self.changed.change(|version| *version = version.wrapping_add(1));
     }
 
-    pub(crate) fn is_heard(&self, node: NodeId) -> bool {
+    pub(crate) fn is_connected(&self, node: NodeId) -> bool {
         self.last_report(node).is_some_and(|known| known.now)
     }
 
@@ -189,7 +189,7 @@ impl Standings {
     }
 
     /// Returns another control node's connected peers, or `None` if that node is silent here.
-    pub(crate) fn heard_by(&self, node: NodeId) -> Option<BTreeSet<NodeId>> {
+    pub(crate) fn peers_of(&self, node: NodeId) -> Option<BTreeSet<NodeId>> {
         self.lock().peers.get(&node).cloned()
     }
 

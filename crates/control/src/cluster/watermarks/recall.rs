@@ -36,7 +36,7 @@ pub(crate) async fn recall(exchange: Arc<Exchange>, calls: Arc<dyn PeerCalls>) {
         }
 
         // A running peer that is unreachable from here may have seen any of these edges, so wait for it.
-        if exchange.standings.heard_elsewhere(exchange.node).is_empty() {
+        if exchange.peer_reports.connected_elsewhere(exchange.node).is_empty() {
             for nodes in expected.chunks(ROWS_MAX) {
                 query_peers(&exchange, &*calls, nodes).await;
             }
@@ -48,7 +48,7 @@ pub(crate) async fn recall(exchange: Arc<Exchange>, calls: Arc<dyn PeerCalls>) {
 /// Queries all running control nodes about these edges. Records nothing unless all of them respond.
 async fn query_peers(exchange: &Exchange, calls: &dyn PeerCalls, nodes: &[NodeId]) {
     let mut known = vec![LastSeen { ago: None, unsure: true }; nodes.len()];
-    for other in calls.other_members().into_iter().filter(|other| exchange.standings.is_heard(*other)) {
+    for other in calls.other_members().into_iter().filter(|other| exchange.peer_reports.is_connected(*other)) {
         let response =
             match timeout(&*exchange.clock, RESPONSE_TIMEOUT, calls.query_last_seen(other, nodes.to_vec())).await {
                 Some(result) => result.map_err(|error| types::with_causes(&error)),

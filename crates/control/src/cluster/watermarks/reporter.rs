@@ -27,7 +27,7 @@ impl Reporter {
     pub(crate) fn new(exchange: Arc<Exchange>) -> Self {
         Self {
             changes: exchange.acks.subscribe_own(),
-            peer_changes: exchange.standings.subscribe(),
+            peer_changes: exchange.peer_reports.subscribe(),
             exchange,
             sent_version: 0,
             last_sent: None,

@@ -89,7 +89,7 @@ fn new_exchange(node: NodeId, clock: &Arc<ManualClock>) -> Arc<Exchange> {
     Arc::new(Exchange {
         node,
         acks: Acks::new(AcksOptions::default(), clock.clone()),
-        standings: Arc::new(Standings::default()),
+        peer_reports: Arc::new(PeerReports::default()),
         clock: clock.clone(),
         own: Box::new(move || standing),
     })
@@ -148,7 +148,10 @@ async fn acknowledgement_reaches_all_nodes_within_one_interval() {
     let (cluster, stop) = TestCluster::start();
     cluster
         .until("all have heard each other", Duration::from_secs(5), || {
-            cluster.exchanges.values().all(|e| [A, B, C].iter().filter(|n| e.standings.is_heard(**n)).count() == 2)
+            cluster
+                .exchanges
+                .values()
+                .all(|e| [A, B, C].iter().filter(|n| e.peer_reports.is_connected(**n)).count() == 2)
         })
         .await;
 
@@ -159,7 +162,7 @@ async fn acknowledgement_reaches_all_nodes_within_one_interval() {
 
     assert!(took <= INTERVAL, "{took:?}");
     assert_eq!(cluster.acks(B).row(EDGE).map(|row| row.via), Some(Via::Node(A)));
-    assert_eq!(cluster.exchanges[&C].standings.last_report(B).map(|known| known.standing.applied), Some(at(2)));
+    assert_eq!(cluster.exchanges[&C].peer_reports.last_report(B).map(|known| known.standing.applied), Some(at(2)));
     stop.cancel();
 }
 
@@ -215,8 +218,10 @@ async fn silent_peer_keeps_edge_positions_until_it_reconnects() {
     cluster.until("it counts", Duration::from_secs(5), || cluster.acks(B).count_live(at(5), |_| true).live == 1).await;
 
     cluster.silent.lock().unwrap().insert(A);
-    let gone =
-        || cluster.acks(B).row(EDGE).is_some_and(|row| !row.connected) && !cluster.exchanges[&B].standings.is_heard(A);
+    let gone = || {
+        cluster.acks(B).row(EDGE).is_some_and(|row| !row.connected)
+            && !cluster.exchanges[&B].peer_reports.is_connected(A)
+    };
     cluster.until("the silence is noticed", SILENCE_MAX + HEARTBEAT + HEARTBEAT, gone).await;
     assert_eq!(cluster.acks(B).count_live(at(5), |_| true), Liveness { live: 1, of: 1 }, "it was seen a moment ago");
 
@@ -231,8 +236,8 @@ async fn partially_partitioned_peer_counts_as_running() {
     const PAST_AGE: Duration = Duration::from_secs(660);
     let (cluster, stop) = TestCluster::start();
     let elsewhere =
-        |node: NodeId| cluster.exchanges[&node].standings.heard_elsewhere(node).into_iter().collect::<Vec<_>>();
-    let peers = |node: NodeId| cluster.exchanges[&node].standings.hears();
+        |node: NodeId| cluster.exchanges[&node].peer_reports.connected_elsewhere(node).into_iter().collect::<Vec<_>>();
+    let peers = |node: NodeId| cluster.exchanges[&node].peer_reports.hears();
 
     cluster.acknowledge(A, NodeId::new(102), 6);
     cluster.acknowledge(B, EDGE, 5);
@@ -285,14 +290,14 @@ async fn removed_member_reports_are_ignored() {
     cluster.gone.lock().unwrap().insert(A);
     cluster
         .until("it is left", Duration::from_secs(5), || {
-            !cluster.exchanges[&B].standings.is_heard(A) && !cluster.exchanges[&C].standings.is_heard(A)
+            !cluster.exchanges[&B].peer_reports.is_connected(A) && !cluster.exchanges[&C].peer_reports.is_connected(A)
         })
         .await;
 
     let opened = *cluster.opened.lock().unwrap();
     cluster.acknowledge(A, EDGE, 9);
     cluster.clock.advance(Duration::from_secs(30));
-    cluster.until("time passes", Duration::from_secs(30), || cluster.exchanges[&B].standings.is_heard(C)).await;
+    cluster.until("time passes", Duration::from_secs(30), || cluster.exchanges[&B].peer_reports.is_connected(C)).await;
     assert_eq!(cluster.acks(B).count_live(at(9), |_| true), Liveness { live: 0, of: 1 });
     assert!(*cluster.opened.lock().unwrap() <= opened + 4, "at most the ones among those that stay were opened again");
     stop.cancel();
@@ -403,7 +408,7 @@ async fn receipts_wait_for_all_edges_after_full_restart() {
     cluster.clock.advance(MINUTE * 8);
     cluster
         .until("they hear each other after the leap", Duration::from_secs(10), || {
-            cluster.exchanges[&A].standings.hears() == [B, C]
+            cluster.exchanges[&A].peer_reports.hears() == [B, C]
         })
         .await;
     assert_eq!(cluster.acks(A).expected(), [EDGE], "nobody knows better than to wait");

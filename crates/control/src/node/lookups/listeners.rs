@@ -4,12 +4,12 @@ use std::{sync::Arc, time::Duration};
 
 use futures::TryFutureExt;
 use lookup::{Lookup, SecretReader};
-use lookup_server::{AccessLog, HolderReports, ListenAddresses, LookupLimits, Offer, Rules};
+use lookup_server::{AccessLog, HolderReports, ListenAddresses, LookupLimits, LookupServices, Rules};
 use runtime::{
     config::ControlConfig,
     health::{Check, Readiness},
     jobs::{Job, step},
-    listen::{BindError, Entrance, PassedSockets},
+    listen::{BindError, ListenerHealth, PassedSockets},
     tls::ServerTls,
 };
 use state::ReportedRead;
@@ -78,14 +78,14 @@ pub(crate) fn open(
         });
     }
 
-    core.spawn("wipe keys", lookups.serving().clone().wipe_useless_keys(stop.clone()));
-    let offer = Offer::lookups(lookup, authenticator, core.name.clone(), limits, readiness.clone(), stop);
-    let entrance = listeners.entrance();
+    core.spawn("wipe keys", lookups.serving().clone().sweep_caches(stop.clone()));
+    let offer = LookupServices::lookups(lookup, authenticator, core.name.clone(), limits, readiness.clone(), stop);
+    let listener_health = listeners.listener_health();
     listeners.open(offer, &config.connections, tls, &core.tasks, &core.clock);
 
     let ready = readiness.check("lookups");
     core.spawn("open lookups", open_when_recovered(core.clone(), lookups.clone()));
-    core.spawn("watch lookups", watch(core.clone(), lookups.clone(), entrance, ready));
+    core.spawn("watch lookups", watch(core.clone(), lookups.clone(), listener_health, ready));
 }
 
 /// Records the secret reads on this node, as edges do with their reports.
@@ -123,7 +123,7 @@ async fn open_when_recovered(core: Arc<Core>, lookups: Arc<Lookups>) {
 }
 
 /// Keeps readiness, metrics and issuer keys up to date until the node stops.
-async fn watch(core: Arc<Core>, lookups: Arc<Lookups>, entrance: Entrance, ready: Check) {
+async fn watch(core: Arc<Core>, lookups: Arc<Lookups>, listener_health: ListenerHealth, ready: Check) {
     let serving = lookups.serving();
     let mut positions = serving.watch_position();
     loop {
@@ -138,7 +138,7 @@ async fn watch(core: Arc<Core>, lookups: Arc<Lookups>, entrance: Entrance, ready
             (_, false, _) => {
                 ready.not_ready("the data is too stale to serve: this node cannot reach a quorum of control nodes")
             }
-            _ if entrance.is_lost() => {
+            _ if listener_health.is_lost() => {
                 ready.not_ready("the UNIX socket file is missing and cannot be recreated: see the log")
             }
             _ => ready.ready(),

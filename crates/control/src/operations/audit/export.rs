@@ -123,10 +123,10 @@ fn send_all(
 ) -> Result<(), ExportError> {
     use v1::export_audit_reply::Part;
 
-    let AuditQuery { sight, filter, state } = query;
+    let AuditQuery { visibility, filter, state } = query;
     let audit = &core.audit;
     let log = prepare_log(core);
-    log.store_waiting().map_err(|error| {
+    log.flush_pending().map_err(|error| {
         tracing::error!(%error, "cannot write this node's audit log");
         ApiError::new(ErrorKind::Unavailable, "this node can no longer write its audit log: use another control node")
     })?;
@@ -136,7 +136,7 @@ fn send_all(
     let end = head.sequence + 1;
     // After a reset of cluster time, the entries before a time need not be consecutive.
     let is_consecutive = filter.before.is_none_or(|time| log.is_sorted_at(time));
-    let whole = sight.is_whole() && filter.is_whole() && is_consecutive;
+    let whole = visibility.is_whole() && filter.is_whole() && is_consecutive;
 
     // Find the first entry to export.
     let initial_cut = log.cut();
@@ -185,7 +185,7 @@ fn send_all(
 
         // The caller may have lost permissions since the last chunk.
         let caller = Caller::identify(&core.consensus.local_state(), call, core.now())?;
-        if !require_sight(&caller)?.includes(sight) {
+        if !require_sight(&caller)?.includes(visibility) {
             let message = "this token's audit log permissions were reduced during the export: start the export again";
             return Err(ApiError::new(ErrorKind::Denied, message).into());
         }
@@ -223,10 +223,10 @@ fn send_all(
             }
 
             first.get_or_insert((sequence, entry.previous));
-            let is_fully_visible = sight.is_whole()
-                || (sight.covers(reach(&entry)) && !matches!(entry.outcome, state::AuditOutcome::Noted { .. }));
+            let is_fully_visible = visibility.is_whole()
+                || (visibility.covers(reach(&entry)) && !matches!(entry.outcome, state::AuditOutcome::Noted { .. }));
             if let Some(entry) =
-                filter.pick(sight, entry).filter(|entry| filter.before.is_none_or(|before| entry.time < before))
+                filter.pick(visibility, entry).filter(|entry| filter.before.is_none_or(|before| entry.time < before))
             {
                 emit(Part::Entry(show::entry(&entry, &stored, is_fully_visible)))?;
                 sent += 1;

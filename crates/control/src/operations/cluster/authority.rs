@@ -13,7 +13,7 @@ use crate::{
         operation::{Need, Operation},
     },
     cluster::enrol::{
-        authority::{self, Terms},
+        authority::{self, TrustOverlap},
         replace::{self, RenewalProgress, nodes_behind},
     },
     core::Core,
@@ -46,7 +46,7 @@ async fn rotate(
         return show_authorities(&core.newest_state().await?, true);
     }
 
-    let terms = Terms { keep_ms: message.keep_ms.unwrap_or(DEFAULT_KEEP_MS), drop_after_ms: None };
+    let terms = TrustOverlap { keep_ms: message.keep_ms.unwrap_or(DEFAULT_KEEP_MS), drop_after_ms: None };
     for _ in 0..replace::ATTEMPTS_MAX {
         let (caller, state) = core.require_everywhere(&call).await?;
         if replace::try_rotate(&core, &call, caller.principal(), &state, terms).await? {

@@ -117,7 +117,7 @@ async fn create_read_token(
 
     let plan = |state: &State, caller: &Caller| {
         let body = CommandBody::CreateReadToken { consumer: find_granted(state, caller, &target)?, hash: token.hash() };
-        write::convert_judgement(state.rehearse_body(caller.principal(), &body, keys::now(&core, state)))?;
+        write::convert_check_result(state.dry_run_body(caller.principal(), &body, keys::now(&core, state)))?;
         Ok(body)
     };
     let (_, reply) = write::commit_command(&core, &call, plan).await?;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use oidc::Purpose;
 use state::{
     CommandBody, CommandKind, GrantScope, Reason, Right, RuleRef, State,
-    record::{Claims, DomainSet, LoginTerms, RuleRecord, RuleResult, name_claim},
+    record::{Claims, DomainSet, LoginTerms, RuleRecord, RuleResult, claim_display_name},
 };
 use types::{IssuerName, KeyDomain};
 use wire::{
@@ -94,7 +94,10 @@ fn no_such_issuer(issuer: &IssuerName) -> ApiError {
 }
 
 fn show_claims(claims: Claims) -> Vec<v1::Claim> {
-    claims.into_iter().map(|(pointer, value)| v1::Claim { name: name_claim(&pointer).to_owned(), value }).collect()
+    claims
+        .into_iter()
+        .map(|(pointer, value)| v1::Claim { name: claim_display_name(&pointer).to_owned(), value })
+        .collect()
 }
 
 fn show_rule(state: &State, rule: &RuleRef, record: RuleRecord) -> Result<v1::Rule, ApiError> {

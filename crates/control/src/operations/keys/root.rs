@@ -35,7 +35,7 @@ async fn rotate_root(core: Arc<Core>, call: Call, _: v1::RotateRootRequest) -> R
     let plan = |state: &State, caller: &Caller| {
         caller.require(GrantScope::Cluster)?;
         // The rotation would be complete at once, and the operator would believe that a root was replaced.
-        if keepers::list_nodes(&core, state)?.iter().all(keepers::is_clear) {
+        if keepers::list_nodes(&core, state)?.iter().all(keepers::has_unencrypted_keys) {
             let message =
                 "no node has a keeper, so there is no root to rotate: add a [[keeper]] to each node, and restart it";
             return Err(ApiError::new(ErrorKind::Precondition, message));

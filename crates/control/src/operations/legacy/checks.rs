@@ -18,7 +18,7 @@ pub(crate) fn check_and_strip_preconditions(
     }
 
     let preconditions = std::mem::take(&mut command.modifiers);
-    state.rehearse_modified(command.principal, &command.body, &preconditions, core.now())
+    state.dry_run_with_modifiers(command.principal, &command.body, &preconditions, core.now())
 }
 
 /// Before [`Feature::OwnedSecretGuard`], rejects a direct write to a worker's own secret.

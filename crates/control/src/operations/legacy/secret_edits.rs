@@ -14,7 +14,7 @@ use crate::{
     api::call::Call,
     core::Core,
     error::{ApiError, corrupt},
-    operations::{resolve::ResolvedSecret, write::convert_judgement},
+    operations::{resolve::ResolvedSecret, write::convert_check_result},
 };
 
 fn has_edit_lists(state: &State) -> Result<bool, ApiError> {
@@ -57,7 +57,7 @@ pub(crate) fn make_command(
     }
 
     if edits.iter().any(depends_on_scopes) {
-        scopes = Some(convert_judgement(state.scopes_after(secret, &found.record, edits))?);
+        scopes = Some(convert_check_result(state.scopes_after(secret, &found.record, edits))?);
     }
     let scopes = scopes.map(|scopes| scopes_for_level(state, scopes)).transpose()?;
 

@@ -87,7 +87,7 @@ async fn remove_unseen(
     }
 
     let (caller, state) = core.require_everywhere(&call).await?;
-    if !core.heard_elsewhere().is_empty() {
+    if !core.connected_elsewhere().is_empty() {
         let message = "this control node cannot reach all its peers to check which edges are connected: try again";
         return Err(ApiError::new(ErrorKind::Unavailable, message));
     }

@@ -367,7 +367,7 @@ impl Edge {
 /// Returns the name of the verification error in `result`, and panics if there is none.
 pub fn error_name(result: Result<HandleOutcome, FeedError>) -> &'static str {
     match result {
-        Err(FeedError::Fault(fault)) => fault.name(),
+        Err(FeedError::VerifyError(fault)) => fault.name(),
         Err(other) => panic!("not a fault: {other}"),
         Ok(handled) => panic!("accepted: {handled:?}"),
     }

@@ -6,7 +6,7 @@ use crate::{
     Feature, List, Reason,
     apply::{Verdict, View, reject},
     limits::{CLAIM_BYTES_MAX, CLAIMS_MAX},
-    record::{Claims, IssuerSettings, Preset, name_claim},
+    record::{Claims, IssuerSettings, Preset, claim_display_name},
 };
 
 pub(crate) fn check(view: &View<'_>, issuer: &IssuerName, settings: &IssuerSettings, claims: &Claims) -> Verdict<()> {
@@ -71,7 +71,7 @@ pub(crate) fn check_existing(view: &View<'_>, issuer: &IssuerName, preset: Prese
 }
 
 fn list_names(pointers: &[&str]) -> List {
-    List::new(pointers.iter().map(|pointer| name_claim(pointer)))
+    List::new(pointers.iter().map(|pointer| claim_display_name(pointer)))
 }
 
 fn has_exact(claims: &Claims, pointer: &str) -> bool {

@@ -25,7 +25,7 @@ use crate::{
     NewEpoch, Reason, ReplyBody,
     apply::{Halt, Verdict, View, keys::deks, nodes, reject, rotators},
     key,
-    limits::{FORMER_NODES_LISTED_FOR, ITEMS_MAX},
+    limits::{FORMER_NODE_RETENTION, ITEMS_MAX},
     record::{Departure, DeparturesRecord, FormerNodeRecord, LastRevokedRecord, NodeRecord, NodeRole},
 };
 
@@ -144,6 +144,6 @@ pub(crate) fn unlist(view: &mut View<'_>, nodes: &[NodeId]) -> Verdict<ReplyBody
 impl NodeRecord {
     /// Whether this is an edge or relay that left or was revoked long enough ago to be deleted from the registry.
     pub fn is_due_to_be_unlisted(&self, now: UnixMillis) -> bool {
-        self.role != NodeRole::Control && self.revoked.is_some_and(|ended| ended.plus(FORMER_NODES_LISTED_FOR) <= now)
+        self.role != NodeRole::Control && self.revoked.is_some_and(|ended| ended.plus(FORMER_NODE_RETENTION) <= now)
     }
 }

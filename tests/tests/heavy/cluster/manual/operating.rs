@@ -3,8 +3,8 @@
 use std::fs;
 
 use tests::{
-    process::{Extra, Fleet, Role, until},
-    support::fleet::{log, others, text, until_diagnosed, until_no_fault},
+    process::{Fleet, FleetOptions, Role, until},
+    support::fleet::{log, other_controls, text, until_diagnosed, until_healthy},
 };
 
 use super::{EDGES, Site, edit, json, log_in, log_in_as_new, troubleshooting, until_certified, with_held_sockets};
@@ -37,7 +37,9 @@ async fn heavy_revoking_access() {
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_renewing_certificates() {
     const LIFETIME: &str = "lifetime = \"20s\"\n";
-    let mut site = Site::start(2, Extra { control: format!("\n[certificates]\n{LIFETIME}"), ..Extra::default() }).await;
+    let mut site =
+        Site::start(2, FleetOptions { control: format!("\n[certificates]\n{LIFETIME}"), ..FleetOptions::default() })
+            .await;
 
     let steps = async |site: &mut Site| {
         let read = |node: &String| fs::read(site.fleet.data(node).join("identity/node.pem")).unwrap();
@@ -87,10 +89,10 @@ async fn reload_rules(site: &mut Site) {
 async fn restart_nodes(site: &mut Site) {
     site.fleet.cli.ok(&["key", "status"]).await;
     let leader = site.fleet.leader().await;
-    for node in [others(&site.fleet, &leader), vec![leader], site.fleet.names(Role::Edge)].concat() {
+    for node in [other_controls(&site.fleet, &leader), vec![leader], site.fleet.names(Role::Edge)].concat() {
         site.restart(&node).await;
     }
-    until_no_fault(&site.fleet).await;
+    until_healthy(&site.fleet).await;
 }
 
 async fn back_up(site: &mut Site) {
@@ -112,7 +114,7 @@ async fn replace_control_node(site: &mut Site) {
     fleet.cli.ok(&["node", "revoke", &lost, "--yes"]).await;
     until_certified(fleet).await;
     fleet.add_voter_in_place_of(&lost, "control-4").await;
-    until_no_fault(fleet).await;
+    until_healthy(fleet).await;
 }
 
 async fn replace_authority(site: &mut Site) {

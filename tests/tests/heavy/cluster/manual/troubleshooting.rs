@@ -3,8 +3,8 @@
 use std::{fs, os::unix::fs::PermissionsExt};
 
 use tests::{
-    process::{Extra, Fleet, Ports, Role, WallClock, until},
-    support::fleet::{log, others, restore_disk_image, save_disk_image, text, until_diagnosed, until_no_fault},
+    process::{Fleet, FleetOptions, Ports, Role, WallClock, until},
+    support::fleet::{log, other_controls, restore_disk_image, save_disk_image, text, until_diagnosed, until_healthy},
 };
 
 use super::{
@@ -13,11 +13,11 @@ use super::{
 
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_fixing_what_doctor_reports() {
-    let mut site = Site::start(2, Extra::default()).await;
+    let mut site = Site::start(2, FleetOptions::default()).await;
     site.run("No token works", recover_token).await;
     site.run("Verification failures: a voter with an older disk", start_voter_with_older_disk).await;
 
-    let nodes = [others(&site.fleet, &site.fleet.leader().await).remove(0), "edge-2".to_owned()];
+    let nodes = [other_controls(&site.fleet, &site.fleet.leader().await).remove(0), "edge-2".to_owned()];
     let clocks = nodes.each_ref().map(|node| WallClock::new(site.fleet.dir(), node));
     for (node, clock) in nodes.iter().zip(&clocks) {
         site.fleet.set_environment(&clock.environment().each_ref().map(|(name, value)| (*name, value.as_str())));
@@ -30,19 +30,19 @@ async fn heavy_fixing_what_doctor_reports() {
             clock.set_ahead(3600);
         }
         until_diagnosed(&site.fleet, &[("clock_wrong", &nodes[0]), ("clock_wrong", &nodes[1])]).await;
-        site.writers.go_on(5).await;
+        site.writers.until_acknowledged(5).await;
 
         for clock in &clocks {
             clock.set_ahead(0);
         }
-        until_no_fault(&site.fleet).await;
+        until_healthy(&site.fleet).await;
     };
     site.run("Clock skew", skew_clocks).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_waiting_out_outages() {
-    let mut site = Site::start(2, Extra::default()).await;
+    let mut site = Site::start(2, FleetOptions::default()).await;
     site.run("A control node is down", restart_lost_leader).await;
     site.run("No quorum", restart_lost_quorum).await;
     site.run("An edge is disconnected, and waiting for it times out", reconnect_edge).await;
@@ -59,7 +59,8 @@ async fn heavy_fixing_keepers_and_addresses() {
     let keeper =
         format!("\n[[keeper]]\nname = \"file\"\nkind = \"file\"\npath = \"{}/{{node}}\"\n", roots.path().display());
     let mut site =
-        Site::start(2, Extra { control: keeper.clone(), edge: keeper, direct: true, ..with_held_sockets() }).await;
+        Site::start(2, FleetOptions { control: keeper.clone(), edge: keeper, direct: true, ..with_held_sockets() })
+            .await;
 
     let fix_keeper = async |site: &mut Site| {
         let root = roots.path().join("control-2");
@@ -71,7 +72,7 @@ async fn heavy_fixing_keepers_and_addresses() {
 
         fs::rename(&away, &root).unwrap();
         site.fleet.cli.ok(&["keeper", "test", "--config", &text(&site.fleet.config("control-2"))]).await;
-        until_no_fault(&site.fleet).await;
+        until_healthy(&site.fleet).await;
     };
     site.run("A keeper fails", fix_keeper).await;
 
@@ -82,15 +83,15 @@ async fn heavy_fixing_keepers_and_addresses() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_recovery_from_quorum_loss() {
-    let mut site = Site::start(2, Extra::default()).await;
+    let mut site = Site::start(2, FleetOptions::default()).await;
     let steps = async |site: &mut Site| {
         let fleet = &mut site.fleet;
         let leader = fleet.leader().await;
-        let [follower, survivor] = others(fleet, &leader).try_into().unwrap();
+        let [follower, survivor] = other_controls(fleet, &leader).try_into().unwrap();
 
         // Without the other follower, each write that is acknowledged has reached the survivor.
         fleet.kill(&follower);
-        site.writers.go_on(10).await;
+        site.writers.until_acknowledged(10).await;
         fleet.kill(&leader);
         fleet.lose_disk(&follower);
         fleet.lose_disk(&leader);
@@ -112,12 +113,12 @@ async fn heavy_recovery_from_quorum_loss() {
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_restore_of_a_lost_control_plane() {
     const WRITES_AFTER: usize = 20;
-    let Site { mut fleet, mut writers } = Site::start(2, Extra::default()).await;
+    let Site { mut fleet, mut writers } = Site::start(2, FleetOptions::default()).await;
     let drill = Drill::begin("Restore a lost control plane: all three destroyed", &fleet, &writers);
-    writers.go_on(10).await;
+    writers.until_acknowledged(10).await;
     let saved_at_least = writers.acknowledged();
     save_backup_and_log(&fleet, &[]).await;
-    writers.go_on(WRITES_AFTER).await;
+    writers.until_acknowledged(WRITES_AFTER).await;
 
     for node in fleet.names(Role::Control) {
         fleet.kill(&node);
@@ -155,14 +156,14 @@ async fn restore(fleet: &mut Fleet, node: &str) {
 
     fleet.cli.ok(&["snapshot", "save", &backup, "--force"]).await;
     fleet.add_all(&["control-4", "control-5"].map(str::to_owned), &[]).await;
-    until_no_fault(fleet).await;
+    until_healthy(fleet).await;
 }
 
 async fn recover_token(site: &mut Site) {
     let fleet = &site.fleet;
     log_in_as_new(fleet, "lost").await;
     fleet.cli.ok(&["token", "revoke", "lost"]).await;
-    assert_ne!(fleet.cli.quiet(&["whoami"]).await.code, 0);
+    assert_ne!(fleet.cli.try_run(&["whoami"]).await.code, 0);
 
     let recovered = json(fleet, &["token", "recover", "--recovery-key-file", &text(&fleet.recovery_key())]).await;
     log_in(fleet, recovered["token"].as_str().unwrap()).await;
@@ -172,34 +173,34 @@ async fn recover_token(site: &mut Site) {
 /// The leader has changed when the voter returns, so only the voter's earlier reports reveal the rollback.
 async fn start_voter_with_older_disk(site: &mut Site) {
     let fleet = &mut site.fleet;
-    let [node, next] = others(fleet, &fleet.leader().await).try_into().unwrap();
+    let [node, next] = other_controls(fleet, &fleet.leader().await).try_into().unwrap();
     fleet.stop(&node).await;
     save_disk_image(fleet, &node);
     fleet.start_node(&node).await;
-    until_no_fault(fleet).await;
+    until_healthy(fleet).await;
 
     // These writes take three seconds, and a node reports each second.
-    site.writers.go_on(30).await;
+    site.writers.until_acknowledged(30).await;
     restore_disk_image(fleet, &node);
     fleet.cli.ok(&["cluster", "transfer", &next]).await;
     fleet.start_node(&node).await;
     assert!(log(fleet, &node).contains("its Raft log was rolled back"));
-    until_no_fault(fleet).await;
+    until_healthy(fleet).await;
 }
 
 async fn restart_lost_leader(site: &mut Site) {
     let leader = site.fleet.leader().await;
     site.fleet.kill(&leader);
     until_diagnosed(&site.fleet, &[("control_silent", &leader)]).await;
-    site.writers.go_on(10).await;
+    site.writers.until_acknowledged(10).await;
     site.fleet.start_node(&leader).await;
-    until_no_fault(&site.fleet).await;
+    until_healthy(&site.fleet).await;
 }
 
 async fn restart_lost_quorum(site: &mut Site) {
     let fleet = &mut site.fleet;
     let survivor = fleet.leader().await;
-    let lost = others(fleet, &survivor);
+    let lost = other_controls(fleet, &survivor);
     for node in &lost {
         fleet.kill(node);
     }
@@ -210,21 +211,21 @@ async fn restart_lost_quorum(site: &mut Site) {
     for node in &lost {
         fleet.start_node(node).await;
     }
-    until_no_fault(fleet).await;
+    until_healthy(fleet).await;
 }
 
 async fn reconnect_edge(site: &mut Site) {
     let fleet = &site.fleet;
     fleet.operator().create_bound("AWAITED", b"one").await;
 
-    fleet.net.part_from_all("edge-1");
+    fleet.net.isolate("edge-1");
     let waited = fleet.cli.pipe(b"two", &["secret", "set", "default/AWAITED", "--wait", "--timeout", "5s"]).await;
     assert!(waited.code == 7 && waited.stderr.contains("behind: edge-1"), "{waited:?}");
     until_diagnosed(fleet, &[("edge_silent", "edge-1")]).await;
     assert!(log(fleet, "edge-1").contains("the stream was lost"));
 
-    fleet.net.mend();
-    until_no_fault(fleet).await;
+    fleet.net.heal();
+    until_healthy(fleet).await;
 }
 
 async fn fix_key_permissions(site: &mut Site) {
@@ -234,7 +235,7 @@ async fn fix_key_permissions(site: &mut Site) {
     fs::set_permissions(&key, fs::Permissions::from_mode(0o644)).unwrap();
 
     fleet.launch("control-2");
-    assert!(!fleet.server("control-2").ended().await.success());
+    assert!(!fleet.server("control-2").until_exit().await.success());
     assert!(log(fleet, "control-2").lines().last().unwrap().contains("chmod 600"));
     until_diagnosed(fleet, &[("control_silent", "control-2")]).await;
 
@@ -271,7 +272,7 @@ async fn move_quorum(site: &mut Site, ports: &mut Ports) {
     }
 
     until("the members to know the new addresses", async || {
-        let shown = site.fleet.cli.quiet(&["cluster", "status"]).await;
+        let shown = site.fleet.cli.try_run(&["cluster", "status"]).await;
         if moves.iter().all(|(.., new)| shown.stdout.contains(new)) { Ok(()) } else { Err(format!("{shown:?}")) }
     })
     .await;
@@ -280,7 +281,7 @@ async fn move_quorum(site: &mut Site, ports: &mut Ports) {
         edit(&site.fleet.config(edge), rewrite);
         site.restart(edge).await;
     }
-    until_no_fault(&site.fleet).await;
+    until_healthy(&site.fleet).await;
 }
 
 pub(super) async fn rejoin_revoked_edge(site: &mut Site) {
