@@ -517,7 +517,11 @@ impl<R: Runtime> Voter<R> {
             return self.redirect_to_leader();
         }
 
-        let row = |row: Progress| (row.node.get(), row.matched.map(LogIndex::get), row.contact.map(to_millis));
+        let row = |row: Progress| network::EncodedProgress {
+            node: row.node.get(),
+            matched: row.matched.map(LogIndex::get),
+            contact_ms: row.contact.map(to_millis),
+        };
         LeaderResponse::Done(network::EncodedOverview {
             leader: self.node.get(),
             term,

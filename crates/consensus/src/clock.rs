@@ -2,8 +2,8 @@
 //!
 //! `apply` sees only the log, and takes the later of a command's stamp and the current log time. A stamp that is an
 //! hour ahead would therefore be permanent, so no node may issue one. Once a second, every node reads the voters' wall
-//! clocks ([`PeerRpc::Clock`]) and checks its own against a quorum of them ([`judge::judge_clock`]). The leader, even a
-//! newly elected one, then stamps a command in one of three ways ([`Voter::stamp`]):
+//! clocks ([`PeerRpc::Clock`]) and checks its own against a quorum of them ([`agreement::compare_clock`]). The leader,
+//! even a newly elected one, then stamps a command in one of three ways ([`Voter::stamp`]):
 //!
 //! | local clock | stamp |
 //! |---|---|
@@ -15,7 +15,7 @@
 //! because it may be the only voter with the whole log. That is harmless, since its own clock is not used.
 //!
 //! **Invariants**
-//! 1. A stamp is ahead of a clock in some quorum by at most [`judge::TOLERANCE`] plus half the round-trip time of
+//! 1. A stamp is ahead of a clock in some quorum by at most [`agreement::TOLERANCE`] plus half the round-trip time of
 //!    reading that clock.
 //! 2. A node's stamps always advance. If log time is ahead of the quorum, it slows down until the quorum catches up.
 //! 3. A node detects a jump of its own clock at the next stamp, and of another clock within about a second. After its
@@ -28,13 +28,13 @@
 //! **Out of scope**: A quorum of clocks that are wrong in the same way is trusted. Followers do not validate stamps:
 //! they must accept what a leader has appended, and `apply` must not read a clock.
 
-pub(crate) mod judge;
+pub(crate) mod agreement;
 pub(crate) mod readings;
 
 use std::{sync::Arc, time::Duration};
 
+use agreement::{LogTime, Reading, Stamps, Verdict, median_offset, offset, wall_time};
 use futures::future::join_all;
-use judge::{LogTime, Reading, Stamps, Verdict, median_offset, offset, wall_time};
 use openraft::{Instant as _, async_runtime::Select2};
 use readings::ClockReadings;
 use seams::mutation::{self, Mutation};
@@ -135,7 +135,7 @@ impl<R: Runtime> Voter<R> {
         let mut stamps = readings.stamps;
         stamps.follow_log(log_time, now);
 
-        let agreed = match readings.judge_own_clock(offset(wall, now)) {
+        let agreed = match readings.compare_own_clock(offset(wall, now)) {
             Verdict::Agrees => Some(wall),
             Verdict::Differs { quorum } => Some(wall_time(quorum, now)),
             // An empty log has no time to continue from.
@@ -156,7 +156,7 @@ impl<R: Runtime> Voter<R> {
         let (own, _) = self.own_offset();
         let (verdict, alone) = {
             let readings = self.clocks.lock();
-            (readings.judge_own_clock(own), readings.nodes.is_empty())
+            (readings.compare_own_clock(own), readings.nodes.is_empty())
         };
         if !alone {
             return verdict;
@@ -169,7 +169,7 @@ impl<R: Runtime> Voter<R> {
         if readings.nodes.is_empty() {
             readings.store(self.node, &members, &[]);
         }
-        readings.judge_own_clock(own)
+        readings.compare_own_clock(own)
     }
 
     fn own_offset(&self) -> (i64, Duration) {

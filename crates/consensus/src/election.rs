@@ -11,7 +11,7 @@ use types::{Backoff, NodeId};
 
 use crate::{
     Runtime,
-    clock::judge::Verdict,
+    clock::agreement::Verdict,
     error::StopReason,
     network::{EncodedOverview, LeaderResponse, Timed, decode_forward, encode_forward},
     options::Timing,

@@ -28,7 +28,7 @@ pub(crate) use calls::encode_append;
 pub use forms::{Form, forms};
 pub use forwards::Change;
 pub(crate) use forwards::{
-    AppliedEntry, EncodedOverview, LeaderResponse, ProposeCall, Timed, decode_forward, encode_forward,
+    AppliedEntry, EncodedOverview, EncodedProgress, LeaderResponse, ProposeCall, Timed, decode_forward, encode_forward,
 };
 use futures::{
     Stream, StreamExt,

@@ -6,6 +6,7 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
+    time::Duration,
 };
 
 use openraft::{
@@ -72,6 +73,7 @@ pub(crate) async fn start<R: Runtime>(options: Options) -> Result<Arc<dyn Engine
         options;
     let is_new = store.is_pristine() && loss.is_none();
 
+    // Publish the loaded state. A voter that may have lost data is fenced, and must not campaign.
     let core = Arc::new(Shared::new(state, applied, audit, clock.clone(), limits.level_max));
     if let Some(cause) = loss {
         core.integrity.fence(cause);
@@ -80,6 +82,7 @@ pub(crate) async fn start<R: Runtime>(options: Options) -> Result<Arc<dyn Engine
     core.check_feature_level(&core.visible_state()).map_err(StartError::Stopped)?;
     core.applied.replaced(&core.visible_state());
 
+    // Only a simulation drives the disk manually.
     let pumping = Arc::new(AtomicBool::new(true));
     if drive == Drive::Manual {
         drop(R::spawn(pump::<R>(disk, store.writer.clone(), pumping.clone())));
@@ -105,6 +108,7 @@ pub(crate) async fn start<R: Runtime>(options: Options) -> Result<Arc<dyn Engine
         StartError::Stopped(core.stopped.get().cloned().unwrap_or_else(|| StopReason(types::with_causes(&fatal))))
     })?;
 
+    // Assemble the voter and the server for its peers' requests.
     let leader_check = Arc::new(LeaderCheck { raft: raft.clone(), integrity: core.integrity.clone(), vote_at_start });
     let server = Server {
         leader_check,
@@ -141,25 +145,8 @@ pub(crate) async fn start<R: Runtime>(options: Options) -> Result<Arc<dyn Engine
         pumping,
     });
 
-    // The integrity tasks come first, because Raft messages wait for the peers' reports.
-    voter.spawn_until_stopped(voter.clone().run_reports());
-    voter.spawn_until_stopped(voter.clone().maintain_integrity());
-    let joined = match bootstrap {
-        Some(bootstrap) if is_new => voter.bootstrap(bootstrap).await,
-        _ => voter.elect_early().await,
-    };
-    if let Err(reason) = joined {
-        voter.shutdown().await;
-        return Err(StartError::Stopped(reason));
-    }
-
-    drop(R::spawn(voter.clone().watch_clocks()));
-    drop(R::spawn(voter.clone().run_ticks()));
-    drop(R::spawn(voter.clone().write_snapshots_when_due()));
-    voter.spawn_until_stopped(voter.clone().monitor_health());
-    voter.spawn_until_stopped(voter.clone().monitor_forwarding());
-    voter.spawn_until_stopped(voter.clone().campaign_on_lease_expiry());
-    voter.spawn_until_stopped(voter.clone().run_scrub(integrity.scrub_interval));
+    voter.join_cluster(if is_new { bootstrap } else { None }).await?;
+    voter.spawn_background_tasks(integrity.scrub_interval);
     Ok(Arc::new(voter))
 }
 
@@ -232,6 +219,34 @@ fn open_store(
 }
 
 impl<R: Runtime> Voter<R> {
+    /// Bootstraps a new cluster, or rejoins the existing one. Shuts the voter down if that fails.
+    async fn join_cluster(self: &Arc<Self>, bootstrap: Option<Bootstrap>) -> Result<(), StartError> {
+        // The integrity tasks come first, because Raft messages wait for the peers' reports.
+        self.spawn_until_stopped(self.clone().run_reports());
+        self.spawn_until_stopped(self.clone().maintain_integrity());
+
+        let joined = match bootstrap {
+            Some(bootstrap) => self.bootstrap(bootstrap).await,
+            None => self.elect_early().await,
+        };
+        if let Err(reason) = joined {
+            self.shutdown().await;
+            return Err(StartError::Stopped(reason));
+        }
+        Ok(())
+    }
+
+    fn spawn_background_tasks(self: &Arc<Self>, scrub_interval: Duration) {
+        drop(R::spawn(self.clone().watch_clocks()));
+        drop(R::spawn(self.clone().run_ticks()));
+        drop(R::spawn(self.clone().write_snapshots_when_due()));
+
+        self.spawn_until_stopped(self.clone().monitor_health());
+        self.spawn_until_stopped(self.clone().monitor_forwarding());
+        self.spawn_until_stopped(self.clone().campaign_on_lease_expiry());
+        self.spawn_until_stopped(self.clone().run_scrub(scrub_interval));
+    }
+
     /// Sets the first membership, unless there is one already.
     async fn bootstrap(&self, bootstrap: Bootstrap) -> Result<(), StopReason> {
         let members: BTreeMap<u64, BasicNode> =
@@ -251,7 +266,7 @@ async fn pump<R: Runtime>(disk: Arc<dyn seams::Disk>, writer: LogWriter, pumping
     // openraft draws this number from the randomness of the runtime, which a simulation seeds.
     let draw = Config { election_timeout_min: 100, election_timeout_max: 3_000, ..Config::default() };
     while pumping.load(Ordering::Relaxed) {
-        R::sleep(std::time::Duration::from_micros(draw.new_rand_election_timeout::<R>())).await;
+        R::sleep(Duration::from_micros(draw.new_rand_election_timeout::<R>())).await;
         while !disk.is_hung() && writer.run_pending() {}
     }
 }

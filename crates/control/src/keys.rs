@@ -29,6 +29,14 @@ use crate::{
     error::{ApiError, not_sealed},
 };
 
+/// The secret that a ciphertext is bound to. A value opens only with the location that it was sealed for.
+#[derive(Clone, Copy)]
+pub(crate) struct SecretLocation<'a> {
+    pub(crate) store: StoreId,
+    pub(crate) secret: SecretId,
+    pub(crate) name: &'a SecretName,
+}
+
 /// Seals an account's values under its current data key in one key domain, or under a new data key.
 pub(crate) struct SealingKey {
     account: AccountId,
@@ -108,12 +116,11 @@ impl SealingKey {
     pub(crate) fn seal(
         &self,
         core: &Core,
-        (store, secret, name): (StoreId, SecretId, &SecretName),
+        location: SecretLocation<'_>,
         value_id: ValueId,
         plaintext: &[u8],
     ) -> Result<SealedInput, ApiError> {
-        let context =
-            ValueContext { account: self.account, store, secret, name, value_id, dek: self.id, domain: &self.domain };
+        let context = self.value_context(location, value_id);
         let wrap = DekWrap { epoch: self.epoch, bytes: &self.wrapped };
         let sealed = core.ring.seal_value(&*core.entropy, &context, wrap, plaintext).map_err(not_sealed)?;
         Ok(SealedInput { value_id, dek: self.id, domain: self.domain.clone(), sealed })
@@ -123,19 +130,16 @@ impl SealingKey {
     fn open(
         &self,
         core: &Core,
-        (store, secret, name): (StoreId, SecretId, &SecretName),
+        location: SecretLocation<'_>,
         value: &SealedInput,
     ) -> Result<seal::Plaintext, SealError> {
-        let context = ValueContext {
-            account: self.account,
-            store,
-            secret,
-            name,
-            value_id: value.value_id,
-            dek: self.id,
-            domain: &self.domain,
-        };
+        let context = self.value_context(location, value.value_id);
         core.ring.open_value(&context, DekWrap { epoch: self.epoch, bytes: &self.wrapped }, &value.sealed)
+    }
+
+    fn value_context<'a>(&'a self, location: SecretLocation<'a>, value_id: ValueId) -> ValueContext<'a> {
+        let SecretLocation { store, secret, name } = location;
+        ValueContext { account: self.account, store, secret, name, value_id, dek: self.id, domain: &self.domain }
     }
 }
 
@@ -206,15 +210,12 @@ pub(crate) fn unlock(core: &Core, root: Option<&dyn RootProvider>) -> Result<(),
         }
     }
 
-    match find_missing_epoch(core, state)? {
-        Some(active) => Err(UnlockError::NoKey {
-            epoch: active.n,
-            root: root
-                .map(RootProvider::root_key_id)
-                .map_or_else(|| "no root key".to_owned(), |id| format!("root key {id}")),
-        }),
-        None => Ok(()),
-    }
+    let Some(missing) = find_missing_epoch(core, state)? else { return Ok(()) };
+    let root = match root {
+        Some(root) => format!("root key {}", root.root_key_id()),
+        None => "no root key".to_owned(),
+    };
+    Err(UnlockError::NoKey { epoch: missing.n, root })
 }
 
 /// Syncs the ring with the state: loads epochs that are sealed for this node, and unloads destroyed ones. An epoch that
@@ -345,7 +346,7 @@ pub(crate) struct NewKek {
 
 impl NewKek {
     /// Generates the KEK of the epoch `name`, and seals it for all recipients.
-    pub(crate) fn make(
+    pub(crate) fn generate(
         entropy: &dyn Entropy,
         root: Option<&dyn RootProvider>,
         name: &KekName<'_>,
@@ -383,13 +384,13 @@ pub(crate) async fn make_next_epoch(
     let entropy = core.entropy.clone();
     let root = root_key::open_for_sealing(core, state);
     let domain = domain.clone();
-    let make = move || {
+    let generate = move || {
         let root = root.as_ref().map(|root| root as &dyn RootProvider);
         let NewKek { kek, commitment, envelopes } =
-            NewKek::make(&*entropy, root, &KekName { cluster, domain: &domain, epoch }, recipients)?;
+            NewKek::generate(&*entropy, root, &KekName { cluster, domain: &domain, epoch }, recipients)?;
         Ok((NewEpoch { domain, epoch, commitment, envelopes }, kek))
     };
-    run_blocking(make).await?.map_err(not_sealed)
+    run_blocking(generate).await?.map_err(not_sealed)
 }
 
 /// Runs work off the async threads. An envelope takes a tenth of a millisecond, and there can be thousands of them.

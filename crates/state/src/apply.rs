@@ -253,12 +253,16 @@ fn run_command(view: &mut View<'_>, identity: &Identity, command: &Command) -> R
     Ok(Decision { result, change_set, is_retry: false })
 }
 
-/// Runs the checks that several kinds of command share, then dispatches to the handler.
+/// Runs the checks that several kinds of command share, then the command's handler.
 fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) -> Verdict<ReplyBody> {
     own_secrets::reject_direct_write(view, body)?;
     preconditions::check(view, body)?;
     rotators::guard::reject_direct_write(view, body)?;
 
+    dispatch(view, identity, body)
+}
+
+fn dispatch(view: &mut View<'_>, identity: &Identity, body: &CommandBody) -> Verdict<ReplyBody> {
     match body {
         CommandBody::InitCluster(init) => nodes::init(view, init),
         CommandBody::CreateAccount { account, name } => stores::create_account(view, *account, name),
@@ -487,8 +491,8 @@ fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) ->
         CommandBody::ConfigureWorker { account, worker, edit } => {
             workers::configure(view, WorkerRef { account: *account, worker }, edit)
         }
-        CommandBody::RetireWorkerVersions { account, worker, retired, standing_in } => {
-            workers::deployments::retire(view, WorkerRef { account: *account, worker }, retired, standing_in)
+        CommandBody::RetireWorkerVersions { account, worker, retired, still_served } => {
+            workers::deployments::retire(view, WorkerRef { account: *account, worker }, retired, still_served)
         }
         CommandBody::ChangeAccount { account, edits } => limits::change_account(view, *account, edits),
         CommandBody::CreateDomain { epoch } => domain_commands::create(view, epoch),

@@ -77,10 +77,17 @@ pub struct AuditDetail {
     pub node_keys: Option<Box<NodePublicKeys>>,
     /// The sources of copies across stores. Since feature level 9.
     #[serde(skip)]
-    pub copied_from: Option<(StoreId, Vec<SecretId>)>,
+    pub copied_from: Option<CopySources>,
     /// The step of an automatic rotation. Since feature level 9.
     #[serde(skip)]
     pub rotation: Option<String>,
+}
+
+/// The secrets that were copied, and the store that they came from.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CopySources {
+    pub store: StoreId,
+    pub secrets: Vec<SecretId>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -237,7 +244,7 @@ impl AuditEntry {
         }
     }
 
-    pub fn copied_from(&self) -> Option<&(StoreId, Vec<SecretId>)> {
+    pub fn copied_from(&self) -> Option<&CopySources> {
         self.detail.as_ref()?.copied_from.as_ref()
     }
 

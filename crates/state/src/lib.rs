@@ -55,7 +55,8 @@ pub mod statement;
 pub use access::{Grant, GrantScope, MemberRef, Permission, Right, Rights, Role, RoleSet, RuleRef};
 pub use apply::Halt;
 pub use audit::{
-    AuditDetail, AuditEntry, AuditIdentity, AuditOutcome, AuditPrincipal, AuditRights, AuditTarget, NodePublicKeys,
+    AuditDetail, AuditEntry, AuditIdentity, AuditOutcome, AuditPrincipal, AuditRights, AuditTarget, CopySources,
+    NodePublicKeys,
 };
 pub use change_set::{Change, ChangeSet, ChangeSetError, ChangeSetHeader};
 pub use command::{
@@ -86,8 +87,8 @@ pub use reads::{Read, trace_reads};
 pub use rejection::{Arguments, Declaration, List, Optional, Reason, Rejection, RejectionKind};
 pub use reply::{Reply, ReplyBody};
 pub use state::{
-    Applied, DeletedStore, DeletionPreview, EdgeEvidence, Evidence, Judgement, KeptSecret, LoadError, Obstacle,
-    Operator, Page, ReaderState, RolloutStep, RolloutSurvey, SealingDek, StageCount, State, Unused, Write,
+    Applied, DeletedStore, DeletionPreview, EdgeEvidence, Evidence, KeptSecret, LoadError, Obstacle, Operator, Page,
+    ReaderState, RolloutEvaluation, RolloutStep, RolloutSurvey, SealingDek, StageCount, State, Unused, Write,
     read_all_pages,
 };
 pub use statement::{

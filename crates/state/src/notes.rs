@@ -41,8 +41,9 @@ pub struct CallRow {
     /// Why the calls were rejected; `None` if they succeeded.
     pub rejected: Option<RejectionKind>,
     pub count: u64,
-    /// The times of the first and the last call, by the node's clock.
-    pub times: (UnixMillis, UnixMillis),
+    /// The time of the first call. Both times are by the node's clock.
+    pub first_call: UnixMillis,
+    pub last_call: UnixMillis,
     /// The peer address of the last call.
     pub peer: String,
     /// The label of the last call in logs.

@@ -21,8 +21,8 @@ mod workers;
 pub use crate::key::{BoundTo, RequestOwner};
 pub use access::{BindingRecord, BindingTarget, ConsumerRecord, ConsumerTokenRecord, ReadGrantRecord, ReadTokenRecord};
 pub use control::{
-    AuditHeadRecord, ConsumerUsageRecord, HeadRecord, JobKind, JobRecord, LastBackupRecord, OperatorTokenRecord,
-    OutcomeRecord, OutdatingRecord, RequestAgeRecord, RequestRecord, SecretOutcome, TotalsRecord, UsageRecord,
+    AuditHeadRecord, BackupInvalidationRecord, ConsumerUsageRecord, HeadRecord, JobKind, JobRecord, LastBackupRecord,
+    OperatorTokenRecord, OutcomeRecord, RequestAgeRecord, RequestRecord, SecretOutcome, TotalsRecord, UsageRecord,
 };
 pub use deleted::{DeletedRecord, DeletedStoreRecord, ReminderRecord};
 pub use enrolment::{AuthorityRecord, CertifiedRecord, FormerAuthority, JoinTokenRecord, RecoveryRecord, TrustRecord};

@@ -30,7 +30,7 @@ use types::{
 };
 
 pub use deleted::DeletedStore;
-pub use evidence::{EdgeEvidence, Evidence, Judgement, Obstacle, ReaderState};
+pub use evidence::{EdgeEvidence, Evidence, Obstacle, ReaderState, RolloutEvaluation};
 pub use kek_rotation::{KeptSecret, Unused};
 pub use lists::{Page, read_all_pages};
 pub use load::LoadError;

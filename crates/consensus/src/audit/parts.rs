@@ -510,30 +510,30 @@ fn read_cut(disk: &dyn Disk, path: &Path) -> Result<AuditCut, LogError> {
     let length = file.len().map_err(io_error("measure", path))?.min(BYTES_MAX);
     let mut bytes = vec![0; length as usize];
     file.read_exact_at(&mut bytes, 0).map_err(io_error("read", path))?;
-    let text = String::from_utf8_lossy(&bytes);
 
-    let field = |name: &str| text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-    let number = |name: &str| field(name).and_then(|text| text.parse().ok());
-    let parse = || {
-        if number("format")? != 1_u64 || !text.ends_with("end\n") {
-            return None;
-        }
-        Some(AuditCut {
-            sequence: number("sequence")?,
-            hash: field("hash")?.parse().ok()?,
-            index: LogIndex::new(number("index")?),
-            time: UnixMillis::new(number("time")?),
-            signature: match field("signature") {
-                None => None,
-                Some(text) => Some(CutSignature { node: NodeId::new(number("node")?), signature: from_hex(text)? }),
-            },
-        })
-    };
-
-    parse().ok_or_else(|| LogError::Corrupt {
+    parse_cut(&String::from_utf8_lossy(&bytes)).ok_or_else(|| LogError::Corrupt {
         file: path.to_owned(),
         offset: 0,
         detail: "the file is corrupt or was written by a newer version of Cinnabar".into(),
+    })
+}
+
+fn parse_cut(text: &str) -> Option<AuditCut> {
+    let field = |name: &str| text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+    let number = |name: &str| field(name).and_then(|text| text.parse::<u64>().ok());
+    if number("format")? != 1 || !text.ends_with("end\n") {
+        return None;
+    }
+
+    Some(AuditCut {
+        sequence: number("sequence")?,
+        hash: field("hash")?.parse().ok()?,
+        index: LogIndex::new(number("index")?),
+        time: UnixMillis::new(number("time")?),
+        signature: match field("signature") {
+            None => None,
+            Some(text) => Some(CutSignature { node: NodeId::new(number("node")?), signature: from_hex(text)? }),
+        },
     })
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use types::{NodeId, to_millis};
 
-use super::judge::{Reading, Stamps, TOLERANCE, Verdict, judge_clock};
+use super::agreement::{Reading, Stamps, TOLERANCE, Verdict, compare_clock};
 use crate::members::Membership;
 
 /// The latest readings of the other clocks, and the stamps that this node has issued.
@@ -43,9 +43,9 @@ impl ClockReadings {
         self.others = self.nodes.iter().map(|node| reading_of(*node)).collect();
     }
 
-    pub(crate) fn judge_own_clock(&self, own: i64) -> Verdict {
+    pub(crate) fn compare_own_clock(&self, own: i64) -> Verdict {
         let has_jumped = self.own_offset_at_reading.is_some_and(|then| then.abs_diff(own) > to_millis(TOLERANCE));
-        match judge_clock(own, self.votes, &self.others) {
+        match compare_clock(own, self.votes, &self.others) {
             Verdict::Agrees if has_jumped && !self.others.is_empty() => Verdict::Unknown,
             verdict => verdict,
         }
@@ -85,24 +85,24 @@ mod tests {
     #[test]
     fn only_latest_readings_of_voters_count() {
         let mut readings = ClockReadings::new(Duration::ZERO);
-        assert_eq!(readings.judge_own_clock(0), Verdict::Unknown, "no membership yet");
+        assert_eq!(readings.compare_own_clock(0), Verdict::Unknown, "no membership yet");
 
         readings.store(ME, &members(&[1]), &[]);
-        assert_eq!(readings.judge_own_clock(0), Verdict::Agrees, "alone");
+        assert_eq!(readings.compare_own_clock(0), Verdict::Agrees, "alone");
 
         readings.store(ME, &members(&[1, 2, 3]), &[read(2, 0), read(3, 10)]);
-        assert_eq!(readings.judge_own_clock(9_000), Verdict::Differs { quorum: 0 });
+        assert_eq!(readings.compare_own_clock(9_000), Verdict::Differs { quorum: 0 });
         assert_eq!(readings.agreeing_voters(0), [NodeId::new(2), NodeId::new(3)]);
 
         readings.store(ME, &members(&[1, 2, 3]), &[(NodeId::new(2), None), read(3, 10)]);
-        assert_eq!(readings.judge_own_clock(0), Verdict::Agrees);
-        assert_eq!(readings.judge_own_clock(9_000), Verdict::Split);
+        assert_eq!(readings.compare_own_clock(0), Verdict::Agrees);
+        assert_eq!(readings.compare_own_clock(9_000), Verdict::Split);
 
         readings.store(ME, &members(&[1, 2]), &[read(3, 10)]);
-        assert_eq!(readings.judge_own_clock(0), Verdict::Unknown);
+        assert_eq!(readings.compare_own_clock(0), Verdict::Unknown);
 
         readings.store(ME, &members(&[2]), &[read(2, 0)]);
-        assert_eq!(readings.judge_own_clock(9_000), Verdict::Differs { quorum: 0 }, "a learner");
+        assert_eq!(readings.compare_own_clock(9_000), Verdict::Differs { quorum: 0 }, "a learner");
     }
 
     #[test]
@@ -110,13 +110,13 @@ mod tests {
         let mut readings = ClockReadings::new(Duration::ZERO);
         readings.store(ME, &members(&[1, 2, 3]), &[read(2, 9_000), read(3, 0)]);
         readings.own_offset_at_reading = Some(0);
-        assert_eq!(readings.judge_own_clock(400), Verdict::Agrees);
-        assert_eq!(readings.judge_own_clock(9_000), Verdict::Unknown, "2 may have been set right at the same moment");
+        assert_eq!(readings.compare_own_clock(400), Verdict::Agrees);
+        assert_eq!(readings.compare_own_clock(9_000), Verdict::Unknown, "2 may have been set right at the same moment");
 
         readings.own_offset_at_reading = Some(9_000);
-        assert_eq!(readings.judge_own_clock(9_000), Verdict::Agrees);
+        assert_eq!(readings.compare_own_clock(9_000), Verdict::Agrees);
 
         readings.store(ME, &members(&[1]), &[]);
-        assert_eq!(readings.judge_own_clock(0), Verdict::Agrees, "alone");
+        assert_eq!(readings.compare_own_clock(0), Verdict::Agrees, "alone");
     }
 }

@@ -110,17 +110,24 @@ pub(crate) struct EncodedOverview {
     pub(crate) leader: u64,
     pub(crate) term: u64,
     pub(crate) last_log: Option<u64>,
-    /// For each member: its id, the index up to which its log matches the leader's, and the milliseconds since it last
-    /// responded.
-    pub(crate) progress: Vec<(u64, Option<u64>, Option<u64>)>,
+    pub(crate) progress: Vec<EncodedProgress>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct EncodedProgress {
+    pub(crate) node: u64,
+    /// The index up to which the member's log matches the leader's.
+    pub(crate) matched: Option<u64>,
+    /// The time since the member last responded.
+    pub(crate) contact_ms: Option<u64>,
 }
 
 impl From<EncodedOverview> for Overview {
     fn from(encoded: EncodedOverview) -> Self {
-        let rows = encoded.progress.into_iter().map(|(node, matched, contact)| Progress {
-            node: NodeId::new(node),
-            matched: matched.map(LogIndex::new),
-            contact: contact.map(Duration::from_millis),
+        let rows = encoded.progress.into_iter().map(|row| Progress {
+            node: NodeId::new(row.node),
+            matched: row.matched.map(LogIndex::new),
+            contact: row.contact_ms.map(Duration::from_millis),
         });
         Self {
             leader: NodeId::new(encoded.leader),

@@ -103,6 +103,7 @@ async fn admit(State((core, access)): State<(Arc<Core>, Access)>, request: Reque
             return Status::from(error).into_http();
         }
     }
+
     // Set the body timeout. The route decides this, because the caller chooses the content type and gRPC services
     // accept any.
     let has_own_timeout = matches!(access, Access::Rest) || STREAMS.contains(&head.uri.path());

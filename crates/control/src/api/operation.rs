@@ -230,43 +230,52 @@ async fn run_attached<M, R>(
 async fn run_change<M: Change, R: Message + Default>(
     operation: &'static Operation<M, R>,
     core: Arc<Core>,
-    mut call: Call,
-    mut message: M,
+    call: Call,
+    message: M,
 ) -> Result<R, ApiError> {
     let name = operation.declaration.name;
     let started = core.clock.monotonic();
     let received = call.clone();
 
-    let result = async {
-        call.count_change(&core)?;
-
-        // Record the request id and content, so that a retry can be recognised.
-        let id_in_message = parse::request_id(&std::mem::take(message.request_id()))?;
-        let id = call.request_id.take().or(id_in_message);
-        let key_use = (operation.key_use)(&message);
-        call.sent = id.map(|id| encode_request(id, name, &mut message, operation.map_field, key_use));
-
-        // Bound the number of concurrent changes. The task holds the permit until it finishes.
-        let busy = "this node is busy with too many concurrent changes: try again in a moment";
-        let permit = acquire_permit(&core.changes, busy, Duration::from_millis(50))?;
-
-        // Forward the change if this node lacks the keys. A call is forwarded at most once, so it cannot loop.
-        let work = if key_use.needs_keys && !call.handed_over && keys::lacks_active_epoch(&core) {
-            // Send the id along, so that the other node recognises a retry as this one would.
-            *message.request_id() = id.map(|id| id.to_string()).unwrap_or_default();
-            hand_over(core.clone(), call, name, message).boxed()
-        } else {
-            operation.function.start(core.clone(), call, message)
-        };
-
-        run_detached(&core, name, work.inspect(|_| drop(permit)).boxed()).await
-    }
-    .await;
+    let result = dispatch_change(operation, &core, call, message).await;
 
     record_outcome(&core, name, &received, started, result)
         .inspect_err(|error| audit::note_rejection(&core, &received, name, error))
 }
 
+/// Applies the limits on changes, starts the change's task and waits for its result.
+async fn dispatch_change<M: Change, R: Message + Default>(
+    operation: &'static Operation<M, R>,
+    core: &Arc<Core>,
+    mut call: Call,
+    mut message: M,
+) -> Result<R, ApiError> {
+    let name = operation.declaration.name;
+    call.count_change(core)?;
+
+    // Record the request id and content, so that a retry can be recognised.
+    let id_in_message = parse::request_id(&std::mem::take(message.request_id()))?;
+    let id = call.request_id.take().or(id_in_message);
+    let key_use = (operation.key_use)(&message);
+    call.sent = id.map(|id| encode_request(id, name, &mut message, operation.map_field, key_use));
+
+    // Bound the number of concurrent changes. The task holds the permit until it finishes.
+    let busy = "this node is busy with too many concurrent changes: try again in a moment";
+    let permit = acquire_permit(&core.changes, busy, Duration::from_millis(50))?;
+
+    // Forward the change if this node lacks the keys. A call is forwarded at most once, so it cannot loop.
+    let work = if key_use.needs_keys && !call.handed_over && keys::lacks_active_epoch(core) {
+        // Send the id along, so that the other node recognises a retry as this one would.
+        *message.request_id() = id.map(|id| id.to_string()).unwrap_or_default();
+        hand_over(core.clone(), call, name, message).boxed()
+    } else {
+        operation.function.start(core.clone(), call, message)
+    };
+
+    run_detached(core, name, work.inspect(|_| drop(permit)).boxed()).await
+}
+
+/// Encodes a request deterministically, so that its retries have the same fingerprint.
 fn encode_request<M: Message>(
     id: RequestId,
     operation: &str,

@@ -290,7 +290,7 @@ impl Filter {
 
         let sees_source = entry
             .copied_from()
-            .is_some_and(|(store, _)| visibility.covers(narrowest_scope(entry.target.account, Some(*store))));
+            .is_some_and(|sources| visibility.covers(narrowest_scope(entry.target.account, Some(sources.store))));
         let is_visible = sees_source || visibility.covers(reach(&entry));
         (is_visible && self.matches(&entry)).then_some((entry, Vec::new()))
     }
@@ -316,7 +316,7 @@ impl Filter {
         let secret = |wanted: &SecretId| {
             target.secrets.contains(wanted)
                 || target.duplicated_from == Some(*wanted)
-                || entry.copied_from().is_some_and(|(_, sources)| sources.contains(wanted))
+                || entry.copied_from().is_some_and(|sources| sources.secrets.contains(wanted))
         };
 
         self.principal.as_ref().is_none_or(|name| is_called(&entry.principal, name))
@@ -324,7 +324,7 @@ impl Filter {
             && (matches_if_set(self.account, entry_account(entry))
                 || roles_in(entry).any(|scope| scope.account() == self.account))
             && (matches_if_set(self.store, target.store)
-                || entry.copied_from().map(|(store, _)| *store) == self.store
+                || entry.copied_from().map(|sources| sources.store) == self.store
                 || roles_in(entry).any(|scope| matches!(scope, GrantScope::Store(_, id) if Some(id) == self.store)))
             && self.secret.as_ref().is_none_or(secret)
             && self.outcome.is_none_or(|outcome| outcome.matches(rejected))

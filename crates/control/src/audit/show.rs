@@ -84,8 +84,8 @@ fn target(target: &AuditTarget, detail: Option<&AuditDetail>) -> v1::AuditTarget
 
     v1::AuditTarget {
         rotation: text(detail.and_then(|detail| detail.rotation.as_ref())),
-        source_store_id: text(sources.map(|(store, _)| store)),
-        source_secret_ids: sources.iter().flat_map(|(_, secrets)| secrets).map(ToString::to_string).collect(),
+        source_store_id: text(sources.map(|sources| &sources.store)),
+        source_secret_ids: sources.iter().flat_map(|sources| &sources.secrets).map(ToString::to_string).collect(),
         account_id: text(target.account),
         store_id: text(target.store),
         secret_ids: target.secrets.iter().map(ToString::to_string).collect(),
@@ -178,8 +178,8 @@ fn call(row: &CallRow) -> v1::AuditCall {
         store_id: text(row.store),
         refusal: row.rejected.map(RejectionKind::name).unwrap_or_default().to_owned(),
         count: row.count,
-        first_ms: row.times.0.get(),
-        last_ms: row.times.1.get(),
+        first_ms: row.first_call.get(),
+        last_ms: row.last_call.get(),
         peer: row.peer.clone(),
         label: row.request.clone(),
     }

@@ -92,17 +92,21 @@ impl Notes {
         }
 
         let Table { rows, left_out, .. } = std::mem::take(&mut *table);
-        let row = |(key, count): (RowKey, Count)| CallRow {
-            principal: key.principal,
-            call: key.operation.to_owned(),
-            account: key.account,
-            store: key.store,
-            rejected: key.rejected,
-            count: count.count,
-            times: (count.first, count.last),
-            peer: count.peer,
-            request: count.request,
-        };
-        Some((rows.into_iter().map(row).collect(), left_out))
+        Some((rows.into_iter().map(|(key, count)| build_row(key, count)).collect(), left_out))
+    }
+}
+
+fn build_row(key: RowKey, count: Count) -> CallRow {
+    CallRow {
+        principal: key.principal,
+        call: key.operation.to_owned(),
+        account: key.account,
+        store: key.store,
+        rejected: key.rejected,
+        count: count.count,
+        first_call: count.first,
+        last_call: count.last,
+        peer: count.peer,
+        request: count.request,
     }
 }

@@ -183,7 +183,7 @@ pub(crate) async fn bootstrap_cluster(core: &Core, options: BootstrapOptions<'_>
     let recipients = recipients.chain(recovery).collect::<Result<Vec<_>, SealError>>()?;
     let domain = types::KeyDomain::global();
     let name = KekName { cluster: core.cluster, domain: &domain, epoch: KekEpoch::new(1) };
-    let epoch = NewKek::make(&*core.entropy, options.root, &name, recipients)?;
+    let epoch = NewKek::generate(&*core.entropy, options.root, &name, recipients)?;
 
     let init = InitCluster {
         cluster: core.cluster,

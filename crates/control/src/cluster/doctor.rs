@@ -74,15 +74,16 @@ pub(crate) async fn diagnose(
     leader: Option<NodeId>,
 ) -> Result<v1::DiagnoseReply, ApiError> {
     let core = core.clone();
-    let work = move || -> Result<_, ApiError> {
-        let survey = survey::take(&core, &state, leader)?;
-        Ok(v1::DiagnoseReply {
-            node: core.name.to_string(),
-            summary: Some(rules::summarize(&survey)),
-            findings: rules::list_findings(&survey),
-        })
-    };
-    run_blocking(work).await?
+    run_blocking(move || build_diagnosis(&core, &state, leader)).await?
+}
+
+fn build_diagnosis(core: &Core, state: &State, leader: Option<NodeId>) -> Result<v1::DiagnoseReply, ApiError> {
+    let survey = survey::take(core, state, leader)?;
+    Ok(v1::DiagnoseReply {
+        node: core.name.to_string(),
+        summary: Some(rules::summarize(&survey)),
+        findings: rules::list_findings(&survey),
+    })
 }
 
 /// Returns the findings about lagging members and about too few voters.
@@ -271,7 +272,7 @@ fn is_writable(dir: &Path) -> bool {
 
 /// If Raft has stopped by itself, waits for the reason to reach the peers. They would otherwise see only a timeout.
 pub(crate) async fn wait_for_last_report(core: &Core) {
-    if core.consensus.stopped().now_or_never().is_some() && !core.peer_reports.hears().is_empty() {
+    if core.consensus.stopped().now_or_never().is_some() && !core.peer_reports.connected_peers().is_empty() {
         core.pause(LAST_REPORT_TIMEOUT).await;
     }
 }

@@ -204,8 +204,8 @@ fn rank_members(core: &Core) -> Vec<(NodeId, String)> {
     let members = core.consensus.membership();
     let all = members.voters.into_iter().chain(members.learners).filter(|(node, _)| *node != core.node);
     let rank = |node: NodeId| match core.peer_reports.last_report(node) {
-        Some(report) if report.standing.unlocked && report.now => 0,
-        Some(report) if report.standing.unlocked => 1,
+        Some(report) if report.status.unlocked && report.is_connected => 0,
+        Some(report) if report.status.unlocked => 1,
         _ => 2,
     };
 

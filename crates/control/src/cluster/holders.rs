@@ -16,7 +16,8 @@ use crate::core::Core;
 pub(crate) fn collect_holders(
     core: &Core,
     state: &State,
-    (secret, record): (SecretId, &SecretRecord),
+    secret: SecretId,
+    record: &SecretRecord,
     domain: Option<types::KeyDomain>,
     request: &v1::ListHoldersRequest,
 ) -> Result<v1::ListHoldersReply, RecordError> {

@@ -4,7 +4,7 @@
 use state::{CommandBody, HealthReport, limits::HEALTH_REPORTS_MAX, record::HealthOutcome};
 use types::{AccountId, ConsumerKind, ConsumerRef, NodeId};
 use wire::{
-    internal::{TrialFailure, TrialReport, TrialsReport},
+    internal::{TrialFailure, TrialReport},
     parse::{self, FieldError},
 };
 
@@ -14,13 +14,13 @@ use crate::{core::Core, error::ApiError};
 const REASON_BYTES_MAX: usize = 4096;
 
 /// Proposes the entries of an edge's report that add to the state.
-pub(crate) async fn note(core: &Core, node: NodeId, report: TrialsReport) -> Result<(), ApiError> {
-    if report.trials.len() > HEALTH_REPORTS_MAX {
+pub(crate) async fn record_report(core: &Core, node: NodeId, entries: Vec<TrialReport>) -> Result<(), ApiError> {
+    if entries.len() > HEALTH_REPORTS_MAX {
         return Err(FieldError::new("trials", format!("has more than {HEALTH_REPORTS_MAX} entries")).into());
     }
 
     let mut new_reports = Vec::new();
-    for entry in report.trials {
+    for entry in entries {
         let health = parse_report(entry)?;
         if core.consensus.local_state().is_new_health_report(node, &health)? {
             new_reports.push(health);

@@ -74,8 +74,8 @@ fn list_due_steps(
             continue;
         };
 
-        if let Some(judgement) = usage::judge_rollout(core, state, rollout, &record, now)? {
-            steps.extend(judgement.into_command(account, rollout, &record));
+        if let Some(evaluation) = usage::judge_rollout(core, state, rollout, &record, now)? {
+            steps.extend(evaluation.into_command(account, rollout, &record));
         } else if state.find_rollout_step(rollout, &record, now)?.is_due() {
             steps.push(CommandBody::StepRollout { account, rollout });
         }

@@ -42,7 +42,8 @@ impl<'a> Rotation<'a> {
     pub(crate) fn find(
         core: &'a Core,
         state: &'a State,
-        (store, secret): (StoreId, SecretId),
+        store: StoreId,
+        secret: SecretId,
     ) -> Result<Option<Self>, RecordError> {
         let Some(record) = state.rotator(store, secret)? else { return Ok(None) };
         let secrets: Option<Vec<_>> =
@@ -56,19 +57,10 @@ impl<'a> Rotation<'a> {
         let generation = self.state.generation();
         let RotatorSchedule { every_ms, overlap_ms, deadline_ms } = record.schedule;
 
-        let unmanaged = record.unmanaged.iter().map(|name| {
-            Ok(v1::RotatedUser {
-                name: name.clone(),
-                state: v1::UserState::Unmanaged.into(),
-                waiting_for: vec!["an operator to retire it".to_owned()],
-                // Before the first rotation, this is simply the application's user.
-                blocked: record.users.iter().all(|user| user.name != ORIGINAL_USER),
-                ..Default::default()
-            })
-        });
+        let unmanaged = record.unmanaged.iter().map(|name| Ok(self.describe_unmanaged_user(name)));
         let is_unchecked = |user: &RotatedUser| {
-            user.state != UserState::Retired && user.generation != generation
-                || user.is_old(first) && user.old_since.is_none()
+            (user.state != UserState::Retired && user.generation != generation)
+                || (user.is_old(first) && user.old_since.is_none())
         };
 
         let secret_names: BTreeSet<_> = self.secrets.iter().map(|secret| secret.name.to_string()).collect();
@@ -140,6 +132,17 @@ impl<'a> Rotation<'a> {
         })
     }
 
+    fn describe_unmanaged_user(&self, name: &str) -> v1::RotatedUser {
+        v1::RotatedUser {
+            name: name.to_owned(),
+            state: v1::UserState::Unmanaged.into(),
+            waiting_for: vec!["an operator to retire it".to_owned()],
+            // Before the first rotation, this is simply the application's user.
+            blocked: self.record.users.iter().all(|user| user.name != ORIGINAL_USER),
+            ..Default::default()
+        }
+    }
+
     /// Lists everything that blocks the retirement of `user`. An empty list means that it may be retired.
     pub(crate) fn list_waits(&self, user: &RotatedUser) -> Result<Vec<String>, RecordError> {
         let schedule = self.record.schedule;
@@ -185,14 +188,14 @@ impl<'a> Rotation<'a> {
         let is_awaited = |node: &String| newly_silent.as_ref().is_none_or(|nodes| nodes.contains(node));
 
         let mut blockers = Blockers::default();
-        for (secret, version) in self.record.secrets.iter().copied().zip(&self.secrets).zip(&user.versions) {
+        for ((&secret, record), version) in self.record.secrets.iter().zip(&self.secrets).zip(&user.versions) {
             // Any version from before the first rotation may contain the original user.
             let request = v1::ListHoldersRequest {
                 version: if user.name == ORIGINAL_USER { 0 } else { version.get() },
                 ..Default::default()
             };
             // A silent edge outside the key domain may not know that the store has moved.
-            let found = collect_holders(self.core, self.state, secret, None, &request)?;
+            let found = collect_holders(self.core, self.state, secret, record, None, &request)?;
 
             let holders = found.holders.into_iter().filter(|holder| holder.version <= version.get());
             for v1::SecretHolder { consumer, node, certain: is_running, .. } in holders {
@@ -229,10 +232,11 @@ impl<'a> Rotation<'a> {
     }
 }
 
+/// Lists the failed rotations and blocked retirements, for `cinnabar doctor`.
 pub(crate) fn list_findings(core: &Core, state: &State) -> Result<Vec<(FindingKind, String)>, RecordError> {
     let mut cases = Vec::new();
-    for group in state.list_rotators() {
-        let Some(rotation) = Rotation::find(core, state, group)? else { continue };
+    for (store, secret) in state.list_rotators() {
+        let Some(rotation) = Rotation::find(core, state, store, secret)? else { continue };
         let rotator = rotation.describe()?;
         let account = state.account(rotation.secrets[0].account)?.map(|account| account.name.to_string());
         let name = format!("{}/{} in account {}", rotator.store_name, rotator.secrets[0], account.unwrap_or_default());

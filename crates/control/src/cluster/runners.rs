@@ -203,14 +203,14 @@ fn plan_retirement(
 ) -> Option<CommandBody> {
     let successor_starts = reports.iter().any(|report| record.deployed().all(|version| report.runs(version)));
     let mut retired = Vec::new();
-    let mut standing_in = Vec::new();
+    let mut still_served = Vec::new();
     let mut has_changed = false;
 
     for (index, old) in replaced.iter().enumerate() {
         // After every deploy, the old version keeps serving briefly. That is not worth a command.
         let is_late = old.since.plus(WORKER_DRAIN / 2) <= now;
-        let stands_in = if reports.is_empty() {
-            old.stands_in
+        let is_still_served = if reports.is_empty() {
+            old.is_still_served
         } else {
             is_late && reports.iter().any(|report| report.runs(old.version))
         };
@@ -218,18 +218,18 @@ fn plan_retirement(
         // Until a successor is known to start, a runner that comes up may need the last version, or the last one known
         // to be good.
         let is_fallback = !successor_starts && (index == 0 || index + 1 == replaced.len());
-        if stands_in {
-            standing_in.push(old.version);
+        if is_still_served {
+            still_served.push(old.version);
         } else if !is_fallback && old.since.plus(WORKER_DRAIN) <= now {
             retired.push(old.version);
         }
-        has_changed |= stands_in != old.stands_in;
+        has_changed |= is_still_served != old.is_still_served;
     }
 
     if !has_changed && retired.is_empty() {
         return None;
     }
-    Some(CommandBody::RetireWorkerVersions { account, worker, retired, standing_in })
+    Some(CommandBody::RetireWorkerVersions { account, worker, retired, still_served })
 }
 
 #[cfg(test)]
@@ -252,7 +252,8 @@ mod tests {
         let author = "ci".parse().unwrap();
         let deployments = vec![Deployment { id, created: since, author, message: String::new(), shares }];
         let record = WorkerRecord { created: since, newest: 4, tags: Vec::new(), routes: Vec::new(), deployments };
-        let replaced = [3, 2, 1].map(|number| ReplacedVersion { version: version(number), since, stands_in: false });
+        let replaced =
+            [3, 2, 1].map(|number| ReplacedVersion { version: version(number), since, is_still_served: false });
 
         let report = |number: &u8| {
             let versions = [(version(*number), (WorkerRunState::Running, String::new()))].into();
@@ -264,8 +265,8 @@ mod tests {
 
         let numbers = |versions: Vec<WorkerVersionId>| versions.iter().map(|version| version.as_bytes()[0]).collect();
         match plan_retirement(account, worker, &record, &replaced, &runners, UnixMillis::new(seconds * 1000))? {
-            CommandBody::RetireWorkerVersions { retired, standing_in, .. } => {
-                Some((numbers(retired), numbers(standing_in)))
+            CommandBody::RetireWorkerVersions { retired, still_served, .. } => {
+                Some((numbers(retired), numbers(still_served)))
             }
             other => panic!("{other:?}"),
         }

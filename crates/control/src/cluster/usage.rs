@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use prost::Message;
 use runtime::jobs::{Job, step};
-use state::{EdgeEvidence, Evidence, Judgement, ReaderState, RecordError, State, record::RolloutRecord};
+use state::{EdgeEvidence, Evidence, ReaderState, RecordError, RolloutEvaluation, State, record::RolloutRecord};
 use types::{NodeId, Position, SecretId, UnixMillis};
 use wire::{
     ErrorKind,
@@ -29,7 +29,7 @@ pub(crate) fn judge_rollout(
     id: Position,
     record: &RolloutRecord,
     now: UnixMillis,
-) -> Result<Option<Judgement>, RecordError> {
+) -> Result<Option<RolloutEvaluation>, RecordError> {
     let reports = core.usage.evidence.list();
     let uptime = core.clock.monotonic();
     let current = reports.iter().filter(|(_, report)| uptime < report.expires);
@@ -46,7 +46,7 @@ pub(crate) fn judge_rollout(
 /// Stores a node's report and forwards it to the peers. Evidence counts as delivered only if the leader has it.
 pub(crate) async fn publish(core: &Core, node: NodeId, report: UsageReport) -> Result<(), ApiError> {
     let report = UsageReport { node: node.get(), ..report };
-    keep(core, report.clone())?;
+    store_locally(core, report.clone())?;
 
     let missed =
         core.forward_report(|channel| async { UsageClient::new(channel).report(report.clone()).await.is_ok() }).await;
@@ -57,7 +57,7 @@ pub(crate) async fn publish(core: &Core, node: NodeId, report: UsageReport) -> R
 }
 
 /// Stores a report on this node only.
-pub(crate) fn keep(core: &Core, mut report: UsageReport) -> Result<(), ApiError> {
+pub(crate) fn store_locally(core: &Core, mut report: UsageReport) -> Result<(), ApiError> {
     let usage = &core.usage;
     let now = core.clock.monotonic();
 

@@ -131,17 +131,17 @@ impl Exchange {
             cloned_ms_ago: report.cloned_ago.map(to_millis),
         });
 
-        let standing = internal::ControlStanding {
+        let status = internal::ControlStanding {
             applied: Some(own.applied.into()),
             feature_level: own.level.get(),
             unlocked: own.unlocked,
             certificate_ends_ms: own.certificate_ends.map_or(0, UnixMillis::get),
-            hears: self.peer_reports.hears().into_iter().map(NodeId::get).collect(),
+            hears: self.peer_reports.connected_peers().into_iter().map(NodeId::get).collect(),
             keepers: self.peer_reports.keepers(self.node).as_deref().cloned(),
             condition: self.peer_reports.condition(self.node),
             wanted: Some(self.acks.wanted_here().into()),
         };
-        (internal::WatermarksReply { rows: rows.collect(), standing: Some(standing) }, version)
+        (internal::WatermarksReply { rows: rows.collect(), standing: Some(status) }, version)
     }
 
     fn merge_report(&self, from: NodeId, reply: internal::WatermarksReply) {
@@ -151,7 +151,7 @@ impl Exchange {
         }
 
         if let Some(reported) = reply.standing {
-            let standing = ControlStatus {
+            let status = ControlStatus {
                 applied: reported.applied.map(Into::into).unwrap_or_default(),
                 level: FeatureLevel::new(reported.feature_level),
                 unlocked: reported.unlocked,
@@ -161,14 +161,14 @@ impl Exchange {
             match reported.wanted {
                 Some(wanted) => self.acks.want_for_other(wanted.into()),
                 // An older release does not report which position it is waiting for, so it may be any.
-                None => self.acks.want_sparingly(standing.applied),
+                None => self.acks.want_sparingly(status.applied),
             }
 
             self.peer_reports.record_keepers(from, reported.keepers);
             self.peer_reports.record_condition(from, reported.condition);
             self.peer_reports.record_report(
                 from,
-                standing,
+                status,
                 reported.hears.into_iter().map(NodeId::new),
                 self.clock.monotonic(),
             );

@@ -8,7 +8,7 @@ use state::{
 use types::{AccountId, IssuerName, KeyDomain, SecretId, SecretName, StoreId, ValueId};
 use wire::parse;
 
-use super::{SealingKey, active_epoch};
+use super::{SealingKey, SecretLocation, active_epoch};
 use crate::{
     core::Core,
     error::{ApiError, not_sealed},
@@ -16,8 +16,8 @@ use crate::{
 
 const NO_ID: [u8; 16] = [0; 16];
 
-fn locate(name: &SecretName) -> (StoreId, SecretId, &SecretName) {
-    (StoreId::from_bytes(NO_ID), SecretId::from_bytes(NO_ID), name)
+fn locate(name: &SecretName) -> SecretLocation<'_> {
+    SecretLocation { store: StoreId::from_bytes(NO_ID), secret: SecretId::from_bytes(NO_ID), name }
 }
 
 pub(crate) fn encrypt(

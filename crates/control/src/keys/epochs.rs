@@ -38,13 +38,22 @@ struct Inventory {
     /// The number of nodes that were ever registered.
     nodes: u32,
     highest: NodeId,
-    epochs: Vec<(KeyDomain, KekEpoch, KekState)>,
+    epochs: Vec<EpochSummary>,
+}
+
+#[derive(PartialEq)]
+struct EpochSummary {
+    domain: KeyDomain,
+    epoch: KekEpoch,
+    state: KekState,
 }
 
 impl Inventory {
     fn read(state: &State) -> Option<Self> {
-        let epochs =
-            keys::all_epochs(state).ok()?.into_iter().map(|epoch| (epoch.domain, epoch.n, epoch.state)).collect();
+        let records = keys::all_epochs(state).ok()?.into_iter();
+        let epochs = records
+            .map(|record| EpochSummary { domain: record.domain, epoch: record.n, state: record.state })
+            .collect();
         Some(Self { nodes: state.totals().ok()?.nodes, highest: state.highest_node().ok()?, epochs })
     }
 

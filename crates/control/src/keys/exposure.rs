@@ -139,7 +139,9 @@ pub(crate) fn count_exposed(
     // The last node to lose a domain could decrypt everything that earlier ones could.
     let mut last_holders = BTreeMap::new();
     for domain in state.domains() {
-        last_holders.extend(state.last_revoked(&domain)?.map(|last| (domain, (last.until, last.node))));
+        last_holders.extend(
+            state.last_revoked(&domain)?.map(|last| (domain, RevokedHolder { until: last.until, node: last.node })),
+        );
     }
     for node in state.each_node() {
         let (node, record) = node?;
@@ -147,9 +149,11 @@ pub(crate) fn count_exposed(
         if state.former_node(node)?.is_some() {
             continue;
         }
+
+        let holder = RevokedHolder { until: revoked, node };
         for domain in state.domains_of_node(node)? {
-            let last = last_holders.entry(domain).or_insert((revoked, node));
-            *last = (revoked, node).max(*last);
+            let last = last_holders.entry(domain).or_insert(holder);
+            *last = holder.max(*last);
         }
     }
 
@@ -158,24 +162,41 @@ pub(crate) fn count_exposed(
         return Ok(counts);
     }
 
-    let find_holder = |secret: SecretId, record: &SecretRecord| {
-        let mut last = None;
-        for entry in
-            list_in_use(state, runners, secret, record)?.into_iter().filter_map(|version| record.version(version))
-        {
-            let Some(value) = state.value(secret, entry.value_id)? else { continue };
-            let origin = state.origin(secret, entry, &value.domain)?;
-            let holders = origin
-                .domains
-                .iter()
-                .filter_map(|(domain, since)| last_holders.get(domain).filter(|(until, _)| since <= until));
-            last = last.max(holders.max());
-        }
-        Ok(last.map(|(_, node)| *node))
-    };
-
+    let find_holder =
+        |secret: SecretId, record: &SecretRecord| find_last_holder(state, runners, &last_holders, secret, record);
     for exposed in state::read_all_pages(|after| state.all_secrets(after, PAGE_MAX, find_holder)).take(limit) {
-        *counts.entry(exposed?.2).or_default() += 1;
+        let (_, _, node) = exposed?;
+        *counts.entry(node).or_default() += 1;
     }
     Ok(counts)
+}
+
+/// A revoked node that held a domain's keys. Ordered by the time at which it lost them.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct RevokedHolder {
+    until: UnixMillis,
+    node: NodeId,
+}
+
+/// Finds the most recently revoked node that could decrypt one of the secret's values in use.
+fn find_last_holder(
+    state: &State,
+    runners: &Runners,
+    last_holders: &BTreeMap<KeyDomain, RevokedHolder>,
+    secret: SecretId,
+    record: &SecretRecord,
+) -> Result<Option<NodeId>, state::RecordError> {
+    let mut last: Option<&RevokedHolder> = None;
+    for version in list_in_use(state, runners, secret, record)? {
+        let Some(entry) = record.version(version) else { continue };
+        let Some(value) = state.value(secret, entry.value_id)? else { continue };
+
+        let origin = state.origin(secret, entry, &value.domain)?;
+        let holders = origin
+            .domains
+            .iter()
+            .filter_map(|(domain, since)| last_holders.get(domain).filter(|holder| *since <= holder.until));
+        last = last.max(holders.max());
+    }
+    Ok(last.map(|holder| holder.node))
 }

@@ -45,24 +45,30 @@ pub(super) async fn list_lacking(
 ) -> Result<Vec<Addressee>, ApiError> {
     let state = state.clone();
     let domain = domain.clone();
-    let list = move || -> Result<Vec<Addressee>, RecordError> {
-        let mut lacking = Vec::new();
-        for node in state.list_node_ids(after) {
-            if state.envelope(&domain, epoch, EnvelopeHolder::Node(node))?.is_none() {
-                lacking.extend(find_node(&state, node, &domain)?);
-            }
-            if lacking.len() >= limit {
-                return Ok(lacking);
-            }
-        }
+    keys::run_blocking(move || scan_for_lacking(&state, &domain, epoch, after, limit)).await?.map_err(corrupt)
+}
 
-        if state.envelope(&domain, epoch, EnvelopeHolder::Recovery)?.is_none() {
-            lacking.extend(find_recovery(&state)?);
+fn scan_for_lacking(
+    state: &State,
+    domain: &KeyDomain,
+    epoch: KekEpoch,
+    after: Option<NodeId>,
+    limit: usize,
+) -> Result<Vec<Addressee>, RecordError> {
+    let mut lacking = Vec::new();
+    for node in state.list_node_ids(after) {
+        if state.envelope(domain, epoch, EnvelopeHolder::Node(node))?.is_none() {
+            lacking.extend(find_node(state, node, domain)?);
         }
-        Ok(lacking)
-    };
+        if lacking.len() >= limit {
+            return Ok(lacking);
+        }
+    }
 
-    keys::run_blocking(list).await?.map_err(corrupt)
+    if state.envelope(domain, epoch, EnvelopeHolder::Recovery)?.is_none() {
+        lacking.extend(find_recovery(state)?);
+    }
+    Ok(lacking)
 }
 
 /// Returns true if every recipient of the epoch has its envelope.

@@ -18,7 +18,7 @@ use wire::ErrorKind;
 use crate::{
     core::Core,
     error::{ApiError, not_sealed},
-    keys::{self, SealingKey},
+    keys::{self, SealingKey, SecretLocation},
 };
 
 /// One step seals at most this many values, and about this many bytes. Other writers wait behind it for a few
@@ -144,7 +144,7 @@ impl Plan<'_> {
             }
         };
 
-        let location = (secret.record.store, secret.id, &secret.record.name);
+        let location = SecretLocation { store: secret.record.store, secret: secret.id, name: &secret.record.name };
         let sealed = self.key.seal(self.core, location, id, plaintext.expose())?;
         if self.key.open(self.core, location, &sealed).map_err(not_sealed)?.expose() != plaintext.expose() {
             return Err(ApiError::new(

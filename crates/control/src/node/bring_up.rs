@@ -81,14 +81,7 @@ pub(crate) async fn bring_up(core: &Arc<Core>, parts: Startup) -> Result<(), Con
     clock::watch(core.clone(), clock);
     watch_resources(core.clone(), accepting, listener_health, snapshot_file);
 
-    // Wait until the log is replayed and confirmed by a quorum.
-    loop {
-        match core.consensus.recovered().await {
-            Ok(()) => break,
-            Err(ReadError::Unavailable { reason }) => replayed.not_ready(reason),
-            Err(error @ ReadError::Stopped(_)) => return Err(error.into()),
-        }
-    }
+    wait_for_replay(core, &replayed).await?;
 
     // A quorum has just confirmed a leader.
     replayed.ready();
@@ -99,29 +92,12 @@ pub(crate) async fn bring_up(core: &Arc<Core>, parts: Startup) -> Result<(), Con
 
     // Verify the existing cluster, or bootstrap a new one.
     match core.consensus.local_state().settings()? {
-        Some(settings) if settings.cluster != core.cluster => {
-            let path = config.node.data_dir.clone();
-            return Err(ControlError::OtherCluster { path, held: settings.cluster, certificate: core.cluster });
-        }
         Some(settings) => {
-            for (key, in_force) in list_ignored_settings(&config.cluster, &settings) {
-                tracing::warn!(key, in_force, "this setting is ignored: it applies only when a cluster is created");
-            }
+            verify_cluster(core, &config, &settings)?;
             core.node_keys.forget_bootstrap().await?;
         }
         None => {
-            let settings = SettingsRecord {
-                edge_offline_max_ms: config
-                    .cluster
-                    .edge_offline_max
-                    .duration()
-                    .map(|duration| duration.as_millis() as u64),
-                lease_ms: config.cluster.lease.as_millis() as u64,
-                // This is the only node at bootstrap, so use its highest level. The feed checks the level of edges that
-                // join later.
-                feature_level: core.level_max,
-                ..SettingsRecord::defaults(core.cluster)
-            };
+            let settings = initial_settings(core, &config.cluster);
             let root = root.as_ref().map(|root| root as &dyn RootProvider);
             let data = &config.node.data_dir;
             bootstrap::bootstrap_cluster(
@@ -133,9 +109,60 @@ pub(crate) async fn bring_up(core: &Arc<Core>, parts: Startup) -> Result<(), Con
     }
     add_recovery_slot(core).await;
 
-    // Unlock the keys. A locked node still serves metadata and the feed.
-    let provider = root.as_ref().map(|root| root as &dyn RootProvider);
-    match keys::unlock(core, provider) {
+    unlock_keys(core, root.as_ref(), &unlocked);
+    // Only unlocking needed the root key (P10).
+    drop(root);
+
+    register_configured_nodes(core, &register, &serving).await?;
+    // If this fails, a job retries it and logs the error.
+    let _ = housekeeping::report_address_and_level(core).await;
+    core.publisher.acks().expect_nodes(list_subscribers(&core.consensus.local_state())?);
+
+    start_jobs(core, &config, unlocked);
+    core.open();
+    serving.ready();
+    Ok(())
+}
+
+/// Waits until the log is replayed and confirmed by a quorum.
+async fn wait_for_replay(core: &Core, replayed: &Check) -> Result<(), ControlError> {
+    loop {
+        match core.consensus.recovered().await {
+            Ok(()) => return Ok(()),
+            Err(ReadError::Unavailable { reason }) => replayed.not_ready(reason),
+            Err(error @ ReadError::Stopped(_)) => return Err(error.into()),
+        }
+    }
+}
+
+/// Checks that the stored state belongs to the cluster in this node's certificate, and warns about ignored
+/// settings.
+fn verify_cluster(core: &Core, config: &ControlConfig, settings: &SettingsRecord) -> Result<(), ControlError> {
+    if settings.cluster != core.cluster {
+        let path = config.node.data_dir.clone();
+        return Err(ControlError::OtherCluster { path, held: settings.cluster, certificate: core.cluster });
+    }
+
+    for (key, in_force) in list_ignored_settings(&config.cluster, settings) {
+        tracing::warn!(key, in_force, "this setting is ignored: it applies only when a cluster is created");
+    }
+    Ok(())
+}
+
+fn initial_settings(core: &Core, config: &NewCluster) -> SettingsRecord {
+    SettingsRecord {
+        edge_offline_max_ms: config.edge_offline_max.duration().map(|duration| duration.as_millis() as u64),
+        lease_ms: config.lease.as_millis() as u64,
+        // This is the only node at bootstrap, so use its highest level. The feed checks the level of edges that join
+        // later.
+        feature_level: core.level_max,
+        ..SettingsRecord::defaults(core.cluster)
+    }
+}
+
+/// A failure does not stop startup, because a locked node still serves metadata and the feed.
+fn unlock_keys(core: &Core, root: Option<&FileRoot>, unlocked: &Check) {
+    match keys::unlock(core, root.map(|root| root as &dyn RootProvider)) {
         Ok(()) => unlocked.ready(),
         Err(error) => {
             tracing::error!(
@@ -145,27 +172,28 @@ pub(crate) async fn bring_up(core: &Arc<Core>, parts: Startup) -> Result<(), Con
             unlocked.not_ready("locked: see the log");
         }
     }
-    // Only unlocking needed the root key (P10).
-    drop(root);
+}
 
-    while let Err(error) = bootstrap::register(core, &register).await {
+async fn register_configured_nodes(core: &Core, nodes: &[NewNode], serving: &Check) -> Result<(), ControlError> {
+    while let Err(error) = bootstrap::register(core, nodes).await {
         // With other voters, the log may have no leader at the moment. A single voter gains nothing by waiting.
         if core.consensus.membership().voters.len() < 2 {
             return Err(error.into());
         }
+
         tracing::warn!(error = &error as &dyn std::error::Error, "configured nodes are not registered yet; retrying");
         serving.not_ready("cannot register the configured nodes yet: see this node's log");
         core.clock.sleep(POLL_INTERVAL).await;
     }
+    Ok(())
+}
 
-    // If this fails, a job retries it and logs the error.
-    let _ = housekeeping::report_address_and_level(core).await;
-    core.publisher.acks().expect_nodes(list_subscribers(&core.consensus.local_state())?);
-
-    // Start the background jobs.
+/// Starts the background jobs that need the cluster's state.
+fn start_jobs(core: &Arc<Core>, config: &ControlConfig, unlocked: Check) {
     let file = config.node.data_dir.join("marks");
     chain_points::restore(&core.publisher, &file);
     chain_points::start_job(core, file);
+
     snapshots::start_jobs(core, config.snapshots.clone());
     epochs::start_jobs(core, unlocked);
     keys::jobs::start(core);
@@ -173,11 +201,7 @@ pub(crate) async fn bring_up(core: &Arc<Core>, parts: Startup) -> Result<(), Con
     issuers::start_job(core);
     rollouts::start_jobs(core);
     former::start_jobs(core);
-    integrity::start_jobs(core, &config);
-
-    core.open();
-    serving.ready();
-    Ok(())
+    integrity::start_jobs(core, config);
 }
 
 /// Lists the `[cluster]` keys that differ from both their default and the effective value, with the effective value.
@@ -193,14 +217,14 @@ fn list_ignored_settings(config: &NewCluster, settings: &SettingsRecord) -> Vec<
         ("cluster.lease", Some(config.lease), Some(defaults.lease), Some(settings.lease_ms)),
     ];
 
-    let ignored = keys
-        .into_iter()
-        .filter(|(_, set, defaults, in_force)| set != defaults && set.map(types::to_millis) != *in_force);
+    let mut ignored = Vec::new();
+    for (key, configured, default, effective_ms) in keys {
+        if configured != default && configured.map(types::to_millis) != effective_ms {
+            let effective = effective_ms.map(Duration::from_millis).map_or("never".to_owned(), types::roughly);
+            ignored.push((key, effective));
+        }
+    }
     ignored
-        .map(|(key, .., in_force)| {
-            (key, in_force.map(Duration::from_millis).map_or("never".to_owned(), types::roughly))
-        })
-        .collect()
 }
 
 /// Lets the recovery key decrypt this node's key file. A node that has just joined, or just adopted a keeper, can get

@@ -2,6 +2,7 @@
 
 use std::{
     net::SocketAddr,
+    path::Path,
     sync::{Arc, OnceLock},
     time::Duration,
 };
@@ -17,12 +18,13 @@ use runtime::{
     config::{ControlConfig, IDENTITY_DIR},
     health::{self, Check, Readiness},
     jobs::Jobs,
-    listen::{AcceptLimits, accept_tls},
+    listen::{AcceptLimits, BindError, ListenerHealth, accept_tls},
     prepare_disk_reserve,
+    telemetry::Metrics,
     tls::{ClientCertificates, PeerIdentity, ServerTls},
 };
-use seal::{KeyRing, NodeKeyPair};
-use seams::Spawn;
+use seal::{FileRoot, KeyRing, NodeKeyPair};
+use seams::{Disk, Spawn};
 use state::FEATURE_LEVEL_MAX;
 use storage::{Drive, scripts::ScriptFiles};
 use tokio::{
@@ -30,7 +32,7 @@ use tokio::{
     sync::{Semaphore, watch},
 };
 use tokio_util::sync::CancellationToken;
-use types::{ClusterId, NodeId, to_millis};
+use types::{ClusterId, FeatureLevel, NodeId, to_millis};
 
 use crate::{
     api::{
@@ -43,6 +45,7 @@ use crate::{
         enrol::{
             JoinLimiter, RenewalLimiter,
             enrolment::{Enrolment, open_root},
+            set_up_renewal, voting,
         },
         integrity,
         peers::{RaftService, Registry, Transport},
@@ -97,10 +100,14 @@ impl Control {
         Box::pin(Self::open(options))
     }
 
+    /// The first phase of startup: loads the node's files, starts Raft and opens the port. [`bring_up`] is the second.
     async fn open(options: ControlOptions) -> Result<Self, ControlError> {
         let ControlOptions { config, keys, clock, entropy, disk, metrics, observer, level_max } = options;
-        let level_max = level_max
-            .map_or_else(|| runtime::feature_level_max(FEATURE_LEVEL_MAX), |level| Ok(level.min(FEATURE_LEVEL_MAX)))?;
+        let level_max = match level_max {
+            Some(level) => level.min(FEATURE_LEVEL_MAX),
+            None => runtime::feature_level_max(FEATURE_LEVEL_MAX)?,
+        };
+
         let tasks = Arc::new(TokioSpawn::new(tokio::runtime::Handle::current(), CancellationToken::new()));
         // If startup fails, cancel the tasks that are already running. Otherwise they would keep their ports.
         let cancel_on_failure = tasks.token().clone().drop_guard();
@@ -109,18 +116,10 @@ impl Control {
         let readiness = Readiness::new();
         // This check comes first, so that the node never looks ready while the others are being added.
         let serving = readiness.check("serving");
-        let (health, health_listener) = listen(config.listen.health, "health").await?;
-        let health_task = health::serve(health_listener, readiness.clone(), metrics, tasks.token().clone());
-        tasks.spawn("health", Box::pin(async move { log_listener_exit("health", health_task.await) }));
+        let health = serve_health(config.listen.health, readiness.clone(), metrics, &tasks).await?;
 
-        // Lock the data directory.
         let data = &config.node.data_dir;
-        disk.create_dir_all(data).map_err(|source| ControlError::Io {
-            operation: "create",
-            what: data.display().to_string(),
-            source,
-        })?;
-        let lock = DataLock::acquire(data)?;
+        let lock = lock_data_dir(&*disk, data)?;
         level_file::require_supported(data)?;
 
         // Load the node's keys and identity.
@@ -131,22 +130,12 @@ impl Control {
         let identity = node_keys.tls_identity(&config.tls)?;
         let tls = ServerTls::load(&identity, ClientCertificates::Optional)?;
         let (cluster, node) = own_identity(&config, &tls)?;
+
         let envelope_key = parse_key(&node_keys, KeyName::Envelope, NodeKeyPair::from_file_bytes)?;
         let register = bootstrap::list_configured_nodes(&config, &tls.own_certificate(), envelope_key.public())?;
         let root = open_root(&*disk, &config.keys.root).map_err(key_error(&config.keys.root))?;
-        let enrolment = Enrolment {
-            envelope_key: Arc::new(envelope_key).into(),
-            noting_old_key: Arc::default(),
-            root_file: config.keys.root.clone(),
-            root_id: root.as_ref().map(seal::RootProvider::root_key_id),
-            disk: disk.clone(),
-            lifetime: config.certificates.lifetime,
-            names: config.certificate_names(),
-            shared_settings: config.render_shared_settings(),
-            certified_by: std::sync::atomic::AtomicU32::new(0),
-            join_limiter: JoinLimiter::default(),
-            renewals: RenewalLimiter::default(),
-        };
+        let enrolment = build_enrolment(&config, disk.clone(), envelope_key, root.as_ref());
+
         let (signing, previous) = parse_key(&node_keys, KeyName::Signing, SigningKey::read_with_previous)?;
         let signing_public = signing.public();
         let ring = Arc::new(KeyRing::with_cache(cluster, config.limits.deks_cached_max));
@@ -162,31 +151,19 @@ impl Control {
 
         // Open the audit log and the other files.
         prepare_disk_reserve(data);
-        let audit_options = AuditOptions {
-            dir: data.join("audit"),
-            bytes_max: config.audit.bytes_max.bytes(),
-            age_max: config.audit.age_max.duration(),
-        };
         let cuts = Arc::new(Cuts { cluster, node, keys: publisher.signers().clone() });
-        let audit = Arc::new(
-            AuditLog::open_signing(disk.clone(), audit_options, Some(cuts.clone())).map_err(ControlError::Audit)?,
-        );
+        let audit = Arc::new(open_audit_log(&config, disk.clone(), cuts.clone())?);
         let script_files = ScriptFiles::new(disk.clone(), data.join("scripts"));
         let spool = Spool::open(disk.clone(), data).map_err(ControlError::Audit)?;
 
         // Bind the listeners.
-        let bind_error = |runtime::listen::BindError { key, address, source }| ControlError::Io {
-            operation: "listen on",
-            what: format!("{address} ({key})"),
-            source,
-        };
         let rules = lookup_server::Rules::new(&config.peer, &[]);
         let listeners = lookups::bind(&config, rules.clone()).await.map_err(bind_error)?;
         let (address, listener) = listen(config.listen.grpc, "gRPC").await?;
 
-        let join_peers = Peers::read(&data.join(IDENTITY_DIR).join("peers"))?;
         // A node that knows others waits to be added or repaired. Any other node needs a log, or must bootstrap the
         // cluster.
+        let join_peers = Peers::read(&data.join(IDENTITY_DIR).join("peers"))?;
         let bootstraps = node_keys.get(KeyName::Bootstrap).is_ok();
         let saved_peers = integrity::read_saved_peers(&config, &join_peers);
         let integrity = integrity::build_options(&config, node, &saved_peers, &audit);
@@ -200,7 +177,6 @@ impl Control {
         let transport = Transport::new(cluster, identity.clone(), registry.clone(), clock.clone());
 
         // Start Raft.
-        let heartbeat = config.voters.heartbeat;
         let consensus = Consensus::start(Options {
             node,
             disk,
@@ -217,24 +193,12 @@ impl Control {
             audit: audit.clone(),
             bootstrap: bootstraps.then(|| Bootstrap::alone(node, advertised.clone())),
             integrity,
-            timing: Timing {
-                heartbeat,
-                election_min: heartbeat * ELECTION_HEARTBEATS_MIN,
-                election_max: heartbeat * ELECTION_HEARTBEATS_MAX,
-                ..Timing::default()
-            },
-            limits: Limits {
-                proposals_max: config.limits.proposals_queued_max,
-                snapshot_entries: config.limits.snapshot_entries,
-                // Keep some entries, so that a node that was briefly offline needs no snapshot.
-                keep_entries: config.limits.snapshot_entries / 5,
-                segment_bytes: config.limits.log_segment_bytes.bytes(),
-                level_max,
-                ..Limits::default()
-            },
+            timing: raft_timing(config.voters.heartbeat),
+            limits: raft_limits(&config, level_max),
         })
         .await?;
 
+        // Assemble the state that all requests and jobs share.
         let core = Arc::new(Core {
             jobs: Jobs::new(config.node.name.to_string(), (*tasks).clone(), clock.clone(), entropy.clone()),
             cluster,
@@ -281,35 +245,13 @@ impl Control {
         if let Some(local_lookups) = &core.lookups {
             lookups::open(&core, local_lookups, listeners, &config, tls.clone(), &readiness);
         }
-        runners::start_jobs(&core);
-        usage::start_job(&core);
-        level_file::start_job(&core, data);
-        scripts::start_job(&core);
-        core.jobs.watch_for_hangs(readiness.clone());
-        keepers::start_upkeep(&core, readiness.clone(), config.keys.root.clone());
-
-        // Exchange status with the other control nodes.
-        let exchange = Exchange::new(&core, tls.clone());
-        let listening =
-            watermarks::listen(exchange.clone(), core.clone(), core.entropy.clone(), core.tasks.token().clone());
-        core.spawn("listen to control nodes", listening);
-        let recall_core = core.clone();
-        let recalling = watermarks::recall(exchange.clone(), core.clone());
-        core.spawn("ask when edges were seen", async move {
-            let stop = recall_core.tasks.token().clone();
-            // The node does not know its edges until it is open.
-            let recall_when_open = async {
-                recall_core.opened().await;
-                recalling.await;
-            };
-            stop.run_until_cancelled(recall_when_open).await;
-        });
+        start_local_jobs(&core, &config, &readiness);
+        let exchange = start_status_exchange(&core, tls.clone());
 
         if config.join.voter {
-            crate::cluster::enrol::voting::start_job(&core, join_peers.clone(), readiness.check("voter"));
+            voting::start_job(&core, join_peers.clone(), readiness.check("voter"));
         }
-        let renewal =
-            crate::cluster::enrol::set_up_renewal(&core, &config, identity, tls.clone(), join_peers, readiness.clone());
+        let renewal = set_up_renewal(&core, &config, identity, tls.clone(), join_peers, readiness.clone());
         core.spawn("renew", renewal.run(core.tasks.token().child_token()));
         core.spawn("note calls", audit::write_notes(core.clone(), spool));
 
@@ -323,27 +265,13 @@ impl Control {
         core.spawn("grpc", async move { log_listener_exit("gRPC", server.await) });
         core.spawn("watch the voter", watch_voter(core.clone(), serving.clone()));
 
-        let checks = Checks {
-            member: readiness.check("member of the cluster"),
-            quorum: readiness.check("majority"),
-            progress: readiness.check("progress"),
-            clock: readiness.check("clock"),
-            accepting: readiness.check("accepting"),
-            listener_health,
-            snapshot_file: readiness.check("snapshot file"),
-            replayed: readiness.check("log replayed"),
-            unlocked: readiness.check("keys unlocked"),
-            serving,
-        };
+        let checks = register_checks(&readiness, serving, listener_health);
         let deadline = config.shutdown.deadline;
         let parts = Startup { config, root, signing_key: signing_public, register, checks };
 
         // A sole voter completes startup here. Any other node waits for its peers in the background.
         let (failure, failed) = watch::channel(None);
-        let voters = core.consensus.membership().voters;
-        // The bootstrapping node is the only voter, even if its log does not record that yet.
-        let alone = bootstraps || !voters.is_empty() && voters.iter().all(|(voter, _)| *voter == node);
-        if alone && core.consensus.is_intact() {
+        if is_sole_voter(&core, bootstraps) && core.consensus.is_intact() {
             if let Err(error) = bring_up(&core, parts).await {
                 // All tasks must exit before the lock on the data directory is released.
                 let _ = core.tasks.drain(deadline).await;
@@ -359,15 +287,7 @@ impl Control {
             );
         } else {
             tracing::info!(%node, %address, %health, "the control node is waiting for its peers");
-            let startup_core = core.clone();
-            core.spawn("bring up", async move {
-                let cancelled = startup_core.tasks.token().clone();
-                let result = cancelled.run_until_cancelled(bring_up(&startup_core, parts)).await;
-                if let Some(Err(error)) = result {
-                    tracing::error!(error = &error as &dyn std::error::Error, "node startup failed");
-                    failure.send_replace(Some(types::with_causes(&error)));
-                }
-            });
+            core.spawn("bring up", bring_up_in_background(core.clone(), parts, failure));
         }
 
         cancel_on_failure.disarm();
@@ -462,6 +382,147 @@ impl Control {
     }
 }
 
+/// Starts the listener for health checks and metrics, and returns its address.
+async fn serve_health(
+    at: SocketAddr,
+    readiness: Readiness,
+    metrics: Metrics,
+    tasks: &TokioSpawn,
+) -> Result<SocketAddr, ControlError> {
+    let (address, listener) = listen(at, "health").await?;
+    let server = health::serve(listener, readiness, metrics, tasks.token().clone());
+    tasks.spawn("health", Box::pin(async move { log_listener_exit("health", server.await) }));
+    Ok(address)
+}
+
+/// Creates the data directory if it is missing, and locks it against other processes.
+fn lock_data_dir(disk: &dyn Disk, data: &Path) -> Result<DataLock, ControlError> {
+    disk.create_dir_all(data).map_err(|source| ControlError::Io {
+        operation: "create",
+        what: data.display().to_string(),
+        source,
+    })?;
+    Ok(DataLock::acquire(data)?)
+}
+
+fn build_enrolment(
+    config: &ControlConfig,
+    disk: Arc<dyn Disk>,
+    envelope_key: NodeKeyPair,
+    root: Option<&FileRoot>,
+) -> Enrolment {
+    Enrolment {
+        envelope_key: Arc::new(envelope_key).into(),
+        noting_old_key: Arc::default(),
+        root_file: config.keys.root.clone(),
+        root_id: root.map(seal::RootProvider::root_key_id),
+        disk,
+        lifetime: config.certificates.lifetime,
+        names: config.certificate_names(),
+        shared_settings: config.render_shared_settings(),
+        certified_by: std::sync::atomic::AtomicU32::new(0),
+        join_limiter: JoinLimiter::default(),
+        renewals: RenewalLimiter::default(),
+    }
+}
+
+fn open_audit_log(config: &ControlConfig, disk: Arc<dyn Disk>, cuts: Arc<Cuts>) -> Result<AuditLog, ControlError> {
+    let options = AuditOptions {
+        dir: config.node.data_dir.join("audit"),
+        bytes_max: config.audit.bytes_max.bytes(),
+        age_max: config.audit.age_max.duration(),
+    };
+    AuditLog::open_signing(disk, options, Some(cuts)).map_err(ControlError::Audit)
+}
+
+fn raft_timing(heartbeat: Duration) -> Timing {
+    Timing {
+        heartbeat,
+        election_min: heartbeat * ELECTION_HEARTBEATS_MIN,
+        election_max: heartbeat * ELECTION_HEARTBEATS_MAX,
+        ..Timing::default()
+    }
+}
+
+fn raft_limits(config: &ControlConfig, level_max: FeatureLevel) -> Limits {
+    Limits {
+        proposals_max: config.limits.proposals_queued_max,
+        snapshot_entries: config.limits.snapshot_entries,
+        // Keep some entries, so that a node that was briefly offline needs no snapshot.
+        keep_entries: config.limits.snapshot_entries / 5,
+        segment_bytes: config.limits.log_segment_bytes.bytes(),
+        level_max,
+        ..Limits::default()
+    }
+}
+
+/// Starts the background jobs that do not wait for a quorum.
+fn start_local_jobs(core: &Arc<Core>, config: &ControlConfig, readiness: &Readiness) {
+    runners::start_jobs(core);
+    usage::start_job(core);
+    level_file::start_job(core, &config.node.data_dir);
+    scripts::start_job(core);
+    core.jobs.watch_for_hangs(readiness.clone());
+    keepers::start_upkeep(core, readiness.clone(), config.keys.root.clone());
+}
+
+/// Starts exchanging status reports with the other control nodes.
+fn start_status_exchange(core: &Arc<Core>, tls: ServerTls) -> Arc<Exchange> {
+    let exchange = Exchange::new(core, tls);
+    let listening =
+        watermarks::listen(exchange.clone(), core.clone(), core.entropy.clone(), core.tasks.token().clone());
+    core.spawn("listen to control nodes", listening);
+
+    let recall_core = core.clone();
+    let recalling = watermarks::recall(exchange.clone(), core.clone());
+    core.spawn("ask when edges were seen", async move {
+        let stop = recall_core.tasks.token().clone();
+        // The node does not know its edges until it is open.
+        let recall_when_open = async {
+            recall_core.opened().await;
+            recalling.await;
+        };
+        stop.run_until_cancelled(recall_when_open).await;
+    });
+
+    exchange
+}
+
+fn register_checks(readiness: &Readiness, serving: Check, listener_health: ListenerHealth) -> Checks {
+    Checks {
+        member: readiness.check("member of the cluster"),
+        quorum: readiness.check("majority"),
+        progress: readiness.check("progress"),
+        clock: readiness.check("clock"),
+        accepting: readiness.check("accepting"),
+        listener_health,
+        snapshot_file: readiness.check("snapshot file"),
+        replayed: readiness.check("log replayed"),
+        unlocked: readiness.check("keys unlocked"),
+        serving,
+    }
+}
+
+/// A node that bootstraps the cluster is the only voter, even if its log does not record that yet.
+fn is_sole_voter(core: &Core, bootstraps: bool) -> bool {
+    let voters = core.consensus.membership().voters;
+    bootstraps || (!voters.is_empty() && voters.iter().all(|(voter, _)| *voter == core.node))
+}
+
+/// Runs [`bring_up`] until it completes or the node shuts down, and sends any error to `failure`.
+async fn bring_up_in_background(core: Arc<Core>, parts: Startup, failure: watch::Sender<Option<String>>) {
+    let shutdown = core.tasks.token().clone();
+    let result = shutdown.run_until_cancelled(bring_up(&core, parts)).await;
+    if let Some(Err(error)) = result {
+        tracing::error!(error = &error as &dyn std::error::Error, "node startup failed");
+        failure.send_replace(Some(types::with_causes(&error)));
+    }
+}
+
+fn bind_error(BindError { key, address, source }: BindError) -> ControlError {
+    ControlError::Io { operation: "listen on", what: format!("{address} ({key})"), source }
+}
+
 async fn listen(at: SocketAddr, what: &'static str) -> Result<(SocketAddr, TcpListener), ControlError> {
     let failed = |source| ControlError::Io { operation: "listen on", what: format!("{at} ({what})"), source };
     let (listener, bound) = runtime::listen::bind_tcp(what, at).await.map_err(|error| failed(error.source))?;
@@ -485,7 +546,7 @@ fn own_identity(config: &ControlConfig, tls: &ServerTls) -> Result<(ClusterId, N
     Ok((cluster, node))
 }
 
-fn key_error<E: std::error::Error + Send + Sync + 'static>(path: &std::path::Path) -> impl FnOnce(E) -> ControlError {
+fn key_error<E: std::error::Error + Send + Sync + 'static>(path: &Path) -> impl FnOnce(E) -> ControlError {
     let path = path.to_owned();
     move |error| ControlError::Key { path, source: Box::new(error) }
 }

@@ -34,12 +34,12 @@ pub(crate) async fn resolve_query(
 ) -> Result<AuditQuery, ApiError> {
     let unresolved = filter::UnresolvedFilter::read(filter.unwrap_or_default())?;
     let (caller, state) = &core.identify_on_newest(call).await?;
-    let visibility = require_sight(caller)?;
+    let visibility = require_visibility(caller)?;
     Ok(AuditQuery { visibility, filter: unresolved.resolve(state, caller)?, state: state.clone() })
 }
 
 /// Returns the part of the log that the caller may read. Denies a caller who may read none of it.
-pub(crate) fn require_sight(caller: &Caller) -> Result<Visibility, ApiError> {
+pub(crate) fn require_visibility(caller: &Caller) -> Result<Visibility, ApiError> {
     let visibility = Visibility::for_caller(caller);
     if visibility.is_empty() {
         caller.require_somewhere()?;

@@ -276,8 +276,9 @@ pub(crate) async fn promote_on_own_request(core: &Arc<Core>, call: &Call, node: 
 async fn await_first_report(core: &Core, call: &Call, node: NodeId) {
     let deadline = core.clock.monotonic() + Duration::from_secs(3).min(call.time_left(core) / 2);
     let is_mutual = |other| core.peer_reports.peers_of(other).is_some_and(|heard| heard.contains(&core.node));
-    let is_reporting =
-        || if node == core.node { core.peer_reports.hears().into_iter().any(is_mutual) } else { is_mutual(node) };
+    let is_reporting = || {
+        if node == core.node { core.peer_reports.connected_peers().into_iter().any(is_mutual) } else { is_mutual(node) }
+    };
 
     while !is_reporting() && core.clock.monotonic() < deadline {
         core.clock.sleep(Duration::from_millis(20)).await;

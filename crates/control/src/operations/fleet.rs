@@ -102,10 +102,10 @@ fn describe_control(core: &Core, state: &State, node: NodeId, shown: &mut v1::Fl
 
     let report = core.peer_reports.last_report(node)?;
     let silent_for =
-        if report.now { std::time::Duration::ZERO } else { core.clock.monotonic().saturating_sub(report.at) };
+        if report.is_connected { std::time::Duration::ZERO } else { core.clock.monotonic().saturating_sub(report.at) };
     shown.seen_ms = now.get().saturating_sub(to_millis(silent_for)).max(1);
-    shown.feature_level = report.standing.level.get();
-    Some(report.standing.applied)
+    shown.feature_level = report.status.level.get();
+    Some(report.status.applied)
 }
 
 /// Describes an edge or relay by what it last reported to any control node.

@@ -157,7 +157,7 @@ async fn identify_person(
             "sign-in denied"
         )
     };
-    let redeemed = provider::redeem_code(core, (&issuer, &record), &options, sign_in).await.inspect_err(log_denial)?;
+    let redeemed = provider::redeem_code(core, &issuer, &record, &options, sign_in).await.inspect_err(log_denial)?;
     drop(permit);
 
     // Verify the ID token, and remember why any claims may be missing.

@@ -35,26 +35,31 @@ pub(super) fn recall_secrets(core: &Core, call: &Call, reply: &Reply) -> Result<
     let stored = recall_with_caller(core, &core.consensus.local_state(), call)?;
     let Some((OutcomeRecord::Secrets { account, store, secrets }, caller)) = stored else { return Ok(None) };
 
-    let show = |outcome: SecretOutcome| {
+    let mut shown = Vec::with_capacity(secrets.len());
+    for outcome in secrets {
         // A caller who has lost access since learns nothing new.
         let current = if caller.sees_store(account, store) {
             show::secret_after(core, store, outcome.id, reply.position)?
         } else {
             v1::Secret { id: outcome.id.to_string(), store_id: store.to_string(), ..Default::default() }
         };
-        let candidate_version = outcome.candidate.map_or(0, Version::get);
+        shown.push(overlay_outcome(current, &outcome));
+    }
+    Ok(Some(shown))
+}
 
-        Ok(v1::Secret {
-            current_version: outcome.current.get(),
-            tag: outcome.tag,
-            previous_version: outcome.previous.map_or(0, Version::get),
-            candidate_version,
-            staged_version: if outcome.is_staged { candidate_version } else { 0 },
-            modified_ms: outcome.modified.get(),
-            ..current
-        })
-    };
-    secrets.into_iter().map(show).collect::<Result<_, _>>().map(Some)
+/// Replaces a secret's present versions with those that the write produced.
+fn overlay_outcome(current: v1::Secret, outcome: &SecretOutcome) -> v1::Secret {
+    let candidate_version = outcome.candidate.map_or(0, Version::get);
+    v1::Secret {
+        current_version: outcome.current.get(),
+        tag: outcome.tag,
+        previous_version: outcome.previous.map_or(0, Version::get),
+        candidate_version,
+        staged_version: if outcome.is_staged { candidate_version } else { 0 },
+        modified_ms: outcome.modified.get(),
+        ..current
+    }
 }
 
 /// Shows the secret after a single-secret write. `found` is the secret that the request names now. `current` is the

@@ -12,7 +12,7 @@ use state::{
     limits::{PAGE_MAX, ROLLOUT_TEXT_BYTES_MAX},
     record::{RolloutEnd, RolloutRecord},
 };
-use types::{AccountId, Position, SecretId, UnixMillis, Version};
+use types::{AccountId, Position, SecretId, StoreId, UnixMillis, Version};
 use wire::{
     ErrorKind,
     parse::{self, AccountTarget, FieldError, SecretTarget, StoreTarget},
@@ -244,6 +244,21 @@ async fn set_default(
     Ok(v1::SetDefaultPlanReply { receipt: Some(reply.position.into()) })
 }
 
+/// Shows a secret of a rollout, even if it has been deleted since.
+fn show_rollout_secret(
+    state: &State,
+    store: StoreId,
+    secret: SecretId,
+    version: Version,
+) -> Result<v1::RolloutSecret, ApiError> {
+    let found = match state.secret_even_deleting(store, secret)? {
+        None => state.deleted_secret(store, secret)?.map(|deleted| deleted.secret),
+        found => found,
+    };
+    let name = found.map_or_else(|| secret.to_string(), |found| found.name.to_string());
+    Ok(v1::RolloutSecret { id: secret.to_string(), name, version: version.get(), ..Default::default() })
+}
+
 /// For a running rollout, this reads the whole registry.
 pub(crate) fn show_rollout(
     core: &Core,
@@ -252,20 +267,13 @@ pub(crate) fn show_rollout(
     record: &RolloutRecord,
     now: UnixMillis,
 ) -> Result<v1::Rollout, ApiError> {
-    let show_secret = |&(secret, version): &(SecretId, Version)| -> Result<v1::RolloutSecret, ApiError> {
-        let found = match state.secret_even_deleting(record.store, secret)? {
-            None => state.deleted_secret(record.store, secret)?.map(|deleted| deleted.secret),
-            found => found,
-        };
-        let name = found.map_or_else(|| secret.to_string(), |found| found.name.to_string());
-        Ok(v1::RolloutSecret { id: secret.to_string(), name, version: version.get(), ..Default::default() })
-    };
-
+    let secrets =
+        record.secrets.iter().map(|&(secret, version)| show_rollout_secret(state, record.store, secret, version));
     let mut shown = v1::Rollout {
         id: Some(id.into()),
         store_id: record.store.to_string(),
         store_name: state.store(record.store)?.map_or_else(|| record.store.to_string(), |store| store.name.to_string()),
-        secrets: record.secrets.iter().map(show_secret).collect::<Result<_, _>>()?,
+        secrets: secrets.collect::<Result<_, _>>()?,
         plan: Some(plans::show_plan(&record.plan)),
         stage: record.reach.stage(),
         began_ms: record.began.get(),
@@ -287,22 +295,22 @@ pub(crate) fn show_rollout(
 
     let show_stage =
         |count: &StageCount| v1::RolloutStage { edges: count.edges, healthy: count.healthy, failed: count.failed };
-    if let Some(judgement) = usage::judge_rollout(core, state, id, record, now)? {
-        shown.set_state(match judgement.next {
+    if let Some(evaluation) = usage::judge_rollout(core, state, id, record, now)? {
+        shown.set_state(match evaluation.next {
             Err(Obstacle::Paused) => v1::RolloutState::Paused,
             _ if now < record.soak_end() => v1::RolloutState::Soaking,
             _ => v1::RolloutState::Waiting,
         });
         for (secret, (secret_id, _)) in shown.secrets.iter_mut().zip(&record.secrets) {
-            let untried = judgement.untried.get(secret_id);
+            let untried = evaluation.untried.get(secret_id);
             secret.untried = untried.is_some();
             secret.untried_by = untried.into_iter().flatten().take(CONSUMERS_LISTED).cloned().collect();
         }
 
-        let (reason, warning) = wording::describe_judgement(&judgement, &shown.secrets, record, now);
-        let gathering = judgement.next == Err(Obstacle::Gathering);
-        let stages = judgement.stages.iter().map(show_stage).collect();
-        return Ok(v1::Rollout { reason, warning, gathering, stages, edges: judgement.edges, ..shown });
+        let (reason, warning) = wording::describe_evaluation(&evaluation, &shown.secrets, record, now);
+        let gathering = evaluation.next == Err(Obstacle::Gathering);
+        let stages = evaluation.stages.iter().map(show_stage).collect();
+        return Ok(v1::Rollout { reason, warning, gathering, stages, edges: evaluation.edges, ..shown });
     }
 
     let step = state.find_rollout_step(id, record, now)?;

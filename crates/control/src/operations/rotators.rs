@@ -32,7 +32,7 @@ use crate::{
     cluster::rotators::Rotation,
     core::Core,
     error::{ApiError, from_rejection},
-    keys::SealingKey,
+    keys::{SealingKey, SecretLocation},
 };
 
 const SECRETS_MAX: usize = 8;
@@ -63,7 +63,8 @@ async fn list(
     };
 
     run_scan(move || {
-        let found = groups.into_iter().filter_map(|group| Rotation::find(&core, &state, group).transpose());
+        let found =
+            groups.into_iter().filter_map(|(store, secret)| Rotation::find(&core, &state, store, secret).transpose());
         let mut rotators: Vec<_> = found.map(|rotation| rotation?.describe()).collect::<Result<_, _>>()?;
         rotators.sort_by(|one, other| (&one.store_name, &one.secrets).cmp(&(&other.store_name, &other.secrets)));
         Ok(v1::ListRotatorsReply { rotators, receipt: Some(state.position().into()) })
@@ -177,7 +178,8 @@ fn plan_publish(
         parse::value("value", &new.value)?;
         let (id, record) = resolve::secret_in_store(state, store, &IdOrName::parse("secret", new.secret.clone())?)?;
         let value_id = ValueId::from_bytes(core.entropy.id());
-        values.push((id, key.seal(core, (store.id, id, &record.name), value_id, &new.value)?));
+        let location = SecretLocation { store: store.id, secret: id, name: &record.name };
+        values.push((id, key.seal(core, location, value_id, &new.value)?));
     }
 
     values.sort_by_key(|(id, _)| *id);
@@ -191,7 +193,7 @@ fn plan_retirement(
     secret: &ResolvedSecret,
     name: &str,
 ) -> Result<Option<RotatorStep>, RecordError> {
-    let Some(rotation) = Rotation::find(core, state, (secret.store.id, secret.id))? else { return Ok(None) };
+    let Some(rotation) = Rotation::find(core, state, secret.store.id, secret.id)? else { return Ok(None) };
     let Some(user) = rotation.record.users.iter().find(|user| user.name == name) else { return Ok(None) };
     if !rotation.list_waits(user)?.is_empty() {
         return Ok(None);

@@ -49,7 +49,7 @@ use crate::{
     },
     core::Core,
     error::{ApiError, unexpected},
-    keys::{self, SealingKey},
+    keys::{self, SealingKey, SecretLocation},
     operations::{
         legacy::{self, scopes::scopes_for_level},
         resolve::{self, ResolvedSecret, ResolvedStore, parse_required},
@@ -89,7 +89,8 @@ impl NewItem {
     ) -> Result<NewSecret, ApiError> {
         let id = SecretId::from_bytes(core.entropy.id());
         let value_id = value_ids::generate(core, state, id, writer);
-        let value = key.seal(core, (store, id, &self.name), value_id, &self.value)?;
+        let location = SecretLocation { store, secret: id, name: &self.name };
+        let value = key.seal(core, location, value_id, &self.value)?;
 
         Ok(NewSecret {
             id,
@@ -154,25 +155,31 @@ async fn with_subject(
     }
 
     let kind = error.kind;
-    let found = core.find(call, |state, caller| {
-        let store = resolve::store(state, caller, target)?;
-        if kind == ErrorKind::QuotaExceeded {
-            return Ok(Some(state.quota(store.account)?.secrets.to_string()));
-        }
-
-        let mut seen = BTreeSet::new();
-        for name in names {
-            if !seen.insert(name) || state.secret_by_name(store.id, name)?.is_some() {
-                return Ok(Some(name.to_string()));
-            }
-        }
-        Ok(None)
-    });
-
-    match found.await {
+    match core.find(call, |state, caller| find_subject(state, caller, target, names, kind)).await {
         Ok(Some(subject)) => error.with_subject(subject),
         _ => error,
     }
+}
+
+fn find_subject(
+    state: &State,
+    caller: &Caller,
+    target: &StoreTarget,
+    names: &[SecretName],
+    kind: ErrorKind,
+) -> Result<Option<String>, ApiError> {
+    let store = resolve::store(state, caller, target)?;
+    if kind == ErrorKind::QuotaExceeded {
+        return Ok(Some(state.quota(store.account)?.secrets.to_string()));
+    }
+
+    let mut seen = BTreeSet::new();
+    for name in names {
+        if !seen.insert(name) || state.secret_by_name(store.id, name)?.is_some() {
+            return Ok(Some(name.to_string()));
+        }
+    }
+    Ok(None)
 }
 
 pub(crate) static CREATE: Operation<v1::CreateSecretsRequest, v1::CreateSecretsReply> =
@@ -328,7 +335,8 @@ impl ValueWrite {
         // Seal the value under the account's data key.
         let key = SealingKey::for_store(core, state, account, store, 1)?;
         let value_id = value_ids::generate(core, state, secret, writer);
-        let value = key.seal(core, (store, secret, &found.record.name), value_id, &self.value)?;
+        let location = SecretLocation { store, secret, name: &found.record.name };
+        let value = key.seal(core, location, value_id, &self.value)?;
 
         // At feature levels without rollouts, every value becomes current at once, so an empty plan is redundant.
         let has_rollouts = state.supports(Feature::Rollouts)?;
@@ -458,6 +466,7 @@ async fn list(core: Arc<Core>, call: Call, message: v1::ListSecretsRequest) -> R
     let unused = unused_for_ms.map(|ms| UnusedSince::new(&state, core.now(), ms)).transpose()?;
     core.refresh_receipts(state.position()).await;
 
+    // A filter may have to scan the whole store to fill one page.
     let reads_one_page = search.matches_all() && unused.is_none();
     let list = move || {
         let keep = |id, record: &SecretRecord| {

@@ -102,7 +102,11 @@ pub(crate) fn secret(
 }
 
 fn name_rollout_state(state: &State, id: SecretId, record: &SecretRecord) -> Result<&'static str, state::RecordError> {
-    let running = state.staged(id)?.map(|staged| state.rollout(record.account, staged.rollout)).transpose()?.flatten();
+    let running = match state.staged(id)? {
+        Some(staged) => state.rollout(record.account, staged.rollout)?,
+        None => None,
+    };
+
     Ok(match running {
         Some(rollout) if rollout.is_stuck(state.last_time()) => "stuck",
         Some(rollout) if rollout.is_paused => "paused",
@@ -271,8 +275,10 @@ impl RequestedSecret<'_> {
 /// Lists a secret's versions, newest first.
 pub(crate) fn versions(state: &State, id: SecretId, record: &SecretRecord) -> Result<Vec<v1::SecretVersion>, ApiError> {
     let authors = state.authors(id)?;
-    let show_version = |entry: &state::record::VersionEntry| {
-        Ok(v1::SecretVersion {
+
+    let mut shown = Vec::with_capacity(record.versions.len());
+    for entry in record.versions.iter().rev() {
+        shown.push(v1::SecretVersion {
             version: entry.version.get(),
             created_ms: entry.created.get(),
             current: record.current == entry.version,
@@ -281,10 +287,9 @@ pub(crate) fn versions(state: &State, id: SecretId, record: &SecretRecord) -> Re
             tag: entry.value_id.tag(),
             author: authors.find_run(entry.version).map(|(_, name)| name.to_string()).unwrap_or_default(),
             dropped_until_ms: state.dropped(id, entry.version)?.map_or(0, |dropped| dropped.until.get()),
-        })
-    };
-
-    record.versions.iter().rev().map(show_version).collect()
+        });
+    }
+    Ok(shown)
 }
 
 /// Shows a consumer that read a secret recently.

@@ -374,17 +374,21 @@ async fn versions(
     })
 }
 
+pub(crate) struct ScriptQuery {
+    pub(crate) worker: Option<v1::WorkerRef>,
+    /// Empty for the newest version.
+    pub(crate) version_id: String,
+}
+
 /// Only those who may replace a script may read it.
-pub(crate) static CONTENT: Operation<(Option<v1::WorkerRef>, String), v1::WorkerScript> =
+pub(crate) static CONTENT: Operation<ScriptQuery, v1::WorkerScript> =
     Operation::read("workers.content", Need::Of(CommandKind::UploadWorker.right()), &script);
 
-/// Returns the script of a version with its modules' content. An empty id stands for the newest version.
-async fn script(
-    core: Arc<Core>,
-    call: Call,
-    (worker, version_id): (Option<v1::WorkerRef>, String),
-) -> Result<v1::WorkerScript, ApiError> {
+/// Returns the script of a version with its modules' content.
+async fn script(core: Arc<Core>, call: Call, query: ScriptQuery) -> Result<v1::WorkerScript, ApiError> {
+    let ScriptQuery { worker, version_id } = query;
     let worker = parse_worker(worker)?;
+
     let found = core.read(&call, |state, caller| {
         let (account, _) = find_worker(state, caller, &worker)?;
         let versions = list_versions(state, account, &worker.name)?;

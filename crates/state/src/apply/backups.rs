@@ -9,7 +9,7 @@ use types::LogIndex;
 use super::{Halt, Verdict, View};
 use crate::{
     CommandKind, Feature, RecordError, ReplyBody, State, key,
-    record::{LastBackupRecord, OutdatingRecord},
+    record::{BackupInvalidationRecord, LastBackupRecord},
 };
 
 /// Records a saved backup. A slow save may finish after one that began later, so the higher index wins.
@@ -23,7 +23,7 @@ pub(crate) fn note(view: &mut View<'_>, index: LogIndex) -> Verdict<ReplyBody> {
 /// Records that this command outdates every earlier backup.
 pub(crate) fn outdate(view: &mut View<'_>) -> Result<(), Halt> {
     if view.supports(Feature::BackupTracking)? {
-        view.put(key::LastOutdating, &OutdatingRecord { index: view.index, time: view.time });
+        view.put(key::LastOutdating, &BackupInvalidationRecord { index: view.index, time: view.time });
     }
     Ok(())
 }
@@ -64,7 +64,7 @@ pub(crate) const fn always_outdates(kind: CommandKind) -> bool {
 
 impl State {
     /// The last change that calls for a new backup; `None` if there was none at feature level 8 or later.
-    pub fn last_outdating(&self) -> Result<Option<OutdatingRecord>, RecordError> {
+    pub fn last_backup_invalidation(&self) -> Result<Option<BackupInvalidationRecord>, RecordError> {
         self.read_control(key::LastOutdating)
     }
 

@@ -5,8 +5,8 @@ use types::{AccountId, ConsumerRef, PrincipalName};
 use super::{Halt, Identity, View, access::operators, identity_entry};
 use crate::{
     AccountEdit, AuditDetail, AuditEntry, AuditOutcome, AuditPrincipal, AuditRights, AuditTarget, Command, CommandBody,
-    CommandKind, Feature, Grant, GrantScope, MemberRef, Modifier, NewEpoch, NodePublicKeys, Origin, Permission,
-    Principal, Rejection, Reply, ReplyBody, RotatorStep, TokenHolder, key,
+    CommandKind, CopySources, Feature, Grant, GrantScope, MemberRef, Modifier, NewEpoch, NodePublicKeys, Origin,
+    Permission, Principal, Rejection, Reply, ReplyBody, RotatorStep, TokenHolder, key,
     limits::{DOMAINS_MAX, GRANTS_MAX, REACH_MAX},
     record::{AuditHeadRecord, BoundTo, OperatorTokenRecord, RuleResult},
     state::{member_of, own_account},
@@ -256,7 +256,8 @@ fn describe_detail(body: &CommandBody) -> Option<AuditDetail> {
             _ => None,
         }),
         CommandBody::CopySecrets { from, items, .. } => {
-            Some(AuditDetail { copied_from: Some((*from, items.iter().map(|item| item.source).collect())), ..none })
+            let secrets = items.iter().map(|item| item.source).collect();
+            Some(AuditDetail { copied_from: Some(CopySources { store: *from, secrets }), ..none })
         }
         CommandBody::ChangeRotator { change, .. } => Some(AuditDetail { rotation: Some(change.describe()), ..none }),
         CommandBody::StepRotator { step, .. } => Some(AuditDetail { rotation: Some(step.describe()), ..none }),

@@ -251,6 +251,7 @@ fn end(
     let store = record.store;
     let state = view.state;
 
+    // Stop serving the candidates by stage, and promote or drop them.
     for &(secret, _) in &record.secrets {
         let Some(live) = view.live_secret(store, secret)? else { continue };
         view.delete(key::Staged { secret });
@@ -259,7 +260,8 @@ fn end(
         }
     }
 
-    for report in state.keys(&Prefix::trials(rollout)) {
+    // Delete the records that only a running rollout needs.
+    for report in state.keys(&Prefix::rollout_health(rollout)) {
         view.delete(report);
     }
     view.delete(key::Selection { rollout });

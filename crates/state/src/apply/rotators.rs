@@ -115,16 +115,10 @@ pub(crate) fn note_departure(view: &mut View<'_>, node: &NodeRecord) -> Result<(
         return Ok(());
     }
 
-    // The deadline of a user that is still served has not started, so only the first departure needs recording.
-    let is_affected = |user: &&mut RotatedUser| {
-        user.state == UserState::Issued
-            && user.old_since.map_or(user.lost_holders.is_none(), |since| node.created <= since)
-    };
-
     for (store, secret) in view.state.list_rotators() {
         let Some(before) = view.read(key::Rotator { store, secret })? else { continue };
         let mut record = before.clone();
-        for user in record.users.iter_mut().filter(is_affected) {
+        for user in record.users.iter_mut().filter(|user| is_affected_by_departure(user, node)) {
             user.lost_holders = Some(LostHolders { node: Some(node.name.clone()), at: view.time });
         }
         if record != before {
@@ -132,6 +126,18 @@ pub(crate) fn note_departure(view: &mut View<'_>, node: &NodeRecord) -> Result<(
         }
     }
     Ok(())
+}
+
+fn is_affected_by_departure(user: &RotatedUser, node: &NodeRecord) -> bool {
+    if user.state != UserState::Issued {
+        return false;
+    }
+
+    match user.old_since {
+        Some(since) => node.created <= since,
+        // The deadline of a user that is still served has not started, so only the first departure needs recording.
+        None => user.lost_holders.is_none(),
+    }
 }
 
 fn enable(view: &mut View<'_>, at: SecretRef, others: &[SecretId], schedule: RotatorSchedule) -> Verdict<()> {
@@ -153,6 +159,7 @@ fn enable(view: &mut View<'_>, at: SecretRef, others: &[SecretId], schedule: Rot
         return Ok(());
     }
 
+    // Check that each secret can be rotated, and link it to the group.
     let mut versions = Vec::new();
     for &secret in &secrets {
         let record = find_secret(view, SecretRef { secret, ..at })?;
@@ -383,6 +390,7 @@ impl Group {
             needs_repair |= user.is_missing && user.is_served(&first);
         }
 
+        // A served user that is missing from the database must be replaced at once.
         if needs_repair && !self.record.is_urgent() {
             self.record.requested = Some(Urgency::Repair);
             self.record.retry_at = view.time;

@@ -264,7 +264,7 @@ pub enum CommandBody {
         account: AccountId,
         worker: WorkerName,
         retired: Vec<WorkerVersionId>,
-        standing_in: Vec<WorkerVersionId>,
+        still_served: Vec<WorkerVersionId>,
     },
     /// Changes an account's settings. The edits are applied atomically, in order.
     ChangeAccount { account: AccountId, edits: Vec<AccountEdit> },

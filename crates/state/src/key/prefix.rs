@@ -135,7 +135,7 @@ impl Prefix {
     }
 
     /// All health reports for a rollout.
-    pub fn trials(rollout: Position) -> Self {
+    pub fn rollout_health(rollout: Position) -> Self {
         Self(Writer::new(Keyspace::RolloutHealth).part(&rollout).end_prefix())
     }
 

@@ -276,7 +276,7 @@ keyspaces! {
     /// The newest backup that was saved, one record.
     0xc0 => LastBackup: record::LastBackupRecord,
     /// The last change that outdates earlier backups, one record.
-    0xc1 => LastOutdating: record::OutdatingRecord,
+    0xc1 => LastOutdating: record::BackupInvalidationRecord,
     /// Sessions in the dashboard and their codes, by hash.
     0xc8 => Session { hash: [u8; 32] }: record::SessionRecord,
     /// Hashes of the sessions and codes of a token, by age.

@@ -165,8 +165,8 @@ stored!(LastBackupRecord, "a record of the last backup");
 
 /// The last change after which no earlier backup is safe to restore, such as a revocation. Control only.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct OutdatingRecord {
+pub struct BackupInvalidationRecord {
     pub index: LogIndex,
     pub time: UnixMillis,
 }
-stored!(OutdatingRecord, "an outdated-backup record");
+stored!(BackupInvalidationRecord, "an outdated-backup record");

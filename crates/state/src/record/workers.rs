@@ -53,13 +53,13 @@ pub struct ReplacedVersion {
     /// When it was replaced, in log time.
     pub since: UnixMillis,
     /// A runner has reported that this version is still serving, because its successor fails to start.
-    pub stands_in: bool,
+    pub is_still_served: bool,
 }
 
 impl ReplacedVersion {
     /// Returns whether the version can be assumed to have served its last request.
     pub fn is_drained(&self, now: UnixMillis) -> bool {
-        !self.stands_in && self.since.plus(WORKER_DRAIN) <= now
+        !self.is_still_served && self.since.plus(WORKER_DRAIN) <= now
     }
 }
 
@@ -335,8 +335,11 @@ impl WorkerRecord {
     pub(crate) fn implied_serving(&self) -> WorkerServingRecord {
         let [newest, before, ..] = &self.deployments[..] else { return WorkerServingRecord::default() };
         let replaced = before.shares.iter().filter(|share| self.deployed().all(|version| version != share.version));
-        let replaced =
-            replaced.map(|share| ReplacedVersion { version: share.version, since: newest.created, stands_in: false });
+        let replaced = replaced.map(|share| ReplacedVersion {
+            version: share.version,
+            since: newest.created,
+            is_still_served: false,
+        });
         WorkerServingRecord { private: false, replaced: replaced.collect() }
     }
 

@@ -96,7 +96,8 @@ pub enum Obstacle {
     NoReader(SecretId, Vec<NodeName>),
 }
 
-pub struct Judgement {
+/// The result of evaluating a running rollout against the edges' reports.
+pub struct RolloutEvaluation {
     pub next: Result<RolloutDecision, Obstacle>,
     /// An obstacle that will block the rollout until an operator intervenes.
     pub warning: Option<Obstacle>,
@@ -106,7 +107,7 @@ pub struct Judgement {
     pub edges: u32,
 }
 
-impl Judgement {
+impl RolloutEvaluation {
     pub fn into_command(self, account: AccountId, rollout: Position, record: &RolloutRecord) -> Option<CommandBody> {
         let stage = record.reach.stage();
         let stage_began = record.stage_began;
@@ -207,6 +208,7 @@ impl SurveyedSecret<'_> {
     }
 }
 
+/// The edges and readers of one rollout, from which its next step is decided.
 struct Survey<'a> {
     record: &'a RolloutRecord,
     edges: &'a [SurveyedEdge<'a>],
@@ -365,12 +367,15 @@ impl Survey<'_> {
     }
 
     fn list_untried(&self) -> BTreeMap<SecretId, BTreeSet<String>> {
-        let untried = self.secrets.iter().filter_map(|secret| {
+        let mut untried = BTreeMap::new();
+        for secret in &self.secrets {
             let mut consumers: BTreeSet<String> = secret.readers.iter().map(|reader| reader.consumer.clone()).collect();
             consumers.retain(|consumer| !secret.is_proven_by(consumer, None));
-            (!consumers.is_empty() || !secret.is_proven()).then_some((secret.id, consumers))
-        });
-        untried.collect()
+            if !consumers.is_empty() || !secret.is_proven() {
+                untried.insert(secret.id, consumers);
+            }
+        }
+        untried
     }
 
     fn count_stages(&self) -> Vec<StageCount> {
@@ -396,7 +401,7 @@ impl State {
         record: &RolloutRecord,
         evidence: &Evidence<'_>,
         now: UnixMillis,
-    ) -> Result<Option<Judgement>, RecordError> {
+    ) -> Result<Option<RolloutEvaluation>, RecordError> {
         let Some(selection) = self.selection(rollout)? else { return Ok(None) };
         let edges = self.survey_edges(rollout, record, &selection, evidence)?;
 
@@ -417,7 +422,7 @@ impl State {
         let next = survey.decide(now);
         let warning = survey.predict_obstacle();
         let untried = survey.list_untried();
-        Ok(Some(Judgement { next, warning, untried, stages: survey.count_stages(), edges: edges.len() as u32 }))
+        Ok(Some(RolloutEvaluation { next, warning, untried, stages: survey.count_stages(), edges: edges.len() as u32 }))
     }
 
     /// Collects the stage, failure and current report of each edge in the rollout's key domain.

@@ -89,7 +89,7 @@ impl State {
         let mut pinned = Vec::new();
         for (consumer, _) in self.bound_by(BoundTo::Secret(secret)) {
             if let Some((worker, version)) = consumer.split_worker_version()
-                && self.replaced_version(&consumer)?.is_none_or(|old| old.stands_in || is_running(version))
+                && self.replaced_version(&consumer)?.is_none_or(|old| old.is_still_served || is_running(version))
                 && let Some(record) = self.worker_version(consumer.account, &worker, version)?
             {
                 pinned.extend(

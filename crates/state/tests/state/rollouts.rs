@@ -467,7 +467,7 @@ fn aborted_rollout_outdates_only_backup_that_contains_it() {
         }
 
         fixture.root(steer(id, RolloutAction::Abort)).result.unwrap();
-        assert_eq!(fixture.state.last_outdating().unwrap().is_some(), is_saved);
+        assert_eq!(fixture.state.last_backup_invalidation().unwrap().is_some(), is_saved);
     }
 }
 

@@ -70,15 +70,16 @@ struct FieldFilter {
 
 impl FieldFilter {
     fn from_query(request: &RestRequest, fields: &[(&str, &str)]) -> Vec<Self> {
-        let filters_for = |(name, pointer): &(&str, &str)| {
-            let filter = |key: String, negated: bool| Self {
-                pointer: (*pointer).to_owned(),
-                values: request.query.all(&key),
-                negated,
-            };
-            [filter((*name).to_owned(), false), filter(format!("{name}.not"), true)]
-        };
-        fields.iter().flat_map(filters_for).filter(|filter| !filter.values.is_empty()).collect()
+        let mut filters = Vec::new();
+        for &(name, pointer) in fields {
+            for (key, negated) in [(name.to_owned(), false), (format!("{name}.not"), true)] {
+                let filter = Self { pointer: pointer.to_owned(), values: request.query.all(&key), negated };
+                if !filter.values.is_empty() {
+                    filters.push(filter);
+                }
+            }
+        }
+        filters
     }
 
     fn matches(&self, event: &Value) -> bool {
@@ -407,7 +408,7 @@ fn call_event<'a>(sequence: u64, index: usize, row: &'a CallRow, principal: &'a 
     let mut details = Map::new();
     details.insert("call".to_owned(), json!(row.call));
     details.insert("count".to_owned(), json!(row.count));
-    details.insert("first".to_owned(), json!(time(row.times.0.get())));
+    details.insert("first".to_owned(), json!(time(row.first_call.get())));
     if let Some(rejected) = row.rejected {
         details.insert("refused".to_owned(), json!(rejected.name()));
     }
@@ -420,7 +421,7 @@ fn call_event<'a>(sequence: u64, index: usize, row: &'a CallRow, principal: &'a 
 
     Event {
         id: format!("{sequence}.{index}"),
-        when: row.times.1,
+        when: row.last_call,
         kind: classify_call(row),
         description: row.call.replace(['.', '_'], " "),
         succeeded: row.rejected.is_none(),

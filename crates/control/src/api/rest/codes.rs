@@ -42,21 +42,16 @@ impl ErrorEntry {
     pub(super) fn list(row: &RestCode, error: &PublicError) -> Vec<Self> {
         // Only the first error gets the arguments, because they may list what all the others are about.
         let mut arguments = error.arguments.clone();
-        let to_entry = |detail: String| {
-            let (message, error_chain) = match &row.name {
-                Some(name) => (name.clone(), vec![Detail { code: row.code, message: detail }]),
-                None => (detail, Vec::new()),
-            };
-            Self {
-                code: row.code,
-                message,
-                error_chain,
-                reason: error.reason.clone(),
-                arguments: std::mem::take(&mut arguments),
-            }
-        };
+        let details = advice::explain(error).into_iter();
+        details.map(|detail| Self::from_detail(row, error, detail, std::mem::take(&mut arguments))).collect()
+    }
 
-        advice::explain(error).into_iter().map(to_entry).collect()
+    fn from_detail(row: &RestCode, error: &PublicError, detail: String, arguments: BTreeMap<String, String>) -> Self {
+        let (message, error_chain) = match &row.name {
+            Some(name) => (name.clone(), vec![Detail { code: row.code, message: detail }]),
+            None => (detail, Vec::new()),
+        };
+        Self { code: row.code, message, error_chain, reason: error.reason.clone(), arguments }
     }
 }
 

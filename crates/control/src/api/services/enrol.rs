@@ -30,6 +30,17 @@ use crate::{
     error::ApiError,
 };
 
+/// A message together with its connection's peer, whose certificate identifies the calling node.
+struct FromPeer<M> {
+    peer: Option<Peer>,
+    message: M,
+}
+
+fn attach_peer<M>(request: Request<M>) -> Request<FromPeer<M>> {
+    let peer = request.extensions().get::<Peer>().cloned();
+    request.map(|message| FromPeer { peer, message })
+}
+
 static JOIN: Operation<JoinRequest, JoinReply> = Operation::repeatable_change("enrol.join", Need::OwnProof, &join);
 
 async fn join(core: Arc<Core>, call: Call, mut message: JoinRequest) -> Result<JoinReply, ApiError> {
@@ -73,13 +84,13 @@ async fn describe(core: Arc<Core>, call: Call, message: DescribeJoinRequest) -> 
     enrol::describe::describe(&core, token.ok_or_else(invalid_join_token)?).await
 }
 
-static BECOME_MEMBER: Operation<(Option<Peer>, BecomeMemberRequest), BecomeMemberReply> =
+static BECOME_MEMBER: Operation<FromPeer<BecomeMemberRequest>, BecomeMemberReply> =
     Operation::repeatable_change("enrol.become_member", Need::OwnProof, &become_member);
 
 async fn become_member(
     core: Arc<Core>,
     call: Call,
-    (peer, message): (Option<Peer>, BecomeMemberRequest),
+    FromPeer { peer, message }: FromPeer<BecomeMemberRequest>,
 ) -> Result<BecomeMemberReply, ApiError> {
     enrol::voting::admit(&core, &call, peer.as_ref(), message).await.map(|()| BecomeMemberReply {})
 }
@@ -92,24 +103,24 @@ async fn recover(core: Arc<Core>, call: Call, message: RecoverRequest) -> Result
     enrol::recover::recover(&core, &call, message).await
 }
 
-static RENEW: Operation<(Option<Peer>, RenewRequest), RenewReply> =
+static RENEW: Operation<FromPeer<RenewRequest>, RenewReply> =
     Operation::repeatable_change("enrol.renew", Need::OwnProof, &renew);
 
 async fn renew(
     core: Arc<Core>,
     call: Call,
-    (peer, message): (Option<Peer>, RenewRequest),
+    FromPeer { peer, message }: FromPeer<RenewRequest>,
 ) -> Result<RenewReply, ApiError> {
     enrol::renew::renew(&core, &call, peer.as_ref(), message).await
 }
 
-static REGISTER_KEYS: Operation<(Option<Peer>, RegisterKeysRequest), RegisterKeysReply> =
+static REGISTER_KEYS: Operation<FromPeer<RegisterKeysRequest>, RegisterKeysReply> =
     Operation::repeatable_change("enrol.register_keys", Need::OwnProof, &register_keys);
 
 async fn register_keys(
     core: Arc<Core>,
     call: Call,
-    (peer, message): (Option<Peer>, RegisterKeysRequest),
+    FromPeer { peer, message }: FromPeer<RegisterKeysRequest>,
 ) -> Result<RegisterKeysReply, ApiError> {
     enrol::node_keys::register(&core, &call, peer.as_ref(), &message.envelope_key).await.map(|()| RegisterKeysReply {})
 }
@@ -134,8 +145,7 @@ impl Enrol for Services {
         &self,
         request: Request<BecomeMemberRequest>,
     ) -> Result<Response<BecomeMemberReply>, Status> {
-        let peer = request.extensions().get::<Peer>().cloned();
-        run_grpc(&self.0, &BECOME_MEMBER, request.map(|message| (peer, message))).await
+        run_grpc(&self.0, &BECOME_MEMBER, attach_peer(request)).await
     }
 
     async fn recover(&self, request: Request<RecoverRequest>) -> Result<Response<RecoverReply>, Status> {
@@ -143,16 +153,14 @@ impl Enrol for Services {
     }
 
     async fn renew(&self, request: Request<RenewRequest>) -> Result<Response<RenewReply>, Status> {
-        let peer = request.extensions().get::<Peer>().cloned();
-        run_grpc(&self.0, &RENEW, request.map(|message| (peer, message))).await
+        run_grpc(&self.0, &RENEW, attach_peer(request)).await
     }
 
     async fn register_keys(
         &self,
         request: Request<RegisterKeysRequest>,
     ) -> Result<Response<RegisterKeysReply>, Status> {
-        let peer = request.extensions().get::<Peer>().cloned();
-        run_grpc(&self.0, &REGISTER_KEYS, request.map(|message| (peer, message))).await
+        run_grpc(&self.0, &REGISTER_KEYS, attach_peer(request)).await
     }
 
     async fn leave(&self, request: Request<LeaveRequest>) -> Result<Response<LeaveReply>, Status> {

@@ -14,7 +14,8 @@ impl Reads for Services {
     }
 
     async fn report_trials(&self, request: Request<TrialsReport>) -> Result<Response<ReadsReported>, Status> {
-        rollout_health::note(&self.0, CallingNode::from_request(&request)?.id, request.into_inner()).await?;
+        let node = CallingNode::from_request(&request)?.id;
+        rollout_health::record_report(&self.0, node, request.into_inner().trials).await?;
         Ok(Response::new(ReadsReported {}))
     }
 }

@@ -18,7 +18,7 @@ impl Usage for Services {
 
         // Only a control node may forward an edge's report, and a forwarded report is not forwarded again.
         match sender.role {
-            NodeRole::Control => usage::keep(&self.0, report)?,
+            NodeRole::Control => usage::store_locally(&self.0, report)?,
             _ => usage::publish(&self.0, sender.id, report).await?,
         }
         Ok(Response::new(UsageReported {}))

@@ -37,14 +37,21 @@ pub(super) struct Survey {
     pub(super) is_authority_exposed: bool,
     pub(super) authority_expires_in: Option<Duration>,
     pub(super) scan: Scan,
-    /// The id, name and secret count of each node in [`Scan::exposed`].
-    pub(super) exposed: Vec<(NodeId, String, usize)>,
+    /// The nodes in [`Scan::exposed`], with their names.
+    pub(super) exposed: Vec<Exposure>,
     /// `None` if another node may know of a newer backup.
     pub(super) backup: Option<v1::ArchiveStatus>,
     pub(super) backup_age: Option<Duration>,
     pub(super) unregistered: Vec<v1::UnregisteredNode>,
     /// The issuers whose keys this node cannot fetch, each with the reason.
     pub(super) failing_issuers: Vec<(IssuerName, String)>,
+}
+
+/// A revoked node, and the number of secrets whose values it could decrypt.
+pub(super) struct Exposure {
+    pub(super) node: NodeId,
+    pub(super) name: String,
+    pub(super) secrets: usize,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -196,7 +203,7 @@ pub(super) fn take(core: &Core, state: &State, leader: Option<NodeId>) -> Result
         level,
         certificate_lifetime: core.enrolment.lifetime,
         is_authority_exposed: state.trust()?.is_some_and(|trust| trust.exposed.is_some()),
-        exposed: scan.exposed.iter().map(|(node, count)| (*node, name(*node), *count)).collect(),
+        exposed: scan.exposed.iter().map(|(&node, &secrets)| Exposure { node, name: name(node), secrets }).collect(),
         scan,
     })
 }
@@ -252,7 +259,7 @@ impl Surveyor<'_> {
         node.is_locked = if id == core.node {
             crate::keys::is_locked(core)
         } else {
-            report.is_some_and(|report| !report.standing.unlocked)
+            report.is_some_and(|report| !report.status.unlocked)
         };
         node.setup = condition.as_ref().and_then(|condition| condition.setup.clone());
         node.corrupt_files = condition.as_ref().map_or(0, |condition| condition.corrupt_files);
@@ -266,11 +273,14 @@ impl Surveyor<'_> {
             }
             (Some(_), _) => None,
             // Older releases report only their position.
-            (None, _) => report.and_then(|report| describe_lag(Some(report.standing.applied), self.due?.position)),
+            (None, _) => report.and_then(|report| describe_lag(Some(report.status.applied), self.due?.position)),
         };
 
-        let peers =
-            if id == core.node { Some(peer_reports.hears().into_iter().collect()) } else { peer_reports.peers_of(id) };
+        let peers = if id == core.node {
+            Some(peer_reports.connected_peers().into_iter().collect())
+        } else {
+            peer_reports.peers_of(id)
+        };
         if let Some(peers) = peers {
             let members = self.members.voters.iter().chain(&self.members.learners).map(|(other, _)| *other);
             let is_running = |other: &NodeId| {

@@ -34,7 +34,13 @@ pub(super) struct JoinTerms {
 pub(crate) struct Proof {
     /// The hash of the join token, or of the id of the pod's token.
     pub(crate) hash: [u8; 32],
-    pod: Option<(Admission, JoinTerms)>,
+    pod: Option<PodProof>,
+}
+
+/// The result of matching a pod's token against the rules.
+struct PodProof {
+    admission: Admission,
+    terms: JoinTerms,
 }
 
 pub(super) enum JoinStatus {
@@ -63,7 +69,7 @@ impl Proof {
             expires: identified.token.expires,
         };
         let terms = JoinTerms { role: NodeRole::Edge, name, labels: BTreeMap::new(), domains: domains.clone() };
-        Ok(Self { hash: hash_text(machine.token_id), pod: Some((admission, terms)) })
+        Ok(Self { hash: hash_text(machine.token_id), pod: Some(PodProof { admission, terms }) })
     }
 
     pub(crate) const fn is_pod_token(&self) -> bool {
@@ -72,11 +78,11 @@ impl Proof {
 
     /// Checks whether the node with this identity key has already joined, and otherwise on which terms it may.
     pub(super) fn find_status(&self, core: &Core, state: &State, public_key: &[u8]) -> Result<JoinStatus, ApiError> {
-        if let Some((admission, terms)) = &self.pod {
+        if let Some(PodProof { admission, terms }) = &self.pod {
             if let Some(node) = state.find_admitted_node(admission.machine, public_key)? {
                 return Ok(JoinStatus::Member(node));
             }
-            convert_check_result(state.judge_admission(admission, self.hash))?;
+            convert_check_result(state.check_admission(admission, self.hash))?;
             return Ok(JoinStatus::New(terms.clone()));
         }
 
@@ -94,7 +100,7 @@ impl Proof {
 
     pub(super) fn make_command(&self, enrol: EnrolNode) -> CommandBody {
         match &self.pod {
-            Some((admission, _)) => {
+            Some(PodProof { admission, .. }) => {
                 CommandBody::AdmitEdge { admission: Box::new(admission.clone()), enrol: Box::new(enrol) }
             }
             None => CommandBody::EnrolNode(Box::new(enrol)),

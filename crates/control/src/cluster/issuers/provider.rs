@@ -85,7 +85,8 @@ pub(crate) struct Redeemed {
 /// Exchanges an authorization code for an ID token. The provider checks the PKCE verifier.
 pub(crate) async fn redeem_code(
     core: &Core,
-    (name, issuer): (&IssuerName, &IssuerRecord),
+    name: &IssuerName,
+    issuer: &IssuerRecord,
     options: &IssuerOptions,
     sign_in: &v1::LoginRequest,
 ) -> Result<Redeemed, ApiError> {

@@ -55,12 +55,11 @@ struct Inner {
 /// The last report of another control node.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LastReport {
-    pub(crate) standing: ControlStatus,
+    pub(crate) status: ControlStatus,
     /// The time of the report on the monotonic clock. For a silent node, it is the time at which its silence was
     /// noticed.
     pub(crate) at: Duration,
-    /// Whether the node is currently connected.
-    pub(crate) now: bool,
+    pub(crate) is_connected: bool,
 }
 
 impl Default for PeerReports {
@@ -74,7 +73,7 @@ impl PeerReports {
     pub(crate) fn record_report(
         &self,
         node: NodeId,
-        standing: ControlStatus,
+        status: ControlStatus,
         peers: impl Iterator<Item = NodeId>,
         at: Duration,
     ) {
@@ -84,22 +83,22 @@ impl PeerReports {
             return;
         }
 
-        let before = inner.controls.insert(node, LastReport { standing, at, now: true });
+        let before = inner.controls.insert(node, LastReport { status, at, is_connected: true });
         let have_peers_changed = inner.peers.get(&node) != Some(&peers);
         if have_peers_changed {
             inner.peers.insert(node, peers);
         }
         drop(inner);
 
-        if have_peers_changed || before.is_none_or(|before| !before.now) {
+        if have_peers_changed || before.is_none_or(|before| !before.is_connected) {
             self.notify_change();
         }
     }
 
     pub(crate) fn mark_silent(&self, node: NodeId, at: Duration) {
         let mut inner = self.lock();
-        let Some(known) = inner.controls.get_mut(&node).filter(|known| known.now) else { return };
-        *known = LastReport { at, now: false, ..*known };
+        let Some(known) = inner.controls.get_mut(&node).filter(|known| known.is_connected) else { return };
+        *known = LastReport { at, is_connected: false, ..*known };
         // Discard its list of peers, because it may be the partitioned node.
         inner.peers.remove(&node);
         drop(inner);
@@ -107,14 +106,14 @@ impl PeerReports {
     }
 
     /// Lists the control nodes from which this node currently receives reports.
-    pub(crate) fn hears(&self) -> Vec<NodeId> {
-        self.lock().controls.iter().filter(|(_, known)| known.now).map(|(node, _)| *node).collect()
+    pub(crate) fn connected_peers(&self) -> Vec<NodeId> {
+        self.lock().controls.iter().filter(|(_, known)| known.is_connected).map(|(node, _)| *node).collect()
     }
 
     /// Lists the nodes that are silent at this node (`own`), but connected to one of its connected peers.
     pub(crate) fn connected_elsewhere(&self, own: NodeId) -> BTreeSet<NodeId> {
         let inner = self.lock();
-        let is_connected_here = |node: &NodeId| inner.controls.get(node).is_some_and(|known| known.now);
+        let is_connected_here = |node: &NodeId| inner.controls.get(node).is_some_and(|known| known.is_connected);
         inner.peers.values().flatten().copied().filter(|node| *node != own && !is_connected_here(node)).collect()
     }
 
@@ -129,7 +128,7 @@ impl PeerReports {
     }
 
     pub(crate) fn is_connected(&self, node: NodeId) -> bool {
-        self.last_report(node).is_some_and(|known| known.now)
+        self.last_report(node).is_some_and(|known| known.is_connected)
     }
 
     pub(crate) fn last_report(&self, node: NodeId) -> Option<LastReport> {
@@ -154,7 +153,7 @@ impl PeerReports {
     /// Returns when the last known certificate of a node expires.
     pub(crate) fn certificate_ends(&self, node: NodeId) -> Option<UnixMillis> {
         let inner = self.lock();
-        let reported = inner.controls.get(&node).and_then(|known| known.standing.certificate_ends);
+        let reported = inner.controls.get(&node).and_then(|known| known.status.certificate_ends);
         reported.or_else(|| inner.certificates.get(&node).copied())
     }
 

@@ -85,13 +85,13 @@ impl RecvHalf<internal::WatermarksReply> for Stream {
 
 /// Creates the empty state of a newly started `node`.
 fn new_exchange(node: NodeId, clock: &Arc<ManualClock>) -> Arc<Exchange> {
-    let standing = ControlStatus { applied: at(node.get()), unlocked: true, ..ControlStatus::default() };
+    let status = ControlStatus { applied: at(node.get()), unlocked: true, ..ControlStatus::default() };
     Arc::new(Exchange {
         node,
         acks: Acks::new(AcksOptions::default(), clock.clone()),
         peer_reports: Arc::new(PeerReports::default()),
         clock: clock.clone(),
-        own: Box::new(move || standing),
+        own: Box::new(move || status),
     })
 }
 
@@ -162,7 +162,7 @@ async fn acknowledgement_reaches_all_nodes_within_one_interval() {
 
     assert!(took <= INTERVAL, "{took:?}");
     assert_eq!(cluster.acks(B).row(EDGE).map(|row| row.via), Some(Via::Node(A)));
-    assert_eq!(cluster.exchanges[&C].peer_reports.last_report(B).map(|known| known.standing.applied), Some(at(2)));
+    assert_eq!(cluster.exchanges[&C].peer_reports.last_report(B).map(|known| known.status.applied), Some(at(2)));
     stop.cancel();
 }
 
@@ -237,7 +237,7 @@ async fn partially_partitioned_peer_counts_as_running() {
     let (cluster, stop) = TestCluster::start();
     let elsewhere =
         |node: NodeId| cluster.exchanges[&node].peer_reports.connected_elsewhere(node).into_iter().collect::<Vec<_>>();
-    let peers = |node: NodeId| cluster.exchanges[&node].peer_reports.hears();
+    let peers = |node: NodeId| cluster.exchanges[&node].peer_reports.connected_peers();
 
     cluster.acknowledge(A, NodeId::new(102), 6);
     cluster.acknowledge(B, EDGE, 5);
@@ -408,7 +408,7 @@ async fn receipts_wait_for_all_edges_after_full_restart() {
     cluster.clock.advance(MINUTE * 8);
     cluster
         .until("they hear each other after the leap", Duration::from_secs(10), || {
-            cluster.exchanges[&A].peer_reports.hears() == [B, C]
+            cluster.exchanges[&A].peer_reports.connected_peers() == [B, C]
         })
         .await;
     assert_eq!(cluster.acks(A).expected(), [EDGE], "nobody knows better than to wait");

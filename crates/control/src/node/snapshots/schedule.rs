@@ -1,10 +1,10 @@
 //! Scheduled backups. The leader saves one when the newest in its directory is old enough, verifies it, and removes the
 //! oldest.
 //!
-//! After a change that [outdates backups](State::last_outdating), the leader saves an extra one immediately. Extra
-//! backups do not count towards `snapshots.keep`, or a series of revocations would evict two weeks of backups. Each is
-//! kept only until there is a newer backup of the same history, so the last backup from before a restore is never
-//! removed.
+//! After a change that [outdates backups](State::last_backup_invalidation), the leader saves an extra one immediately.
+//! Extra backups do not count towards `snapshots.keep`, or a series of revocations would evict two weeks of backups.
+//! Each is kept only until there is a newer backup of the same history, so the last backup from before a restore is
+//! never removed.
 //!
 //! A file dated in the future was saved with a wrong clock. It is ignored, or it would stop the schedule until that
 //! date.
@@ -26,7 +26,7 @@ use runtime::{
 use seams::{Disk, PendingFile};
 use state::{
     State,
-    record::{LastBackupRecord, OutdatingRecord},
+    record::{BackupInvalidationRecord, LastBackupRecord},
 };
 use types::{Backoff, LogIndex, Position, UnixMillis};
 
@@ -86,7 +86,7 @@ pub(crate) fn start_jobs(core: &Arc<Core>, config: SnapshotsConfig) {
     let mut warned = Vec::new();
     let mut covered = LogIndex::new(0);
     if let Some(found) = list_past_backups(&config.folder, core.clock.wall(), &mut warned).pop() {
-        let older = find_outdating(core).filter(|change| change.time.plus(NAME_TIME_TOLERANCE) < found.saved);
+        let older = find_invalidation(core).filter(|change| change.time.plus(NAME_TIME_TOLERANCE) < found.saved);
         covered = older.map_or(covered, |change| change.index);
         core.backups.remember(LastBackupRecord { index: covered, saved: found.saved });
     }
@@ -150,7 +150,7 @@ impl Schedule {
         let is_due = files.iter().rfind(|file| !file.is_extra).is_none_or(|file| now.since(file.saved) >= self.every);
         let is_extra_due = !is_due
             && began >= self.cooldown_until
-            && find_outdating(core).is_some_and(|change| change.index > self.covered);
+            && find_invalidation(core).is_some_and(|change| change.index > self.covered);
         if !is_due && !is_extra_due {
             return Ok(Outcome::Done);
         }
@@ -184,8 +184,8 @@ impl Schedule {
 }
 
 /// On error, `corrupt` logs it and regular backups continue.
-fn find_outdating(core: &Core) -> Option<OutdatingRecord> {
-    core.consensus.local_state().last_outdating().map_err(corrupt).ok().flatten()
+fn find_invalidation(core: &Core) -> Option<BackupInvalidationRecord> {
+    core.consensus.local_state().last_backup_invalidation().map_err(corrupt).ok().flatten()
 }
 
 /// Lists backups, oldest first. Skips files dated in the future, and warns once about each.

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use consensus::{AuditCut, audit_head_signing_bytes};
+use consensus::{AuditCut, AuditLog, audit_head_signing_bytes};
 use feed::SigningKey;
 use keeper::KeyName;
 use state::{AuditEntry, Right};
@@ -14,7 +14,7 @@ use tonic::Status;
 use types::{Hash, to_hex};
 use wire::{ErrorKind, reason, v1};
 
-use super::{AuditQuery, require_sight, resolve_query};
+use super::{AuditQuery, require_visibility, resolve_query};
 use crate::{
     api::{
         call::Call,
@@ -115,6 +115,7 @@ fn broken_chain(sequence: u64) -> ExportError {
     ApiError::new(ErrorKind::Precondition, message).into()
 }
 
+/// Emits a header, the matching entries and a signed trailer. Blocks.
 fn send_all(
     core: &Core,
     call: &Call,
@@ -131,26 +132,16 @@ fn send_all(
         ApiError::new(ErrorKind::Unavailable, "this node can no longer write its audit log: use another control node")
     })?;
 
-    let unread = |error: Arc<storage::LogError>| ExportError::Rejected(unread(&error));
     let head = state.audit_head().map_err(corrupt)?;
     let end = head.sequence + 1;
     // After a reset of cluster time, the entries before a time need not be consecutive.
     let is_consecutive = filter.before.is_none_or(|time| log.is_sorted_at(time));
     let whole = visibility.is_whole() && filter.is_whole() && is_consecutive;
 
-    // Find the first entry to export.
     let initial_cut = log.cut();
-    let (first_local, next) = log.bounds();
-    let first_local = if first_local < next { first_local } else { end };
-    let mut cursor =
-        filter.since.map_or(Ok(first_local), |since| log.seek(since)).map_err(unread)?.max(first_local).max(1);
-    if cursor == first_local {
-        // Older members may have entries from before this node joined. Skip those that this node's retention has
-        // removed.
-        let retained_from = initial_cut.map_or(1, |cut| cut.sequence + 1);
-        cursor = fetch_entries(core, retained_from..cursor).first().map_or(cursor, |(sequence, _)| *sequence);
-    }
+    let mut cursor = find_first_sequence(core, &log, query, initial_cut, end)?;
 
+    // Send the header, with the keys that a verifier needs.
     let set = state.signer_set().map_err(corrupt)?;
     let signers = set.map(|set| set.keys).unwrap_or_default();
     emit(Part::Begin(v1::AuditBegin {
@@ -172,7 +163,7 @@ fn send_all(
     let mut sent: u64 = 0;
     'all: while cursor < end {
         // Read the next chunk, from other nodes if the local log has a gap here.
-        let mut entries = log.read(cursor..end, READ_CHUNK_BYTES).map_err(unread)?;
+        let mut entries = log.read(cursor..end, READ_CHUNK_BYTES).map_err(|error| unread(&error))?;
         if log.cut().map(|cut| cut.sequence) > initial_cut.map(|cut| cut.sequence) && log.bounds().0 > cursor {
             let message = "retention limits removed old entries during the export: start the export again";
             return Err(ApiError::new(ErrorKind::Unavailable, message).into());
@@ -183,12 +174,7 @@ fn send_all(
             has_fetched = true;
         }
 
-        // The caller may have lost permissions since the last chunk.
-        let caller = Caller::identify(&core.consensus.local_state(), call, core.now())?;
-        if !require_sight(&caller)?.includes(visibility) {
-            let message = "this token's audit log permissions were reduced during the export: start the export again";
-            return Err(ApiError::new(ErrorKind::Denied, message).into());
-        }
+        reauthorize(core, call, query)?;
 
         let available = entries.first().map_or(gap.end, |(sequence, _)| *sequence);
         if available != cursor {
@@ -200,14 +186,7 @@ fn send_all(
                 continue 'all;
             }
             cursor = sequence + 1;
-
-            let entry = AuditEntry::decode(&stored).map_err(|error| {
-                tracing::error!(sequence, %error, "cannot read an audit log entry");
-                ApiError::new(
-                    ErrorKind::Unavailable,
-                    format!("this node cannot read entry {sequence}: try another control node"),
-                )
-            })?;
+            let entry = decode_entry(sequence, &stored)?;
 
             // Entries from other nodes must fit into this node's hash chain.
             let follows_last = || last.as_ref().is_none_or(|(_, last)| AuditEntry::hash_of(last) == entry.previous);
@@ -215,6 +194,7 @@ fn send_all(
                 return Err(broken_chain(sequence));
             }
 
+            // Keep to the requested time range.
             if first.is_none() && filter.since.is_some_and(|since| entry.time < since) {
                 continue;
             }
@@ -222,6 +202,7 @@ fn send_all(
                 break 'all;
             }
 
+            // The signed range also covers the entries that the filter omits.
             first.get_or_insert((sequence, entry.previous));
             let is_fully_visible = visibility.is_whole()
                 || (visibility.covers(reach(&entry)) && !matches!(entry.outcome, state::AuditOutcome::Noted { .. }));
@@ -241,4 +222,49 @@ fn send_all(
     let signature = audit.signer.sign(&audit_head_signing_bytes(core.cluster, core.node, first, last));
     let head = v1::AuditHead { sequence: last.0, hash: last.1.to_string() };
     emit(Part::End(v1::AuditEnd { head: Some(head), signature: to_hex(&signature), entries: sent }))
+}
+
+/// Finds the first entry to export. `end` is the sequence number after the newest entry.
+fn find_first_sequence(
+    core: &Core,
+    log: &AuditLog,
+    query: &AuditQuery,
+    cut: Option<AuditCut>,
+    end: u64,
+) -> Result<u64, ApiError> {
+    let (first_local, next) = log.bounds();
+    let first_local = if first_local < next { first_local } else { end };
+    let requested = match query.filter.since {
+        Some(since) => log.seek(since).map_err(|error| unread(&error))?,
+        None => first_local,
+    };
+
+    let first = requested.max(first_local).max(1);
+    if first != first_local {
+        return Ok(first);
+    }
+
+    // Older members may have entries from before this node joined. Skip those that this node's retention has removed.
+    let retained_from = cut.map_or(1, |cut| cut.sequence + 1);
+    Ok(fetch_entries(core, retained_from..first).first().map_or(first, |(sequence, _)| *sequence))
+}
+
+/// Checks that the caller may still see everything that it could when the export began.
+fn reauthorize(core: &Core, call: &Call, query: &AuditQuery) -> Result<(), ApiError> {
+    let caller = Caller::identify(&core.consensus.local_state(), call, core.now())?;
+    if !require_visibility(&caller)?.includes(&query.visibility) {
+        let message = "this token's audit log permissions were reduced during the export: start the export again";
+        return Err(ApiError::new(ErrorKind::Denied, message));
+    }
+    Ok(())
+}
+
+fn decode_entry(sequence: u64, stored: &Bytes) -> Result<AuditEntry, ApiError> {
+    AuditEntry::decode(stored).map_err(|error| {
+        tracing::error!(sequence, %error, "cannot read an audit log entry");
+        ApiError::new(
+            ErrorKind::Unavailable,
+            format!("this node cannot read entry {sequence}: try another control node"),
+        )
+    })
 }

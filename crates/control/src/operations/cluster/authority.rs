@@ -74,33 +74,28 @@ async fn finish(
     show_authorities(&core.newest_state().await?, true)
 }
 
+fn describe_authority(number: u32, certificate: &[u8]) -> Result<v1::Authority, ApiError> {
+    let fingerprint = runtime::tls::authority_fingerprint(certificate).ok_or_else(unexpected)?.to_string();
+    Ok(v1::Authority { number, certificate: certificate.to_vec().into(), fingerprint, ..Default::default() })
+}
+
 /// Shows the CAs. If `is_admin` is true, the response also names the nodes that still need a new certificate.
 fn show_authorities(state: &State, is_admin: bool) -> Result<v1::ShowAuthorityReply, ApiError> {
     let unavailable = || ApiError::new(ErrorKind::Unavailable, "the cluster is not initialised yet");
     let first = state.authority()?.ok_or_else(unavailable)?.certificate;
     let trust = state.trust()?.unwrap_or_else(|| TrustRecord::first(first));
 
-    let authority = |number: u32, certificate: &[u8]| {
-        let fingerprint = runtime::tls::authority_fingerprint(certificate).ok_or_else(unexpected)?.to_string();
-        Ok::<_, ApiError>(v1::Authority {
-            number,
-            certificate: certificate.to_vec().into(),
-            fingerprint,
-            ..Default::default()
-        })
-    };
-
     let mut authorities = vec![v1::Authority {
         issuing: true,
         since_ms: trust.since.get(),
-        ..authority(trust.issuing, &trust.certificate)?
+        ..describe_authority(trust.issuing, &trust.certificate)?
     }];
     for former in trust.former.iter().rev() {
         let drop_by_ms = former.drop_by.map_or(0, UnixMillis::get);
         authorities.push(v1::Authority {
             keep_until_ms: former.keep_until.get(),
             drop_by_ms,
-            ..authority(former.number, &former.certificate)?
+            ..describe_authority(former.number, &former.certificate)?
         });
     }
 

@@ -6,16 +6,14 @@ use wire::{parse::FieldError, v1};
 const DEFAULT_SOAK_MS: u64 = 5 * 60 * 1000;
 
 pub(crate) fn parse_plan(message: v1::RolloutPlan) -> Result<RolloutPlan, FieldError> {
-    let parse = |(index, text): (usize, &String)| {
-        let malformed = || {
-            FieldError::new(
-                format!("plan.stages[{index}]"),
-                "must be a label such as canary=true, or a percentage such as 10%",
-            )
+    let mut stages = Vec::new();
+    for (index, text) in message.stages.iter().enumerate() {
+        let Some(stage) = parse_stage(text) else {
+            let problem = "must be a label such as canary=true, or a percentage such as 10%";
+            return Err(FieldError::new(format!("plan.stages[{index}]"), problem));
         };
-        parse_stage(text).ok_or_else(malformed)
-    };
-    let stages: Vec<PlanStage> = message.stages.iter().enumerate().map(parse).collect::<Result<_, _>>()?;
+        stages.push(stage);
+    }
 
     // Without stages, the value would go live everywhere at once. A caller who sets a soak time does not intend that.
     if stages.is_empty() && message != v1::RolloutPlan::default() {

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use state::{
-    Judgement, Obstacle, ReaderState, RolloutDecision, RolloutStep,
+    Obstacle, ReaderState, RolloutDecision, RolloutEvaluation, RolloutStep,
     record::{Failures, RolloutEnd, RolloutEvent, RolloutRecord},
 };
 use types::{NodeName, SecretId, UnixMillis, join_first, roughly};
@@ -34,20 +34,20 @@ pub(crate) fn describe_step(step: &RolloutStep, record: &RolloutRecord, now: Uni
 }
 
 /// Returns the reason for a running rollout's state, and its warning.
-pub(crate) fn describe_judgement(
-    judgement: &Judgement,
+pub(crate) fn describe_evaluation(
+    evaluation: &RolloutEvaluation,
     secrets: &[v1::RolloutSecret],
     record: &RolloutRecord,
     now: UnixMillis,
 ) -> (String, String) {
     let describe = |obstacle: &Obstacle| describe_obstacle(obstacle, secrets, record, now);
-    let reason = match &judgement.next {
+    let reason = match &evaluation.next {
         Ok(RolloutDecision::RollBack) => ROLLING_BACK.to_owned(),
         Ok(RolloutDecision::Advance) => "the stage is complete".to_owned(),
         Ok(RolloutDecision::Select(_)) => "selecting edges".to_owned(),
         Err(obstacle) => describe(obstacle),
     };
-    (add_failures(reason, record), judgement.warning.as_ref().map(describe).unwrap_or_default())
+    (add_failures(reason, record), evaluation.warning.as_ref().map(describe).unwrap_or_default())
 }
 
 fn describe_obstacle(

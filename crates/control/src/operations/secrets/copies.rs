@@ -21,7 +21,7 @@ use crate::{
     },
     core::Core,
     error::{ApiError, corrupt, unexpected},
-    keys::{self, SealingKey},
+    keys::{self, SealingKey, SecretLocation},
     operations::{
         legacy::scopes::scopes_for_level,
         outcome,
@@ -46,9 +46,10 @@ fn seal_copy(
     let current = record.current_entry().ok_or_else(unexpected)?;
     let id = SecretId::from_bytes(core.entropy.id());
     let plaintext = keys::open_value(core, state, source, record, current.value_id)?;
+    let location = SecretLocation { store, secret: id, name };
 
     // Use a random id without a writer mark, because the caller may not know the value.
-    let value = key.seal(core, (store, id, name), ValueId::from_bytes(core.entropy.id()), plaintext.expose())?;
+    let value = key.seal(core, location, ValueId::from_bytes(core.entropy.id()), plaintext.expose())?;
     let copy = NewSecret { id, name: name.clone(), scopes: record.scopes, comment: record.comment.clone(), value };
     Ok(CopiedSecret { source, version: current.version, copy })
 }

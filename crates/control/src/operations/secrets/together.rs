@@ -25,7 +25,7 @@ use crate::{
     },
     core::Core,
     error::{ApiError, unexpected},
-    keys::SealingKey,
+    keys::{SealingKey, SecretLocation},
     operations::{
         outcome,
         resolve::{self, ResolvedStore, parse_required},
@@ -50,6 +50,30 @@ struct FoundSecret {
     name: SecretName,
     /// The version that already has the new value, if any.
     same_as: Option<Version>,
+}
+
+impl RequestedValue {
+    fn seal(
+        &self,
+        core: &Core,
+        state: &State,
+        key: &SealingKey,
+        store: StoreId,
+        found: &FoundSecret,
+        writer: Principal,
+    ) -> Result<NewValue, ApiError> {
+        let location = SecretLocation { store, secret: found.id, name: &found.name };
+        let value_id = value_ids::generate(core, state, found.id, writer);
+
+        Ok(NewValue {
+            secret: found.id,
+            value: key.seal(core, location, value_id, &self.value)?,
+            same_as: found.same_as,
+            expect: self.expect,
+            scopes: self.scopes,
+            comment: self.comment.clone(),
+        })
+    }
 }
 
 pub(crate) static SET_VALUES: Operation<v1::SetValuesRequest, v1::SetValuesReply> =
@@ -81,20 +105,11 @@ pub(super) async fn set_values(
 
     let plan = |state: &State, writer: Principal, (store, found): &(ResolvedStore, Vec<FoundSecret>)| {
         let key = SealingKey::for_store(&core, state, store.account, store.id, requested.len() + items.len())?;
-        let seal = |(new, FoundSecret { id, name, same_as }): (&RequestedValue, &FoundSecret)| {
-            let value =
-                key.seal(&core, (store.id, *id, name), value_ids::generate(&core, state, *id, writer), &new.value)?;
-            Ok(NewValue {
-                secret: *id,
-                value,
-                same_as: *same_as,
-                expect: new.expect,
-                scopes: new.scopes,
-                comment: new.comment.clone(),
-            })
-        };
-
-        let values = requested.iter().zip(found).map(seal).collect::<Result<_, ApiError>>()?;
+        let values = requested
+            .iter()
+            .zip(found)
+            .map(|(new, found)| new.seal(&core, state, &key, store.id, found, writer))
+            .collect::<Result<_, _>>()?;
         let create =
             items.iter().map(|item| item.seal(&core, state, &key, store.id, writer)).collect::<Result<_, _>>()?;
         Ok(make_command(store, values, create, key.new_dek, own_plan.as_ref()))

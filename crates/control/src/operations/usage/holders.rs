@@ -25,10 +25,9 @@ async fn list(core: Arc<Core>, call: Call, message: v1::ListHoldersRequest) -> R
     let sees_instances = caller.may(Right::ReadAudit, secret.store.reach());
 
     let domain = find_counted_domain(&state, secret.store.id);
-    let mut reply = run_scan(move || {
-        collect_holders(&core, &state, (secret.id, &secret.record), domain, &message).map_err(corrupt)
-    })
-    .await?;
+    let mut reply =
+        run_scan(move || collect_holders(&core, &state, secret.id, &secret.record, domain, &message).map_err(corrupt))
+            .await?;
 
     if !sees_instances {
         for holder in &mut reply.holders {

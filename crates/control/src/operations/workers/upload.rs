@@ -33,7 +33,7 @@ use crate::{
     },
     core::Core,
     error::{ApiError, unexpected},
-    keys::{self, SealingKey},
+    keys::{self, SealingKey, SecretLocation},
     operations::{
         legacy,
         resolve::{self, parse_required},
@@ -306,7 +306,8 @@ impl Planner<'_> {
         let secret = known.unwrap_or_else(|| SecretId::from_bytes(self.core.entropy.id()));
 
         let value_id = value_ids::generate(self.core, self.state, secret, self.caller.principal());
-        let value = key.seal(self.core, (self.store, secret, &name), value_id, value)?;
+        let location = SecretLocation { store: self.store, secret, name: &name };
+        let value = key.seal(self.core, location, value_id, value)?;
         Ok(BindingSource::Value { store: self.store, secret, name, value })
     }
 

@@ -66,7 +66,7 @@ pub(crate) fn sweep(view: &mut View<'_>) {
 impl State {
     /// Checks the machine and the token as `apply` would. Control nodes call this before they remove an existing edge
     /// with the same name.
-    pub fn judge_admission(&self, admission: &Admission, token: [u8; 32]) -> Result<Result<(), Rejection>, Halt> {
+    pub fn check_admission(&self, admission: &Admission, token: [u8; 32]) -> Result<Result<(), Rejection>, Halt> {
         split_rejection(check_admissible(&View::new(self, self.applied, self.time), admission, token))
     }
 }

@@ -115,7 +115,7 @@ fn find_blocking_bindings(view: &View<'_>, target: BoundTo) -> Result<Option<Blo
         match view.state.replaced_version(&consumer)? {
             Some(replaced) if replaced.is_drained(view.time) => continue,
             Some(replaced) if bound.len() < NAMED_MAX => {
-                let consumers = if replaced.stands_in { &mut standing_in } else { &mut draining };
+                let consumers = if replaced.is_still_served { &mut standing_in } else { &mut draining };
                 consumers.insert(consumer.to_string());
             }
             _ => {}

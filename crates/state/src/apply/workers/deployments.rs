@@ -144,8 +144,11 @@ fn replace_versions(
     deployed_before: &[WorkerVersionId],
     new: &NewDeployment,
 ) -> Verdict<WorkerServingRecord> {
-    let just_replaced =
-        deployed_before.iter().map(|version| ReplacedVersion { version: *version, since: view.time, stands_in: false });
+    let just_replaced = deployed_before.iter().map(|version| ReplacedVersion {
+        version: *version,
+        since: view.time,
+        is_still_served: false,
+    });
     let mut retained = Vec::new();
     for replaced in just_replaced
         .chain(serving_before.replaced)
@@ -160,7 +163,7 @@ fn replace_versions(
         || retained.iter().map(|(_, bindings)| bindings).sum::<usize>() > WORKER_REPLACED_BINDINGS_MAX
     {
         let before_oldest = retained.len().saturating_sub(1);
-        let idle = retained[..before_oldest].iter().rposition(|(replaced, _)| !replaced.stands_in);
+        let idle = retained[..before_oldest].iter().rposition(|(replaced, _)| !replaced.is_still_served);
         retained.remove(idle.unwrap_or(before_oldest));
     }
     Ok(WorkerServingRecord { replaced: retained.into_iter().map(|(replaced, _)| replaced).collect(), ..serving_before })
@@ -172,13 +175,13 @@ pub(crate) fn retire(
     view: &mut View<'_>,
     at: WorkerRef<'_>,
     retired: &[WorkerVersionId],
-    standing_in: &[WorkerVersionId],
+    still_served: &[WorkerVersionId],
 ) -> Verdict<ReplyBody> {
     let Some(record) = view.read(at.key())? else { return Ok(ReplyBody::WorkerEdited) };
     let mut serving = at.serving(view, &record)?;
 
     for replaced in std::mem::take(&mut serving.replaced) {
-        let replaced = ReplacedVersion { stands_in: standing_in.contains(&replaced.version), ..replaced };
+        let replaced = ReplacedVersion { is_still_served: still_served.contains(&replaced.version), ..replaced };
         if retired.contains(&replaced.version) && replaced.is_drained(view.time) {
             delete_identity(view, at, replaced.version)?;
         } else {

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 
 use state::{
-    EdgeEvidence, Evidence, Judgement, Obstacle,
+    EdgeEvidence, Evidence, Obstacle,
     ReaderState::{self, *},
     RolloutDecision::{self, Advance, RollBack, Select},
+    RolloutEvaluation,
 };
 
 use super::*;
@@ -38,7 +39,7 @@ impl RolloutFixture {
     }
 
     /// Lets the soak time pass, and evaluates the rollout on the reports of all live edges.
-    fn evaluate(&mut self) -> Judgement {
+    fn evaluate(&mut self) -> RolloutEvaluation {
         self.fixture.clock += SOAK_MS;
         let record = self.fixture.state.rollout(account("acme"), self.id).unwrap().unwrap();
 
@@ -59,9 +60,9 @@ impl RolloutFixture {
     }
 
     fn decide(&mut self) -> Result<CommandBody, Obstacle> {
-        let judgement = self.evaluate();
+        let evaluation = self.evaluate();
         let record = self.fixture.state.rollout(account("acme"), self.id).unwrap().unwrap();
-        judgement.next.clone().map(|_| judgement.into_command(account("acme"), self.id, &record).unwrap())
+        evaluation.next.clone().map(|_| evaluation.into_command(account("acme"), self.id, &record).unwrap())
     }
 
     fn step(&mut self) -> Result<RolloutDecision, Obstacle> {
@@ -107,7 +108,7 @@ fn each_secret_needs_evidence_unless_known_unused() {
 
     test.set(&[2], "CERT", Proven);
     test.set(&[8], "KEY", Following);
-    let Judgement { next, warning, untried, .. } = test.evaluate();
+    let RolloutEvaluation { next, warning, untried, .. } = test.evaluate();
     assert_eq!(
         [next.err(), warning],
         [(); 2].map(|()| Some(Obstacle::OutsidePlan(secret("KEY"), "worker/web".into())))

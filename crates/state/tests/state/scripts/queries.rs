@@ -277,7 +277,7 @@ impl Script {
                 });
                 format!("valid: [{}], {} records", valid.join(" "), count_session_records(state))
             }
-            "last-outdating" => format!("{:?}", state.last_outdating()?.map(|change| change.index.get())),
+            "last-outdating" => format!("{:?}", state.last_backup_invalidation()?.map(|change| change.index.get())),
             "last-archive" => format!("{:?}", state.last_backup()?.map(|backup| backup.index.get())),
             "settings" => {
                 let settings = state.settings()?.ok_or("no settings")?;

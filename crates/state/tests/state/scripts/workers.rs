@@ -75,7 +75,7 @@ impl Script {
                     account,
                     worker,
                     retired: versions("retired"),
-                    standing_in: versions("standing-in"),
+                    still_served: versions("standing-in"),
                 }
             }
             name => return Err(format!("unknown command {name}").into()),
@@ -179,7 +179,7 @@ impl Script {
         let mut replaced: Vec<_> = serving
             .replaced
             .iter()
-            .map(|old| format!("{}{}", old.version, if old.stands_in { "!" } else { "" }))
+            .map(|old| format!("{}{}", old.version, if old.is_still_served { "!" } else { "" }))
             .collect();
         if replaced.len() > 6 {
             replaced.splice(2..replaced.len() - 2, [format!("({} more)", replaced.len() - 4)]);

@@ -149,18 +149,19 @@ async fn add_version(
 /// names.
 fn read_modules(parts: Vec<Part>, main_module: &str) -> Result<Vec<v1::WorkerModule>, Failure> {
     let by_field = parts.iter().any(|part| part.name == main_module);
-    let read = |Part { name, file_name, content_type, content }| {
-        let name = if by_field || file_name.is_empty() { name } else { file_name };
-        Ok(v1::WorkerModule {
-            kind: module_kind(&name, &content_type)?.to_owned(),
-            name,
-            content,
-            ..Default::default()
-        })
-    };
 
-    // Source maps are not used.
-    parts.into_iter().filter(|part| part.content_type != "application/source-map").map(read).collect()
+    let mut modules = Vec::new();
+    for Part { name, file_name, content_type, content } in parts {
+        // Source maps are not used.
+        if content_type == "application/source-map" {
+            continue;
+        }
+
+        let name = if by_field || file_name.is_empty() { name } else { file_name };
+        let kind = module_kind(&name, &content_type)?.to_owned();
+        modules.push(v1::WorkerModule { kind, name, content, ..Default::default() });
+    }
+    Ok(modules)
 }
 
 /// Module kinds, and the content types that clients send for them. Responses use the first type of each kind.
@@ -195,18 +196,20 @@ fn module_kind(name: &str, content_type: &str) -> Result<&'static str, Failure> 
     ),
 )]
 pub(super) async fn content(request: RestRequest) -> Result<Response<Body>, Failure> {
-    let query = (Some(worker_in_path(&request)), request.query.get("version").unwrap_or_default().to_owned());
+    let query = workers::ScriptQuery {
+        worker: Some(worker_in_path(&request)),
+        version_id: request.query.get("version").unwrap_or_default().to_owned(),
+    };
     let script = request.run(&workers::CONTENT, query).await?;
 
-    let part = |module: v1::WorkerModule| {
-        let content_type = MODULES
-            .into_iter()
-            .find(|(kind, _)| *kind == module.kind)
-            .map(|(_, known)| known.to_owned())
-            .unwrap_or_default();
-        Part { name: module.name, file_name: String::new(), content_type, content: module.content }
-    };
-    Ok(parts::build_response(&script.main_module, &script.modules.into_iter().map(part).collect::<Vec<_>>()))
+    let modules: Vec<_> = script.modules.into_iter().map(module_to_part).collect();
+    Ok(parts::build_response(&script.main_module, &modules))
+}
+
+fn module_to_part(module: v1::WorkerModule) -> Part {
+    let known = MODULES.into_iter().find(|(kind, _)| *kind == module.kind);
+    let content_type = known.map(|(_, content_type)| content_type.to_owned()).unwrap_or_default();
+    Part { name: module.name, file_name: String::new(), content_type, content: module.content }
 }
 
 /// Returns the latest version's modules. Cloudflare's SDKs use this to download a Worker.

@@ -66,7 +66,7 @@ pub(crate) enum Verdict {
 
 /// Compares the local clock with a quorum. `others` has an entry for each other voter, which is `None` if there is no
 /// recent reading of its clock.
-pub(crate) fn judge_clock(own: Offset, is_voter: bool, others: &[Option<Reading>]) -> Verdict {
+pub(crate) fn compare_clock(own: Offset, is_voter: bool, others: &[Option<Reading>]) -> Verdict {
     let voters = others.len() + usize::from(is_voter);
     let quorum_size = voters / 2 + 1;
 
@@ -216,7 +216,7 @@ mod tests {
             ("learner with one voter of three", 0, false, vec![read(0), None, None], Verdict::Unknown),
             ("learner that is wrong", HOUR, false, vec![read(0)], differs(0)),
         ] {
-            assert_eq!(judge_clock(own, is_voter, &others), verdict, "{situation}");
+            assert_eq!(compare_clock(own, is_voter, &others), verdict, "{situation}");
         }
     }
 
@@ -224,8 +224,8 @@ mod tests {
     fn slow_response_widens_tolerance() {
         let slow = Reading::between(UnixMillis::new(10_000), Duration::from_secs(1), Duration::from_secs(3));
         assert_eq!(slow, Reading { offset: 8_000, uncertainty: Duration::from_secs(1) });
-        assert_eq!(judge_clock(10_000, true, &[Some(slow), None]), Verdict::Agrees);
-        assert_eq!(judge_clock(10_001, true, &[Some(slow), None]), Verdict::Split);
+        assert_eq!(compare_clock(10_000, true, &[Some(slow), None]), Verdict::Agrees);
+        assert_eq!(compare_clock(10_001, true, &[Some(slow), None]), Verdict::Split);
     }
 
     #[test]
@@ -233,7 +233,7 @@ mod tests {
         let far = offset(UnixMillis::new(u64::MAX), Duration::ZERO);
         assert_eq!(wall_time(far, Duration::from_secs(1)), UnixMillis::new(i64::MAX as u64));
         assert_eq!(wall_time(-5, Duration::ZERO), UnixMillis::new(0));
-        assert_eq!(judge_clock(far, true, &[read(-1), read(0)]), Verdict::Differs { quorum: -1 });
+        assert_eq!(compare_clock(far, true, &[read(-1), read(0)]), Verdict::Differs { quorum: -1 });
     }
 
     fn at(seconds: u64) -> Duration {
