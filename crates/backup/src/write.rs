@@ -160,14 +160,7 @@ fn seal_records(state: &State, mut sealer: BackupSealer, out: &mut HashingSink<'
     let mut chunks = 0;
     let mut write_chunk = |last: bool, plain: &mut Vec<u8>| -> Result<(), BackupError> {
         sealer.seal(last, plain, &mut sealed)?;
-
-        let mut chunk = Vec::with_capacity(format::CHUNK_HEADER_BYTES + sealed.len() + format::CRC_BYTES);
-        chunk.push(if last { LAST_CHUNK } else { CHUNK });
-        chunk.extend_from_slice(&(sealed.len() as u32).to_be_bytes());
-        chunk.extend_from_slice(&sealed);
-        let crc = crc32c::crc32c(&chunk);
-        chunk.extend_from_slice(&crc.to_be_bytes());
-
+        let chunk = encode_chunk(last, &sealed);
         plain.clear();
         chunks += 1;
         out.put(chunk)
@@ -185,4 +178,16 @@ fn seal_records(state: &State, mut sealer: BackupSealer, out: &mut HashingSink<'
 
     write_chunk(true, &mut plain)?;
     Ok(chunks)
+}
+
+/// Adds the header and the checksum to a chunk's ciphertext.
+fn encode_chunk(last: bool, sealed: &[u8]) -> Vec<u8> {
+    let mut chunk = Vec::with_capacity(format::CHUNK_HEADER_BYTES + sealed.len() + format::CRC_BYTES);
+    chunk.push(if last { LAST_CHUNK } else { CHUNK });
+    chunk.extend_from_slice(&(sealed.len() as u32).to_be_bytes());
+    chunk.extend_from_slice(sealed);
+
+    let crc = crc32c::crc32c(&chunk);
+    chunk.extend_from_slice(&crc.to_be_bytes());
+    chunk
 }

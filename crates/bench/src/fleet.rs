@@ -28,7 +28,7 @@ use zeroize::Zeroizing;
 
 use crate::{
     join_endpoint::JoinEndpoint,
-    launcher::{EdgeTopology, Namespaces, NodeConfig, Ports},
+    launcher::{EdgeTopology, JoinConfig, Namespaces, NodeConfig, Ports},
     node::{self, Process},
 };
 
@@ -367,7 +367,8 @@ impl Fleet {
         let mut others = self.voter_addresses();
         others.retain(|address| *address != own);
 
-        let text = self.describe_node(name, token.map(|token| (token, &others[..])))?.render();
+        let text =
+            self.describe_node(name, token.map(|token_file| JoinConfig { token_file, endpoints: &others }))?.render();
         // Disable the per-token rate limit, because the benchmark measures the whole cluster.
         self.write_configuration(name, text + "\n[rates]\nwrites_per_second = 0\n").map(drop)
     }
@@ -384,7 +385,8 @@ impl Fleet {
         let join_address = join_endpoint.map(JoinEndpoint::address);
         let node = self.describe_node(
             name,
-            join_endpoint.map(|join_endpoint| (join_endpoint.token_file(), join_address.as_slice())),
+            join_endpoint
+                .map(|endpoint| JoinConfig { token_file: endpoint.token_file(), endpoints: join_address.as_slice() }),
         )?;
 
         let mut text = node.render_edge(topology, topology.listen.is_none().then_some((&self.account, "*")));
@@ -394,11 +396,7 @@ impl Fleet {
         self.write_configuration(name, text)
     }
 
-    fn describe_node<'a>(
-        &'a self,
-        name: &'a str,
-        join: Option<(&'a Path, &'a [SocketAddr])>,
-    ) -> Result<NodeConfig<'a>> {
+    fn describe_node<'a>(&'a self, name: &'a str, join: Option<JoinConfig<'a>>) -> Result<NodeConfig<'a>> {
         let &Node { grpc, health, .. } = self.nodes.get(name).with_context(|| format!("there is no {name}"))?;
         Ok(NodeConfig { directory: self.dir.path(), name, grpc, health, join })
     }

@@ -7,7 +7,7 @@ mod namespaces;
 mod ports;
 mod process;
 
-pub use config::{EdgeTopology, NodeConfig};
+pub use config::{EdgeTopology, JoinConfig, NodeConfig};
 pub use namespace::Namespace;
 pub use namespaces::{LinkFault, Namespaces};
 pub use ports::Ports;

@@ -43,26 +43,9 @@ pub(crate) async fn run(environment: &Environment, arguments: &BenchLookup) -> R
         "a consumer can have at most 1,000 bindings: raise `--consumers`"
     );
 
-    let mut report = environment.report([
-        ("nodes", "1 voter, 1 edge, all in this process".to_owned()),
-        (
-            "callers",
-            "on dedicated threads in this process, over the edge's UNIX socket (no TLS), authenticated by uid"
-                .to_owned(),
-        ),
-        (
-            "records",
-            format!(
-                "{} secrets of {} bytes with {} versions each, bound one by one to {} consumers; {} of them \
-                 change each second",
-                arguments.secrets, arguments.value_bytes, arguments.versions, arguments.consumers, arguments.changes
-            ),
-        ),
-        ("connections", format!("{}, or as many as there are callers", arguments.connections)),
-        ("stream depth", format!("{} lookups in flight for each caller", arguments.depth)),
-        ("duration", format!("{:?} per measurement and round, after a warm-up", arguments.duration)),
-    ])?;
+    let mut report = begin_report(environment, arguments)?;
 
+    // Start a cluster and fill it.
     let cluster = environment.cluster(1, Watchers::default()).await?;
     let bar = environment.bar("creating records", u64::from(arguments.secrets) * u64::from(arguments.versions + 1));
     let mut records = Records::populate(&cluster, arguments.secrets, arguments.value_bytes, &bar).await?;
@@ -140,6 +123,28 @@ pub(crate) async fn run(environment: &Environment, arguments: &BenchLookup) -> R
     );
     environment.tear_down(cluster).await?;
     Ok(report)
+}
+
+fn begin_report(environment: &Environment, arguments: &BenchLookup) -> Result<Report> {
+    environment.report([
+        ("nodes", "1 voter, 1 edge, all in this process".to_owned()),
+        (
+            "callers",
+            "on dedicated threads in this process, over the edge's UNIX socket (no TLS), authenticated by uid"
+                .to_owned(),
+        ),
+        (
+            "records",
+            format!(
+                "{} secrets of {} bytes with {} versions each, bound one by one to {} consumers; {} of them \
+                 change each second",
+                arguments.secrets, arguments.value_bytes, arguments.versions, arguments.consumers, arguments.changes
+            ),
+        ),
+        ("connections", format!("{}, or as many as there are callers", arguments.connections)),
+        ("stream depth", format!("{} lookups in flight for each caller", arguments.depth)),
+        ("duration", format!("{:?} per measurement and round, after a warm-up", arguments.duration)),
+    ])
 }
 
 #[derive(Clone, Copy)]

@@ -6,7 +6,7 @@ use tokio::sync::Mutex;
 
 use crate::{
     callers::{Case, run_callers},
-    cinnabar::{Cinnabar, Framed, Pipelined, PlainHttp},
+    cinnabar::{Cinnabar, Framed, Pipelined, PlainHttp, Reader},
     etcd::Etcd,
     plan::{CONNECTIONS, Plan, key, pluralise},
     redis::Redis,
@@ -195,15 +195,32 @@ async fn cinnabar_reads(plan: &Plan, system: &str, program: &Path) -> ReadRows {
     let mut cinnabar = Cinnabar::start(plan, program, plan.keys).await;
     let pids = [cinnabar.add_edge(plan.keys).await];
 
-    let bytes = plan.value_bytes as usize;
-    let mut unary = Vec::new();
-    let mut pipelined = Vec::new();
+    let reads = CinnabarReads { plan, system, cinnabar: &cinnabar, pids: &pids };
+    let mut rows = ReadRows { unary: Vec::new(), pipelined: Vec::new() };
     for &readers in &plan.readers {
-        // Unary gRPC.
         let reader = cinnabar.reader(readers.min(CONNECTIONS));
+        reads.measure_grpc(&reader, readers, &mut rows).await;
+        reads.measure_http(readers, &mut rows).await;
+        reads.measure_frames(readers, &mut rows).await;
+    }
+    rows
+}
+
+/// Measures each of an edge's transports.
+struct CinnabarReads<'a> {
+    plan: &'a Plan,
+    system: &'a str,
+    cinnabar: &'a Cinnabar,
+    pids: &'a [u32],
+}
+
+impl CinnabarReads<'_> {
+    async fn measure_grpc(&self, reader: &Reader, readers: u32, rows: &mut ReadRows) {
+        let Self { plan, system, pids, .. } = *self;
+        let bytes = plan.value_bytes as usize;
+
         let promise = "UNIX socket, gRPC; caller, binding and scope checked, value decrypted";
-        let case =
-            Case { case: pluralise(readers, "caller"), system: &format!("{system}, gRPC"), promise, pids: &pids };
+        let case = Case { case: pluralise(readers, "caller"), system: &format!("{system}, gRPC"), promise, pids };
         let row = case.measure(plan, |span| {
             run_callers(span, readers, 1, |number| {
                 let reader = reader.clone();
@@ -215,12 +232,12 @@ async fn cinnabar_reads(plan: &Plan, system: &str, program: &Path) -> ReadRows {
                 }
             })
         });
-        unary.push(row.await);
+        rows.unary.push(row.await);
 
         // Pipelined gRPC streams.
         let mut streams = Vec::new();
         for _ in 0..readers {
-            streams.push(Arc::new(Mutex::new(Pipelined::open(&reader, DEPTH).await)));
+            streams.push(Arc::new(Mutex::new(Pipelined::open(reader, DEPTH).await)));
         }
         let row = case.measure(plan, |span| {
             run_callers(span, readers, DEPTH, |number| {
@@ -233,17 +250,19 @@ async fn cinnabar_reads(plan: &Plan, system: &str, program: &Path) -> ReadRows {
                 }
             })
         });
-        pipelined.push(row.await);
-        drop(streams);
+        rows.pipelined.push(row.await);
+    }
 
-        // Plain HTTP.
+    async fn measure_http(&self, readers: u32, rows: &mut ReadRows) {
+        let Self { plan, system, cinnabar, pids } = *self;
+        let bytes = plan.value_bytes as usize;
         let mut connections = Vec::new();
         for _ in 0..readers {
-            connections.push(Arc::new(Mutex::new(PlainHttp::open(&cinnabar).await)));
+            connections.push(Arc::new(Mutex::new(PlainHttp::open(cinnabar).await)));
         }
+
         let promise = "UNIX socket, HTTP/1.1; caller, binding and scope checked, value decrypted";
-        let case =
-            Case { case: pluralise(readers, "caller"), system: &format!("{system}, plain HTTP"), promise, pids: &pids };
+        let case = Case { case: pluralise(readers, "caller"), system: &format!("{system}, plain HTTP"), promise, pids };
         let row = case.measure(plan, |span| {
             run_callers(span, readers, 1, |number| {
                 let connection = connections[number as usize].clone();
@@ -255,17 +274,19 @@ async fn cinnabar_reads(plan: &Plan, system: &str, program: &Path) -> ReadRows {
                 }
             })
         });
-        unary.push(row.await);
-        drop(connections);
+        rows.unary.push(row.await);
+    }
 
-        // Frames, one at a time.
+    async fn measure_frames(&self, readers: u32, rows: &mut ReadRows) {
+        let Self { plan, system, cinnabar, pids } = *self;
+        let bytes = plan.value_bytes as usize;
         let mut frames = Vec::new();
         for _ in 0..readers {
-            frames.push(Arc::new(Mutex::new(Framed::open(&cinnabar).await)));
+            frames.push(Arc::new(Mutex::new(Framed::open(cinnabar).await)));
         }
+
         let promise = "UNIX socket, frames; caller, binding and scope checked, value decrypted";
-        let case =
-            Case { case: pluralise(readers, "caller"), system: &format!("{system}, frames"), promise, pids: &pids };
+        let case = Case { case: pluralise(readers, "caller"), system: &format!("{system}, frames"), promise, pids };
         let row = case.measure(plan, |span| {
             run_callers(span, readers, 1, |number| {
                 let frames = frames[number as usize].clone();
@@ -277,7 +298,7 @@ async fn cinnabar_reads(plan: &Plan, system: &str, program: &Path) -> ReadRows {
                 }
             })
         });
-        unary.push(row.await);
+        rows.unary.push(row.await);
 
         // Pipelined frames.
         let row = case.measure(plan, |span| {
@@ -291,7 +312,6 @@ async fn cinnabar_reads(plan: &Plan, system: &str, program: &Path) -> ReadRows {
                 }
             })
         });
-        pipelined.push(row.await);
+        rows.pipelined.push(row.await);
     }
-    ReadRows { unary, pipelined }
 }

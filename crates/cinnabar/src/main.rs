@@ -18,7 +18,7 @@ use std::{io::Write, process::ExitCode};
 
 use clap::CommandFactory;
 use cli_core::{
-    AuditCommand, Cli, ClusterCommand, Command, Failure, GatewayCommand, NodeCommand, Output, RotatorCommand,
+    AuditCommand, Cli, ClusterCommand, Command, Failure, GatewayCommand, Global, NodeCommand, Output, RotatorCommand,
     SnapshotCommand, TokenCommand, WorkerCommand,
 };
 use node_admin::{audit, init, keepers, leave, recover, snapshot};
@@ -56,54 +56,7 @@ fn main() -> ExitCode {
         Err(error) => return report(&Failure::failed(format!("cannot start: {error}"))),
     };
 
-    let result = tokio.block_on(async {
-        match command {
-            Command::Dev(arguments) => dev::run(&global, arguments).await,
-            Command::Init(arguments) => setup::init(&global, &arguments).await,
-            Command::Join(arguments) => setup::join(&global, &arguments).await,
-            Command::Control(arguments) => servers::control(&global, &arguments).await,
-            Command::Edge(arguments) => servers::edge(&arguments, passed).await,
-            Command::RejectClients => {
-                lookup_server::turn_away_waiting(&passed).await;
-                Ok(())
-            }
-            Command::Cluster(ClusterCommand::Init(arguments)) => Box::pin(init::run(&global, &arguments)).await,
-            Command::Keeper(command) => Box::pin(keepers::run(&global, command)).await,
-            Command::Node(NodeCommand::Leave { config }) => Box::pin(leave::run(&global, &config)).await,
-            Command::Config(command) => servers::config(&global, command),
-            Command::Completion { shell } => {
-                // Write the script into memory first. The generator panics if it cannot write, and the reader of a pipe
-                // may stop early.
-                let mut script = Vec::new();
-                clap_complete::generate(shell, &mut Cli::command(), "cinnabar", &mut script);
-                Output::new(&global).bytes(&script, false)
-            }
-            Command::Token(TokenCommand::Recover { recovery_key_file, control, ca }) => {
-                recover::run(&global, recovery_key_file.as_deref(), control.zip(ca)).await
-            }
-            Command::Worker(WorkerCommand::Run(arguments)) => workers::run(arguments).await,
-            Command::Worker(WorkerCommand::Config { consumer, edge }) => {
-                workers::config(&global, &consumer, &edge).await
-            }
-            Command::Gateway(GatewayCommand::Run { config, edge }) => gateway::run(&config, edge).await,
-            Command::Rotator(RotatorCommand::Run(arguments)) => rotator::run(&global, arguments).await,
-            Command::Exec(arguments) => agent::exec(&global, arguments).await,
-            Command::Render(arguments) => agent::render(&global, arguments).await,
-            Command::Get(arguments) => agent::get(&global, arguments).await,
-            Command::Watch(arguments) => agent::watch(&global, arguments).await,
-            Command::Audit(AuditCommand::Verify(arguments)) => audit::run_verify(&global, arguments).await,
-            Command::Audit(AuditCommand::Export(arguments)) if let Some(dir) = arguments.data.from_data.clone() => {
-                audit::run_export(&global, dir, arguments).await
-            }
-            Command::Snapshot(SnapshotCommand::Save(arguments)) if let Some(dir) = arguments.data.from_data.clone() => {
-                snapshot::run_save(&global, dir, arguments).await
-            }
-            Command::Snapshot(SnapshotCommand::Verify(arguments)) => snapshot::run_verify(&global, arguments).await,
-            Command::Snapshot(SnapshotCommand::Restore(arguments)) => snapshot::run_restore(&global, arguments).await,
-            Command::Bench(command) => Box::pin(bench::run(&global, command)).await,
-            command => cli::run(&global, command).await,
-        }
-    });
+    let result = tokio.block_on(run_command(&global, command, passed));
 
     // Do not wait for threads that still read a terminal or a pipe.
     tokio.shutdown_background();
@@ -118,6 +71,53 @@ fn main() -> ExitCode {
             }
             code
         }
+    }
+}
+
+async fn run_command(global: &Global, command: Command, passed: PassedSockets) -> Result<(), Failure> {
+    match command {
+        Command::Dev(arguments) => dev::run(global, arguments).await,
+        Command::Init(arguments) => setup::init(global, &arguments).await,
+        Command::Join(arguments) => setup::join(global, &arguments).await,
+        Command::Control(arguments) => servers::control(global, &arguments).await,
+        Command::Edge(arguments) => servers::edge(&arguments, passed).await,
+        Command::RejectClients => {
+            lookup_server::turn_away_waiting(&passed).await;
+            Ok(())
+        }
+        Command::Cluster(ClusterCommand::Init(arguments)) => Box::pin(init::run(global, &arguments)).await,
+        Command::Keeper(command) => Box::pin(keepers::run(global, command)).await,
+        Command::Node(NodeCommand::Leave { config }) => Box::pin(leave::run(global, &config)).await,
+        Command::Config(command) => servers::config(global, command),
+        Command::Completion { shell } => {
+            // Write the script into memory first. The generator panics if it cannot write, and the reader of a pipe
+            // may stop early.
+            let mut script = Vec::new();
+            clap_complete::generate(shell, &mut Cli::command(), "cinnabar", &mut script);
+            Output::new(global).bytes(&script, false)
+        }
+        Command::Token(TokenCommand::Recover { recovery_key_file, control, ca }) => {
+            recover::run(global, recovery_key_file.as_deref(), control.zip(ca)).await
+        }
+        Command::Worker(WorkerCommand::Run(arguments)) => workers::run(arguments).await,
+        Command::Worker(WorkerCommand::Config { consumer, edge }) => workers::config(global, &consumer, &edge).await,
+        Command::Gateway(GatewayCommand::Run { config, edge }) => gateway::run(&config, edge).await,
+        Command::Rotator(RotatorCommand::Run(arguments)) => rotator::run(global, arguments).await,
+        Command::Exec(arguments) => agent::exec(global, arguments).await,
+        Command::Render(arguments) => agent::render(global, arguments).await,
+        Command::Get(arguments) => agent::get(global, arguments).await,
+        Command::Watch(arguments) => agent::watch(global, arguments).await,
+        Command::Audit(AuditCommand::Verify(arguments)) => audit::run_verify(global, arguments).await,
+        Command::Audit(AuditCommand::Export(arguments)) if let Some(dir) = arguments.data.from_data.clone() => {
+            audit::run_export(global, dir, arguments).await
+        }
+        Command::Snapshot(SnapshotCommand::Save(arguments)) if let Some(dir) = arguments.data.from_data.clone() => {
+            snapshot::run_save(global, dir, arguments).await
+        }
+        Command::Snapshot(SnapshotCommand::Verify(arguments)) => snapshot::run_verify(global, arguments).await,
+        Command::Snapshot(SnapshotCommand::Restore(arguments)) => snapshot::run_restore(global, arguments).await,
+        Command::Bench(command) => Box::pin(bench::run(global, command)).await,
+        command => cli::run(global, command).await,
     }
 }
 

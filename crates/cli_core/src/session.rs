@@ -169,17 +169,18 @@ impl Session {
     /// Creates one client per control node, paired with its address. The clients do not retry.
     pub fn each_control(&self, attempt_timeout: Duration) -> Result<Vec<(String, Client)>, Failure> {
         let context = self.context()?;
-        let connect = |address: String| {
+
+        let mut clients = Vec::new();
+        for address in context.addresses() {
             let config = configure(&context, vec![address.clone()], Some(read_token(&context)?));
             let config = config
                 .trust_seen(self.trust.clone())
                 .control_only()
                 .retries(Retries::NONE)
                 .timeout(attempt_timeout.min(self.global.timeout));
-            Ok((address, Client::new(config).map_err(explain_bad_context)?))
-        };
-
-        context.addresses().into_iter().map(connect).collect()
+            clients.push((address, Client::new(config).map_err(explain_bad_context)?));
+        }
+        Ok(clients)
     }
 
     /// Makes a client keep retrying until `--timeout`. Once the default retries have failed, after about a second,

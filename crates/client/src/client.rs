@@ -21,7 +21,7 @@ use wire::{ErrorKind, PublicError, REQUEST_ID_METADATA};
 
 use crate::{
     ClientError, Config, ConfigError, Retries, Token,
-    config::{Patience, Remote},
+    config::{Patience, ReaderLabel, Remote},
     connect::{self, Route},
     error::{deadline_exceeded, to_public_error},
     retry,
@@ -47,7 +47,7 @@ struct Shared {
     /// Counts calls, to assign connections round-robin.
     turn: AtomicUsize,
     remote: Option<Arc<Remote>>,
-    reader: Option<(wire::ReaderKind, String)>,
+    reader: Option<ReaderLabel>,
     retries: Retries,
     patience: Option<Patience>,
     changes_seen: Option<Arc<AtomicBool>>,
@@ -196,6 +196,7 @@ impl Client {
         let mut silence_limit = SILENCE_MAX.min(self.timeout / 2);
 
         loop {
+            // Choose a server and a deadline for this attempt.
             let (server, route) = self.pick_route();
             let started = Instant::now();
             let attempt_deadline =
@@ -258,6 +259,7 @@ impl Client {
             };
             trace(error.kind.name());
 
+            // Switch servers for the next attempt or call.
             if error.kind.retryable() && !self.should_retry_same_edge(&error, attempts, unsent) {
                 self.fail_over_from(server);
             }
@@ -425,7 +427,7 @@ impl Client {
             request.metadata_mut().insert("authorization", bearer);
         }
 
-        if let Some((kind, instance)) = &self.shared.reader {
+        if let Some(ReaderLabel { kind, instance }) = &self.shared.reader {
             request.metadata_mut().insert(wire::READER_METADATA, MetadataValue::from_static(kind.name()));
             if let Ok(instance) = MetadataValue::try_from(instance) {
                 request.metadata_mut().insert(wire::INSTANCE_METADATA, instance);

@@ -92,6 +92,13 @@ impl fmt::Debug for Patience {
     }
 }
 
+/// The arguments of [`Config::reader`].
+#[derive(Clone, Debug)]
+pub(crate) struct ReaderLabel {
+    pub(crate) kind: ReaderKind,
+    pub(crate) instance: String,
+}
+
 /// The shared state of a client of [`Config::edges`].
 pub(crate) struct Remote {
     pub(crate) read_ca: Box<dyn Fn() -> io::Result<String> + Send + Sync>,
@@ -119,7 +126,7 @@ pub struct Config {
     pub(crate) trust_file: Option<PathBuf>,
     pub(crate) trust_asked_every: Option<Duration>,
     pub(crate) control_only: bool,
-    pub(crate) reader: Option<(ReaderKind, String)>,
+    pub(crate) reader: Option<ReaderLabel>,
     pub(crate) remote: Option<Arc<Remote>>,
 }
 
@@ -172,7 +179,7 @@ impl Config {
     /// printable ASCII characters.
     #[must_use]
     pub fn reader(mut self, kind: ReaderKind, instance: impl Into<String>) -> Self {
-        self.reader = Some((kind, instance.into()));
+        self.reader = Some(ReaderLabel { kind, instance: instance.into() });
         self
     }
 

@@ -180,7 +180,7 @@ fn make_tcp_channel(
         let remote = remote.clone();
         let last_edge = Arc::clone(&last_edge);
         connect_with_timeout(CONNECT_TIMEOUT, async move {
-            let dial = |tls| dial_tls((&host, port), name.clone(), tls);
+            let dial = |tls| dial_tls(&host, port, name.clone(), tls);
             match remote {
                 Some(remote) => remote.connect(&last_edge, dial).await,
                 None => dial(tls).await,
@@ -223,11 +223,12 @@ pub(crate) fn read_subject(certificate: &[u8]) -> Option<String> {
 }
 
 async fn dial_tls(
-    address: (&str, u16),
+    host: &str,
+    port: u16,
     name: ServerName<'static>,
     tls: TlsConnector,
 ) -> io::Result<TlsStream<TcpStream>> {
-    let stream = TcpStream::connect(address).await?;
+    let stream = TcpStream::connect((host, port)).await?;
     stream.set_nodelay(true)?;
     tls.connect(name, stream).await
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::Streaming;
+use tonic::{Streaming, transport::Channel};
 use wire::{ErrorKind, PublicError, v1, v1::lookup_client::LookupClient};
 
 use crate::{Client, ClientError, client::CallPolicy, connect::Route, error::to_public_error, retry};
@@ -44,26 +44,8 @@ impl Client {
         self.raise_freshness(&mut get.freshness);
         let request = v1::StreamRequest { tag: 1, identify: Some(request), get: Some(get), ..Default::default() };
 
-        let send = |channel, request: tonic::Request<v1::StreamRequest>| async move {
-            let reply = LookupClient::new(channel)
-                .stream(request.map(tokio_stream::once))
-                .await?
-                .into_inner()
-                .message()
-                .await?;
-            let v1::StreamReply { identity, outcome, .. } =
-                reply.ok_or_else(|| tonic::Status::unavailable("the edge closed the stream"))?;
-            match outcome.and_then(|outcome| outcome.into_result().err()) {
-                Some(error) if error.kind != ErrorKind::Unavailable => Err(error.into()),
-                Some(error) => Ok(tonic::Response::new(Err(error))),
-                None => Ok(tonic::Response::new(Ok(identity.unwrap_or_default()))),
-            }
-        };
-
-        Ok(self
-            .call("lookup.identify", CallPolicy::lookup(), request, send)
-            .await?
-            .inspect(|identity| self.require_position(identity.position)))
+        let outcome = self.call("lookup.identify", CallPolicy::lookup(), request, send_identify).await?;
+        Ok(outcome.inspect(|identity| self.require_position(identity.position)))
     }
 
     /// Reports a failed rollout candidate to the edge. `reason` is written to the audit log, so it must not contain a
@@ -149,9 +131,14 @@ impl Replies {
 pub struct Watch {
     client: Client,
     request: v1::GetRequest,
-    open: Option<(Streaming<v1::WatchReply>, Route)>,
+    open: Option<WatchStream>,
     /// The number of failures since the last value.
     failures: u32,
+}
+
+struct WatchStream {
+    stream: Streaming<v1::WatchReply>,
+    route: Route,
 }
 
 impl Watch {
@@ -195,14 +182,15 @@ impl Watch {
     }
 
     async fn receive(&mut self) -> Result<Result<v1::Found, PublicError>, ClientError> {
-        let (stream, route) = match &mut self.open {
+        let WatchStream { stream, route } = match &mut self.open {
             Some(open) => open,
             none => {
                 let request = self.request.clone();
                 let opened = self.client.open("lookup.watch", request, |channel, request| async move {
                     LookupClient::new(channel).watch(request).await
                 });
-                none.insert(opened.await?)
+                let (stream, route) = opened.await?;
+                none.insert(WatchStream { stream, route })
             }
         };
 
@@ -212,5 +200,22 @@ impl Watch {
             Ok(None) => failed(PublicError::new(ErrorKind::Unavailable, "the edge closed the watch")),
             Err(status) => failed(to_public_error(&status)),
         }
+    }
+}
+
+/// Makes one attempt of [`Client::identify`], on a stream with a single request.
+async fn send_identify(
+    channel: Channel,
+    request: tonic::Request<v1::StreamRequest>,
+) -> Result<tonic::Response<Result<v1::Identity, PublicError>>, tonic::Status> {
+    let reply =
+        LookupClient::new(channel).stream(request.map(tokio_stream::once)).await?.into_inner().message().await?;
+    let v1::StreamReply { identity, outcome, .. } =
+        reply.ok_or_else(|| tonic::Status::unavailable("the edge closed the stream"))?;
+
+    match outcome.and_then(|outcome| outcome.into_result().err()) {
+        Some(error) if error.kind != ErrorKind::Unavailable => Err(error.into()),
+        Some(error) => Ok(tonic::Response::new(Err(error))),
+        None => Ok(tonic::Response::new(Ok(identity.unwrap_or_default()))),
     }
 }

@@ -134,15 +134,9 @@ impl FeedDial {
         } else {
             grpc::subscribe(stream, to)
         };
-        Ok(Link {
-            receiver: Box::new(UpstreamReceiver {
-                receiver: link.receiver,
-                upstreams: self.upstreams.clone(),
-                peer,
-                server,
-            }),
-            ..link
-        })
+
+        let receiver = UpstreamReceiver { receiver: link.receiver, upstreams: self.upstreams.clone(), peer, server };
+        Ok(Link { receiver: Box::new(receiver), ..link })
     }
 
     async fn connect(&self, peer: usize, to: &HostPort) -> Result<ClientTlsStream, ConnectError> {

@@ -1,33 +1,39 @@
 //! Builds an edge from its parts, starts it and shuts it down.
 
+mod identity;
+
 use std::{net::SocketAddr, os::unix::fs::MetadataExt, path::PathBuf, sync::Arc, time::Duration};
 
-use enrol::{KeyReplacement, KeyUpkeep, Layout, Peers, Reload, Remote, Renewal, Trust, UpkeepParts};
+use enrol::{KeyReplacement, KeyUpkeep, Layout, Remote, Renewal, Trust, UpkeepParts};
 use feed::{CoreOptions, FollowerOptions};
 use futures::{FutureExt, TryFutureExt, future::BoxFuture};
-use keeper::{KeyName, KeyStore};
+use keeper::{KeyName, KeyStore, NodeKeys};
 use lookup::{Lookup, Serving};
-use lookup_server::{AccessLog, ListenAddresses, Listeners, LookupLimits, LookupServices, Rules};
+use lookup_server::{
+    AccessLog, Configured, ListenAddresses, Listeners, LookupLimits, LookupServices, Rules, VaultAddress,
+};
 use runtime::{
     TokioSpawn, Undrained,
-    config::{EdgeConfig, RelayConfig},
+    config::EdgeConfig,
     health::{self, Readiness},
     jobs::Jobs,
-    listen::{AcceptLimits, bind_tcp},
-    tls::{CertifiedRole, ClientCertificates, ClientTls, Expect, NodeSigner, PeerIdentity, ServerTls, TlsIdentity},
+    listen::{AcceptLimits, PassedSockets, bind_tcp},
 };
 use seal::{KeyRing, NodeKeyPair};
-use seams::Spawn;
+use seams::{Clock, Entropy, Spawn};
 use state::FEATURE_LEVEL_MAX;
 use storage::scripts::ScriptFiles;
-use tokio::{runtime::Handle, sync::watch};
+use tokio::{net::TcpListener, runtime::Handle, sync::watch};
 use tokio_util::sync::CancellationToken;
 use types::{ClusterId, NodeId};
-use wire::{internal::KeeperReport, v1::status_server::StatusServer};
+use wire::{
+    internal::{KeeperReport, NodeCondition},
+    v1::status_server::StatusServer,
+};
 
+use self::identity::{NodeIdentity, PeerTls, list_reloaders};
 use crate::{
     EdgeError, EdgeOptions, EdgeStatus, FeedDial, Upstreams,
-    anchor::load_anchor,
     condition::ConditionWatch,
     follow::FollowerTask,
     keys::EdgeKeys,
@@ -37,7 +43,6 @@ use crate::{
     reporter::{Reporter, reads, rollout_health, runners::RunnerReports, unknown_keys},
     revoked::RevocationFlag,
     status::{self, Checks, StatusService, StatusSource},
-    upstream::UpstreamVerifier,
     workers::Workers,
 };
 
@@ -100,52 +105,24 @@ impl Edge {
             Some(keys) => keys,
             None => Box::pin(KeyStore::edge(&config).open()).await?,
         };
-        let identity = node_keys.tls_identity(&config.tls)?;
-        let server_tls = ServerTls::load(&identity, ClientCertificates::Optional)?;
-        let (cluster, node) = own_identity(&config, &server_tls)?;
-        let signer = Arc::new(NodeSigner::load(&identity)?);
-        check_role(&config, &server_tls)?;
-        let peers = Peers::read(&Layout::edge(&config).peers)?;
-        let anchor = load_anchor(&config.keys.signers, cluster)?;
+        let identity = NodeIdentity::load(&config, &node_keys)?;
+        let NodeIdentity { cluster, node, anchor, .. } = identity;
         let pair = NodeKeyPair::from_file_bytes(node_keys.get(KeyName::Envelope)?.expose())
             .map_err(|source| EdgeError::NodeKey { path: node_keys.path(KeyName::Envelope), source })?;
 
         // Reserve disk space and bind the sockets. No connection is accepted yet.
         runtime::prepare_disk_reserve(data);
-        let listen = &config.listen;
         let rules = Rules::new(&config.peer, &config.unit);
         let is_socket_activated = !passed.is_empty();
-        let listeners = Listeners::bind(list_listeners(&config), passed, rules.clone()).await?;
-        let (health_listener, health) = bind_tcp("listen.health", listen.health).await?;
-        let (relay_listener, relay_address) = match &config.relay {
-            Some(relay_config) => Some(bind_tcp("relay.listen", relay_config.listen).await?),
-            None => None,
-        }
-        .unzip();
-        let addresses = Addresses {
-            unix: listen.unix.path.clone(),
-            grpc: listeners.address().unwrap_or(listen.grpc),
-            health,
-            relay: relay_address,
-        };
+        let Sockets { listeners, health_listener, relay_listener, addresses } =
+            Sockets::bind(&config, passed, &rules).await?;
 
+        // Build the lookup path, which has no state yet, and prepare the connections to other nodes.
         let ring = Arc::new(KeyRing::with_cache(cluster, config.limits.deks_cached_max));
         let serving = Arc::new(
             Serving::new(Arc::clone(&clock), Arc::clone(&ring)).for_edge(node).only_relaying(config.only_relays()),
-            // Set up TLS to other nodes. Upstreams are verified against the registry in the served state.
         );
-        let load_client = |new_verifier: fn(ClusterId, Arc<Serving>, Peers) -> UpstreamVerifier| {
-            ClientTls::load(
-                &identity,
-                Expect::AcceptedBy(Arc::new(new_verifier(cluster, Arc::clone(&serving), peers.clone()))),
-            )
-            .map(ClientTls::for_node_calls)
-        };
-        let client_tls = load_client(UpstreamVerifier::control)?;
-        let relay_tls = load_client(UpstreamVerifier::relay)?;
-        let renewing_tls = load_client(UpstreamVerifier::renewal)?;
-        let port_tls =
-            config.relay.as_ref().map(|_| ServerTls::load(&identity, ClientCertificates::Required)).transpose()?;
+        let tls = PeerTls::load(&config, &identity, &serving)?;
 
         let upstreams = Upstreams::new(config.control.relays.clone(), config.control.endpoints.clone());
         let relay = config
@@ -195,68 +172,37 @@ impl Edge {
             only_relays: config.only_relays(),
         });
 
-        // Start certificate renewal.
-        let mut users =
-            list_reloaders([Some(&server_tls), port_tls.as_ref()], [&client_tls, &relay_tls, &renewing_tls]);
-        let signer_to_reload = Arc::clone(&signer);
-        users.push(Box::new(move |identity| signer_to_reload.reload(identity)));
-        let renewal = build_renewal(
-            &config,
-            RenewalParts {
-                identity,
-                replacement: KeyReplacement { keys: node_keys.clone(), holder: Box::new(publisher.clone()) },
-                users,
-                tls: renewing_tls,
-                serving: Arc::clone(lookup.serving()),
-                upstreams: upstreams.clone(),
-                readiness: readiness.clone(),
-                revoked: revoked.clone(),
-                clock: Arc::clone(&clock),
-                entropy: Arc::clone(&entropy),
-            },
-        );
-        tasks.spawn("renew", Box::pin(renewal.run(tasks.token().child_token())));
-
-        // Start keeper maintenance.
-        let (reports, keepers) = watch::channel(KeeperReport::default());
-        let serving = Arc::clone(lookup.serving());
-        let upkeep = KeyUpkeep::new(UpkeepParts {
-            keys: node_keys,
-            name: config.node.name.clone(),
-            readiness: readiness.clone(),
-            clock: Arc::clone(&clock),
-            entropy: Arc::clone(&entropy),
-            root_key: None,
-            read_rotation: Box::new(move || serving.served_state()?.state.root_rotation().ok().flatten()),
-            publish: Box::new(move |report| drop(reports.send_replace(report))),
-        });
-        tasks.spawn("look after keepers", upkeep.run(tasks.token().child_token()));
+        // Start certificate renewal and keeper maintenance.
+        let startup = Startup {
+            config: &config,
+            identity: &identity,
+            tls: &tls,
+            upstreams: &upstreams,
+            lookup: &lookup,
+            source: &source,
+            readiness: &readiness,
+            tasks: &tasks,
+            clock: &clock,
+            entropy: &entropy,
+        };
+        startup.start_renewal(&node_keys, &publisher);
+        let keepers = startup.start_key_upkeep(node_keys);
 
         // Start monitoring background jobs and the machine.
         let jobs = Jobs::new(config.node.name.to_string(), tasks.clone(), Arc::clone(&clock), Arc::clone(&entropy));
         jobs.watch_for_hangs(readiness.clone());
-        let condition_watch = ConditionWatch {
-            jobs: jobs.clone(),
-            source: Arc::clone(&source),
-            data: data.clone(),
-            join: config.join.clone(),
-            upstreams: upstreams.clone(),
-            tls: server_tls.clone(),
-        };
-        let (conditions, condition) = watch::channel(condition_watch.measure());
-        tasks.spawn(
-            "watch the machine",
-            Box::pin(Arc::new(condition_watch).run(conditions, tasks.token().child_token())),
-        );
+        let condition = startup.start_condition_watch(&jobs);
 
+        // Prepare replication and the calls to the control plane.
         let script_files = ScriptFiles::new(Arc::clone(&disk), data.join("scripts"));
+        let signer = Arc::clone(&identity.signer);
         let follower_task = FollowerTask {
             core: CoreOptions { level_max, ..core_options(&config, cluster, anchor, data.join("feed")) },
             options: FollowerOptions { level: level_max, ..follower_options(&config, cluster, node) },
             clock: Arc::clone(&clock),
             entropy: Arc::clone(&entropy),
             disk,
-            dial: Arc::new(FeedDial::new(upstreams.clone(), client_tls.clone(), relay_tls)),
+            dial: Arc::new(FeedDial::new(upstreams.clone(), tls.control.clone(), tls.relay.clone())),
             relay: relay.clone(),
             publisher: Arc::new(publisher),
             data: data.clone(),
@@ -267,67 +213,26 @@ impl Edge {
             health: follower_health,
             handoff,
         };
-        let reporter = Reporter { upstreams: upstreams.clone(), tls: client_tls.clone(), clock: Arc::clone(&clock) };
-
-        if !config.control.relays.is_empty() {
-            let probing = probe_tunnel(Arc::clone(&source), reporter.clone(), Arc::clone(&entropy));
-            tasks.spawn(
-                "probe the tunnel",
-                Box::pin(tasks.token().child_token().run_until_cancelled_owned(probing).map(drop)),
-            );
-        }
+        let reporter = Reporter { upstreams: upstreams.clone(), tls: tls.control.clone(), clock: Arc::clone(&clock) };
+        startup.start_tunnel_probe(&reporter);
 
         // Recover the replica from disk, then start the jobs that read it.
         let follower = follower_task.open().await?;
-        if config.control.may_discover() {
-            crate::discovery::start(
-                &jobs,
-                Arc::clone(lookup.serving()),
-                upstreams.clone(),
-                &peers,
-                Layout::edge(&config).discovered_peers(),
-            );
-        }
-        let access_log = start_reports(&config, &lookup, &jobs, &reporter, entropy);
+        startup.start_discovery(&jobs);
+        let access_log = startup.start_reports(&jobs, &reporter);
 
         // Start relaying and replicating.
-        if let (Some(relay_config), Some(listener), Some(tls), Some(relay)) =
-            (&config.relay, relay_listener, port_tls, relay)
+        if let Some(listener) = relay_listener
+            && let Some(relay) = relay
         {
-            let limits = AcceptLimits {
-                listener_health: listeners.listener_health(),
-                ..AcceptLimits::from(&config.connections)
-            };
-            let serving = Arc::clone(lookup.serving());
-            let upstreams = upstreams.clone();
-            let RelayConfig { tunnels_max, nodes_only, .. } = *relay_config;
-            let port = RelayListener {
-                listener,
-                tls: tls.with_feed(),
-                limits,
-                tunnels_max,
-                nodes_only,
-                relay,
-                serving,
-                upstreams,
-            };
-            tasks.spawn("relay", Box::pin(port.serve(tasks.token().child_token())));
+            startup.start_relay(listener, relay, &listeners);
         }
         tasks.spawn("follow", Box::pin(follower_task.run(follower, tasks.token().child_token())));
 
         // Build the services for local clients.
-        let workers = Workers {
-            reports: RunnerReports::start(&jobs, reporter),
-            serving: Arc::clone(lookup.serving()),
-            authenticator: rules.authenticator(),
-            files: script_files,
-            upstreams,
-            tls: client_tls,
-            stop: tasks.token().child_token(),
-        };
-        let services = build_services(&config, &rules, &lookup, &source, readiness.clone(), &tasks)
-            .with_http(Arc::new(workers).router());
+        let services = startup.build_services(&rules, RunnerReports::start(&jobs, reporter), script_files);
 
+        // Start the health endpoint and the periodic tasks.
         let probes = health::serve(health_listener, readiness, metrics, tasks.token().child_token());
         tasks.spawn(
             "health",
@@ -343,7 +248,7 @@ impl Edge {
         if is_socket_activated {
             status::wait_until_serving(&source).await;
         }
-        listeners.open(services, &config.connections, server_tls, &tasks, &clock);
+        listeners.open(services, &config.connections, identity.server_tls, &tasks, &clock);
 
         let edge = Self { addresses, lookup, checks, source, rules, revoked, access_log, tasks, _lock: lock };
         let status = edge.status();
@@ -403,143 +308,232 @@ impl Edge {
     }
 }
 
-/// Starts the access log and the reports about readers, once the state is recovered from disk. A relay has no readers.
-fn start_reports(
-    config: &EdgeConfig,
-    lookup: &Arc<Lookup>,
-    jobs: &Jobs,
-    reporter: &Reporter,
-    entropy: Arc<dyn seams::Entropy>,
-) -> Option<Arc<AccessLog>> {
-    if config.only_relays() {
-        return None;
-    }
-
-    let serving = lookup.serving();
-    let served_until = serving.served_state().map(|served| served.state.head().time);
-    let log = AccessLog::start(&config.access_log, (&config.node, "edge"), serving.clone(), served_until, jobs);
-
-    if let Some(interval) = config.control.reads_every.duration() {
-        reads::start(jobs, reporter.clone(), lookup.clone(), interval);
-    }
-    unknown_keys::start(jobs, reporter.clone(), serving.clone());
-    rollout_health::start(jobs, reporter.clone(), serving.clone(), entropy);
-    Some(log)
+/// Sockets that are bound but not served yet.
+struct Sockets {
+    listeners: Listeners,
+    health_listener: TcpListener,
+    relay_listener: Option<TcpListener>,
+    addresses: Addresses,
 }
 
-/// Returns a callback for each TLS configuration that must load a renewed certificate.
-fn list_reloaders(servers: [Option<&ServerTls>; 2], clients: [&ClientTls; 3]) -> Vec<Reload> {
-    let servers =
-        servers.into_iter().flatten().cloned().map(|tls| -> Reload { Box::new(move |identity| tls.reload(identity)) });
-    let clients = clients.into_iter().cloned().map(|tls| -> Reload { Box::new(move |identity| tls.reload(identity)) });
-    servers.chain(clients).collect()
-}
-
-struct RenewalParts {
-    identity: TlsIdentity,
-    replacement: KeyReplacement,
-    users: Vec<Reload>,
-    tls: ClientTls,
-    serving: Arc<Serving>,
-    upstreams: Upstreams,
-    readiness: Readiness,
-    revoked: CancellationToken,
-    clock: Arc<dyn seams::Clock>,
-    entropy: Arc<dyn seams::Entropy>,
-}
-
-/// Builds the task that renews this node's certificate.
-fn build_renewal(config: &EdgeConfig, parts: RenewalParts) -> Renewal {
-    let RenewalParts { identity, replacement, users, tls, serving, upstreams, readiness, revoked, clock, entropy } =
-        parts;
-    let doubted = upstreams.certificate_rejected();
-    let layout = Layout::edge(config);
-    let wall_clock = Arc::clone(&clock);
-
-    // A "revoked" response to a renewal is unsigned. Trust it only once the certificate has expired, because the feed
-    // can then no longer deliver the signed proof.
-    let on_revoked = move || {
-        if layout.certificate().is_ok_and(|own| own.is_expired(wall_clock.wall())) {
-            revoked.cancel();
+impl Sockets {
+    async fn bind(config: &EdgeConfig, passed: PassedSockets, rules: &Rules) -> Result<Self, EdgeError> {
+        let listen = &config.listen;
+        let listeners = Listeners::bind(list_listeners(config), passed, rules.clone()).await?;
+        let (health_listener, health) = bind_tcp("listen.health", listen.health).await?;
+        let (relay_listener, relay_address) = match &config.relay {
+            Some(relay_config) => Some(bind_tcp("relay.listen", relay_config.listen).await?),
+            None => None,
         }
-    };
-    let source = Remote::new(move || upstreams.list_for_calls(), tls, Arc::clone(&clock)).notifying(on_revoked);
+        .unzip();
 
-    Renewal {
-        layout: Layout::edge(config),
-        identity,
-        name: config.node.name.clone(),
-        names: config.certificate_names(),
-        readiness,
-        clock,
-        entropy,
-        source: Arc::new(source),
-        users,
-        trust: Some(Box::new(move || {
-            let trust = serving.served_state()?.state.trust().ok().flatten()?;
-            Some(Trust::from_record(&trust, serving.clock().wall()))
-        })),
-        doubted,
-        replacement: Some(replacement),
+        let addresses = Addresses {
+            unix: listen.unix.path.clone(),
+            grpc: listeners.address().unwrap_or(listen.grpc),
+            health,
+            relay: relay_address,
+        };
+        Ok(Self { listeners, health_listener, relay_listener, addresses })
     }
 }
 
 fn list_listeners(config: &EdgeConfig) -> ListenAddresses<'_> {
     ListenAddresses {
-        unix: Some(("listen.unix.path", &config.listen.unix)),
-        credentials: Some(("listen.credentials.path", &config.listen.credentials)),
-        tls: Some(("listen.grpc", config.listen.grpc)),
-        vault: config.listen.vault.map(|address| ("listen.vault", address, &config.vault)),
+        unix: Some(Configured { key: "listen.unix.path", address: &config.listen.unix }),
+        credentials: Some(Configured { key: "listen.credentials.path", address: &config.listen.credentials }),
+        tls: Some(Configured { key: "listen.grpc", address: config.listen.grpc }),
+        vault: config.listen.vault.map(|address| VaultAddress { key: "listen.vault", address, mounts: &config.vault }),
     }
 }
 
-/// Builds the lookup services, the local view and the status service.
-fn build_services(
-    config: &EdgeConfig,
-    rules: &Rules,
-    lookup: &Arc<Lookup>,
-    source: &Arc<StatusSource>,
-    readiness: Readiness,
-    tasks: &TokioSpawn,
-) -> LookupServices {
-    let authenticator = rules.authenticator();
-    let limits = LookupLimits {
-        watches_max: config.limits.watches_max,
-        pipelined_max: config.limits.lookups_pipelined_max,
-        request_timeout: config.connections.request_timeout,
-    };
-
-    let lookup = Arc::clone(lookup);
-    let name = config.node.name.clone();
-    let services =
-        LookupServices::lookups(lookup, authenticator.clone(), name, limits, readiness, tasks.token().child_token());
-    let services = services.with_http(crate::local_view::router(Arc::clone(source), authenticator.clone()));
-    let status = StatusServer::new(StatusService { source: Arc::clone(source), authenticator });
-    services.with_grpc(|routes| routes.add_service(status.max_decoding_message_size(STATUS_REQUEST_BYTES_MAX)))
+/// The shared parts from which [`Edge::open`] starts its tasks. The methods are listed in the order of the calls.
+struct Startup<'a> {
+    config: &'a EdgeConfig,
+    identity: &'a NodeIdentity,
+    tls: &'a PeerTls,
+    upstreams: &'a Upstreams,
+    lookup: &'a Arc<Lookup>,
+    source: &'a Arc<StatusSource>,
+    readiness: &'a Readiness,
+    tasks: &'a TokioSpawn,
+    clock: &'a Arc<dyn Clock>,
+    entropy: &'a Arc<dyn Entropy>,
 }
 
-/// Takes the cluster and the node id from the certificate. If the configuration names them too, they must be the same.
-fn own_identity(config: &EdgeConfig, tls: &ServerTls) -> Result<(ClusterId, NodeId), EdgeError> {
-    let own = tls.own_certificate().identity;
-    let wanted = config.node.id.or(own.node()).unwrap_or_default();
-    let cluster = match own {
-        PeerIdentity::Node { cluster, node } if node == wanted => cluster,
-        _ => return Err(EdgeError::Certificate { path: config.tls.cert.clone(), node: wanted }),
-    };
+impl Startup<'_> {
+    fn start_renewal(&self, keys: &NodeKeys, publisher: &StatePublisher) {
+        let revoked = publisher.revoked.clone();
+        let layout = Layout::edge(self.config);
+        let wall_clock = Arc::clone(self.clock);
 
-    match config.node.cluster {
-        Some(configured) if configured != cluster => Err(EdgeError::OtherCluster { configured, certified: cluster }),
-        _ => Ok((cluster, wanted)),
+        // A "revoked" response to a renewal is unsigned. Trust it only once the certificate has expired, because the
+        // feed can then no longer deliver the signed proof.
+        let on_revoked = move || {
+            if layout.certificate().is_ok_and(|own| own.is_expired(wall_clock.wall())) {
+                revoked.cancel();
+            }
+        };
+        let upstreams = self.upstreams.clone();
+        let source = Remote::new(move || upstreams.list_for_calls(), self.tls.renewal.clone(), Arc::clone(self.clock))
+            .notifying(on_revoked);
+
+        let serving = Arc::clone(self.lookup.serving());
+        let renewal = Renewal {
+            layout: Layout::edge(self.config),
+            identity: self.identity.tls.clone(),
+            name: self.config.node.name.clone(),
+            names: self.config.certificate_names(),
+            readiness: self.readiness.clone(),
+            clock: Arc::clone(self.clock),
+            entropy: Arc::clone(self.entropy),
+            source: Arc::new(source),
+            users: list_reloaders(self.identity, self.tls),
+            trust: Some(Box::new(move || {
+                let trust = serving.served_state()?.state.trust().ok().flatten()?;
+                Some(Trust::from_record(&trust, serving.clock().wall()))
+            })),
+            doubted: self.upstreams.certificate_rejected(),
+            replacement: Some(KeyReplacement { keys: keys.clone(), holder: Box::new(publisher.clone()) }),
+        };
+        self.tasks.spawn("renew", Box::pin(renewal.run(self.stop_token())));
     }
-}
 
-/// Checks the certificate's role against `relay.only`. A node that should hold no keys must not run with an edge's
-/// identity, because the control plane wraps KEKs for edges.
-fn check_role(config: &EdgeConfig, tls: &ServerTls) -> Result<(), EdgeError> {
-    match (tls.own_certificate().role, config.only_relays()) {
-        (Some(CertifiedRole::Relay), false) => Err(EdgeError::JoinedAsRelay),
-        (Some(CertifiedRole::Edge), true) => Err(EdgeError::JoinedAsEdge),
-        _ => Ok(()),
+    /// Returns a channel with the latest report about this node's keepers.
+    fn start_key_upkeep(&self, keys: NodeKeys) -> watch::Receiver<KeeperReport> {
+        let (reports, keepers) = watch::channel(KeeperReport::default());
+        let serving = Arc::clone(self.lookup.serving());
+        let upkeep = KeyUpkeep::new(UpkeepParts {
+            keys,
+            name: self.config.node.name.clone(),
+            readiness: self.readiness.clone(),
+            clock: Arc::clone(self.clock),
+            entropy: Arc::clone(self.entropy),
+            root_key: None,
+            read_rotation: Box::new(move || serving.served_state()?.state.root_rotation().ok().flatten()),
+            publish: Box::new(move |report| drop(reports.send_replace(report))),
+        });
+
+        self.tasks.spawn("look after keepers", upkeep.run(self.stop_token()));
+        keepers
+    }
+
+    /// Returns a channel with the latest condition of this machine.
+    fn start_condition_watch(&self, jobs: &Jobs) -> watch::Receiver<NodeCondition> {
+        let condition_watch = ConditionWatch {
+            jobs: jobs.clone(),
+            source: Arc::clone(self.source),
+            data: self.config.node.data_dir.clone(),
+            join: self.config.join.clone(),
+            upstreams: self.upstreams.clone(),
+            tls: self.identity.server_tls.clone(),
+        };
+
+        let (conditions, condition) = watch::channel(condition_watch.measure());
+        self.tasks.spawn("watch the machine", Box::pin(Arc::new(condition_watch).run(conditions, self.stop_token())));
+        condition
+    }
+
+    fn start_tunnel_probe(&self, reporter: &Reporter) {
+        if !self.config.control.relays.is_empty() {
+            let probing = probe_tunnel(Arc::clone(self.source), reporter.clone(), Arc::clone(self.entropy));
+            self.tasks
+                .spawn("probe the tunnel", Box::pin(self.stop_token().run_until_cancelled_owned(probing).map(drop)));
+        }
+    }
+
+    fn start_discovery(&self, jobs: &Jobs) {
+        if self.config.control.may_discover() {
+            crate::discovery::start(
+                jobs,
+                Arc::clone(self.lookup.serving()),
+                self.upstreams.clone(),
+                &self.identity.peers,
+                Layout::edge(self.config).discovered_peers(),
+            );
+        }
+    }
+
+    /// Starts the access log and the reports about readers, once the state is recovered from disk. A relay has no
+    /// readers.
+    fn start_reports(&self, jobs: &Jobs, reporter: &Reporter) -> Option<Arc<AccessLog>> {
+        let Self { config, lookup, entropy, .. } = *self;
+        if config.only_relays() {
+            return None;
+        }
+
+        let serving = lookup.serving();
+        let served_until = serving.served_state().map(|served| served.state.head().time);
+        let log = AccessLog::start(&config.access_log, &config.node, "edge", serving.clone(), served_until, jobs);
+
+        if let Some(interval) = config.control.reads_every.duration() {
+            reads::start(jobs, reporter.clone(), lookup.clone(), interval);
+        }
+        unknown_keys::start(jobs, reporter.clone(), serving.clone());
+        rollout_health::start(jobs, reporter.clone(), serving.clone(), Arc::clone(entropy));
+        Some(log)
+    }
+
+    fn start_relay(&self, listener: TcpListener, relay: Arc<feed::Relay>, listeners: &Listeners) {
+        let Some(relay_config) = &self.config.relay else { return };
+        let Some(tls) = self.tls.relay_listener.clone() else { return };
+
+        let limits = AcceptLimits {
+            listener_health: listeners.listener_health(),
+            ..AcceptLimits::from(&self.config.connections)
+        };
+        let port = RelayListener {
+            listener,
+            tls: tls.with_feed(),
+            limits,
+            tunnels_max: relay_config.tunnels_max,
+            nodes_only: relay_config.nodes_only,
+            relay,
+            serving: Arc::clone(self.lookup.serving()),
+            upstreams: self.upstreams.clone(),
+        };
+        self.tasks.spawn("relay", Box::pin(port.serve(self.stop_token())));
+    }
+
+    /// Builds the lookup services, the local view, the status service and the API for the Workers runner.
+    fn build_services(&self, rules: &Rules, reports: Arc<RunnerReports>, files: ScriptFiles) -> LookupServices {
+        let Self { config, lookup, source, .. } = *self;
+        let workers = Workers {
+            reports,
+            serving: Arc::clone(lookup.serving()),
+            authenticator: rules.authenticator(),
+            files,
+            upstreams: self.upstreams.clone(),
+            tls: self.tls.control.clone(),
+            stop: self.stop_token(),
+        };
+
+        let authenticator = rules.authenticator();
+        let limits = LookupLimits {
+            watches_max: config.limits.watches_max,
+            pipelined_max: config.limits.lookups_pipelined_max,
+            request_timeout: config.connections.request_timeout,
+        };
+
+        let lookup = Arc::clone(lookup);
+        let name = config.node.name.clone();
+        let services = LookupServices::lookups(
+            lookup,
+            authenticator.clone(),
+            name,
+            limits,
+            self.readiness.clone(),
+            self.stop_token(),
+        );
+        let services = services.with_http(crate::local_view::router(Arc::clone(source), authenticator.clone()));
+
+        let status = StatusServer::new(StatusService { source: Arc::clone(source), authenticator });
+        services
+            .with_grpc(|routes| routes.add_service(status.max_decoding_message_size(STATUS_REQUEST_BYTES_MAX)))
+            .with_http(Arc::new(workers).router())
+    }
+
+    fn stop_token(&self) -> CancellationToken {
+        self.tasks.token().child_token()
     }
 }
 

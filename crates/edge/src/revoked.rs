@@ -16,8 +16,8 @@ use seams::{Disk, OpenMode};
 use crate::EdgeError;
 
 const FILE: &str = "revoked";
-const TEXT: &[u8] =
-    b"The control plane has revoked this edge, with a signature that this edge verified. It serves nothing while this file is here.\n";
+const TEXT: &[u8] = b"The control plane has revoked this edge, with a signature that this edge verified. It serves \
+    nothing while this file is here.\n";
 
 /// Whether an entry of the data directory belongs to the replica, the envelopes or the revocation flag. An edge that
 /// rejoins starts without these.

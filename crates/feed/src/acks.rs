@@ -41,7 +41,7 @@ pub(crate) use self::relayed::{Carrier, RelayedReport};
 use self::{
     demand::Demand,
     moment::{Moment, ago, since, to_moment},
-    row::{LocalStream, NodeReports, StreamReport},
+    row::{LocalStream, NodeReports, ReceivedCondition, StreamReport},
 };
 use crate::{
     changes::{Changes, Changing},
@@ -261,11 +261,14 @@ impl Acks {
         let now = self.now();
         let inner = self.lock();
 
-        let active = inner.rows.iter().filter(|(node, row)| self.is_active(row, now) && include(**node));
-        active.fold(Liveness::default(), |sum, (_, row)| Liveness {
-            live: sum.live + usize::from(row.confirmed_position(now) >= Some(position)),
-            of: sum.of + 1,
-        })
+        let mut liveness = Liveness::default();
+        for (node, row) in &inner.rows {
+            if self.is_active(row, now) && include(*node) {
+                liveness.live += usize::from(row.confirmed_position(now) >= Some(position));
+                liveness.of += 1;
+            }
+        }
+        liveness
     }
 
     /// Treats nodes that have not connected since this process started as just seen. Their positions are unknown, so no
@@ -606,7 +609,9 @@ impl StreamClaim {
     /// Records the condition of the node's machine.
     pub fn report_condition(&self, condition: NodeCondition) {
         let now = self.acks.now();
-        self.change_report(|last| last.condition = Some((truncate_condition(condition), now)));
+        self.change_report(|last| {
+            last.condition = Some(ReceivedCondition { condition: truncate_condition(condition), arrived: now });
+        });
     }
 
     fn change_report(&self, change: impl FnOnce(&mut StreamReport)) {

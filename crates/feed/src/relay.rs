@@ -164,8 +164,8 @@ impl Relay {
     /// Whether this relay may follow an upstream with this path.
     fn may_follow(&self, neighbours: &Neighbours, path: &[u64]) -> bool {
         let is_below = |node: NodeId| node == self.fanout.options.node || neighbours.children.contains_key(&node);
-        path.len() < PATH_NODES_MAX && !path.iter().copied().map(NodeId::new).any(is_below)
-            || mutation::is_on(Mutation::LoopUnnoticed)
+        let is_valid = path.len() < PATH_NODES_MAX && !path.iter().copied().map(NodeId::new).any(is_below);
+        is_valid || mutation::is_on(Mutation::LoopUnnoticed)
     }
 
     /// Sets the upstream's path, which is empty after its stream has closed. Returns false if the path would form a

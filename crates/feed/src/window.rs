@@ -359,6 +359,13 @@ impl Window {
             return;
         }
 
+        self.drop_old_dense_runs(every);
+        self.dense_until = (tip / every).saturating_add(1).saturating_mul(every);
+        self.add_chain_point_if_due(self.tip.position, self.tip.chain_hash);
+    }
+
+    /// `every` is the distance between regular chain points.
+    fn drop_old_dense_runs(&mut self, every: u64) {
         let mut runs: Vec<u64> = self
             .chain_points
             .keys()
@@ -366,13 +373,11 @@ impl Window {
             .map(|revision| revision.get() / every)
             .collect();
         runs.dedup();
+
         if let Some(oldest) = runs.len().checked_sub(DENSE_RUNS_KEPT).and_then(|excess| runs.get(excess)) {
             self.chain_points
                 .retain(|revision, _| revision.get().is_multiple_of(every) || revision.get() / every >= *oldest);
         }
-
-        self.dense_until = (tip / every).saturating_add(1).saturating_mul(every);
-        self.add_chain_point_if_due(self.tip.position, self.tip.chain_hash);
     }
 
     /// Drops the oldest change sets until the window is within its limits, but keeps the newest `kept`.

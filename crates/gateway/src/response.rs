@@ -34,15 +34,19 @@ pub(crate) async fn filter_response(
     let status = head.status;
     let mut headers = head.headers;
 
+    // Of an authentication error, forward only the error code, and only if it contains no key.
     if matches!(status.as_u16(), 401 | 403 | 407) && !keys.is_empty() {
         let code = error_code::read_error_code(&body.peek().await)
             .filter(|code| Masker::new(keys).mask_text(code.as_bytes()).is_none());
         record.cause.clone_from(&code);
         return Err(RequestError::KeyRejected { status, code });
     }
+
     if status.is_informational() || (status.is_redirection() && status != StatusCode::NOT_MODIFIED) {
         return Err(RequestError::Redirected { status });
     }
+
+    // A key in a partial or compressed body could not be masked.
     if status == StatusCode::PARTIAL_CONTENT || is_encoded(&headers) {
         return Err(RequestError::Encoded);
     }

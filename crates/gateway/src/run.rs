@@ -86,13 +86,9 @@ pub async fn run(config: GatewayConfig, metrics: Metrics) -> Result<Running, Run
         RemoteLink::new(&config, http_address.port()).map_err(|message| RunError::Config { key: "edge", message })?;
     let make_edge = || Edge::new(&config, remote.clone());
     let make_gateway = || {
-        Ok(Gateway::new(
-            &config,
-            make_edge(),
-            upstreams.clone(),
-            callers.clone(),
-            pooled_client(config.ca_file.as_deref())?,
-        ))
+        let edge = make_edge();
+        let client = pooled_client(config.ca_file.as_deref())?;
+        Ok(Gateway::new(&config, edge, upstreams.clone(), callers.clone(), client))
     };
     let threads = Arc::new(ServingThreads::start(&tasks, make_gateway)?);
 

@@ -18,7 +18,7 @@ use types::{ConsumerRef, NodeName};
 pub(crate) use self::template::HeaderRule;
 use self::{
     allow::AllowRule,
-    presets::{AZURE_DEPLOYMENTS, BEARER, GOOGLE_OPENAI, Preset},
+    presets::{AZURE_DEPLOYMENTS, BEARER, GOOGLE_OPENAI, Preset, PresetHeader},
 };
 use crate::{GatewayConfig, UpstreamConfig, request::SafePath};
 
@@ -75,11 +75,9 @@ impl Upstreams {
                     format!("{} appears twice; give each upstream its own name", table.name),
                 ));
             }
-            if upstreams
-                .iter()
-                .filter_map(|other| other.socket.as_ref())
-                .any(|other| Some(&other.path) == table.socket.as_ref())
-            {
+
+            let mut used_sockets = upstreams.iter().filter_map(|other| other.socket.as_ref());
+            if used_sockets.any(|other| Some(&other.path) == table.socket.as_ref()) {
                 return Err(with_context((
                     "upstream.socket",
                     "this socket is already used by another upstream".into(),
@@ -107,11 +105,12 @@ impl Upstream {
             (key, format!("this is missing, and no preset supplies it. The presets are {}", Preset::list_names()))
         };
 
+        // The URL, the headers and the allowlist each default to the preset's.
         let url =
             table.url.as_deref().or(preset.and_then(|preset| preset.url)).ok_or_else(|| missing("upstream.url"))?;
         let (scheme, authority, base) = parse_url(url).map_err(|message| ("upstream.url", message.to_owned()))?;
 
-        let to_map = |(name, template): (&str, &str)| BTreeMap::from([(name.to_owned(), template.to_owned())]);
+        let to_map = |header: PresetHeader| BTreeMap::from([(header.name.to_owned(), header.template.to_owned())]);
         let make_rule = |headers| HeaderRule::new(&headers, &format!("{gateway}_{}", table.name), &table.aliases);
         let has_bearer_paths = table.name == "google-ai-studio" && table.headers.is_none();
         let preset_headers = preset.map(|preset| to_map(preset.header));
@@ -135,7 +134,7 @@ impl Upstream {
             name: table.name.as_str().into(),
             key_health: key_health::KeyHealth::new(&table.name, &table.key_errors).ok_or_else(malformed)?,
             headers: make_rule(headers)?,
-            bearer_headers: has_bearer_paths.then(|| make_rule(to_map(BEARER))).transpose()?,
+            bearer_headers: if has_bearer_paths { Some(make_rule(to_map(BEARER))?) } else { None },
             takes_own_keys: table.headers.is_none(),
             socket: check_access(table)?,
             callers: table.callers.clone(),

@@ -45,6 +45,11 @@ pub const STORE: StoreId = StoreId::from_bytes([4; 16]);
 /// 22 November 2026.
 pub const START: UnixMillis = UnixMillis::new(1_795_305_600_000);
 
+struct Published {
+    state: Propagated,
+    records: BTreeMap<Key, Bytes>,
+}
+
 pub struct Fixture {
     pub clock: Arc<ManualClock>,
     pub serving: Arc<Serving>,
@@ -53,7 +58,7 @@ pub struct Fixture {
     /// The backend for large values of the next states. None keeps them in memory.
     pub backend: Option<Arc<dyn LargeValues>>,
     /// The last published state, and its records.
-    published: Option<(Propagated, BTreeMap<Key, Bytes>)>,
+    published: Option<Published>,
     entropy: SimEntropy,
     dek: MintedDek,
     revision: u64,
@@ -187,7 +192,7 @@ impl Fixture {
             return None;
         }
 
-        let (state, before) = self.published.as_ref()?;
+        let Published { state, records: before } = self.published.as_ref()?;
         let keys: BTreeSet<_> =
             before.keys().chain(self.records.keys()).filter(|key| before.get(*key) != self.records.get(*key)).collect();
         let changes =
@@ -203,7 +208,7 @@ impl Fixture {
         self.revision += 1;
         let position = Position::new(self.generation, Revision::new(self.revision));
         let state = self.apply_changes(position).unwrap_or_else(|| self.load_snapshot(position));
-        self.published = Some((state.clone(), self.records.clone()));
+        self.published = Some(Published { state: state.clone(), records: self.records.clone() });
 
         let signed = Signed {
             statement: state.batch_statement(CLUSTER),

@@ -147,23 +147,65 @@ impl Lookup {
 fn list_readable(
     view: &View,
     consumer: &ConsumerRef,
-    mut visit: impl FnMut(SecretId, &SecretRecord),
+    visit: impl FnMut(SecretId, &SecretRecord),
 ) -> Result<Listing, LookupError> {
-    let mut found = Vec::new();
+    let mut list = ListBuilder { view, consumer, visit, bound: Vec::new() };
     let mut unreadable = Vec::new();
     let mut exclusions = Vec::new();
     let state = &view.state;
     let scope = Scope::of_kind(consumer.kind);
 
-    // Adds a secret to the list. Returns false if its account or scopes exclude the consumer.
-    let mut add = |binding: &BindingName,
-                   secret: Option<SecretName>,
-                   id: SecretId,
-                   record: &SecretRecord|
-     -> Result<bool, LookupError> {
+    for binding in state::read_all_pages(|after| state.bindings(consumer, after, PAGE_MAX, |_| true)) {
+        let (name, record) = binding?;
+        match record.target {
+            BindingTarget::Secret { store, secret, .. } => {
+                let consumer = || consumer.clone();
+                let reason = match state.secret(store, secret)? {
+                    Some(record) if list.add(&name, None, secret, &record)? => continue,
+                    Some(_) => LookupError::ScopeNotAllowed { consumer: consumer(), binding: name.clone(), scope },
+                    None => LookupError::Deleted { consumer: consumer(), binding: name.clone() },
+                };
+                unreadable.push((name, reason));
+            }
+            BindingTarget::Store { store, .. } => {
+                let mut is_empty = true;
+                let mut admits_all = true;
+                for secret in state::read_all_pages(|after| state.secrets(store, after, PAGE_MAX)) {
+                    let (id, record) = secret?;
+                    is_empty = false;
+                    admits_all &= list.add(&name, Some(record.name.clone()), id, &record)?;
+                }
+                if is_empty || !admits_all {
+                    exclusions.extend(count_excluded(state, store, consumer.kind)?);
+                }
+            }
+        }
+    }
+
+    Ok(Listing { bound: list.bound, unreadable, exclusions, consumer: consumer.clone(), position: view.position() })
+}
+
+struct ListBuilder<'a, V> {
+    view: &'a View,
+    consumer: &'a ConsumerRef,
+    /// Called for each secret that is added.
+    visit: V,
+    bound: Vec<BoundName>,
+}
+
+impl<V: FnMut(SecretId, &SecretRecord)> ListBuilder<'_, V> {
+    /// Adds a secret to the list. Returns false if its account or scopes exclude the consumer.
+    fn add(
+        &mut self,
+        binding: &BindingName,
+        secret: Option<SecretName>,
+        id: SecretId,
+        record: &SecretRecord,
+    ) -> Result<bool, LookupError> {
+        let Self { view, consumer, .. } = *self;
         let current = find_staged(view, id, record)?.map_or(record.current, |(candidate, _)| candidate);
         let entry = record.version(current).ok_or(LookupError::Corrupt)?;
-        if record.account != consumer.account || !state.scopes_of(record)?.admits(consumer.kind) {
+        if record.account != consumer.account || !view.state.scopes_of(record)?.admits(consumer.kind) {
             return Ok(false);
         }
 
@@ -178,42 +220,18 @@ fn list_readable(
             }
         }
 
-        if found.len() == LISTED_MAX {
+        if self.bound.len() == LISTED_MAX {
             return Err(LookupError::TooManyNames { consumer: consumer.clone(), max: LISTED_MAX });
         }
-        visit(id, record);
-        found.push(BoundName { binding: binding.clone(), secret, version: entry.version, tag: entry.value_id.into() });
+        (self.visit)(id, record);
+        self.bound.push(BoundName {
+            binding: binding.clone(),
+            secret,
+            version: entry.version,
+            tag: entry.value_id.into(),
+        });
         Ok(true)
-    };
-
-    for binding in state::read_all_pages(|after| state.bindings(consumer, after, PAGE_MAX, |_| true)) {
-        let (name, record) = binding?;
-        match record.target {
-            BindingTarget::Secret { store, secret, .. } => {
-                let consumer = || consumer.clone();
-                let reason = match state.secret(store, secret)? {
-                    Some(record) if add(&name, None, secret, &record)? => continue,
-                    Some(_) => LookupError::ScopeNotAllowed { consumer: consumer(), binding: name.clone(), scope },
-                    None => LookupError::Deleted { consumer: consumer(), binding: name.clone() },
-                };
-                unreadable.push((name, reason));
-            }
-            BindingTarget::Store { store, .. } => {
-                let mut is_empty = true;
-                let mut admits_all = true;
-                for secret in state::read_all_pages(|after| state.secrets(store, after, PAGE_MAX)) {
-                    let (id, record) = secret?;
-                    is_empty = false;
-                    admits_all &= add(&name, Some(record.name.clone()), id, &record)?;
-                }
-                if is_empty || !admits_all {
-                    exclusions.extend(count_excluded(state, store, consumer.kind)?);
-                }
-            }
-        }
     }
-
-    Ok(Listing { bound: found, unreadable, exclusions, consumer: consumer.clone(), position: view.position() })
 }
 
 /// Counts the secrets in a store whose scopes exclude this kind of consumer. Returns `None` if there is nothing to

@@ -54,7 +54,8 @@ impl AccessLog {
     /// created up to `served_until`. Nothing here can keep the node from starting.
     pub fn start(
         config: &AccessLogConfig,
-        (node, role): (&Node, &str),
+        node: &Node,
+        role: &str,
         serving: Arc<Serving>,
         served_until: Option<UnixMillis>,
         jobs: &Jobs,

@@ -18,26 +18,50 @@ use tokio::net::TcpListener;
 
 use crate::{LookupServices, Rules, credentials, dispatch::Dispatcher, grpc, turn_away, vault};
 
-/// The configured addresses of the listeners. Each comes with its key in the configuration.
 #[derive(Clone, Copy, Debug)]
 pub struct ListenAddresses<'a> {
-    pub unix: Option<(&'static str, &'a UnixListen)>,
+    pub unix: Option<Configured<&'a UnixListen>>,
     /// systemd loads credentials here.
-    pub credentials: Option<(&'static str, &'a UnixListen)>,
-    pub tls: Option<(&'static str, SocketAddr)>,
-    pub vault: Option<(&'static str, SocketAddr, &'a VaultMounts)>,
+    pub credentials: Option<Configured<&'a UnixListen>>,
+    pub tls: Option<Configured<SocketAddr>>,
+    pub vault: Option<VaultAddress<'a>>,
+}
+
+/// An address with its configuration key, which errors mention.
+#[derive(Clone, Copy, Debug)]
+pub struct Configured<A> {
+    pub key: &'static str,
+    pub address: A,
+}
+
+/// Like [`Configured`], with the mounts that the Vault API serves.
+#[derive(Clone, Copy, Debug)]
+pub struct VaultAddress<'a> {
+    pub key: &'static str,
+    pub address: SocketAddr,
+    pub mounts: &'a VaultMounts,
 }
 
 /// Sockets that are bound but not served yet.
 pub struct Listeners {
     unix: Option<UnixSocket>,
     credentials: Option<CredentialSocket>,
-    tls: Option<(TcpListener, SocketAddr)>,
-    vault: Option<(TcpListener, VaultMounts)>,
+    tls: Option<TlsSocket>,
+    vault: Option<VaultSocket>,
     /// These sockets were passed, but the configuration does not name them.
     unconfigured: PassedSockets,
     rules: Rules,
     listener_health: ListenerHealth,
+}
+
+struct TlsSocket {
+    listener: TcpListener,
+    address: SocketAddr,
+}
+
+struct VaultSocket {
+    listener: TcpListener,
+    mounts: VaultMounts,
 }
 
 enum CredentialSocket {
@@ -54,12 +78,11 @@ impl Listeners {
         rules: Rules,
     ) -> Result<Self, BindError> {
         // Adopt the sockets that systemd has passed.
-        let mut adopt =
-            |listener: Option<_>| listener.map_or(Ok(None), |(key, listen)| take_unix(&mut passed, key, listen));
-        let unix = adopt(addresses.unix)?;
-        let credentials = adopt(addresses.credentials)?;
-        let tls = addresses.tls.map_or(Ok(None), |(key, address)| take_tcp(&mut passed, key, address))?;
-        let vault = addresses.vault.map_or(Ok(None), |(key, address, _)| take_tcp(&mut passed, key, address))?;
+        let unix = addresses.unix.map_or(Ok(None), |unix| take_unix(&mut passed, unix.key, unix.address))?;
+        let credentials =
+            addresses.credentials.map_or(Ok(None), |unix| take_unix(&mut passed, unix.key, unix.address))?;
+        let tls = addresses.tls.map_or(Ok(None), |tls| take_tcp(&mut passed, tls.key, tls.address))?;
+        let vault = addresses.vault.map_or(Ok(None), |vault| take_tcp(&mut passed, vault.key, vault.address))?;
 
         // Warn before binding, because an unconfigured socket may hold the port.
         for address in passed.list_addresses() {
@@ -72,25 +95,33 @@ impl Listeners {
 
         // Bind the remaining addresses.
         let unix = match (unix, addresses.unix) {
-            (None, Some((key, listen))) => Some(bind_unix(listen).map_err(fail_at_path(key, listen))?),
+            (None, Some(Configured { key, address })) => Some(bind_unix(address).map_err(fail_at_path(key, address))?),
             (adopted, _) => adopted,
         };
         let credentials = match (credentials, addresses.credentials) {
-            (None, Some((_, listen))) if rules.watch_units().borrow().is_empty() => {
-                Some(CredentialSocket::Unneeded(listen.clone()))
+            (None, Some(Configured { address, .. })) if rules.watch_units().borrow().is_empty() => {
+                Some(CredentialSocket::Unneeded(address.clone()))
             }
-            (None, Some((key, listen))) => {
-                Some(CredentialSocket::Bound(bind_unix(listen).map_err(fail_at_path(key, listen))?))
+            (None, Some(Configured { key, address })) => {
+                Some(CredentialSocket::Bound(bind_unix(address).map_err(fail_at_path(key, address))?))
             }
             (adopted, _) => adopted.map(CredentialSocket::Bound),
         };
         let tls = match (tls, addresses.tls) {
-            (None, Some((key, address))) => Some(bind_tcp(key, address).await?),
+            (None, Some(Configured { key, address })) => {
+                let (listener, address) = bind_tcp(key, address).await?;
+                Some(TlsSocket { listener, address })
+            }
             (adopted, _) => adopted,
         };
         let vault = match (vault, addresses.vault) {
-            (Some((adopted, _)), Some((.., mounts))) => Some((adopted, mounts.clone())),
-            (None, Some((key, address, mounts))) => Some((bind_tcp(key, address).await?.0, mounts.clone())),
+            (Some(adopted), Some(vault)) => {
+                Some(VaultSocket { listener: adopted.listener, mounts: vault.mounts.clone() })
+            }
+            (None, Some(vault)) => {
+                let (listener, _) = bind_tcp(vault.key, vault.address).await?;
+                Some(VaultSocket { listener, mounts: vault.mounts.clone() })
+            }
             (_, None) => None,
         };
 
@@ -107,7 +138,7 @@ impl Listeners {
 
     /// Returns the address of the TLS listener. If the configured port is 0, it has the port that the system chose.
     pub fn address(&self) -> Option<SocketAddr> {
-        self.tls.as_ref().map(|(_, address)| *address)
+        self.tls.as_ref().map(|socket| socket.address)
     }
 
     pub fn rules(&self) -> &Rules {
@@ -157,7 +188,7 @@ impl Listeners {
                 .spawn("turn away", Box::pin(tasks.token().child_token().run_until_cancelled_owned(turning).map(drop)));
         }
 
-        if let Some((listener, mounts)) = self.vault {
+        if let Some(VaultSocket { listener, mounts }) = self.vault {
             let connections = accept_tls(listener, tls.clone().with_http1(), accept.clone(), tasks);
             let routes = vault::build_router(service.clone(), offer.readiness, mounts).into();
             grpc::serve("lookups_vault", routes, limits, connections, tasks, Arc::clone(clock));
@@ -168,7 +199,7 @@ impl Listeners {
             let connections = dispatcher.dispatch(accept_unix(unix, &accept, tasks), Dispatcher::route_unix, tasks);
             grpc::serve("lookups_unix", routes.clone(), limits, connections, tasks, Arc::clone(clock));
         }
-        if let Some((listener, _)) = self.tls {
+        if let Some(TlsSocket { listener, .. }) = self.tls {
             let connections = dispatcher.dispatch(
                 accept_tls(listener, tls.with_http1(), accept, tasks),
                 Dispatcher::route_tls,
@@ -217,9 +248,9 @@ fn take_tcp(
     passed: &mut PassedSockets,
     key: &'static str,
     address: SocketAddr,
-) -> Result<Option<(TcpListener, SocketAddr)>, BindError> {
+) -> Result<Option<TlsSocket>, BindError> {
     let adopted = passed.take_tcp(address).and_then(|taken| taken.map(TcpListener::from_std).transpose());
     Ok(adopted
         .map_err(|source| BindError { key, address: address.to_string(), source })?
-        .map(|listener| (listener, address)))
+        .map(|listener| TlsSocket { listener, address }))
 }

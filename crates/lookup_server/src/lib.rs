@@ -29,7 +29,7 @@ mod service;
 mod turn_away;
 
 pub use access_log::{AccessLog, HolderReports};
-pub use bind::{ListenAddresses, Listeners};
+pub use bind::{Configured, ListenAddresses, Listeners, VaultAddress};
 pub use health::HealthService;
 pub use offer::{LookupLimits, LookupServices};
 pub use rules::Rules;

@@ -37,7 +37,7 @@ use std::{
 };
 
 use futures::{Stream, stream};
-use lookup::{Authenticator, Caller, Lookup, LookupError, OpenedValue, Query, Watch};
+use lookup::{Authenticator, BoundName, Caller, Lookup, LookupError, OpenedValue, Query, Watch};
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 use types::{BindingName, ConsumerRef, NodeName, Version};
@@ -283,12 +283,6 @@ impl Service {
         let listed = self.lookup.list(&caller, freshness).map_err(|error| self.lookup.deny(&caller, None, error))?;
         let bytes = listed.bytes();
 
-        let bound = listed.bound.into_iter().map(|bound| v1::Bound {
-            binding: bound.binding.to_string(),
-            secret: bound.secret.map(|name| name.to_string()).unwrap_or_default(),
-            version: bound.version.get(),
-            tag: bound.tag.0,
-        });
         let ConsumerRef { account, kind, name } = listed.consumer;
         let consumer = v1::ConsumerRef {
             account: account.to_string(),
@@ -300,7 +294,7 @@ impl Service {
             listed.unreadable.into_iter().map(|(name, reason)| encode_unreadable(&name, &reason)).collect();
 
         let permit = self.acquire_reply_permit(&caller, bytes)?;
-        let bound = bound.collect();
+        let bound = listed.bound.into_iter().map(encode_bound).collect();
         let exclusions = listed.exclusions;
         Ok(reply_with_permit(
             permit,
@@ -335,6 +329,15 @@ impl Service {
             Err(error) => return Err(self.reject(credential, error)),
         };
         self.streams.take(|| holder, 1)
+    }
+}
+
+fn encode_bound(bound: BoundName) -> v1::Bound {
+    v1::Bound {
+        binding: bound.binding.to_string(),
+        secret: bound.secret.map(|name| name.to_string()).unwrap_or_default(),
+        version: bound.version.get(),
+        tag: bound.tag.0,
     }
 }
 

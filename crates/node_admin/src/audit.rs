@@ -20,10 +20,10 @@ use std::{
 use cli_core::{AuditExport, AuditVerify, Failure, Global, Output};
 use serde::Serialize;
 use state::AuditEntry;
-use types::{Hash, NodeId};
+use types::NodeId;
 
 use crate::blocking::run_blocking;
-pub use check::{Checked, Checker};
+pub use check::{Checked, Checker, LogHead};
 
 /// The maximum line length. An entry may list thousands of secrets, in both hex and Base64.
 const LINE_BYTES_MAX: u64 = 4 << 20;
@@ -59,8 +59,10 @@ struct Report {
 }
 
 /// Parses `SEQUENCE:HASH`: an entry's sequence number and its expected hash.
-fn parse_head(text: &str) -> Result<(u64, Hash), Failure> {
-    let parsed = text.split_once(':').and_then(|(sequence, hash)| Some((sequence.parse().ok()?, hash.parse().ok()?)));
+fn parse_head(text: &str) -> Result<LogHead, Failure> {
+    let parsed = text
+        .split_once(':')
+        .and_then(|(sequence, hash)| Some(LogHead { sequence: sequence.parse().ok()?, hash: hash.parse().ok()? }));
     parsed.ok_or_else(|| {
         Failure::usage(format!("--head {text:?}: expected SEQUENCE:HASH, such as 40:9f86…, with 64 hex digits"))
     })
@@ -121,7 +123,10 @@ fn print(global: &Global, file: String, checked: Checked) -> Result<(), Failure>
     let out = Output::new(global);
     let Checked { begin, entries, first, last, signed_by, checked, not_checked, faults, faults_more } = checked;
     let total = faults.len() as u64 + faults_more;
-    let (last, head) = last.map_or((0, String::new()), |(last, hash)| (last, format!("{last}:{hash}")));
+    let (last, head) = match last {
+        Some(LogHead { sequence, hash }) => (sequence, format!("{sequence}:{hash}")),
+        None => (0, String::new()),
+    };
 
     let report = Report {
         file,

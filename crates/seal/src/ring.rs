@@ -190,11 +190,11 @@ impl KeyRing {
         &self,
         entropy: &dyn Entropy,
         name: DekName,
-        from: (&KeyDomain, DekWrap<'_>),
-        to: (&KeyDomain, KekEpoch),
+        from_domain: &KeyDomain,
+        from_wrap: DekWrap<'_>,
+        to_domain: &KeyDomain,
+        to_epoch: KekEpoch,
     ) -> Result<WrappedDek, SealError> {
-        let (from_domain, from_wrap) = from;
-        let (to_domain, to_epoch) = to;
         let old = self.epoch(from_domain, from_wrap.epoch)?;
         let new = self.epoch(to_domain, to_epoch)?;
 

@@ -362,26 +362,20 @@ impl<'a> Init<'a> {
 
     /// Tries the saved token first, because the control node recognises an interrupted join only by its token.
     async fn join_edge(&self, client: &Client, token_file: &Path, metrics: &Metrics) -> Result<(), Failure> {
-        let join = async || {
-            let token = enrol::read_token(token_file).map_err(failed)?;
-            Box::pin(startup::joining::edge_with_proof(
-                &self.edge,
-                KeyStore::edge(&self.edge),
-                metrics,
-                Proof::JoinToken(&token),
-            ))
-            .await
-            .map(drop)
-        };
-
-        if Layout::edge(&self.edge).is_enrolled() || join().await.is_ok() {
+        if Layout::edge(&self.edge).is_enrolled() || self.join_with_token(token_file, metrics).await.is_ok() {
             return Ok(());
         }
 
         let request = v1::CreateJoinTokenRequest { role: v1::NodeRole::Edge.into(), ..Default::default() };
         runtime::write_secret_file(token_file, client.create_join_token(request).await?.token.as_bytes())
             .map_err(failed)?;
-        join().await
+        self.join_with_token(token_file, metrics).await
+    }
+
+    async fn join_with_token(&self, token_file: &Path, metrics: &Metrics) -> Result<(), Failure> {
+        let token = enrol::read_token(token_file).map_err(failed)?;
+        let keys = KeyStore::edge(&self.edge);
+        Box::pin(startup::joining::edge_with_proof(&self.edge, keys, metrics, Proof::JoinToken(&token))).await.map(drop)
     }
 
     fn list_facts(&self) -> Result<Vec<(&'static str, String)>, Failure> {

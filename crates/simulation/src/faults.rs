@@ -500,50 +500,13 @@ impl<'a> Lane<'a> {
                 sim.crash_edge(edge, &self.entropy);
                 self.pause(500).await;
             }
-            EdgeFault::LosePower => {
-                sim.history.count("power lost while writing");
-                let disk = edge.disk();
-                disk.lose_power_after(self.draw(40));
-                self.wait_briefly(disk.power_lost()).await;
-
-                if self.draw_kill_only() {
-                    sim.fleet.note_acknowledgements();
-                    edge.kill(&self.entropy);
-                } else {
-                    sim.crash_edge(edge, &self.entropy);
-                }
-
-                if self.draw(3) == 0 {
-                    edge.disk().lose_power_after(self.draw(12));
-                    let _ = edge.start().await;
-                    sim.crash_edge(edge, &self.entropy);
-                }
-                self.pause(500).await;
-            }
+            EdgeFault::LosePower => self.cut_edge_power(edge).await,
             EdgeFault::Restart => {
                 sim.history.count("edges restarted");
                 edge.stop().await;
                 self.pause(500).await;
             }
-            EdgeFault::RestartAlone => {
-                // The edge must start with no voter reachable. Relays stay reachable, and an edge that relays keeps
-                // serving.
-                sim.history.count("edges restarted alone");
-                let voters: Vec<NodeId> = sim.fleet.alive().iter().map(|voter| voter.node).collect();
-                let cut = |cut| {
-                    for voter in &voters {
-                        sim.network.cut(edge.node, *voter, cut);
-                        sim.network.cut(*voter, edge.node, cut);
-                    }
-                };
-
-                cut(true);
-                self.pause(500).await;
-                sim.crash_edge(edge, &self.entropy);
-                sim.start_edge(edge).await;
-                self.pause(1_000).await;
-                cut(false);
-            }
+            EdgeFault::RestartAlone => self.restart_edge_alone(edge).await,
             EdgeFault::LoseTable => {
                 sim.history.count("tables lost");
                 sim.crash_edge(edge, &self.entropy);
@@ -601,6 +564,49 @@ impl<'a> Lane<'a> {
         }
 
         sim.start_edge(edge).await;
+    }
+
+    async fn cut_edge_power(&self, edge: &Arc<Edge>) {
+        let sim = self.sim;
+        sim.history.count("power lost while writing");
+        let disk = edge.disk();
+        disk.lose_power_after(self.draw(40));
+        self.wait_briefly(disk.power_lost()).await;
+
+        if self.draw_kill_only() {
+            sim.fleet.note_acknowledgements();
+            edge.kill(&self.entropy);
+        } else {
+            sim.crash_edge(edge, &self.entropy);
+        }
+
+        if self.draw(3) == 0 {
+            edge.disk().lose_power_after(self.draw(12));
+            let _ = edge.start().await;
+            sim.crash_edge(edge, &self.entropy);
+        }
+        self.pause(500).await;
+    }
+
+    /// The edge must start with no voter reachable. Relays stay reachable, and an edge that relays keeps
+    /// serving.
+    async fn restart_edge_alone(&self, edge: &Arc<Edge>) {
+        let sim = self.sim;
+        sim.history.count("edges restarted alone");
+        let voters: Vec<NodeId> = sim.fleet.alive().iter().map(|voter| voter.node).collect();
+        let cut = |cut| {
+            for voter in &voters {
+                sim.network.cut(edge.node, *voter, cut);
+                sim.network.cut(*voter, edge.node, cut);
+            }
+        };
+
+        cut(true);
+        self.pause(500).await;
+        sim.crash_edge(edge, &self.entropy);
+        sim.start_edge(edge).await;
+        self.pause(1_000).await;
+        cut(false);
     }
 
     /// Starts an edge that may be behind its acknowledged position. The edge first connects to the voter with the

@@ -86,8 +86,10 @@ impl Keys {
         let wrapped = self.ring.rewrap_dek(
             &self.entropy,
             DekName { account: ACCOUNT, dek: dek.id },
-            (&domain, old),
-            (&domain, epoch),
+            &domain,
+            old,
+            &domain,
+            epoch,
         );
 
         let bytes = wrapped.expect("a data key that opens").as_bytes().to_vec();

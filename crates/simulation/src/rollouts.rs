@@ -92,24 +92,20 @@ impl RolloutDriver {
     }
 
     fn plan_creation(&self) -> CommandBody {
-        let create = |(id, name): &(SecretId, SecretName)| {
+        let mut items = Vec::new();
+        for (id, name) in &self.secrets {
             let value =
                 self.client.seal_random_value(self.store, *id, name, ValueId::from_bytes(self.client.entropy.id()));
-            NewSecret {
+            items.push(NewSecret {
                 id: *id,
                 name: name.clone(),
                 scopes: ScopeSet::WORKERS.into(),
                 comment: Comment::default(),
                 value,
-            }
-        };
-
-        CommandBody::CreateSecrets {
-            account: ACCOUNT,
-            store: self.store,
-            items: self.secrets.iter().map(create).collect(),
-            new_dek: None,
+            });
         }
+
+        CommandBody::CreateSecrets { account: ACCOUNT, store: self.store, items, new_dek: None }
     }
 
     /// The label `mark` changes every time, because the oracle expects each write to produce a change set.

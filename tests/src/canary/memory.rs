@@ -18,8 +18,8 @@ use seams::Clock;
 use super::{Leak, Search};
 
 /// The hint printed when the kernel denies access.
-pub const PRIVILEGES_HINT: &str = "reading the memory and environment of a hardened process requires root, and in a container CAP_SYS_PTRACE \
-     (docker run --cap-add SYS_PTRACE)";
+pub const PRIVILEGES_HINT: &str = "reading the memory and environment of a hardened process requires root, and in a \
+    container CAP_SYS_PTRACE (docker run --cap-add SYS_PTRACE)";
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Size of one page's entry in `/proc/PID/pagemap`.
 const ENTRY_BYTES: u64 = 8;

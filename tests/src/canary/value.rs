@@ -55,8 +55,15 @@ pub struct Canary {
     /// Number of [`CLIENT_OUTPUT`] entries that predate the value, such as those of earlier tests. The search skips
     /// them.
     earlier_outputs: usize,
-    /// The reader's token and the binding's position, or `None` until the value is written.
-    written: Option<(String, Position)>,
+    /// `None` until the value is written.
+    written: Option<ReadAccess>,
+}
+
+/// The reader's token, and the position of its binding.
+#[derive(Clone)]
+struct ReadAccess {
+    token: String,
+    bound: Position,
 }
 
 impl Canary {
@@ -93,7 +100,7 @@ impl Canary {
 
     /// Polls an edge's socket until it returns the value. Does nothing if the value has not been written.
     pub async fn read(&self, socket: &Path) {
-        let Some((token, bound)) = self.written.clone() else { return };
+        let Some(ReadAccess { token, bound }) = self.written.clone() else { return };
         let socket = socket.to_owned();
         let value = self.value.clone();
 
@@ -165,7 +172,7 @@ async fn run_and_disconnect<T: Send + 'static>(client: impl AsyncFnOnce() -> T +
 }
 
 /// Writes and binds the value. Returns the reader's token, and the position at which the value was bound.
-async fn create_and_bind(operator: Config, value: String) -> (String, Position) {
+async fn create_and_bind(operator: Config, value: String) -> ReadAccess {
     let client = Client::new(operator).expect("a client");
     let account = v1::CreateAccountRequest { name: ACCOUNT.into(), ..Default::default() };
     let account = client.create_account(account).await.expect("an account").account.expect("an account").id;
@@ -195,7 +202,7 @@ async fn create_and_bind(operator: Config, value: String) -> (String, Position) 
     let bound =
         client.bind(bind).await.expect("a binding").receipt.and_then(|receipt| receipt.position).expect("a position");
 
-    (token, bound.into())
+    ReadAccess { token, bound: bound.into() }
 }
 
 /// Searches the pages of a node's health port, its arguments and its environment.

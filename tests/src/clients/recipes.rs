@@ -122,7 +122,7 @@ pub struct Pipeline<'a> {
 impl<'a> Pipeline<'a> {
     /// Prepares a pipeline that writes to the account's `default` store through `control`, with a role limited to that
     /// store. The operator verifies the secrets by binding them to `worker/web` and running `get` with `get_arguments`.
-    pub async fn new(operator: &'a Cli, (control, ca): (&str, &str), account: &str, get_arguments: &[&str]) -> Self {
+    pub async fn new(operator: &'a Cli, control: &str, ca: &str, account: &str, get_arguments: &[&str]) -> Self {
         let text = |value: &serde_json::Value| value.as_str().expect("a text").to_owned();
         let store =
             text(&operator.ok(&["--format", "json", "-a", account, "store", "show", "default"]).await.json()["id"]);

@@ -52,7 +52,8 @@ fn key() -> &'static SigningKey {
 
 /// Builds a hash chain of entries that follows `previous`.
 fn chain(sequences: std::ops::RangeInclusive<u64>, mut previous: Hash) -> Vec<AuditEntryLine> {
-    let entry = |sequence| {
+    let mut lines = Vec::new();
+    for sequence in sequences {
         let entry = AuditEntry {
             sequence,
             previous,
@@ -66,11 +67,12 @@ fn chain(sequences: std::ops::RangeInclusive<u64>, mut previous: Hash) -> Vec<Au
             origin: Origin::default(),
             detail: None,
         };
+
         let stored = entry.encode();
         previous = AuditEntry::hash_of(&stored);
-        control::exported_audit_entry(&stored).expect("an entry of today").into()
-    };
-    sequences.map(entry).collect()
+        lines.push(control::exported_audit_entry(&stored).expect("an entry of today").into());
+    }
+    lines
 }
 
 /// Two signed logs: a complete one, and one whose oldest entries have expired.

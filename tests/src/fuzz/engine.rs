@@ -181,6 +181,7 @@ fn shrink_and_panic(target: &'static Target, plan: &Plan, input: &[u8], reason: 
 fn normalise(text: &str) -> String {
     let mut out = String::new();
     let mut quoted = None;
+
     for c in text.chars().take(400) {
         match (quoted, c) {
             (Some(end), c) if c == end => quoted = None,

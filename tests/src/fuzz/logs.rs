@@ -219,18 +219,19 @@ fn repair_segment(file: &mut [u8]) {
 const SNAPSHOT: &str = "snapshots";
 
 fn snapshot_seeds() -> Vec<Vec<u8>> {
-    let file = |records: usize, length: usize| {
-        let disk = SimDisk::new();
-        let dir = SnapshotDir::open(Arc::new(disk.clone()), SNAPSHOT).expect("a directory");
-        let mut writer = dir.create(7, b"meta").expect("a writer");
-        for number in 0..records {
-            writer.put(format!("key {number}").as_bytes(), &vec![number as u8; length]).expect("put");
-        }
-        let info = writer.finish().expect("finished");
-        disk.read(&info.path).expect("the file")
-    };
+    vec![encode_snapshot(0, 0), encode_snapshot(1, 3), encode_snapshot(20, 40)]
+}
 
-    vec![file(0, 0), file(1, 3), file(20, 40)]
+fn encode_snapshot(records: usize, length: usize) -> Vec<u8> {
+    let disk = SimDisk::new();
+    let dir = SnapshotDir::open(Arc::new(disk.clone()), SNAPSHOT).expect("a directory");
+    let mut writer = dir.create(7, b"meta").expect("a writer");
+    for number in 0..records {
+        writer.put(format!("key {number}").as_bytes(), &vec![number as u8; length]).expect("put");
+    }
+
+    let info = writer.finish().expect("finished");
+    disk.read(&info.path).expect("the file")
 }
 
 fn fuzz_snapshot(bytes: &[u8]) -> Outcome {

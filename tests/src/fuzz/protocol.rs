@@ -170,15 +170,17 @@ pub fn descriptors() -> &'static FileDescriptorSet {
 }
 
 fn seeds(lists: &[&[Kind]]) -> Vec<Vec<u8>> {
-    let seed = |(number, (name, _)): (usize, &Kind)| {
+    let mut seeds = Vec::new();
+    for (number, (name, _)) in lists.iter().copied().flatten().enumerate() {
         let (package, name) = name.split_once('.').expect("package and name");
         let full_name =
             if package == "v1" { format!(".cinnabar.v1.{name}") } else { format!(".cinnabar.internal.v1.{name}") };
+
         let mut bytes = vec![number as u8];
         fill(&full_name, 0, &mut bytes);
-        bytes
-    };
-    lists.iter().copied().flatten().enumerate().map(seed).collect()
+        seeds.push(bytes);
+    }
+    seeds
 }
 
 fn find_descriptor(full_name: &str) -> &'static DescriptorProto {

@@ -18,7 +18,7 @@ use std::{
     time::Duration,
 };
 
-use bench::launcher::{EdgeTopology, NodeConfig};
+use bench::launcher::{EdgeTopology, JoinConfig, NodeConfig};
 use client::{Client, ClientError, Config, Retries, Tls, Token};
 use tempfile::TempDir;
 use wire::v1;
@@ -279,7 +279,7 @@ impl Fleet {
     fn configure(&self, name: &str, token: Option<&Path>) {
         let node = &self.nodes[name];
         let controls = self.list_controls_except(name);
-        let config = self.describe_node(name, token.map(|token| (token, &controls[..])));
+        let config = self.describe_node(name, token.map(|token_file| JoinConfig { token_file, endpoints: &controls }));
 
         let mut text = match node.role {
             Role::Control => config.render() + &format!("advertise = \"{}\"\n", node.advertised),
@@ -303,7 +303,7 @@ impl Fleet {
         fs::write(self.config(name), text).expect("the configuration can be written");
     }
 
-    fn describe_node<'a>(&'a self, name: &'a str, join: Option<(&'a Path, &'a [SocketAddr])>) -> NodeConfig<'a> {
+    fn describe_node<'a>(&'a self, name: &'a str, join: Option<JoinConfig<'a>>) -> NodeConfig<'a> {
         NodeConfig { directory: self.dir(), name, grpc: self.nodes[name].grpc, health: self.nodes[name].health, join }
     }
 

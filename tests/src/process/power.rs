@@ -39,10 +39,17 @@ pub struct Lost {
     pub names: usize,
 }
 
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct UndoPosition {
+    /// The writing process's sequence number.
+    process: usize,
+    /// The offset in that process's log.
+    offset: u64,
+}
+
 /// One change or sync in the undo log. `power.c` documents the fields.
 struct UndoRecord {
-    /// Sort key: the writing process's sequence number, and the record's offset in that process's log.
-    position: (usize, u64),
+    position: UndoPosition,
     kind: u8,
     inode: u64,
     at: u64,
@@ -75,12 +82,12 @@ impl Power {
     pub fn cut(&self) -> Lost {
         let mut lost = Lost::default();
         // For each inode, the log position up to which it was synced.
-        let mut durable = BTreeMap::new();
+        let mut durable = BTreeMap::<u64, UndoPosition>::new();
 
         for record in self.read().iter().rev() {
-            let covered = durable.entry(record.inode).or_insert((0, 0));
+            let covered = durable.entry(record.inode).or_default();
             match record.kind {
-                b'S' => *covered = (record.position.0, record.at).max(*covered),
+                b'S' => *covered = UndoPosition { offset: record.at, ..record.position }.max(*covered),
                 _ if record.position < *covered => {}
                 b'W' => {
                     self.restore_content(record);
@@ -116,7 +123,7 @@ impl Power {
 
                 let kind = u8::try_from(kind).expect("a letter");
                 records.push(UndoRecord {
-                    position: (process, at as u64),
+                    position: UndoPosition { process, offset: at as u64 },
                     kind,
                     inode,
                     at: offset,

@@ -333,7 +333,12 @@ async fn send_invalid_requests(cluster: &Cluster, operator: &Operator, canaries:
         &[ErrorKind::RequestReused],
     );
 
-    // Send a canary as a token, in a name, in invalid UTF-8, and in a truncated message.
+    send_malformed_requests(cluster, canaries, outputs).await;
+}
+
+/// Sends a canary as a token, in a name, in invalid UTF-8, and in a truncated message.
+async fn send_malformed_requests(cluster: &Cluster, canaries: &Canaries, outputs: &mut Outputs) {
+    let value = canaries.text.as_bytes();
     for config in
         [cluster.control_client(Some(&canaries.word), None), cluster.edge_client(1, Some(&canaries.word), None)]
     {

@@ -10,7 +10,7 @@ async fn heavy_ci_recipes_create_and_update_secrets() {
     let control = fleet.address("control-1").to_string();
     let socket = fleet.socket("edge-1").display().to_string();
     let lookup_args = ["--edge", socket.as_str(), "-a", Fleet::ACCOUNT];
-    let pipeline = Pipeline::new(&fleet.cli, (&control, &ca), Fleet::ACCOUNT, &lookup_args).await;
+    let pipeline = Pipeline::new(&fleet.cli, &control, &ca, Fleet::ACCOUNT, &lookup_args).await;
 
     pipeline.github(&fleet.dir().join("github"), &["1", "2"]).await;
     pipeline.gitlab(&fleet.dir().join("gitlab"), &["3"]).await;

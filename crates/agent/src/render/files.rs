@@ -223,18 +223,18 @@ fn choose_access(target: &Target, owner: Option<u32>, group: Option<u32>, old: O
 
 /// Returns the ids of the owner and the group that the plan names.
 pub(super) fn find_owners(target: &Target) -> Result<(Option<u32>, Option<u32>), Failure> {
-    let find = |what: &str, name: &Option<String>, by_name: fn(&str) -> Option<u32>| {
-        let Some(name) = name else { return Ok(None) };
-        name.parse()
-            .ok()
-            .or_else(|| by_name(name))
-            .map(Some)
-            .ok_or_else(|| Failure::usage(format!("this machine has no {what} {name}")))
-    };
-
-    let owner = find("user", &target.owner, |name| Some(User::from_name(name).ok()??.uid.as_raw()))?;
-    let group = find("group", &target.group, |name| Some(Group::from_name(name).ok()??.gid.as_raw()))?;
+    let owner = resolve_id("user", target.owner.as_deref(), |name| Some(User::from_name(name).ok()??.uid.as_raw()))?;
+    let group = resolve_id("group", target.group.as_deref(), |name| Some(Group::from_name(name).ok()??.gid.as_raw()))?;
     Ok((owner, group))
+}
+
+/// Resolves a user or group, which is given as a number or a name.
+fn resolve_id(what: &str, name: Option<&str>, by_name: fn(&str) -> Option<u32>) -> Result<Option<u32>, Failure> {
+    let Some(name) = name else { return Ok(None) };
+    match name.parse().ok().or_else(|| by_name(name)) {
+        Some(id) => Ok(Some(id)),
+        None => Err(Failure::usage(format!("this machine has no {what} {name}"))),
+    }
 }
 
 /// Creates directories that every user may enter. The mode of each file in them decides who may read that file.

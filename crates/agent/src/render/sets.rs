@@ -98,41 +98,8 @@ impl<'a> Sets<'a> {
         out: Output,
         is_watching: bool,
     ) -> Self {
-        let make_set = |files| FileSet {
-            files,
-            last_access: Vec::new(),
-            was_skipped: false,
-            retry: RetryState::NONE,
-            written: FileValues::default(),
-            working: None,
-        };
-        let sets: Vec<_> = plan.group_files().into_iter().map(make_set).collect();
-
-        // Create one `Reload` per distinct command, in plan order.
-        let mut files: Vec<_> = sets
-            .iter()
-            .enumerate()
-            .flat_map(|(set, file_set)| file_set.files.iter().map(move |file| (*file, set)))
-            .collect();
-        files.sort_by_key(|((index, _), _)| *index);
-        let mut reloads: Vec<Reload<'a>> = Vec::new();
-        for ((_, target), set) in files.into_iter().filter(|((_, target), _)| !target.on_change.is_empty()) {
-            let words = &target.on_change[..];
-            match reloads.iter_mut().find(|reload| reload.words == words) {
-                Some(reload) => reload.files.push(target),
-                None => {
-                    let files = vec![target];
-                    reloads.push(Reload {
-                        words,
-                        files,
-                        set,
-                        due_since: None,
-                        is_running: false,
-                        retry: RetryState::NONE,
-                    });
-                }
-            }
-        }
+        let sets: Vec<_> = plan.group_files().into_iter().map(FileSet::new).collect();
+        let reloads = list_reloads(&sets);
 
         let running = FuturesUnordered::new();
         let reports = FuturesUnordered::new();
@@ -424,7 +391,41 @@ impl<'a> Sets<'a> {
     }
 }
 
-impl FileSet<'_> {
+/// Creates one `Reload` per distinct command, in plan order.
+fn list_reloads<'a>(sets: &[FileSet<'a>]) -> Vec<Reload<'a>> {
+    let mut files: Vec<_> = sets
+        .iter()
+        .enumerate()
+        .flat_map(|(set, file_set)| file_set.files.iter().map(move |file| (*file, set)))
+        .collect();
+    files.sort_by_key(|((index, _), _)| *index);
+
+    let mut reloads: Vec<Reload<'a>> = Vec::new();
+    for ((_, target), set) in files.into_iter().filter(|((_, target), _)| !target.on_change.is_empty()) {
+        let words = &target.on_change[..];
+        match reloads.iter_mut().find(|reload| reload.words == words) {
+            Some(reload) => reload.files.push(target),
+            None => {
+                let files = vec![target];
+                reloads.push(Reload { words, files, set, due_since: None, is_running: false, retry: RetryState::NONE });
+            }
+        }
+    }
+    reloads
+}
+
+impl<'a> FileSet<'a> {
+    fn new(files: Vec<(usize, &'a Target)>) -> Self {
+        Self {
+            files,
+            last_access: Vec::new(),
+            was_skipped: false,
+            retry: RetryState::NONE,
+            written: FileValues::default(),
+            working: None,
+        }
+    }
+
     fn read_access(&self) -> Vec<Option<Access>> {
         self.files.iter().map(|(_, target)| Access::read(&target.path)).collect()
     }

@@ -8,8 +8,13 @@ pub struct NodeConfig<'a> {
     pub name: &'a str,
     pub grpc: SocketAddr,
     pub health: SocketAddr,
-    /// The file with the join token, and the addresses to join at.
-    pub join: Option<(&'a Path, &'a [SocketAddr])>,
+    pub join: Option<JoinConfig<'a>>,
+}
+
+#[derive(Clone, Copy)]
+pub struct JoinConfig<'a> {
+    pub token_file: &'a Path,
+    pub endpoints: &'a [SocketAddr],
 }
 
 /// An edge's upstreams and listeners.
@@ -32,8 +37,8 @@ impl NodeConfig<'_> {
     pub fn render(&self) -> String {
         let Self { directory, name, grpc, health, join } = self;
         let mut text = format!("[node]\nname = {name:?}\ndata_dir = {:?}\n", directory.join(name));
-        if let Some((token, endpoints)) = join {
-            text += &format!("\n[join]\ntoken_file = {token:?}\n{}", list_addresses("endpoints", endpoints));
+        if let Some(JoinConfig { token_file, endpoints }) = join {
+            text += &format!("\n[join]\ntoken_file = {token_file:?}\n{}", list_addresses("endpoints", endpoints));
         }
         text + &format!("\n[listen]\ngrpc = \"{grpc}\"\nhealth = \"{health}\"\n")
     }

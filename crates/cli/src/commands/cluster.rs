@@ -59,6 +59,17 @@ struct StatusRow {
 }
 
 impl StatusRow {
+    fn new(status: v1::MemberStatus, last_index: u64) -> Self {
+        let progress = status.progress.unwrap_or_default();
+        Self {
+            member: status.member.unwrap_or_default().into(),
+            matched_index: progress.matched_index,
+            behind_entries: progress.matched_index.map(|matched| last_index.saturating_sub(matched)),
+            heard_ms_ago: progress.contact_ms,
+            clock_ahead_ms: status.clock_ahead_ms,
+        }
+    }
+
     fn cells(&self, is_leaderless: bool) -> Vec<String> {
         let behind = match self.behind_entries {
             _ if is_leaderless => "-".to_owned(),
@@ -159,17 +170,8 @@ async fn print_status(session: &Session) -> Result<(), Failure> {
         reply.members.iter().filter_map(|row| row.member.as_ref()).map(|member| member.address.clone()),
     );
 
-    let row = |status: v1::MemberStatus| {
-        let progress = status.progress.unwrap_or_default();
-        StatusRow {
-            member: status.member.unwrap_or_default().into(),
-            matched_index: progress.matched_index,
-            behind_entries: progress.matched_index.map(|matched| reply.last_index.saturating_sub(matched)),
-            heard_ms_ago: progress.contact_ms,
-            clock_ahead_ms: status.clock_ahead_ms,
-        }
-    };
-    let members: Vec<StatusRow> = reply.members.into_iter().map(row).collect();
+    let members: Vec<StatusRow> =
+        reply.members.into_iter().map(|status| StatusRow::new(status, reply.last_index)).collect();
     let report = StatusReport {
         leader: members.iter().find(|row| row.member.leader).map(|row| row.member.node.clone()),
         no_leader_ms: reply.leaderless_ms,

@@ -1,5 +1,7 @@
 //! Runs `context list|use|add|ca|remove`.
 
+use std::path::Path;
+
 use cli_core::{Context, ContextCommand, Contexts, Failure, Global, Session, make_quick_client, value};
 use display::or_dash;
 use rustls::pki_types::{CertificateDer, pem::PemObject};
@@ -21,29 +23,7 @@ pub(super) async fn run(session: &Session, command: ContextCommand) -> Result<()
     let path = Contexts::path()?;
 
     match command {
-        ContextCommand::List => {
-            let contexts = session.contexts()?;
-            let current = contexts.current.clone();
-            let row = |(name, context): (String, Context)| ContextRow {
-                current: current.as_deref() == Some(name.as_str()),
-                name,
-                control: context.control,
-                account: context.account.unwrap_or_default(),
-                edges: context.edge_urls.into_iter().chain(context.edges.into_iter().map(|edge| edge.name)).collect(),
-            };
-            let rows: Vec<ContextRow> = contexts.contexts.into_iter().map(row).collect();
-
-            session.out.rows(&["", "name", "control", "account", "edges"], &rows, |row| {
-                let mark = if row.current { "*" } else { "" };
-                vec![
-                    mark.into(),
-                    row.name.clone(),
-                    row.control.clone(),
-                    or_dash(&row.account),
-                    or_dash(&row.edges.join(",")),
-                ]
-            })
-        }
+        ContextCommand::List => list(session),
         ContextCommand::Use { name } => {
             Contexts::change(&path, |contexts| {
                 contexts.choose(Some(&name))?;
@@ -69,31 +49,9 @@ pub(super) async fn run(session: &Session, command: ContextCommand) -> Result<()
             let mut addresses = control.into_iter();
             let control = addresses.next().unwrap_or_default();
             let members = addresses.collect();
-            let mut context =
+            let context =
                 Context { control, ca, token, account, members, edge_urls, consumer_token_file, ..Context::default() };
-            let client = make_quick_client(&context, context.addresses())?;
-
-            let (verb, is_current) = Contexts::change(&path, |contexts| {
-                let replaced = contexts.contexts.remove(&name);
-                let verb = if replaced.is_some() { "replaced" } else { "added" };
-                if let Some(replaced) = replaced {
-                    inherit_settings(&mut context, replaced, &name, no_token)?;
-                }
-                contexts.contexts.insert(name.clone(), context);
-                Ok::<_, Failure>((verb, *contexts.current.get_or_insert(name.clone()) == name))
-            })?;
-            let (context_flag, note) =
-                if is_current { (String::new(), ", now current") } else { (format!("-c {name} "), "") };
-
-            // Discover the other control nodes, if the cluster is already running and the token may list them.
-            if !no_token && let Ok(reply) = client.cluster_members(v1::ClusterMembersRequest {}).await {
-                let added = Session::new(&Global { context: Some(name.clone()), ..session.global.clone() });
-                added.remember_members(reply.members.into_iter().map(|member| member.address));
-            }
-
-            let (purpose, next) = if no_token { ("get a token", "login --oidc") } else { ("test it", "whoami") };
-            session.out.say(&format!("{verb} {name}{note}; to {purpose}, run `cinnabar {context_flag}{next}`"));
-            Ok(())
+            add(session, &path, name, context, no_token).await
         }
         ContextCommand::Ca { name, ca } => {
             let ca = value::read_text("CA certificate", &ca, session.global.timeout)?.to_string();
@@ -121,6 +79,56 @@ pub(super) async fn run(session: &Session, command: ContextCommand) -> Result<()
         ContextCommand::Env => environment::print(session).await,
         ContextCommand::Exec { command } => environment::exec(session, command).await,
     }
+}
+
+fn list(session: &Session) -> Result<(), Failure> {
+    let contexts = session.contexts()?;
+    let current = contexts.current.clone();
+    let row = |(name, context): (String, Context)| ContextRow {
+        current: current.as_deref() == Some(name.as_str()),
+        name,
+        control: context.control,
+        account: context.account.unwrap_or_default(),
+        edges: context.edge_urls.into_iter().chain(context.edges.into_iter().map(|edge| edge.name)).collect(),
+    };
+    let rows: Vec<ContextRow> = contexts.contexts.into_iter().map(row).collect();
+
+    session.out.rows(&["", "name", "control", "account", "edges"], &rows, |row| {
+        let mark = if row.current { "*" } else { "" };
+        vec![mark.into(), row.name.clone(), row.control.clone(), or_dash(&row.account), or_dash(&row.edges.join(","))]
+    })
+}
+
+/// Saves `context`, replacing any context of the same name.
+async fn add(
+    session: &Session,
+    path: &Path,
+    name: String,
+    mut context: Context,
+    no_token: bool,
+) -> Result<(), Failure> {
+    let client = make_quick_client(&context, context.addresses())?;
+
+    let (verb, is_current) = Contexts::change(path, |contexts| {
+        let replaced = contexts.contexts.remove(&name);
+        let verb = if replaced.is_some() { "replaced" } else { "added" };
+        if let Some(replaced) = replaced {
+            inherit_settings(&mut context, replaced, &name, no_token)?;
+        }
+        contexts.contexts.insert(name.clone(), context);
+        Ok::<_, Failure>((verb, *contexts.current.get_or_insert(name.clone()) == name))
+    })?;
+    let (context_flag, note) = if is_current { (String::new(), ", now current") } else { (format!("-c {name} "), "") };
+
+    // Discover the other control nodes, if the cluster is already running and the token may list them.
+    if !no_token && let Ok(reply) = client.cluster_members(v1::ClusterMembersRequest {}).await {
+        let added = Session::new(&Global { context: Some(name.clone()), ..session.global.clone() });
+        added.remember_members(reply.members.into_iter().map(|member| member.address));
+    }
+
+    let (purpose, next) = if no_token { ("get a token", "login --oidc") } else { ("test it", "whoami") };
+    session.out.say(&format!("{verb} {name}{note}; to {purpose}, run `cinnabar {context_flag}{next}`"));
+    Ok(())
 }
 
 /// Carries settings over to `context` from the context of the same `name` that it replaces.

@@ -33,17 +33,9 @@ pub(super) async fn run(session: &Session, arguments: LevelArgs) -> Result<(), F
 async fn show(session: &Session) -> Result<(), Failure> {
     let reply = session.control()?.show_level(v1::ShowLevelRequest {}).await?;
 
-    let row = |node: v1::NodeFeatureLevel| LevelRow {
-        role: role_name(node.role()),
-        node: node.node_name,
-        id: node.node_id,
-        feature_level: node.feature_level,
-        counts: node.counts,
-        version: non_empty(node.version),
-    };
     let report = LevelReport {
         in_force: reply.in_force,
-        nodes: reply.nodes.into_iter().map(row).collect(),
+        nodes: reply.nodes.into_iter().map(LevelRow::new).collect(),
         blockers: reply.blockers,
     };
     if session.out.is_json() {
@@ -64,17 +56,31 @@ async fn show(session: &Session) -> Result<(), Failure> {
         }
     })?;
 
-    let cells = |row: &LevelRow| {
+    session.out.rows(&["node", "id", "role", "supports", "counts", "version"], &report.nodes, LevelRow::cells)
+}
+
+impl LevelRow {
+    fn new(node: v1::NodeFeatureLevel) -> Self {
+        Self {
+            role: role_name(node.role()),
+            node: node.node_name,
+            id: node.node_id,
+            feature_level: node.feature_level,
+            counts: node.counts,
+            version: non_empty(node.version),
+        }
+    }
+
+    fn cells(&self) -> Vec<String> {
         vec![
-            row.node.clone(),
-            row.id.to_string(),
-            row.role.into(),
-            row.feature_level.to_string(),
-            yes_or_no(row.counts),
-            some_or_dash(row.version.as_ref()),
+            self.node.clone(),
+            self.id.to_string(),
+            self.role.into(),
+            self.feature_level.to_string(),
+            yes_or_no(self.counts),
+            some_or_dash(self.version.as_ref()),
         ]
-    };
-    session.out.rows(&["node", "id", "role", "supports", "counts", "version"], &report.nodes, cells)
+    }
 }
 
 async fn raise(session: &Session, to: Option<u32>, yes: bool) -> Result<(), Failure> {

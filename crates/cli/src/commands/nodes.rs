@@ -1,6 +1,6 @@
 //! Runs `node`, which lists and labels nodes, manages join tokens, and removes or revokes nodes.
 
-use std::{collections::HashMap, time::Duration};
+use std::{collections::HashMap, path::PathBuf, time::Duration};
 
 use cli_core::{Destination, Failure, JoinTokenCommand, NodeCommand, NodeKind, Session};
 use display::{format_duration, format_time, or_dash, role_name, some_or_dash, time_or_none, yes_or_no};
@@ -176,66 +176,9 @@ async fn run_token(session: &Session, command: JoinTokenCommand) -> Result<(), F
                 request_id: String::new(),
                 domains,
             };
-
-            // Open the file first, to avoid creating a token that cannot be saved.
-            let destination = out.map(|path| Destination::choose(&path, None)).transpose()?;
-            let file = destination.as_ref().map(Destination::open).transpose()?;
-            let reply = client.create_join_token(request).await?;
-
-            // Save the control nodes listed in the token, so that the context survives the loss of the first one.
-            if reply.token.contains('@') {
-                session.remember_members(reply.token.split('@').skip(2).map(str::to_owned));
-            }
-
-            let advice = if reply.token.contains('@') {
-                "pass it to `cinnabar join` on the new machine"
-            } else {
-                "use it as the new node's `[join] token_file`"
-            };
-
-            let mut created = NewJoinToken {
-                token_id: reply.token_id,
-                token: Some(reply.token),
-                expires: format_time(reply.expires_ms),
-            };
-            let mut fields = vec![("token id", created.token_id.clone()), ("expires", created.expires.clone())];
-            if let Some((destination, mut file)) = destination.as_ref().zip(file) {
-                let token = zeroize::Zeroizing::new(format!("{}\n", created.token.take().unwrap_or_default()));
-                file.write(token.as_bytes())?;
-                file.finish()?;
-                destination.choose_output(session.out).record(&created, &fields)?;
-                session.out.say(&format!("wrote the token to {destination}: {advice}"));
-            } else {
-                fields.insert(1, ("token", created.token.clone().unwrap_or_default()));
-                session.out.record(&created, &fields)?;
-                session.out.say(&format!(
-                    "save it now: it is not shown again. Store it in a file with mode 0600, and {advice}"
-                ));
-            }
-            Ok(())
+            create_token(session, &client, request, out).await
         }
-        JoinTokenCommand::List => {
-            let tokens = fetch::all_pages(|page| async {
-                let reply = client.list_join_tokens(v1::ListJoinTokensRequest { page: Some(page) }).await?;
-                Ok((reply.tokens, reply.next_page))
-            });
-            let rows: Vec<TokenRow> = tokens.await?.into_iter().map(TokenRow::from).collect();
-
-            let headers = ["token id", "role", "name", "state", "uses left", "nodes", "created by", "expires"];
-            let column = DomainColumn::<TokenRow> { header: "domains", domains: |row| &row.domains };
-            domains::print_rows(session, column, &headers, &rows, |row| {
-                vec![
-                    row.token_id.clone(),
-                    row.role.to_owned(),
-                    or_dash(&row.name),
-                    row.state.to_owned(),
-                    row.uses_left.to_string(),
-                    format_recent_nodes(&row.node_ids),
-                    row.created_by.clone(),
-                    row.expires.clone(),
-                ]
-            })
-        }
+        JoinTokenCommand::List => list_tokens(session, &client).await,
         JoinTokenCommand::Revoke { token } => {
             client
                 .revoke_join_token(v1::RevokeJoinTokenRequest { token_id: token.clone(), ..Default::default() })
@@ -244,6 +187,71 @@ async fn run_token(session: &Session, command: JoinTokenCommand) -> Result<(), F
             Ok(())
         }
     }
+}
+
+/// Creates a join token, and prints it or writes it to `out`.
+async fn create_token(
+    session: &Session,
+    client: &client::Client,
+    request: v1::CreateJoinTokenRequest,
+    out: Option<PathBuf>,
+) -> Result<(), Failure> {
+    // Open the file first, to avoid creating a token that cannot be saved.
+    let destination = out.map(|path| Destination::choose(&path, None)).transpose()?;
+    let file = destination.as_ref().map(Destination::open).transpose()?;
+    let reply = client.create_join_token(request).await?;
+
+    // Save the control nodes listed in the token, so that the context survives the loss of the first one.
+    if reply.token.contains('@') {
+        session.remember_members(reply.token.split('@').skip(2).map(str::to_owned));
+    }
+
+    let advice = if reply.token.contains('@') {
+        "pass it to `cinnabar join` on the new machine"
+    } else {
+        "use it as the new node's `[join] token_file`"
+    };
+
+    let mut created =
+        NewJoinToken { token_id: reply.token_id, token: Some(reply.token), expires: format_time(reply.expires_ms) };
+    let mut fields = vec![("token id", created.token_id.clone()), ("expires", created.expires.clone())];
+    if let Some((destination, mut file)) = destination.as_ref().zip(file) {
+        let token = zeroize::Zeroizing::new(format!("{}\n", created.token.take().unwrap_or_default()));
+        file.write(token.as_bytes())?;
+        file.finish()?;
+        destination.choose_output(session.out).record(&created, &fields)?;
+        session.out.say(&format!("wrote the token to {destination}: {advice}"));
+    } else {
+        fields.insert(1, ("token", created.token.clone().unwrap_or_default()));
+        session.out.record(&created, &fields)?;
+        session
+            .out
+            .say(&format!("save it now: it is not shown again. Store it in a file with mode 0600, and {advice}"));
+    }
+    Ok(())
+}
+
+async fn list_tokens(session: &Session, client: &client::Client) -> Result<(), Failure> {
+    let tokens = fetch::all_pages(|page| async {
+        let reply = client.list_join_tokens(v1::ListJoinTokensRequest { page: Some(page) }).await?;
+        Ok((reply.tokens, reply.next_page))
+    });
+    let rows: Vec<TokenRow> = tokens.await?.into_iter().map(TokenRow::from).collect();
+
+    let headers = ["token id", "role", "name", "state", "uses left", "nodes", "created by", "expires"];
+    let column = DomainColumn::<TokenRow> { header: "domains", domains: |row| &row.domains };
+    domains::print_rows(session, column, &headers, &rows, |row| {
+        vec![
+            row.token_id.clone(),
+            row.role.to_owned(),
+            or_dash(&row.name),
+            row.state.to_owned(),
+            row.uses_left.to_string(),
+            format_recent_nodes(&row.node_ids),
+            row.created_by.clone(),
+            row.expires.clone(),
+        ]
+    })
 }
 
 fn format_recent_nodes(node_ids: &[u64]) -> String {

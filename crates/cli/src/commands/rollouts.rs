@@ -119,102 +119,107 @@ pub(super) async fn run(session: &Session, command: RolloutCommand) -> Result<()
     let client = session.control()?;
 
     match command {
-        RolloutCommand::List { running } => {
-            let request = v1::ListRolloutsRequest { account: session.account()?, only_running: running };
-            let listed = client
-                .list_rollouts(request)
-                .await
-                .map_err(|error| fetch::explain_old_node(error, "support rollouts"))?;
-            if listed.left_out > 0 {
-                session.out.warn(&format!(
-                    "{} older rollouts are not shown: use `cinnabar rollout show STORE/NAME` to see one",
-                    listed.left_out
-                ));
-            }
-
-            let rows: Vec<RolloutRow> = listed.rollouts.into_iter().map(RolloutRow::from).collect();
-            session.out.rows(&["secret", "state", "stage", "began"], &rows, |row| {
-                vec![name_secrets(&row.message), row.state.to_owned(), describe_stage(&row.message), row.began.clone()]
-            })
-        }
-        RolloutCommand::Show { secret, wait } => {
-            let request = v1::ShowRolloutRequest { secret: Some(session.secret(&secret)?), id: None };
-            let rollout = client
-                .show_rollout(request.clone())
-                .await
-                .map_err(|error| fetch::explain_old_node(error, "support rollouts"))?;
-            let rollout = if wait {
-                follow(session, &client, v1::ShowRolloutRequest { id: rollout.id, ..request }).await?
-            } else {
-                rollout
-            };
-
-            print_rollout(session, rollout.clone())?;
-            if wait { confirm_promotion(session, &client, &rollout).await } else { Ok(()) }
-        }
+        RolloutCommand::List { running } => list(session, &client, running).await,
+        RolloutCommand::Show { secret, wait } => show(session, &client, &secret, wait).await,
         RolloutCommand::Pause(arguments) => steer(session, &client, RolloutAction::Pause, arguments).await,
         RolloutCommand::Resume(arguments) => steer(session, &client, RolloutAction::Resume, arguments).await,
         RolloutCommand::Promote(arguments) => steer(session, &client, RolloutAction::Promote, arguments).await,
         RolloutCommand::Abort(arguments) => steer(session, &client, RolloutAction::Abort, arguments).await,
         RolloutCommand::Retry { secret, exact, plan, wait } => {
-            let found = fetch::secret(&client, session.secret(&secret)?).await?;
-            let plan = (!plan.stages.is_empty()).then(|| build_plan(&plan));
-            let secret = session.secret_by_id(&found)?;
-            if found.staged_version != 0 && exact.is_some() {
-                warn_of_siblings(session, &client, &secret).await;
-            }
-
-            let request = v1::RetryRolloutRequest {
-                secret: Some(secret),
-                version: exact.unwrap_or(0),
-                plan,
-                ..Default::default()
-            };
-            let reply = client
-                .retry_rollout(request)
-                .await
-                .map_err(|error| fetch::explain_old_node(error, "retry rollouts"))?;
-
-            let rollout = reply.rollout.unwrap_or_default();
-            print_rollout(session, rollout.clone())?;
-            report_or_follow(session, &client, rollout.id.unwrap_or_default(), &found, wait).await
+            retry(session, &client, &secret, exact, &plan, wait).await
         }
-        RolloutCommand::Exempt { secret, remove } => {
-            let edits = vec![v1::secret_edit::Edit::PlanExempt(!remove).into()];
-            client
-                .change_secret(v1::ChangeSecretRequest {
-                    secret: Some(session.secret(&secret)?),
-                    edits,
-                    ..Default::default()
-                })
-                .await?;
-
-            session.out.say(&format!(
-                "new values of {secret} {} the store's default plan",
-                if remove { "follow" } else { "skip" }
-            ));
-            Ok(())
-        }
-        RolloutCommand::Default { store, plan, none } => {
-            let request = v1::SetDefaultPlanRequest {
-                store: Some(session.store(&store)?),
-                plan: Some(build_plan(&plan)),
-                ..Default::default()
-            };
-            client
-                .set_default_plan(request)
-                .await
-                .map_err(|error| fetch::explain_old_node(error, "support rollouts"))?;
-
-            let how = if none {
-                "take effect everywhere immediately"
-            } else {
-                "are rolled out in stages; `--now` skips them"
-            };
-            session.out.say(&format!("new values in {store} {how}"));
-            Ok(())
-        }
+        RolloutCommand::Exempt { secret, remove } => exempt(session, &client, &secret, remove).await,
+        RolloutCommand::Default { store, plan, none } => set_default_plan(session, &client, &store, &plan, none).await,
     }
+}
+
+async fn list(session: &Session, client: &Client, running: bool) -> Result<(), Failure> {
+    let request = v1::ListRolloutsRequest { account: session.account()?, only_running: running };
+    let listed =
+        client.list_rollouts(request).await.map_err(|error| fetch::explain_old_node(error, "support rollouts"))?;
+    if listed.left_out > 0 {
+        session.out.warn(&format!(
+            "{} older rollouts are not shown: use `cinnabar rollout show STORE/NAME` to see one",
+            listed.left_out
+        ));
+    }
+
+    let rows: Vec<RolloutRow> = listed.rollouts.into_iter().map(RolloutRow::from).collect();
+    session.out.rows(&["secret", "state", "stage", "began"], &rows, |row| {
+        vec![name_secrets(&row.message), row.state.to_owned(), describe_stage(&row.message), row.began.clone()]
+    })
+}
+
+async fn show(session: &Session, client: &Client, secret: &str, wait: bool) -> Result<(), Failure> {
+    let request = v1::ShowRolloutRequest { secret: Some(session.secret(secret)?), id: None };
+    let rollout = client
+        .show_rollout(request.clone())
+        .await
+        .map_err(|error| fetch::explain_old_node(error, "support rollouts"))?;
+    let rollout = if wait {
+        follow(session, client, v1::ShowRolloutRequest { id: rollout.id, ..request }).await?
+    } else {
+        rollout
+    };
+
+    print_rollout(session, rollout.clone())?;
+    if wait { confirm_promotion(session, client, &rollout).await } else { Ok(()) }
+}
+
+async fn retry(
+    session: &Session,
+    client: &Client,
+    secret: &str,
+    exact: Option<u64>,
+    plan: &PlanArgs,
+    wait: bool,
+) -> Result<(), Failure> {
+    let found = fetch::secret(client, session.secret(secret)?).await?;
+    let plan = (!plan.stages.is_empty()).then(|| build_plan(plan));
+    let secret = session.secret_by_id(&found)?;
+    if found.staged_version != 0 && exact.is_some() {
+        warn_of_siblings(session, client, &secret).await;
+    }
+
+    let request =
+        v1::RetryRolloutRequest { secret: Some(secret), version: exact.unwrap_or(0), plan, ..Default::default() };
+    let reply =
+        client.retry_rollout(request).await.map_err(|error| fetch::explain_old_node(error, "retry rollouts"))?;
+
+    let rollout = reply.rollout.unwrap_or_default();
+    print_rollout(session, rollout.clone())?;
+    report_or_follow(session, client, rollout.id.unwrap_or_default(), &found, wait).await
+}
+
+async fn exempt(session: &Session, client: &Client, secret: &str, remove: bool) -> Result<(), Failure> {
+    let edits = vec![v1::secret_edit::Edit::PlanExempt(!remove).into()];
+    client
+        .change_secret(v1::ChangeSecretRequest { secret: Some(session.secret(secret)?), edits, ..Default::default() })
+        .await?;
+
+    session
+        .out
+        .say(&format!("new values of {secret} {} the store's default plan", if remove { "follow" } else { "skip" }));
+    Ok(())
+}
+
+async fn set_default_plan(
+    session: &Session,
+    client: &Client,
+    store: &str,
+    plan: &PlanArgs,
+    none: bool,
+) -> Result<(), Failure> {
+    let request = v1::SetDefaultPlanRequest {
+        store: Some(session.store(store)?),
+        plan: Some(build_plan(plan)),
+        ..Default::default()
+    };
+    client.set_default_plan(request).await.map_err(|error| fetch::explain_old_node(error, "support rollouts"))?;
+
+    let how = if none { "take effect everywhere immediately" } else { "are rolled out in stages; `--now` skips them" };
+    session.out.say(&format!("new values in {store} {how}"));
+    Ok(())
 }
 
 async fn steer(session: &Session, client: &Client, action: RolloutAction, arguments: SteerArgs) -> Result<(), Failure> {

@@ -36,11 +36,7 @@ pub(super) async fn run(session: &Session, command: SecretCommand) -> Result<(),
                 return Err(Failure::usage("a new secret needs a store and a name: STORE/NAME"));
             }
 
-            let expires_ms = expires.as_deref().map(|text| parse_expiry(session, text)).transpose()?.unwrap_or(0);
-            let rotate_every_ms = rotate_every.as_deref().map(parse_rotation).transpose()?.unwrap_or(0);
-            let reminder = v1::Reminder { expires_ms, rotate_every_ms };
-            let reminder = (reminder != v1::Reminder::default()).then_some(reminder);
-
+            let reminder = parse_reminder(session, expires.as_deref(), rotate_every.as_deref())?;
             let value =
                 value::read_or_generate(&value, &format!("value of {secret}"), session.global.timeout, |message| {
                     session.out.say(message)
@@ -49,14 +45,7 @@ pub(super) async fn run(session: &Session, command: SecretCommand) -> Result<(),
             let store = Some(v1::StoreRef { account, store });
 
             if plain {
-                let names = vec![item.name.clone()];
-                let mut reply = client
-                    .set_variables(
-                        v1::SetValuesRequest { store, create: vec![item], ..Default::default() }.with_plain(names),
-                    )
-                    .await?;
-                return print_when_live(session, &client, reply.created.pop().unwrap_or_default(), wait, reply.receipt)
-                    .await;
+                return create_variable(session, &client, store, item, wait).await;
             }
 
             let request = v1::CreateSecretsRequest { store, secrets: vec![item], reminder, ..Default::default() };
@@ -93,22 +82,7 @@ pub(super) async fn run(session: &Session, command: SecretCommand) -> Result<(),
                 plan,
                 ..Default::default()
             };
-            let reply =
-                if plain { set_variable(session, &client, request).await? } else { client.set_value(request).await? };
-
-            let written = reply.secret.unwrap_or_default();
-            let Some(rollout) = reply.rollout else {
-                return print_when_live(session, &client, written, wait, reply.receipt).await;
-            };
-
-            let rollout_result = rollouts::report_or_follow(session, &client, rollout, &written, wait).await;
-            let latest = if wait {
-                fetch::secret(&client, session.secret_by_id(&written)?).await.unwrap_or(written)
-            } else {
-                written
-            };
-            SecretRow::from(latest).print(session)?;
-            rollout_result
+            set_value(session, &client, request, plain, wait).await
         }
         SecretCommand::Edit { secret, scopes, add_scopes, remove_scopes, comment, expires, rotate_every, wait } => {
             let list = |scopes: Vec<String>| (!scopes.is_empty()).then_some(v1::ScopeList { scopes });
@@ -139,35 +113,13 @@ pub(super) async fn run(session: &Session, command: SecretCommand) -> Result<(),
             secret_rows::add_values(session, &client, &mut rows).await?;
             rows[0].print(session)
         }
-        SecretCommand::Versions { secret } => {
-            let request = v1::ListVersionsRequest { secret: Some(session.secret(&secret)?) };
-            let versions = client.list_versions(request).await?.versions;
-            let rows: Vec<VersionRow> = versions.iter().map(version_row).collect();
-            session.out.rows(&["version", "created", "pointers", "author"], &rows, |row| {
-                vec![
-                    row.version.to_string(),
-                    row.created.clone(),
-                    or_dash(&row.pointers.join(", ")),
-                    some_or_dash(row.author.as_ref()),
-                ]
-            })
-        }
+        SecretCommand::Versions { secret } => list_versions(session, &client, &secret).await,
         SecretCommand::Usage(arguments) => usage::run(session, &client, &arguments).await,
         SecretCommand::Import(arguments) => imports::run(session, &client, arguments).await,
         SecretCommand::Copy { source, target, scopes, wait } => {
             copy_secret(session, &client, &source, &target, scopes, wait).await
         }
-        SecretCommand::Rollback { secret, to, wait } => {
-            rollouts::warn_of_siblings(session, &client, &session.secret(&secret)?).await;
-            let request = v1::MovePointerRequest {
-                secret: Some(session.secret(&secret)?),
-                r#move: v1::PointerMove::Rollback.into(),
-                version: to,
-                ..Default::default()
-            };
-            let reply = client.move_pointer(request).await?;
-            print_when_live(session, &client, reply.secret.unwrap_or_default(), wait, reply.receipt).await
-        }
+        SecretCommand::Rollback { secret, to, wait } => roll_back(session, &client, &secret, to, wait).await,
         SecretCommand::Delete { secret, force, yes, wait } => {
             delete_secret(session, &client, &secret, force, yes, wait).await
         }
@@ -176,39 +128,119 @@ pub(super) async fn run(session: &Session, command: SecretCommand) -> Result<(),
             let reply = client.undelete_secret(request).await?;
             print_when_live(session, &client, reply.secret.unwrap_or_default(), wait, reply.receipt).await
         }
-        SecretCommand::Destroy { secret, exact: version, force, yes, wait } => {
-            let description = match version {
-                Some(version) => format!("version {version} of {secret}"),
-                None => format!("the deleted secret {secret}"),
-            };
-
-            if version.is_some()
-                && fetch::secret(&client, session.secret(&secret)?)
-                    .await
-                    .is_ok_and(|found| version == Some(found.staged_version))
-            {
-                rollouts::warn_of_siblings(session, &client, &session.secret(&secret)?).await;
-            }
-            session.confirm(&format!("destroying {description}"), yes)?;
-
-            let secret = session.secret(&secret)?;
-            let store = if secret.store.is_empty() {
-                None
-            } else {
-                Some(v1::StoreRef { account: secret.account.clone(), store: secret.store.clone() })
-            };
-            let request = v1::DestroySecretRequest {
-                secret: Some(secret),
-                version: version.unwrap_or(0),
-                force,
-                ..Default::default()
-            };
-            let reply = client.destroy_secret(request).await?;
-
-            session.out.say(&format!("destroyed {description}"));
-            session.wait_for_store_if(wait, &client, store, reply.receipt).await
+        SecretCommand::Destroy { secret, exact, force, yes, wait } => {
+            destroy_secret(session, &client, &secret, exact, force, yes, wait).await
         }
     }
+}
+
+fn parse_reminder(
+    session: &Session,
+    expires: Option<&str>,
+    rotate_every: Option<&str>,
+) -> Result<Option<v1::Reminder>, Failure> {
+    let expires_ms = expires.map(|text| parse_expiry(session, text)).transpose()?.unwrap_or(0);
+    let rotate_every_ms = rotate_every.map(parse_rotation).transpose()?.unwrap_or(0);
+    let reminder = v1::Reminder { expires_ms, rotate_every_ms };
+    Ok((reminder != v1::Reminder::default()).then_some(reminder))
+}
+
+async fn create_variable(
+    session: &Session,
+    client: &Client,
+    store: Option<v1::StoreRef>,
+    item: v1::NewSecret,
+    wait: bool,
+) -> Result<(), Failure> {
+    let names = vec![item.name.clone()];
+    let request = v1::SetValuesRequest { store, create: vec![item], ..Default::default() }.with_plain(names);
+    let mut reply = client.set_variables(request).await?;
+    print_when_live(session, client, reply.created.pop().unwrap_or_default(), wait, reply.receipt).await
+}
+
+/// Writes a new value, and reports on its rollout if it starts one.
+async fn set_value(
+    session: &Session,
+    client: &Client,
+    request: v1::SetValueRequest,
+    plain: bool,
+    wait: bool,
+) -> Result<(), Failure> {
+    let reply = if plain { set_variable(session, client, request).await? } else { client.set_value(request).await? };
+
+    let written = reply.secret.unwrap_or_default();
+    let Some(rollout) = reply.rollout else {
+        return print_when_live(session, client, written, wait, reply.receipt).await;
+    };
+
+    let rollout_result = rollouts::report_or_follow(session, client, rollout, &written, wait).await;
+    let latest =
+        if wait { fetch::secret(client, session.secret_by_id(&written)?).await.unwrap_or(written) } else { written };
+    SecretRow::from(latest).print(session)?;
+    rollout_result
+}
+
+async fn list_versions(session: &Session, client: &Client, secret: &str) -> Result<(), Failure> {
+    let request = v1::ListVersionsRequest { secret: Some(session.secret(secret)?) };
+    let versions = client.list_versions(request).await?.versions;
+
+    let rows: Vec<VersionRow> = versions.iter().map(version_row).collect();
+    session.out.rows(&["version", "created", "pointers", "author"], &rows, |row| {
+        vec![
+            row.version.to_string(),
+            row.created.clone(),
+            or_dash(&row.pointers.join(", ")),
+            some_or_dash(row.author.as_ref()),
+        ]
+    })
+}
+
+async fn roll_back(session: &Session, client: &Client, secret: &str, to: u64, wait: bool) -> Result<(), Failure> {
+    rollouts::warn_of_siblings(session, client, &session.secret(secret)?).await;
+
+    let request = v1::MovePointerRequest {
+        secret: Some(session.secret(secret)?),
+        r#move: v1::PointerMove::Rollback.into(),
+        version: to,
+        ..Default::default()
+    };
+    let reply = client.move_pointer(request).await?;
+    print_when_live(session, client, reply.secret.unwrap_or_default(), wait, reply.receipt).await
+}
+
+async fn destroy_secret(
+    session: &Session,
+    client: &Client,
+    secret: &str,
+    version: Option<u64>,
+    force: bool,
+    yes: bool,
+    wait: bool,
+) -> Result<(), Failure> {
+    let description = match version {
+        Some(version) => format!("version {version} of {secret}"),
+        None => format!("the deleted secret {secret}"),
+    };
+
+    if version.is_some()
+        && fetch::secret(client, session.secret(secret)?).await.is_ok_and(|found| version == Some(found.staged_version))
+    {
+        rollouts::warn_of_siblings(session, client, &session.secret(secret)?).await;
+    }
+    session.confirm(&format!("destroying {description}"), yes)?;
+
+    let secret = session.secret(secret)?;
+    let store = if secret.store.is_empty() {
+        None
+    } else {
+        Some(v1::StoreRef { account: secret.account.clone(), store: secret.store.clone() })
+    };
+    let request =
+        v1::DestroySecretRequest { secret: Some(secret), version: version.unwrap_or(0), force, ..Default::default() };
+    let reply = client.destroy_secret(request).await?;
+
+    session.out.say(&format!("destroyed {description}"));
+    session.wait_for_store_if(wait, client, store, reply.receipt).await
 }
 
 async fn copy_secret(

@@ -32,18 +32,23 @@ struct EdgeRow {
     seen: Option<String>,
 }
 
+impl From<v1::EdgeStatus> for EdgeRow {
+    fn from(edge: v1::EdgeStatus) -> Self {
+        Self {
+            watermark: format_position(edge.watermark),
+            node: edge.node_name,
+            node_id: edge.node_id,
+            connected: edge.connected,
+            lag_revisions: edge.lag_revisions,
+            seen: time_or_none(edge.seen_ms),
+        }
+    }
+}
+
 pub(super) async fn status(session: &Session) -> Result<(), Failure> {
     let client = session.control()?;
     let status = client.status(v1::ShowStatusRequest {}).await?;
 
-    let edge = |edge: v1::EdgeStatus| EdgeRow {
-        watermark: format_position(edge.watermark),
-        node: edge.node_name,
-        node_id: edge.node_id,
-        connected: edge.connected,
-        lag_revisions: edge.lag_revisions,
-        seen: time_or_none(edge.seen_ms),
-    };
     let report = StatusReport {
         position: format_position(status.position),
         cluster: status.cluster_id,
@@ -53,7 +58,7 @@ pub(super) async fn status(session: &Session) -> Result<(), Failure> {
         unlocked: status.unlocked,
         feature_level: status.feature_level,
         software: status.software,
-        edges: status.edges.into_iter().map(edge).collect(),
+        edges: status.edges.into_iter().map(EdgeRow::from).collect(),
         keepers: status.keepers.map(KeepersReport::from),
         archives: status.archives.map(BackupsReport::from),
     };

@@ -95,7 +95,7 @@ fn rewrap_dek(
 
     let name = seal::DekName { account: dek.account, dek: dek.id };
     let from = seal::DekWrap { epoch: wrap.epoch, bytes: &wrap.bytes };
-    let wrapped = core.ring.rewrap_dek(&*core.entropy, name, (domain, from), (domain, active.n));
+    let wrapped = core.ring.rewrap_dek(&*core.entropy, name, domain, from, domain, active.n);
     let bytes = wrapped.map_err(not_sealed)?.as_bytes().to_vec();
 
     let wrap = WrappedDek { domain: domain.clone(), epoch: active.n, bytes };

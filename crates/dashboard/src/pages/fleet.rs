@@ -345,27 +345,16 @@ pub(crate) async fn show_keys(request: &PageRequest) -> PageResult {
         ),
         ("Failing keepers", html! { (keepers.failing) }),
     ]);
-    let progress = |what: &str, done: u64, all: u64, noun| {
-        html! {
-            div.hero {
-                p.name { (what) }
-                div.live.warn {
-                    progress value=(done) max=(all.max(1)) aria-label=(what) {}
-                    span { (ui::number(done)) " of " (ui::count(all, noun)) }
-                }
-            }
-        }
-    };
 
     let (page, tabs) = tabbed_page(request, true);
     page.command("cinnabar key status".to_owned()).show(html! {
         (tabs)
         div.card {
             @if let Some(running) = &rotation.in_progress {
-                (progress("KEK rotation", running.data_keys_done, running.data_keys, "data key"))
+                (render_job_progress("KEK rotation", running.data_keys_done, running.data_keys, "data key"))
             }
             @for reseal in rotation.reseals.iter().filter(|reseal| reseal.ended_ms == 0) {
-                (progress("Reseal", reseal.secrets_done, reseal.secrets, "secret"))
+                (render_job_progress("Reseal", reseal.secrets_done, reseal.secrets, "secret"))
             }
             (facts)
         }
@@ -376,6 +365,18 @@ pub(crate) async fn show_keys(request: &PageRequest) -> PageResult {
         ))
         (ui::card("Keepers", html! {}, render_keepers(&keepers)))
     })
+}
+
+fn render_job_progress(what: &str, done: u64, all: u64, noun: &str) -> Markup {
+    html! {
+        div.hero {
+            p.name { (what) }
+            div.live.warn {
+                progress value=(done) max=(all.max(1)) aria-label=(what) {}
+                span { (ui::number(done)) " of " (ui::count(all, noun)) }
+            }
+        }
+    }
 }
 
 fn render_keepers(keepers: &v1::KeeperOverview) -> Markup {

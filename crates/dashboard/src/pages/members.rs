@@ -111,13 +111,36 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
     let message = v1::ListMembersRequest { account: String::new(), page: request.select_page() };
     let (reply, accounts) = futures::try_join!(request.call(message), accounts::fetch_all(request))?;
 
+    let rows = render_rows(request, &reply.members);
+    let grant = render_grant_dialog(request, &accounts);
+
+    let (page, tabs) = tabbed_page(request, "Members");
+    page.actions(grant).command("cinnabar role list".to_owned()).show(html! {
+        (tabs)
+        div.card {
+            @if reply.members.is_empty() {
+                (ui::empty(
+                    "No members yet",
+                    "Grant a role to a person or a pipeline, and then create a token for them.",
+                    html! {},
+                ))
+            } @else {
+                (ui::table(&["Member", "Roles", "~Tokens", ""], rows))
+            }
+            (ui::pager::by_token(request, &reply.next_page))
+        }
+    })
+}
+
+fn render_rows(request: &PageRequest, members: &[v1::RoleMember]) -> Markup {
     let form = |member: &v1::RoleMember, action: &str, role: &str| {
         Form::new(request.url(action), describe_command(member, "revoke", role))
             .with("home", &member.account_id)
             .with("member", &member.name)
     };
-    let rows = html! {
-        @for member in &reply.members {
+
+    html! {
+        @for member in members {
             tr {
                 td.main.top {
                     span.name { (ui::user_text(&member.name)) }
@@ -157,9 +180,11 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
                 }
             }
         }
-    };
+    }
+}
 
-    let grant = html! {
+fn render_grant_dialog(request: &PageRequest, accounts: &[v1::Account]) -> Markup {
+    html! {
         @if request.may("members.grant") && request.sees_whole_account() {
             @let fields = html! {
                 (input("Member", "member")
@@ -167,7 +192,7 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
                     .hint("A person or a pipeline. A new name creates a member.")
                     .required()
                     .autofocus())
-                (role_fields(request, &accounts))
+                (role_fields(request, accounts))
             };
             @let home = if request.who.all_accounts {
                 "[  # if the member belongs to the account, add --account {account}]"
@@ -180,24 +205,7 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
             );
             (form.dialog("Grant role", "primary", "Grant role", fields, submit("Grant")))
         }
-    };
-
-    let (page, tabs) = tabbed_page(request, "Members");
-    page.actions(grant).command("cinnabar role list".to_owned()).show(html! {
-        (tabs)
-        div.card {
-            @if reply.members.is_empty() {
-                (ui::empty(
-                    "No members yet",
-                    "Grant a role to a person or a pipeline, and then create a token for them.",
-                    html! {},
-                ))
-            } @else {
-                (ui::table(&["Member", "Roles", "~Tokens", ""], rows))
-            }
-            (ui::pager::by_token(request, &reply.next_page))
-        }
-    })
+    }
 }
 
 /// Finds the member among those of the role's account, and then among those of the cluster. A new member's home is the

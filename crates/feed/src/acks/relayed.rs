@@ -13,7 +13,7 @@ use super::{
     Acks,
     moment::{Moment, ago, to_moment},
     raise_duplicate_alert, raise_went_back_alert,
-    row::{NodeReports, SignedAt, StreamReport},
+    row::{NodeReports, ReceivedCondition, SignedAt, StreamReport},
 };
 use crate::reports::{truncate_condition, truncate_keepers};
 
@@ -51,7 +51,9 @@ impl RelayedStream {
             signed: Some(SignedAt { relay: NodeId::new(report.upstream), stream: report.stream, after }),
             level: FeatureLevel::new(report.feature_level),
             keepers: report.keepers.map(|keepers| Arc::new(truncate_keepers(keepers))),
-            condition: report.condition.map(|condition| (truncate_condition(condition), now)),
+            condition: report
+                .condition
+                .map(|condition| ReceivedCondition { condition: truncate_condition(condition), arrived: now }),
         };
 
         Self { last, carrier, sequence: report.sequence, arrived: now }

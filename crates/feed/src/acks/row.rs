@@ -35,8 +35,14 @@ pub(super) struct StreamReport {
     pub(super) signed: Option<SignedAt>,
     pub(super) level: FeatureLevel,
     pub(super) keepers: Option<Arc<KeeperReport>>,
-    /// The condition of the node's machine, and the time at which it arrived.
-    pub(super) condition: Option<(NodeCondition, Moment)>,
+    pub(super) condition: Option<ReceivedCondition>,
+}
+
+/// The condition of a node's machine, and the time at which it arrived.
+#[derive(Clone, Debug)]
+pub(super) struct ReceivedCondition {
+    pub(super) condition: NodeCondition,
+    pub(super) arrived: Moment,
 }
 
 /// Where and when a node behind a relay signed its last report.
@@ -80,7 +86,7 @@ impl StreamReport {
 
     /// Returns the condition, with the node's wall clock extrapolated to `now`.
     pub(super) fn condition_at(&self, now: Moment) -> Option<NodeCondition> {
-        let (mut condition, arrived) = self.condition.clone()?;
+        let ReceivedCondition { mut condition, arrived } = self.condition.clone()?;
         if condition.wall_ms != 0 {
             condition.wall_ms = condition.wall_ms.saturating_add(to_millis(since(now, arrived)));
         }
@@ -235,7 +241,7 @@ impl NodeReports {
             }),
             level: report.level,
             keepers: report.keepers.clone(),
-            condition: report.condition.clone().map(|condition| (condition, now)),
+            condition: report.condition.clone().map(|condition| ReceivedCondition { condition, arrived: now }),
         };
 
         self.highest = self.highest.max(report.durable);

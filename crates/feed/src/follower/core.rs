@@ -205,6 +205,7 @@ impl FollowerCore {
     ) -> Result<(), FeedError> {
         let mut may_join = true;
         loop {
+            // Verify consecutive batches as one, which takes only one signature check.
             if may_join
                 && self.unsigned.is_empty()
                 && let Some((count, joined)) = join_batches(&messages)
@@ -610,8 +611,12 @@ impl FollowerCore {
     /// Checks that all large values are still readable. If not, reopening the core recovers them from the snapshot file
     /// and the log, or from the control plane.
     fn check_large_values(&self) -> Result<(), FeedError> {
-        let detail = match self.values.read_error() {
-            _ if self.is_standby() => return Ok(()),
+        let read_error = self.values.read_error();
+        if self.is_standby() {
+            return Ok(());
+        }
+
+        let detail = match read_error {
             Some(detail) => detail,
             None if self.table.has_lost() => "it failed, and its large values were lost".to_owned(),
             None => return Ok(()),
@@ -674,9 +679,10 @@ impl FollowerCore {
 
     /// Whether the mark is a minute old, or [`FollowerCore::write_mark_if_due`] has a failure to report.
     pub fn mark_due(&self) -> bool {
-        self.check_large_values().is_err()
-            || self.held.signed.is_some()
-                && self.parts.clock.monotonic().saturating_sub(self.mark_written_at) >= MARK_INTERVAL
+        if self.check_large_values().is_err() {
+            return true;
+        }
+        self.held.signed.is_some() && self.parts.clock.monotonic().saturating_sub(self.mark_written_at) >= MARK_INTERVAL
     }
 
     /// Writes the mark if it is due. The mark must record the wall time even if the edge is without a control plane for

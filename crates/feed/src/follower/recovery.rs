@@ -353,14 +353,7 @@ fn report_corrupt_table(why: &FeedError) {
 /// Opens the edge log. The flag is false if a corrupt log was set aside for an empty one.
 fn open_log(options: &CoreOptions, disk: &Arc<dyn Disk>) -> Result<(LogWriter, LogReader, bool), FeedError> {
     let failed = FeedError::log("was opened");
-    let open = || {
-        let mut log = LogOptions::new(options.dir.join(LOG_DIR));
-        log.name = "feed";
-        log.segment_bytes = options.segment_bytes;
-        // This log is only read at startup, so a cache would never be used.
-        log.cache_bytes_max = 0;
-        LogWriter::open(disk.clone(), log, options.drive)
-    };
+    let open = || LogWriter::open(disk.clone(), log_options(options), options.drive);
 
     match open() {
         Ok((log, reader)) => Ok((log, reader, true)),
@@ -373,6 +366,15 @@ fn open_log(options: &CoreOptions, disk: &Arc<dyn Disk>) -> Result<(LogWriter, L
         }
         Err(error) => Err(failed(error)),
     }
+}
+
+fn log_options(options: &CoreOptions) -> LogOptions {
+    let mut log = LogOptions::new(options.dir.join(LOG_DIR));
+    log.name = "feed";
+    log.segment_bytes = options.segment_bytes;
+    // This log is only read at startup, so a cache would never be used.
+    log.cache_bytes_max = 0;
+    log
 }
 
 /// Renames the log directory to the next free name, and empties the oldest directories that were moved aside.

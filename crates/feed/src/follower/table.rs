@@ -64,10 +64,15 @@ pub(super) enum TableContent {
     Proven(Box<VerifiedState>),
 }
 
+struct SignedHead {
+    head: ChainHead,
+    signed: Bytes,
+}
+
 /// Reads a whole table, entry by entry.
 pub(super) struct TableLoader<'a> {
     values: &'a Arc<Values>,
-    head: Option<(ChainHead, Bytes)>,
+    head: Option<SignedHead>,
     loading: StateLoader,
     records: u64,
     /// Large values that a record references and that have not been read yet.
@@ -87,7 +92,8 @@ impl<'a> TableLoader<'a> {
         match key.split_first() {
             Some((0, [])) => {
                 let decoded = head::decode("table head", Bytes::copy_from_slice(value));
-                self.head = Some(decoded.map_err(|fault| corrupt(fault.to_string()))?);
+                let (head, signed) = decoded.map_err(|fault| corrupt(fault.to_string()))?;
+                self.head = Some(SignedHead { head, signed });
             }
             Some((&RECORD, key)) => {
                 self.records += 1;
@@ -136,7 +142,7 @@ impl<'a> TableLoader<'a> {
             self.values.add_unreferenced(leaf);
         }
         Ok(match self.head {
-            Some((head, signed)) => {
+            Some(SignedHead { head, signed }) => {
                 TableContent::Proven(Box::new(verify_state(self.loading.finish(head), trust, &signed)?))
             }
             None if self.records == 0 => TableContent::Empty,

@@ -44,14 +44,19 @@ const JOINED_BYTES_MAX: usize = 256 << 10;
 /// they are not verified, stored or forwarded.
 pub(super) fn join_batches(messages: &VecDeque<SubscribeDown>) -> Option<(usize, proto::Batch)> {
     let mut bytes = 0;
-    let batches = messages.iter().map_while(|message| match &message.message {
-        Some(Message::Batch(batch)) if !batch.change_sets_encoded.is_empty() && !batch.seal_encoded.is_empty() => {
-            bytes += batch.change_sets_encoded.iter().map(Bytes::len).sum::<usize>();
-            (bytes <= JOINED_BYTES_MAX).then_some(batch)
+    let mut batches = Vec::new();
+    for message in messages {
+        let Some(Message::Batch(batch)) = &message.message else { break };
+        if batch.change_sets_encoded.is_empty() || batch.seal_encoded.is_empty() {
+            break;
         }
-        _ => None,
-    });
-    let batches: Vec<&proto::Batch> = batches.collect();
+
+        bytes += batch.change_sets_encoded.iter().map(Bytes::len).sum::<usize>();
+        if bytes > JOINED_BYTES_MAX {
+            break;
+        }
+        batches.push(batch);
+    }
 
     let [_, .., last] = batches[..] else { return None };
     let change_sets_encoded = batches.iter().flat_map(|batch| &batch.change_sets_encoded).cloned().collect();

@@ -258,7 +258,9 @@ impl<'a> Downward<'a> {
             if let Some(frame) = self.upward.due_message() {
                 self.sender.send_holding(frame, &mut turn).await?;
             }
-            turn.take_if(|_| fanout.clock.monotonic() >= turn_deadline);
+            if turn.is_some() && fanout.clock.monotonic() >= turn_deadline {
+                turn = None;
+            }
         }
         drop(turn);
 

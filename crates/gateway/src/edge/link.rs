@@ -87,6 +87,7 @@ async fn keep_connected(
             }
         };
 
+        // Nothing waits for the reply to the greeting.
         session.enqueue(PendingRequest { request: greeting.clone(), reply_sender: oneshot::channel().0 });
         session.enqueue(first);
 

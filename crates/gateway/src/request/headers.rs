@@ -77,7 +77,8 @@ fn list_credentials(headers: &HeaderMap) -> impl Iterator<Item = &str> {
 fn read_credential(value: &HeaderValue) -> Option<&str> {
     let text = value.to_str().ok()?;
     let (scheme, rest) = text.split_once(' ').unwrap_or((text, ""));
-    Some(if scheme.eq_ignore_ascii_case("bearer") { rest.trim() } else { text }).filter(|text| !text.is_empty())
+    let credential = if scheme.eq_ignore_ascii_case("bearer") { rest.trim() } else { text };
+    if credential.is_empty() { None } else { Some(credential) }
 }
 
 fn is_cinnabar_credential(credential: &str) -> bool {
@@ -118,21 +119,24 @@ pub(crate) fn normalize_name(name: &str) -> Cow<'_, str> {
 }
 
 pub(crate) fn clean_headers(headers: &mut HeaderMap, keys: KeyHeaders) {
-    remove_hop_headers(headers, |raw_name, value| {
-        let name = normalize_name(raw_name);
-        let name: &str = &name;
-        name == "host"
-            || RANGES.contains(&name)
-            || NEVER_SENT.contains(&name)
-            || NEVER_SENT_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
-            || (keys != KeyHeaders::OwnKey && BILLING_HEADERS.contains(&name))
-            || (keys == KeyHeaders::Removed && KEY_HEADERS.contains(&name))
-            || has_token(raw_name.as_bytes())
-            || has_token(value.as_bytes())
-    });
+    remove_hop_headers(headers, |name, value| must_withhold(name, value, keys));
 
     // A compressed response could hide a key, and could stall a stream.
     headers.insert(header::ACCEPT_ENCODING, HeaderValue::from_static("identity"));
+}
+
+fn must_withhold(raw_name: &str, value: &HeaderValue, keys: KeyHeaders) -> bool {
+    let name = normalize_name(raw_name);
+    let name: &str = &name;
+
+    name == "host"
+        || RANGES.contains(&name)
+        || NEVER_SENT.contains(&name)
+        || NEVER_SENT_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+        || (keys != KeyHeaders::OwnKey && BILLING_HEADERS.contains(&name))
+        || (keys == KeyHeaders::Removed && KEY_HEADERS.contains(&name))
+        || has_token(raw_name.as_bytes())
+        || has_token(value.as_bytes())
 }
 
 /// Removes hop-by-hop headers, and every header that matches `is_unwanted`.

@@ -50,19 +50,16 @@ impl Callers {
 
     pub(crate) fn admit(&self, caller: &Arc<str>) -> Result<OpenRequest, RequestError> {
         let mut allowances = self.allowances.lock();
-        let allowance = allowances.entry(caller.clone()).or_insert_with(|| Allowance {
-            permits: Arc::new(Semaphore::new(self.open_max as usize)),
-            rate: NonZeroU32::new(self.per_minute)
-                .map(|rate| RateLimiter::direct_with_clock(Quota::per_minute(rate), self.clock)),
-            open: metrics::gauge!("cinnabar_gateway_open_requests", "caller" => caller.clone()),
-        });
+        let allowance = allowances.entry(caller.clone()).or_insert_with(|| self.new_allowance(caller));
 
         let permit = allowance
             .permits
             .clone()
             .try_acquire_owned()
             .map_err(|_| RequestError::TooManyOpen { max: self.open_max })?;
-        if let Some(Err(until)) = allowance.rate.as_ref().map(|rate| rate.check()) {
+        if let Some(rate) = &allowance.rate
+            && let Err(until) = rate.check()
+        {
             return Err(RequestError::TooFast {
                 max: self.per_minute,
                 wait: until.wait_time_from(self.clock.0.monotonic()),
@@ -71,6 +68,15 @@ impl Callers {
 
         allowance.open.increment(1);
         Ok(OpenRequest { _permit: permit, open: allowance.open.clone() })
+    }
+
+    fn new_allowance(&self, caller: &Arc<str>) -> Allowance {
+        Allowance {
+            permits: Arc::new(Semaphore::new(self.open_max as usize)),
+            rate: NonZeroU32::new(self.per_minute)
+                .map(|rate| RateLimiter::direct_with_clock(Quota::per_minute(rate), self.clock)),
+            open: metrics::gauge!("cinnabar_gateway_open_requests", "caller" => caller.clone()),
+        }
     }
 }
 

@@ -7,12 +7,19 @@ pub(super) struct Preset {
     name: &'static str,
     /// `None` for Azure, where each customer has its own host.
     pub(super) url: Option<&'static str>,
-    pub(super) header: (&'static str, &'static str),
+    pub(super) header: PresetHeader,
     /// Groups of rules, each below a path prefix.
     allow: &'static [(&'static str, &'static [&'static str])],
 }
 
-pub(super) const BEARER: (&str, &str) = ("authorization", "Bearer {key}");
+/// The header that carries a provider's key.
+#[derive(Clone, Copy)]
+pub(super) struct PresetHeader {
+    pub(super) name: &'static str,
+    pub(super) template: &'static str,
+}
+
+pub(super) const BEARER: PresetHeader = PresetHeader { name: "authorization", template: "Bearer {key}" };
 /// Google's OpenAI-compatible API takes the key as [`BEARER`].
 pub(super) const GOOGLE_OPENAI: &str = "/v1beta/openai";
 pub(super) const AZURE_DEPLOYMENTS: &str = "/openai/deployments";
@@ -68,19 +75,19 @@ static PRESETS: [Preset; 8] = [
     Preset {
         name: "anthropic",
         url: Some("https://api.anthropic.com"),
-        header: ("x-api-key", "{key}"),
+        header: PresetHeader { name: "x-api-key", template: "{key}" },
         allow: &[("/v1", &["POST /messages", "POST /messages/count_tokens", "GET /models", "GET /models/*"])],
     },
     Preset {
         name: "google-ai-studio",
         url: Some("https://generativelanguage.googleapis.com"),
-        header: ("x-goog-api-key", "{key}"),
+        header: PresetHeader { name: "x-goog-api-key", template: "{key}" },
         allow: &[("/v1", GOOGLE), ("/v1beta", GOOGLE), (GOOGLE_OPENAI, LIKE_OPENAI)],
     },
     Preset {
         name: "azure-openai",
         url: None,
-        header: ("api-key", "{key}"),
+        header: PresetHeader { name: "api-key", template: "{key}" },
         allow: &[("/*", AZURE_DEPLOYMENT), ("/openai", LIKE_OPENAI), ("/openai/v1", LIKE_OPENAI)],
     },
     Preset {

@@ -17,12 +17,19 @@ const FAULTS_SHOWN: usize = 100;
 /// How many reported entries are remembered. Beyond this limit, an entry may be reported twice.
 const REPORTED_MAX: usize = 10_000;
 
+/// The entry at which an audit log ends, or once ended.
+#[derive(Clone, Copy)]
+pub struct LogHead {
+    pub sequence: u64,
+    pub hash: Hash,
+}
+
 /// The result of a check.
 pub struct Checked {
     pub begin: AuditBegin,
     pub entries: u64,
     pub first: u64,
-    pub last: Option<(u64, Hash)>,
+    pub last: Option<LogHead>,
     pub signed_by: Option<String>,
     pub checked: Vec<String>,
     pub not_checked: Vec<String>,
@@ -55,7 +62,7 @@ struct Link {
 /// Checks an export's lines in file order.
 pub struct Checker {
     /// The sequence number and hash that the operator recorded earlier (`--head`).
-    expected_head: Option<(u64, Hash)>,
+    expected_head: Option<LogHead>,
     /// The only signer keys to trust. If empty, the keys in the file are used.
     pinned: Vec<(NodeId, [u8; 32])>,
     begin: Option<AuditBegin>,
@@ -85,7 +92,7 @@ pub struct Checker {
 }
 
 impl Checker {
-    pub fn new(expected_head: Option<(u64, Hash)>, pinned: Vec<(NodeId, [u8; 32])>) -> Self {
+    pub fn new(expected_head: Option<LogHead>, pinned: Vec<(NodeId, [u8; 32])>) -> Self {
         Self {
             expected_head,
             pinned,
@@ -220,7 +227,7 @@ impl Checker {
     /// Checks the entry's position in the hash chain.
     fn check_link(&mut self, link: Link) {
         let Link { sequence, previous, hash } = link;
-        if self.expected_head.is_some_and(|(expected_head, _)| expected_head == sequence) {
+        if self.expected_head.is_some_and(|expected| expected.sequence == sequence) {
             self.actual_head_hash = Some(hash);
         }
 
@@ -349,8 +356,8 @@ impl Checker {
             ));
         }
 
-        let last = self.last.map(|last| (last.sequence, last.hash));
-        let reached = last.map_or(0, |(sequence, _)| sequence);
+        let last = self.last.map(|last| LogHead { sequence: last.sequence, hash: last.hash });
+        let reached = last.map_or(0, |last| last.sequence);
         self.check_expected_head(reached, &mut checked, &mut not_checked);
         let signed_by = match self.end.take() {
             None => {
@@ -368,23 +375,21 @@ impl Checker {
     }
 
     fn check_expected_head(&mut self, reached: u64, checked: &mut Vec<String>, not_checked: &mut Vec<String>) {
-        match (self.expected_head, self.actual_head_hash) {
-            (None, _) => {
-                not_checked.push("the end of the log against a head that you recorded earlier (--head)".to_owned())
-            }
-            (Some((sequence, hash)), Some(seen)) if seen == hash => {
-                checked.push(format!("entry {sequence} matches --head"))
-            }
-            (Some((sequence, _)), Some(_)) => {
-                self.faults.push(format!("entry {sequence} does not match --head: this is a different log"))
-            }
-            (Some((sequence, _)), None) if sequence > reached => {
+        let Some(LogHead { sequence, hash }) = self.expected_head else {
+            not_checked.push("the end of the log against a head that you recorded earlier (--head)".to_owned());
+            return;
+        };
+
+        match self.actual_head_hash {
+            Some(seen) if seen == hash => checked.push(format!("entry {sequence} matches --head")),
+            Some(_) => self.faults.push(format!("entry {sequence} does not match --head: this is a different log")),
+            None if sequence > reached => {
                 self.faults.push(format!(
                     "entries {} to {sequence} are missing at the end: the log was truncated",
                     reached + 1
                 ));
             }
-            (Some((sequence, _)), None) => {
+            None => {
                 self.faults.push(format!("entry {sequence} (from --head) is not in the file"));
             }
         }
@@ -406,21 +411,21 @@ impl Checker {
         &mut self,
         begin: &AuditBegin,
         end: &AuditEnd,
-        last: Option<(u64, Hash)>,
+        last: Option<LogHead>,
         checked: &mut Vec<String>,
         not_checked: &mut Vec<String>,
     ) -> Option<String> {
-        let last = last.unwrap_or((0, Hash::ZERO));
-        if end.sequence > last.0 {
+        let last = last.unwrap_or(LogHead { sequence: 0, hash: Hash::ZERO });
+        if end.sequence > last.sequence {
             self.faults.push(format!(
                 "entries {} to {} are missing at the end: they were removed",
-                last.0 + 1,
+                last.sequence + 1,
                 end.sequence
             ));
-        } else if (end.sequence, end.hash.as_str()) != (last.0, last.1.to_string().as_str()) {
+        } else if (end.sequence, end.hash.as_str()) != (last.sequence, last.hash.to_string().as_str()) {
             self.faults.push(format!(
                 "the last entry, {}, does not match the closing line: it was changed or inserted",
-                last.0
+                last.sequence
             ));
         }
 

@@ -10,7 +10,7 @@ use runtime::OsEntropy;
 use state::{AuditEntry, AuditOutcome, AuditPrincipal, CommandKind, Origin};
 use types::{ClusterId, Hash, LogIndex, NodeId, Position, UnixMillis};
 
-use super::check::{Checked, Checker};
+use super::check::{Checked, Checker, LogHead};
 
 const CLUSTER: ClusterId = ClusterId::from_bytes([3; 16]);
 const NODE: NodeId = NodeId::new(7);
@@ -139,12 +139,12 @@ fn export() -> Export {
 #[test]
 fn unmodified_export_passes_all_checks() {
     let export = export();
-    let expected_head = (15, export.entries[14].hash.parse().unwrap());
+    let expected_head = LogHead { sequence: 15, hash: export.entries[14].hash.parse().unwrap() };
     let pinned = vec![(NODE, export.key.public())];
 
     let checked = export.check(Checker::new(Some(expected_head), pinned)).unwrap();
     assert_eq!((checked.faults, checked.not_checked), (vec![], vec![]));
-    assert_eq!((checked.entries, checked.first, checked.last.unwrap().0), (20, 1, 20));
+    assert_eq!((checked.entries, checked.first, checked.last.unwrap().sequence), (20, 1, 20));
 }
 
 #[test]
@@ -189,7 +189,7 @@ fn removed_changed_moved_and_duplicated_entries_are_reported() {
 #[test]
 fn recorded_head_detects_truncated_or_rewritten_log() {
     let whole = export();
-    let expected_head = (18, whole.entries[17].hash.parse().unwrap());
+    let expected_head = LogHead { sequence: 18, hash: whole.entries[17].hash.parse().unwrap() };
 
     // An attacker with the node's key truncates or rewrites the log. Only the recorded head detects this.
     let mut short = export();

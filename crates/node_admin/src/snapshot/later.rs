@@ -68,7 +68,7 @@ pub(super) fn read_exports(
             }
         })?;
         require_valid_export(path, &checked, cluster, &trusted, is_forked)?;
-        covered.extend(checked.last.map(|(last, _)| (checked.first, last)));
+        covered.extend(checked.last.map(|last| (checked.first, last.sequence)));
     }
 
     // Find the ranges that no export covers.

@@ -106,11 +106,7 @@ pub(super) fn run(global: &Global, arguments: &SnapshotRestore) -> Result<(), Fa
 
     // Decrypt and verify the backups.
     let recovery = read_recovery_key(arguments.recovery_key_file.as_deref(), global)?;
-    let origin = choose_origin(arguments.signers.as_deref(), arguments.trust_archive, Some(recovery.public().signing))?;
-    out.say("decrypting and verifying the backup");
-    let opened = backup::open(open_backup(&arguments.file)?, recovery.opening(), origin)
-        .map_err(|error| explain_rejection(&arguments.file, &error))?;
-    check_recovery_key(&opened.state, &recovery).map_err(failed)?;
+    let opened = open_verified(out, arguments, &recovery)?;
 
     let cluster = opened.checked.header.cluster;
     let now = RealClock::new().wall();
@@ -133,17 +129,7 @@ pub(super) fn run(global: &Global, arguments: &SnapshotRestore) -> Result<(), Fa
     let new_node = build_node(&plan, &opened, &mut withdrawals).map_err(failed)?;
 
     // List who regains access, and what the operator must check by hand.
-    let mut to_check = Vec::new();
-    to_check.extend(describe_newer_backup(&config, &opened));
-    to_check.extend(withdrawals.to_check);
-    to_check.extend(withdrawals.secrets_to_check);
-    if !opened.state.list_rotators().is_empty() {
-        to_check.push(
-            "rotated passwords in this backup may be revoked by now. Before edges connect, start the node on another \
-             port and run `cinnabar rotator run --once`: see docs/reference/rotator.md#restores"
-                .to_owned(),
-        );
-    }
+    let to_check = list_manual_checks(&config, &opened, withdrawals);
     let review = Review::new(&opened.state, &new_node.generation.state, to_check, now).map_err(failed)?;
 
     if arguments.dry_run {
@@ -179,6 +165,32 @@ pub(super) fn run(global: &Global, arguments: &SnapshotRestore) -> Result<(), Fa
     print_summary(out, &config, &restored, &new_node)?;
     print_warnings(out, arguments, known_until);
     print_next_steps(out, arguments, &opened, &restored, &new_node, now)
+}
+
+fn open_verified(out: Output, arguments: &SnapshotRestore, recovery: &RecoveryKey) -> Result<OpenedBackup, Failure> {
+    let origin = choose_origin(arguments.signers.as_deref(), arguments.trust_archive, Some(recovery.public().signing))?;
+    out.say("decrypting and verifying the backup");
+
+    let opened = backup::open(open_backup(&arguments.file)?, recovery.opening(), origin)
+        .map_err(|error| explain_rejection(&arguments.file, &error))?;
+    check_recovery_key(&opened.state, recovery).map_err(failed)?;
+    Ok(opened)
+}
+
+fn list_manual_checks(config: &ControlConfig, opened: &OpenedBackup, withdrawals: Withdrawals) -> Vec<String> {
+    let mut to_check = Vec::new();
+    to_check.extend(describe_newer_backup(config, opened));
+    to_check.extend(withdrawals.to_check);
+    to_check.extend(withdrawals.secrets_to_check);
+
+    if !opened.state.list_rotators().is_empty() {
+        to_check.push(
+            "rotated passwords in this backup may be revoked by now. Before edges connect, start the node on another \
+             port and run `cinnabar rotator run --once`: see docs/reference/rotator.md#restores"
+                .to_owned(),
+        );
+    }
+    to_check
 }
 
 fn print_summary(

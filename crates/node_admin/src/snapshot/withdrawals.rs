@@ -340,19 +340,7 @@ impl Withdrawals {
                 return Ok(());
             }
             CommandKind::CreateRule | CommandKind::DeleteRule => {
-                let identity = entry.detail.as_ref().and_then(|detail| detail.identity.as_ref());
-                let Some((issuer, rule)) =
-                    identity.and_then(|identity| Some((&identity.issuer, identity.rule.as_ref()?)))
-                else {
-                    return Ok(());
-                };
-
-                let note = format!("the rule {issuer}/{rule} was created after the backup: create it again");
-                if entry.action == CommandKind::CreateRule {
-                    self.to_check.insert(note);
-                } else {
-                    self.to_check.remove(&note);
-                }
+                self.note_rule_change(entry);
                 return Ok(());
             }
             CommandKind::EnrolNode | CommandKind::AdmitEdge | CommandKind::RegisterNode => {
@@ -366,15 +354,7 @@ impl Withdrawals {
             | CommandKind::RevokeLostNode
             | CommandKind::RemoveNode
             | CommandKind::LeaveCluster => {
-                if let Some(node) = target.node {
-                    self.to_check.remove(&describe_join(node));
-                    if entry.action == CommandKind::RevokeNode && self.admitted_later.contains(&node) {
-                        self.to_check.insert(format!(
-                            "node {node} joined after the backup and was revoked, but its machine can join again: \
-                             delete its node in Kubernetes"
-                        ));
-                    }
-                }
+                self.note_node_removal(entry);
                 return Ok(());
             }
             CommandKind::RotateAuthority => {
@@ -395,6 +375,31 @@ impl Withdrawals {
             to_check.extend(names.secret_or_store(store, secret)?.map(|name| format!("{name} {change}")));
         }
         Ok(())
+    }
+
+    fn note_rule_change(&mut self, entry: &AuditEntry) {
+        let Some(identity) = entry.detail.as_ref().and_then(|detail| detail.identity.as_ref()) else { return };
+        let Some(rule) = &identity.rule else { return };
+        let issuer = &identity.issuer;
+
+        let note = format!("the rule {issuer}/{rule} was created after the backup: create it again");
+        if entry.action == CommandKind::CreateRule {
+            self.to_check.insert(note);
+        } else {
+            self.to_check.remove(&note);
+        }
+    }
+
+    fn note_node_removal(&mut self, entry: &AuditEntry) {
+        let Some(node) = entry.target.node else { return };
+        self.to_check.remove(&describe_join(node));
+
+        if entry.action == CommandKind::RevokeNode && self.admitted_later.contains(&node) {
+            self.to_check.insert(format!(
+                "node {node} joined after the backup and was revoked, but its machine can join again: \
+                 delete its node in Kubernetes"
+            ));
+        }
     }
 
     fn add_key_replacements(&mut self, state: &State) -> Result<()> {

@@ -115,14 +115,7 @@ pub fn bind_unix(listen: &UnixListen) -> io::Result<UnixSocket> {
 /// Like [`bind_unix`], but optionally sets the socket's group. The current user must be a member of that group.
 pub fn bind_unix_for_group(listen: &UnixListen, group: Option<u32>) -> io::Result<UnixSocket> {
     let path = &listen.path;
-    let with_context = |error: io::Error| {
-        let reason = if error.kind() == io::ErrorKind::NotFound {
-            "its directory does not exist".to_owned()
-        } else {
-            error.to_string()
-        };
-        io::Error::new(error.kind(), format!("cannot bind the socket {}: {reason}", path.display()))
-    };
+    let with_context = |error: io::Error| explain_bind_error(path, &error);
 
     match connect_nonblocking(path) {
         Ok(()) => {
@@ -152,6 +145,15 @@ pub fn bind_unix_for_group(listen: &UnixListen, group: Option<u32>) -> io::Resul
 
     let file = SocketFile { path: path.clone(), id: file_id(path).map_err(with_context)?, is_passed: false };
     Ok(UnixSocket { file, listener, listen: listen.clone(), group, is_lost: false })
+}
+
+fn explain_bind_error(path: &Path, error: &io::Error) -> io::Error {
+    let reason = if error.kind() == io::ErrorKind::NotFound {
+        "its directory does not exist".to_owned()
+    } else {
+        error.to_string()
+    };
+    io::Error::new(error.kind(), format!("cannot bind the socket {}: {reason}", path.display()))
 }
 
 /// Serves a socket that systemd has passed, and gives its file the configured mode. If the file no longer leads to the

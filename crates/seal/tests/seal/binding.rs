@@ -186,8 +186,8 @@ proptest! {
         let name = DekName { account: AccountId::from_bytes(account), dek: minted.id };
 
         let rewrap = |ring: &KeyRing, name: DekName, domain: &KeyDomain, epoch: u32, bytes: &[u8]| {
-            let from = (domain, DekWrap { epoch: KekEpoch::new(epoch), bytes });
-            ring.rewrap_dek(&entropy, name, from, (&zone, KekEpoch::new(2))).map(|_| ())
+            let from = DekWrap { epoch: KekEpoch::new(epoch), bytes };
+            ring.rewrap_dek(&entropy, name, domain, from, &zone, KekEpoch::new(2)).map(|_| ())
         };
         let bytes = minted.wrapped.as_bytes();
         prop_assert!(rewrap(&ring, name, &domain, 1, bytes).is_ok());

@@ -183,9 +183,9 @@ fn dek_can_be_rewrapped_across_epochs_and_domains() {
     let minted = fixture.mint(&ring, 1);
     let sealed = fixture.seal(&ring, &minted, b"text");
     let name = DekName { account: ACCOUNT, dek: minted.id };
-    let from = (&fixture.domain, wrap(&minted));
-    let rewrapped = ring.rewrap_dek(&fixture.entropy, name, from, (&fixture.domain, KekEpoch::new(2))).unwrap();
-    let in_zone = ring.rewrap_dek(&fixture.entropy, name, from, (&zone, KekEpoch::new(1))).unwrap();
+    let domain = &fixture.domain;
+    let rewrapped = ring.rewrap_dek(&fixture.entropy, name, domain, wrap(&minted), domain, KekEpoch::new(2)).unwrap();
+    let in_zone = ring.rewrap_dek(&fixture.entropy, name, domain, wrap(&minted), &zone, KekEpoch::new(1)).unwrap();
     ring.remove_kek(&fixture.domain, KekEpoch::new(1));
 
     let context = fixture.context(&minted);

@@ -124,6 +124,25 @@ struct Totals {
     counts: BTreeMap<&'static str, u64>,
 }
 
+impl Totals {
+    fn record(&mut self, seed: u64, report: &Report, arguments: &Arguments) {
+        self.seeds += 1;
+        if let Some(violation) = &report.violation {
+            eprintln!("seed {seed}: {violation}\nreplay: ./scripts/simulate --replay {seed}\n");
+            self.broken.push((seed, violation.lines().next().unwrap_or_default().to_owned()));
+        } else if !report.has_enough_coverage() && !arguments.unseen_rollback {
+            self.idle.push(seed);
+        }
+
+        for (name, count) in &report.counts {
+            *self.counts.entry(*name).or_default() += count;
+        }
+        if self.seeds.is_multiple_of(100) {
+            eprintln!("{} seeds, {} broken", self.seeds, self.broken.len());
+        }
+    }
+}
+
 fn run_seeds(arguments: &Arguments, plan: Plan, mutation: Option<Mutation>) -> bool {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let next = AtomicU64::new(arguments.from);
@@ -139,24 +158,11 @@ fn run_seeds(arguments: &Arguments, plan: Plan, mutation: Option<Mutation>) -> b
 
             let report = run_seed(seed, plan, mutation, false);
             let mut totals = totals.lock().unwrap_or_else(PoisonError::into_inner);
-            totals.seeds += 1;
-            if let Some(violation) = &report.violation {
-                eprintln!("seed {seed}: {violation}\nreplay: ./scripts/simulate --replay {seed}\n");
-                totals.broken.push((seed, violation.lines().next().unwrap_or_default().to_owned()));
-                if mutation.is_some() {
-                    // The deliberate bug is caught, so skip the remaining seeds.
-                    next.store(end, Ordering::Relaxed);
-                }
-            } else if !report.has_enough_coverage() && !arguments.unseen_rollback {
-                totals.idle.push(seed);
+            if report.violation.is_some() && mutation.is_some() {
+                // The deliberate bug is caught, so skip the remaining seeds.
+                next.store(end, Ordering::Relaxed);
             }
-
-            for (name, count) in &report.counts {
-                *totals.counts.entry(*name).or_default() += count;
-            }
-            if totals.seeds.is_multiple_of(100) {
-                eprintln!("{} seeds, {} broken", totals.seeds, totals.broken.len());
-            }
+            totals.record(seed, &report, arguments);
         }
     };
 

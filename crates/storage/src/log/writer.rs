@@ -60,7 +60,7 @@ pub(super) struct Shared {
     operations: metrics::Counter,
     pub(super) options: LogOptions,
     drive: Drive,
-    cut: OnceLock<TornEnd>,
+    torn_end: OnceLock<TornEnd>,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
 
@@ -301,7 +301,7 @@ impl LogWriter {
             operations: metrics::counter!("cinnabar_log_operations_total", "log" => options.name),
             options,
             drive,
-            cut: OnceLock::new(),
+            torn_end: OnceLock::new(),
             thread: Mutex::new(None),
         });
 
@@ -312,9 +312,9 @@ impl LogWriter {
     /// Opens or creates the files of a detached log. If they cannot be opened, the log stays detached. Blocks.
     pub fn attach(&self, disk: Arc<dyn Disk>) -> Result<(), LogError> {
         let shared = &self.shared;
-        let Recovered { log, entries, cut } = recover::open(disk, &shared.options)?;
-        if let Some(cut) = cut {
-            shared.cut.get_or_init(|| cut);
+        let Recovered { log, entries, cut: torn_end } = recover::open(disk, &shared.options)?;
+        if let Some(torn_end) = torn_end {
+            shared.torn_end.get_or_init(|| torn_end);
         }
 
         let mut inner = shared.lock();
@@ -396,7 +396,10 @@ impl LogWriter {
     async fn enqueue(&self, operation: Operation, done: Done) -> Result<(), Arc<LogError>> {
         let is_hint = operation.is_hint();
         self.push_operation(operation, done).await?;
-        if !(is_hint && self.shared.lock().is_lingering) {
+
+        // A lingering writer wakes on its own, which is soon enough for a hint.
+        let can_wait = is_hint && self.shared.lock().is_lingering;
+        if !can_wait {
             self.drive();
         }
         Ok(())
@@ -446,7 +449,7 @@ impl LogWriter {
 
     /// The torn write that recovery discarded, if any.
     pub fn torn_end(&self) -> Option<&TornEnd> {
-        self.shared.cut.get()
+        self.shared.torn_end.get()
     }
 
     /// Writes the queued operations, marks the end as durable and stops the writer thread. Blocks. Later operations

@@ -127,16 +127,18 @@ fn open_and_scan(
 
 /// Records an attempt to open the table, in case the process dies during it. The marker file has one byte per attempt.
 fn mark_opening(marker: &Path, count: usize) -> Result<(), TableError> {
-    let write = || {
-        if let Some(parent) = marker.parent() {
-            std::fs::create_dir_all(parent)?;
-        }
-        let mut file = File::create(marker)?;
-        file.write_all(&vec![b'x'; count])?;
-        file.sync_all()
-    };
-    write().map_err(io_failed("write the open marker"))?;
+    write_marker(marker, count).map_err(io_failed("write the open marker"))?;
     sync_parent(marker)
+}
+
+fn write_marker(marker: &Path, count: usize) -> std::io::Result<()> {
+    if let Some(parent) = marker.parent() {
+        std::fs::create_dir_all(parent)?;
+    }
+
+    let mut file = File::create(marker)?;
+    file.write_all(&vec![b'x'; count])?;
+    file.sync_all()
 }
 
 fn unmark_opening(marker: &Path) -> Result<(), TableError> {

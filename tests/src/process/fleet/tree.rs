@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use super::{EdgeTopology, Fleet, QUICK_RECONNECT, READER, Role};
+use super::{EdgeTopology, Fleet, JoinConfig, QUICK_RECONNECT, READER, Role};
 
 /// A node's function in the tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,7 +30,7 @@ impl Fleet {
             ..EdgeTopology::default()
         };
         let text = self
-            .describe_node(name, Some((token.as_ref(), &[])))
+            .describe_node(name, Some(JoinConfig { token_file: token.as_ref(), endpoints: &[] }))
             .render_edge(&topology, (tier != Tier::Relay).then_some(READER));
         let text = text + QUICK_RECONNECT + "reads_every = \"100ms\"\n";
         fs::write(self.config(name), text).expect("the configuration can be written");

@@ -81,8 +81,9 @@ impl Thief {
                     for wrap in
                         history.iter().filter_map(|state| state.dek(account, dek).unwrap()).flat_map(|dek| dek.wraps)
                     {
-                        let from = (&wrap.domain, DekWrap { epoch: wrap.epoch, bytes: &wrap.bytes });
-                        let Ok(rewrapped) = ring.rewrap_dek(&entropy, DekName { account, dek }, from, (domain, forged))
+                        let from = DekWrap { epoch: wrap.epoch, bytes: &wrap.bytes };
+                        let Ok(rewrapped) =
+                            ring.rewrap_dek(&entropy, DekName { account, dek }, &wrap.domain, from, domain, forged)
                         else {
                             continue;
                         };

@@ -39,9 +39,9 @@ struct NodeRow {
     replacement: Option<&'static str>,
 }
 
-impl From<v1::KeeperOverview> for KeepersReport {
-    fn from(overview: v1::KeeperOverview) -> Self {
-        let row = |node: v1::NodeKeepers| NodeRow {
+impl From<v1::NodeKeepers> for NodeRow {
+    fn from(node: v1::NodeKeepers) -> Self {
+        Self {
             role: role_name(node.role()),
             replacement: match node.replacement() {
                 v1::KeyReplacement::Unspecified => None,
@@ -57,8 +57,12 @@ impl From<v1::KeeperOverview> for KeepersReport {
             problem: non_empty(node.problem),
             lags: node.lags,
             has_root_key: node.has_root_key,
-        };
+        }
+    }
+}
 
+impl From<v1::KeeperOverview> for KeepersReport {
+    fn from(overview: v1::KeeperOverview) -> Self {
         let v1::KeeperOverview { total, clear, failing, lagging, unreported, replacing, nodes, in_use } = overview;
         Self {
             total,
@@ -68,7 +72,7 @@ impl From<v1::KeeperOverview> for KeepersReport {
             unreported,
             replacing,
             in_use: in_use.into_iter().collect(),
-            nodes: nodes.into_iter().map(row).collect(),
+            nodes: nodes.into_iter().map(NodeRow::from).collect(),
         }
     }
 }

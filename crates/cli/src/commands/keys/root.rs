@@ -92,22 +92,7 @@ pub(super) async fn rotate(session: &Session, arguments: RotateRoot) -> Result<(
         };
     }
 
-    let poll = async || {
-        let reply = client.key_status(v1::KeyStatusRequest::default()).await?;
-        let keepers = KeepersReport::from(reply.keepers.unwrap_or_default());
-
-        // The responding node may not have applied the command yet, and would then report the previous rotation.
-        let is_applied = reply.root.is_some_and(|root| root.rotation_ms >= began_ms);
-        let done = if is_applied { keepers.total.saturating_sub(keepers.lagging) } else { 0 };
-        Ok((
-            Progress {
-                done: done.into(),
-                total: keepers.total.into(),
-                is_finished: is_applied && keepers.lagging == 0,
-            },
-            keepers,
-        ))
-    };
+    let poll = async || read_progress(&client, began_ms).await;
     let (Progress { done, total, is_finished }, keepers) =
         follow_job(out, "nodes done", Some(session.global.timeout), poll).await?;
     for line in keepers.list_problems() {
@@ -138,4 +123,16 @@ pub(super) async fn rotate(session: &Session, arguments: RotateRoot) -> Result<(
         return Err(Failure::with_kind(ErrorKind::Precondition, message));
     }
     Ok(())
+}
+
+/// Counts the nodes that have completed the rotation that began at `began_ms`.
+async fn read_progress(client: &client::Client, began_ms: u64) -> Result<(Progress, KeepersReport), Failure> {
+    let reply = client.key_status(v1::KeyStatusRequest::default()).await?;
+    let keepers = KeepersReport::from(reply.keepers.unwrap_or_default());
+
+    // The responding node may not have applied the command yet, and would then report the previous rotation.
+    let is_applied = reply.root.is_some_and(|root| root.rotation_ms >= began_ms);
+    let done = if is_applied { keepers.total.saturating_sub(keepers.lagging) } else { 0 };
+    let is_finished = is_applied && keepers.lagging == 0;
+    Ok((Progress { done: done.into(), total: keepers.total.into(), is_finished }, keepers))
 }

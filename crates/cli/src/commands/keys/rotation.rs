@@ -45,16 +45,21 @@ struct ResealRow {
     values_unreadable: u64,
 }
 
-impl From<v1::RotationStatus> for RotationReport {
-    fn from(status: v1::RotationStatus) -> Self {
-        let rotation = |rotation: v1::KekRotation| KekRotationRow {
+impl From<v1::KekRotation> for KekRotationRow {
+    fn from(rotation: v1::KekRotation) -> Self {
+        Self {
             began: format_time(rotation.began_ms),
             domains: rotation.domains,
             data_keys: rotation.data_keys,
             data_keys_done: rotation.data_keys_done,
             reseal: rotation.reseal,
-        };
-        let reseal = |job: v1::ResealStatus| ResealRow {
+        }
+    }
+}
+
+impl From<v1::ResealStatus> for ResealRow {
+    fn from(job: v1::ResealStatus) -> Self {
+        Self {
             store_id: non_empty(job.store_id),
             store_name: non_empty(job.store_name),
             began: format_time(job.began_ms),
@@ -63,15 +68,19 @@ impl From<v1::RotationStatus> for RotationReport {
             secrets_done: job.secrets_done,
             values_resealed: job.values_resealed,
             values_unreadable: job.values_unreadable,
-        };
+        }
+    }
+}
 
+impl From<v1::RotationStatus> for RotationReport {
+    fn from(status: v1::RotationStatus) -> Self {
         Self {
             available: status.available,
             kek_every_ms: Some(status.kek_every_ms).filter(|every| *every > 0),
             reseal_after_rotation: status.reseal_after_rotation,
             next_rotation: time_or_none(status.next_rotation_ms),
-            in_progress: status.in_progress.map(rotation),
-            reseals: status.reseals.into_iter().map(reseal).collect(),
+            in_progress: status.in_progress.map(KekRotationRow::from),
+            reseals: status.reseals.into_iter().map(ResealRow::from).collect(),
         }
     }
 }

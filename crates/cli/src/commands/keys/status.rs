@@ -36,7 +36,13 @@ struct EpochRow {
 
 impl DomainRow {
     fn new(domain: v1::DomainKeys, now_ms: u64) -> Self {
-        let row = |epoch: &v1::EpochStatus| EpochRow {
+        Self { epochs: domain.epochs.iter().map(|epoch| EpochRow::new(epoch, now_ms)).collect(), name: domain.name }
+    }
+}
+
+impl EpochRow {
+    fn new(epoch: &v1::EpochStatus, now_ms: u64) -> Self {
+        Self {
             epoch: epoch.epoch,
             state: match epoch.state() {
                 v1::EpochState::Announced => "announced",
@@ -48,9 +54,7 @@ impl DomainRow {
             age_ms: now_ms.saturating_sub(epoch.created_ms),
             data_keys: epoch.data_keys,
             nodes: epoch.nodes,
-        };
-
-        Self { epochs: domain.epochs.iter().map(row).collect(), name: domain.name }
+        }
     }
 }
 

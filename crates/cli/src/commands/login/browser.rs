@@ -159,21 +159,26 @@ async fn serve_request(stream: TcpStream, read_response: impl Fn(&str) -> SignIn
     let result = Mutex::new(Err(SignInError::NotOurs));
     let respond = |request: Request<Incoming>| {
         let response = read_response(request.uri().query().unwrap_or_default());
-        let (status, text) = match response {
-            Err(SignInError::NotOurs) => (StatusCode::BAD_REQUEST, "This sign-in was not started from this terminal."),
-            _ => (StatusCode::OK, "You can close this page. Your terminal shows the result."),
-        };
+        let page = build_page(&response);
         *result.lock() = response;
-
-        let page = Response::builder()
-            .status(status)
-            .header(CONTENT_TYPE, "text/plain; charset=utf-8")
-            .header(CACHE_CONTROL, "no-store");
-        ready(page.body(text.to_owned()))
+        ready(page)
     };
 
     let serving = http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(stream), service_fn(respond));
     // The sign-in proceeds even if the page cannot be delivered.
     let _ = timeout(REQUEST_TIMEOUT, serving).await;
     result.into_inner()
+}
+
+fn build_page(result: &SignInResult) -> hyper::http::Result<Response<String>> {
+    let (status, text) = match result {
+        Err(SignInError::NotOurs) => (StatusCode::BAD_REQUEST, "This sign-in was not started from this terminal."),
+        _ => (StatusCode::OK, "You can close this page. Your terminal shows the result."),
+    };
+
+    Response::builder()
+        .status(status)
+        .header(CONTENT_TYPE, "text/plain; charset=utf-8")
+        .header(CACHE_CONTROL, "no-store")
+        .body(text.to_owned())
 }

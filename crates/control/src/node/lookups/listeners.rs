@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use futures::TryFutureExt;
 use lookup::{Lookup, SecretReader};
-use lookup_server::{AccessLog, HolderReports, ListenAddresses, LookupLimits, LookupServices, Rules};
+use lookup_server::{Configured, AccessLog, HolderReports, ListenAddresses, LookupLimits, LookupServices, Rules};
 use runtime::{
     config::ControlConfig,
     health::{Check, Readiness},
@@ -25,8 +25,8 @@ const RECOVERY_PAUSE: Duration = Duration::from_secs(1);
 
 /// Binds the sockets in the configuration.
 pub(crate) async fn bind(config: &ControlConfig, rules: Rules) -> Result<lookup_server::Listeners, BindError> {
-    let unix = config.lookups.unix.as_ref().map(|listen| ("lookups.unix", listen));
-    let tls = config.lookups.grpc.map(|address| ("lookups.grpc", address));
+    let unix = config.lookups.unix.as_ref().map(|address| Configured { key: "lookups.unix", address });
+    let tls = config.lookups.grpc.map(|address| Configured { key: "lookups.grpc", address });
     lookup_server::Listeners::bind(
         ListenAddresses { unix, credentials: None, tls, vault: None },
         PassedSockets::default(),
@@ -52,7 +52,7 @@ pub(crate) fn open(
     let serving = lookups.serving();
     let served_until = (core.consensus.local_state().applied_index().get() > 0).then(|| core.clock.wall());
     let log =
-        AccessLog::start(&config.access_log, (&config.node, "control"), serving.clone(), served_until, &core.jobs);
+        AccessLog::start(&config.access_log, &config.node, "control", serving.clone(), served_until, &core.jobs);
     let _ = lookups.access_log.set(log);
 
     let lookup = Arc::new(Lookup::new(serving.clone(), &core.name));

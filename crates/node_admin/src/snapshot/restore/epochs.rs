@@ -67,19 +67,7 @@ pub(super) fn replace_active_epochs(
     epochs: &mut Vec<Epoch>,
     withdrawals: &mut Withdrawals,
 ) -> Result<Vec<Write>> {
-    let stays = |record: &NodeRecord| !plan.new_cluster && record.role == NodeRole::Edge && record.revoked.is_none();
-    let edges = registry
-        .iter()
-        .filter(|(edge, record)| stays(record) && !withdrawals.nodes.contains(edge))
-        .take(EDGE_ENVELOPES_MAX);
-    let mut recipients =
-        vec![(EnvelopeHolder::Recovery, seal::Recipient::Recovery, plan.recovery.opening().public().clone())];
-    recipients.extend(edges.filter_map(|(edge, record)| {
-        let key =
-            NodePublicKey::decode(withdrawals.keys.get(edge).map_or(&record.envelope_key, |new| &new.envelope_key))
-                .ok()?;
-        Some((EnvelopeHolder::Node(*edge), seal::Recipient::Node(*edge), key))
-    }));
+    let recipients = list_recipients(plan, registry, withdrawals);
 
     // Skip a random number of epochs. An edge accepts only one key per epoch number, and the cluster may have used the
     // next numbers after the backup, in a revocation or another restore.
@@ -130,14 +118,14 @@ pub(super) fn replace_active_epochs(
         let commitment = *seal::commitment(&name, &kek)?.as_bytes();
 
         // Wrap it for the recovery key and for the edges of its domain.
-        for (recipient, sealed_for, key) in &recipients {
-            if let EnvelopeHolder::Node(edge) = recipient
+        for KekRecipient { holder, sealed_for, key } in &recipients {
+            if let EnvelopeHolder::Node(edge) = holder
                 && !state.domains_of_node(*edge)?.contains(&old_epoch.domain)
             {
                 continue;
             }
             let bytes = seal::seal_envelope(&OsEntropy, &name, *sealed_for, key, &kek)?;
-            let key = TypedKey::Envelope { domain: old_epoch.domain.clone(), epoch: n, recipient: *recipient };
+            let key = TypedKey::Envelope { domain: old_epoch.domain.clone(), epoch: n, recipient: *holder };
             writes.push(Write { key: key.encode(), value: Some(EnvelopeRecord { bytes }.encode()) });
         }
 
@@ -152,6 +140,37 @@ pub(super) fn replace_active_epochs(
     }
 
     Ok(writes)
+}
+
+struct KekRecipient {
+    holder: EnvelopeHolder,
+    sealed_for: seal::Recipient,
+    key: NodePublicKey,
+}
+
+/// Lists the recovery key and the remaining edges. Skips an edge whose key does not decode.
+fn list_recipients(plan: &Plan<'_>, registry: &[(NodeId, NodeRecord)], withdrawals: &Withdrawals) -> Vec<KekRecipient> {
+    let stays = |record: &NodeRecord| !plan.new_cluster && record.role == NodeRole::Edge && record.revoked.is_none();
+    let edges = registry
+        .iter()
+        .filter(|(edge, record)| stays(record) && !withdrawals.nodes.contains(edge))
+        .take(EDGE_ENVELOPES_MAX);
+
+    let mut recipients = vec![KekRecipient {
+        holder: EnvelopeHolder::Recovery,
+        sealed_for: seal::Recipient::Recovery,
+        key: plan.recovery.opening().public().clone(),
+    }];
+    for (edge, record) in edges {
+        let newest_key = withdrawals.keys.get(edge).map_or(&record.envelope_key, |new| &new.envelope_key);
+        let Ok(key) = NodePublicKey::decode(newest_key) else { continue };
+        recipients.push(KekRecipient {
+            holder: EnvelopeHolder::Node(*edge),
+            sealed_for: seal::Recipient::Node(*edge),
+            key,
+        });
+    }
+    recipients
 }
 
 pub(super) fn seal_epochs(
