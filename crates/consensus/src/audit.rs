@@ -65,16 +65,16 @@ pub trait AuditSink: Send + Sync + 'static {
 pub struct AuditOptions {
     /// The directory, which is created if it is missing. It belongs to the audit log alone.
     pub dir: PathBuf,
-    /// The maximum size on disk. Above it, the oldest part (about a sixteenth) is removed.
+    /// The maximum size on disk. When the log exceeds it, about the oldest sixteenth of the log is removed.
     pub bytes_max: u64,
     /// The maximum age of an entry in log time, or `None` to limit only the size. An expired entry is removed within a
     /// sixteenth of this time.
     pub age_max: Option<Duration>,
 }
 
-/// 1 GiB holds some three million mutations.
+/// The default size limit of the audit log. 1 GiB holds the entries of about three million writes.
 const BYTES_MAX: u64 = 1 << 30;
-/// Ninety days let a quarterly review find the whole quarter.
+/// The default age limit of audit entries. Ninety days let a quarterly review find the whole quarter.
 const AGE_MAX: Duration = Duration::from_secs(90 * 86_400);
 
 impl AuditOptions {
@@ -101,8 +101,8 @@ pub struct AuditCut {
 
 /// A sink that keeps entries in files, in the order of their sequence.
 ///
-/// A voter that received its state in a snapshot has a gap in its own copy of the chain. Other voters hold the missing
-/// entries.
+/// A voter that caught up from a snapshot never applied the commands that the snapshot covers, so its audit log lacks
+/// their entries. Other voters hold the missing entries.
 pub struct AuditLog {
     pending: Mutex<Pending>,
     parts: Mutex<Parts>,
@@ -114,7 +114,8 @@ struct Pending {
     weight: usize,
     /// The next expected sequence number. 0 means that nothing is stored, so any entry may come first.
     next: u64,
-    /// The highest log time that a reset has undone.
+    /// The highest value that log time reached before an operator set it back. Entries up to this time may not be
+    /// sorted by time.
     unsorted_until: Option<UnixMillis>,
     /// The newest log time.
     now: UnixMillis,
@@ -143,7 +144,8 @@ impl AuditLog {
         Self::open_signing(disk, options, None)
     }
 
-    /// Opens the log like [`AuditLog::open`]. `signer` signs the records of cuts.
+    /// Opens the log like [`AuditLog::open`]. When retention removes old entries, `signer` signs the record of the
+    /// removal.
     pub fn open_signing(
         disk: Arc<dyn Disk>,
         options: AuditOptions,
@@ -164,8 +166,8 @@ impl AuditLog {
     }
 
     /// Returns the stored entries in `sequences`, in order, up to `bytes_max`. Always returns the first one, whatever
-    /// its size. Entries that were cut, or that this voter never had, are skipped. Blocks, but delays writers only
-    /// while opening a part.
+    /// its size. Skips entries that retention has removed, or that this voter never had. Blocks, but delays writers
+    /// only while opening files.
     pub fn read(&self, sequences: std::ops::Range<u64>, bytes_max: usize) -> Result<Vec<(u64, Bytes)>, Arc<LogError>> {
         let mut entries = Vec::new();
         let mut bytes = 0;
@@ -192,8 +194,8 @@ impl AuditLog {
         Ok(entries)
     }
 
-    /// Returns the last `count_max` stored entries in `sequences`, in order. Reads only one part, so the result is
-    /// shorter if they span two. Blocks.
+    /// Returns the last `count_max` stored entries in `sequences`, in order. Reads only one part (directory) of the
+    /// log, so it returns fewer entries if they span two parts. Blocks.
     pub fn read_last(
         &self,
         sequences: std::ops::Range<u64>,
@@ -222,7 +224,7 @@ impl AuditLog {
         if self.pending.lock().entries.is_empty() { self.check_not_failed() } else { self.sync() }
     }
 
-    /// Returns the first stored sequence and the one that comes next. Entries between them may be missing.
+    /// Returns the first stored sequence number and the next one to be stored. Entries between them may be missing.
     pub fn bounds(&self) -> (u64, u64) {
         let parts = self.parts.lock();
         (parts.first(), parts.next())
@@ -233,13 +235,14 @@ impl AuditLog {
         self.pending.lock().unsorted_until = Some(peak);
     }
 
-    /// Whether all entries before `time` precede all later ones.
+    /// Whether all entries older than `time` are stored before all newer ones. A reset of log time can break this
+    /// order.
     pub fn is_sorted_at(&self, time: UnixMillis) -> bool {
         Some(time) > self.pending.lock().unsorted_until
     }
 
-    /// Returns the sequence at which to start reading for entries of this time or later. It is past the end if there
-    /// are none. Blocks.
+    /// Returns the sequence number at which to start reading to find the entries from `time` onwards. If there are no
+    /// such entries, the result is beyond the last entry. Blocks.
     pub fn seek(&self, time: UnixMillis) -> Result<u64, Arc<LogError>> {
         if !self.is_sorted_at(time) {
             return Ok(self.bounds().0);
@@ -261,7 +264,7 @@ impl AuditLog {
         Ok(from + low)
     }
 
-    /// Returns the record of the last cut, if there was one.
+    /// Returns the record of the last entry that retention removed, if any.
     pub fn cut(&self) -> Option<AuditCut> {
         self.parts.lock().cut()
     }
@@ -282,7 +285,7 @@ impl AuditSink for AuditLog {
 
         let mut pending = self.pending.lock();
         if std::mem::replace(&mut pending.now, now) > now {
-            // Log time was reset.
+            // Log time was set back, so the sync deadline could be far in the future. Make it due now.
             pending.due = pending.due.min(now);
         }
 

@@ -38,12 +38,13 @@ const REACHABLE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The leader stops waiting this long before the deadline, so that its response still arrives.
 const RESPONSE_MARGIN: Duration = Duration::from_millis(500);
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
-/// Kept short, because an election would take only slightly longer.
+/// The timeout for the leadership transfer at shutdown. It is short, because an election would take only slightly
+/// longer.
 const SHUTDOWN_TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause between two checks, for example whether a learner has caught up.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The response to a change that did not complete.
+/// The response to a membership change or leadership transfer that did not complete.
 type Unfinished = LeaderResponse<u64>;
 
 impl<R: Runtime> Voter<R> {
@@ -70,7 +71,8 @@ impl<R: Runtime> Voter<R> {
         Ok(())
     }
 
-    /// Runs a change locally or on the leader. Changes are idempotent, so this retries until the deadline.
+    /// Runs a membership change or leadership transfer on the leader, which may be this node. Both are idempotent, so
+    /// this retries until the deadline.
     pub(crate) async fn submit_change(self: &Arc<Self>, change: Change) -> Result<NodeId, ChangeError> {
         let deadline = R::Instant::now() + self.timing.deadline;
         let mut backoff = RETRY_BACKOFF;
@@ -87,8 +89,8 @@ impl<R: Runtime> Voter<R> {
                 None => self.spawn_change(change.clone(), remaining).await,
             };
 
-            // Follow a redirect. This node may not know the leader, for example if the leader has an old address for
-            // it.
+            // Follow a redirect. This node may not know the leader, for example if the leader sends its heartbeats to
+            // this node's old address.
             if let LeaderResponse::NotLeader(Some((leader, address))) = &response
                 && *leader != self.node.get()
             {
@@ -225,8 +227,8 @@ impl<R: Runtime> Voter<R> {
 
         let moved = known_address.is_some();
         let nodes = [(node, BasicNode { addr: address })].into();
-        // A peer proves by its certificate that it is the node that was called, so a new address cannot lead to another
-        // node.
+        // Changing an address is safe: a peer must prove its node id with its certificate, so another node at the new
+        // address cannot take the member's place.
         let change = if moved { ChangeMembers::SetNodes(nodes) } else { ChangeMembers::AddNodes(nodes) };
         self.commit_membership(change, true, deadline).await?;
         tracing::info!(node, moved, "added a member, or changed its address");
@@ -339,13 +341,13 @@ impl<R: Runtime> Voter<R> {
         Ok(())
     }
 
-    /// Returns the reason why another member would reject all elections, if there is one.
+    /// Returns the data loss or divergence, if any, that keeps the peer `node` from voting.
     fn find_voting_fault(&self, node: NodeId) -> Option<DataFault> {
         self.list_peer_faults().remove(&node).filter(|fault| !matches!(fault, DataFault::Mismatch { .. }))
     }
 
-    /// Returns the intact members that responded recently, including this node. A new leader has had no responses yet,
-    /// so until the set `is_enough`, this waits for members that have never responded. It returns before the deadline.
+    /// Returns the members that responded recently and have intact data, including this node. A new leader has had no
+    /// responses yet, so it waits for first responses until `is_enough` accepts the set. Returns before the deadline.
     async fn find_reachable(
         &self,
         deadline: R::Instant,

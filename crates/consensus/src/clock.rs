@@ -50,18 +50,19 @@ use crate::{
 
 /// How often the other clocks are read.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The initial interval, which doubles while too few clocks are known.
+/// The first interval between readings of the other clocks. It doubles while too few clocks are known.
 const FIRST_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// A slower response would be too imprecise a reading.
+/// The timeout for reading a peer's clock. A slower response would be too imprecise to use.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the local clock must be wrong before the node logs it and transfers leadership. This allows two readings of
 /// each clock.
 const REPORT_DELAY: Duration = Duration::from_secs(2);
 const TRANSFER_RETRY_INTERVAL: Duration = Duration::from_secs(5);
-/// How long after startup a leader may delay a stamp to wait for the first readings, which take a few milliseconds.
+/// How long after startup a leader may delay a command to wait for its first readings of the other voters' clocks,
+/// which take a few milliseconds.
 const FIRST_READINGS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The verdict on this node's wall clock.
+/// How this node's wall clock compares with the voters' clocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClockStatus {
     /// It agrees with the clocks of a quorum of the voters.
@@ -80,7 +81,7 @@ pub enum ClockStatus {
 /// The clocks of the voters at one moment, as this node knows them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Clocks {
-    /// The verdict on this node's own clock.
+    /// How this node's own clock compares with the voters' clocks.
     pub status: ClockStatus,
     /// The members whose clocks are known, including this node, and how many milliseconds each clock is ahead. They are
     /// compared with the time that the quorum agrees on, or with this node's clock if no quorum agrees.
@@ -95,8 +96,8 @@ impl Clocks {
 }
 
 impl<R: Runtime> Voter<R> {
-    /// Returns the stamp for the next proposal of this node. A leader that has just started first waits for readings of
-    /// the other clocks. Returns none if the deadline passes meanwhile.
+    /// Returns the timestamp for this node's next proposal. A leader that has just started first waits for readings of
+    /// the other clocks. Returns `None` if the deadline passes meanwhile.
     pub(crate) async fn stamp(&self, deadline: R::Instant) -> Option<UnixMillis> {
         let mut backoff = RETRY_BACKOFF;
         while self.verdict() == Verdict::Unknown && self.is_leader() && self.has_just_started() {
@@ -123,7 +124,8 @@ impl<R: Runtime> Voter<R> {
         self.next_stamp(&self.clocks.lock(), log_time).0
     }
 
-    /// Ignores a corrupt reset count, because `apply` stops the node in that case.
+    /// Returns the state's log time and reset count. A corrupt count is read as 0, because `apply` stops the node in
+    /// that case anyway.
     fn read_log_time(&self) -> LogTime {
         let state = self.core.visible.lock();
         LogTime { resets: state.count_time_resets().unwrap_or_default(), time: state.last_time() }
@@ -138,7 +140,7 @@ impl<R: Runtime> Voter<R> {
         let agreed = match readings.compare_own_clock(offset(wall, now)) {
             Verdict::Agrees => Some(wall),
             Verdict::Differs { quorum } => Some(wall_time(quorum, now)),
-            // An empty log has no time to continue from.
+            // An empty log has no time to continue from, so fall back to the local clock.
             Verdict::Split | Verdict::Unknown if stamps.is_empty() => Some(wall),
             Verdict::Split | Verdict::Unknown => None,
         };
@@ -248,7 +250,8 @@ impl<R: Runtime> Voter<R> {
         Some(Reading::between(UnixMillis::new(wall), sent_at, self.clock.monotonic()))
     }
 
-    /// Exports the verdict as metrics, and logs each persistent change once.
+    /// Exports the result of the clock comparison as metrics. Logs once when the local clock has been wrong for a
+    /// while, and once when it recovers.
     fn report_verdict(&self, verdict: Verdict) {
         let (own, now) = self.own_offset();
         let mut readings = self.clocks.lock();

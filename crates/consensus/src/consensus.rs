@@ -32,8 +32,8 @@ impl Deref for Consensus {
 
 impl Consensus {
     /// Starts a voter on the tokio runtime. It opens the log, loads the state from the newest snapshot file, and
-    /// replays the log up to the committed hint. When this returns, [`Engine::local_state`] is at least as new as that
-    /// hint.
+    /// replays the log up to the last commit index that it recorded. When this returns, [`Engine::local_state`]
+    /// includes all entries up to that index.
     ///
     /// # Errors
     /// [`StartError`]. Nothing is left running.
@@ -59,8 +59,8 @@ impl Consensus {
     }
 
     /// Adds `node` as a learner, which receives the log and the state but does not vote. If `node` is a member already,
-    /// this sets its address. Repeating the call changes nothing. Any node accepts this and the other changes, and
-    /// sends them to the leader.
+    /// this sets its address. Repeating the call changes nothing. Like all membership changes, this can be called on
+    /// any node, which forwards it to the leader.
     pub async fn add_learner(&self, node: NodeId, address: impl Into<String>) -> Result<(), ChangeError> {
         self.engine.change(Change::Add { node: node.get(), address: address.into() }).await.map(|_| ())
     }

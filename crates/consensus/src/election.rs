@@ -45,9 +45,10 @@ impl<R: Runtime> Voter<R> {
         Ok(())
     }
 
-    /// At startup, openraft renews the lease of the stored leader, which would delay the election after a restart of
-    /// the whole cluster. A dropped lease stays disabled for the rest of the term, so it is kept if that node still
-    /// leads.
+    /// Drops the lease of the leader from before the restart, and requests pre-votes.
+    ///
+    /// openraft renews that lease at startup, which would delay the election after a restart of the whole cluster. The
+    /// lease is kept if the old leader still leads, because dropping it disables it for the rest of the term.
     async fn campaign_at_startup(&self, initial_vote_time: Option<R::Instant>) -> Result<(), Fatal<R>> {
         if let Some((leader, address)) = self.remote_leader()
             && !self.is_peer_leading(leader, &address).await
@@ -76,8 +77,10 @@ impl<R: Runtime> Voter<R> {
         )
     }
 
-    /// openraft drops a lease only for a leadership transfer. A transfer to the old leader itself does that without
-    /// starting an election. Reads and writes do not rely on leases, so this is safe even if the leader is alive.
+    /// Drops the leader's lease on this node, so that this node can vote for another candidate.
+    ///
+    /// openraft drops a lease only for a leadership transfer, so this simulates a transfer to the old leader itself,
+    /// which starts no election. Reads and writes do not rely on leases, so this is safe even if the leader is alive.
     async fn drop_lease(&self, vote: Vote, leader: NodeId) -> Result<(), Fatal<R>> {
         *self.lease_dropped.lock() = Some(R::Instant::now());
         self.raft.handle_transfer_leader(TransferLeaderRequest::new(vote, leader.get(), None)).await.map(drop)
@@ -109,9 +112,10 @@ impl<R: Runtime> Voter<R> {
         Ok(())
     }
 
-    /// Runs after each round of clock readings. Behind a firewall that blocks only inbound connections, a leader keeps
-    /// its quorum, but no write reaches it. The symptom is that its peers still respond, but no longer request its
-    /// clock.
+    /// Transfers leadership if no peer can connect to this leader. Runs after each round of clock readings.
+    ///
+    /// Behind a firewall that blocks only inbound connections, a leader keeps its quorum, but no write reaches it. The
+    /// symptom is that its peers still respond, but no longer request its clock.
     pub(crate) async fn step_down_if_unreachable(&self) {
         let expects_inbound = self.is_leader() && self.reaches_quorum() && self.members().voters.len() > 1;
         let rounds = {
@@ -121,14 +125,15 @@ impl<R: Runtime> Voter<R> {
             readings.rounds_without_inbound
         };
 
-        // The successor cannot call this node, so it may still name itself as the leader after a transfer.
+        // Confirm that this node still leads. After an earlier transfer it may wrongly believe so, because its
+        // successor cannot call it.
         if rounds < ROUNDS_WITHOUT_INBOUND_MAX || self.confirm_leader().await != Some(self.node) {
             return;
         }
 
         let successor = self.find_successor().await;
         if self.clocks.lock().rounds_without_inbound == 0 {
-            // A call has arrived meanwhile.
+            // A peer has called meanwhile, so this node is reachable and can stay the leader.
             return;
         }
 
@@ -159,8 +164,8 @@ impl<R: Runtime> Voter<R> {
         let to = successor.ok_or("no other voter confirms that it reaches a quorum")?;
         let _change_guard = self.change_lock.try_lock().map_err(|_| "a membership change is in progress")?;
         match self.transfer_leadership(Some(to), R::Instant::now()).await {
-            // The transfer has begun, but the successor cannot call this node to confirm it. If it expires, this node
-            // campaigns again.
+            // The transfer has begun, but the successor cannot call this node to confirm it, so assume success. If the
+            // transfer times out, this node campaigns again.
             Ok(_) | Err(LeaderResponse::NotDone(_)) => Ok(to),
             Err(failure) => Err(failure.into_reason()),
         }
@@ -189,7 +194,6 @@ impl<R: Runtime> Voter<R> {
         None
     }
 
-    /// See [`Engine::replace_leader`](crate::Engine::replace_leader).
     pub(crate) async fn replace_exited_leader(&self, leader: NodeId, term: u64) -> Result<(), Fatal<R>> {
         let (vote, last_contact) =
             self.raft.with_raft_state(|state| (*state.vote_ref(), state.vote_last_modified())).await?;
@@ -218,15 +222,16 @@ impl<R: Runtime> Voter<R> {
         Some(self.timing.election_min / 4 * rank as u32)
     }
 
-    /// Campaigns as soon as the leader's lease expires. openraft would wait for an election timeout on top of that,
-    /// which prevents no election, because a leader with an expired lease pauses its heartbeats anyway.
+    /// Campaigns as soon as the leader's lease expires. openraft would wait for an additional election timeout. That
+    /// wait only delays the election, because a leader with an expired lease pauses its heartbeats anyway.
     pub(crate) async fn campaign_on_lease_expiry(self: Arc<Self>) {
-        // The tick task reports a Raft failure.
+        // Exit silently if Raft fails, because the tick task reports the failure.
         while let Ok(pause) = self.campaign_if_lease_expired().await {
             let due = R::Instant::now() + pause;
             R::sleep(pause).await;
 
-            // This process was paused, so heartbeats may be waiting in its sockets.
+            // Waking up late means that this process was paused. Allow time to read heartbeats that are waiting in its
+            // sockets.
             if R::Instant::now() > due + self.timing.heartbeat / 4 {
                 R::sleep(self.timing.heartbeat).await;
             }
@@ -257,11 +262,13 @@ impl<R: Runtime> Voter<R> {
         Ok(heartbeat / 3)
     }
 
-    /// Whether a leader is in contact again after this node dropped its lease. openraft would grant pre-votes for the
-    /// rest of the term, so two mistakes that are days apart would add up to an election.
+    /// Whether a leader is in contact again after this node dropped the leader's lease. Without this check, openraft
+    /// would grant pre-votes for the rest of the term. Two followers that wrongly suspect the leader days apart could
+    /// then cause an election.
     pub(crate) async fn has_regained_lease(&self) -> bool {
         let Some(dropped) = *self.lease_dropped.lock() else { return false };
-        // The last messages of a leader that has exited may still be in flight.
+        // Ignore contact just after the lease was dropped, because an exited leader's last messages may still be in
+        // flight.
         let since = dropped + self.timing.heartbeat / 2;
 
         let contact = self

@@ -92,7 +92,7 @@ pub trait Engine: Send + Sync + 'static {
     /// them.
     fn clocks(&self) -> Clocks;
 
-    /// Returns only the verdict on this node's clock, which is cheap enough for every call.
+    /// Returns how this node's clock compares with the voters' clocks. Cheap enough to call for every request.
     fn clock_status(&self) -> ClockStatus;
 
     /// Returns the time that a command would be stamped with if this node led. That is the time of its wall clock if a
@@ -101,7 +101,7 @@ pub trait Engine: Send + Sync + 'static {
 
     fn status(&self) -> Status;
 
-    /// Never waits for the disk.
+    /// Reports whether this voter is making progress. Never waits for the disk.
     fn health(&self) -> Health;
 
     /// Whether [`Status::data_fault`] is `None`. Cheap enough to call for every message.
@@ -263,7 +263,8 @@ impl<R: Runtime> Engine for Arc<Voter<R>> {
         Status {
             node: self.node,
             term: metrics.current_term,
-            // A deposed leader whose disk hangs cannot store the new term.
+            // A deposed leader whose disk hangs cannot store the new term, so openraft may still report it as the
+            // leader.
             leader: metrics
                 .current_leader
                 .map(NodeId::new)

@@ -60,7 +60,7 @@ pub enum StartError {
          copy of a write, and see \"Recover from corruption or divergence\" in the manual"
     )]
     Diverged { cause: String },
-    /// The marker file cannot be used, or the runtime is shutting down.
+    /// The integrity marker file cannot be read or written, or the runtime is shutting down.
     #[error(transparent)]
     Io(#[from] std::io::Error),
     /// The snapshot directory cannot be used.

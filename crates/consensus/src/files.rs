@@ -35,7 +35,8 @@ impl<R: Runtime> Voter<R> {
                 return self.record_fatal(&fatal);
             }
 
-            // openraft purges no further than its newest snapshot.
+            // This request is safe before the snapshot is written, because openraft never purges beyond its newest
+            // snapshot.
             let purgeable = self.core.retention.lock().purgeable.take();
             if let Some(index) = purgeable
                 && let Err(fatal) = self.raft.trigger().purge_log(index).await
@@ -47,7 +48,7 @@ impl<R: Runtime> Voter<R> {
         }
     }
 
-    /// Writes a file that covers everything applied so far. Returns when it is durable.
+    /// Writes a snapshot file that covers everything applied so far. Returns when it is durable.
     pub(crate) async fn write_snapshot_now(&self) -> Result<(), ReadError> {
         self.check_running().map_err(ReadError::Stopped)?;
 
@@ -79,7 +80,7 @@ impl<R: Runtime> Voter<R> {
         Ok(())
     }
 
-    /// Writes a file if the next startup would otherwise have to replay a long or corrupt log.
+    /// Writes a snapshot file if the next startup would otherwise have to replay a long or corrupt log.
     pub(crate) async fn write_snapshot_before_stop(&self) {
         let state_bytes = self.core.visible.lock().stored_bytes();
         let is_due = self.core.replay.lock().is_snapshot_due_at_stop(state_bytes)

@@ -31,12 +31,12 @@ pub(crate) enum FormatError {
     /// A newer binary wrote the bytes.
     #[error("{form} has format {found}, but this binary supports only {FORMAT}: run the newer binary that wrote it")]
     Newer { form: &'static str, found: u8 },
-    /// The bytes do not have this form.
+    /// The bytes are not a valid record or message of the kind that `form` names.
     #[error("malformed {form}: {detail}")]
     Malformed { form: &'static str, detail: &'static str },
 }
 
-/// Reads a form from front to back. Byte strings share the memory of the input.
+/// Decodes a record or message from front to back. Byte strings share the memory of the input.
 pub(crate) struct Reader {
     form: &'static str,
     rest: Bytes,
@@ -146,7 +146,7 @@ impl Reader {
     }
 }
 
-/// Begins a form with its format byte.
+/// Creates the buffer for a record or message, and writes the format byte.
 pub(crate) fn begin(capacity: usize) -> BytesMut {
     let mut out = BytesMut::with_capacity(1 + capacity);
     out.put_u8(FORMAT);
@@ -208,7 +208,7 @@ pub(crate) fn encode_entry(entry: &Entry) -> Bytes {
     out.freeze()
 }
 
-/// Returns the capacity to reserve for an entry's record. A membership needs more.
+/// Returns the capacity to reserve for an entry's record. For a membership entry this is too low, and the buffer grows.
 pub(crate) fn record_capacity(entry: &Entry) -> usize {
     RECORD_HEADER_BYTES
         + match &entry.payload {

@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn second_group_waits_until_as_large_as_first() {
+    fn second_proposal_group_waits_until_it_is_as_large_as_the_first() {
         SimRuntime::with_seed(1).block_on(async {
             let gather = ProposalQueue::<SimRuntime>::new();
             let waiting = || QueuedProposal {

@@ -76,7 +76,7 @@ struct Activity {
     resignation: Option<Resignation>,
     /// Since when this follower has been trying to forward multi-packet commands without success.
     forwarding_since: Option<Duration>,
-    /// The term in which a follower could not get such a command to this node.
+    /// The term in which a follower reported that its multi-packet messages do not reach this node.
     unreachable_in_term: Option<u64>,
 }
 

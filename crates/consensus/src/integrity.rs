@@ -34,14 +34,14 @@ use tokio::sync::{Notify, SetOnce};
 use self::{hashes::StateHashes, reports::PeerReports};
 use crate::peer::{PeerError, PeerRpc};
 
-/// What is wrong with a member's data. Each text is the evidence, for operators.
+/// What is wrong with a member's data. The strings describe the evidence to operators.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DataFault {
-    /// It has lost data, and does not vote until it has repaired itself.
+    /// The member has lost data, and does not vote until it has repaired itself.
     Lost(String),
-    /// Its history differs from that of a quorum, so it has stopped.
+    /// The member's history differs from that of a quorum, so the member has stopped.
     Diverged(String),
-    /// Its state differs from this node's after the entry at `index`. Either of the two may be right.
+    /// The member's state differs from this node's after the entry at `index`. Either of the two may be right.
     Mismatch { index: u64 },
 }
 
@@ -115,7 +115,7 @@ impl Integrity {
         }
     }
 
-    /// Checks that `peer` is not known to have another history.
+    /// Fails if the log history of `peer` is known to differ from this node's.
     pub(crate) fn check_peer(&self, peer: u64) -> Result<(), PeerError> {
         if self.reports.lock().has_other_history(peer) { Err(PeerError::Fenced) } else { Ok(()) }
     }

@@ -69,7 +69,7 @@ impl SnapshotCoverage {
         }
     }
 
-    /// Lets the log be purged up to the newest file, and returns that file's last entry.
+    /// Lets the log be purged up to the newest snapshot file, and returns that file's last entry.
     pub(crate) fn rely_on_newest(&self) -> Option<LogId> {
         let mut coverage = self.0.as_ref()?.lock();
         coverage.previous = coverage.newest;
@@ -86,8 +86,8 @@ impl SnapshotCoverage {
             return Err(io::Error::other(detail));
         }
 
-        // A log that ends at or before `upto` is obsolete. This voter continues from a state that it received from
-        // elsewhere, and its own entries may never have been committed.
+        // If the log ends at or before `upto`, purge all of it: a received snapshot has replaced it, and its entries
+        // may never have been committed. Otherwise keep the entries after the previous snapshot file.
         if upto.index + 1 >= next { Ok(Some(upto)) } else { Ok(coverage.previous.map(|previous| previous.min(upto))) }
     }
 }
@@ -268,11 +268,12 @@ impl<R: Runtime> RaftLogReader<Types<R>> for RaftLog<R> {
         self.vote()
     }
 
-    /// Reads once, up to the limit. The result goes into one append call.
+    /// Reads as many entries as fit into one append request.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         let (start, end) = self.bounds(&(start..end));
         match self.read(start, end, REQUEST_BYTES_MAX).await {
-            // An error would stop the leader, although it can send a snapshot instead of entries that it has applied.
+            // Do not return this error, which would stop the leader. The unreadable entries are already applied, so the
+            // leader can send a snapshot instead.
             Err(error) if is_unreadable(&error) && start <= self.core.visible.lock().applied_index().get() => {
                 self.core.scrub.failed_reads.lock().insert(start);
                 self.core.scrub.request_pass();
@@ -315,14 +316,16 @@ impl<R: Runtime> RaftLogStorage<Types<R>> for RaftLog<R> {
         self.writer.write_slot(Slot::Vote, format::encode_vote(vote), done).await.map_err(to_io_error)?;
         durable.await.map_err(to_io_error)?;
 
-        // A node votes before it acknowledges anything to a peer. From now on, an empty log means data loss.
+        // Create the marker file, after which an empty log counts as data loss. This is early enough, because a node
+        // stores a vote before it acknowledges anything to a peer.
         let marker = self.marker.clone();
         self.offload.run(move || marker.create_if_missing()).await
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         let bytes = committed.as_ref().map(format::encode_log_id).unwrap_or_default();
-        // This is only a hint, so do not wait for the sync. The next append reports any failure of the log.
+        // The stored commit index is only a hint for startup, so do not wait for the sync. The next append reports any
+        // failure of the log.
         self.writer.write_slot(Slot::Committed, bytes, Box::new(|_| ())).await.map_err(to_io_error)
     }
 

@@ -66,7 +66,7 @@ pub(crate) struct Shared {
     pub(crate) stopped: SetOnce<StopReason>,
     /// Forces a snapshot file at the next opportunity, even if the log is short.
     pub(crate) snapshot_requested: AtomicBool,
-    /// The log above the newest snapshot file.
+    /// Measures how much log a restart would have to replay after the newest snapshot file.
     pub(crate) replay: Mutex<Replay>,
     pub(crate) retention: Mutex<Retention>,
     /// Wakes the task that triggers snapshot files.
@@ -217,7 +217,8 @@ impl<R: Runtime> Machine<R> {
         batch.audit.extend(outcome.audit);
         match command.body {
             CommandBody::Tick if outcome.result.is_ok() => batch.tick = Some(self.state.last_time()),
-            // A time from before the reset must not be signed for the state after it.
+            // Drop any earlier tick of this batch, so that no checkpoint pairs a time from before the reset with the
+            // state after it.
             CommandBody::ResetTime { .. } => batch.tick = None,
             _ => {}
         }
@@ -327,7 +328,7 @@ impl<R: Runtime> RaftStateMachine<Types<R>> for Machine<R> {
         self.publish(batch).await.map_err(|reason| self.stop_voter(reason))
     }
 
-    /// openraft calls this after every `snapshot_entries` entries, and when a file is due or wanted.
+    /// openraft calls this after every `snapshot_entries` entries, and when this crate triggers a snapshot.
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<SnapshotBuilder<R>> {
         let wanted = self.core.snapshot_requested.swap(false, Ordering::Relaxed);
         let is_worthwhile =
@@ -411,8 +412,8 @@ impl<R: Runtime> RaftSnapshotBuilder<Types<R>> for SnapshotBuilder<R> {
 
 /// Syncs the audit log, and then writes a snapshot file. Blocks.
 ///
-/// An error stops the voter, so if only the file cannot be written, this requests a retry and returns the previous
-/// file.
+/// Returning an error would stop the voter. So if the audit sync succeeds and the snapshot write fails, this requests a
+/// retry and returns the previous snapshot file.
 fn write_snapshot(
     core: &Shared,
     snapshots: &Snapshots,

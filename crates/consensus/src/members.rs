@@ -71,7 +71,7 @@ pub struct Status {
     pub purged: Option<LogIndex>,
     /// For each member, the index below which it is known to have stored all committed entries.
     pub log_ends: BTreeMap<NodeId, u64>,
-    /// Set while this node does not vote.
+    /// The data loss or divergence, if any, that keeps this node from voting.
     pub data_fault: Option<DataFault>,
     /// The other members whose data is lost, or differs from this node's.
     pub peer_faults: BTreeMap<NodeId, DataFault>,

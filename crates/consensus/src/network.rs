@@ -214,7 +214,8 @@ impl<R: Runtime> Peer<R> {
             return Err(PeerError::Fenced);
         }
 
-        // The candidate counts its own vote too, and may have learned of a loss meanwhile.
+        // Check again, because this node counts its own vote too, and may have discovered during the call that it has
+        // lost data.
         self.core.integrity.check(rpc)?;
         Ok(response)
     }
@@ -259,7 +260,8 @@ impl<R: Runtime> Peer<R> {
                 self.exchange(PeerRpc::Snapshot, request.encode(), deadline, calls::SnapshotResponse::decode).await;
             size.adjust(chunk_bytes, R::Instant::now() - sent_at);
             if is_last && response.is_err() {
-                // The peer verifies the file after the last chunk, so this node's copy may be corrupt.
+                // The peer verifies the file after the last chunk, so a failure may mean that this node's file is
+                // corrupt. Have the scrub check it.
                 self.core.scrub.request_pass();
             }
             let response = response?;
@@ -286,8 +288,8 @@ impl<R: Runtime> Peer<R> {
     }
 }
 
-/// Fails a stream of appends if either node is fenced, or if the peer's next entry was unreadable. openraft turns to a
-/// snapshot only after a failure, and purges no entry that a running stream needs.
+/// Fails a stream of appends if either node is excluded from Raft, or if the next entry for the peer was unreadable.
+/// The stream must fail for openraft to purge that entry and send a snapshot instead.
 fn check_replication<R: Runtime>(
     core: &Shared,
     to: NodeId,
@@ -318,8 +320,8 @@ impl<R: Runtime> RaftNetworkV2<Types<R>> for Peer<R> {
         rpc: AppendEntriesRequest<Types<R>>,
         _: RPCOption,
     ) -> Result<AppendResult<Types<R>>, RPCError<Types<R>>> {
-        // openraft suggests one heartbeat interval. On a congested link responses take longer, and still extend the
-        // lease.
+        // Use a longer timeout than the single heartbeat interval that openraft suggests. On a congested link responses
+        // take longer, and a late response still extends the lease.
         let deadline = if self.append == PeerRpc::Heartbeat { self.timing.election_min } else { self.timing.stall() };
         let request = self.prepare_append(&rpc).await.map_err(rpc_error)?;
         let response =

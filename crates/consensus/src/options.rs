@@ -35,9 +35,9 @@ impl Applied for () {
     fn ticked(&self, _state: &State, _time: UnixMillis) {}
 }
 
-/// The stored length of an address has two bytes, so this must stay below 65,536.
+/// The maximum length of a member's address. It must stay below 65,536, because the length is stored in two bytes.
 pub(crate) const ADDRESS_BYTES_MAX: usize = 512;
-/// No real cluster has this many members.
+/// The maximum number of members, far more than any real cluster has.
 pub(crate) const MEMBERS_MAX: usize = 99;
 
 /// The first membership of a cluster.
@@ -61,7 +61,8 @@ pub struct Timing {
     pub heartbeat: Duration,
     /// A follower campaigns after a random time between this and [`Timing::election_max`] without leader contact.
     pub election_min: Duration,
-    /// See [`Timing::election_min`]. The lease of a leader has the same length.
+    /// The longest that a follower waits without leader contact before it campaigns. Also the length of a leader's
+    /// lease.
     pub election_max: Duration,
     /// The time between two `Tick` commands of the leader.
     pub tick: Duration,
@@ -73,7 +74,8 @@ pub struct Timing {
 }
 
 impl Timing {
-    /// Returns how long replication or a disk may make no progress. It is far longer than the sync of a busy disk.
+    /// Returns how long replication or a disk may make no progress before it counts as stalled. This is far longer than
+    /// the sync of a busy disk.
     pub fn stall(&self) -> Duration {
         (self.election_max * 2).max(Duration::from_secs(3))
     }
@@ -97,7 +99,7 @@ pub struct Limits {
     /// How many proposals may be in flight. One more fails with
     /// [`ProposeError::Unavailable`](crate::ProposeError::Unavailable).
     pub proposals_max: usize,
-    /// How many bytes of commands may be in flight. A command that exceeds this fails in the same way.
+    /// How many bytes of commands may be in flight. A proposal that exceeds this fails as unavailable.
     pub proposal_bytes_max: usize,
     /// The number of applied entries after which the next snapshot file is considered. A large state is written less
     /// often, because each file holds all of it. A start then replays a longer log.
@@ -130,11 +132,12 @@ impl Default for Limits {
 pub struct IntegrityOptions {
     /// Records that the node has a log. It must outlive [`Options::dir`], so it belongs with the node's keys.
     pub marker_file: PathBuf,
-    /// The addresses of the other members, from a source outside [`Options::dir`]. Without any, a loss is fatal.
+    /// The addresses of the other members, from a source outside [`Options::dir`]. If there are none, the node cannot
+    /// repair lost data.
     pub peers: BTreeMap<NodeId, String>,
     /// True if other files show that the node has had a log. Releases up to 0.2.0 write no marker file.
     pub expects_log: bool,
-    /// The pause between two passes over the log and the snapshot files.
+    /// The pause between two background checks of the log and the snapshot files for corruption.
     pub scrub_interval: Duration,
 }
 
@@ -160,7 +163,7 @@ pub struct Options {
     /// [`Drive::Manual`] a task with random delays, so that a crash can hit writes that are visible but not yet
     /// durable.
     pub drive: Drive,
-    /// Provides the time for stamps and the pauses between ticks.
+    /// Provides the timestamps of commands and the pauses between ticks.
     pub clock: Arc<dyn Clock>,
     /// Reaches the other voters. A voter that is alone uses [`Unconnected`](crate::Unconnected).
     pub transport: Arc<dyn PeerTransport>,

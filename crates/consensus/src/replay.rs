@@ -4,19 +4,20 @@
 //! records. But each file holds the whole state. So a file is due once the log since the last one exceeds a fixed
 //! fraction of the state. The amortised cost per write is then independent of the state's size.
 
-/// Applying a change to a record takes as long as this many bytes of commands.
+/// The replay cost of one changed record, expressed as the number of command bytes that take equally long.
 const RECORD_WEIGHT: u64 = 256;
-/// The threshold under load.
+/// The amount of log at which a snapshot is due under load.
 const BUSY: Threshold = Threshold { weight_min: 8 << 20, state_divisor: 4 };
-/// The threshold for a voter that is idle or shutting down.
+/// The amount of log at which a snapshot is due on a voter that is idle or shutting down.
 const IDLE: Threshold = Threshold { weight_min: 1 << 20, state_divisor: 16 };
-/// A voter is idle after this many ticks without a change.
+/// A voter counts as idle after this many ticks without a changed record.
 const QUIET_TICKS: u32 = 3;
-/// A file is also written after this multiple of `snapshot_entries`, which bounds the replay of tiny entries.
+/// A snapshot is also written after this multiple of `snapshot_entries`, which bounds the replay of tiny entries.
 const ENTRIES_FACTOR: u64 = 8;
 const RETAINED_BYTES_MIN: u64 = 32 << 20;
 
-/// A file is due once the log's weight reaches both `weight_min` and the state's size divided by `state_divisor`.
+/// A snapshot is due once the log's weight (its replay cost, in bytes) reaches both `weight_min` and the state's size
+/// divided by `state_divisor`.
 #[derive(Clone, Copy)]
 struct Threshold {
     weight_min: u64,
@@ -47,7 +48,7 @@ impl Replay {
         self.outweighs(state_bytes, IDLE)
     }
 
-    /// Whether to accept openraft's offer to write a file, which comes after every `snapshot_entries` entries.
+    /// Whether to write a snapshot when openraft suggests one, which it does after every `snapshot_entries` entries.
     pub(crate) fn is_snapshot_worthwhile(&self, state_bytes: u64, snapshot_entries: u64) -> bool {
         self.is_snapshot_due(state_bytes)
             || self.outweighs(state_bytes, Threshold { weight_min: 0, ..BUSY })
@@ -69,8 +70,8 @@ pub(crate) struct Retention {
 }
 
 impl Retention {
-    /// Adds a batch that ends at `index`. A follower that lacks more bytes than the state has is better served by a
-    /// snapshot.
+    /// Counts a batch that ends at `index`. Older entries become purgeable once the log after them is larger than the
+    /// state, because a follower that far behind catches up faster from a snapshot.
     pub(crate) fn add(&mut self, index: u64, bytes: usize, state_bytes: u64) {
         self.bytes_above_mark += bytes as u64;
         if self.bytes_above_mark >= RETAINED_BYTES_MIN.max(state_bytes) {
@@ -88,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn large_entries_become_purgeable_by_size() {
+    fn old_entries_become_purgeable_when_log_exceeds_size_limit() {
         let purgeable = |bytes, state_bytes| {
             let mut retention = Retention::default();
             for index in 1..=200 {

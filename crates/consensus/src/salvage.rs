@@ -1,7 +1,7 @@
 //! Recovers the state from a stopped voter's directory after permanent quorum loss.
 //!
-//! Normal startup applies the log only up to the committed hint, and waits for a leader to commit more. But the hint
-//! lags: the leader may have acknowledged an entry that this voter holds without knowing that it is committed. So
+//! Normal startup applies the log only up to the stored commit index, and waits for a leader to commit more. But that
+//! index lags: the leader may have acknowledged an entry that this voter holds without knowing that it is committed. So
 //! salvage applies every entry. The last few may never have been committed, but their callers received an unknown
 //! outcome, so either result is correct.
 
@@ -20,7 +20,7 @@ use crate::{
     store::describe_corruption,
 };
 
-/// Everything that a voter holds.
+/// The data recovered from a stopped voter's directory.
 pub struct Salvaged {
     /// The state after the last entry of the log.
     pub state: State,
@@ -31,7 +31,8 @@ pub struct Salvaged {
     /// Corruption in the log that lost no data, because the snapshot file covers it.
     pub corruption: Option<String>,
     /// The term and the index of the last entry. Raft orders logs by this pair when it elects a leader.
-    /// A position would not work, because not every entry raises it, and a deposed leader may have uncommitted entries.
+    /// A `Position` could not order logs, because not every entry raises it, and a deposed leader may have uncommitted
+    /// entries.
     pub end: (u64, u64),
 }
 

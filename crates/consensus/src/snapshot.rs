@@ -47,8 +47,8 @@ impl LogPosition {
     }
 }
 
-/// The header of a snapshot file: a log position and the number of records. The state itself verifies the propagated
-/// records against the state root in its head.
+/// The header of a snapshot file: a log position and the number of records. The records that edges replicate are
+/// verified separately, against the root hash stored in the state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Label {
     pub(crate) position: LogPosition,
@@ -100,7 +100,7 @@ impl Label {
 pub(crate) struct SnapshotFile {
     pub(crate) path: PathBuf,
     pub(crate) bytes: u64,
-    /// None if no file could be written yet. openraft demands a file even then, but reads nothing from it.
+    /// `None` if no snapshot could be written yet. openraft requires a `SnapshotFile` even then, but never reads it.
     file: Option<Arc<dyn DiskFile>>,
 }
 
@@ -225,7 +225,8 @@ impl Snapshots {
     pub(crate) fn load_newest(&self) -> io::Result<Option<(LogPosition, State)>> {
         let (newest, skipped) = self.dir.read_newest(Contents::read).map_err(to_io_error)?;
         for error in skipped {
-            // A file that cannot even be opened may be fine, and must not be taken for a loss.
+            // Skip only corrupt or unreadable files. A file that cannot be opened may be intact, so fail instead of
+            // assuming data loss.
             let (SnapshotError::Corrupt { file, .. } | SnapshotError::Io { operation: "read", file, .. }) = &error
             else {
                 return Err(to_io_error(error));
@@ -308,8 +309,8 @@ impl Snapshots {
         if !file.path.starts_with(&self.incoming) {
             self.write_locked(&position, &state)?;
         } else if is_newer {
-            // An error here stops openraft, so only rename the file, in case the disk is full. It has been durable
-            // since it was received.
+            // Rename the file instead of rewriting it, because a write could fail on a full disk, and an error here
+            // stops openraft. The file was synced when it was received.
             let path = self.dir.adopt(order_of(&position), &file.path).map_err(to_io_error)?;
             self.set_newest(&position, &path)?;
             metrics::gauge!("cinnabar_consensus_snapshot_bytes").set(file.bytes as f64);

@@ -41,8 +41,8 @@ use crate::{
     write::LargeProposals,
 };
 
-/// Exports the counters that alerts watch before their first event. Prometheus detects an increase only if it has
-/// scraped an earlier value.
+/// Exports the counters that alerts watch, with a value of 0. Prometheus detects a counter's first increase only if it
+/// has scraped an earlier value.
 fn register_counters() {
     for outcome in ["applied", "refused", "unknown", "not_proposed"] {
         metrics::counter!("cinnabar_consensus_proposals_total", "outcome" => outcome).increment(0);
@@ -204,7 +204,7 @@ fn open_store(
         Err(OpenError::Lost(cause)) => cause,
     };
 
-    // The log is open if only a snapshot file was lost.
+    // Close the log, which was opened successfully if only a snapshot file was lost.
     store.writer.close().map_err(std::io::Error::other)?;
     if !has_peers {
         return Err(StartError::Lost { cause });
@@ -253,7 +253,7 @@ impl<R: Runtime> Voter<R> {
             bootstrap.voters.into_iter().map(|(node, addr)| (node.get(), BasicNode { addr })).collect();
         match self.raft.initialize(members).await {
             Ok(()) => Ok(()),
-            // Another voter was faster, or this one has run before.
+            // The cluster is already initialized, by another voter or by an earlier run of this one.
             Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
             Err(error) => Err(StopReason(types::with_causes(&error))),
         }
@@ -263,7 +263,7 @@ impl<R: Runtime> Voter<R> {
 /// Performs the simulation's pending disk writes after random delays, so that a crash can hit writes that are visible
 /// but not yet durable.
 async fn pump<R: Runtime>(disk: Arc<dyn seams::Disk>, writer: LogWriter, pumping: Arc<AtomicBool>) {
-    // openraft draws this number from the randomness of the runtime, which a simulation seeds.
+    // Use openraft's election timeout generator as a source of random delays, because the simulation seeds it.
     let draw = Config { election_timeout_min: 100, election_timeout_max: 3_000, ..Config::default() };
     while pumping.load(Ordering::Relaxed) {
         R::sleep(Duration::from_micros(draw.new_rand_election_timeout::<R>())).await;
@@ -291,16 +291,16 @@ fn config(timing: &Timing, limits: &Limits) -> Result<Config, StartError> {
         enable_leader_restore: Some(false),
         // A partitioned voter must not raise the term when it reconnects.
         enable_pre_vote: Some(true),
-        // A leader without a quorum must not keep the voters that it still reaches from electing another one. openraft
-        // demands at least the length of a lease and an election.
+        // A leader without a quorum pauses its heartbeats this long, so that the voters it still reaches can elect
+        // another leader. openraft requires at least a lease plus an election timeout.
         quorum_loss_probe_interval: Some(2 * to_millis(timing.election_max)),
         snapshot_policy: SnapshotPolicy::LogsSinceLast(limits.snapshot_entries),
         max_in_snapshot_log_to_keep: limits.keep_entries,
         // The timeout for one chunk. The response to the last chunk comes only after the file is installed.
         install_snapshot_timeout: 60_000,
-        // This queue holds committed entries that wait to be applied. If it were full, everything else would wait too,
-        // even heartbeats, and a busy cluster would start elections. The proposals in flight and the log that is sent
-        // bound what it holds.
+        // Make the queue of committed entries awaiting `apply` large. A full queue would block even heartbeats, so a
+        // busy cluster would start elections. Its memory use is bounded by the proposals in flight and the entries
+        // being replicated.
         state_machine_channel_size: Some(1 << 16),
         ..Config::default()
     };

@@ -58,7 +58,8 @@ pub(crate) struct Store {
 pub(crate) enum OpenError {
     /// Data is missing or corrupt. The text names the file.
     Lost(String),
-    /// The files may be fine, for example if they are too new or their permissions are wrong.
+    /// Opening failed without evidence of data loss, for example because the files are too new or their permissions are
+    /// wrong.
     Failed(StartError),
 }
 
@@ -125,14 +126,15 @@ impl Store {
         self.reader.slot(Slot::Vote).is_none() && self.reader.next_index() == 0
     }
 
-    /// Moves the files of a detached store aside, and begins an empty log. A store that is only out of date keeps its
-    /// files.
+    /// Moves files that could not be opened aside, and begins an empty log. Does nothing if the store was opened and is
+    /// merely out of date.
     pub(crate) fn replace_lost_files(&self) -> io::Result<()> {
         if self.is_attached.load(Ordering::Relaxed) {
             return Ok(());
         }
 
-        // The log moves first, so that a start after a crash in between finds it missing.
+        // Move the log first. After a crash between the two moves, startup then finds the log missing and still detects
+        // the loss.
         for name in [LOG_DIR, SNAPSHOT_DIR] {
             let path = self.dir.join(name);
             if !list_or_empty(&*self.disk, &path)?.is_empty() {
@@ -181,7 +183,8 @@ impl Store {
     fn check_snapshot_meets_log(&self, snapshot: &LogPosition) -> Result<(), OpenError> {
         self.snapshots.check_covers(snapshot, self.reader.first_index()).map_err(OpenError::Lost)?;
 
-        // A snapshot from the leader is acknowledged before the log below it is purged.
+        // A snapshot from the leader is acknowledged before the log is purged up to it. So if the newest snapshot file
+        // extends beyond the log, failing to load it loses acknowledged entries.
         let newest_end = self.snapshots.find_newest_end().map_err(|error| self.snapshot_error(error))?;
         if newest_end > self.reader.next_index() {
             self.snapshots.check_covers(snapshot, newest_end).map_err(OpenError::Lost)?;

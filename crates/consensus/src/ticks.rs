@@ -81,8 +81,8 @@ impl<R: Runtime> Voter<R> {
         }
     }
 
-    /// Returns none while the state has no cluster, or does not know this node. A tick would be rejected then, and
-    /// would only fill the audit log.
+    /// Builds the next tick. Returns `None` until the cluster is initialized and this node is registered, because a
+    /// tick would be rejected and would only fill the audit log.
     async fn tick_command(&self) -> Option<Command> {
         let state = self.core.visible_state();
         let level = state.settings().ok()??.feature_level;

@@ -27,15 +27,16 @@ use crate::{
     peer::{PeerError, PeerRpc, PeerTransport, call_within},
 };
 
-/// A larger request is uploaded. One value of the maximum size stays below this.
+/// The largest request that is sent in one piece. Larger ones are uploaded in parts. A write of one value of the
+/// maximum size still fits.
 pub(crate) const INLINE_BYTES_MAX: usize = 96 << 10;
 const PART_BYTES_MIN: usize = 32 << 10;
 const PART_BYTES_MAX: usize = 1 << 20;
 const PART_GROWTH_MAX: usize = 4;
-/// More than a jumbo frame.
+/// The size of a probe message. It exceeds a jumbo frame, so it needs full-sized packets on any link.
 const PROBE_BYTES: usize = 10_000;
 
-/// No format has this number.
+/// The first byte of a request that refers to an upload. No format byte has this value.
 const UPLOADED_MARKER: u8 = 0xFF;
 const DIGEST_BYTES: usize = 32;
 const INBOX_BYTES_MAX: u64 = 64 << 20;
@@ -72,8 +73,8 @@ pub(crate) struct Uploader<'a> {
 }
 
 impl Uploader<'_> {
-    /// Returns what to send in place of `request`. Its first `header_bytes` may differ in a retry, so they are not
-    /// uploaded.
+    /// Uploads `request` in parts if it is large, and returns the message to send in its place. The first
+    /// `header_bytes` may differ in a retry, so they are not uploaded.
     pub(crate) async fn upload_if_large<R: Runtime>(
         &self,
         request: Bytes,
@@ -92,7 +93,7 @@ impl Uploader<'_> {
         }
     }
 
-    /// Whether full-sized packets reach the peer. The part has an offset that the peer does not expect, so it
+    /// Whether full-sized packets reach the peer. The probe is an upload part with an unexpected offset, so the peer
     /// stores nothing.
     pub(crate) async fn probe<R: Runtime>(&self) -> bool {
         let part = encode_part(&[0; DIGEST_BYTES], PROBE_BYTES + 1, 1, &[0; PROBE_BYTES]);
@@ -189,7 +190,7 @@ impl UploadInbox {
         let Some(reference) = request.strip_prefix(&[UPLOADED_MARKER]) else { return Some(request) };
         let (digest, header) = reference.split_at_checked(DIGEST_BYTES)?;
 
-        // The last upload stays, because the response to its request may get lost.
+        // Discard the other used uploads. Keep this one, because its request is retried if the response gets lost.
         self.0.retain(|other, upload| !upload.is_used || other == digest);
         let upload = self.0.get_mut(digest).filter(|upload| upload.received.len() as u64 == upload.length)?;
         upload.is_used = true;
@@ -272,13 +273,13 @@ mod tests {
     }
 
     #[test]
-    fn older_peer_gets_the_whole_request() {
+    fn peer_without_upload_support_gets_request_in_one_piece() {
         let peer = FlakyPeer { inbox: None, vitals: make_vitals(), call_sizes: Mutex::default() };
         assert_eq!(upload(&peer, &make_request()), Some(make_request()));
     }
 
     #[test]
-    fn inbox_is_bounded() {
+    fn upload_inbox_rejects_uploads_beyond_its_size_limit() {
         let mut inbox = UploadInbox::default();
         let vitals = make_vitals();
         let announce = |digest: u8| encode_part(&[digest; DIGEST_BYTES], 40 << 20, 0, &[]);

@@ -76,7 +76,7 @@ pub(crate) struct Voter<R: Runtime> {
     pub(crate) store: Arc<Store>,
     pub(crate) log: crate::log::RaftLog<R>,
     pub(crate) marker: Arc<MarkerFile>,
-    /// See [`IntegrityOptions::peers`](crate::IntegrityOptions::peers).
+    /// The other members' addresses, saved outside the Raft directory so that they survive the loss of the log.
     pub(crate) saved_peers: BTreeMap<NodeId, String>,
     pub(crate) offload: Offload<R>,
     /// Keeps the simulation's disk task alive. That task must run for as long as Raft may wait for the disk.
@@ -191,8 +191,8 @@ impl<R: Runtime> Voter<R> {
         let running_state = self.raft.metrics().borrow_watched().running_state.clone();
         match (fatal, running_state) {
             (crate::raft::Fatal::<R>::Stopped, Err(cause)) => self.core.stop(StopReason(types::with_causes(&cause))),
-            // A dropped response channel carries no cause. The core publishes it a moment later, when it exits, and the
-            // tick task records it.
+            // Record nothing yet, because a dropped response channel carries no cause. The Raft core publishes the
+            // cause when it exits a moment later, and the tick task records it.
             (crate::raft::Fatal::<R>::Stopped, Ok(())) => {}
             (fatal, _) => self.core.stop(StopReason(types::with_causes(fatal))),
         }
@@ -275,7 +275,7 @@ pub(crate) const RETRY_BACKOFF: Backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
 /// Sleeps before the next attempt, with jitter so that callers waiting for the same election do not retry together.
 pub(crate) async fn back_off<R: Runtime>(backoff: &mut Backoff) {
     let pause_max = backoff.next_pause().as_micros() as u64;
-    // openraft draws this number from the randomness of the runtime, which a simulation seeds.
+    // Use openraft's election timeout generator as the source of jitter, because the simulation seeds it.
     let draw = Config { election_timeout_min: pause_max / 2, election_timeout_max: pause_max, ..Config::default() };
     R::sleep(Duration::from_micros(draw.new_rand_election_timeout::<R>())).await;
 }

@@ -76,7 +76,8 @@ impl<R: Runtime> Voter<R> {
         deadline: &Deadline<'_, R>,
     ) -> Result<Reply, ProposeError> {
         let mut backoff = RETRY_BACKOFF;
-        // Set after an attempt with an unknown outcome. From then on, only a result from `apply` can settle it.
+        // Set after an attempt with an unknown outcome. From then on, the outcome stays unknown until a retry returns a
+        // result from `apply`.
         let mut may_be_appended = false;
 
         let reason = loop {
@@ -252,7 +253,8 @@ impl<R: Runtime> Voter<R> {
         permit: &ProposalPermit,
         until: R::Instant,
     ) -> LeaderResponse<AppliedEntry> {
-        // A sole voter commits without any message that could be fenced.
+        // Check for divergence here too. Blocking Raft messages does not stop a sole voter, which commits without
+        // sending any.
         if let Some(fault @ DataFault::Diverged(_)) = self.core.integrity.own_fault() {
             return LeaderResponse::NotDone(format!("node {} {fault}", self.node));
         }

@@ -16,7 +16,8 @@ pub trait Clock: Send + Sync + 'static {
     fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()>;
 }
 
-/// Returns the result of `work`, or `None` if it takes longer than `limit`. Ready work wins even after the deadline.
+/// Returns the result of `work`, or `None` if it takes longer than `limit`. If `work` is ready when polled, its result
+/// is returned even after the deadline.
 pub async fn timeout<T>(clock: &dyn Clock, limit: Duration, work: impl Future<Output = T>) -> Option<T> {
     match select(pin!(work), clock.sleep(limit)).await {
         Either::Left((result, _)) => Some(result),

@@ -88,7 +88,7 @@ bytes_id!(
     /// Names a secret, unique over all stores. It is never reused, so a deleted secret's bindings match no new one.
     SecretId, 16, "a secret id");
 bytes_id!(
-    /// Names one sealed value. It is random, because the sealer needs it before the value has a version.
+    /// Names one encrypted value. It is random, because encryption needs the id before the value has a version number.
     ValueId, 16, "a value id");
 bytes_id!(
     /// Names a data-encryption key (DEK) of one account.

@@ -8,9 +8,9 @@
 //! This module is here, and not beside the simulated clock and disk in `seams`, because `state` may not use `seams`.
 //! All other crates import it as `seams::mutation`.
 //!
-//! Some of these bugs do no harm while everything else works. A missing check of a chain, a signature, a proof or a
-//! repeated checkpoint shows only when someone changes the data in transit. A missing limit on age shows only when
-//! nothing arrives for a long time.
+//! Some of these bugs do no harm while everything else works. A missing check of a hash chain, a signature, a
+//! snapshot's root hash or a repeated checkpoint matters only when someone changes the data in transit. A missing limit
+//! on a replica's age matters only when nothing arrives for a long time.
 
 /// A deliberate bug. Each doc says which part misbehaves, and how.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -38,7 +38,7 @@ pub enum Mutation {
     FailedSyncBelieved,
     /// A voter applies every command twice.
     AppliedTwice,
-    /// A voter merges a received snapshot with the keys that only control nodes hold, instead of replacing them.
+    /// A voter that installs a snapshot keeps its old control-only records, instead of replacing the whole state.
     SnapshotMerged,
     /// A voter serves a linearizable read from its own state, without contacting the leader.
     ReadIndexSkipped,
@@ -55,7 +55,7 @@ pub enum Mutation {
     ExpectationIgnored,
     /// `apply` accepts a replaced data key for ever.
     GraceEndless,
-    /// The permission check lets a read-only token make the changes that its roles allow.
+    /// The permission check ignores that a token is read-only, and permits every write that its roles allow.
     ReadPermissionIgnored,
     /// The permission check applies a role everywhere, not only in the account or store that it was granted for.
     ReachIgnored,
@@ -81,13 +81,13 @@ pub enum Mutation {
     ReportUnchecked,
     /// A control node accepts a report from a relay however old it is.
     ReportRepeated,
-    /// A relay ignores the paths that show a loop.
+    /// A relay does not notice that the replication path forms a loop.
     LoopUnnoticed,
     /// A relay keeps replicating to a revoked node.
     RevokedFed,
-    /// An edge keeps the unsigned chain points that a relay sends with a snapshot.
+    /// An edge trusts the unsigned hashes of earlier positions that a relay sends with a snapshot.
     RelayPointsBelieved,
-    /// An edge checks neither that a change set continues the chain nor that the result has the signed hashes.
+    /// An edge checks neither that a change set continues the hash chain nor that the result has the signed hashes.
     ChainUnchecked,
     /// An edge applies change sets as they arrive, before the signature that covers them.
     StatementUnchecked,
@@ -219,7 +219,7 @@ mod switch {
             }
         }
 
-        // The guard restores the switch even if `run` panics, as a caught mutation often does.
+        // The guard restores the previous setting even if `run` panics, which is how tests usually detect a mutation.
         let _guard = RestoreOnDrop(ON.replace(mutation));
         run()
     }
@@ -230,7 +230,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mutation_is_scoped_to_thread_and_closure() {
+    fn injected_bug_is_limited_to_its_thread_and_closure() {
         let seen = with(Mutation::AppliedTwice, || {
             let other = std::thread::spawn(|| is_on(Mutation::AppliedTwice)).join().unwrap_or(true);
             let checker = without(|| is_on(Mutation::AppliedTwice));

@@ -149,8 +149,8 @@ name!(
     /// The display name of a node, such as `edge-1`. The cluster identifies nodes by id.
     NodeName, "a node name", 63, "lowercase letters, digits and '-'", |_, c| is_dns_label_char(c));
 name!(
-    /// A key domain has keys of its own. Each store belongs to one, and an edge opens only the values of the domains
-    /// that it holds.
+    /// The name of a key domain, a group of stores with separate keys. An edge can decrypt only the values of the
+    /// domains whose keys it holds.
     KeyDomain, "a key domain", 63, "lowercase letters, digits and '-'", |_, c| is_dns_label_char(c));
 name!(
     /// The name of an OIDC issuer, such as `github`.
@@ -171,8 +171,8 @@ impl PrincipalName {
         name.strip_suffix(')')?.split_once('(').filter(|(_, login)| login.contains('/'))
     }
 
-    /// Replaces the member in the name of a login whose members belong to different accounts, because each of those
-    /// sees the name.
+    /// The placeholder for `MEMBER` in the name of a login that maps to members of several accounts. All of those
+    /// accounts see the name, so it must not reveal one account's member to the others.
     pub const SEVERAL_MEMBERS: &str = "several";
 
     /// Precedes an e-mail address that the provider has not verified.
@@ -196,7 +196,8 @@ impl PrincipalName {
 /// Whether the character is visible or a plain space. Control characters, zero-width spaces and bidirectional marks are
 /// not.
 pub fn is_visible(c: char) -> bool {
-    // `escape_debug` escapes unprintable characters, but also quotes and a leading combining accent, hence the `x`.
+    // `escape_debug` escapes unprintable characters. It also escapes a leading combining accent, which the `x` prefix
+    // prevents, and quotes, which the ASCII check handles.
     c.is_ascii_graphic() || c == ' ' || !c.is_ascii() && ['x', c].iter().collect::<String>().escape_debug().count() == 2
 }
 
@@ -261,18 +262,18 @@ impl From<Comment> for String {
     }
 }
 
-/// Every control node's certificate has this name, and no other node's. A client with several addresses can verify it
-/// at all of them.
+/// The TLS server name that all control nodes' certificates share, and that no other node has. A client can verify the
+/// same name at every control node's address.
 pub const CONTROL_SERVER_NAME: &str = "control.cinnabar.internal";
 
-/// Returns the default name of a binding to this store. It must be an identifier.
+/// Returns the default name of a binding to this store: the store's name, converted to a valid identifier.
 pub fn name_store_binding(store: &str) -> String {
     let prefix = if store.starts_with(|first: char| first.is_ascii_digit()) { "_" } else { "" };
     format!("{prefix}{store}").replace('-', "_")
 }
 
-/// Stands for the value that a secret had when its automatic rotation was enabled. Cinnabar does not know that user's
-/// name.
+/// The placeholder name for the user whose credentials a secret held when automatic rotation was enabled. Cinnabar does
+/// not know that user's real name.
 pub const ORIGINAL_USER: &str = "original-value";
 
 #[cfg(test)]

@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn path_has_one_normal_form() {
+    fn equivalent_url_paths_normalise_to_the_same_text() {
         let cases = [
             ("/", "/"),
             ("/public/../admin", "/admin"),

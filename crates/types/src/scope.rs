@@ -12,7 +12,7 @@ struct ScopeRow {
     kind: ConsumerKind,
 }
 
-/// The position of a row is the scope's number. That number is stored, so new rows are only added at the end.
+/// All scopes. A row's index is the scope's stored number, so new rows are only added at the end.
 const TABLE: [ScopeRow; 6] = [
     ScopeRow { name: "workers", aliases: &[], kind: ConsumerKind::Worker },
     ScopeRow { name: "ai_gateway", aliases: &["ai-gateway"], kind: ConsumerKind::Gateway },
@@ -156,7 +156,8 @@ pub enum SecretScopes {
     Own(ScopeSet),
 }
 
-/// This number stands for [`SecretScopes::OfStore`]. No set has this bit, because the table would need 32 rows for it.
+/// The stored form of [`SecretScopes::OfStore`]. It cannot collide with a set of scopes while there are fewer than 32
+/// scopes.
 const OF_STORE: u32 = 1 << 31;
 
 impl SecretScopes {
@@ -202,7 +203,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn scopes_sort_by_name_and_accept_the_hyphen() {
+    fn scope_set_lists_canonical_names_in_alphabetical_order() {
         let set: ScopeSet = ["workers", "ai-gateway", "access"].iter().map(|s| s.parse::<Scope>().unwrap()).collect();
         assert_eq!(set.iter().map(Scope::name).collect::<Vec<_>>(), ["access", "ai_gateway", "workers"]);
         assert!("Workers".parse::<Scope>().is_err());
@@ -227,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn every_kind_has_exactly_one_scope() {
+    fn every_consumer_kind_has_exactly_one_scope() {
         for scope in Scope::all() {
             assert_eq!(Scope::of_kind(scope.kind()), scope);
         }

@@ -46,7 +46,7 @@ impl SealedValue {
     /// The only format so far.
     pub const FORMAT: u8 = 1;
 
-    /// Checks the format and the length. Only the holder of the key can find out if the value opens.
+    /// Checks the format and the length. Does not check that the value decrypts, which requires the key.
     ///
     /// # Errors
     /// Returns [`SealedFormatError`] for another format or an impossible length.

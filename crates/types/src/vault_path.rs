@@ -37,7 +37,7 @@ pub fn from_name(name: &str) -> String {
     }
 }
 
-/// Clients normalize URLs, so they cannot request a path with an empty or relative segment.
+/// Whether the path has no empty, `.` or `..` segment. Clients normalize URLs, so they could not request such a path.
 pub fn is_valid(path: &str) -> bool {
     path.split('/').all(|segment| !matches!(segment, "" | "." | ".."))
 }
@@ -62,7 +62,7 @@ mod tests {
     use crate::SecretName;
 
     #[test]
-    fn mapping_is_stable_and_leaves_ordinary_names_alone() {
+    fn mapping_from_vault_paths_to_names_is_stable() {
         for (path, name) in [
             ("DB_URL", "DB_URL"),
             ("api-key_xml", "api-key_xml"),

@@ -6,7 +6,7 @@ use prost_types::{FileDescriptorProto, FileDescriptorSet, MethodDescriptorProto}
 
 use crate::CARRIERS;
 
-/// Omitted from the table, because edges serve it and it has no operations.
+/// The one service that the generated table omits, because edges serve it and it has no control plane operations.
 const LOOKUP: &str = "Lookup";
 
 /// Client methods are named after their request, with these exceptions. The names are released API.

@@ -20,8 +20,8 @@ use tonic_prost::ProstCodec;
 /// count. No call needs nearly as many.
 const FIELDS_MAX: usize = 50_000;
 
-/// Each call starts with a buffer of this size for each direction, at both ends. Most messages fit, and all of it is
-/// wiped afterwards.
+/// The initial size of each call's send and receive buffers, on both client and server. Most messages fit. It is kept
+/// small because the whole buffer is wiped afterwards.
 const BUFFER_BYTES: usize = 2 << 10;
 /// A stream sends its waiting messages once they have this many bytes.
 const SEND_BYTES: usize = 32 << 10;

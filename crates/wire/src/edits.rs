@@ -46,7 +46,8 @@ impl v1::SetValueRequest {
 }
 
 impl v1::EditIssuerRequest {
-    /// Without options, `Issuers.Create` does the same at any feature level.
+    /// Whether the request sets any option. A request without options can be sent as `Issuers.Create`, which works at
+    /// any feature level.
     pub fn has_options(&self) -> bool {
         !self.client_secret.is_empty()
             || self.remove_client_secret

@@ -185,7 +185,8 @@ fn build_status(code: Code, error: PublicError) -> Status {
     let mut metadata = MetadataMap::new();
     metadata.insert_bin(ERROR_METADATA, BinaryMetadataValue::from_bytes(&detail.encode_to_vec()));
 
-    // The standard details repeat everything in Base64, and many clients accept only 8 KiB of headers.
+    // Omit the standard `google.rpc` details from a large error. They repeat everything in Base64, and many clients
+    // accept only 8 KiB of headers.
     let escaped: usize = message.bytes().map(|byte| if byte.is_ascii_alphanumeric() { 1 } else { 3 }).sum();
     if escaped + (message.len() + 2 * detail.encoded_len()) * 4 / 3 > 7 << 10 {
         return Status::with_metadata(code, message, metadata);
@@ -263,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn corrupt_or_newer_details_fall_back_to_code() {
+    fn error_kind_falls_back_to_grpc_code_for_corrupt_or_newer_details() {
         let with = |bytes: &[u8]| {
             let mut status = Status::permission_denied("no");
             status.metadata_mut().insert_bin(ERROR_METADATA, BinaryMetadataValue::from_bytes(bytes));
@@ -296,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn standard_details_carry_reason_within_header_limit() {
+    fn standard_grpc_error_details_carry_reason_and_fit_header_limit() {
         let status = Status::from(
             PublicError::new(ErrorKind::Busy, "wait").with_reason("too_fast").with_retry_after(Duration::from_secs(2)),
         );

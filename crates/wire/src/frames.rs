@@ -22,17 +22,17 @@ use prost::{
 
 use crate::v1;
 
-/// The first bytes of a client. The last byte is the version of the protocol.
+/// The first bytes that a client sends. The last byte is the version of the protocol.
 pub const PREFACE: [u8; 4] = *b"CBF\x01";
 
-/// This tag marks an error of the connection. Requests have other tags.
+/// The tag of a reply that reports an error of the whole connection. No request may use this tag.
 pub const TAG_OF_CONNECTION: u64 = 0;
 
 /// The longest content of a client's frame. A request with the longest names stays below 2 KiB.
 pub const REQUEST_BYTES_MAX: usize = 8 << 10;
 
-/// The longest token that an edge reads. A request with one still fits into a frame. A pod's token usually has less
-/// than 2 KiB.
+/// The longest token that an edge accepts. A request with such a token still fits into a frame. A Kubernetes pod's
+/// token is usually under 2 KiB.
 pub const TOKEN_BYTES_MAX: usize = 7 << 10;
 
 /// The longest content of a server's frame: the longest value and the fields beside it.
@@ -144,7 +144,7 @@ pub fn append_found<'a>(tag: u64, found: &v1::Found, value_bytes: usize, to: &'a
     put(key::TAG, tag);
     put(key::OUTCOME, outcome_bytes as u64);
     put(key::FOUND, found_bytes as u64);
-    // The fields of a message may come in any order.
+    // Write the value before the other fields, which is valid because protobuf allows any field order.
     put(key::VALUE, value_bytes as u64);
 
     let begin = to.len();

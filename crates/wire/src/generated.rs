@@ -16,7 +16,7 @@ pub mod internal {
 /// The descriptors of all proto files, as an encoded `FileDescriptorSet`. gRPC reflection serves them.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/cinnabar.descriptors"));
 
-/// A request for a change. It may carry an id, by which a retry is recognised.
+/// A request for a mutating operation. It may carry a request id, by which the server recognises a retry.
 pub trait Change: prost::Message {
     /// Returns the field with the id, which is empty if there is none.
     fn request_id(&mut self) -> &mut String;

@@ -29,7 +29,7 @@ pub enum ErrorKind {
     Precondition,
     /// A quota or limit was reached.
     QuotaExceeded,
-    /// The cluster's feature level does not allow it yet.
+    /// The request needs a higher feature level than the cluster has.
     Level,
     /// The data key was rotated before the write was applied. The value must be re-encrypted.
     Reseal,
@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn table_columns_agree_with_each_other() {
+    fn status_codes_and_exit_code_of_each_error_kind_are_consistent() {
         for kind in ErrorKind::all() {
             assert_ne!(kind.code(), Code::Ok, "{kind:?}");
             assert!(kind.advice().ends_with('.') && kind.advice().len() > 20, "{kind:?}");
@@ -347,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn error_reference_matches_table() {
+    fn error_reference_page_matches_error_kind_table() {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/errors.md");
         let page = std::fs::read_to_string(path).unwrap();
         let shown = page[page.find(TABLE_HEADER).unwrap()..].split_inclusive("|\n\n").next().unwrap();

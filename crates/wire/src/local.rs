@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use types::{AccountId, Position};
 
-/// The response is `null` until the edge has a replica.
+/// An edge's view of a consumer. The edge responds with `null` instead until it has a replica.
 #[derive(Serialize, Deserialize)]
 pub struct LocalView {
     /// The id and name of each account that has the consumer in the query. A wildcard matches all accounts.

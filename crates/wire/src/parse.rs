@@ -50,7 +50,7 @@ impl FieldError {
         Self { too_large: true, ..Self::new(field, reason) }
     }
 
-    /// Puts the field `outer`, which holds this message, in front of the path.
+    /// Prefixes the error's field path with the enclosing field `outer`, so `name` becomes `outer.name`.
     #[must_use]
     pub fn under(mut self, outer: impl fmt::Display) -> Self {
         self.field = format!("{outer}.{}", self.field);
@@ -157,7 +157,7 @@ pub type AccountTarget = IdOrName<AccountId, AccountName>;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoreTarget {
-    /// The account. If it is none, the credential decides.
+    /// The account, or `None` to infer it from the caller's credential.
     pub account: Option<AccountTarget>,
     pub store: IdOrName<StoreId, StoreName>,
 }
@@ -172,7 +172,7 @@ impl TryFrom<v1::StoreRef> for StoreTarget {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SecretTarget {
-    /// The account. If it is none, the credential decides.
+    /// The account, or `None` to infer it from the caller's credential.
     pub account: Option<AccountTarget>,
     /// The store. It may be none only if the secret is given by its id.
     pub store: Option<IdOrName<StoreId, StoreName>>,
@@ -194,7 +194,7 @@ impl TryFrom<v1::SecretRef> for SecretTarget {
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ConsumerTarget {
-    /// The account. If it is none, the credential decides.
+    /// The account, or `None` to infer it from the caller's credential.
     pub account: Option<AccountTarget>,
     pub kind: ConsumerKind,
     pub name: ConsumerName,
@@ -223,7 +223,7 @@ pub fn consumer_kind(field: &str, number: i32) -> Result<ConsumerKind, FieldErro
 }
 
 /// Parses a list of scope names. An empty list or the word `none` lets no service use the secret. The word `store`
-/// makes it follow its store.
+/// makes the secret inherit its store's scopes.
 pub fn scopes(field: &str, names: &[String]) -> Result<SecretScopes, FieldError> {
     match names {
         [one] if one == SCOPES_NONE => Ok(SecretScopes::Own(ScopeSet::default())),
@@ -244,7 +244,7 @@ fn scope_at(field: &str, index: usize, name: &str) -> Result<Scope, FieldError> 
     }
 }
 
-/// Parses the scopes of a new secret. With an empty list, the secret follows its store.
+/// Parses the scopes of a new secret. With an empty list, the secret inherits its store's scopes.
 pub fn new_scopes(field: &str, names: &[String]) -> Result<SecretScopes, FieldError> {
     if names.is_empty() { Ok(SecretScopes::OfStore) } else { scopes(field, names) }
 }
@@ -380,7 +380,7 @@ impl TryFrom<v1::GetRequest> for GetTarget {
     }
 }
 
-/// An invalid entry of `wanted` fails alone, as a separate lookup would.
+/// A validated `GetMany` request. An invalid entry of `wanted` fails only its own lookup, not the whole request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GetManyTarget {
     /// The consumer, if the caller named one.
@@ -421,7 +421,7 @@ pub struct HelloTarget {
     /// The position that is durable on the subscriber, and the chain hash there. It is none if the subscriber holds
     /// nothing.
     pub holds: Option<(Position, Hash)>,
-    /// The key epochs whose opened keys the subscriber holds.
+    /// The key epochs whose KEKs the subscriber has unwrapped.
     pub epochs: Vec<(KeyDomain, KekEpoch)>,
 }
 

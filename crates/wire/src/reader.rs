@@ -6,7 +6,7 @@ pub const READER_METADATA: &str = "cinnabar-reader";
 /// The header that identifies an instance of a consumer, including across restarts.
 pub const INSTANCE_METADATA: &str = "cinnabar-instance";
 
-/// Nodes store the position of a variant, so add new ones at the end.
+/// How a client uses the values that it reads. Nodes store a variant's index, so add new variants at the end.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
 pub enum ReaderKind {
     #[default]
@@ -15,7 +15,7 @@ pub enum ReaderKind {
     Inspection,
     /// `exec`, which replaces itself with its command.
     Exec,
-    /// `exec --on-change restart`, which no process of its command outlives.
+    /// `exec --on-change restart`. All processes of its command exit when it does.
     Supervisor,
     Render,
     /// A client that reads the value for each request, and reports the results of rollout candidates.

@@ -3,7 +3,7 @@
 //!
 //! A part is named `from-SEQUENCE-TIME`. SEQUENCE (20 digits) is the sequence number of its first entry, which has
 //! index 0 in the part's log. TIME (16 hex digits) is the log time at which the part was started. No entry of an
-//! earlier part is newer than that, so the names alone determine which parts to cut. A new part is started when the
+//! earlier part is newer than that, so the names alone show which parts have expired. A new part is started when the
 //! open one is full or old, and after a gap in the sequence.
 //!
 //! The file `cut` describes the last removed entry and the node that signed for the removal. It is a text file of
@@ -27,15 +27,15 @@ use types::{Hash, LogIndex, NodeId, UnixMillis, from_hex, to_hex};
 
 use super::{AuditCut, AuditOptions, CutSignature, CutSigner};
 
-/// The size and age limits are divided into this many parts. One part is cut at a time.
+/// The number of parts into which the audit log's size and age limits are divided. Retention removes whole parts.
 const PARTS: u32 = 16;
-/// Enough for a few hundred entries.
+/// The lower bound for a part's target size, enough for a few hundred entries.
 const PART_BYTES_MIN: u64 = 32 << 10;
-/// Startup reads a part of this size in a tenth of a second.
+/// The upper bound for a part's target size. Startup reads a part of this size in a tenth of a second.
 const PART_BYTES_MAX: u64 = 16 << 20;
 /// How many bytes of entries go into one append.
 const APPEND_BYTES_MAX: usize = 4 << 20;
-/// The name of the file that describes the last cut.
+/// The name of the file that describes the last entry removed by retention.
 const CUT_FILE: &str = "cut";
 
 fn io_error(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> LogError {
@@ -106,7 +106,7 @@ pub(super) struct PartReader {
     pub(super) reader: LogReader,
 }
 
-/// Each reader takes about 2 MiB.
+/// The maximum number of cached readers of closed parts. Each reader takes about 2 MiB.
 const CACHED_READERS_MAX: usize = 4;
 
 /// How many bytes a segment log adds to each entry.
@@ -319,7 +319,7 @@ impl Parts {
                 break;
             };
 
-            // The cut record must be durable before the part is removed.
+            // Record the removal durably before deleting the part, so that the remaining hash chain stays verifiable.
             let cut = self.build_cut(&oldest);
             let cut = self.signer.as_deref().map_or(cut, |signer| cut.signed(signer));
             write_cut(&*self.disk, &self.options.dir, &cut)?;
@@ -360,7 +360,8 @@ impl Parts {
                     "removing a corrupt old audit log segment; cannot record the hash of its last entry"
                 );
 
-                // The hash is not lost: the next entry, or the chain head in the state, still contains it.
+                // The unreadable entry's hash is still stored in the next entry, or as the newest audit hash in the
+                // state.
                 let next = self
                     .closed
                     .get(1)

@@ -1,10 +1,11 @@
-//! Signatures of cuts and exports, which make the audit log verifiable without its cluster.
+//! Signatures on audit log exports and on cuts (removals of old entries). They make the audit log verifiable without
+//! its cluster.
 
 use types::{ClusterId, Hash, NodeId};
 
 use super::AuditCut;
 
-/// Signs the records of cuts with the node's own signing key.
+/// Signs the record that is written when old audit entries are removed, using the node's own signing key.
 pub trait CutSigner: Send + Sync + 'static {
     /// Returns the cluster id to include in the signed bytes.
     fn cluster(&self) -> ClusterId;
@@ -16,10 +17,10 @@ pub trait CutSigner: Send + Sync + 'static {
     fn sign(&self, bytes: &[u8]) -> [u8; 64];
 }
 
-/// The signature on the record of a cut.
+/// A node's signature on the record that it removed old audit entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CutSignature {
-    /// The node that cut its log.
+    /// The node that removed the entries.
     pub node: NodeId,
     /// Its Ed25519 signature over [`AuditCut::signing_bytes`].
     pub signature: [u8; 64],
@@ -119,19 +120,19 @@ pub fn audit_head_signing_bytes(cluster: ClusterId, node: NodeId, first: (u64, H
     bytes
 }
 
-/// Why a cut record failed verification.
+/// Why the record of removed audit entries failed verification.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CutVerifyError {
-    /// The record at the cut has no signature.
+    /// The record has no signature.
     #[error("entries up to {sequence} were removed, but the truncation record is not signed")]
     Unsigned {
-        /// The last entry that was cut.
+        /// The last entry that was removed.
         sequence: u64,
     },
     /// The signature is not the node's.
     #[error("entries up to {sequence} were removed, but the truncation record has no valid signature from node {node}")]
     Signature {
-        /// The last entry that was cut.
+        /// The last entry that was removed.
         sequence: u64,
         /// The node that the record names.
         node: NodeId,

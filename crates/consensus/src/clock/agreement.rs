@@ -1,4 +1,4 @@
-//! Pure functions that compare the local clock with the voters' clocks and derive the next stamp.
+//! Pure functions that compare the local clock with the voters' clocks and derive the next command's timestamp.
 //!
 //! A clock is represented by its *offset*: how far it is ahead of this node's monotonic time. A reading of another
 //! clock therefore stays valid as time passes, and a jump of the local clock is visible immediately, without an RPC.
@@ -10,8 +10,8 @@ use types::{UnixMillis, to_millis};
 /// Two clocks agree if they differ by at most this, plus half of the round trip of a reading. `feed` has the same limit
 /// for the ticks that a voter signs.
 pub(crate) const TOLERANCE: Duration = Duration::from_secs(1);
-/// Log time that is ahead of the quorum slows down by this factor. It never stops, so grace periods always expire, yet
-/// the quorum catches up almost as quickly as if it did.
+/// The factor by which log time slows down while it is ahead of the quorum's clocks. Stopping it would let the clocks
+/// catch up only slightly sooner, and would keep grace periods from expiring.
 const SLOWDOWN: u32 = 10;
 
 /// The milliseconds by which a wall clock is ahead of this node's monotonic time.
@@ -51,7 +51,7 @@ impl Reading {
     }
 }
 
-/// The verdict on this node's clock.
+/// The result of comparing this node's clock with the voters' clocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     /// It agrees with a quorum, which includes this node if it votes.
@@ -108,8 +108,8 @@ pub(crate) struct LogTime {
     pub(crate) time: UnixMillis,
 }
 
-/// Issues this node's stamps. They go backwards only when log time is reset. If they are ahead of the trusted clocks,
-/// they slow down until the clocks catch up.
+/// Issues the timestamps of this node's commands. They go backwards only when log time is reset. If they are ahead of
+/// the trusted clocks, they slow down until the clocks catch up.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Stamps {
     /// The last stamp that was issued here or seen in the log.
@@ -130,7 +130,8 @@ impl Stamps {
         }
     }
 
-    /// Call this about once a second, so that elapsed time is measured from a recent log time.
+    /// Advances the last timestamp to `log_time`, if that is later. Call this about once a second, so that elapsed time
+    /// is measured from a recent log time.
     fn observe_log_time(&mut self, log_time: UnixMillis, now: Duration) {
         if log_time > self.last {
             self.last = log_time;
@@ -221,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn slow_response_widens_tolerance() {
+    fn slow_clock_response_widens_the_allowed_difference() {
         let slow = Reading::between(UnixMillis::new(10_000), Duration::from_secs(1), Duration::from_secs(3));
         assert_eq!(slow, Reading { offset: 8_000, uncertainty: Duration::from_secs(1) });
         assert_eq!(compare_clock(10_000, true, &[Some(slow), None]), Verdict::Agrees);
@@ -245,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn stamp_is_the_agreed_time() {
+    fn timestamp_is_the_time_that_the_quorum_agrees_on() {
         let mut stamps = Stamps::default();
         assert!(stamps.is_empty());
         assert_eq!(stamps.next(Some(time(1_000)), at(1)), time(1_000));
@@ -254,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn stamp_without_agreed_time_continues_from_log_time() {
+    fn timestamps_continue_from_log_time_when_clocks_disagree() {
         let mut stamps = Stamps::default();
         stamps.observe_log_time(time(1_000), at(10));
         stamps.observe_log_time(time(900), at(11));
@@ -264,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn stamp_ahead_of_quorum_slows_down() {
+    fn timestamps_slow_down_while_ahead_of_quorum_clocks() {
         let mut stamps = Stamps::default();
         stamps.observe_log_time(time(1_090), at(0));
         assert_eq!(stamps.next(Some(time(1_010)), at(10)), time(1_091));
@@ -273,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn stamps_in_quick_succession_lose_no_time() {
+    fn rapid_timestamps_lose_no_time_to_rounding() {
         for agreed in [None, Some(time(0))] {
             let mut stamps = Stamps::default();
             stamps.observe_log_time(time(1_000), at(0));

@@ -14,13 +14,13 @@ pub(crate) struct ClockReadings {
     votes: bool,
     /// The other voters.
     pub(crate) nodes: Vec<NodeId>,
-    /// Their clocks, in the same order. All were read at the same time, because an older reading could agree with a
-    /// clock that went wrong since.
+    /// The clock readings of `nodes`, in the same order. All come from the same round, because a stale reading could
+    /// confirm a clock that has gone wrong since.
     pub(crate) others: Vec<Option<Reading>>,
     /// The local clock's offset just before the others were last read.
     pub(crate) own_offset_at_reading: Option<i64>,
     pub(crate) stamps: Stamps,
-    /// The monotonic time at which this node's clock was first contradicted.
+    /// The monotonic time at which this node's clock began to disagree with the other voters' clocks.
     pub(crate) wrong_since: Option<Duration>,
     /// Whether the wrong clock has been logged.
     pub(crate) is_reported: bool,
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn only_latest_readings_of_voters_count() {
+    fn clock_comparison_uses_latest_readings_of_current_voters() {
         let mut readings = ClockReadings::new(Duration::ZERO);
         assert_eq!(readings.compare_own_clock(0), Verdict::Unknown, "no membership yet");
 
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn local_clock_jump_needs_fresh_readings() {
+    fn clock_status_is_unknown_after_local_jump_until_peers_are_read_again() {
         let mut readings = ClockReadings::new(Duration::ZERO);
         readings.store(ME, &members(&[1, 2, 3]), &[read(2, 9_000), read(3, 0)]);
         readings.own_offset_at_reading = Some(0);

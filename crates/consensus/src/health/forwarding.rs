@@ -33,7 +33,8 @@ impl<R: Runtime> Voter<R> {
             return vitals.end_forwarding();
         }
 
-        // The probe may have queued behind other traffic, or this node's own link may be the cause.
+        // Blame the leader only if forwarding is stalled and probes reach a quorum. Otherwise the failed probe may have
+        // queued behind other traffic, or this node's own link may be at fault.
         let is_stuck = vitals.time_without_forwarding().min(vitals.time_since_transfer()) >= self.timing.stall();
         if is_stuck && self.is_quorum(&reached) {
             self.fetch_health(leader, &address, HealthRequest { unreachable_in_term: Some(term) }).await;

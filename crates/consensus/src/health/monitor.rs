@@ -1,4 +1,4 @@
-//! The task that makes a leader resign, and sidelines a node whose disk hangs.
+//! The task that makes an unhealthy leader resign, and makes a node whose disk hangs reject client requests.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -12,12 +12,14 @@ use types::{NodeId, roughly};
 use crate::{Runtime, voter::Voter};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// A leader with a lower disk latency never resigns for it, however fast the others are. The followers' disks form the
-/// quorum meanwhile.
+/// The disk latency from which a leader considers resigning. Below it, the leader stays however fast its followers are,
+/// because their disks can form the quorum.
 const SLOW_DISK: Duration = Duration::from_millis(250);
-/// `apply` waits for the audit log's previous sync about once a second, so a disk this slow delays clients.
+/// The latency from which a disk counts as stalled. Such a disk delays clients, because `apply` waits for the audit
+/// log's previous sync about once a second.
 const STALLED_DISK: Duration = Duration::from_secs(1);
-/// A resigning leader stays silent for this many leases: one must expire, and a split vote takes another.
+/// The number of lease periods for which a resigning leader sends nothing. Its lease must expire before the others can
+/// elect a leader, and a split vote takes another period.
 const SILENT_LEASES: u32 = 4;
 
 /// Changes whenever the leader makes progress.
@@ -25,7 +27,7 @@ const SILENT_LEASES: u32 = 4;
 struct LeaderProgress {
     term: u64,
     applied: Option<u64>,
-    /// The sum of the entries and parts that the other voters have accepted.
+    /// The total number of log entries, upload parts and snapshot chunks that the other voters have accepted.
     replicated: u64,
 }
 
@@ -71,12 +73,12 @@ impl<R: Runtime> Voter<R> {
         }
     }
 
-    /// Returns `None` unless this node leads, and has entries that are not applied.
+    /// Returns this node's progress if it is the leader and has entries waiting to be applied.
     fn read_progress_if_pending(&self) -> Option<LeaderProgress> {
         let metrics = self.raft.metrics().borrow_watched().clone();
         let matched = metrics.replication?;
         let applied = metrics.last_applied.map(|id| id.index);
-        // A blocked core appends nothing, so its metrics do not show the proposals.
+        // Check the proposal queue too. A blocked Raft core appends nothing, so its metrics omit waiting proposals.
         if metrics.last_log_index <= applied && self.gather.is_idle() {
             return None;
         }
@@ -90,7 +92,8 @@ impl<R: Runtime> Voter<R> {
         Some(LeaderProgress { term: metrics.current_term, applied, replicated })
     }
 
-    /// Sidelines this node if that helps its clients. Returns the reason to resign, if there is one.
+    /// Makes this node reject client requests if its disk is stalled and its peers are healthy. Returns the reason to
+    /// resign leadership, if there is one.
     async fn compare_with_peers(&self, symptoms: &Symptoms) -> Option<String> {
         let vitals = &self.core.vitals;
         let peers = self.survey_voters().await;
@@ -104,7 +107,8 @@ impl<R: Runtime> Voter<R> {
         let has_slowest_disk = has_slow_disk && self.has_healthy_quorum(&peers, disk_latency);
         self.set_sidelined(has_slowest_disk && disk_latency >= STALLED_DISK);
 
-        // A deposed leader that cannot store the new term still considers itself the leader.
+        // Check the peers' terms too, because a deposed leader that cannot store the new term still considers itself
+        // the leader.
         let term = self.raft.metrics().borrow_watched().current_term;
         if !self.is_leader() || peers.values().any(|peer| peer.term > term) || vitals.is_backing_off() {
             return None;

@@ -28,7 +28,8 @@ use crate::{
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Reports to the peers why this node cannot start. They lose that information if they all restart together.
+/// Reports to the peers that this node cannot start because it has diverged. This is repeated at each start, because
+/// the peers forget the divergence if they all restart together.
 pub(crate) async fn announce_divergence<R: Runtime>(options: &Options, cause: &str) {
     let report =
         Report { node: options.node.get(), fault: Some(DataFault::Diverged(cause.to_owned())), ..Report::default() };
@@ -52,7 +53,7 @@ impl<R: Runtime> Voter<R> {
         let integrity = &self.core.integrity;
         loop {
             self.exchange_reports().await;
-            // Only the first round sets this.
+            // Ignore the error in later rounds, when the flag is already set.
             let _ = integrity.has_queried_peers.set(());
 
             R::sleep(REPORT_INTERVAL).await;
@@ -84,8 +85,8 @@ impl<R: Runtime> Voter<R> {
             Err(error) => return tracing::debug!(%peer, %error, "a member sent no report"),
         };
 
-        // Log lengths from different histories are not comparable, and only after the response have both sides checked
-        // for a conflict.
+        // Accept the peer's log lengths only from a response. By then both sides have checked that they share a
+        // history, without which the lengths are not comparable.
         if self.shares_generation(&report) {
             self.compare_with(&report).await;
             self.accept_log_ends(&report);
@@ -100,8 +101,8 @@ impl<R: Runtime> Voter<R> {
         Ok(encode_forward(&self.build_report().await))
     }
 
-    /// Returns the other members. A node that has lost its log has lost the membership with it, or is replaying an old
-    /// one.
+    /// Returns the other members. A node that has lost its log uses the peers saved outside the log, because its Raft
+    /// membership is missing or outdated.
     pub(super) fn list_peers(&self) -> BTreeMap<NodeId, String> {
         let members = self.members();
         let needs_saved_peers = members.is_empty() || !self.core.integrity.is_intact();
@@ -116,7 +117,8 @@ impl<R: Runtime> Voter<R> {
 
     /// Returns the index below which all entries are committed, and durable on this node.
     pub(crate) fn stored_end(&self) -> u64 {
-        // Read the applied index first. Until an entry is applied, another one with its index may be on the disk.
+        // Read the applied index first. Until an entry is applied, the disk may hold a different, uncommitted entry at
+        // its index.
         self.applied_end().min(self.log.durable_end())
     }
 
@@ -154,7 +156,8 @@ impl<R: Runtime> Voter<R> {
         }
     }
 
-    /// Also returns `None` for an entry that is purged or unreadable. The scrub deals with the latter.
+    /// Returns the checksum of the entry at `index`, or `None` if it is not applied, is purged or is unreadable. The
+    /// background scrub repairs unreadable entries.
     async fn checksum_if_applied(&self, index: u64) -> Option<EntryChecksum> {
         // While a snapshot from the leader is installed, the log may still hold uncommitted entries below it.
         if index >= self.applied_end() || self.applied_end() > self.store.reader.next_index() {
@@ -168,7 +171,7 @@ impl<R: Runtime> Voter<R> {
     async fn compare_with(&self, report: &Report) {
         let integrity = &self.core.integrity;
         if report.diverged.contains_key(&self.node.get()) {
-            // Only the first such report sets this.
+            // Ignore the error if an earlier report has already set the flag.
             let _ = integrity.is_divergence_known.set(());
         }
 
@@ -188,8 +191,8 @@ impl<R: Runtime> Voter<R> {
             }
         }
 
-        // A sole voter commits without any message, so fencing would come too late. Its disk image may predate the
-        // other voters.
+        // A disk image from before the other voters joined makes this node believe that it is the only voter. It may
+        // already have committed entries on its own, so treat the rollback as a divergence.
         if self.is_quorum(&BTreeSet::from([self.node.get()]))
             && let Some(rollback) = self.describe_rollback(report)
         {
@@ -199,7 +202,7 @@ impl<R: Runtime> Voter<R> {
 
     async fn compare_histories(&self, report: &Report) {
         let reports = &self.core.integrity.reports;
-        // A conflict lasts until the peer has lost its state.
+        // A peer without any state has no history left to conflict with, so clear its conflict.
         if report.generation.is_none() {
             reports.lock().conflicts.remove(&report.node);
             return;
@@ -247,7 +250,8 @@ impl<R: Runtime> Voter<R> {
         ))
     }
 
-    /// Nothing can be compared across a restore.
+    /// Returns false if a restore has put the peer and this node in different generations, whose data is not
+    /// comparable.
     fn shares_generation(&self, report: &Report) -> bool {
         report.generation.zip(self.generation()).is_none_or(|(theirs, own)| theirs == own)
     }

@@ -11,11 +11,12 @@ use state::State;
 use types::{Hash, UnixMillis};
 
 const INTERVAL_MS_MIN: u64 = 5_000;
-/// A larger state is sampled less often, so that at most this much is hashed in the shortest interval.
+/// The average number of bytes that may be hashed per minimum sampling interval. A larger state is sampled less often.
 const BYTES_PER_INTERVAL: u64 = 4 << 20;
-/// A voter that lags by more samples is compared once it has caught up.
+/// The number of recent state hashes to keep. A voter that lags by more samples is compared once it has caught up.
 const HASHES_MAX: usize = 8;
-/// Raise this with any change to [`State::compute_hash`] or to what it reads, so that mixed releases compare nothing.
+/// The version of the hashing scheme. Only hashes of the same version are compared, so raise it with any change to
+/// [`State::compute_hash`] or to what it reads.
 const SCHEME: u8 = 1;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,7 +35,7 @@ impl StateHash {
 
 /// Whether to sample `state`. `time_before` is its log time before the last command.
 pub(crate) fn is_sample_due(time_before: UnixMillis, state: &State) -> bool {
-    // With powers of two, states whose sizes differ still have samples in common.
+    // Round to a power of two, so that voters whose states differ in size still take some samples at the same entries.
     let interval = INTERVAL_MS_MIN * state.control_bytes().div_ceil(BYTES_PER_INTERVAL).next_power_of_two();
     time_before.get() / interval != state.last_time().get() / interval
 }

@@ -52,8 +52,8 @@ impl MarkerFile {
         Self { disk, path, stored: Mutex::default() }
     }
 
-    /// Treats a corrupt file as data loss, because it may have recorded one. The exception is a node without peers,
-    /// which never records a loss.
+    /// Reads the marker. A corrupt file counts as data loss, because it may have recorded a loss. The exception is a
+    /// node without peers, which never records one.
     pub(crate) fn load(&self, has_peers: bool) -> io::Result<Option<Marker>> {
         let text = match self.read_text() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -78,7 +78,7 @@ impl MarkerFile {
         self.store_if(&Marker::Member { log_end: 0 }, |stored| stored.is_none())
     }
 
-    /// Never overwrites a recorded fault.
+    /// Records that the node has stored the entries below `end`. Never overwrites a recorded loss or divergence.
     pub(crate) fn raise_log_end(&self, end: u64) -> io::Result<()> {
         self.store_if(
             &Marker::Member { log_end: end },

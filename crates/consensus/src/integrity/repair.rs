@@ -1,8 +1,8 @@
 //! Repairs a node that has lost data, under its old id.
 //!
-//! While the node is fenced, it waits for a *barrier*: an entry that the leader appends after the loss, and commits
-//! without this node. The node then promises the leader's term, follows it like any lagging member, and votes again
-//! once it holds the barrier.
+//! While the node is fenced (excluded from Raft), it waits for a *barrier*: an entry that the leader appends after the
+//! loss, and commits without this node. The node then stores a vote for nobody in the leader's term (its *promise*),
+//! catches up like any lagging member, and votes again once it holds the barrier.
 //!
 //! - Any entry that the node acknowledged before the loss is below the barrier, or can never be committed.
 //! - A vote that it cast in a later term elects nobody. That candidate's log is older than the barrier, so the quorum
@@ -29,12 +29,13 @@ use crate::{
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const RETRY_INTERVAL: Duration = Duration::from_millis(300);
-/// An ordinary election or leadership transfer delays a repair for less than this.
+/// How long a repair may be blocked before a warning is logged. An ordinary election or leadership transfer takes less
+/// time.
 const WARNING_DELAY: Duration = Duration::from_secs(5);
 const LOG_END_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a diverged node waits for a peer to learn why it stops.
 const DIVERGENCE_NOTICE_TIMEOUT: Duration = Duration::from_secs(15);
-/// Node ids begin at 1.
+/// A candidate id that matches no node, because node ids begin at 1.
 const NOBODY: u64 = 0;
 
 /// A node's id and address.
@@ -65,7 +66,8 @@ impl<R: Runtime> Voter<R> {
     pub(crate) async fn maintain_integrity(self: Arc<Self>) {
         loop {
             let phase = self.core.integrity.phase.lock().clone();
-            // A node that replays the log passes through old memberships, in which it may be the only voter.
+            // Allow campaigning only with intact data. A node under repair replays old memberships, in which it may be
+            // the only voter.
             self.raft.runtime_config().elect(phase == Phase::Intact);
 
             let outcome = match &phase {
@@ -98,7 +100,8 @@ impl<R: Runtime> Voter<R> {
         }
     }
 
-    /// Skips the write on a node without peers, which could not repair a rollback anyway.
+    /// Records the log's length in the marker file, so that a disk rollback can be detected. A node without peers skips
+    /// this, because it could not repair a rollback anyway.
     pub(crate) async fn record_log_end(&self) -> io::Result<()> {
         if self.list_peers().is_empty() {
             return Ok(());
@@ -141,8 +144,8 @@ impl<R: Runtime> Voter<R> {
             tracing::error!(%error, "cannot record that this node has diverged; do not start it again");
         }
 
-        // A node that started as the only voter knows no peers. It must stay up until one contacts it, or it would
-        // merely appear to be down.
+        // Stay up until a peer has learned of the divergence, or this node would merely appear to be down. A node that
+        // started as the only voter knows no peers, and must wait to be contacted.
         self.exchange_reports().await;
         if R::timeout(DIVERGENCE_NOTICE_TIMEOUT, self.core.integrity.is_divergence_known.wait()).await.is_err() {
             tracing::warn!("no other control node has confirmed that it knows of this node's divergence");
@@ -155,7 +158,8 @@ impl<R: Runtime> Voter<R> {
         self.offload.run(move || file.store(marker)).await
     }
 
-    /// Returns `None` if the phase changes first.
+    /// Waits until the leader has committed a new entry (the barrier) without this node. Returns `None` if the phase
+    /// changes first.
     async fn await_barrier(&self, phase: &Phase) -> Option<Barrier> {
         let started = R::Instant::now();
         let mut has_warned = false;
@@ -181,7 +185,8 @@ impl<R: Runtime> Voter<R> {
     async fn find_barrier(&self) -> Result<Barrier, Blocked> {
         let started = R::Instant::now();
 
-        // This request passes through the leader's Raft core, so the next response is no older than the loss.
+        // Confirming the leader goes through its Raft core, so the overview fetched next cannot predate this node's
+        // data loss.
         let leader = self.find_confirmed_leader().await?;
         let before = self.fetch_overview(&leader).await?;
         let index = before.last_log.map_or(0, |last| last.get() + 1);
@@ -202,12 +207,14 @@ impl<R: Runtime> Voter<R> {
             return Ok(Barrier { term: after.term, index });
         }
 
-        // Within its term, a leader never resends what a member has acknowledged.
+        // Within its term, a leader never resends entries that this node acknowledged before losing them. Request a
+        // leadership transfer to start a new term.
         if self.request_transfer(&leader, &after.progress, index).await {
             return Err(Blocked::LeaderChanging);
         }
 
-        // The only voter has no successor. It elects itself again when it sees a higher term.
+        // A leader that is the only voter cannot transfer leadership. Use a higher term, which makes it elect itself
+        // again.
         Ok(Barrier { term: after.term + 1, index })
     }
 
@@ -237,7 +244,8 @@ impl<R: Runtime> Voter<R> {
         }
     }
 
-    /// Even an idle leader appends an entry with each tick.
+    /// Waits until the leader has committed the entry at `index`. This needs no write, because even an idle leader
+    /// appends an entry with each tick.
     async fn await_commit(&self, leader: &Leader, index: u64) -> Result<(), Blocked> {
         let deadline = R::Instant::now() + self.timing.deadline;
         while R::Instant::now() < deadline {
@@ -250,8 +258,8 @@ impl<R: Runtime> Voter<R> {
         Err(Blocked::NoCommit)
     }
 
-    /// Requests a leadership transfer to a member that has the barrier. Returns false if the leader rejects every
-    /// candidate, for example because they are learners.
+    /// Requests a leadership transfer to a member that has the entry at index `barrier`. Returns false if the leader
+    /// rejects every candidate, for example because they are learners.
     async fn request_transfer(&self, leader: &Leader, members: &[Progress], barrier: u64) -> bool {
         for member in members {
             if member.node == leader.0 || member.matched.is_none_or(|matched| matched.get() < barrier) {
@@ -280,7 +288,7 @@ impl<R: Runtime> Voter<R> {
                 return Ok(());
             }
 
-            // The lease of the last leader has not expired yet.
+            // The vote is rejected until the last leader's lease expires, so wait and retry.
             R::sleep(POLL_INTERVAL).await;
         }
     }

@@ -25,7 +25,8 @@ use super::{
     hashes::{Comparison, StateHash},
 };
 
-/// A member that has not reported for this long is down, rather than being repaired.
+/// How long a member's report of data loss stays valid. After that, a silent member counts as down rather than under
+/// repair.
 const REPAIR_REPORT_LIFETIME: Duration = Duration::from_secs(5);
 
 /// Both the request and the response of [`PeerRpc::Report`](crate::PeerRpc::Report).
@@ -38,7 +39,7 @@ pub(crate) struct Report {
     /// For each member, the index below which it is known to have stored all committed entries.
     pub(super) log_ends: BTreeMap<u64, u64>,
     pub(super) hashes: Vec<StateHash>,
-    /// `None` if that entry is only in a snapshot.
+    /// The checksum of the last applied entry, or `None` if that entry is only in a snapshot.
     pub(super) last_applied: Option<EntryChecksum>,
     pub(super) progress: Option<StateProgress>,
     /// The members that conflict with this node, and at which index. Often only one side can detect a conflict.
@@ -70,8 +71,8 @@ impl StateProgress {
         })
     }
 
-    /// Within one history, a later index never has an earlier time. This exposes a lost history that is longer than the
-    /// current one, even if its log has been purged.
+    /// Whether the two states must come from different histories, because one has a later index but an earlier time.
+    /// This needs no log entries, so it works even if the longer history's log has been purged.
     pub(super) fn contradicts(self, other: Self) -> bool {
         self.time_resets == other.time_resets
             && self.time != other.time
@@ -83,9 +84,9 @@ impl StateProgress {
 #[derive(Default)]
 pub(crate) struct PeerReports {
     pub(super) log_ends: BTreeMap<u64, u64>,
-    /// See [`Report::conflicts`].
+    /// The members that have applied a different entry than this node, and the index of that entry.
     pub(super) conflicts: BTreeMap<u64, u64>,
-    /// See [`Report::diverged`]. A divergence is final.
+    /// The members that have stopped because they diverged, and why. A divergence is final.
     pub(super) diverged: BTreeMap<u64, String>,
     latest: BTreeMap<u64, LatestReport>,
 }
@@ -93,7 +94,7 @@ pub(crate) struct PeerReports {
 struct LatestReport {
     report: Report,
     received_at: Duration,
-    /// The index of the last common sample, if its hashes differed.
+    /// The log index at which the peer's state hash was last compared with this node's, if the hashes differed.
     mismatch: Option<u64>,
     /// The index at which the peer has found a conflict with this node.
     reported_conflict: Option<u64>,
@@ -157,7 +158,8 @@ impl PeerReports {
     }
 
     pub(super) fn record(&mut self, own: u64, report: Report, comparison: Comparison, now: Duration) {
-        // An earlier report may arrive after the one about the divergence.
+        // Ignore reports from a diverged member, because an older report may arrive after the one announcing the
+        // divergence.
         if self.diverged.contains_key(&report.node) {
             return;
         }

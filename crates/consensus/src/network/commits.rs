@@ -17,9 +17,10 @@ use crate::{
     raft::{LogId, Types},
 };
 
-/// How long an empty append waits for the next entry. A group's writers take a few milliseconds to write again.
+/// How long an empty append waits for the next entry. Clients whose writes have just committed take a few milliseconds
+/// to write again.
 const COMMIT_WAIT: Duration = Duration::from_millis(5);
-/// A non-empty append advances the commit index only by at least this many entries.
+/// The minimum step, in entries, by which a non-empty append advances the follower's commit index.
 const COMMIT_STEP: u64 = 8;
 
 /// Delays commits while `may_wait` returns true. The first append never waits, because it probes for the end of the
@@ -38,7 +39,8 @@ pub(super) fn merge_commits<R: Runtime>(
                     request = R::timeout(COMMIT_WAIT, requests.next()).await.ok().flatten().unwrap_or(request);
                 }
 
-                // If all its entries are already committed, no empty append would follow to deliver the index.
+                // Hold back the commit index only if the request has an uncommitted entry. Otherwise no later append
+                // would be sure to deliver the index.
                 let has_uncommitted_entry =
                     request.entries.last().is_some_and(|last| Some(last.log_id) > request.leader_commit);
                 if has_uncommitted_entry && is_small_step(commit_sent, request.leader_commit) {

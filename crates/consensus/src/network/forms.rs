@@ -12,7 +12,7 @@ use crate::{
     snapshot::Label,
 };
 
-/// A form that is stored or sent.
+/// The encoding of one kind of stored record or network message.
 pub struct Form {
     /// The form's name in messages.
     pub name: &'static str,

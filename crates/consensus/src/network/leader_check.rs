@@ -15,7 +15,8 @@ use crate::{
 pub(crate) struct LeaderCheck<R: Runtime> {
     pub(crate) raft: Raft<R>,
     pub(crate) integrity: Arc<Integrity>,
-    /// If this node was the leader before its restart, openraft's vote in memory does not show that.
+    /// The vote that was on disk at startup. It shows whether this node was the leader before its restart, which
+    /// openraft's in-memory vote does not.
     pub(crate) vote_at_start: Option<Vote>,
 }
 
@@ -39,7 +40,8 @@ impl<R: Runtime> LeaderCheck<R> {
         self.integrity.check_peer(leader)
     }
 
-    /// Returns the index of the last applied entry if there is a contradiction.
+    /// Returns this node's last applied index if the leader's log contradicts that entry, or if its term already has
+    /// another leader.
     fn find_contradiction(&self, vote: &Vote, ids: impl IntoIterator<Item = LogId>) -> Option<u64> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -56,14 +58,14 @@ impl<R: Runtime> LeaderCheck<R> {
     }
 }
 
-/// A term has at most one leader.
+/// Whether the two votes name different leaders for the same term, which Raft never allows.
 fn is_rival_leader(known: &Vote, leader: &Vote) -> bool {
     known.committed
         && known.leader_id.term == leader.leader_id.term
         && known.leader_id.voted_for != leader.leader_id.voted_for
 }
 
-/// Within one log, an index has one term, and terms never decrease.
+/// Whether both entries can belong to the same log, in which each index has one term and terms never decrease.
 fn can_share_log(a: LogId, b: LogId) -> bool {
     a.leader_id.term == b.leader_id.term || a.leader_id.term.cmp(&b.leader_id.term) == a.index.cmp(&b.index)
 }

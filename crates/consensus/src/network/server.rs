@@ -61,8 +61,8 @@ impl<R: Runtime> Server<R> {
                 let request = read_append(&self.uploads, request)?;
                 self.leader_check.check_append(&request)?;
 
-                // A heartbeat names the last entry that this node has acknowledged to that leader, so it can conflict
-                // only after a loss.
+                // A heartbeat names the last entry that this node has acknowledged to the leader, so a conflict means
+                // that this node has lost entries.
                 let names_acknowledged = rpc == PeerRpc::Heartbeat && request.prev_log_id.is_some();
                 let response = self
                     .raft
@@ -217,8 +217,8 @@ impl<R: Runtime> Server<R> {
         let response =
             self.raft.install_full_snapshot(vote, Snapshot { meta, snapshot }).await.map_err(|_| PeerError::Stopped)?;
 
-        // Installation moves the file. It remains here if Raft ignored it, because its entries were applied meanwhile
-        // or the vote is stale.
+        // Installation moves the file away. Remove it if Raft ignored it instead, which happens if its entries were
+        // applied meanwhile or the vote is stale.
         let snapshots = self.snapshots.clone();
         let removed = self.offload.run(move || snapshots.remove_if_exists(&path)).await;
         removed.map_err(|error| reject_snapshot(format!("the received file cannot be removed: {error}")))?;

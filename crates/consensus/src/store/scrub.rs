@@ -25,7 +25,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 struct Scrub {
-    /// A requested pass reads at full speed, because a follower is waiting.
+    /// Whether this pass was requested. If so, it reads at full speed, because a follower is waiting.
     is_urgent: bool,
     /// The segments that are known to be corrupt, and have not been purged yet.
     corrupt_segments: BTreeSet<u64>,
@@ -66,7 +66,8 @@ impl<R: Runtime> Voter<R> {
                 return true;
             }
 
-            // Writes to a deleted file succeed, so this cannot wait for the next regular pass.
+            // Check for deleted log files between passes too, because writes to a deleted file succeed and are silently
+            // lost.
             let store = self.store.clone();
             if watches_files
                 && self.offload.run(move || Ok(store.reader.has_missing_files(&*store.disk))).await.unwrap_or(true)
@@ -139,15 +140,16 @@ impl<R: Runtime> Voter<R> {
         if !scrub.is_urgent {
             let pause = Duration::from_secs_f64(bytes_read as f64 / BYTES_PER_SECOND);
             if R::timeout(pause, self.core.scrub.wanted.notified()).await.is_ok() {
-                // The request may be about a file that this pass has already read.
+                // Finish this pass at full speed and queue another, because the request may concern a file that this
+                // pass has already read.
                 scrub.is_urgent = true;
                 self.core.scrub.request_pass();
             }
         }
     }
 
-    /// Bypasses openraft, which builds no snapshot unless an entry was applied since its last one. A leader whose only
-    /// live follower waits for the file applies none.
+    /// Writes a new snapshot file directly. openraft would build one only after another entry is applied, which never
+    /// happens if the leader's only live follower is waiting for this snapshot.
     async fn rewrite_snapshot(&self) -> io::Result<()> {
         let builder = self.raft.with_state_machine(|machine| Box::pin(machine.get_snapshot_builder())).await;
         builder.map_err(|fatal| io::Error::other(fatal.to_string()))?.build_snapshot().await?;
@@ -163,7 +165,7 @@ impl<R: Runtime> Voter<R> {
 }
 
 impl Store {
-    /// Returns the size of an intact file, and discards any other.
+    /// Verifies a snapshot file and returns its size. A missing or corrupt file is taken out of use.
     fn verify_snapshot(&self, path: &Path) -> io::Result<u64> {
         let opened = SnapshotReader::open(&*self.disk, path).inspect(SnapshotReader::evict_from_cache);
         match opened.and_then(SnapshotReader::verify) {

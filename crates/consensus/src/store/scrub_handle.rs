@@ -1,4 +1,4 @@
-//! The part of the scrub that other tasks see.
+//! The state that the scrub (the background check for corrupt files) shares with other tasks.
 
 use std::{collections::BTreeSet, sync::atomic::AtomicBool};
 
@@ -8,7 +8,7 @@ use tokio::sync::Notify;
 #[derive(Default)]
 pub(crate) struct ScrubHandle {
     pub(super) wanted: Notify,
-    /// The first index of each failed read of the log, until its replication stream has ended.
+    /// The start index of each failed log read. An index is removed when the replication stream that needed it ends.
     pub(crate) failed_reads: Mutex<BTreeSet<u64>>,
     /// True once a corrupt segment has been found. The log may depend on it until the next snapshot.
     pub(crate) has_corrupt_log: AtomicBool,

@@ -82,7 +82,7 @@ fn sync_stores_each_entry_exactly_once() {
 }
 
 #[test]
-fn audit_log_continues_after_snapshot_gap() {
+fn audit_log_continues_after_gap_in_sequence_numbers() {
     let disk = SimDisk::new();
     let log = open(&disk, None);
     emit(&log, &chain(1..4));
@@ -96,7 +96,7 @@ fn audit_log_continues_after_snapshot_gap() {
 }
 
 #[test]
-fn expired_entries_are_cut_and_recorded() {
+fn expired_entries_are_removed_and_the_removal_is_recorded() {
     let disk = SimDisk::new();
     let log = open(&disk, Some(Duration::from_secs(16 * 3600)));
     let entries = chain(1..41);
@@ -129,7 +129,7 @@ fn expired_entries_are_cut_and_recorded() {
 }
 
 #[test]
-fn interrupted_part_removal_completes_at_startup() {
+fn interrupted_removal_of_audit_files_completes_at_startup() {
     let disk = SimDisk::new();
     let log = open(&disk, Some(Duration::from_secs(16 * 3600)));
     for entry in &chain(1..5) {
@@ -152,7 +152,7 @@ fn interrupted_part_removal_completes_at_startup() {
 }
 
 #[test]
-fn read_last_and_seek_work_across_parts_and_gaps() {
+fn read_last_and_seek_find_entries_across_files_and_sequence_gaps() {
     let disk = SimDisk::new();
     let log = open(&disk, Some(Duration::from_secs(16 * 3600)));
     assert_eq!((log.bounds(), log.seek(UnixMillis::new(5)).unwrap()), ((0, 0), 0));
@@ -196,7 +196,7 @@ fn read_last_and_seek_work_across_parts_and_gaps() {
 }
 
 #[test]
-fn paged_reads_across_parts_skip_no_entry() {
+fn paged_reads_across_audit_files_skip_no_entry() {
     let disk = SimDisk::new();
     let log = open(&disk, Some(Duration::from_secs(1600 * 3600)));
     // Each part has a hundred entries.
@@ -258,7 +258,7 @@ impl CutSigner for FakeSigner {
 }
 
 #[test]
-fn cut_record_signature_covers_every_field() {
+fn audit_truncation_signature_covers_every_field() {
     let disk = SimDisk::new();
     let options = AuditOptions {
         bytes_max: 4 << 20,
@@ -285,7 +285,7 @@ fn cut_record_signature_covers_every_field() {
     assert_eq!(kept, rest.iter().map(|entry| (entry.sequence, entry.encode())).collect::<Vec<_>>());
     assert_eq!(cut.hash, rest[0].previous);
 
-    // No field of the record may be changed, and it must not pass for another cluster's.
+    // Verification must fail if any field of the record is changed, or if another cluster's id is used.
     let signed = cut.signature.unwrap();
     let forged = [
         AuditCut { sequence: cut.sequence + 1, ..cut },

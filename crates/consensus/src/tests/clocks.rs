@@ -24,7 +24,7 @@ const BOTH_WAYS: [i64; 2] = [YEAR, -HOUR];
 
 /// How far log time may be ahead of the median clock: the tolerance, plus half of the longest round trip.
 const AHEAD_MAX_MS: u64 = 1_003;
-/// It may be behind that clock by this much: an election, plus the second between two ticks.
+/// How far log time may be behind the median clock: an election, plus the second between two ticks.
 const BEHIND_MAX_MS: u64 = 5_000;
 
 fn median_time(cluster: &Cluster) -> UnixMillis {
@@ -74,7 +74,7 @@ fn clock_status(voter: &Consensus) -> ClockStatus {
 }
 
 #[test]
-fn unreachable_leader_steps_down_only_with_viable_successor() {
+fn unreachable_leader_steps_down_once_a_successor_can_be_elected() {
     simulate(7, async {
         let cluster = Cluster::start(7, 2).await;
         assert!(cluster.write(0).await);
@@ -132,7 +132,8 @@ async fn run_leader_clock_jump(seed: u64, jump: i64) {
         );
 
         let others = cluster.voters.iter().filter(|other| !std::ptr::eq(*other, voter));
-        // If a response is lost, a right clock and the wrong one look like a split for a second.
+        // Poll, because after a lost response a voter may know only its own clock and the wrong one, and report `Split`
+        // for a second.
         wait_until(5, "the others are right", async || {
             others.clone().all(|other| clock_status(other) == ClockStatus::Agrees)
         })
@@ -144,7 +145,7 @@ async fn run_leader_clock_jump(seed: u64, jump: i64) {
         })
         .await;
 
-        // The leader stamps the proposals of this voter.
+        // The voter with the wrong clock can still propose, because the leader timestamps its commands.
         voter.propose(create_account_once(21)).await.unwrap();
 
         // Once its clock is right, the voter may lead again, and keeps leadership.
@@ -247,7 +248,7 @@ fn log_time_continues_monotonically_without_clock_quorum() {
             let leader = cluster.leader().await;
             let other = (leader + 1) % 3;
 
-            // Let the others notice that this voter is silent before the clock steps.
+            // Isolate one voter, and let the others notice its absence before the leader's clock jumps.
             cluster.net.isolate(cluster.nodes()[other], &cluster.nodes());
             SimRuntime::sleep(Duration::from_secs(3)).await;
 
@@ -262,7 +263,7 @@ fn log_time_continues_monotonically_without_clock_quorum() {
                     "nobody is known to be better"
                 );
 
-                // The clock of the voter that comes back decides.
+                // When the isolated voter reconnects, its clock breaks the tie against the leader's.
                 cluster.net.cut.lock().clear();
                 wait_until(15, "leadership leaves it", async || !is_leader(&cluster, leader).await).await;
             })
@@ -294,7 +295,7 @@ fn log_time_catches_up_after_cluster_suspend() {
 }
 
 #[test]
-fn sole_voter_follows_clock_and_slows_after_backward_jump() {
+fn log_time_of_sole_voter_slows_after_its_clock_jumps_back() {
     let fixture = Fixture::new(1, &[1]);
     simulate(1, async {
         let voter = fixture.start(std::sync::Arc::new(())).await.unwrap();

@@ -227,8 +227,9 @@ impl Cluster {
     }
 }
 
-/// Cuts the power on all nodes right after a write is acknowledged, and then reads from the former leader. Its
-/// committed hint is not synced on its own (`crate::log`, invariant 3), so it must not resume leading from that hint.
+/// Cuts the power on all nodes right after a write is acknowledged, and then reads from the former leader. That node's
+/// stored commit index may not include the write (`crate::log`, invariant 3), so it must not serve reads from that
+/// index.
 fn power_fails_right_after_an_acknowledgement(seed: u64) {
     let entropy = SimEntropy::new(seed);
     let (fixtures, leader_index): (Vec<Fixture>, usize) = simulate(seed, async {
@@ -262,7 +263,7 @@ fn restarted_leader_reads_acknowledged_writes() {
 }
 
 #[test]
-pub(super) fn leader_without_quorum_neither_acknowledges_nor_reads() {
+pub(super) fn leader_without_quorum_serves_neither_writes_nor_reads() {
     simulate(5, async {
         let cluster = Cluster::start(5, 0).await;
         assert!(cluster.write(0).await);
@@ -371,7 +372,7 @@ fn false_or_stale_leader_exit_notice_causes_no_election() {
 }
 
 #[test]
-fn successive_false_exit_notices_neither_cause_nor_block_election() {
+fn repeated_false_leader_exit_notices_cause_no_election() {
     for seed in 0..10 {
         simulate(seed, async {
             let cluster = Cluster::start(seed, 0).await;
@@ -557,7 +558,7 @@ fn duplicate_or_corrupt_snapshot_leaves_no_files() {
 }
 
 #[test]
-fn restarted_voters_elect_immediately_unless_leader_exists() {
+fn restarted_cluster_elects_a_leader_before_the_election_timeout() {
     let fixtures = simulate(1, async {
         let cluster = Cluster::start(1, 0).await;
         assert!(cluster.write(0).await);

@@ -115,7 +115,7 @@ impl Recorder {
     }
 }
 
-/// Small segments exercise rotation and keep the simulated disk fast.
+/// The size of a log segment. Small segments exercise rotation and keep the simulated disk fast.
 pub(super) const SEGMENT_BYTES: u64 = 32 << 10;
 
 /// The parts of a voter that survive its process.
@@ -151,12 +151,12 @@ impl Fixture {
         PathBuf::from(format!("voter-{}", self.node))
     }
 
-    /// Returns the options for one of its logs.
+    /// Returns the options for the voter's log with this name.
     pub(super) fn log_options(&self, name: &str) -> LogOptions {
         LogOptions { segment_bytes: SEGMENT_BYTES, ..LogOptions::new(self.dir().join(name)) }
     }
 
-    /// Opens its audit log, in small files that a simulated disk copies quickly.
+    /// Opens the voter's audit log, with small files that a simulated disk copies quickly.
     pub(super) fn audit(&self) -> AuditLog {
         AuditLog::open(Arc::new(self.disk.clone()), self.audit_options()).unwrap()
     }
@@ -165,7 +165,7 @@ impl Fixture {
         AuditOptions { bytes_max: self.audit_bytes_max, ..AuditOptions::new(self.dir().join("audit")) }
     }
 
-    /// Reads the last cut and the audit entries from a copy of the disk, so that the voter can keep running.
+    /// Reads the audit log's truncation record and entries from a copy of the disk, so that the voter can keep running.
     pub(super) fn audit_entries(&self) -> (Option<crate::AuditCut>, Vec<state::AuditEntry>) {
         let copy = SimDisk::new();
         for path in self.disk.files() {
@@ -178,7 +178,7 @@ impl Fixture {
         (log.cut(), stored.iter().map(|(_, stored)| state::AuditEntry::decode(stored).unwrap()).collect())
     }
 
-    /// Returns its snapshot files, the newest last.
+    /// Returns the voter's snapshot files, the newest last.
     pub(super) fn snapshot_files(&self) -> Vec<PathBuf> {
         let mut files = self.disk.files();
         files.retain(|file| file.components().any(|part| part.as_os_str() == "snapshots"));

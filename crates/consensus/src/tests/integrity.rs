@@ -54,7 +54,7 @@ impl Fixture {
         list_corrupt_files(&self.disk, &self.dir()).unwrap()
     }
 
-    /// Removes a record that edges do not receive from the newest snapshot file, and keeps its checksums valid.
+    /// Removes a control-only record from the newest snapshot file, keeping the file's checksums valid.
     fn remove_control_record(&self) {
         let dir = self.dir().join("snapshots");
         let disk = Arc::new(self.disk.clone());
@@ -193,7 +193,7 @@ fn two_wiped_voters_of_five_are_repaired() {
 }
 
 #[test]
-fn rolled_back_learner_of_a_sole_voter_is_repaired() {
+fn learner_with_rolled_back_disk_is_repaired_by_sole_voter() {
     simulate(1, async {
         let mut cluster = Cluster::with_voters(1).await;
         let learner = cluster.join(2).await;
@@ -214,7 +214,7 @@ fn rolled_back_learner_of_a_sole_voter_is_repaired() {
 }
 
 #[test]
-fn rollback_known_only_to_lagging_follower_blocks_election() {
+fn voter_with_rolled_back_disk_cannot_form_quorum_with_lagging_follower() {
     simulate(1, async {
         let mut cluster = Cluster::with_voters(3).await;
         let [leader, rolled_back, lagging] = cluster.leader_and_followers().await;
@@ -260,7 +260,7 @@ fn corrupt_files_are_untouched_until_repair_begins() {
 }
 
 #[test]
-fn corrupt_marker_counts_as_a_loss() {
+fn corrupt_marker_file_counts_as_data_loss() {
     simulate(1, async {
         let mut cluster = Cluster::with_voters(3).await;
         cluster.stop_node(0).await;
@@ -273,7 +273,7 @@ fn corrupt_marker_counts_as_a_loss() {
 }
 
 #[test]
-fn sole_voter_drops_corruption_below_its_snapshot() {
+fn sole_voter_recovers_from_log_corruption_that_its_snapshot_covers() {
     simulate(1, async {
         let mut cluster = Cluster::with_voters(1).await;
         cluster.voters[0].snapshot().await.unwrap();
@@ -347,7 +347,7 @@ fn voter_diverged_from_quorum_stops_permanently() {
 }
 
 #[test]
-fn state_mismatch_without_quorum_is_only_reported() {
+fn state_mismatch_between_two_voters_is_reported_and_stops_neither() {
     simulate(1, async {
         let mut cluster = Cluster::with_voters(3).await;
         cluster.stop_node(2).await;

@@ -146,7 +146,7 @@ fn encode_joint_promotion(leader: &Status) -> Bytes {
 }
 
 #[test]
-fn next_change_finishes_interrupted_joint_membership() {
+fn next_membership_change_finishes_interrupted_joint_consensus() {
     simulate(70, async {
         let mut cluster = Cluster::start(70, 0).await;
         assert!(cluster.write(0).await);
@@ -180,7 +180,7 @@ fn next_change_finishes_interrupted_joint_membership() {
 
 /// A leader must not take its own log as proof that a change is done, because the entry may be lost with this leader.
 #[test]
-fn uncommitted_change_is_not_reported_done_on_retry() {
+fn uncommitted_membership_change_is_not_reported_done_on_retry() {
     simulate(73, async {
         let mut cluster = Cluster::start(73, 0).await;
         assert!(cluster.write(0).await);
@@ -236,7 +236,7 @@ fn removing_leader_transfers_leadership_first() {
 }
 
 #[test]
-fn removal_after_election_waits_for_voter_responses() {
+fn new_leader_waits_for_voter_responses_before_removing_a_member() {
     simulate(79, async {
         let cluster = Cluster::start(79, 0).await;
         assert!(cluster.write(0).await);
@@ -258,7 +258,7 @@ fn removal_after_election_waits_for_voter_responses() {
 }
 
 #[test]
-fn removal_that_loses_quorum_is_rejected_unless_forced() {
+fn member_removal_that_would_lose_quorum_requires_force() {
     simulate(72, async {
         let cluster = Cluster::start(72, 0).await;
         assert!(cluster.write(0).await);
@@ -308,7 +308,7 @@ fn leadership_transfers_to_requested_voter() {
 }
 
 #[test]
-fn transfer_flag_overrides_a_lease_only_for_the_next_term() {
+fn leadership_transfer_vote_for_next_term_overrides_leader_lease() {
     simulate(74, async {
         let cluster = Cluster::start(74, 0).await;
         assert!(cluster.write(0).await);
@@ -421,7 +421,7 @@ fn overview_on_follower_reports_member_progress() {
 }
 
 #[test]
-fn member_address_change_keeps_its_vote() {
+fn voter_keeps_its_vote_after_changing_address() {
     simulate(78, async {
         let cluster = Cluster::start(78, 0).await;
         assert!(cluster.write(0).await);

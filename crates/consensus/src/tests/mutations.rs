@@ -6,7 +6,7 @@ use seams::mutation::{Mutation, with};
 
 use super::{
     clocks::leader_with_wrong_clock_steps_down_without_skewing_log_time,
-    cluster::{leader_without_quorum_neither_acknowledges_nor_reads, received_snapshot_replaces_entire_state},
+    cluster::{leader_without_quorum_serves_neither_writes_nor_reads, received_snapshot_replaces_entire_state},
     one_voter::{acknowledged_proposal_is_immediately_readable, leader_ticks_once_per_second, run_crash_loop},
     suite::openraft_storage_suite_passes_on_simulated_disk,
 };
@@ -17,34 +17,34 @@ fn find_failing_seed(mutation: Mutation, seeds: std::ops::Range<u64>, run: impl 
 }
 
 #[test]
-fn early_append_acknowledgement_is_caught() {
+fn tests_catch_append_acknowledged_before_sync() {
     assert!(find_failing_seed(Mutation::AppendAcknowledgedEarly, 0..40, run_crash_loop).is_some());
 }
 
 #[test]
-fn snapshot_ahead_of_the_audit_log_is_caught() {
+fn tests_catch_snapshot_written_before_audit_log_sync() {
     assert!(find_failing_seed(Mutation::AuditLeftBehind, 0..40, run_crash_loop).is_some());
 }
 
 #[test]
-fn leader_trusting_own_clock_is_caught() {
+fn tests_catch_leader_that_trusts_its_own_clock() {
     let test = leader_with_wrong_clock_steps_down_without_skewing_log_time;
     assert!(catch_unwind(|| with(Mutation::OwnClockBelieved, test)).is_err());
 }
 
 #[test]
-fn early_log_purge_is_caught() {
+fn tests_catch_log_purged_before_snapshot_is_durable() {
     assert!(find_failing_seed(Mutation::PurgedEarly, 0..20, run_crash_loop).is_some());
 }
 
 /// Covers the remaining mutations that are detectable without a full simulation.
 #[test]
-fn each_voter_mutation_is_caught_by_its_test() {
+fn each_injected_voter_bug_is_caught_by_its_test() {
     let table: [(Mutation, fn()); 5] = [
         (Mutation::VoteForgotten, openraft_storage_suite_passes_on_simulated_disk),
         (Mutation::AppliedTwice, acknowledged_proposal_is_immediately_readable),
         (Mutation::SnapshotMerged, received_snapshot_replaces_entire_state),
-        (Mutation::ReadIndexSkipped, leader_without_quorum_neither_acknowledges_nor_reads),
+        (Mutation::ReadIndexSkipped, leader_without_quorum_serves_neither_writes_nor_reads),
         (Mutation::TickUncommitted, leader_ticks_once_per_second),
     ];
 

@@ -124,7 +124,7 @@ pub(super) fn run_crash_loop(seed: u64) {
     check_audit(&fixture, &state);
 }
 
-/// Checks that the stored audit entries form one chain, and that this chain leads to the head in the state.
+/// Checks that the stored audit entries form one hash chain, which ends at the audit hash recorded in the state.
 fn check_audit(fixture: &Fixture, state: &State) {
     let head = state.audit_head().unwrap();
     let (cut, entries) = fixture.audit_entries();
@@ -145,7 +145,7 @@ fn check_audit(fixture: &Fixture, state: &State) {
 }
 
 #[test]
-fn audit_chain_continues_after_size_based_cut() {
+fn audit_hash_chain_continues_after_size_limit_removes_old_entries() {
     let fixture = Fixture { audit_bytes_max: 1, ..Fixture::new(1, &[1]) };
     let mut cuts = 0;
     for round in 0..8 {
@@ -303,7 +303,7 @@ fn corrupt_newest_snapshot_falls_back_to_previous() {
         voter.shutdown().await;
     });
 
-    // The corrupt file is gone. So there is still a good one when the next one is corrupt, too.
+    // The corrupt snapshot file was removed, so a good fallback remains when the next snapshot is corrupted too.
     fixture.disk.corrupt(fixture.snapshot_files().last().unwrap(), 700, 1).unwrap();
     simulate(3, async {
         let voter = fixture.start(Arc::new(())).await.unwrap();
@@ -375,7 +375,7 @@ fn undecodable_entry_stops_voter_before_apply() {
         voter.shutdown().await;
     });
 
-    // Put the entry of a newer voter straight into the log.
+    // Write an entry in a newer release's format straight into the log.
     let mut newer = create_account(2).encode().to_vec();
     newer[1..5].copy_from_slice(&99_u32.to_be_bytes());
     simulate(2, async {
@@ -442,7 +442,7 @@ fn voter_never_runs_above_its_max_feature_level() {
 }
 
 #[test]
-fn proposals_over_in_flight_limit_are_unavailable() {
+fn proposals_over_in_flight_limit_fail_as_unavailable() {
     let mut fixture = Fixture::new(1, &[1]);
     fixture.limits = Limits { proposals_max: 2, ..fixture.limits };
     simulate(1, async {

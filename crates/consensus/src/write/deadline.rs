@@ -1,5 +1,5 @@
-//! The deadline of a proposal. It runs from the last sign of progress, so a large entry can cross a slow link, and the
-//! entries behind it can wait for that.
+//! The deadline of a proposal. It restarts whenever a large transfer makes progress, so neither a large entry on a slow
+//! link nor the entries queued behind it time out.
 
 use std::{pin::pin, time::Duration};
 
@@ -7,7 +7,7 @@ use openraft::Instant as _;
 
 use crate::{Runtime, voter::Voter};
 
-/// The limit for a caller that sets none.
+/// The longest that a proposal may wait if its caller sets no timeout.
 const WAIT_MAX: Duration = Duration::from_secs(600);
 
 pub(crate) struct Deadline<'a, R: Runtime> {

@@ -23,7 +23,8 @@ struct LargeProposal {
 }
 
 impl LargeProposals {
-    /// Returns the outcome of an earlier attempt that is still in flight. Otherwise, later attempts get `outcome`.
+    /// Returns the outcome of an earlier attempt at `command` that is still in flight. If there is none, registers
+    /// `outcome` for later attempts to wait on.
     pub(super) fn join_or_register(&self, command: &Bytes, outcome: &Outcome) -> Option<Outcome> {
         if command.len() <= INLINE_BYTES_MAX {
             return None;

@@ -81,8 +81,8 @@ impl<D: Deref<Target: Disk>> PendingFile<D> {
     /// On error the old file is always unchanged.
     pub fn finish_in_any_dir(mut self) -> io::Result<()> {
         self.sync_and_rename()?;
-        // Do not report this error. Readers see the new file already, and the caller must act on that, such as by
-        // reloading a service.
+        // Ignore a failed directory sync. Readers already see the new file, so the caller must continue as after a
+        // success, for example by reloading a service.
         let _ = self.sync_dir();
         Ok(())
     }

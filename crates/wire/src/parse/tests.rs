@@ -6,7 +6,7 @@ use super::*;
 const ID: &str = "30313233343536373839616263646566";
 
 #[test]
-fn secret_reference_needs_store_unless_by_id() {
+fn secret_reference_by_name_requires_a_store() {
     let parse = |store: &str, secret: &str| {
         SecretTarget::try_from(v1::SecretRef { account: String::new(), store: store.into(), secret: secret.into() })
             .map_err(|e| e.to_string())
@@ -28,7 +28,7 @@ fn secret_reference_needs_store_unless_by_id() {
 }
 
 #[test]
-fn ambiguous_reference_resolves_id_first() {
+fn reference_valid_as_id_and_name_resolves_as_id_first() {
     let both: IdOrName<StoreId, StoreName> = IdOrName::parse("store", ID.into()).unwrap();
     assert_eq!(both.resolve(|_| Some("id"), |_| Some("name")), Some("id"));
     assert_eq!(both.resolve(|_| None, |_| Some("name")), Some("name"));
@@ -39,7 +39,7 @@ fn ambiguous_reference_resolves_id_first() {
 }
 
 #[test]
-fn consumer_kind_has_a_number_for_every_kind() {
+fn every_consumer_kind_has_a_wire_number() {
     for kind in ConsumerKind::all() {
         assert_eq!(consumer_kind("kind", v1::ConsumerKind::from(kind).into()), Ok(kind));
     }
@@ -115,7 +115,7 @@ fn page_size_is_bounded_and_has_a_default() {
 }
 
 #[test]
-fn get_request_defaults_and_errors() {
+fn get_request_parser_applies_defaults_and_rejects_invalid_fields() {
     let wanted = |which| v1::Wanted { binding: "API_KEY".into(), secret: String::new(), which };
     let get = |which| GetTarget::try_from(v1::GetRequest { wanted: Some(wanted(which)), ..Default::default() });
     use v1::wanted::Which as W;

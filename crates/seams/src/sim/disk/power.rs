@@ -41,8 +41,8 @@ impl SimDisk {
     /// directory operations, either none, a prefix or an arbitrary subset survives. Do not use handles opened before
     /// the crash.
     ///
-    /// Losses that a simple disk would not have are drawn from a separate random stream. So this draws exactly as many
-    /// numbers from `entropy` as a [`Loss::Suffix`] does.
+    /// Out-of-order losses use a separate random stream, so every kind of loss draws exactly as many numbers from
+    /// `entropy` as [`Loss::Suffix`] does.
     pub fn crash(&self, entropy: &dyn Entropy) -> Survived {
         self.power_off(entropy, None)
     }
@@ -77,7 +77,7 @@ impl SimDisk {
             }
         }
 
-        // Old handles keep the old content. With a fresh copy, late writes of a dead process do no harm.
+        // Copy each file's content, so that late writes through the crashed process's handles cannot change it.
         let fresh = |content: &Content| Arc::new(Mutex::new(lock(content).clone()));
         inner.current = inner.durable.iter().map(|(path, content)| (path.clone(), fresh(content))).collect();
         inner.durable = inner.current.clone();
@@ -99,7 +99,8 @@ impl Inner {
             let survives = match mode {
                 0 => false,
                 1 => at < prefix_len,
-                // A change depends on earlier changes to the same name, or to a directory above it.
+                // Keep a random subset. An operation cannot survive if an earlier one on the same path, or on a
+                // directory above it, was lost.
                 _ => {
                     rng.number().is_multiple_of(2)
                         && !change.paths.iter().any(|path| lost.iter().any(|gone| path.starts_with(gone)))
@@ -125,7 +126,8 @@ impl File {
         let mut after = std::mem::take(&mut self.durable);
 
         let kept = number as usize % (unsynced.len() + 1);
-        // Draw this number even if it is not used, so that the caller's stream stays the same.
+        // Draw this number even if it is not used, so that the caller's random stream is the same for every kind of
+        // loss.
         let torn = match unsynced.get(kept) {
             Some(Unsynced::Write(_, bytes)) => entropy.number() as usize % (bytes.len() + 1),
             _ => 0,

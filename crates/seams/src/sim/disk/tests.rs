@@ -68,7 +68,7 @@ fn pages_after(loss: Loss, seed: u64) -> (Vec<u8>, Survived) {
 }
 
 #[test]
-fn out_of_order_loss_leaves_holes_but_spares_synced_pages() {
+fn out_of_order_write_loss_leaves_holes_in_unsynced_pages() {
     for loss in [Loss::Writes, Loss::Pages(PAGE)] {
         let runs: Vec<_> = (0..400).map(|seed| pages_after(loss, seed)).collect();
         for (after, survived) in &runs {
@@ -109,7 +109,7 @@ fn crash_keeps_synced_bytes_rewritten_with_same_value() {
 }
 
 #[test]
-fn crash_mode_varies_by_seed_without_extra_draws() {
+fn seed_decides_whether_crash_loses_writes_in_order() {
     let mut orderly = 0;
     let mut holes = 0;
     for seed in 0..60 {
@@ -142,7 +142,7 @@ fn crash_respects_dependencies_between_directory_operations() {
     let mut seen = std::collections::BTreeSet::new();
     for seed in 0..200 {
         let disk = SimDisk::new();
-        // The crash draws its numbers from durable files, so there must be some.
+        // Create some durable files, because the simulated crash derives its randomness from them.
         for name in ["d/old", "d/gone"] {
             disk.open(Path::new(name), OpenMode::CreateNew).unwrap().sync_data().unwrap();
         }
@@ -178,7 +178,7 @@ fn crash_respects_dependencies_between_directory_operations() {
 }
 
 #[test]
-fn directory_entry_may_survive_without_file_content() {
+fn directory_entry_may_survive_crash_without_file_content() {
     let mut empty = false;
     let mut has_content = false;
     for seed in 0..100 {
