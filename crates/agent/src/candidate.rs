@@ -39,7 +39,8 @@ impl Candidate {
         (self.wanted == *wanted).then(|| self.select_version(self.fallback_version))
     }
 
-    /// Reads the value again, which also lets a restarted edge relearn that the consumer holds it.
+    /// Reads the secret again to learn the candidate's status. The read also lets a restarted edge relearn that the
+    /// consumer holds the candidate.
     pub(crate) async fn fetch_status(&self, edge: &EdgeReader) -> Result<CandidateStatus, Failure> {
         let outcome = edge.get_many(vec![self.wanted.clone()]).await?.pop().transpose();
         if outcome.as_ref().is_err_and(|error| matches!(error.kind, ErrorKind::Absent | ErrorKind::NotBound)) {
@@ -63,7 +64,8 @@ impl Candidate {
         self.report(edge, v1::UseResult::Unspecified, Some(reason)).await
     }
 
-    /// Reports a failure that counts only once the old value is known to work.
+    /// Reports that the candidate may have caused a failure. This counts against the rollout only once the old value is
+    /// known to work.
     pub(crate) async fn report_suspicion(
         &self,
         edge: &EdgeReader,

@@ -9,13 +9,13 @@ use cli_core::{Failure, Session, job_identity::GitHub, trust, value};
 use wire::{ErrorKind, v1};
 
 pub(crate) const TOKEN_FILE_VARIABLE: &str = "CINNABAR_CONSUMER_TOKEN_FILE";
-/// GitLab delivers a job's JWT only in a variable.
+/// The environment variable that holds a consumer token or JWT. GitLab can deliver a job's JWT only in a variable.
 pub(crate) const TOKEN_VARIABLE: &str = "CINNABAR_CONSUMER_TOKEN";
 
 pub(crate) enum Credential {
     File(PathBuf),
     Variable,
-    /// A job's JWT with this audience.
+    /// A JWT that GitHub Actions issues to the job. The string is the audience to request.
     GitHub(GitHub, String),
     /// The control plane exchanges the context's login for a consumer token.
     Login(Box<Session>),
@@ -58,7 +58,8 @@ impl Credential {
         Ok(v1::ReadTokenReply { token, ..Default::default() })
     }
 
-    /// Returns `None` if the token cannot change. Stdin and pipes can be read only once.
+    /// Returns the minimum time between two fetches of the token, or `None` if the token cannot change. A token from
+    /// stdin or a pipe cannot change, because those can be read only once.
     pub(crate) fn min_renewal_interval(&self) -> Option<Duration> {
         match self {
             Self::File(path) => (path != Path::new("-") && path.is_file()).then_some(Duration::ZERO),

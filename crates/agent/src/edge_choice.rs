@@ -21,7 +21,8 @@ pub(crate) enum EdgeChoice {
 
 pub(crate) type ReadCa = Box<dyn Fn() -> io::Result<String> + Send + Sync>;
 
-/// Defaults to the local socket, unless the user selected a context explicitly: it may be for another cluster.
+/// Chooses the edge to read from. The default is the local socket. That default does not apply if the user selected a
+/// context explicitly, because the context may be for another cluster.
 pub(crate) fn choose_edge(session: &Session, arguments: &EdgeArgs) -> Result<EdgeChoice, Failure> {
     let parse_urls = |urls: &str| client::parse_edge_urls(urls).map(EdgeChoice::Remote).map_err(Failure::usage);
     let wanted = arguments.edge.clone().or_else(|| text_variable("CINNABAR_EDGE"));
@@ -82,11 +83,11 @@ pub(crate) fn choose_ca(session: &Session, arguments: &EdgeArgs) -> Result<ReadC
     let timeout = session.global.timeout;
     let read = move |path: &Path| value::read_text("CA certificate", path, timeout).map(|text| text.to_string());
     let first = read(&path)?;
-    // A pipe can be read only once.
+    // Reread only a regular file. A pipe can be read only once, so reuse what it returned.
     Ok(Box::new(move || if path.is_file() { read(&path).map_err(io::Error::other) } else { Ok(first.clone()) }))
 }
 
-/// A context's credentials are sent only to edges of its own cluster.
+/// Chooses the source of the reader's token. A context's credentials are used only for edges of that context's cluster.
 pub(crate) fn choose_credential(session: &Session, arguments: &EdgeArgs, ca: &str) -> Result<Credential, Failure> {
     if let Some(path) = arguments.token_file.clone().or_else(|| variable(TOKEN_FILE_VARIABLE).map(Into::into)) {
         return Ok(Credential::File(path));

@@ -32,7 +32,7 @@ type Outcome = Result<v1::Found, PublicError>;
 
 pub(crate) struct EdgeReader {
     consumer: v1::ConsumerRef,
-    /// `None` if the token cannot change.
+    /// The source of new tokens, or `None` if the token cannot change.
     renewable: Option<RenewableCredential>,
     pub(crate) is_remote: bool,
     timeout: Duration,
@@ -54,7 +54,7 @@ struct Renewal {
 
 struct Connection {
     client: Client,
-    /// Without a token, the edge identifies the caller by its user.
+    /// The token in use. If it is empty, the edge identifies the caller by its uid.
     token: Zeroizing<String>,
     last_renewal: Option<Renewal>,
 }
@@ -134,7 +134,8 @@ impl EdgeReader {
         Following { follower: Follower::new(Arc::new(RealClock::new()), interval), out: session.out }
     }
 
-    /// Lists the secrets that the consumer may read, from one consistent state. A tag changes with its value.
+    /// Lists the secrets that the consumer may read, from one consistent state. Each has a tag, which changes when the
+    /// secret's value does.
     pub(crate) async fn list_bound(&self) -> Result<v1::ListBoundReply, Failure> {
         let request = v1::ListBoundRequest { consumer: Some(self.consumer.clone()), freshness: None };
         self.call(async |client| client.list_bound(request.clone()).await).await
@@ -202,7 +203,7 @@ impl EdgeReader {
         }
     }
 
-    /// Returns whether the token changed.
+    /// Fetches the token from its source again, and returns whether the token changed.
     async fn renew_token(&self) -> Result<bool, Failure> {
         let Some(RenewableCredential { credential, min_interval }) = &self.renewable else { return Ok(false) };
         if let Some(last) = self.connection.lock().last_renewal.clone()

@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use wire::v1;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Bounds each wait for the runner.
+/// The maximum number of polls while waiting for the Actions runner's pipe to appear, or to be drained.
 const POLLS_MAX: u32 = 200;
 
 pub(crate) struct GitHubLog {
@@ -39,7 +39,7 @@ impl GitHubLog {
         let new = values
             .into_iter()
             .filter(|found| !found.value.trim_ascii().is_empty() && self.masked_tags.lock().insert(found.tag));
-        // The runner also masks each line of a value.
+        // One command per value is enough, because the Actions runner also masks each line of a multi-line value.
         let escape =
             |value| String::from_utf8_lossy(value).replace('%', "%25").replace('\r', "%0D").replace('\n', "%0A");
         let commands: Vec<_> = new.map(|found| format!("::add-mask::{}\n", escape(&found.value))).collect();
@@ -56,7 +56,8 @@ impl GitHubLog {
         pipe.write_all(format!("\n{}", commands.concat()).as_bytes())
             .inspect_err(|_| self.masked_tags.lock().clear())?;
 
-        // The runner reads stdout and stderr independently, so a value could overtake its mask.
+        // Wait until the Actions runner has read the masks. It reads stdout and stderr independently, so it could
+        // otherwise log a value first.
         wait_until_drained(&pipe);
         Ok(())
     }
@@ -115,7 +116,8 @@ fn open_step_output(step: u32) -> Option<File> {
 /// Opens the step's descriptor `fd` if it leads directly to the runner.
 fn open_if_read_by_runner(step: u32, fd: u32, runner: u32, runner_files: &BTreeSet<PathBuf>) -> Option<File> {
     let link = format!("/proc/{step}/fd/{fd}");
-    // In a container job the runner is not visible, but a filter such as `tee` is.
+    // In a container job the Actions runner's process is not visible, so check instead that no filter such as `tee`
+    // reads the pipe.
     let is_filtered = |file: &PathBuf| {
         list_processes().any(|pid| fs::read_link(format!("/proc/{pid}/fd/0")).is_ok_and(|stdin| stdin == *file))
     };
@@ -125,7 +127,7 @@ fn open_if_read_by_runner(step: u32, fd: u32, runner: u32, runner_files: &BTreeS
         return None;
     }
 
-    // A socket or another user's pipe cannot be opened, but this process may have inherited it.
+    // Use this process's stderr if it is the same file, because a socket or another user's pipe cannot be reopened.
     if fs::read_link("/proc/self/fd/2").ok()? == file {
         return io::stderr().as_fd().try_clone_to_owned().ok().map(File::from);
     }

@@ -40,7 +40,7 @@ impl InUse {
         });
     }
 
-    /// Sends each change immediately, and repeats the report as a heartbeat.
+    /// Sends the usage report whenever it changes, and repeats it periodically as a heartbeat.
     pub(crate) async fn keep_reporting(&self, edge: &EdgeReader, out: cli_core::Output) -> Infallible {
         let mut changes = self.0.subscribe();
         let mut interval = REPEAT_INTERVAL;
@@ -51,7 +51,7 @@ impl InUse {
             if let Some(report) = report {
                 let reply = edge.report_use(v1::ReportUseRequest { following: true, ..report }).await;
 
-                // Warn once per run of rejections.
+                // Warn only about the first of several consecutive rejections.
                 match &reply {
                     Err(failure) if is_rejection(failure) => {
                         if !was_rejected {
@@ -86,21 +86,22 @@ pub(crate) async fn report_once(edge: &EdgeReader, report: v1::ReportUseRequest)
     let _ = timeout(SEND_TIMEOUT, Box::pin(edge.report_use(report))).await;
 }
 
-/// Returns the hostname with a random suffix. PIDs repeat across containers, and a pod's containers share a hostname.
+/// Returns the hostname with a random suffix. A PID suffix would not be unique, because a pod's containers share a
+/// hostname and may use the same PIDs.
 pub(crate) fn new_instance_name() -> String {
     format!("{}#{:06x}", hostname(), RandomState::new().hash_one(0_u8) >> 40)
 }
 
-/// Names the instance after its configuration file. Rendered files outlive the process, and the next run with the same
-/// configuration replaces them.
+/// Names a `render` instance after its configuration file, so that successive runs count as one instance. Rendered
+/// files outlive the process, and the next run with the same configuration replaces them.
 pub(crate) fn render_instance_name(config: &Path) -> String {
     let path = std::path::absolute(config).unwrap_or_else(|_| config.into());
     let path = path.as_os_str().as_encoded_bytes().escape_ascii().to_string();
     format!("{}:{}", hostname(), &path[path.len().saturating_sub(PATH_BYTES_MAX)..])
 }
 
-/// Returns the unit name if this is the main process of a systemd service. Restarting the unit replaces every process
-/// that received the old values.
+/// Returns the unit name if this is the main process of a systemd service. The name can identify the instance, because
+/// restarting the unit replaces every process that received the old values.
 pub(crate) fn systemd_unit_name() -> Option<String> {
     if runtime::text_variable("SYSTEMD_EXEC_PID")? != std::process::id().to_string() {
         return None;

@@ -28,14 +28,14 @@ use crate::{
     variables::{self, Variable, VariableChoice},
 };
 
-/// Set for the supervisor's intermediate processes. The command must not inherit it.
+/// The environment variable that marks the supervisor's intermediate processes. The command must not inherit it.
 pub(crate) const HANDOVER: &str = "CINNABAR_EXEC_BELOW_SUPERVISOR";
 
 /// The maximum number of skipped secrets to list.
 const SKIPPED_SHOWN: usize = 10;
 /// A message about a full environment names this many of the largest secrets.
 const LARGEST_SHOWN: usize = 3;
-/// The kernel adds the paths of the program and of its interpreter to the arguments.
+/// The space reserved for the paths of the program and its interpreter, which the kernel adds to the arguments.
 const PATHS_BYTES: usize = 2 * 4096;
 
 /// Shells use these exit codes when a program does not exist or cannot be run.
@@ -98,7 +98,8 @@ impl Launch {
         let Err(failure) = read.and_then(|()| launch.check_program(&arguments.command)) else { return Ok(launch) };
 
         for NamedCandidate { name, candidate } in &launch.candidates {
-            // The command keeps running without this candidate. With no report, the edge would consider it healthy.
+            // Report each candidate that the running command has not received. The edge would otherwise consider it
+            // healthy.
             if held.iter().any(|variable| variable.name == *name && variable.tag != candidate.tag) {
                 candidate.report_failure(edge, "exec cannot restart its command, so the value was not tested").await?;
             }
@@ -126,8 +127,8 @@ impl Launch {
         let outcome = self.fill(edge, arguments, held, &avoided).await;
 
         for NamedCandidate { name, candidate } in unfit {
-            // If the old value does not fit either, the candidate is not to blame. The secret may be meant for another
-            // reader.
+            // Blame the candidate only if the old value can be passed. If neither can, the secret may be meant for
+            // another reader.
             if self.has_variable(&name) {
                 candidate.report_failure(edge, "exec cannot pass the value in an environment variable").await?;
                 self.skipped.push(format!(
@@ -317,7 +318,7 @@ pub(crate) async fn choose_variables(
     }
 
     let excluded = listed.exclusions.iter().map(display::describe_exclusion);
-    // An exclusion may explain why a secret requested by name is missing.
+    // Add the notes on excluded secrets to an error, because they may explain why a requested secret is missing.
     let explain = |failure: Failure| failure.prefixed(&excluded.clone().map(|note| note + "\n").collect::<String>());
     let mut chosen = variables::choose(&listed.bound, &arguments.only, &arguments.map, held).map_err(explain)?;
 
@@ -335,7 +336,7 @@ struct EnvironmentBudget {
     limit: usize,
     /// Space taken by the command line and the inherited variables.
     used: usize,
-    /// A secret with the name of an inherited variable frees that variable's bytes.
+    /// The size of each inherited variable. A secret with the same name replaces the variable, which frees that space.
     inherited: BTreeMap<OsString, usize>,
 }
 
@@ -355,7 +356,7 @@ impl EnvironmentBudget {
     }
 }
 
-/// Each argument and each variable also needs a zero byte and a pointer.
+/// Returns the space that an argument or variable takes, including its terminating zero byte and its pointer.
 fn count_bytes(length: usize) -> usize {
     length + 1 + size_of::<usize>()
 }
@@ -449,7 +450,7 @@ mod tests {
     }
 
     #[test]
-    fn kernel_accepts_fitted_environment() {
+    fn kernel_accepts_environment_trimmed_to_size_limit() {
         let names: Vec<String> = (0..7000).map(|number| format!("V{number}")).collect();
         let mut launch = launch_with(&names.iter().map(|name| (name.as_str(), 1, false)).collect::<Vec<_>>());
         assert!(Command::new("true").envs(launch.environment()).status().is_err());

@@ -71,7 +71,7 @@ async fn receive_value(
     if let Some(watch) = open {
         match watch.next().await {
             Ok(Ok(found)) => return Ok(found),
-            // A new watch finds another edge, or rereads the token.
+            // Reopen the watch, so that it can fail over to another edge or reread the token.
             Ok(Err(error))
                 if edge.is_remote && error.kind.retryable() || error.reason == wire::reason::SIGNING_KEY_UNKNOWN =>
             {
@@ -101,7 +101,7 @@ async fn open_watch(
 }
 
 async fn connect(session: &Session, arguments: &LookupArgs, instance: String) -> Result<EdgeReader, Failure> {
-    // Output to a pipe or file may feed a script, so it does not count as an inspection.
+    // Only output to a terminal is reported as a person inspecting the value. A pipe or file may feed a script.
     let kind = if std::io::stdout().is_terminal() { ReaderKind::Inspection } else { ReaderKind::Unmarked };
     let consumer = session.consumer_at_edge(&arguments.consumer)?;
     EdgeReader::new(session, consumer, &arguments.source, kind, instance).await

@@ -117,7 +117,8 @@ async fn follow_changes(
     let suspects = sets.suspects;
 
     loop {
-        // Check the disk before the poll interval, so that an editor has time to finish saving a template.
+        // Read the templates before sleeping for the poll interval, so that an editor has time to finish saving before
+        // they are rendered.
         let before = std::mem::replace(&mut templates, read_templates(plan));
         let mut is_needed = before != templates || sets.need_writing();
 

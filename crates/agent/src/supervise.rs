@@ -94,7 +94,7 @@ async fn supervise(session: &Session, arguments: &ExecArgs, handover: Handover) 
         never = Box::pin(in_use.keep_reporting(&edge, session.out)) => match never {},
     };
 
-    // An empty report releases all values.
+    // Send an empty usage report, so that the edge knows that this instance no longer holds any value.
     in_use::report_once(&edge, v1::ReportUseRequest::default()).await;
     outcome
 }
@@ -204,7 +204,8 @@ impl Supervisor {
         })
     }
 
-    /// Includes pending signals: one sent to the whole group may kill the command before it is classified here.
+    /// Whether a signal to stop has arrived. This includes signals that are not classified yet, because a signal to the
+    /// whole process group may kill the command first.
     fn is_stop_requested(&self) -> bool {
         self.desired != DesiredState::Run
             || [Signal::TERM, Signal::INT, Signal::QUIT, Signal::HUP]
@@ -262,7 +263,8 @@ impl Supervisor {
                 DesiredState::Interrupted { until } if !self.tree.is_stopping() => Some(until),
                 _ => None,
             };
-            // A pending SIGTERM may have reached the whole group. Send no second one until it is classified.
+            // Send no SIGTERM while a received one is still unclassified, because that one may have reached the whole
+            // process group.
             let may_sweep = !self.signals.is_pending(Signal::TERM);
 
             tokio::select! {

@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn only_and_map_select_variables() {
+    fn only_and_map_options_select_variables() {
         let all = bound(&[("DB", ""), ("my_store", "api-key"), ("my_store", "TOKEN")]);
         assert_eq!(names(&all, &[], &[]), ["DB=DB", "TOKEN=my_store/TOKEN", "api_key=my_store/api-key"]);
         assert_eq!(names(&all, &["DB"], &["KEY=my-store/api-key"]), ["DB=DB", "KEY=my_store/api-key"]);
@@ -378,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn ambiguous_name_is_skipped_unless_binding_or_same_value() {
+    fn name_shared_by_conflicting_store_secrets_is_skipped() {
         let mut all = bound(&[("DB", ""), ("one", "DB"), ("one", "KEY"), ("two", "KEY")]);
         assert_eq!(names(&all, &[], &[]), ["DB=DB"]);
         assert!(choose(&all, &[], &[], &[]).unwrap().skipped[0].contains("matches one/KEY and two/KEY"));
@@ -392,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn unsafe_variable_is_skipped_unless_requested() {
+    fn unsafe_variable_names_are_skipped_by_default() {
         let all =
             bound(&[("shared", "LD_PRELOAD"), ("shared", "path"), ("shared", "NODE_OPTIONS"), ("shared", "PATHOLOGY")]);
         assert_eq!(names(&all, &[], &[]), ["PATHOLOGY=shared/PATHOLOGY"]);

@@ -140,7 +140,7 @@ async fn self_test_and_serve(
     watch(cluster, clock, out, &mut keyboard).await
 }
 
-/// The suggested commands write this secret. After an earlier run it may exist.
+/// The name of the secret that the suggested commands write. It may already exist from an earlier run.
 const EXAMPLE_SECRET: &str = "API_KEY";
 
 /// Returns the start of a suggested command, including `-c dev` unless that is the current context.
@@ -284,7 +284,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn prepare_twice_keeps_identity_keys_and_ports() {
+    fn preparing_dev_cluster_again_keeps_identity_keys_and_ports() {
         runtime::tls::install_provider();
         let dir = tempfile::tempdir().unwrap();
         let first = prepare::prepare(dir.path(), 2, Ports::Default, Admission::Registered).unwrap();

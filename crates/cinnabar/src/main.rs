@@ -33,13 +33,13 @@ fn main() -> ExitCode {
         Err(failure) => return report(&failure),
     };
 
-    // Every command may hold a token or a value, so none leaves a core dump.
+    // Disable core dumps for all commands, because any of them may hold a token or a secret value.
     if let Err(error) = runtime::process::harden() {
         return report(&Failure::failed(format!("cannot harden the process: {error}")));
     }
 
-    // This must run before the first thread starts. Other commands leave the sockets alone, because `exec` passes them
-    // on to its program.
+    // Take over the sockets that systemd passes, which must happen before the first thread starts. Other commands leave
+    // the sockets alone, because `exec` passes them on to its program.
     let passed = if matches!(command, Command::Edge(_) | Command::RejectClients) {
         match PassedSockets::from_environment() {
             Ok(passed) => passed,

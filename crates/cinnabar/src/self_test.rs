@@ -14,10 +14,10 @@ use wire::{ErrorKind, v1};
 /// The name of the store that `dev` creates.
 pub(crate) const STORE: &str = "default";
 const SECRET: &str = "GREETING";
-/// One consumer may read the secret, and the other may not.
+/// The consumer that is allowed to read the secret.
 const READER: &str = "web";
 const UNBOUND_CONSUMER: &str = "other-app";
-/// All edges must have a write within this time.
+/// How long to wait for a write to reach all edges.
 const LIVE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Runs the self-test, reporting one line per step.
@@ -64,7 +64,7 @@ pub(crate) async fn run(cluster: &Cluster, clock: &dyn Clock, mut report: impl F
             freshness: Some(v1::Freshness { min_position: Some(head.into()), max_age_ms: None }),
         };
 
-        // The first call also opens the connection. Only the second shows what a service sees.
+        // Time only the second call, because the first also opens the connection.
         edge.get(request(READER)).await.with_context(|| format!("{READER} could not read at {name}"))?;
         let sent_at = clock.monotonic();
         let found = edge.get(request(READER)).await.with_context(|| format!("{READER} could not read at {name}"))?;
@@ -163,7 +163,7 @@ async fn write(operator: &Client, account: &str, before: Position) -> Result<(u6
         Err(error) if error.kind() == ErrorKind::AlreadyExists => {
             // The value must differ. Writing the same one again would create no new version, and test nothing.
             let value = format!("hello again from every edge, after revision {}", before.revision).into_bytes();
-            // An empty plan overrides the default plan of the store.
+            // An empty rollout plan overrides the store's default plan, so the value goes to all edges at once.
             let plan = Some(v1::RolloutPlan::default());
             let reply = operator
                 .set_value(v1::SetValueRequest { secret: Some(secret(account)), value, plan, ..Default::default() })

@@ -155,7 +155,8 @@ pub(crate) async fn edge(arguments: &ServerArgs, passed: PassedSockets) -> Resul
     drained.map_err(failed)
 }
 
-/// An edge that fails at every start must not leave callers waiting at the sockets that systemd holds.
+/// If `step` failed, rejects the clients queued on the sockets that systemd holds. An edge that fails at every start
+/// would otherwise leave them waiting.
 async fn reject_clients_on_failure<T>(step: Result<T, Failure>, passed: &PassedSockets) -> Result<T, Failure> {
     if step.is_err() {
         lookup_server::turn_away_waiting(passed).await;
@@ -163,7 +164,7 @@ async fn reject_clients_on_failure<T>(step: Result<T, Failure>, passed: &PassedS
     step
 }
 
-/// Startup may wait indefinitely for a keeper or a join token, but clients wait no longer than the request timeout.
+/// Starts rejecting queued clients after `timeout`, because startup may wait indefinitely for a keeper or a join token.
 async fn reject_clients_after(timeout: Duration, passed: &PassedSockets) -> Infallible {
     let clock = RealClock::new();
     clock.sleep(timeout).await;

@@ -41,7 +41,7 @@ fn help_lists_key_topics_and_exit_codes() {
 }
 
 #[test]
-fn usage_errors_exit_2_on_stderr() {
+fn usage_errors_print_to_stderr_and_exit_with_code_2() {
     let dir = tempfile::tempdir().unwrap();
     for arguments in [
         &["no-such-noun"][..],
@@ -105,7 +105,7 @@ fn empty_environment_variable_is_treated_as_unset() {
 }
 
 #[test]
-fn closed_stdout_exits_silently() {
+fn command_exits_silently_when_stdout_is_closed() {
     let dir = tempfile::tempdir().unwrap();
     for arguments in [&["completion", "bash"][..], &["context", "list", "--format", "json"]] {
         let (reader, writer) = std::io::pipe().unwrap();
@@ -221,7 +221,7 @@ fn config_check_warns_of_a_joined_node_without_its_keeper_or_certificate() {
 }
 
 #[test]
-fn config_show_prints_what_check_accepts() {
+fn config_show_output_passes_config_check() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("control.toml");
     fs::write(&file, "[node]\nid = 9\nname = \"control-9\"\ndata_dir = \"data\"\n").unwrap();

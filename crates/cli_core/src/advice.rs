@@ -32,7 +32,8 @@ impl Failure {
             text = format!("{text}\n  {advice}");
         }
 
-        // A control node without a quorum returns this error. An edge needs no quorum.
+        // Mention quorum, because a control node without one times out. This does not apply to lookups, which need no
+        // quorum.
         if public.kind == ErrorKind::DeadlineExceeded && !error.call.starts_with("lookup.") {
             text += "\n  Writes require a quorum: `cinnabar fleet` shows when each voter was last seen.";
         }
@@ -104,7 +105,7 @@ fn choose_advice(error: &ClientError) -> &'static str {
         ErrorKind::AlreadyExists if error.call == "secrets.create" => {
             "To update an existing secret, use `cinnabar secret set`."
         }
-        // The message says why the identity was rejected. The context's token played no part.
+        // Add no advice: the message says why the identity was rejected, and the context's token was not used.
         ErrorKind::Unauthenticated | ErrorKind::Precondition if error.call == "logins.create" => "",
         ErrorKind::Precondition
             if matches!(error.call, "issuers.create" | "issuers.edit") && public.reason.is_empty() =>
@@ -219,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn advice_depends_on_reason_not_message() {
+    fn advice_is_chosen_by_error_reason() {
         let error = PublicError::new(ErrorKind::NotFound, "new words").with_reason("no_consumer");
         assert!(
             fail(error.clone().with_argument("consumer", "worker/a")).contains("`cinnabar consumer create worker/a`")

@@ -140,12 +140,13 @@ fn hide_values(mut error: Error, arguments: &[OsString]) -> Error {
         || guess.is_some()
         || (has_similar && is_word && context != ContextKind::InvalidArg);
     let option = if context == ContextKind::InvalidArg { parse_option_name(&text) } else { None };
-    // `--value x` and `--password=x` came with a value. Other unknown options are only misspelt.
+    // Options such as `--value x` and `--password=x` may carry a secret value. Other unknown options are treated as
+    // typos.
     let may_contain_value =
         option.is_none() || text.contains('=') || option.is_some_and(|name| VALUE_OPTIONS.contains(&name));
     let shown = if is_harmless { text.clone() } else { option.unwrap_or(HIDDEN).to_owned() };
 
-    // clap suggests passing the text as a value, and repeats it.
+    // Remove clap's tip on passing the text as a value, because the tip repeats the text.
     error.remove(ContextKind::Suggested);
     let mut advice = None;
     if !is_harmless && context != ContextKind::InvalidValue {
@@ -280,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_never_echo_possible_values() {
+    fn usage_errors_never_echo_possible_secret_values() {
         for arguments in [
             &["secret", "create", "default/K", "s3cret"][..],
             &["secret", "create", "default/K", "--value", "s3cret"],
@@ -371,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn free_text_may_begin_with_a_dash() {
+    fn comment_and_value_arguments_may_begin_with_a_dash() {
         for arguments in [
             &["secret", "create", "default/K", "--comment", "- first"][..],
             &["secret", "set", "default/K", "--comment", "--"],
@@ -384,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn guessed_command_works_or_points_to_the_right_one() {
+    fn commonly_guessed_commands_lead_to_the_real_command() {
         for arguments in [&["cinnabar", "backup", "save", "a.cbsnap"][..], &["cinnabar", "ui"]] {
             assert!(Cli::try_parse_from(arguments).is_ok(), "{arguments:?}");
         }
@@ -405,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn hints_are_reachable_and_name_real_commands() {
+    fn hints_for_guessed_commands_name_real_commands() {
         for (parent, guesses, hint) in GUESSES {
             for guess in *guesses {
                 assert!(

@@ -195,7 +195,8 @@ impl Contexts {
 
         let (text, read) = match fs::read_to_string(&file) {
             Ok(text) => (text, self.read.as_str()),
-            // A new file gets all contexts.
+            // The file does not exist, so compare against an empty baseline. Every context then counts as changed and
+            // is written.
             Err(error) if error.kind() == io::ErrorKind::NotFound => (String::new(), ""),
             Err(error) => return Err(disk(error)),
         };
@@ -254,7 +255,7 @@ fn apply_changes(table: &mut Table, before: &Table, after: &Table) {
         if let (Some(existing), Some(new)) = (table.get_mut(key).and_then(Item::as_table_mut), new.as_table()) {
             apply_changes(existing, old.and_then(Item::as_table).unwrap_or(&Table::new()), new);
         } else if old.map(render_item) == Some(render_item(new)) {
-            // This command did not change it.
+            // This command did not change the entry, so keep what the file has.
         } else if let (Some(existing), Some(new)) = (table.get_mut(key).and_then(Item::as_value_mut), new.as_value()) {
             // Keep a comment on the same line, which is attached to the old value.
             let decor = existing.decor().clone();
@@ -266,7 +267,7 @@ fn apply_changes(table: &mut Table, before: &Table, after: &Table) {
     }
 }
 
-/// A table's own `Display` leaves out its subtables.
+/// Renders an item as an inline value, because a table's own `Display` leaves out its subtables.
 fn render_item(item: &Item) -> String {
     item.clone().into_value().map(|value| value.to_string()).unwrap_or_default()
 }
@@ -274,7 +275,7 @@ fn render_item(item: &Item) -> String {
 /// Resolves symlinks. Users who keep their dotfiles elsewhere put a link at the default path.
 fn follow_links(path: &Path) -> PathBuf {
     let mut file = path.to_owned();
-    // The kernel rejects a longer chain as a loop.
+    // Follow at most 40 links, which is the kernel's limit too.
     for _ in 0..40 {
         let Ok(target) = fs::read_link(&file) else { break };
         file = file.parent().unwrap_or(Path::new("")).join(target);
@@ -412,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn corrupt_context_file_error_hides_the_line() {
+    fn corrupt_context_file_error_does_not_quote_its_content() {
         let (_dir, path) = temp_context_path();
         Contexts::default().save(&path).unwrap();
         fs::write(&path, "[contexts.dev]\ntoken = cbo_topsecret\n").unwrap();

@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn pipes_and_descriptors_are_written_not_replaced() {
+    fn pipes_and_descriptors_are_written_in_place() {
         let dir = tempfile::tempdir().unwrap();
         let path = |name: &str| dir.path().join(name);
         rustix::fs::mkfifoat(rustix::fs::CWD, path("pipe"), rustix::fs::Mode::RWXU).unwrap();
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn existing_file_or_device_requires_force() {
+    fn overwriting_file_or_device_requires_force() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("file");
         let device = dir.path().join("device");

@@ -465,7 +465,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn grammar_is_consistent() {
+    fn command_definitions_pass_clap_validation() {
         // Build the command first, so that the check includes what subcommands inherit.
         let mut command = Cli::command();
         command.build();
@@ -473,7 +473,7 @@ mod tests {
     }
 
     #[test]
-    fn secret_values_have_no_argument() {
+    fn secret_create_rejects_value_passed_as_argument() {
         let rejected = Cli::try_parse_from(["cinnabar", "secret", "create", "default/A", "--value", "x"]);
         assert!(rejected.is_err());
     }

@@ -11,10 +11,10 @@ use wire::ErrorKind;
 
 use crate::{Failure, value::check_signed_token};
 
-/// Any CI system may put the job's token here.
+/// The environment variable in which any CI system may provide the job's OIDC token.
 const TOKEN_VARIABLE: &str = "CINNABAR_ID_TOKEN";
 const RESPONSE_BYTES_MAX: usize = 64 << 10;
-/// GitHub's token service occasionally fails or stalls, which must not fail the job.
+/// The backoff for retrying GitHub's token service, which occasionally fails or stalls.
 const RETRY: types::Backoff = types::Backoff::new(Duration::from_millis(500), Duration::from_secs(4));
 
 #[derive(Deserialize)]
@@ -84,8 +84,8 @@ impl GitHub {
     }
 }
 
-/// The server chooses the audience, and must not be able to obtain a token that a cloud provider would accept from this
-/// job.
+/// Accepts only a Cinnabar login audience. The server chooses the audience, and could otherwise obtain a token that a
+/// cloud provider would accept from this job.
 fn check_audience(audience: &str) -> Result<(), Failure> {
     let cluster = audience.strip_prefix(types::prefixes::AUDIENCE).and_then(|rest| rest.strip_suffix(":login"));
     match cluster.map(str::parse::<types::ClusterId>) {
@@ -113,7 +113,7 @@ async fn request_token(url: &str, credential: &str, audience: &str) -> Result<St
     }
 
     let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await?.to_bytes();
-    // The library's error may quote the response.
+    // Discard the parser's error, because it may quote the token in the response.
     let parsed: GitHubResponse = serde_json::from_slice(&body).map_err(|_| "the response has no token")?;
     Ok(parsed.value)
 }

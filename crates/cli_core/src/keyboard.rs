@@ -5,7 +5,7 @@ use std::io::{self, IsTerminal, Read};
 use rustix::termios::{LocalModes, OptionalActions, SpecialCodeIndex, Termios, tcgetattr, tcsetattr};
 use tokio::sync::mpsc;
 
-/// Keys beyond this queue length are dropped. The user can press them again.
+/// The maximum number of queued key presses. Further presses are dropped, and the user can repeat them.
 const KEYS_MAX: usize = 16;
 
 /// Reads keys until it is dropped.

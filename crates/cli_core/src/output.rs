@@ -17,7 +17,7 @@ use crate::{Failure, Format, Global};
 pub struct Output {
     format: Format,
     quiet: bool,
-    /// Stdout carries something else, such as a backup, so results go to stderr.
+    /// Whether results go to stderr, because stdout carries other data such as a backup.
     is_diverted: bool,
 }
 

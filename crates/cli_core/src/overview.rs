@@ -22,7 +22,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
 
 /// Gives the command a help text that shows its subcommands in groups.
 pub(crate) fn group_commands(command: Command) -> Command {
-    // clap adds the command `help` only when it builds the whole command.
+    // Build a copy first, because clap adds the `help` subcommand only during the build.
     let mut built = command.clone();
     built.build();
 

@@ -54,9 +54,9 @@ pub struct Session {
     pub out: Output,
     /// The highest version of the trusted CA list that a server has reported.
     pub trust: Arc<AtomicU32>,
-    /// True once a control node has applied a change.
+    /// True once a control node has applied a write from this session.
     pub changed: Arc<AtomicBool>,
-    /// Zero unless a control node has reported that the token expires soon.
+    /// The time until the token expires. Stays zero until a control node reports that it expires soon.
     pub token_expires_in_ms: Arc<AtomicU64>,
 }
 
@@ -192,7 +192,7 @@ impl Session {
         config.timeout(self.global.timeout).patience(move |error| {
             let public = &error.error;
             let cause = error.error.argument("cause");
-            // Waiting does not help with these.
+            // Do not retry certificate errors or a forbidden connection, because waiting does not fix them.
             let is_final = [reason::CERTIFICATE_INVALID, reason::ISSUER_UNKNOWN, reason::CONNECTION_FORBIDDEN]
                 .contains(&public.reason.as_str());
 
@@ -298,7 +298,7 @@ impl Session {
         self.wait_for_store_if(wait, client, None, receipt).await
     }
 
-    /// Waits only for the edges that hold the key domain of `store`.
+    /// If `wait` is set, waits until the write has reached the edges that hold the key domain of `store`.
     pub async fn wait_for_store_if(
         &self,
         wait: bool,

@@ -14,7 +14,8 @@ use zeroize::Zeroizing;
 
 use crate::{Failure, SourceArgs, arguments::explain_unreadable};
 
-/// The longest value, plus CRLF, plus one byte, so that an oversized value is rejected instead of truncated.
+/// The read limit: the longest value, plus CRLF, plus one byte, so that an oversized value is rejected instead of
+/// truncated.
 const READ_BYTES_MAX: usize = types::VALUE_BYTES_MAX + 3;
 
 /// Reads or generates a secret's value, depending on the arguments. `notify` receives messages for the user.
@@ -199,7 +200,7 @@ pub fn find_hidden_part(value: &[u8]) -> Option<String> {
     }
 
     let hidden = |(_, c): &(usize, char)| !is_visible(*c) && !matches!(c, '\t' | '\r' | '\n');
-    // Bytes of a binary key may happen to be text, but then have many such characters.
+    // Treat a value with many invisible characters as a binary key that happens to be valid text.
     if text.chars().enumerate().filter(hidden).count() * 4 > text.chars().count() {
         return None;
     }
@@ -226,7 +227,8 @@ pub fn find_hidden_part(value: &[u8]) -> Option<String> {
     ))
 }
 
-/// ASCII text in UTF-16 has a zero in every second byte, and often starts with a byte-order mark.
+/// Whether the value looks like ASCII text in UTF-16, which has a zero in every second byte and often starts with a
+/// byte-order mark.
 fn looks_like_utf16(value: &[u8]) -> bool {
     let marked = value.strip_prefix(b"\xff\xfe").or_else(|| value.strip_prefix(b"\xfe\xff"));
     let (pairs, rest) = marked.unwrap_or(value).as_chunks::<2>();

@@ -1,9 +1,9 @@
 //! One typed method for each unary call of the public API. Most are generated from the files in `proto`, and named
 //! after their request: `CreateStoreRequest` becomes `create_store`.
 //!
-//! A call that creates a token is retried like any change, but only the attempt that creates the token gets its text.
-//! If that response is lost, the call fails with the token's id. A caller who chose the request id gets the reply
-//! without the text instead.
+//! A call that creates a token is retried like any write, but only the attempt that creates the token gets its text. If
+//! that response is lost, the call fails with the token's id. A caller who chose the request id gets the reply without
+//! the text instead.
 
 use std::time::Duration;
 
@@ -69,9 +69,10 @@ macro_rules! write_methods {
 
 wire::with_services!(write_methods);
 
-/// The longest time that one request waits at the server. A lost connection is noticed after this time.
+/// The longest time that one `wait_live` request waits at the server. Longer waits are split, so that a lost connection
+/// is noticed.
 const WAIT_STEP: Duration = Duration::from_secs(20);
-/// The time that a waiting request may take beyond its wait.
+/// The extra time that the client allows for a `wait_live` response, on top of the wait at the server.
 const WAIT_MARGIN: Duration = Duration::from_secs(5);
 
 impl Client {
@@ -154,7 +155,8 @@ impl Client {
             let reply = client.max_decoding_message_size(LOOKUP_REPLY_BYTES_MAX).get_many(request).await?;
             let reply = reply.map(|reply| reply.outcomes.into_iter().map(v1::Outcome::into_result).collect::<Vec<_>>());
 
-            // Another edge may have the key that this one lacks.
+            // With remote edges, fail the whole call if any value has a transient error. The retry goes to another
+            // edge, which may have a KEK that this edge lacks.
             let transient = reply
                 .get_ref()
                 .iter()

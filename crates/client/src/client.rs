@@ -39,10 +39,10 @@ pub struct Client {
 
 struct Shared {
     trust: Trust,
-    /// The number of servers that the routes lead to.
+    /// The number of configured servers.
     servers: usize,
-    /// The server that responded last. All calls use it until it fails. For remote edges, the index keeps increasing
-    /// instead of wrapping around.
+    /// The index of the server that responded last. All calls use that server until it fails. For remote edges, the
+    /// index keeps increasing instead of wrapping around.
     current: AtomicUsize,
     /// Counts calls, to assign connections round-robin.
     turn: AtomicUsize,
@@ -55,10 +55,10 @@ struct Shared {
 
 /// A call's request id and retry rules.
 pub(crate) struct CallPolicy {
-    /// 32 hex digits. It is empty for a lookup, and if the system gave no random bytes.
+    /// The request id, as 32 hex digits. It is empty for a lookup, or if the system's random source failed.
     id: String,
     repeatable: bool,
-    /// The call may change something.
+    /// Whether the call may modify the cluster's state.
     changes: bool,
     failover: Failover,
 }
@@ -67,13 +67,14 @@ pub(crate) struct CallPolicy {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Failover {
     Never,
-    /// For lookups. They are cheap to repeat, and a healthy edge may still lack the position that they wait for.
+    /// Fail over when no response arrives in time. Lookups use this, because they are cheap to repeat and even a
+    /// healthy edge may lack the position that they wait for.
     WhenSilent,
-    /// See [`failover`].
+    /// Fail over only if the server fails its health probes and another server does better.
     WhenUnhealthy,
 }
 
-/// A change above this size counts as an upload.
+/// Write requests above this size use the separate connection for uploads.
 const UPLOAD_BYTES_MIN: usize = 32 << 10;
 
 /// The first attempt of a call abandons a frozen or partitioned server after this time. Such a server still looks alive
@@ -83,8 +84,8 @@ const UPLOAD_BYTES_MIN: usize = 32 << 10;
 /// client that gave up sooner would abandon the server that is about to respond, and might switch to the hung one.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
 
-/// A call is repeated only if this much time is left, or a tenth of a short timeout. An attempt that the deadline cuts
-/// off would replace a clear error, such as "connection refused", with "no response".
+/// The minimum time that must remain for a retry, capped at a tenth of the call's timeout. An attempt that runs into
+/// the deadline would replace a clear error, such as "connection refused", with "no response".
 const ATTEMPT_MIN: Duration = Duration::from_millis(200);
 
 impl CallPolicy {
@@ -102,7 +103,7 @@ impl CallPolicy {
         Self { failover: Failover::Never, ..Self::read() }
     }
 
-    /// For a change. It uses the caller's request id, or puts a fresh one into the request.
+    /// The policy for a write. Uses the caller's request id, or puts a fresh one into the request.
     pub(crate) fn change(request_id: &mut String) -> Self {
         if request_id.is_empty() {
             *request_id = retry::make_request_id();
@@ -115,7 +116,7 @@ impl CallPolicy {
         }
     }
 
-    /// For a change without a request id. It is repeated only if it was never sent.
+    /// The policy for a write without a request id. Such a write is retried only if it was never sent.
     pub(crate) fn once() -> Self {
         Self { repeatable: false, changes: true, ..Self::read() }
     }
@@ -202,7 +203,7 @@ impl Client {
             let attempt_deadline =
                 if failover == Failover::WhenSilent { deadline.min(started + silence_limit) } else { deadline };
             let mut request = self.build_request(&policy.id, request.clone());
-            // Rounding keeps the header identical between calls, so HTTP/2 compresses it to one byte.
+            // Rounding keeps the timeout header identical between calls, so HTTP/2 compresses it to one byte.
             request.set_timeout(round_up_to_millis(attempt_deadline.saturating_duration_since(started)));
             attempts += 1;
 
@@ -250,8 +251,8 @@ impl Client {
             }
 
             let left = deadline.saturating_duration_since(Instant::now());
-            // The transport has a timer for the same deadline. If it fires first, the transport reports a cancelled
-            // call.
+            // The transport has its own timer for the same deadline, and reports a cancelled call if that fires first.
+            // Convert that error to a timeout.
             let error = if left.is_zero() && error.kind == ErrorKind::Unavailable {
                 deadline_exceeded(self.timeout)
             } else {

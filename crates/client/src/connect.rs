@@ -30,22 +30,22 @@ use crate::{
     server,
 };
 
-/// The time for connecting and the TLS handshake together.
+/// The timeout for connecting, including the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The client pings a connection that has calls but has been idle for this long, to detect one that was dropped without
 /// a reset.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
-/// The client closes the connection if a probe has no response after this time.
+/// How long to wait for the response to a keep-alive ping before closing the connection.
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The same on a connection for uploads, where the probe waits behind the upload's data.
+/// The keep-alive timeout of an upload connection. It is longer because a ping is queued behind the upload's data.
 const UPLOAD_KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The flow-control window of one stream: 1 MiB, as on the servers.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 /// The flow-control window of one connection. It allows four streams at full speed.
 const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
 
-/// Edges close connections after an hour. Behind a load balancer, the client redials this often to find the same edge
-/// again.
+/// The maximum number of redials to reach the same edge again behind a load balancer. Reconnecting is routine, because
+/// edges close connections after an hour.
 const REDIALS_MAX: usize = 8;
 
 /// The connection could not be made, so the request was not sent.
@@ -77,8 +77,8 @@ async fn connect_with_timeout<T>(
 #[derive(Clone)]
 pub(crate) struct Route {
     pub(crate) channel: Channel,
-    /// Large changes have their own TCP connection, so that other calls and health probes do not queue behind them on a
-    /// slow link.
+    /// A separate TCP connection for large write requests, so that other calls and health probes do not queue behind
+    /// them on a slow link.
     pub(crate) uploads: Channel,
     /// The name of the server in errors.
     pub(crate) server: Arc<str>,
@@ -192,7 +192,8 @@ fn make_tcp_channel(
 }
 
 impl Remote {
-    /// `last` is the subject of the edge that the channel was connected to.
+    /// Connects to a remote edge, preferring the one that the channel used before. `last` holds that edge's certificate
+    /// subject.
     async fn connect<F>(
         &self,
         last: &Mutex<Option<String>>,
@@ -298,7 +299,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn connect_timeout_counts_as_never_sent() {
+    async fn request_counts_as_unsent_after_connect_timeout() {
         let connector = tower::service_fn(|_: Uri| {
             connect_with_timeout(Duration::ZERO, std::future::pending::<io::Result<UnixStream>>())
         });

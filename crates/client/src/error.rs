@@ -102,7 +102,8 @@ pub(crate) fn to_public_error(status: &Status) -> PublicError {
         );
     }
 
-    // The transport reports a broken connection as an internal error, whose advice is to report a bug.
+    // The transport reports a broken connection as an internal error. Use `Unavailable` instead, so that the user is
+    // not told to report a bug.
     let kind = if error.kind == ErrorKind::Internal { ErrorKind::Unavailable } else { error.kind };
     let reason = find_connect_error(status).and_then(find_reason).unwrap_or(reason::CONNECTION_FAILED);
     PublicError::new(kind, format!("the connection failed: {cause}")).with_reason(reason).with_argument("cause", cause)

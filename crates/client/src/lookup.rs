@@ -35,7 +35,7 @@ impl Client {
     /// cannot be checked now.
     ///
     /// # Errors
-    /// Returns [`ClientError`] if no edge serves the proxy itself.
+    /// Returns [`ClientError`] if no edge responds to or accepts the proxy's own request.
     pub async fn identify(
         &self,
         request: v1::IdentifyRequest,

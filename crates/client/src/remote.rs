@@ -2,8 +2,8 @@
 //! replicas.
 //!
 //! **Invariants**
-//! 1. The client stays with one edge until that fails. Edges differ during a rollout, and only the one that served a
-//!    value takes reports on it.
+//! 1. The client stays with one edge until that edge fails. Edges serve different values during a rollout, and only
+//!    the edge that served a value accepts reports on it.
 //! 2. Every lookup requires the newest position seen so far, so a failover never goes back in time.
 //! 3. Every new connection rereads the CA bundle. A bundle is never taken from an edge.
 

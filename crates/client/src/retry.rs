@@ -53,7 +53,7 @@ pub(crate) async fn wait(pause: Duration) {
     tokio::time::sleep(pause).await;
 }
 
-/// Returns random bytes for request ids and jitter, or none if the system has none.
+/// Returns random bytes for request ids and jitter, or `None` if the system's random source fails.
 #[expect(clippy::disallowed_methods, reason = "the client runs in the caller's process and is never simulated")]
 pub(crate) fn random<const N: usize>() -> Option<[u8; N]> {
     let mut bytes = [0; N];
@@ -61,8 +61,8 @@ pub(crate) fn random<const N: usize>() -> Option<[u8; N]> {
     Some(bytes)
 }
 
-/// Returns 48 bits of time and 80 random bits, or an empty id if the system has no randomness. Control nodes index
-/// requests by id, so rising ids let a group of writes share the pages that it changes.
+/// Returns 48 bits of time and 80 random bits, or an empty id if the system has no randomness. The time comes first
+/// because control nodes index requests by id, so writes with nearby ids modify the same index pages.
 pub(crate) fn make_request_id() -> String {
     let Some(mut bytes) = random::<16>() else { return String::new() };
     bytes[..6].copy_from_slice(&to_millis(UNIX_EPOCH.elapsed().unwrap_or_default()).to_be_bytes()[2..]);
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn retry_needs_transient_error_attempts_and_time() {
+    fn transient_error_is_retried_while_attempts_and_time_remain() {
         let retries = Retries::default();
         for kind in ErrorKind::all() {
             let error = PublicError::new(kind, "no");

@@ -24,7 +24,7 @@ fn token() -> Token {
     Token::new(format!(" {CANARY}\n")).unwrap()
 }
 
-/// Short delays keep the tests fast.
+/// A retry policy with short delays, to keep the tests fast.
 const QUICK: Retries =
     Retries { attempts_max: 3, pause: Duration::from_millis(2), pause_max: Duration::from_millis(4) };
 
@@ -96,7 +96,7 @@ async fn token_creation_is_retried_with_same_request_id() {
 }
 
 #[tokio::test]
-async fn lost_token_fails_unless_caller_chose_request_id() {
+async fn lost_token_creation_response_fails_with_the_token_id() {
     let mut script = Script::failing([unavailable()]);
     script.has_shown_token = true;
     let server = Server::unix(script).await;
@@ -149,7 +149,7 @@ async fn client_reconnects_after_server_restart() {
 }
 
 #[tokio::test]
-async fn retry_callback_extends_exhausted_retries() {
+async fn retry_callback_allows_attempts_beyond_the_limit() {
     let server = Server::unix(Script::default()).await;
     let (socket, _dir) = server.stop().await;
     let callbacks = Arc::new(AtomicU32::new(0));
@@ -179,7 +179,7 @@ async fn retry_callback_extends_exhausted_retries() {
 }
 
 #[tokio::test]
-async fn connection_lost_during_call_is_unavailable() {
+async fn connection_lost_during_call_returns_unavailable() {
     let mut server = Server::unix(Script::silent()).await;
     let client = Client::new(Config::unix(&server.socket).retries(Retries::NONE)).unwrap();
     let call = tokio::spawn(async move { client.show_store(v1::ShowStoreRequest::default()).await });
@@ -191,7 +191,7 @@ async fn connection_lost_during_call_is_unavailable() {
 }
 
 #[tokio::test]
-async fn largest_get_many_keeps_request_order() {
+async fn maximum_size_get_many_returns_values_in_request_order() {
     let server = Server::unix(Script::default()).await;
     let wanted = |index: usize| v1::Wanted {
         binding: if index == 7 { "UNBOUND".into() } else { "LARGE".into() },
@@ -206,7 +206,7 @@ async fn largest_get_many_keeps_request_order() {
 }
 
 #[tokio::test]
-async fn stream_returns_one_reply_per_tag() {
+async fn lookup_stream_returns_one_reply_per_request() {
     let server = Server::unix(Script::default()).await;
     let (requests, mut replies) = client(&server.socket).stream(16).await.unwrap();
     let sender = tokio::spawn(async move {
@@ -316,8 +316,8 @@ async fn client_follows_ca_rotations_and_saves_bundle() {
     client.create_store(create("")).await.unwrap();
     assert_eq!(client.trust_held(), 0);
 
-    // Each round has three steps. The next authority issues certificates beside the old one, the server gets such a
-    // certificate, and the old one is dropped.
+    // Each rotation has three steps: the new CA is trusted beside the old CA, the server gets a certificate from the
+    // new CA, and the old CA is dropped.
     for (version, (before, next)) in [(1, (&first, &second)), (3, (&second, &third))] {
         server.script.set_bundle(version, &[next, before]);
         wait_for_bundle(&client, version).await;
@@ -450,7 +450,7 @@ async fn stream_fails_over_to_next_server() {
 }
 
 #[tokio::test]
-async fn remote_edge_fails_over_after_second_closed_connection() {
+async fn client_leaves_remote_edge_after_second_closed_connection() {
     let authority = Authority::new();
     let closed =
         || PublicError::new(ErrorKind::Unavailable, "closed").with_reason(wire::reason::CONNECTION_FAILED).into();
@@ -477,7 +477,7 @@ async fn remote_edge_fails_over_after_second_closed_connection() {
 }
 
 #[tokio::test]
-async fn failover_from_hung_server_is_sticky() {
+async fn client_stays_on_new_server_after_leaving_hung_one() {
     let authority = Authority::new();
     let server = Server::tls(&authority, Script::default()).await;
     // This listener accepts connections and never responds, like a hung process.
@@ -554,7 +554,7 @@ async fn count_attempts<T>(
 }
 
 #[tokio::test]
-async fn slow_call_stays_unless_another_server_is_healthier() {
+async fn slow_control_call_does_not_fail_over_to_equally_healthy_server() {
     let slow = || [(); 3].map(|()| Script::slow(Duration::from_secs(5)));
     let upload = v1::CreateStoreRequest { name: "x".repeat(1 << 20), ..Default::default() };
 
@@ -570,7 +570,7 @@ async fn slow_call_stays_unless_another_server_is_healthier() {
 }
 
 #[tokio::test]
-async fn blocked_connection_does_not_cause_failover() {
+async fn one_stalled_connection_to_healthy_server_does_not_cause_failover() {
     use tokio::{
         io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
         net::{TcpListener, TcpStream},
@@ -613,7 +613,7 @@ async fn blocked_connection_does_not_cause_failover() {
 }
 
 #[tokio::test]
-async fn frozen_or_partitioned_server_fails_over_to_healthiest() {
+async fn call_to_unresponsive_server_fails_over_to_healthiest_server() {
     let call = async |client: Client| client.timeout(Duration::from_secs(6)).create_store(create("")).await;
     let attempts = tokio::join!(
         count_attempts([Script::silent(), Script::silent(), Script::default()], call),

@@ -46,7 +46,7 @@ use crate::{
 const VERSION_PREFIX: &str = "cinnabar-trust-version: ";
 /// The timeout for fetching a bundle, and again for verifying it.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// The pause after a failed attempt.
+/// The delay before retrying a failed CA bundle update.
 const RETRY_AFTER: Duration = Duration::from_secs(2);
 
 /// Returns the version of a PEM CA bundle. It is 0 if the CA has never been rotated.
@@ -216,7 +216,7 @@ impl Client {
         let mut config = trust.config();
         let Target::Tls { tls, .. } = &mut config.target else { return Ok(()) };
         tls.ca_pem = trust_pem(&offered);
-        // The test client must not start an update of its own.
+        // Setting `trust_seen` keeps this temporary client from starting a bundle update of its own.
         let test_client =
             Self::new(Config { trust_seen: Some(Default::default()), trust_file: None, ..config.clone() })
                 .map_err(UpdateError::Unusable)?;
@@ -257,7 +257,8 @@ enum UpdateError {
     BundlesDiffer,
 }
 
-/// The future is boxed because it contains calls, and a call can start this function again.
+/// Runs one CA bundle update. The future is boxed because it is recursive: it makes calls, and any call can start an
+/// update.
 fn run_update(client: Client) -> Pin<Box<dyn Future<Output = ()> + Send>> {
     Box::pin(async move {
         if let Err(error) = client.update_from_cluster().await {

@@ -184,7 +184,7 @@ impl Cluster {
         stop_node(self.edges[number].take()).await
     }
 
-    /// Stops a relay in the same way.
+    /// Stops a relay and leaves its disk as it is. Returns false if it was down already.
     pub async fn stop_relay(&mut self, number: usize) -> bool {
         stop_node(self.relays[number].take()).await
     }

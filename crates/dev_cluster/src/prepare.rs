@@ -33,7 +33,7 @@ use types::{AccountId, ClusterId, NodeId, ParseIdError};
 
 /// The distance between the default ports of consecutive edges.
 const PORTS_PER_EDGE: u16 = 10;
-/// Relays use the second half of each port range, to avoid the edges' ports.
+/// The offset of a relay's ports within each port range. Relays use the second half, to avoid the edges' ports.
 const RELAY_PORT_SHIFT: u16 = 5;
 /// The first id for registered edges. An edge that joins gets its id from the control node.
 const FIRST_EDGE: u64 = 101;
@@ -41,7 +41,8 @@ const FIRST_EDGE: u64 = 101;
 pub const FIRST_RELAY: u64 = 11;
 /// How many relay ids fit below those of the edges.
 pub const RELAYS_MAX: u16 = 90;
-/// With certificates of this lifetime, a cluster that was stopped for weeks starts without having to renew them first.
+/// The lifetime of node certificates. It is long so that a cluster that was stopped for weeks starts without renewing
+/// them first.
 const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(90 * 86_400);
 const VAULT_PORT: u16 = 8200;
 const CA: &str = "tls/ca.pem";
@@ -91,10 +92,11 @@ pub enum Ports {
 /// How new edges are admitted to the cluster.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Admission {
-    /// They join with a token once the control node runs.
+    /// Edges join with a token once the control node runs.
     JoinToken,
-    /// They get their certificates now, and are listed under `[[register]]` in the control node's configuration. Used
-    /// by `--prepare`, which starts no node, and by benchmarks, which would exceed the per-address join rate limit.
+    /// Edges get their certificates in advance, and are listed under `[[register]]` in the control node's
+    /// configuration. Used by `--prepare`, which starts no node, and by benchmarks, which would exceed the per-address
+    /// join rate limit.
     Registered,
 }
 
@@ -387,7 +389,8 @@ impl PortChooser {
     /// OS assigns.
     fn choose_fixed_port(&self, preferred: SocketAddr) -> Result<SocketAddr> {
         let listen = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port));
-        // Tests prepare several clusters at once, which would compete for the default ports.
+        // Tests set `CINNABAR_ANY_PORT`, because they prepare several clusters at once that would compete for the
+        // default ports.
         let any = self.ports == Ports::EachStart || runtime::variable("CINNABAR_ANY_PORT").is_some();
         let port = if any { 0 } else { preferred.port() };
 

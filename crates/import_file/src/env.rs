@@ -19,7 +19,7 @@ use zeroize::Zeroizing;
 use crate::{Entry, FileForm, ParseError, ParsedFile, check_name, is_surely_name};
 
 pub(super) fn parse(text: &str, form: FileForm) -> ParsedFile {
-    // The kind of line break depends on the editor that wrote the file, and must not change a value.
+    // Normalise line breaks, so that a value does not depend on the editor that wrote the file.
     let text = Zeroizing::new(text.replace("\r\n", "\n").replace('\r', "\n"));
     let mut rest = Cursor { text: &text, line: 1 };
     let mut parsed = ParsedFile::default();
@@ -31,7 +31,7 @@ pub(super) fn parse(text: &str, form: FileForm) -> ParsedFile {
             None => break,
             Some('\n') => rest.advance(1),
             Some('#') => rest.skip_line(),
-            // A shell exports such a name without setting it.
+            // Skip `export NAME` without `=`, which sets no value.
             Some(_) if form == FileForm::Export && strip_export(rest.line_text()).is_some_and(is_name) => {
                 rest.skip_line()
             }
@@ -167,7 +167,7 @@ fn take_name(rest: &mut Cursor<'_>, after_stray: bool) -> Option<String> {
 
     let is_namelike =
         name.len() <= 64 && name.chars().all(|c| c.is_alphanumeric() || "_-.:/".contains(c)) && !name.contains("//");
-    // Base64 has `/` and `+`, and ends with one or two `=`.
+    // Detect a line of Base64, whose trailing `=` padding would make it look like `NAME=`.
     let is_base64 = name.contains(['/', '+']) && matches!(value.trim_end(), "" | "=");
     if name.is_empty()
         || !is_name(name) && (!is_namelike || is_base64)
@@ -305,7 +305,8 @@ fn read_quoted(rest: &mut Cursor<'_>, name: &str, quote: char) -> Result<String,
     let trailing = rest.line_text().trim_end();
     rest.skip_blanks();
     if !matches!(rest.peek(), None | Some('\n' | '#')) {
-        // JSON in double quotes looks like this. `'it'\''s'` does too, but only a shell writes that.
+        // Detect unescaped quotes inside the value, as in JSON within double quotes. Exclude a shell's `'it'\''s'`,
+        // which gets other advice.
         if let Some(more) = trailing.strip_suffix(quote)
             && !more.starts_with(['\\', quote])
         {
@@ -458,7 +459,8 @@ fn read_shell_word(rest: &mut Cursor<'_>) -> Result<String, String> {
                     "a shell would not read `{character}` as a part of the value: put the value into single quotes"
                 ));
             }
-            // No program exports a value like this. A shell would drop the quotes within it.
+            // Reject bare text after a quoted part. No program exports a value that way, and a shell would drop the
+            // inner quotes.
             (None, _) if was_quoted => {
                 return Err("the value contains the same quotes that surround it: put it into single quotes".to_owned());
             }

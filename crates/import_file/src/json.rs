@@ -33,7 +33,7 @@ pub(super) fn parse(text: &str) -> ParsedFile {
             for (name, part) in members {
                 let members = match part.node {
                     Node::Object(members) => members,
-                    // The short form has only the value.
+                    // In the short form, `"NAME": "value"`, the member is the value itself.
                     _ => vec![("value".to_owned(), Part { line: part.line, node: part.node })],
                 };
                 read_secret(part.line, Some(name), members, &mut parsed);
@@ -80,7 +80,8 @@ fn recognise_other_file(members: &[(String, Part)]) -> Option<&'static str> {
     )
 }
 
-/// Reads one secret from the members of its object. In an array the name is one of them.
+/// Reads one secret from the members of its JSON object. An array element has no `key`, so its name is one of the
+/// members.
 fn read_secret(line: usize, key: Option<String>, members: Vec<(String, Part)>, parsed: &mut ParsedFile) {
     let mut name = key.clone();
     let mut value = None;
@@ -288,7 +289,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_three_json_shapes_are_parsed() {
+    fn secrets_are_parsed_from_json_objects_and_arrays() {
         let workers = vec!["workers".to_owned()];
         let both = vec!["workers".to_owned(), "ai_gateway".to_owned()];
         for (text, wanted) in [

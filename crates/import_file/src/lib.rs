@@ -35,7 +35,7 @@ pub struct Entry {
     pub name: String,
     /// The value has 1 to 65,536 bytes.
     pub value: Zeroizing<Vec<u8>>,
-    /// The file may name scopes. An empty list lets no service use the secret.
+    /// The secret's scopes, if the file specifies them. An empty list lets no service use the secret.
     pub scopes: Option<Vec<String>>,
     pub comment: Option<String>,
     /// The entry begins at this line, counted from 1. It is 0 for a value that has a file of its own.
@@ -146,7 +146,7 @@ fn check_entries(entries: &[Entry], errors: &mut Vec<ParseError>) {
 
 const SKIP_EMPTY_ADVICE: &str = "An empty value usually means \"not set\": add --skip-empty to leave it out";
 
-/// Returns whether a text before `=` is a name, even if not a valid one. Otherwise it may be a part of a value.
+/// Whether the text before `=` is clearly meant as a name, valid or not. Any other text may be part of a secret value.
 fn is_surely_name(text: &str) -> bool {
     let is_word = text.chars().all(|c| c.is_alphabetic() || "_-.".contains(c));
     is_word && !(text.contains(char::is_lowercase) && text.contains(char::is_uppercase))
@@ -168,7 +168,7 @@ fn check_name(line: usize, name: &str, is_sure: bool) -> Option<ParseError> {
     let suggestion: String =
         name.chars().map(|c| if c.is_ascii_alphanumeric() || c == '-' { c } else { '_' }).collect();
     let what = match types::SecretName::new(suggestion.as_str()) {
-        // A name of another script leaves nothing to suggest.
+        // Suggest nothing if most characters were replaced by `_`, as in a name in a non-Latin script.
         Ok(suggestion) if suggestion.as_str().matches('_').count() * 2 <= name.chars().count() => {
             format!(
                 "{}: names may contain only letters, digits, `-` and `_`. {suggestion} would work",
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn file_form_is_detected_unless_specified() {
+    fn file_format_is_detected_by_default() {
         for (text, form, wanted) in [
             ("A=1", None, "A=1"),
             ("\u{feff}A=1", None, "A=1"),
@@ -277,7 +277,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn arbitrary_text_never_panics(text in "[A-Z=\"'`\\\\#$ \t\r\n{}\\[\\]:,a-zé]{0,80}", form in 0_u8..5) {
+        fn parsing_arbitrary_text_never_panics(text in "[A-Z=\"'`\\\\#$ \t\r\n{}\\[\\]:,a-zé]{0,80}", form in 0_u8..5) {
             let forms =
                 [None, Some(FileForm::Env), Some(FileForm::Json), Some(FileForm::Export), Some(FileForm::Docker)];
             let form = forms[usize::from(form)];

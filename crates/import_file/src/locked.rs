@@ -10,9 +10,9 @@ use crate::Entry;
 
 /// A tool that encrypts secrets or replaces them with references.
 struct Tool {
-    /// Its values or files begin with one of these.
+    /// The prefixes that identify the tool's values or files.
     prefixes: &'static [&'static str],
-    /// Completes "the value is …".
+    /// A description for messages, such as "encrypted by ejson". It follows "the value is".
     state: &'static str,
     /// This command prints the file with the real values.
     unlock: Option<&'static str>,
@@ -56,7 +56,7 @@ const NAMES_SHOWN: usize = 5;
 
 /// Returns the tool whose prefix starts the value or file.
 fn find_tool(text: &[u8]) -> Option<&'static Tool> {
-    // A file for `docker run` keeps its quotes in the value.
+    // Skip leading whitespace and quotes, because values from a `docker run` file keep their quotes.
     let start = text.iter().position(|byte| !b" \t\r\n\"'".contains(byte))?;
     TOOLS.iter().find(|tool| tool.prefixes.iter().any(|prefix| text[start..].starts_with(prefix.as_bytes())))
 }
@@ -70,7 +70,7 @@ pub fn describe_mask(value: &[u8]) -> Option<String> {
         text.split(|c| !masks.contains(&c)).any(|run| run.chars().count() >= length || !run.is_empty() && run == text)
     };
 
-    // Multi-line files often have rows of asterisks in their comments.
+    // Count asterisks only in single-line values, because multi-line files often have rows of them in comments.
     let is_masked = has_run(&BULLETS, 3) || !text.contains('\n') && text.len() > 2 && has_run(&['*'], 4);
     is_masked.then(|| {
         "the value has a run of mask characters (bullets or asterisks), as if copied from a masked field".to_owned()
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn tool_prefix_inside_value_is_ignored() {
+    fn encryption_prefix_in_middle_of_value_is_ignored() {
         assert_eq!(
             find_rejection("# was op://prod/db\nURL=https://shop://x\nNOTE='see op://prod/db'\nMODE=encrypted:yes\n"),
             None

@@ -1,14 +1,14 @@
-//! Reads Vault's responses for an import. Each function returns none for a response of another shape.
+//! Parses Vault's responses for an import. Each parser returns `None` if the response has an unexpected shape.
 
 use serde::de::{DeserializeOwned, IgnoredAny};
 
 pub struct Mount {
-    /// Has no trailing slash.
+    /// The mount's path, without a trailing slash.
     pub path: String,
     pub is_versioned: bool,
 }
 
-/// Returns none for any other secrets engine than KV. Reading from one could create credentials.
+/// Parses a KV mount. Returns `None` for other secrets engines, because reading from them could create credentials.
 pub fn read_mount(response: &str) -> Option<Mount> {
     let path: String = read_field(response, &["data", "path"])?;
     let engine: String = read_field(response, &["data", "type"])?;

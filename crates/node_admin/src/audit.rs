@@ -3,8 +3,8 @@
 //! Each entry holds the hash of the previous entry's stored bytes. The check also rebuilds each line's readable fields
 //! from its stored bytes and compares the two. It reports every entry that was removed, changed, moved or duplicated.
 //!
-//! The hash chain alone cannot detect a log that was truncated or replaced entirely. That requires a head that the
-//! operator recorded elsewhere, or the signature of the exporting node.
+//! The hash chain alone cannot detect a log that was truncated or replaced entirely. That requires the signature of the
+//! exporting node, or a head (the last entry's sequence number and hash) that the operator recorded elsewhere.
 
 mod check;
 mod from_data;

@@ -33,7 +33,7 @@ struct TestRow {
     name: String,
     kind: String,
     works: bool,
-    /// `None` if there is no encrypted key file.
+    /// Whether the keeper can decrypt the node's key file, or `None` if there is no encrypted key file.
     opens_file: Option<bool>,
     problem: Option<String>,
 }

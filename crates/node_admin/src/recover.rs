@@ -17,10 +17,11 @@ use wire::{internal, v1};
 
 use crate::snapshot::read_recovery_key;
 
-/// The token works for a day, which is enough to create a permanent one.
+/// The lifetime of the emergency token. A day is enough to create a permanent token.
 const LIFETIME: Duration = Duration::from_secs(86_400);
 
-/// `control_and_ca` replaces the context with a control node's address and its CA certificate file.
+/// Runs `token recover`. `control_and_ca` is a control node's address and CA certificate file, to use instead of the
+/// context.
 pub async fn run(
     global: &Global,
     key: Option<&Path>,

@@ -310,15 +310,15 @@ fn configured_node_key(path: &Path) -> Result<NodeKeyPair, Failure> {
     NodeKeyPair::from_file_bytes(keys.get(KeyName::Envelope).ok_or_else(missing)?.expose()).map_err(failed)
 }
 
-/// Chooses how to prove the backup's origin: by the hash of the first signer set if given, otherwise by the recovery
-/// key. No proof is required if the caller trusts the file or has neither.
+/// Chooses how to verify which cluster a backup came from: by the hash of the first signer set if given, otherwise by
+/// the recovery key. The origin is not verified if the caller trusts the file, or has neither the hash nor the key.
 fn choose_origin(signers: Option<&str>, trusted: bool, recovery: Option<[u8; 32]>) -> Result<Origin, Failure> {
     let malformed = |_| {
         Failure::usage("--signers: expected a hash of 64 hex digits, as printed by `cluster init` and `snapshot save`")
     };
 
     match (signers, recovery) {
-        // Trust nothing else, especially not a recovery key named by the file itself.
+        // Trust only the given hash. In particular, do not trust a recovery key named by the backup itself.
         (Some(text), _) => Ok(Origin::Signers(feed::Anchor {
             first_signer_set: text.parse::<Hash>().map_err(malformed)?,
             recovery: None,

@@ -149,7 +149,8 @@ fn open_signing_keys(
     let mut config: ControlConfig =
         arguments.config.as_deref().map(config::load).transpose().map_err(misused)?.unwrap_or_default();
 
-    // The directory may be a copy, or the disk of another machine.
+    // Look for the key files in `dir` instead of the configured data directory, because `dir` may be a copy or another
+    // machine's disk.
     let configured = std::mem::replace(&mut config.node.data_dir, dir.to_owned());
     for path in [&mut config.tls.key, &mut config.keys.node, &mut config.keys.signing] {
         if let Ok(relative) = path.strip_prefix(&configured) {

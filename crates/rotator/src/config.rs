@@ -9,7 +9,7 @@ use std::{
 use runtime::config::{Checks, HostPort, InvalidSetting, duration};
 use serde::{Deserialize, Serialize};
 
-/// Keeps a user name, with its random suffix, within MySQL's limit of 32 characters.
+/// The maximum length of `prefix`. It keeps a user name, with its random suffix, within MySQL's limit of 32 characters.
 const PREFIX_BYTES_MAX: usize = 19;
 
 /// Configuration of `cinnabar rotator run`. Relative paths of `ca_file` and `token_file` start at this file's
@@ -74,7 +74,8 @@ impl Checks for RotatorConfig {
     fn check(&self) -> Result<(), InvalidSetting> {
         let require = |holds: bool, key, rule: &str| if holds { Ok(()) } else { Err((key, rule.to_owned())) };
         require(self.check_every >= Duration::from_millis(100), "check_every", "must be at least 100ms")?;
-        // An attempt has ten minutes for `create`, `test` and `list`.
+        // Allow at most three minutes each, because `create`, `test` and `list` must all fit in a rotation attempt's
+        // ten minutes.
         require((1..=180).contains(&self.recipe_timeout.as_secs()), "recipe_timeout", "must be between 1s and 3m")?;
 
         let mut secrets = BTreeSet::new();

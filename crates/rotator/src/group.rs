@@ -16,14 +16,14 @@ use crate::{
 };
 
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
-/// Enough for a survey, a rotation, another survey, a retirement and a revocation. A busy database could otherwise keep
-/// a round going.
+/// The maximum number of passes per round, so that a busy database cannot keep a round going. It is enough to report
+/// the database's users, rotate, report again, and then retire and revoke the old user.
 const PASSES_MAX: usize = 6;
 
 #[derive(PartialEq, Eq)]
 enum StepOutcome {
     Applied,
-    /// The record has changed, and the step is no longer valid.
+    /// The group's record in the cluster has changed since it was read, so the step is no longer valid.
     Overtaken,
 }
 
@@ -85,7 +85,7 @@ impl<'a> Rotator<'a> {
         loop {
             let is_check_due = since_last_round >= check_interval;
             let result = match self.fetch_record().await {
-                // After a failed round, pending work waits for the next check.
+                // If the last round failed, do not retry pending work until `check_interval` has passed.
                 Ok(record) if is_check_due || (has_work(&record) && record.check_error.is_empty()) => {
                     since_last_round = Duration::ZERO;
                     self.run_round(record).await
@@ -135,7 +135,8 @@ impl<'a> Rotator<'a> {
         let listed = match recipe.list().await {
             Ok(listed) => listed,
             Err(error) => {
-                // A replica that is down must not keep a leaked password alive on the primary.
+                // Revoke even though the listing failed, so that a database replica that is down cannot keep a leaked
+                // password valid on the primary.
                 revoke_retired_unverified(&recipe, record).await;
                 return Err(error);
             }
@@ -148,7 +149,7 @@ impl<'a> Rotator<'a> {
             self.send(Step::Survey(survey.clone())).await?;
         }
 
-        // An urgent listing may omit sessions, so it cannot show that a user is idle.
+        // Retire no idle users during an urgent rotation, because the listing may then omit sessions.
         if !record.urgent {
             self.retire_idle(record, &survey).await?;
         }
@@ -174,7 +175,8 @@ impl<'a> Rotator<'a> {
         Ok(())
     }
 
-    /// Rejects a database that unexpectedly lacks a served user, because it may be the wrong database.
+    /// Fails if the database unexpectedly lacks a user whose credentials the cluster serves, because it may be the
+    /// wrong database.
     fn check_database(&self, record: &v1::Rotator, survey: &v1::UserSurvey) -> Result<(), RotatorError> {
         if self.may_repair || record.restored {
             return Ok(());
@@ -210,7 +212,8 @@ impl<'a> Rotator<'a> {
     }
 
     async fn revoke(&self, user: &str, listed: Option<&Users>) -> Result<(), RotatorError> {
-        // The cluster must not be able to have an arbitrary database user revoked.
+        // Revoke only this group's users, so that the cluster cannot make the rotator revoke an arbitrary database
+        // user.
         let belongs_to_group = self.recipe.is_own_name(user) || listed.is_some_and(|users| users.contains_key(user));
         if belongs_to_group {
             self.recipe.revoke(user).await?;
@@ -243,7 +246,8 @@ impl<'a> Rotator<'a> {
     }
 
     async fn create_and_publish(&self, user: &str) -> Result<StepOutcome, RotatorError> {
-        // A leak may have been reported during this pass. A leak reported from now on replaces this user.
+        // Fetch the record again, because a leak may have been reported during this pass. A leak reported later causes
+        // the new user to be replaced too.
         let is_urgent = self.fetch_record().await?.urgent;
         let recipe = Recipe { is_urgent, ..self.recipe };
         let password = recipe.create(user).await?;

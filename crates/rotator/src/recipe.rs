@@ -25,7 +25,7 @@ pub(crate) struct ListedUser {
 pub(crate) struct Recipe<'a> {
     pub(crate) group: &'a RotateGroup,
     pub(crate) time_limit: Duration,
-    /// The recipe may skip replicas, so it may not list all sessions.
+    /// Whether the rotation is urgent. The recipe may then skip database replicas, so its listing may omit sessions.
     pub(crate) is_urgent: bool,
 }
 
@@ -76,7 +76,7 @@ impl Recipe<'_> {
     async fn test(&self, user: &str, password: &str) -> Result<(), RotatorError> {
         self.run("test", Some(user), password).await?;
 
-        // A user that `list` omits would count as missing, and be replaced endlessly.
+        // Check that `list` includes the new user, which would otherwise count as missing and be replaced endlessly.
         if !self.is_listed(user).await? {
             return Err(RotatorError::NewUserNotListed);
         }
@@ -87,7 +87,7 @@ impl Recipe<'_> {
         Ok(self.list().await?.is_some_and(|users| users.contains_key(user)))
     }
 
-    /// Returns `None` for a random value, which has no users.
+    /// Lists the database's users. Returns `None` if the group has no recipe and only rotates a random value.
     pub(crate) async fn list(&self) -> Result<Option<Users>, RotatorError> {
         if self.group.command.is_empty() {
             return Ok(None);
@@ -133,7 +133,8 @@ impl Recipe<'_> {
         let mut stderr = String::from_utf8_lossy(&stderr).into_owned();
         mask_secret(&mut stderr, password);
         if verb == "create" {
-            // The recipe may have printed its own password before it failed.
+            // Also mask the text from stdout, because the recipe may have printed its own password there before it
+            // failed.
             mask_secret(&mut stderr, stdout);
         }
         Err(RotatorError::RecipeExit { verb, status, stderr: summarize_stderr(&stderr) })

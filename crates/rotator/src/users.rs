@@ -9,11 +9,12 @@ const UNKNOWN_REPORTED_MAX: usize = 100;
 
 pub(crate) struct Comparison {
     pub(crate) survey: v1::UserSurvey,
-    /// The cluster has requested a survey, or its record differs from this one.
+    /// Whether `survey` must be sent, because the cluster has requested it or has recorded a different one.
     pub(crate) must_report: bool,
 }
 
-/// `listed` is `None` for a random value, which has no database.
+/// Compares the users in the cluster's record with those in the database. `listed` is `None` if the group only rotates
+/// a random value.
 pub(crate) fn compare_users(record: &v1::Rotator, listed: Option<&Users>) -> Comparison {
     let Some(listed) = listed else {
         return Comparison { survey: v1::UserSurvey::default(), must_report: record.needs_survey };
@@ -51,7 +52,7 @@ fn find_missing(record: &v1::Rotator, listed: &Users) -> Vec<String> {
     select_names(record, |user| is_issued(user) && listed.get(&user.name).is_none_or(|found| found.is_partial))
 }
 
-/// Reconstructs the last survey from the cluster's record.
+/// Reconstructs the last report on the database's users from the cluster's record.
 fn recorded_survey(record: &v1::Rotator) -> v1::UserSurvey {
     v1::UserSurvey {
         missing: select_names(record, |user| is_issued(user) && user.missing),

@@ -85,7 +85,8 @@ impl ConfigFile {
 
     /// Returns the configuration that the node will have.
     pub(crate) fn decide<C: Checks>(&mut self, mut draft: Draft, is_in_use: bool) -> Result<C, Failure> {
-        // A node that rejoins must not lose its keeper because the option was forgotten.
+        // Keep the existing file's keepers by default, so that a rejoining node does not lose them if `--keeper` is
+        // omitted.
         if let Some(keepers) = self.existing.as_ref().and_then(|text| text.parse::<Table>().ok()?.remove("keeper")) {
             draft.settings.entry("keeper").or_insert(keepers);
         }

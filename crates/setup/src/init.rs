@@ -28,13 +28,14 @@ use crate::{
     settings,
 };
 
-/// The default quota is Cloudflare's, which three applications can exhaust.
+/// The quota that `init` gives the first account. The default quota is Cloudflare's, which three applications can
+/// exhaust.
 const SECRETS_MAX: u64 = 10_000;
 const STORES_MAX: u64 = 1000;
 
-/// Exists while the keys are being created. Holds the hash of the recovery key.
+/// The marker file that exists while the keys are being created. It holds the hash of the recovery key.
 const BOOTSTRAP_MARKER: &str = "init.bootstrap";
-/// Replaces the bootstrap marker, and exists until the edge has joined. Holds the edge's join token.
+/// The marker file that replaces the bootstrap marker until the edge has joined. It holds the edge's join token.
 const PROVISION_MARKER: &str = "init.provision";
 
 /// How far earlier runs of `init` got on this machine.
@@ -172,7 +173,7 @@ impl<'a> Init<'a> {
             )));
         }
 
-        // An interrupted run may have left its own recovery key file.
+        // Reject an existing recovery key file only on the first run, because an interrupted run may have left its own.
         if self.stage == InitStage::Fresh {
             Destination::choose(&self.recovery_file, None)?;
         }
@@ -180,7 +181,8 @@ impl<'a> Init<'a> {
         settings::check_new_edge(&self.edge)
     }
 
-    /// A machine that has lost its data must not start a second cluster when its provisioning runs again.
+    /// Fails if the machine is configured but its nodes' identities are missing. Running `init` again after a data loss
+    /// must not create a second cluster.
     fn check_existing(&self) -> Result<(), Failure> {
         let is_unfinished = self.stage == InitStage::Provisioning;
         if Layout::control(&self.control).is_enrolled() && (is_unfinished || Layout::edge(&self.edge).is_enrolled()) {
@@ -253,7 +255,8 @@ impl<'a> Init<'a> {
         runtime::read_checked_file(&self.control.tls.ca).is_ok_and(|ca| ca == context.ca.as_bytes())
     }
 
-    /// Deletes the identity last, because it shows which context belongs to the interrupted run.
+    /// Deletes the keys and context of an interrupted run. The identity directory is deleted last, because it is needed
+    /// to recognise that run's context.
     fn discard_unused_keys(&self) -> Result<(), Failure> {
         let identity = self.control.node.data_dir.join(IDENTITY_DIR);
         Contexts::change(&Contexts::path()?, |contexts| {
@@ -292,7 +295,7 @@ impl<'a> Init<'a> {
             token: new.operator.text().expose().to_owned(),
             account: Some(self.account.to_string()),
             edges: vec![edge],
-            // Behind NAT, this machine may not reach its advertised address.
+            // Also save a local address, because behind NAT this machine may not reach its advertised address.
             members: Vec::from_iter(self.machine.arguments.listen.map(|_| find_local_address(&self.control))),
             ..Context::default()
         };

@@ -23,7 +23,7 @@ use crate::{
     settings,
 };
 
-/// A control node's clock must agree with the cluster's within a second.
+/// The maximum difference between a joining control node's clock and the cluster's.
 const CLOCK_SKEW_MAX_MS: u64 = 1000;
 
 struct Join<'a> {
@@ -61,7 +61,7 @@ impl<'a> Join<'a> {
             global.timeout,
         )?;
         let text = types::decode_text(&bytes).map_err(misused)?;
-        // The file may hold the whole output of `node token create`.
+        // Search for the token, because the file may hold the whole output of `node token create`.
         let text = text
             .split(|c: char| c.is_whitespace() || c == '"')
             .find(|word| word.starts_with(JoinToken::PREFIX))
@@ -233,8 +233,8 @@ impl<'a> Join<'a> {
             }
 
             let data = self.machine.locate_data(self.role);
-            // A restore keeps the cluster's id, but not its first signers. The old control nodes would form a second
-            // cluster.
+            // Reject a control node from before a restore, because such nodes would form a second cluster. A restore
+            // keeps the cluster id, so compare the first signer set.
             let pinned = runtime::read_checked_file(&layout.signers).map_err(failed)?;
             let signers = self.token.signers();
             let is_same = pinned.trim_ascii() == signers.to_string().as_bytes()
@@ -273,8 +273,8 @@ impl<'a> Join<'a> {
         Ok(Some(terms))
     }
 
-    /// An edge that was offline while the cluster grew cannot discover the new control nodes once the old ones are
-    /// down.
+    /// Warns about control node addresses that the edge does not know. An edge that was offline while the cluster grew
+    /// cannot discover the new control nodes once the old ones are down.
     fn warn_of_unknown_addresses(&self, config: &EdgeConfig, file: &str) -> Result<(), Failure> {
         let discovered = enrol::Peers::read(&Layout::edge(config).discovered_peers()).map_err(failed)?;
         let known: Vec<_> = discovered.addresses().chain(config.control.upstreams()).collect();

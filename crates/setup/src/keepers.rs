@@ -27,13 +27,14 @@ const KINDS: [(&str, &[&str]); 7] = [
     ("file", &["path"]),
     ("command", &["path"]),
 ];
-/// Embedded so that `--dir` works without the installed package.
+/// The keeper scripts by name. They are embedded so that `--dir` works without the installed package.
 const SCRIPTS: [(&str, &str); 3] = [
     ("tpm", include_str!("../../../deploy/keepers/tpm")),
     ("transit", include_str!("../../../deploy/keepers/transit")),
     ("aws-kms", include_str!("../../../deploy/keepers/aws-kms")),
 ];
-/// `deploy/keepers/credential.conf` explains the choice of PCR.
+/// The shell command that creates a random key as a TPM-encrypted systemd credential. `deploy/keepers/credential.conf`
+/// explains the choice of PCR.
 const GENERATE_CREDENTIAL: &str =
     "head -c 32 /dev/urandom | systemd-creds encrypt --with-key=tpm2 --tpm2-pcrs=22 --name=keeper - $0 && sync -f $0";
 
@@ -164,7 +165,7 @@ pub(crate) fn grant_access(machine: &Machine<'_>, role: &str, keepers: &[KeeperC
             if runs_script(machine, keeper, "transit") { keeper.command.last().map(PathBuf::from) } else { None };
         if runs_script(machine, keeper, "tpm") {
             install_drop_in("tpm.conf", include_str!("../../../deploy/keepers/tpm.conf"))?;
-            // A TPM that was present before its udev rules were installed still belongs to root.
+            // Reapply the udev rules, because a TPM that was present before they were installed still belongs to root.
             run_tool("udevadm", &["trigger", "--settle", "--subsystem-match=tpmrm"])?;
             run_tool("gpasswd", &["--add", SERVICE_USER, "tss"])?;
         } else if keeper.name == "systemd" {

@@ -22,9 +22,9 @@ pub(crate) const SHARED_DIRECTORY: &str = "/usr/share/cinnabar";
 
 pub(crate) struct Machine<'a> {
     pub(crate) arguments: &'a MachineArgs,
-    /// Holds the configurations. With `--dir`, it holds everything else too.
+    /// The directory of the configuration files. With `--dir`, it holds all other files too.
     pub(crate) directory: PathBuf,
-    /// `None` with `--dir`.
+    /// The user that runs the nodes under systemd, or `None` with `--dir`.
     service_user: Option<User>,
     pub(crate) out: Output,
     pub(crate) timeout: Duration,
@@ -105,7 +105,8 @@ impl<'a> Machine<'a> {
             run_tool("chown", &["-R", &format!("{uid}:{gid}"), &data.join(".").to_string_lossy()])?;
         }
 
-        // An operator disables a node that must not return, such as one from before a restore.
+        // Do not start a disabled unit. Operators disable nodes that must not run again, such as one from before a
+        // restore.
         let disabled = |_| {
             Failure::failed(format!(
                 "{unit} is disabled, so it was not started. If it should run: `systemctl enable {unit}`"
@@ -114,7 +115,7 @@ impl<'a> Machine<'a> {
         run_tool("systemctl", &["is-enabled", &unit]).map_err(disabled)?;
         run_tool("systemctl", &["start", "--no-block", &unit])?;
 
-        // The keeper and the first sync can each take a whole timeout.
+        // Allow three times the timeout, because the keeper and the first sync can each take a whole one.
         let deadline = clock.monotonic().saturating_add(self.timeout.saturating_mul(3));
         let client = runtime::http::pooled_client(None).map_err(failed)?;
         let url = format!("http://{health}/readyz");

@@ -91,7 +91,8 @@ pub(crate) fn draft_control(
     draft.set("listen", "advertise", advertise.to_string());
     draft.set("listen", "grpc", SocketAddr::new(listen, port).to_string());
     draft.set("listen", "health", format_loopback(machine, 1, 7401));
-    // An edge on this machine cannot serve remote readers, because its certificate must not have a control node's name.
+    // Let the control node serve remote lookups. An edge on this machine cannot, because its certificate must not have
+    // a control node's name.
     draft.set("lookups", "grpc", SocketAddr::new(listen, choose_port(machine, 2, 7402)).to_string());
 
     if arguments.advertise.is_some() {
@@ -164,7 +165,8 @@ pub(crate) fn find_own_address(peer: &HostPort) -> Option<IpAddr> {
     (peer.host(), peer.port()).to_socket_addrs().ok()?.filter_map(route).min()
 }
 
-/// A certificate's private key never travels between nodes, so a node without its own copy serves only on loopback.
+/// Adds the dashboard settings. The private key of the dashboard's certificate is never sent between nodes, so a node
+/// without its own copy serves only on loopback.
 fn draft_dashboard(machine: &Machine<'_>, draft: &mut Draft, advertise: &HostPort, listen: IpAddr) {
     let arguments = machine.arguments;
     let shared = draft.settings.remove("dashboard");
@@ -218,7 +220,8 @@ pub(crate) fn draft_edge(machine: &Machine<'_>, role: &str, name: Option<&str>) 
     }
 
     if !machine.has_systemd() {
-        // Only root can add a user to a group. So every user may connect, and the rules decide who may read.
+        // Let every user connect, because only root could add users to the socket's group. The edge's rules decide who
+        // may read.
         draft.set("listen", "unix", socket(machine.locate(&format!("{role}.sock")), "0666"));
         draft.set("listen", "credentials", socket(machine.locate(&format!("{role}.cred")), "0600"));
     }

@@ -251,7 +251,7 @@ async fn wait_for_token(file: &Path) -> Result<JoinToken, Failure> {
     }
 }
 
-/// Locks the data directory. Otherwise two processes could lock its keys or join from it at the same time.
+/// Locks the data directory, so that two processes cannot encrypt the node's keys or join the cluster at the same time.
 fn lock(data: &Path) -> Result<DataLock, Failure> {
     RealDisk
         .create_dir_all(data)

@@ -34,7 +34,7 @@ pub(crate) async fn open_keys(store: &KeyStore, health: SocketAddr, metrics: &Me
     let check = readiness.check("keepers");
     check.not_ready("waiting for a response");
 
-    // The server takes the port over when this returns.
+    // Close the health connections on return, because the server then takes over the health port.
     let _closes_connections = stop.clone().drop_guard();
     tokio::select! {
         biased;
@@ -68,8 +68,8 @@ async fn try_until_open(store: &KeyStore, check: &Check) -> Result<NodeKeys, Fai
     }
 }
 
-/// Without this, systemd would restart the node after its start timeout, and each restart would try a rejected PIN
-/// again.
+/// Keeps extending systemd's start timeout. Otherwise systemd would restart the node, and each restart would try a
+/// rejected HSM PIN again.
 async fn keep_systemd_waiting(readiness: &Readiness) -> std::convert::Infallible {
     loop {
         RealClock::new().sleep(NOTIFY_INTERVAL).await;

@@ -33,7 +33,8 @@ pub struct Preflight {
 }
 
 impl Preflight {
-    /// If the process runs as root, it permanently becomes the owner of the data directory.
+    /// Checks a control node's files. A process that runs as root permanently switches to the user who owns the data
+    /// directory.
     pub fn check_control(&mut self, config: &ControlConfig) {
         self.check_node(&config.node.data_dir, &config.keeper);
         self.check_identity(&Layout::control(config), KeyFiles::control(config).locked(), &config.join, &config.keeper);
@@ -59,7 +60,7 @@ impl Preflight {
         }
     }
 
-    /// Changes the user like [`Self::check_control`].
+    /// Checks an edge's files. Switches from root to the data directory's owner, like [`Self::check_control`].
     pub fn check_edge(&mut self, config: &EdgeConfig) {
         let layout = Layout::edge(config);
         self.check_node(&config.node.data_dir, &config.keeper);
@@ -85,7 +86,7 @@ impl Preflight {
         for keeper in keepers {
             self.check("keeper.path", keeper.path.as_ref(), |path| require_secret(path, KEY_BYTES));
             self.check("keeper.pin_file", keeper.pin_file.as_ref(), |path| require_secret(path, 1));
-            // The dynamic linker searches for a bare name.
+            // Skip a module name without a directory, because the dynamic linker searches for it.
             self.check("keeper.module", keeper.module.as_ref().filter(|path| path.components().count() > 1), |path| {
                 Ok(fs::read(path)?)
             });
@@ -106,7 +107,8 @@ impl Preflight {
                 self.problems
                     .push(format!("tls.cert: {} is missing, although this node has joined before", tls.cert.display()));
             }
-            // Joining or `cluster init` writes these.
+            // Joining or `cluster init` will create the certificate files, so check that their directories are
+            // writable.
             for (key, file) in [("tls.cert", &tls.cert), ("tls.ca", &tls.ca)] {
                 self.check(key, file.parent(), |path| Ok(check_writable(path)?));
             }

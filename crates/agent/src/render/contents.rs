@@ -31,24 +31,24 @@ pub(super) type Content = Result<Zeroizing<Vec<u8>>, ContentError>;
 /// The edge state from which the contents were rendered.
 pub(super) struct Basis {
     listed: v1::ListBoundReply,
-    /// Whether any new position triggers a pass. Set if `listed` cannot reveal every change: it has no tags for
-    /// previous values, and may be older than the values that were read.
+    /// Whether to render again whenever the edge's position advances. Set if `listed` cannot reveal every change,
+    /// because the listing has no tags for previous values and may be older than the values that were read.
     follows_position: bool,
-    /// In the order of the plan.
+    /// The values that each file uses, in the order of the configuration.
     pub(super) files: Vec<FileValues>,
 }
 
 /// The values that went into one file.
 #[derive(Clone, Default)]
 pub(super) struct FileValues {
-    /// Excludes values that were read as `previous`.
+    /// The tags of the values, except for values that a template read as `previous`.
     pub(super) tags: Vec<u64>,
     pub(super) candidates: Vec<Candidate>,
 }
 
 impl Basis {
-    /// Reads the candidates again. A restarted edge forgets who holds them, and their rollout would otherwise wait
-    /// forever.
+    /// Reads the candidates again, and returns whether the rollout of any has finished. The reads also remind a
+    /// restarted edge who holds the candidates. Without that, the rollout would wait forever.
     pub(super) async fn has_rollout_finished(&self, edge: &EdgeReader) -> Result<bool, Failure> {
         for candidate in self.files.iter().flat_map(|file| &file.candidates) {
             if candidate.fetch_status(edge).await? != CandidateStatus::RollingOut {

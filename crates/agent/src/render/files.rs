@@ -19,7 +19,7 @@ use zeroize::Zeroizing;
 
 use super::plan::Target;
 
-/// Applies only if there is no old file to inherit from.
+/// The mode of a rendered file if none is configured and there is no old file to inherit from.
 const DEFAULT_MODE: u32 = 0o400;
 // These extended attributes control access to a file, in addition to its mode and owners.
 const POSIX_ACL: &str = "system.posix_acl_access";
@@ -107,8 +107,8 @@ pub(super) fn prepare<'a>(target: &'a Target, content: &[u8], dir: &Path) -> Res
 
 /// Renames the files of one set. If a rename fails, the earlier ones are rolled back.
 pub(super) fn commit_files(files: Vec<Prepared<'_>>) -> Result<Vec<Replaced<'_>>, Failure> {
-    // Write the marker first. After a crash between two renames, the next start completes the set and then runs its
-    // commands.
+    // Before renaming, write the marker files that record which `on_change` commands are due. After a crash between two
+    // renames, the next start completes the set and then runs those commands.
     for Prepared { target, .. } in files.iter().filter(|file| file.is_new_content && !file.target.on_change.is_empty())
     {
         disk::replace_file(&marker_path(target), &[], None).map_err(|error| explain_write(&target.path, &error))?;
@@ -159,8 +159,8 @@ pub(super) fn marker_path(target: &Target) -> PathBuf {
     hidden_sibling_path(&target.path, "due")
 }
 
-/// Locks the marker while its command runs. The command may start a second `render`, for example through a unit's
-/// `ExecStartPre=`, which must not run the command again.
+/// Locks the marker file while the `on_change` command of `target` runs. The command may start a second `render`, for
+/// example through a unit's `ExecStartPre=`, which must not run the command again.
 pub(super) fn lock_marker(target: &Target) -> Option<File> {
     open_marker(target).filter(|marker| marker.try_lock_shared().is_ok())
 }
@@ -176,7 +176,8 @@ fn open_marker(target: &Target) -> Option<File> {
     rustix::fs::open(marker_path(target), flags, Mode::empty()).ok().map(File::from)
 }
 
-/// The file is hidden because services often include whole directories with `*`.
+/// Returns the path of a dotfile next to `path`. It is hidden because services often include whole directories with
+/// `*`.
 fn hidden_sibling_path(path: &Path, suffix: &str) -> PathBuf {
     path.with_file_name(OsString::from_iter([
         ".".as_ref(),
@@ -216,7 +217,8 @@ fn may_be_planted(path: &Path, old: Access, named_owner: Option<u32>) -> bool {
 }
 
 fn choose_access(target: &Target, owner: Option<u32>, group: Option<u32>, old: Option<Access>) -> FileAccess {
-    // Files installed by packages are often world-readable. Only an explicit `mode` may allow that for a secret.
+    // Do not inherit permissions for other users, because files installed by packages are often world-readable. Only an
+    // explicit `mode` may allow that for a secret.
     let mode = target.mode.map(|mode| mode.bits()).or(old.map(|old| old.mode & 0o770)).unwrap_or(DEFAULT_MODE);
     FileAccess { mode, owner: owner.or(old.map(|old| old.owner)), group: group.or(old.map(|old| old.group)) }
 }
@@ -277,7 +279,8 @@ fn copy_access_attributes(from: &Path, to: &Path) -> io::Result<()> {
 
     match read_attribute(from, POSIX_ACL) {
         Some(list) => lsetxattr(to, POSIX_ACL, &mask_acl(list), XattrFlags::empty())?,
-        // A new file inherits its directory's default ACL, which may include users who could not read the old file.
+        // Remove the default ACL that the new file inherited from its directory. It may include users who could not
+        // read the old file.
         None if read_attribute(to, POSIX_ACL).is_some() => lremovexattr(to, POSIX_ACL)?,
         None => {}
     }
@@ -331,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn update_keeps_mode_but_removes_world_access() {
+    fn rewritten_file_inherits_mode_without_world_access() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path();
         let target = make_target(dir, "tls/shop/key", "");
@@ -355,7 +358,7 @@ mod tests {
 
     #[test]
     #[ignore = "needs root: it gives a file to another user"]
-    fn update_keeps_owner_except_in_shared_directory() {
+    fn rewritten_file_keeps_its_owner_in_private_directory() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path();
         let target = make_target(dir, "key", "");
@@ -385,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn update_keeps_acl_and_never_widens_access() {
+    fn rewritten_file_keeps_acl_without_widening_access() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path();
         let target = make_target(dir, "key", "mode = '0640'");
@@ -407,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn foreign_file_is_untrusted_in_sticky_directory_or_on_owner_change() {
+    fn file_that_another_user_may_have_planted_is_untrusted() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("key");
         let other_user = rustix::process::geteuid().as_raw() + 1;

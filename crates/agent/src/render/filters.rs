@@ -11,7 +11,7 @@ use base64::{
 use minijinja::{Environment, Error, ErrorKind, Value, filters, value::Kwargs};
 use zeroize::Zeroizing;
 
-/// The kind of our own errors. They never contain a value, so they are shown in full.
+/// The error kind that these filters use. Their errors never contain a secret value, so they are shown in full.
 pub(super) const REJECTED: ErrorKind = ErrorKind::BadSerialization;
 
 pub(super) fn add_all(environment: &mut Environment<'_>) {
@@ -24,13 +24,14 @@ pub(super) fn add_all(environment: &mut Environment<'_>) {
     environment.add_filter("b64decode", decode_to_text);
 }
 
-/// Jinja's filter is meant for paths and keeps `/`. In a password, that would terminate the URL's authority.
+/// Percent-encodes a value, including `/`. Jinja's `urlencode` keeps `/`, which in a password would terminate the URL's
+/// authority.
 fn encode_for_url(value: &Value) -> Result<String, Error> {
     reject_undefined(value)?;
     Ok(filters::urlencode(value)?.replace('/', "%2F"))
 }
 
-/// Also escapes characters that JSON allows in a string, but that TOML or YAML reject or treat as a line break.
+/// Like Jinja's `tojson`, but also escapes the characters that TOML or YAML would reject or treat as a line break.
 fn quote_for_json(value: &Value, indent: Option<Value>, options: Kwargs) -> Result<String, Error> {
     reject_undefined(value)?;
 
@@ -46,13 +47,14 @@ fn quote_for_json(value: &Value, indent: Option<Value>, options: Kwargs) -> Resu
     Ok(quoted)
 }
 
-/// Jinja's filters turn a missing field into `null` or an empty string, which a service would then use as its password.
+/// Fails for a missing field. Jinja's filters would turn it into `null` or an empty string, which a service would then
+/// use as its password.
 fn reject_undefined(value: &Value) -> Result<(), Error> {
     if value.is_undefined() { Err(ErrorKind::UndefinedError.into()) } else { Ok(()) }
 }
 
 fn parse_json(text: &str) -> Result<Value, Error> {
-    // The parser's own message could quote the value.
+    // Discard the parser's error message, because it could quote the value.
     let parsed: serde_json::Value =
         serde_json::from_str(text).map_err(|_| Error::new(REJECTED, "the value is not JSON"))?;
     Ok(Value::from_serialize(parsed))

@@ -9,7 +9,7 @@ use tokio::{process::Command, time::timeout};
 /// How long a command that timed out may take to exit after SIGTERM.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Runs the command, and returns why it failed. Dropping the future sends it SIGTERM.
+/// Runs the command. An error describes why it failed. Dropping the future sends SIGTERM to the command.
 ///
 /// The command gets its own process group, so that signals also reach its descendants. That prevents it from prompting
 /// on the terminal, as `sudo` does, so `keeps_terminal` leaves it in the current group.

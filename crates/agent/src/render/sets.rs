@@ -44,7 +44,7 @@ pub(super) struct Sets<'a> {
     /// Each future yields the command's index in `reloads`, and its result.
     running: FuturesUnordered<LocalBoxFuture<'a, (usize, Result<(), String>)>>,
     reports: FuturesUnordered<LocalBoxFuture<'a, ()>>,
-    /// The output of the last pass, kept while a skipped set still needs it.
+    /// The contents from the last rendering pass, kept until the file sets that it skipped have been written.
     deferred: Option<DeferredPass>,
     passes: u64,
     out: Output,
@@ -63,7 +63,7 @@ struct FileSet<'a> {
     last_access: Vec<Option<Access>>,
     /// Whether the last pass skipped this set because one of its commands was running.
     was_skipped: bool,
-    /// The set is blocked while this holds a failure.
+    /// The last failure to write this set. The set is blocked until the failure is cleared.
     retry: RetryState,
     written: FileValues,
     /// The tags that the files had when all their commands last succeeded.
@@ -75,7 +75,7 @@ struct Reload<'a> {
     words: &'a [String],
     files: Vec<&'a Target>,
     set: usize,
-    /// The pass that made the command due.
+    /// The number of the rendering pass that made the command due, or `None` if the command is not due.
     due_since: Option<u64>,
     is_running: bool,
     retry: RetryState,
@@ -137,8 +137,8 @@ impl<'a> Sets<'a> {
             if self.has_skipped_set() { Some(DeferredPass { contents, values: values.to_vec() }) } else { None };
     }
 
-    /// Writes a skipped set as soon as each of its commands has run once. By the next pass, a retry might have made the
-    /// set busy again.
+    /// Writes a file set that the last pass skipped, as soon as each of the set's commands has run once. Waiting for
+    /// the next pass could skip the set again, because a failed command may be rerunning by then.
     fn write_deferred(&mut self, set: usize) {
         let is_waiting =
             |reload: &Reload<'_>| reload.set == set && reload.due_since.is_some() && reload.retry.retry_at.is_none();
@@ -168,14 +168,15 @@ impl<'a> Sets<'a> {
         let mut candidates: Vec<_> = files().flat_map(|file| file.candidates.clone()).collect();
 
         if set.retry.failure.is_some() {
-            // The edge has served these candidates, but they never reached the service.
+            // Report as failed the candidates that the edge has served but that were never written to the files.
             candidates.retain(|candidate| !set.written.tags.contains(&candidate.tag));
             return self.report_failure(candidates, "render cannot write the files that use the value".to_owned());
         }
         set.written = FileValues { tags: files().flat_map(|file| file.tags.clone()).collect(), candidates };
     }
 
-    /// A service keeps its old values until the commands of their files have succeeded.
+    /// Builds the report of the values in use. A service is assumed to use its old values until the `on_change`
+    /// commands have succeeded.
     fn describe_use(&mut self) -> v1::ReportUseRequest {
         let mut report = v1::ReportUseRequest::default();
         for (number, set) in self.sets.iter_mut().enumerate() {
@@ -194,7 +195,7 @@ impl<'a> Sets<'a> {
         report
     }
 
-    /// If a report is lost, the next failure repeats it.
+    /// Reports `candidates` to the edge as failed. If the report is lost, the next failure repeats it.
     fn report_failure(&self, candidates: Vec<Candidate>, reason: String) {
         let edge = self.edge;
         let out = self.out;
@@ -359,7 +360,8 @@ impl<'a> Sets<'a> {
         let reload = &mut self.reloads[number];
         reload.is_running = false;
 
-        // A command may move its file or change the mode. That must not trigger a pass, which would rerun the command.
+        // Record the files' owners and modes again, because the command may have moved a file or changed its mode. That
+        // must not trigger a rendering pass, which would rerun the command.
         let set = &mut self.sets[reload.set];
         set.last_access = set.read_access();
         let names = name_files(reload.files.iter().copied());
@@ -381,7 +383,7 @@ impl<'a> Sets<'a> {
         }
 
         reload.due_since = None;
-        // A marker that cannot be removed only costs another run.
+        // Ignore an error: a leftover marker file only makes the command run once more.
         for target in &reload.files {
             let _ = fs::remove_file(files::marker_path(target));
         }
@@ -449,7 +451,7 @@ impl RetryState {
         }
     }
 
-    /// Returns whether there was a failure.
+    /// Resets the retry state, and returns whether it held a failure.
     fn clear(&mut self) -> bool {
         std::mem::replace(self, Self::NONE).failure.is_some()
     }

@@ -44,7 +44,8 @@ impl Suspects {
                 return false;
             }
 
-            // The first run with the old value decides. If that failed too, clear the suspect once the command works.
+            // The command's first run with the old value decides whether the candidate is to blame. If that run failed
+            // too, stop suspecting the candidate once the command works again.
             let does_old_value_work = *suspect.does_old_value_work.get_or_insert(result.is_ok());
             does_old_value_work || result.is_err()
         });
@@ -61,12 +62,13 @@ impl Suspects {
         self.have_changed.update(|changed| changed || all.len() != count);
     }
 
-    /// Redirects `wanted` to the fallback version if it would return a suspect.
+    /// Redirects `wanted` to the fallback version if it would return a candidate that is suspected of causing a
+    /// failure.
     pub(super) fn avoid(&self, wanted: v1::Wanted) -> v1::Wanted {
         self.all.borrow().iter().find_map(|suspect| suspect.candidate.avoid(&wanted)).unwrap_or(wanted)
     }
 
-    /// Reports all suspects, and forgets those whose rollout is over.
+    /// Reports all suspected candidates to the edge, and forgets those whose rollout is over.
     pub(super) async fn report(&self, edge: &EdgeReader) -> Result<(), Failure> {
         let all = self.all.borrow().clone();
         for Suspect { candidate, reason, does_old_value_work, .. } in all {

@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn template_needs_only_secrets_of_taken_branch() {
+    fn template_requests_only_secrets_in_executed_branches() {
         let source = "{% if secret('MODE') == 'tls' %}key={{ secret('shared/key') }}{% else %}{{ secret('PLAIN') }}{% \
              endif %} old={{ previous('DB') }}\n";
         assert_eq!(fill_with(source, &Values::new()).1, ["DB", "MODE", "PLAIN"]);
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_name_the_line_and_never_a_value() {
+    fn template_errors_give_line_number_without_secret_values() {
         let values = |value: &[u8]| Values::from([(secret("DB", false), Ok(value.to_vec().into()))]);
         for (source, value, expected) in [
             ("a\n{{ secret('DB') | int }}", &b"hunter2"[..], "value: app.conf:2: invalid operation"),

@@ -1,7 +1,7 @@
 //! Re-executes this program in another role, and passes it its input through a pipe.
 //!
-//! The supervisor receives the front's arguments this way and has its own process name, so `pkill` matches only the
-//! front. If it matched both, they would mistake its signal for one sent to the whole group.
+//! The supervisor receives its arguments this way and has its own process name, so `pkill` matches only the front, the
+//! process that the user started. If `pkill` signalled both, they would assume that the whole group had the signal.
 //!
 //! The process that becomes the command receives the command line and the values. It exists because signals must be
 //! unblocked between `fork` and `exec`, where safe Rust cannot run.
@@ -84,7 +84,8 @@ pub(super) fn start(
 
     // This path leads to the running program even after an upgrade has replaced its file.
     let mut command = Command::new("/proc/self/exe");
-    // Newer versions of systemd also identify the recipient of sockets by its pidfd. That check is optional.
+    // Newer versions of systemd also identify the recipient of sockets by its pidfd, which would not match the child.
+    // That check is optional, so remove its variable.
     command.arg0(role.name()).envs(variables).env_remove("LISTEN_PIDFDID");
     let child = command.env(HANDOVER, format!("{} {}", role.name(), reader.as_raw_fd())).spawn()?;
     drop(reader);
@@ -148,7 +149,7 @@ fn write_list(pipe: &mut impl Write, list: &[&OsStr]) -> io::Result<()> {
     Ok(())
 }
 
-/// Does not read past the list, because relayed signals follow in the same pipe.
+/// Reads one list of strings and no further bytes, because relayed signals follow in the same pipe.
 fn read_list(pipe: &mut impl Read) -> io::Result<Vec<OsString>> {
     let mut list = Vec::new();
     for _ in 0..read_length(pipe)? {

@@ -113,7 +113,7 @@ async fn read_launch(
     held: &[Variable],
     health: &RolloutHealth,
 ) -> Result<Launch, Failure> {
-    // A job that was suspended with Ctrl-Z must not resume on its own.
+    // Delay the restart while the job is suspended with Ctrl-Z, so that it does not resume on its own.
     while tree::is_parent_stopped() {
         pause(POLL_INTERVAL).await;
     }
@@ -133,7 +133,7 @@ fn find_variable<'a>(chosen: &'a [Variable], name: &str) -> Option<&'a Variable>
 }
 
 fn random_delay(max: Duration) -> Duration {
-    // A new hasher has random keys.
+    // A new hasher has random keys, so its output serves as a random number.
     let random = RandomState::new().hash_one(0_u8);
     max.mul_f64(random as f64 / u64::MAX as f64)
 }
@@ -148,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn restart_is_triggered_by_new_values_not_new_secrets() {
+    fn only_changed_values_trigger_a_restart() {
         let variables = |tags: &[(&str, u64)]| -> Vec<Variable> {
             let make = |&(name, tag): &(&str, u64)| Variable {
                 name: name.into(),

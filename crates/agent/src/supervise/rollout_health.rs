@@ -4,8 +4,8 @@
 //! command then uses their fallback versions for the rest of the rollout. This needs only the edge, so it works without
 //! the control plane.
 //!
-//! The failure counts only once the command has run longer with the old values. If the real cause is elsewhere, such as
-//! a database outage, it fails with those too.
+//! The failure counts only once the command has run longer with the old values than it did with the candidates. If the
+//! real cause is elsewhere, such as a database outage, the command fails with the old values too.
 
 use std::time::Duration;
 
@@ -18,7 +18,8 @@ use crate::{
     edge_reader::EdgeReader,
 };
 
-/// The command must run with the old values for twice as long as it did with the candidates, within these bounds.
+/// Bounds on how long the command must run with the old values before a candidate is blamed. Within them, the time is
+/// twice as long as the command ran with the candidates.
 const COMPARISON_MIN: Duration = Duration::from_millis(1500);
 const COMPARISON_MAX: Duration = Duration::from_secs(120);
 
@@ -28,7 +29,7 @@ pub(super) struct RolloutHealth {
     running: Vec<Candidate>,
     pub(super) failed: Vec<Candidate>,
     reason: String,
-    /// None while no command runs.
+    /// When the running command was started, or `None` while no command runs.
     started: Option<Instant>,
     /// How long the command must run with the old values before the failure counts.
     comparison: Duration,
@@ -40,7 +41,8 @@ impl RolloutHealth {
         self.started = Some(Instant::now());
     }
 
-    /// Finishes the comparison when the command has exited with the old values.
+    /// Handles the exit of a command that was restarted with the old values. If it succeeded, reports the candidates as
+    /// failed.
     pub(super) async fn conclude(&mut self, edge: &EdgeReader, status: WaitStatus, out: Output) {
         if self.failed.is_empty() {
             return;

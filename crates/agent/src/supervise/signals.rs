@@ -27,7 +27,8 @@ use super::tree;
 /// How long a relayed signal waits for the supervisor's matching signal. The kernel signals a group at once, but
 /// systemd signals processes one by one.
 const WAIT_FOR_OWN: Duration = Duration::from_millis(100);
-/// The supervisor's own signal waits longer, because a busy machine may be slow to schedule the front.
+/// How long a signal that the supervisor received waits for the front process to relay the same signal. This is the
+/// longer wait, because a busy machine may be slow to schedule the front.
 const WAIT_FOR_RELAYED: Duration = Duration::from_millis(500);
 
 /// Signals whose default action does not terminate a process.
@@ -35,8 +36,8 @@ const HARMLESS: [Signal; 4] = [Signal::WINCH, Signal::URG, Signal::CONT, Signal:
 
 fn list_handled() -> SigSet {
     let mut handled = SigSet::all();
-    // SIGCHLD concerns our own children. The other two suspend a background job that uses its terminal, and must
-    // suspend all its processes.
+    // Do not intercept these signals. SIGCHLD concerns our own children. SIGTTIN and SIGTTOU suspend a background job
+    // that uses its terminal, and must suspend all its processes.
     for kept in [named::SIGCHLD, named::SIGTTIN, named::SIGTTOU] {
         handled.remove(kept);
     }
@@ -170,11 +171,11 @@ impl SignalClassifier {
     }
 }
 
-/// The signals that only one of the two processes has received so far.
+/// The signals that either the front process or the supervisor has received so far, but not both.
 #[derive(Default)]
 struct Unpaired {
     signals: Vec<PendingSignal>,
-    /// When each signal number was last paired.
+    /// When both processes last received each signal, by signal number.
     paired: BTreeMap<i32, Instant>,
 }
 
@@ -182,8 +183,8 @@ struct PendingSignal {
     signal: Signal,
     is_relayed: bool,
     is_before_command: bool,
-    /// The group received the same signal at about the same time, and the kernel would have merged the two. The
-    /// `timeout` command sends signals this way.
+    /// Whether the whole process group received the same signal at about the same time, in which case the kernel would
+    /// have merged the two. The `timeout` command sends signals this way.
     is_duplicate: bool,
     due: Instant,
 }
@@ -241,7 +242,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn signal_to_both_front_and_group_counts_once() {
+    fn signal_sent_to_both_process_and_its_group_counts_once() {
         let mut unpaired = Unpaired::default();
         assert_eq!((unpaired.pair(Signal::TERM, true), unpaired.pair(Signal::TERM, true)), (None, None));
         assert_eq!(unpaired.pair(Signal::HUP, true), None);

@@ -26,9 +26,9 @@ use rustix::net::{
 use tokio::{io::Interest, net::UnixDatagram};
 
 const NOTIFY_SOCKET: &str = "NOTIFY_SOCKET";
-/// systemd ignores longer notifications.
+/// The maximum size of a notification. systemd ignores longer ones.
 const MESSAGE_BYTES_MAX: usize = 4096;
-/// Linux passes at most 253 descriptors in one message.
+/// The buffer size for a message's credentials and descriptors. Linux passes at most 253 descriptors in one message.
 const ANCILLARY_BYTES: usize = rustix::cmsg_space!(ScmRights(253), ScmCredentials(1));
 
 /// Returns the systemd variables that hold the parent's PID, rewritten to this process's PID.
@@ -52,8 +52,8 @@ impl NotifyProxy {
         let inbox = UnixDatagram::unbound()?;
         net::sockopt::set_socket_passcred(&inbox, true)?;
 
-        // Some clients, such as Puma, cannot use an abstract address. It is the last resort in a sandbox without a
-        // writable directory.
+        // Prefer a socket file, because some clients, such as Puma, cannot use an abstract address. An abstract address
+        // is the last resort in a sandbox without a writable directory.
         let directories = runtime::variable("RUNTIME_DIRECTORY")
             .map(PathBuf::from)
             .into_iter()
@@ -110,7 +110,8 @@ impl NotifyProxy {
             }
         }
 
-        // With either of these, systemd would stop the unit when the command is only being restarted.
+        // Drop `MAINPID` and `STOPPING=`, which would make systemd stop the unit when the command is only being
+        // restarted.
         let is_safe = |line: &&[u8]| !line.starts_with(b"MAINPID") && !line.starts_with(b"STOPPING=");
         let text = text[..length].split(|byte| *byte == b'\n').filter(is_safe).collect::<Vec<_>>().join(&b'\n');
         Ok((is_trusted && !text.is_empty()).then_some((text, files)))
@@ -131,12 +132,13 @@ impl NotifyProxy {
 
 impl Drop for NotifyProxy {
     fn drop(&mut self) {
-        // An abstract address has no file, and a file that stays behind is harmless.
+        // Ignore an error: an abstract address has no file, and a leftover file is harmless.
         let _ = fs::remove_file(&self.address);
     }
 }
 
-/// Any user can write to the socket. A command that has switched to another user is recognised by its cgroup.
+/// Whether the sender belongs to this systemd unit, which must be checked because any user can write to the socket. A
+/// command that has switched to another user is recognised by its cgroup.
 fn is_from_unit(sender: UCred) -> bool {
     let read_cgroup = |process: &str| fs::read(format!("/proc/{process}/cgroup")).ok();
     sender.uid == rustix::process::getuid()

@@ -89,8 +89,8 @@ impl ProcessTree {
     /// child may take.
     pub(super) fn spread_termination(&mut self, reached_group: bool) {
         if reached_group {
-            // systemd has signalled the other groups too, so their processes are signalled from here only once
-            // orphaned.
+            // This process group already has the signal. systemd signals the other process groups too, so send SIGTERM
+            // to their processes only once they are orphaned.
             let members = list_descendants().into_iter().map(|entry| entry.id).filter(|id| is_in_own_group(*id));
             self.run.terminated.extend(members);
         } else {
@@ -106,8 +106,8 @@ impl ProcessTree {
         self.set_deadline();
     }
 
-    /// Waits until a process exits or a sweep is due. Once the child exits, the other processes are stopped too.
-    /// Returns the child's status when no process is left. This is safe to cancel.
+    /// Waits until a process exits or a scan for orphans is due. Once the child exits, the other processes are stopped
+    /// too. Returns the child's status when no process is left. This is safe to cancel.
     pub(super) async fn advance(&mut self, may_sweep: bool) -> Option<WaitStatus> {
         let sweep = if may_sweep { self.run.next_sweep } else { None };
         let is_empty = tokio::select! {
@@ -174,12 +174,13 @@ impl ProcessTree {
 
     /// Sends SIGTERM to the processes that are due for it, and SIGCONT to suspended ones.
     fn terminate(&mut self) {
-        // True only once, because a process that starts later may be cleaning up for its parent.
+        // Signal all descendants only once, when the grace period ends. A process that starts later may be cleaning up
+        // for its parent.
         let is_grace_over = self.run.grace_end.take_if(|end| *end <= Instant::now()).is_some();
         let processes = list_descendants();
         let due = processes.iter().filter(|entry| entry.is_child || is_grace_over);
 
-        // `/proc` may hide processes, but the child is known without it.
+        // Add the child explicitly, because `/proc` may hide processes.
         for id in self.run.child.into_iter().chain(due.map(|entry| entry.id)) {
             if self.run.terminated.insert(id) {
                 let _ = process::kill_process(id, Signal::TERM);
@@ -193,7 +194,7 @@ impl ProcessTree {
 }
 
 fn is_in_own_group(id: Pid) -> bool {
-    // A group whose leader is outside of this PID namespace has the id 0, which `rustix` cannot express.
+    // Use `nix`, because `rustix` cannot express the id 0 of a group whose leader is outside this PID namespace.
     nix::unistd::getpgid(Some(nix::unistd::Pid::from_raw(id.as_raw_pid()))) == Ok(nix::unistd::getpgrp())
 }
 
@@ -205,7 +206,8 @@ struct Process {
     /// Whether it is a direct child of this process, started or adopted.
     is_child: bool,
     state: char,
-    /// A process appears as a zombie once its main thread has exited, even if other threads are still running.
+    /// Whether the process has threads besides its main thread. It appears as a zombie once the main thread has exited,
+    /// even if others are still running.
     has_threads: bool,
 }
 
@@ -218,7 +220,7 @@ fn list_descendants() -> Vec<Process> {
     let dirs =
         fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(|entry| entry.file_name().into_string().ok());
     for dir in dirs.filter(|name| name.starts_with(|first: char| first.is_ascii_digit())) {
-        // A process may exit at any time.
+        // Skip a process that has exited since `/proc` was listed.
         let Ok(status) = Status::read(&dir) else { continue };
         let Some(id) = status.list_ids().nth(depth).and_then(|id| Pid::from_raw(id.parse().ok()?)) else { continue };
         let is_child = status.field("PPid") == own.field("Tgid");
@@ -250,7 +252,7 @@ struct Status(String);
 
 impl Status {
     fn read(dir: &str) -> io::Result<Self> {
-        // The name of a process may be any bytes.
+        // Decode lossily, because a process name need not be UTF-8.
         Ok(Self(String::from_utf8_lossy(&fs::read(Path::new("/proc").join(dir).join("status"))?).into_owned()))
     }
 
@@ -262,7 +264,8 @@ impl Status {
         self.field("State").chars().next().unwrap_or_default()
     }
 
-    /// Lists the ids of the process, from the namespace of `/proc` inwards. Some sandboxes show only one.
+    /// Lists the process's PID in each nested namespace, starting with the namespace of `/proc`. Some sandboxes provide
+    /// only one PID.
     fn list_ids(&self) -> impl Iterator<Item = &str> {
         let ids = self.field("NSpid");
         let ids = if ids.is_empty() { self.field("Tgid") } else { ids };

@@ -133,7 +133,7 @@ async fn add(
 
 /// Carries settings over to `context` from the context of the same `name` that it replaces.
 fn inherit_settings(context: &mut Context, replaced: Context, name: &str, keep_token: bool) -> Result<(), Failure> {
-    // The old token may be the only copy, but must not be sent to another cluster.
+    // Keep the old token, because it may be the only copy. Fail if it would then be sent to another cluster.
     if keep_token && !replaced.token.is_empty() {
         if !share_authority(&replaced.ca, &context.ca) {
             return Err(Failure::usage(format!(

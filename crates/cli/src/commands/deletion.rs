@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn quota_below_retained_secrets_warns() {
+    fn lowering_quota_below_retained_deleted_secrets_warns() {
         let quota = v1::Quota {
             deleted_secrets: 9,
             undelete_secrets_max: 9,

@@ -17,9 +17,9 @@ use wire::{ErrorKind, reason, v1};
 
 use super::fetch;
 
-/// A node needs up to 3 s to detect that it has no quorum.
+/// How long to wait for a control node's diagnosis. A node needs up to 3 s to detect that it has no quorum.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
-/// A finding shows this many cases, unless `--all` is given.
+/// The maximum number of occurrences listed for each finding, unless `--all` is given.
 const CASES_SHOWN: usize = 3;
 const COLUMNS: usize = 100;
 
@@ -272,7 +272,7 @@ fn describe_finding(finding: &FindingRow, all: bool, lines: &mut Vec<String>) {
 
     let label = if finding.fault { "FAULT    " } else { "warning  " };
     wrap(label, &format!("{}: {}", finding.kind, cases.join("; ")), lines);
-    // The cause of a warning is usually obvious from its case.
+    // Print a warning's causes only with `--all`, because they are usually obvious.
     if finding.fault || all {
         wrap("  cause  ", &finding.causes, lines);
     }
@@ -304,7 +304,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn thousand_silent_edges_fit_one_screen_by_default() {
+    fn report_on_thousand_silent_edges_fits_one_screen() {
         let make_finding = |kind: v1::FindingKind, fault| v1::Finding {
             kind: kind.into(),
             name: "some_kind".into(),

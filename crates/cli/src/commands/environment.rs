@@ -24,7 +24,8 @@ use wire::v1;
 
 /// Cloudflare API clients read the token from this variable.
 const TOKEN_VARIABLE: &str = "CLOUDFLARE_API_TOKEN";
-/// These are unset, because clients would send the user's Cloudflare credentials to the cluster instead of the token.
+/// The variables to unset, because clients would otherwise send the user's Cloudflare credentials to the cluster
+/// instead of the token.
 const CREDENTIAL_VARIABLES: [&str; 5] =
     ["CLOUDFLARE_API_KEY", "CLOUDFLARE_EMAIL", "CF_API_KEY", "CF_API_TOKEN", "CF_EMAIL"];
 
@@ -161,7 +162,7 @@ fn join_authorities(files: impl IntoIterator<Item = PathBuf>, cluster_ca: &str) 
 /// Adds the cluster to the hosts that are called without a proxy, because the proxy may not reach it.
 fn exempt_from_proxy(control: &str, existing: &[String]) -> String {
     let host = control.rsplit_once(':').map_or(control, |(host, _)| host).trim_start_matches('[').trim_end_matches(']');
-    // A `*` means all hosts, but only if it stands alone.
+    // Append nothing to `*`, because it means all hosts only when it stands alone.
     if existing.iter().any(|hosts| hosts.trim() == "*") {
         return "*".to_owned();
     }
@@ -293,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn cluster_is_appended_to_no_proxy() {
+    fn cluster_host_is_appended_to_no_proxy_variable() {
         assert_eq!(exempt_from_proxy("control-1.example:7400", &[]), "control-1.example");
         assert_eq!(exempt_from_proxy("[::1]:7400", &["localhost, 10.0.0.0/8,".to_owned()]), "localhost,10.0.0.0/8,::1");
         assert_eq!(exempt_from_proxy("a:1", &["a,b".to_owned(), "b,c".to_owned()]), "a,b,c");

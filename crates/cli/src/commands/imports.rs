@@ -414,7 +414,8 @@ fn describe_existing(existing: &[Entry], total: usize) -> String {
     format!("{} of {total} already exist ({}{more})", existing.len(), names.join(", "))
 }
 
-/// Converts the scopes of a file for a request, where an empty list would mean the scopes of the store.
+/// Converts an import file's scopes for a request. An empty list becomes `SCOPES_NONE`, because in a request an empty
+/// list means "inherit the store's scopes".
 fn to_request_scopes(scopes: Vec<String>) -> Vec<String> {
     if scopes.is_empty() { vec![SCOPES_NONE.to_owned()] } else { scopes }
 }

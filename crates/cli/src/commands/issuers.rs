@@ -164,12 +164,13 @@ async fn create_issuer(session: &Session, client: &Client, arguments: IssuerCrea
 
     let read = |what: &str, file: Option<PathBuf>| {
         let Some(file) = file else { return Ok(String::new()) };
-        // The request would treat an empty string as unset.
+        // Reject an empty file, because an empty string in the request means "not set".
         let text = non_empty(value::read_text(what, &file, session.global.timeout)?.to_string());
         text.ok_or_else(|| Failure::usage(format!("the {what} is empty")))
     };
 
-    // The name implies a preset, except for SSO: GitLab's user tokens have none of the claims of its CI jobs.
+    // An issuer named like a preset uses that preset. SSO issuers do not, because GitLab's user tokens have none of the
+    // claims of its CI jobs.
     let named_preset = if client_id.is_none() && PRESETS.contains(&name.as_str()) { Some(name.clone()) } else { None };
     let request = v1::CreateIssuerRequest {
         name,

@@ -12,10 +12,10 @@ use wire::{ErrorKind, v1};
 
 use super::status;
 
-/// A login lasts at most a day. The extra hour allows for clock skew.
+/// The longest lifetime of a token from a login: one day, plus an hour for clock skew.
 const LOGIN_MS_MAX: u64 = 25 * 60 * 60 * 1000;
-/// How a CI job retries a rate-limited login. The retries reach into the next two minutes, and a job's identity token
-/// is valid for five.
+/// The delay before a CI job retries a rate-limited login. All retries together take just over two minutes, well within
+/// the five minutes for which a job's identity token is valid.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 const RETRIES_MAX: u32 = 13;
 
@@ -77,7 +77,8 @@ pub(super) async fn log_out(session: &Session, user: Option<String>) -> Result<(
     Ok(())
 }
 
-/// Fails if the context's token outlives any login, because it may be the only copy of the cluster's bootstrap token.
+/// Fails if the context's token is too long-lived to have come from a login. Such a token must not be overwritten,
+/// because it may be the only copy of the cluster's bootstrap token.
 async fn protect_long_lived_token(session: &Session, name: &str) -> Result<(), Failure> {
     // Creating a client fails if the context has no token.
     let Ok(client) = session.control() else { return Ok(()) };
@@ -118,7 +119,7 @@ async fn exchange_identity(session: &Session, arguments: &LoginArgs) -> Result<S
     let client = if request.code.is_empty() { client } else { client.impatient() };
     let log_in = async || client.login(request.clone()).await;
     let announce = || session.out.say("the rule's login rate limit was reached; waiting for the next minute");
-    // An authorization code is single-use.
+    // Do not retry a login with an authorization code, because the code is single-use.
     let login = if request.code.is_empty() {
         retry_while_rate_limited(RETRY_INTERVAL, announce, log_in).await
     } else {
@@ -166,7 +167,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn login_retries_are_bounded_and_only_for_rate_limits() {
+    async fn rate_limited_login_is_retried_a_limited_number_of_times() {
         let count_calls = async |reason: &str, rejections: u32| {
             let calls = Cell::new(0);
             let log_in = async || {

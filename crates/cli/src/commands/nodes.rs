@@ -157,8 +157,8 @@ async fn run_token(session: &Session, command: JoinTokenCommand) -> Result<(), F
         JoinTokenCommand::Create { role, name, label, domains, uses, expires_in, out } => {
             let labels = parse_labels("--label", &label)?;
             if !domains::are_global(&domains) {
-                // An older control node would ignore the domains and hand out the keys of `global`. This call fails on
-                // such a node.
+                // This call only checks that the control node supports key domains. An older node would ignore the
+                // token's domains and hand out the keys of `global`.
                 client.list_domains(v1::ListDomainsRequest {}).await?;
             }
 
@@ -445,8 +445,8 @@ async fn warn_of_followers(session: &Session, client: &client::Client, removed: 
 /// The id of the node that ran `cluster init`.
 const BOOTSTRAP_NODE_ID: u64 = 1;
 
-/// `cluster init` leaves the first operator token on the bootstrap node's machine, so anyone with that machine may have
-/// it.
+/// Warns about the first operator token. `cluster init` leaves that token on the bootstrap node's machine, so anyone
+/// with the machine may have it.
 async fn warn_of_first_token(session: &Session, client: &client::Client) {
     let tokens = fetch::all_pages(|page| async {
         let reply = client.list_tokens(v1::ListTokensRequest { page: Some(page) }).await?;

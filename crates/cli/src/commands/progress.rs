@@ -17,8 +17,8 @@ pub(super) struct Progress {
     pub(super) is_finished: bool,
 }
 
-/// Calls `poll` until the job finishes or `timeout` expires, and returns the last response. `label` completes "3 of 7
-/// …".
+/// Calls `poll` until the job finishes or `timeout` expires, and returns the last response. `label` is printed after a
+/// count such as "3 of 7".
 pub(super) async fn follow_job<T>(
     out: Output,
     label: &str,

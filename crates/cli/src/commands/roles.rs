@@ -130,8 +130,8 @@ async fn grant_role(
     let request = v1::GrantRoleRequest { member: Some(member.clone()), role: Some(role.clone()), ..Default::default() };
     let reply = match client.grant_role(request).await {
         Err(error) if error.kind() == ErrorKind::NotFound => {
-            // The missing object may also be the role's account or store. Then this request is rejected for the same
-            // reason.
+            // Assume that the member is missing. If the role's account or store was missing instead, creating the
+            // member fails with the same error.
             let request = v1::CreateMemberRequest { member: Some(member), roles: vec![role], ..Default::default() };
             let reply = client.create_member(request).await?;
             session.out.say("created a new member: issue it a token with `cinnabar token create --member`");

@@ -21,7 +21,7 @@ use wire::{
 
 use super::fetch;
 
-/// Edges report their readers within this time.
+/// How long to wait for a warning that a new rollout may not finish. Edges report their readers within this time.
 const WARNING_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout for checking which rollouts a write cancels.
 const PREVIEW_TIMEOUT: Duration = Duration::from_secs(1);
@@ -283,8 +283,8 @@ pub(super) fn has_stages(plan: Option<&v1::RolloutPlan>) -> bool {
     plan.is_some_and(|plan| !plan.stages.is_empty())
 }
 
-/// Returns the field `stage` for a write with this plan. It makes an older control node reject a plan that it would
-/// otherwise ignore.
+/// Returns the `stage` field for a write with this rollout plan. Setting the field makes an older control node reject
+/// the write instead of ignoring the plan.
 pub(super) fn choose_stage(plan: Option<&v1::RolloutPlan>) -> i32 {
     if has_stages(plan) { v1::Stage::Planned } else { v1::Stage::Unspecified }.into()
 }
@@ -332,8 +332,8 @@ pub(super) async fn warn_of_siblings(session: &Session, client: &Client, secret:
     warn_of_cancellations(session, client, &secret.store, Some(&[&secret.secret])).await;
 }
 
-/// Warns about other secrets whose rollouts are cancelled by a change to the `changed` secrets, or to the whole store
-/// if `None`. Accepts names or ids. Errors must not block the change, which loses no value.
+/// Warns if modifying the `changed` secrets would cancel the rollouts of other secrets. `changed` holds names or ids,
+/// and `None` means the whole store. A failed check does not block the write, because a cancellation loses no value.
 pub(super) async fn warn_of_cancellations(session: &Session, client: &Client, store: &str, changed: Option<&[&str]>) {
     let preview = Box::pin(preview_cancellations(session, client, store, changed));
     let failed_transiently = match tokio::time::timeout(PREVIEW_TIMEOUT, preview).await {
@@ -342,7 +342,8 @@ pub(super) async fn warn_of_cancellations(session: &Session, client: &Client, st
         Err(_) => true,
     };
 
-    // A permanent error, such as a missing permission or an older cluster, would print this on every write.
+    // Mention only transient errors. A permanent one, such as a missing permission or an older cluster, would print the
+    // notice on every write.
     if failed_transiently {
         session.out.say("cannot check whether this change ends a rollout: see `cinnabar rollout list`");
     }
@@ -365,7 +366,7 @@ async fn preview_cancellations(
             continue;
         }
 
-        // The list has only the first secrets of each rollout.
+        // The listing has only the first few secrets of each rollout, so fetch a rollout that may have more.
         if let Some(listed) = rollout.secrets.get(SECRETS_SHOWN - 1) {
             let request = v1::ShowRolloutRequest { secret: Some(session.secret(&listed.id)?), id: rollout.id };
             rollout = client.show_rollout(request).await?;
@@ -476,7 +477,7 @@ async fn confirm_promotion(session: &Session, client: &Client, rollout: &v1::Rol
         .wait_live(client, Some(store), Some(Position::from(promoted.changed.unwrap_or_default()).into()))
         .await
     {
-        // The plan tolerates unreachable edges.
+        // The rollout plan tolerates unreachable edges, so a timeout is only a warning.
         Err(failure) if allows_silence && failure.code() == ErrorKind::DeadlineExceeded.exit_code() => {
             session.out.warn(&failure.to_string());
             Ok(())

@@ -15,7 +15,7 @@ use wire::{
 use super::fetch::explain_old_node;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Once it has started, a rotator has two minutes to test the new user.
+/// The minimum timeout once a rotator has started to create a user. Testing that user alone may take two minutes.
 const STEP_TIMEOUT: Duration = Duration::from_secs(240);
 
 #[derive(Serialize)]
@@ -172,7 +172,7 @@ pub(super) async fn rotate(
 
     let store = Some(v1::StoreRef { account: secret.account, store: before.store_name });
     match session.wait_for_store_if(true, client, store, receipt).await {
-        // An unreachable edge keeps serving the old user.
+        // A timeout is only a warning, because an unreachable edge keeps serving the old user's credentials.
         Err(failure) if !leaked && failure.code() == ErrorKind::DeadlineExceeded.exit_code() => {
             session.out.warn(&failure.to_string());
             Ok(())
@@ -220,7 +220,8 @@ async fn wait_for_rotation(
     ))
 }
 
-/// Returns an empty group if rotation is not enabled for the secret. A subsequent change reports that error.
+/// Fetches the rotation group of `secret`. If rotation is not enabled, returns an empty group and leaves the error to
+/// the write that follows.
 async fn fetch_group(client: &Client, secret: &v1::SecretRef) -> Result<(v1::Rotator, Option<v1::Receipt>), Failure> {
     let listed =
         client.list_rotators(v1::ListRotatorsRequest { secret: Some(secret.clone()), ..Default::default() }).await;

@@ -205,7 +205,8 @@ async fn fetch_matching(
             false => client.list_secrets(v1::ListSecretsRequest { store, page, filter: sent }).await?,
         };
 
-        // An older node ignores the filter, and each page may come from another node.
+        // Check on every page that the filter was applied, because any page may come from an older node that ignores
+        // filters.
         if reply.filter.unwrap_or_default() != *filter {
             return Err(fetch::reject_old_node("search secrets"));
         }

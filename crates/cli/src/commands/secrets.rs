@@ -316,7 +316,7 @@ fn parse_expiry(session: &Session, text: &str) -> Result<u64, Failure> {
         session.out.say("warning: --expires is in the past, so the secret is already overdue");
     }
 
-    // In a request, 0 means that there is no reminder.
+    // Return at least 1, because 0 in a request means "no reminder".
     Ok(time.get().max(1))
 }
 

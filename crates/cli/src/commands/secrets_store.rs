@@ -290,7 +290,7 @@ fn select_page<T>(rows: &[T], page: PageArgs) -> &[T] {
     rows.chunks(size).nth(page.page as usize - 1).unwrap_or_default()
 }
 
-/// Prints wrangler's last line, but not in JSON output.
+/// Prints the closing message that wrangler would print. JSON output omits it.
 fn print_line(session: &Session, line: &str) -> Result<(), Failure> {
     if session.out.is_json() { Ok(()) } else { session.out.line(line) }
 }
@@ -331,7 +331,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn duplicate_accepts_source_by_id_or_name() {
+    fn duplicate_command_accepts_source_by_id_or_name() {
         let some = |text: &str| Some(text.to_owned());
 
         let (which, name) = parse_copy_names(some("id"), some("NEW"), None).unwrap();

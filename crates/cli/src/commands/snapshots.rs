@@ -32,7 +32,7 @@ pub(super) async fn save(session: &Session, path: &Path, force: bool) -> Result<
                 begin = Some(part);
             }
             Part::Data(data) => {
-                // The command has nothing else to do, so a slow reader may block it.
+                // A blocking write is fine here, because the command has nothing else to do.
                 file.write(&data)?;
                 bytes += data.len() as u64;
                 bar.set_position(bytes);
@@ -107,7 +107,7 @@ impl BackupsReport {
 
 /// Recommends a new backup after a change that a restore would undo, unless backups are scheduled.
 pub(super) async fn advise_backup(session: &Session, client: &client::Client, reason: &str) {
-    // The change has succeeded, so an error here at worst causes unnecessary advice.
+    // Ignore an error: the command has already succeeded, and at worst the advice is unnecessary.
     let backups = client.status(v1::ShowStatusRequest {}).await.ok().and_then(|status| status.archives);
     if backups.is_none_or(|backups| backups.every_ms == 0) {
         session.out.say(&format!("save a new backup now, because {reason}: `cinnabar snapshot save FILE`"));

@@ -81,7 +81,7 @@ pub(super) async fn status(session: &Session) -> Result<(), Failure> {
     }
 
     if report.edges.is_empty() {
-        // Only tokens for the whole cluster see its nodes.
+        // An empty list may only mean that the token cannot see nodes, which requires access to the whole cluster.
         let may_see = client.list_fleet(v1::ListFleetRequest::default()).await.is_ok();
         session.out.say(if may_see {
             "no edge has joined: create a join token with `cinnabar node token create edge`"

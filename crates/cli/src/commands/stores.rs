@@ -251,7 +251,7 @@ async fn create_store(session: &Session, client: &Client, name: String, domain: 
     created.print(session)?;
 
     match domain {
-        // An older control node ignores the field.
+        // Check the result, because an older control node ignores the requested key domain.
         Some(domain) if domain != created.domain => Err(Failure::failed(format!(
             "the store was created in key domain {} instead of {domain}: delete or move it",
             created.domain

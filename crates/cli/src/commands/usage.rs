@@ -26,7 +26,7 @@ const NO_PREVIEW: &str = "warning: the control node is too old to report which c
 struct UsageRow {
     consumer: String,
     binding: String,
-    /// If the binding is to the whole store, a lookup also needs this name.
+    /// The secret's name, which a lookup also needs if the binding is to a whole store.
     secret: Option<String>,
     via: &'static str,
     allowed: bool,
@@ -98,7 +98,8 @@ async fn print_bindings(session: &Session, client: &Client, secret: &str) -> Res
     })
 }
 
-/// Names the consumers that a deletion would cut off. Returns `None` if there are none, or if they are not known.
+/// Names the consumers that would lose access through a deletion. Returns `None` if there are none, or if they are not
+/// known.
 pub(super) fn name_dependents(session: &Session, preview: Option<&v1::PreviewDeleteReply>) -> Option<String> {
     const NAMES_SHOWN_MAX: usize = 3;
 
@@ -188,7 +189,7 @@ pub(super) fn confirm_loss(session: &Session, warning: &str, is_confirmed: bool)
     Ok(())
 }
 
-/// Names the first consumer that would be cut off, with its secret, and counts the others.
+/// Names the first consumer that would lose access, with its secret, and counts the others.
 async fn describe_loss(
     session: &Session,
     client: &Client,
@@ -198,7 +199,7 @@ async fn describe_loss(
         session.out.say(NO_PREVIEW);
     }
 
-    // If the preview is rejected, the change itself will be rejected too, with the reason.
+    // Ignore a rejected preview, because the write itself will then be rejected and report the reason.
     let v1::LostAccess { count, first, .. } = preview.unwrap_or_default();
     let first = first.first()?;
 

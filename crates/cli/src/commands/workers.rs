@@ -323,8 +323,8 @@ async fn check_bound(session: &Session, client: &Client, name: &str, binding: &s
     Err(Failure::failed(format!("the newest version of {name} has no such binding. Its bindings: {known}")))
 }
 
-/// Adds a version that differs from the newest one by the bindings in `request`, and deploys it unless it is only to be
-/// saved.
+/// Creates a Worker version from the newest one, with the binding changes in `request`. Deploys it unless
+/// `save_version` is set.
 async fn patch(
     session: &Session,
     client: &Client,
@@ -355,7 +355,7 @@ async fn patch(
     Ok(())
 }
 
-/// Waits until every runner runs the versions. It fails as soon as one runner cannot start one.
+/// Waits until every runner runs the given Worker versions. Fails as soon as any runner cannot start one of them.
 #[expect(clippy::disallowed_methods, reason = "operator commands wait in real time")]
 async fn wait_for_runners(
     session: &Session,

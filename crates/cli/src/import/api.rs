@@ -26,7 +26,7 @@ const PAGE_BYTES_MAX: usize = 4 << 20;
 const MESSAGE_CHARS_MAX: usize = 300;
 const HTTPS_PORT: u16 = 443;
 
-/// A secret as the API shows it.
+/// A secret as the remote API returns it.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub(crate) struct RemoteSecret {
     pub(crate) name: String,

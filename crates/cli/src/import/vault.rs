@@ -21,12 +21,12 @@ use zeroize::Zeroizing;
 use super::api::{classify_status, sanitize_message};
 
 const CONCURRENT_REQUESTS: usize = 8;
-/// Vault's default limit for a request, and so for a secret.
+/// The maximum size of a response. It equals Vault's default request limit, which bounds the size of a secret.
 const RESPONSE_BYTES_MAX: usize = 32 << 20;
 /// These two limits bound the traversal, even if the server returns endless listings.
 const PATHS_MAX: usize = 1_000_000;
 const PATH_BYTES_MAX: usize = 2048;
-/// Requests are retried so that a rate limit or a failover does not abort a long import.
+/// The maximum number of attempts per request. Retries keep a rate limit or a failover from aborting a long import.
 const ATTEMPTS_MAX: u32 = 6;
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'_').remove(b'.');
 
@@ -38,7 +38,7 @@ pub(crate) struct Vault {
 }
 
 pub(crate) struct VaultSecret {
-    /// Includes the mount.
+    /// The secret's path in Vault, including the mount.
     pub(crate) path: String,
     /// None if the current version is deleted or destroyed.
     pub(crate) value: Option<Zeroizing<Vec<u8>>>,
@@ -198,7 +198,7 @@ impl Vault {
     }
 }
 
-/// KV version 2 has a `section` between the mount and the rest of the path.
+/// Returns the API path for `path`. KV version 2 needs a `section`, such as `data`, after the mount.
 fn api_path(mount: &Mount, section: &str, path: &str) -> String {
     if mount.is_versioned { format!("{}/{section}{}", mount.path, &path[mount.path.len()..]) } else { path.to_owned() }
 }

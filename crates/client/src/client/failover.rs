@@ -16,7 +16,7 @@ use crate::{connect::Route, error::to_public_error, retry};
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Health {
     Unreachable,
-    /// It responds, but is starting or has no quorum. It can still serve diagnostics.
+    /// The node responds, but is starting or has no quorum. It can still serve diagnostics.
     Degraded,
     Serving,
 }
@@ -49,7 +49,8 @@ impl Client {
         }
     }
 
-    /// Probes on both connections, because a probe waits behind a large request or response.
+    /// Probes a server on both its regular and its upload connection, because on either a probe may be queued behind a
+    /// large request or response.
     async fn probe_route(&self, route: &Route, timeout: Duration) -> Health {
         let (calls, uploads) = tokio::join!(
             self.probe_health(route.channel.clone(), timeout),
@@ -63,7 +64,7 @@ impl Client {
         request.set_timeout(timeout);
         match tokio::time::timeout(timeout, v1::status_client::StatusClient::new(channel).who_am_i(request)).await {
             Ok(Ok(_)) => Health::Serving,
-            // A caller without a token cannot learn more than that the node responds.
+            // Count a permanent error as healthy, because a caller without a token can never get a better response.
             Ok(Err(status)) if !to_public_error(&status).kind.retryable() => Health::Serving,
             Ok(Err(status)) if status.metadata().get_bin(ERROR_METADATA).is_some() => Health::Degraded,
             _ => Health::Unreachable,

@@ -10,7 +10,8 @@ use consensus::{AuditCut, CutSignature, audit_head_signing_bytes};
 use state::AuditEntry;
 use types::{ClusterId, Hash, LogIndex, NodeId, UnixMillis, from_hex, to_hex};
 
-/// How many gaps are tracked. A missing entry may still appear later in the file, which means that it was moved.
+/// The maximum number of gaps in the sequence numbers to track. An entry that fills a gap later in the file was moved,
+/// not removed.
 const GAPS_MAX: usize = 10_000;
 /// How many faults are described. The rest are only counted.
 const FAULTS_SHOWN: usize = 100;
@@ -73,7 +74,8 @@ pub struct Checker {
     first: Option<Link>,
     /// The entry with the highest number so far.
     last: Option<Link>,
-    /// An entry that does not link to its predecessor. The next entry shows which of the two was changed.
+    /// An entry whose `previous` hash does not match its predecessor. The following entry reveals which of the two was
+    /// changed.
     broken: Option<Link>,
     /// The stored bytes of the last entry could not be decoded. Its hash is unknown, so the next entry cannot be
     /// checked against it.
@@ -256,7 +258,8 @@ impl Checker {
         } else if last_is_undecodable || previous == last.hash {
             self.report_broken_entry(Some(true));
         } else {
-            // If the previous entry is broken too, it is the one that was changed. Otherwise the next entry decides.
+            // If the previous entry's link is broken too, that entry was changed. Otherwise wait for the next entry to
+            // reveal which one was.
             let previous_was_broken = self.report_broken_entry(Some(false));
             if !previous_was_broken {
                 self.broken = Some(link);
@@ -272,7 +275,7 @@ impl Checker {
         let Some(Link { sequence, .. }) = self.broken.take() else { return false };
 
         match next_links {
-            // The next entry confirms this one, so the one before it was changed.
+            // The following entry links to the broken entry, so the change was in the broken entry's predecessor.
             Some(true) => self.report_once(
                 sequence - 1,
                 format!("entry {} was changed: entry {sequence} does not link to it", sequence - 1),

@@ -1,7 +1,8 @@
 //! Runs `audit export --from-data`, which writes the audit log of a stopped node. The file is signed, and can be
 //! verified like any other.
 //!
-//! The node stores entries up to a second after their commands, so the newest ones are rebuilt from its Raft log.
+//! A node stores an audit entry up to a second after applying its command, so the newest entries are rebuilt from the
+//! Raft log.
 
 use std::{ops::Range, path::Path};
 
@@ -82,7 +83,8 @@ fn find_last_run(
     let mut run = 0..0;
     let mut held = 0..0;
     visit_entries(stopped, log, 1..u64::MAX, |entry, _| {
-        // After a reset of cluster time, the run also includes any entries inside it that fall outside `times`.
+        // Track contiguous entries regardless of their time. After a reset of cluster time, the result may therefore
+        // include entries outside `times`.
         let held_from = if entry.sequence == held.end { held.start } else { entry.sequence };
         held = held_from..entry.sequence + 1;
         if !times.contains(&entry.time.get()) {

@@ -187,7 +187,7 @@ fn removed_changed_moved_and_duplicated_entries_are_reported() {
 }
 
 #[test]
-fn recorded_head_detects_truncated_or_rewritten_log() {
+fn recorded_head_hash_detects_truncated_or_rewritten_log() {
     let whole = export();
     let expected_head = LogHead { sequence: 18, hash: whole.entries[17].hash.parse().unwrap() };
 
@@ -219,7 +219,7 @@ fn recorded_head_detects_truncated_or_rewritten_log() {
 }
 
 #[test]
-fn pruned_log_continues_from_signed_truncation_record() {
+fn pruned_log_is_verified_from_its_signed_truncation_record() {
     let before = chain(1, 8, Hash::ZERO);
     let hash: Hash = before[7].hash.parse().unwrap();
     let cut = AuditCut { sequence: 8, hash, index: LogIndex::new(108), time: UnixMillis::new(5), signature: None };
@@ -284,7 +284,7 @@ fn export_rejection(change: fn(&mut AuditEntryLine)) -> Export {
 }
 
 #[test]
-fn reworded_rejection_is_reported_but_not_a_fault() {
+fn reworded_rejection_message_passes_verification_with_a_notice() {
     let check = |change| {
         let checked = export_rejection(change).check(Checker::new(None, Vec::new())).unwrap();
         (checked.faults.len(), checked.not_checked.iter().any(|text| text.starts_with("the message of entries 1:")))

@@ -9,7 +9,7 @@ use seams::Entropy;
 use state::{Grant, GrantScope, Role, State, Write, limits::PAGE_MAX, record::OperatorTokenRecord};
 use types::{TokenId, UnixMillis};
 
-/// The new token works for a day.
+/// The lifetime of the operator token that a restore creates.
 const LIFETIME: Duration = Duration::from_secs(86_400);
 
 /// A new token with the role Super Administrator for the whole cluster.

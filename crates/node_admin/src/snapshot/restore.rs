@@ -2,9 +2,9 @@
 //! node then continues the cluster without the former control nodes.
 //!
 //! The restored state starts the next generation, above any revision that an edge may hold. The recovery key signs a
-//! statement of this, and edges abandon their current chain only for such a statement. The new node is the only voter
-//! and the only signer. The former control nodes are marked as revoked: whatever happens to their machines, they must
-//! neither vote nor sign.
+//! statement that announces the generation, and edges abandon their current history only for such a statement. The new
+//! node is the only voter and the only signer. The former control nodes are marked as revoked: whatever happens to
+//! their machines, they must neither vote nor sign.
 //!
 //! The recovery key unwraps the KEKs, which are then wrapped for the new node. So is the CA key, unless this is a new
 //! cluster. All later writes use new key epochs, which no former control node can open. If a node cannot hold any more
@@ -13,9 +13,9 @@
 //! [Revoked](super::withdrawals) edges get none of the new epochs. Their revocations and the other withdrawals of
 //! access are applied last, as the first commands of the new generation.
 //!
-//! After an earlier restore, edges follow a generation and trust a CA that the backup does not know. `--supersede`
-//! names a backup of that control plane. It supplies the CA, the revoked nodes and the ids and numbers already used,
-//! but no secrets or tokens.
+//! If the cluster has been restored before, edges follow a generation and trust a CA that an older backup does not
+//! contain. `--supersede` names a second backup, taken after that earlier restore. It supplies the CA, the revoked
+//! nodes and the ids and numbers already used, but no secrets or tokens.
 //!
 //! `--new-cluster` creates a separate copy of a cluster that may still be running. The copy has a new CA and none of
 //! the former nodes. It keeps the cluster id, because all wrapped data keys and commitments are bound to it. The former
@@ -249,7 +249,8 @@ fn print_next_steps(
     now: UnixMillis,
 ) -> Result<(), Failure> {
     if opened.origin == Origin::Unproven {
-        // The public recovery key is not secret, and anyone who has it can forge a backup that the key decrypts.
+        // Successful decryption does not prove the backup's origin, because anyone with the public recovery key can
+        // forge a backup.
         out.say(&format!(
             "this backup is not verified to be from your cluster. Its first signer set is {}: compare this with \
              the hash printed by `cluster init` or `snapshot save`",
@@ -321,8 +322,8 @@ fn describe_newer_backup(config: &ControlConfig, opened: &OpenedBackup) -> Optio
     Some(format!("{} is newer than this backup", newer.display()))
 }
 
-/// Collects the access that must stay withdrawn. Also returns the time up to which the backup and the exports cover the
-/// cluster's history.
+/// Collects the revocations and other withdrawals of access that the restore must apply again. Also returns the time up
+/// to which the backup and the audit exports cover the cluster's history.
 fn gather_withdrawals(
     opened: &OpenedBackup,
     arguments: &SnapshotRestore,
@@ -335,7 +336,7 @@ fn gather_withdrawals(
     withdrawals.add_tokens(state, &arguments.revoke_token).map_err(misused)?;
 
     if arguments.new_cluster {
-        // A new cluster has none of the nodes.
+        // A new cluster has none of the former nodes, so there are none to revoke.
         withdrawals.nodes.clear();
     }
 
@@ -356,7 +357,7 @@ struct Plan<'a> {
     now: UnixMillis,
 }
 
-/// Everything that will be written.
+/// Everything that the restore writes to disk for the new node.
 struct RestoredNode {
     node: NodeId,
     /// The new generation, with the withdrawals applied to its state.
@@ -378,7 +379,8 @@ fn check_nothing_is_overwritten(config: &ControlConfig, layout: &Layout) -> Resu
     let shown = data.display();
     let entry = runtime::first_entry(data).map_err(|error| Failure::usage(format!("cannot read {shown}: {error}")))?;
 
-    // A restore writes the token early, and the certificate last.
+    // A restore writes the token early and the certificate last, so a token without a certificate means that it was
+    // interrupted.
     if data.join(enrol::OPERATOR_TOKEN_FILE).exists() && !layout.tls.cert.exists() {
         return Err(Failure::usage(format!(
             "{shown} is not empty: it contains an interrupted restore. Move it elsewhere and restore again"
@@ -450,7 +452,8 @@ fn build_node(plan: &Plan<'_>, opened: &OpenedBackup, withdrawals: &mut Withdraw
         seal_epochs(plan, node, public_key, root.as_ref(), &epochs).context("cannot wrap the KEKs for the new node")?,
     );
     if root.is_some() && state.root_key_retired()?.is_some() {
-        // The cluster uses a root key file again. If the node has a keeper, it retires that file by itself.
+        // Clear the record that the root key file was retired, because the cluster uses one again. A node with a keeper
+        // retires the file by itself.
         writes.push(Write { key: TypedKey::RootKeyRetired.encode(), value: None });
     }
     writes.push(seal_authority(plan, node, public_key, &authority).context("cannot encrypt the CA key")?);
@@ -516,7 +519,8 @@ fn build_node(plan: &Plan<'_>, opened: &OpenedBackup, withdrawals: &mut Withdraw
 /// Returns an id for the new node. It is far above every id in the backup, because nodes may have joined since then and
 /// ids are never reused.
 fn next_id(registry: &[(NodeId, NodeRecord)]) -> Result<NodeId> {
-    // An autoscaler can use thousands of ids a day, and edges reject a control node whose id they know as an edge's.
+    // The number of ids to skip. It is large because an autoscaler can use thousands of ids a day, and edges reject a
+    // control node that has a known edge's id.
     const NODE_ID_GAP: u64 = 1_000_000;
 
     let highest = registry.iter().map(|(node, _)| node.get()).max().unwrap_or_default();

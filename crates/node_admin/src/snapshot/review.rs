@@ -18,7 +18,7 @@ const LISTED_MAX: usize = 20;
 const EDGE: &str = "edge";
 const KINDS: [&str; 6] = [EDGE, "operator token", "role", "consumer token", "binding", "rule"];
 
-/// One means of access to secrets or the cluster.
+/// Something that gives access to secrets or the cluster, such as an edge, a token or a binding.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 struct Access {
     kind: &'static str,

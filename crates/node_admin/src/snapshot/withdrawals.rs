@@ -27,7 +27,7 @@ pub(super) struct Withdrawals {
     revoked: BTreeSet<NodeId>,
     /// The newest keys of the nodes that have replaced theirs.
     pub(super) keys: BTreeMap<NodeId, NodePublicKeys>,
-    /// The other withdrawals, in order.
+    /// The commands that withdraw access other than a node's, such as token revocations, in order.
     commands: Vec<CommandBody>,
     /// The changes that the operator has to repeat or check, one sentence each.
     pub(super) to_check: BTreeSet<String>,
@@ -35,10 +35,11 @@ pub(super) struct Withdrawals {
     pub(super) secrets_to_check: BTreeSet<String>,
     /// The consumers that got a token after the backup.
     with_new_tokens: BTreeSet<ConsumerRef>,
-    /// The edges that joined with a pod's token after the backup. The restored state does not know their machines.
+    /// The edges that joined with a Kubernetes pod's token after the backup. The restored state has no record of their
+    /// machines.
     admitted_later: BTreeSet<NodeId>,
-    /// Set from the first entry at which the exports diverge. Consecutive entries may then belong to different
-    /// histories.
+    /// Whether processing has reached the entry at which the audit exports diverge. From there on, consecutive entries
+    /// may belong to different histories.
     is_forked: bool,
 }
 
@@ -96,8 +97,8 @@ impl Withdrawals {
         self.add_node(state, node)
     }
 
-    /// Deletes the machine records of edges that only left. A restore revokes those edges too, which must not ban their
-    /// machines.
+    /// Deletes the machine records of edges that left or were removed without being revoked. The restore revokes those
+    /// edges too, which would otherwise ban their machines from rejoining.
     pub(super) fn forget_machines(&self) -> impl Iterator<Item = Write> {
         self.nodes
             .difference(&self.revoked)
@@ -139,7 +140,7 @@ impl Withdrawals {
         Ok(())
     }
 
-    /// Adds what the audit log shows after the backup.
+    /// Adds the withdrawals of access that the audit log records after the backup.
     pub(super) fn add_history(&mut self, state: &State, later: &LaterHistory) -> Result<()> {
         for gap in &later.gaps {
             self.to_check.insert(format!(
@@ -261,7 +262,8 @@ impl Withdrawals {
         Ok(())
     }
 
-    /// Lists the rollouts of the restored state. Any of them may have been stopped at a time that no export covers.
+    /// Lists the restored state's running rollouts for the operator to check, because any of them may have been stopped
+    /// at a time that no audit export covers.
     fn note_running_rollouts(&mut self, state: &State) -> Result<()> {
         for (account, rollout) in state.list_running_rollouts() {
             let Some(record) = state.rollout(account, rollout)? else { continue };
@@ -301,7 +303,8 @@ impl Withdrawals {
         Ok(None)
     }
 
-    /// Lists a change that may have withdrawn access, but cannot be repeated from its entry.
+    /// Adds an operation to the operator's checklist if it may have withdrawn access but cannot be replayed from its
+    /// audit entry.
     fn note_for_operator(&mut self, state: &State, entry: &AuditEntry) -> Result<()> {
         let target = &entry.target;
         let names = Names(state);
@@ -440,7 +443,7 @@ impl Withdrawals {
     ) -> Result<Vec<AuditEntry>> {
         self.add_key_replacements(state)?;
 
-        // These nodes have no envelope of an active epoch, so their revocation needs no new one.
+        // The nodes to revoke have no envelope of an active key epoch, so revoking them needs no new epoch.
         let nodes =
             self.nodes.iter().map(|node| CommandBody::RevokeNode { node: *node, epochs: Vec::new(), signer_set: None });
         let bodies: Vec<_> = nodes.chain(self.commands.drain(..)).collect();
@@ -457,7 +460,7 @@ impl Withdrawals {
                 Ok(()) => {}
                 // The target was created after the backup, or an earlier withdrawal already removed it.
                 Err(rejection) if rejection.kind == RejectionKind::NotFound => continue,
-                // Another history has already stopped the rollout.
+                // The rollout was already stopped by an entry from a divergent audit export.
                 Err(rejection)
                     if rejection.kind == RejectionKind::Precondition && body.kind() == CommandKind::SteerRollout =>
                 {

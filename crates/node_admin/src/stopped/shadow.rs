@@ -1,8 +1,8 @@
 //! A disk that reads real files, and keeps every change in memory.
 //!
-//! Opening a log repairs it: it truncates a torn tail, rewrites the last block and removes leftover files. The last
-//! copy of a cluster must not be changed by the command that rescues it, and may be on a read-only mount. So the
-//! regular log code opens it through this overlay.
+//! Opening a log repairs it, by truncating an incomplete last write, rewriting the last block and removing leftover
+//! files. The last copy of a cluster must not be changed by the command that rescues it, and may be on a read-only
+//! mount. So the regular log code opens the log through this overlay.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -160,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn changes_are_readable_but_never_reach_the_real_disk() {
+    fn shadow_disk_keeps_all_writes_in_memory() {
         let dir = tempfile::tempdir().unwrap();
         let disk = ShadowDisk::default();
         let path = |name: &str| dir.path().join(name);

@@ -205,7 +205,7 @@ impl<'a> LocalEdge<'a> {
 
         for User { name, .. } in self.users.iter().filter(|user| !user.uid.is_root() && !group.mem.contains(&user.name))
         {
-            // Unlike usermod, this also accepts users from a directory service.
+            // Use `gpasswd`, because `usermod` does not accept users from a directory service.
             run_tool("gpasswd", &["--add", name, SERVICE_USER])?;
             self.session.out.say(&format!(
                 "added {name} to the group {SERVICE_USER}: restart its services and log in again to apply this"
@@ -222,7 +222,8 @@ impl<'a> LocalEdge<'a> {
             .and_then(|stream| stream.peer_cred())
             .map_err(failed)?
             .pid();
-        // A socket unit's listener is systemd itself.
+        // With socket activation the listener is systemd (PID 1), so reload through `systemctl` instead of signalling
+        // it.
         match listener.filter(|pid| *pid > 1).and_then(Pid::from_raw) {
             Some(edge) => rustix::process::kill_process(edge, Signal::HUP).map_err(failed)?,
             None => run_tool("systemctl", &["reload", "cinnabar-edge"])?,
@@ -291,7 +292,8 @@ impl<'a> LocalEdge<'a> {
 fn append_rule(text: &str, section: &str, rule: Table) -> Result<String, Failure> {
     let mut document: DocumentMut = text.parse().map_err(misused)?;
 
-    // TOML allows no `[[peer]]` after `peer = []`, which `config show` prints.
+    // Append to an inline array if there is one. TOML allows no `[[peer]]` after `peer = []`, which `config show`
+    // prints.
     if let Some(inline) = document.get_mut(section).and_then(Item::as_array_mut) {
         inline.push(rule.into_inline_table());
         return Ok(document.to_string());

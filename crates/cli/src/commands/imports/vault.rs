@@ -355,8 +355,8 @@ async fn write_store(
     Ok(receipt)
 }
 
-/// Creates the store if needed, and gives it the scopes if it is empty. Also returns whether new secrets can inherit
-/// them.
+/// Creates the store if needed, and sets its scopes to `scopes` if it has no secrets. Also returns whether new secrets
+/// can inherit `scopes` from the store.
 async fn prepare_store(
     client: &Client,
     account: &str,

@@ -1,4 +1,4 @@
-//! Sends the secrets of an import to the cluster, as one change where that is possible.
+//! Sends the secrets of an import to the cluster, in one atomic write where that is possible.
 //!
 //! It is not possible if the file is larger than a change set, or if the cluster is too old. Services may then see old
 //! and new values side by side, so both cases print a warning, even with `--quiet`.
@@ -78,9 +78,9 @@ pub(super) fn warn_if_split(session: &Session, calls: &[v1::SetValuesRequest]) {
     }
 }
 
-/// Sends the calls in order, prints what was written, and returns the receipt of the last change. With `wait`, it
-/// follows the rollouts that they start. If the last change starts one, there is no receipt: its plan decides which
-/// edges must have the values.
+/// Sends the calls in order, prints what was written, and returns the receipt of the last write. With `wait`, also
+/// waits for any rollouts that the calls start. If the last write starts a rollout, there is no receipt, because the
+/// rollout's plan decides which edges must have the values.
 pub(super) async fn send_calls(
     session: &Session,
     client: &Client,
@@ -158,7 +158,8 @@ struct Writer<'a> {
 impl Writer<'_> {
     async fn send_all(&mut self, calls: Vec<v1::SetValuesRequest>, plain: &[String]) -> Result<(), ClientError> {
         for call in calls {
-            // Every cluster can create secrets together, or set a single value.
+            // Where they are enough, use the RPCs that every release supports: creating several secrets, and setting
+            // one value.
             if plain.is_empty() && (call.values.is_empty() || count_secrets(&call) == 1 || self.is_one_by_one) {
                 self.send_separately(call).await?;
                 continue;
@@ -263,7 +264,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn calls_are_split_by_count_and_size() {
+    fn import_is_split_into_calls_by_secret_count_and_size() {
         let sizes = |new_secrets: usize, existing: usize, bytes: usize| {
             let new_secrets = vec![v1::NewSecret { value: vec![0; bytes], ..Default::default() }; new_secrets];
             let values = vec![v1::NewValue { value: vec![0; bytes], ..Default::default() }; existing];

@@ -35,7 +35,7 @@ struct NodeRow {
     problem: Option<String>,
     lags: bool,
     has_root_key: bool,
-    /// The next step of its key replacement.
+    /// The next step in replacing the node's keys, if a replacement is in progress.
     replacement: Option<&'static str>,
 }
 

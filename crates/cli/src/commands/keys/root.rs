@@ -99,7 +99,8 @@ pub(super) async fn rotate(session: &Session, arguments: RotateRoot) -> Result<(
         out.warn(&line);
     }
 
-    // A failing keeper is listed under its configured name, but its slot may have been created with another key.
+    // The rotation is incomplete while a keeper fails. That keeper is listed under its configured name, but its node
+    // may still need a different root key.
     let complete = is_finished && keepers.failing == 0;
     if out.is_json() {
         out.json(&RotationReport { rotation, complete, keepers: Some(keepers) })?;

@@ -11,7 +11,8 @@ use wire::{ErrorKind, v1};
 
 use crate::commands::progress::{Progress, follow_job};
 
-/// A rotation waits several seconds for the nodes, so a job may stall for this long regardless of `--timeout`.
+/// The minimum time to wait for a stalled job, even with a shorter `--timeout`. A healthy rotation waits several
+/// seconds for the nodes.
 const STALL_TIMEOUT_MIN: Duration = Duration::from_secs(20);
 
 #[derive(Serialize)]
@@ -228,7 +229,8 @@ async fn follow(
     Ok(follow_job(session.out, label, None, poll).await?.1)
 }
 
-/// Reads the latest status. Also returns the sum of the active epochs, which grows whenever an epoch is activated.
+/// Reads the latest key status. Also returns the sum of the active key epochs' numbers, which grows whenever an epoch
+/// is activated.
 async fn read_status(session: &Session) -> Result<(u64, RotationReport), Failure> {
     let reply = session.control()?.key_status(v1::KeyStatusRequest { newest: true, ..Default::default() }).await?;
     let active =
@@ -266,7 +268,8 @@ pub(super) async fn change_settings(session: &Session, settings: KeySettings) ->
     session.out.record(&report, &fields)
 }
 
-/// Returns 0 for `never`. A zero duration is probably a mistake, so it becomes 1 ms and is left to the server's limits.
+/// Parses an interval into milliseconds, with 0 for `never`. A zero duration is probably a mistake, so it becomes 1 ms,
+/// which the server then checks against its limits.
 fn parse_interval(text: &str) -> Result<u64, Failure> {
     match text {
         "never" => Ok(0),

@@ -26,8 +26,8 @@ use tokio::{
 use wire::{ErrorKind, v1};
 
 const DEFAULT_REDIRECT_URI: &str = "http://127.0.0.1/callback";
-/// Browsers open speculative connections that they may never use, so several are served concurrently, each with a
-/// timeout.
+/// The maximum number of connections served at once, each with a timeout. One is not enough, because browsers open
+/// speculative connections that they may never use.
 const CONNECTIONS_MAX: usize = 32;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -59,7 +59,8 @@ pub(super) async fn sign_in(
     open_page(out, &attempt.make_url(provider, &redirect_uri), arguments.no_browser)?;
 
     let read_response = |query: &str| attempt.read_response(provider, &redirect_uri, query);
-    // A script's stdin is not meant for this command, and reading the terminal would stop a background job.
+    // Read stdin only with `--no-browser` or in a terminal's foreground. A script's stdin is not meant for this
+    // command, and reading the terminal would suspend a background job.
     let reads_stdin = arguments.no_browser || rustix::termios::tcgetpgrp(io::stdin()) == Ok(rustix::process::getpgrp());
     let response = async {
         let callback = OptionFuture::from(listener.as_ref().map(|listener| await_callback(listener, read_response)));

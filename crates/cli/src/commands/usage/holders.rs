@@ -1,4 +1,4 @@
-//! Prints the holders or the denials of a secret, and always the nodes whose reports are missing.
+//! Prints a secret's holders or its denied lookups, together with the nodes whose reports are missing.
 
 use cli_core::{Failure, Session, UsageArgs};
 use client::Client;

@@ -82,7 +82,8 @@ pub(super) fn replace_active_epochs(
             continue;
         }
 
-        // A node cannot hold another open epoch until the leader has removed the unused ones.
+        // Keep the old epoch if the limit on open key epochs is reached. There is no room until the leader removes
+        // unused epochs.
         if open >= OPEN_EPOCHS_MAX {
             let domain = &old_epoch.domain;
             withdrawals.to_check.insert(format!(
@@ -90,7 +91,8 @@ pub(super) fn replace_active_epochs(
                  rotate kek` before you write"
             ));
 
-            // A node that holds an active epoch could not be revoked without a new one.
+            // Delete the envelopes of the nodes to be revoked, because revoking a node that holds an active epoch would
+            // require a new epoch.
             let envelope = |node: &NodeId| TypedKey::Envelope {
                 domain: domain.clone(),
                 epoch: old_epoch.n,
@@ -117,7 +119,7 @@ pub(super) fn replace_active_epochs(
         let name = KekName { cluster: plan.cluster, domain: &old_epoch.domain, epoch: n };
         let commitment = *seal::commitment(&name, &kek)?.as_bytes();
 
-        // Wrap it for the recovery key and for the edges of its domain.
+        // Wrap the new KEK for the recovery key and for the edges of its key domain.
         for KekRecipient { holder, sealed_for, key } in &recipients {
             if let EnvelopeHolder::Node(edge) = holder
                 && !state.domains_of_node(*edge)?.contains(&old_epoch.domain)
