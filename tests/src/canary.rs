@@ -1,4 +1,4 @@
-//! Leak detection: every test cluster stores a canary secret, which must never appear in plaintext (P2).
+//! Leak detection: every test cluster stores a canary secret, which must never appear in plaintext (guarantee P2).
 //!
 //! A [`Canary`] is written once its cluster accepts writes, and searched for when the cluster is dropped. Every
 //! process-level test therefore gets this check automatically.
@@ -222,7 +222,7 @@ impl Search {
                 }
             }
 
-            // Keep the tail, because a match may span two reads.
+            // Carry the last bytes over to the next read, because a match may span two reads.
             kept = filled.min(self.longest - 1);
             bytes.copy_within(filled - kept..filled, 0);
             before += (filled - kept) as u64;

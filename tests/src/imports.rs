@@ -117,7 +117,7 @@ impl Sources {
             rest = after;
         }
 
-        // Follow re-exports. One of an external item resolves to `None`.
+        // Follow re-exports. A re-export of an external item resolves to `None`.
         let (name, module) = self.modules.get_key_value(&at)?;
         if let Some((item, after)) = rest.split_first()
             && let Some(target) = module.uses.get(item)
@@ -179,7 +179,7 @@ impl Module {
     }
 
     fn add_path(&mut self, path: ModulePath) {
-        // A single name is a local one, or is in `uses` already.
+        // Skip one-segment paths. They name a local item, or an import that is already in `uses`.
         if path.len() > 1 {
             self.paths.push(path);
         }

@@ -103,12 +103,12 @@ pub enum LookupOutcome {
 /// One lookup at an edge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lookup {
-    /// An edge's position must be monotonic across all clients.
+    /// The edge that served the lookup. Its position must never decrease, across all clients.
     pub edge: u32,
     pub key: u32,
     /// The position that the edge must have reached to serve this lookup.
     pub demanded: Option<Position>,
-    /// Errors unrelated to the key are not recorded.
+    /// The edge's response. Lookups that fail for a reason unrelated to the key are not recorded.
     pub shown: LookupOutcome,
     pub began: u64,
     pub ended: u64,

@@ -35,7 +35,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("runtime", "types seams disk"),
     ("audit_file", "types wire runtime"),
     ("pkce", "types wire runtime"),
-    // The command line and the dashboard show the same things, in the same words.
+    // Formatting that the CLI and the dashboard share, so that both use the same wording.
     ("display", "types wire runtime audit_file"),
     // Owns a node's private keys. Its ciphers come from `seal`.
     ("keeper", "types seams seal runtime"),
@@ -95,7 +95,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("cluster_tools", "* tests"),
 ];
 
-/// All crates that have a row above `cinnabar`.
+/// A wildcard in `ALLOWED_DEPENDENCIES` that stands for all crates listed above `cinnabar`.
 const EVERYTHING: &str = "*";
 
 /// Licences that require only attribution.
@@ -106,8 +106,8 @@ const LICENCES: &[&str] =
 /// (fxhash, a hash function) and RUSTSEC-2024-0384 (instant, a clock). Neither has a known bug.
 const UNMAINTAINED: &[(&str, &str)] = &[("fxhash", "sled"), ("instant", "sled")];
 
-/// TLS and ciphers come from rustls on aws-lc-rs and from RustCrypto. A second provider would be one more thing to
-/// trust. `rio` is sled's io_uring, under the GPL.
+/// Libraries that must not be in the build. TLS and ciphers come only from rustls on aws-lc-rs and from RustCrypto,
+/// because a second provider would be one more thing to trust. `rio`, sled's io_uring library, is under the GPL.
 const FORBIDDEN: &[&str] =
     &["ring", "openssl", "openssl-sys", "native-tls", "boring", "boring-sys", "mbedtls", "s2n-tls", "rio"];
 
@@ -187,7 +187,7 @@ fn features(name: &str) -> BTreeSet<String> {
 }
 
 #[test]
-fn crates_depend_only_on_what_the_plan_allows() {
+fn crates_have_only_their_allowed_workspace_dependencies() {
     let members = members();
     let plan: BTreeMap<_, _> =
         ALLOWED_DEPENDENCIES.iter().map(|(name, allowed)| (*name, list_allowed(allowed))).collect();
@@ -229,7 +229,7 @@ fn lookup_crate_depends_on_no_protocol_library() {
 }
 
 #[test]
-fn dependency_plan_is_topologically_sorted() {
+fn table_of_allowed_dependencies_is_topologically_sorted() {
     let mut above = BTreeSet::new();
     for (name, allowed) in ALLOWED_DEPENDENCIES {
         for dependency in list_allowed(allowed) {
@@ -263,7 +263,7 @@ fn crates_follow_workspace_layout_and_settings() {
 
 /// The tests of a crate that is missing from `default-members` would never run.
 #[test]
-fn default_build_omits_only_the_tools() {
+fn default_build_includes_every_non_tool_crate() {
     let metadata = MetadataCommand::new().current_dir(root()).no_deps().exec().expect("cargo metadata works");
     let omitted = metadata.packages.iter().filter(|package| !metadata.workspace_default_members.contains(&package.id));
     let omitted: BTreeSet<_> = omitted.map(|package| package.name.as_str()).collect();
@@ -366,7 +366,7 @@ fn product_build_enables_no_test_features() {
 
 /// Every deliberate bug needs a line in the product that switches it on, and a test that names it.
 #[test]
-fn every_mutation_is_injected_and_tested() {
+fn every_deliberate_bug_has_an_injection_point_and_a_test() {
     let is_test = |path: &str| {
         path.starts_with("tests/")
             || path.starts_with("crates/simulation/")
@@ -407,7 +407,7 @@ fn list_tracked_files() -> Vec<String> {
     let output = Command::new("git").args(["ls-files", "-z"]).current_dir(root()).output().expect("git is there");
     assert!(output.status.success(), "git ls-files: {}", String::from_utf8_lossy(&output.stderr));
     let list = String::from_utf8(output.stdout).expect("names of files are UTF-8");
-    // Git still lists a file that was removed when the removal is not yet committed.
+    // Skip missing files, because Git lists a deleted file until the deletion is staged.
     list.split('\0').filter(|path| !path.is_empty() && root().join(path).is_file()).map(str::to_owned).collect()
 }
 

@@ -17,7 +17,7 @@ use std::{
 
 use clap::{Arg, Command, CommandFactory, Parser, builder::StyledStr};
 
-/// Only tests read this variable, so the CLI reference omits it.
+/// The variable that makes tests rewrite generated files. Only tests read it, so the CLI reference omits it.
 const REGENERATE_VARIABLE: &str = "CINNABAR_REGENERATE";
 
 fn root() -> PathBuf {
@@ -41,7 +41,7 @@ fn check_generated(path: &str, content: &str) {
     );
 }
 
-/// The production code of all crates except the simulation. Each file is cut where its tests begin.
+/// The production code of all crates except the simulation. Each file is truncated where its tests begin.
 fn sources() -> Vec<(PathBuf, String)> {
     let mut dirs: Vec<PathBuf> =
         fs::read_dir(root().join("crates")).unwrap().map(|entry| entry.unwrap().path().join("src")).collect();
@@ -148,7 +148,7 @@ fn monitoring_files_match_metrics_and_documented_alerts() {
 }
 
 #[test]
-fn metrics_end_in_their_unit() {
+fn metric_names_end_in_their_unit() {
     for (name, kind) in find_recorded_metrics() {
         let unit = name.rsplit('_').next().unwrap_or_default();
         let is_valid = match kind {

@@ -81,7 +81,7 @@ impl Executor {
     }
 
     pub(crate) fn drop_tasks(self: &Rc<Self>) {
-        // A destructor may read the clock or spawn another task.
+        // Enter the runtime, because a task's destructor may read the clock or spawn another task.
         let _guard = self.enter();
         while !self.tasks.borrow().is_empty() {
             drop(self.tasks.take());
@@ -101,7 +101,7 @@ impl Executor {
         id
     }
 
-    /// Advances the clock if no task is ready.
+    /// Pops the next task from the run queue. While the queue is empty, advances the clock to the next timer.
     fn take_ready_task(&self) -> Arc<TaskWaker> {
         loop {
             if let Some(task) = self.queue.lock().pop_front() {

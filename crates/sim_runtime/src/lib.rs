@@ -26,7 +26,8 @@ use rand::rngs::SmallRng;
 use crate::executor::Executor;
 pub use crate::time::{SimInstant, SimSleep};
 
-/// Tasks and the clock persist between calls of `block_on`. Dropping the runtime drops its tasks, the oldest first.
+/// A single-threaded runtime on virtual time. Tasks and the clock persist between calls of `block_on`. Dropping the
+/// runtime drops its tasks, the oldest first.
 pub struct SimRuntime(Rc<Executor>);
 
 impl SimRuntime {
@@ -56,7 +57,7 @@ impl AsyncRuntime for SimRuntime {
     type Timeout<R, T: Future<Output = R> + OptionalSend> = time::Timeout<T>;
     type ThreadLocalRng = SmallRng;
     type Watch = watch::SimWatch;
-    // These wake their waiters in FIFO order, and need no Tokio runtime.
+    // Tokio's own types are deterministic here: they wake their waiters in FIFO order, and need no Tokio runtime.
     type Mpsc = TokioMpsc;
     type Oneshot = TokioOneshot;
     type Mutex<T: OptionalSend + 'static> = TokioMutex<T>;
@@ -69,7 +70,7 @@ impl AsyncRuntime for SimRuntime {
         let (sender, handle) = oneshot::channel();
         let task = AssertUnwindSafe(Box::pin(future)).catch_unwind().map(|result| {
             if let Ok(output) = result {
-                // A detached task has no receiver.
+                // Sending fails if the join handle was dropped, which is fine.
                 let _ = sender.send(output);
             }
         });

@@ -16,8 +16,8 @@ use parking_lot::Mutex;
 
 use crate::executor::Executor;
 
-/// Nanoseconds since the runtime was created. It is signed, because openraft computes instants before the start. The
-/// operators saturate.
+/// Nanoseconds since the runtime was created. The count is signed, because openraft computes instants before the start.
+/// Addition and subtraction saturate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SimInstant(i64);
 
@@ -84,7 +84,7 @@ impl SubAssign<Duration> for SimInstant {
     }
 }
 
-/// The order of the fields is the order in which timers fire.
+/// Identifies a timer. Timers fire in the order of their keys, so `deadline` must be the first field.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct TimerKey {
     deadline: SimInstant,

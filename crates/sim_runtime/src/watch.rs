@@ -63,7 +63,8 @@ impl<T> Clone for Sender<T> {
 
 impl<T> Drop for Sender<T> {
     fn drop(&mut self) {
-        // There is only one thread, so the channel is closed by the time the receivers run.
+        // The last sender wakes the receivers before it closes the channel. That is safe with one thread, because they
+        // run only after this drop.
         if self.inner.sender_count() == 1 {
             self.waiters.notify_waiters();
         }

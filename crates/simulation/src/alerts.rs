@@ -10,7 +10,7 @@ use metrics::{Counter, Gauge, Histogram, Key, KeyName, Metadata, Recorder, Share
 /// Counts edges that reconnect behind their acknowledged position, because their disk was lost or restored.
 const WENT_BACK: &str = "cinnabar_feed_went_back_total";
 
-/// Counts subscribers whose history appears to have forked. No run has a real fork.
+/// Counts subscribers whose history appears to have forked. No run has a real fork, so any count is a false alert.
 const FORKS: &str = "cinnabar_feed_forks_total";
 
 /// The alert counters of one run, summed over all nodes. Clones share the counters.

@@ -33,7 +33,7 @@ struct Power {
 
 #[derive(Default)]
 struct PowerState {
-    /// The number of changes and syncs that still succeed. `None` means no limit.
+    /// The number of mutating operations and syncs that succeed before the power fails. `None` means no limit.
     operations_left: Option<u64>,
     /// Makes syncs of the log's files do nothing and report success.
     ignores_log_syncs: bool,
@@ -43,7 +43,7 @@ struct PowerState {
 }
 
 impl NodeDisk {
-    /// Cuts the power after `operations` more changes and syncs.
+    /// Schedules a power loss after `operations` more mutating operations and syncs.
     pub(super) fn lose_power_after(&self, operations: u64) {
         lock(&self.power.state).operations_left = Some(operations);
     }
@@ -65,8 +65,8 @@ impl NodeDisk {
         self.disk.crash(entropy)
     }
 
-    /// Ends the failure without losing data, for when only the process was killed. The disk keeps all writes, and may
-    /// sync any of them later.
+    /// Makes the disk work again without losing data, as if only the process had been killed. Unsynced writes stay
+    /// visible, and can still be synced later.
     pub(super) fn recover_without_loss(&self) {
         lock(&self.power.state).operations_left = None;
     }

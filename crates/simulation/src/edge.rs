@@ -37,7 +37,7 @@ use super::{
 /// The pause before an edge opens a failed disk again, as in production.
 const REOPEN_DELAY: Duration = Duration::from_secs(1);
 
-/// Small enough that prepared lookups evict each other from the cache.
+/// The capacity of the cache of prepared lookups. It is small, so that evictions occur.
 const PREPARED_MAX: usize = 128;
 
 /// Sizes small enough to exercise every code path within ten seconds.
@@ -51,7 +51,7 @@ pub(super) struct EdgeSizes {
     pub(super) serving: VoterSizes,
 }
 
-/// The edge's table, which outlives its processes but may be lost.
+/// The table that stores the edge's replica. It survives restarts, unless a fault deletes it.
 #[derive(Clone, Default)]
 struct EdgeTable(Arc<Mutex<MemTable>>);
 
@@ -91,7 +91,7 @@ pub(super) struct Backup {
     table: EdgeTable,
 }
 
-/// An edge, which outlives its processes.
+/// A simulated edge machine. Its disk and table survive restarts of its process.
 pub(super) struct Edge {
     pub(super) node: NodeId,
     pub(super) tree_node: TreeNode,
@@ -346,7 +346,7 @@ impl Edge {
 
         let mut core = CoreOptions::new(CLUSTER, self.anchor, "edge");
         core.drive = Drive::Inline;
-        // Small enough that most values in a run count as large.
+        // Keep the limit low, so that most values are too large to be held inline.
         core.inline_bytes_max = 32;
         core.segment_bytes = self.sizes.segment_bytes;
         core.snapshot_every_bytes = self.sizes.snapshot_every_bytes;

@@ -103,8 +103,8 @@ pub(crate) enum EdgeFault {
 pub(super) struct Lane<'a> {
     sim: &'a Simulation,
     entropy: SimEntropy,
-    /// Decides whether a failure mid-write hits the machine or only the process, and whether disks are slow before all
-    /// voters lose power.
+    /// Randomness for two choices: whether a failure mid-write is a power loss or a killed process, and whether the
+    /// disks slow down before all voters lose power.
     kill_entropy: SimEntropy,
     earliest_end: Duration,
     /// The lane stops at this time, even without enough coverage.
@@ -115,7 +115,7 @@ pub(super) struct Lane<'a> {
 /// How long to wait for an edge's stream to a voter to close or open. A partition may prevent either.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Without enough coverage, a lane runs for up to this multiple of its minimum duration.
+/// A lane may run for this multiple of its minimum duration while the run still has too few faults or writes.
 const DURATION_FACTOR_MAX: u32 = 4;
 /// How often a lane checks whether it can stop, once its minimum duration has passed.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -259,7 +259,7 @@ impl<'a> Lane<'a> {
         let sim = self.sim;
         let running = sim.fleet.running();
         let Some(random_voter) = running.get(self.draw(running.len().max(1) as u64) as usize).cloned() else {
-            // All voters are down only while a start is in progress.
+            // No voter is running, which happens only while one is starting. Wait for that voter.
             return self.pause(300).await;
         };
         let leader = sim.fleet.leader().map_or_else(|| random_voter.clone(), |(_, leader)| leader);
@@ -588,8 +588,8 @@ impl<'a> Lane<'a> {
         self.pause(500).await;
     }
 
-    /// The edge must start with no voter reachable. Relays stay reachable, and an edge that relays keeps
-    /// serving.
+    /// Restarts an edge with no voter reachable, and checks that it still starts. Relays stay reachable, and an edge
+    /// that is itself a relay keeps serving.
     async fn restart_edge_alone(&self, edge: &Arc<Edge>) {
         let sim = self.sim;
         sim.history.count("edges restarted alone");
@@ -609,15 +609,15 @@ impl<'a> Lane<'a> {
         cut(false);
     }
 
-    /// Starts an edge that may be behind its acknowledged position. The edge first connects to the voter with the
-    /// newest acknowledgement, which must raise the alert. Then all voters forget the old acknowledgements. Real voters
-    /// share the status of their edges with each other, but simulated ones do not.
+    /// Starts an edge that may have lost data that it had acknowledged. The edge first connects to the voter with its
+    /// newest acknowledgement, which must raise the `went_back` alert. Then all voters are made to forget the old
+    /// acknowledgements. Both steps are needed because simulated voters, unlike real ones, do not share edge status.
     async fn restart_after_data_loss(&self, edge: &Edge) {
         let sim = self.sim;
         let alerts_before = sim.alerts.went_back();
         sim.expects_alerts.store(true, Ordering::Relaxed);
 
-        // Reports from before the loss may still be in flight through the tree.
+        // Break the relays' streams, to drop any reports from before the data loss that are still in flight.
         sim.sever_relays();
 
         let acks = sim.fleet.running().into_iter().filter_map(|voter| Some((voter.node, voter.acks()?)));
@@ -677,8 +677,8 @@ impl<'a> Lane<'a> {
         let _ = SimRuntime::timeout(timeout, event).await;
     }
 
-    /// Returns true one time in three, which means that only the process is killed. Its writes then stay visible,
-    /// although they are not durable yet.
+    /// Randomly chooses between killing only the process (true, one time in three) and a power loss. After a kill,
+    /// unsynced writes stay visible.
     fn draw_kill_only(&self) -> bool {
         self.kill_entropy.number().is_multiple_of(3)
     }

@@ -87,7 +87,7 @@ impl History {
         lock(&self.0).counts.clone()
     }
 
-    /// Ignores violations of all other guarantees from now on.
+    /// From now on, only violations of `guarantees` fail the run.
     pub(super) fn check_only(&self, guarantees: &'static [&'static str]) {
         lock(&self.0).checked = Some(guarantees);
     }

@@ -1,4 +1,5 @@
-//! The keys of a run: real keys, derived from the seed. Clients that seal and edges that open share one key ring.
+//! The encryption keys of a run: real keys, derived from the seed. Clients encrypt and edges decrypt with one shared
+//! key ring.
 
 use std::{
     collections::BTreeMap,
@@ -27,7 +28,7 @@ pub(super) fn domain() -> KeyDomain {
 /// The key ring, and the account's data keys.
 pub(super) struct Keys {
     pub(super) ring: Arc<KeyRing>,
-    /// The commitment of the first epoch.
+    /// The key commitment of the first KEK.
     pub(super) commitment: [u8; 32],
     entropy: SimEntropy,
     oracle: Oracle,

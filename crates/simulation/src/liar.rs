@@ -27,9 +27,10 @@ pub enum Lie {
     Replays,
     /// Flips bits in change sets, signatures and snapshots.
     Alters,
-    /// Sends false chain points with each snapshot.
+    /// Sends a false chain hash for an earlier position with each snapshot.
     InventsChainPoints,
-    /// Rejects its subscribers for reasons that would apply everywhere, without a proof.
+    /// Rejects subscribers with unproven claims that would hold at every upstream, such as that the subscriber is
+    /// revoked.
     Rejects,
     /// Keeps its subscribers queued, and sends nothing else.
     Queues,

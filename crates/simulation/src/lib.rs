@@ -91,7 +91,7 @@ pub use self::{
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// A seed counts only with at least this many acknowledged writes.
+/// The minimum number of acknowledged writes for a run to have enough coverage.
 pub const ACKNOWLEDGED_MIN: u64 = 200;
 /// The minimum duration of fault injection.
 const FAULT_DURATION: Duration = Duration::from_secs(10);
@@ -123,7 +123,7 @@ impl Report {
         self.counts.get(name).copied().unwrap_or_default()
     }
 
-    /// Whether the seed counts: it had a leader change, two crashes, a partition and 200 acknowledged writes.
+    /// Whether the run exercised enough: a leader change, two crashes, a partition and 200 acknowledged writes.
     pub fn has_enough_coverage(&self) -> bool {
         let cuts = self.count("cuts one way") + self.count("partial partitions") + self.count("isolations");
         let crashes = self.count("voter crashes") + self.count("edge crashes");
@@ -424,7 +424,7 @@ impl Simulation {
             if voter.skew.ms().abs() > 400 {
                 voter.skew.set(0);
             }
-            // The operator starts a voter that is still waiting for its first start.
+            // Skip a new voter that has never run, because the operator will start it.
             if !lock(&self.pending_steps).contains(&Step::Start(voter.node)) {
                 self.start_voter(&voter).await;
             }

@@ -2,8 +2,8 @@
 //! faults are over.
 //!
 //! **Invariant**: if a connected quorum of intact voters has working disks and [`BYTES_PER_SECOND_MIN`] on its links, a
-//! write that is sent to one of them commits within [`COMMIT_BOUND`] plus its transfer time. If no other leader could
-//! do better, there is no election.
+//! write that is sent to one of them commits within [`COMMIT_BOUND`] plus its transfer time. An election occurs only if
+//! the fault is specific to the leader.
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
@@ -20,15 +20,16 @@ use super::{
 };
 
 const COMMIT_BOUND: Duration = Duration::from_secs(10);
-/// At the minimum bandwidth, this takes longer than any fixed deadline of a run.
+/// The size of a write that, at the minimum bandwidth, takes longer to transfer than any fixed timeout allows.
 const LARGE_WRITE_BYTES: usize = 500_000;
 const SMALL_WRITE_BYTES: usize = 7_000;
 const SLOW_SYNC: Duration = Duration::from_secs(5);
-/// Covers the backoff after two resignations, and the time for which a slow sync is remembered.
+/// The pause before the lasting fault, so that earlier faults have no effect any more. It outlasts a leader's backoff
+/// after two resignations, and the time for which a voter remembers a slow sync.
 const SETTLE_TIME: Duration = Duration::from_secs(20);
 
 impl Simulation {
-    /// Call this on a cluster that has healed.
+    /// Injects `fault`, and checks that a write commits while it lasts. The cluster must be healthy beforehand.
     pub(super) async fn check_liveness(&self, fault: LastingFault, client: &Client) {
         SimRuntime::sleep(SETTLE_TIME).await;
         let Some((term, leader)) = self.fleet.leader() else {
@@ -90,7 +91,8 @@ impl Simulation {
         let committed = SimRuntime::timeout(bound, client.commit_padded_write(healthy, bytes));
         let elected = wait_until(|| self.fleet.leader().is_some_and(|(newest, _)| newest > term), bound);
         match futures::join!(committed, elected) {
-            // Such a sync outlasts a proposal's deadline, so the client may never learn of the commit.
+            // A slow sync outlasts the proposal's deadline, so the client may time out although the write committed.
+            // Accept any progress of the applied index.
             (Err(_), false) if fault == LastingFault::AllDisksAreSlow && read_applied() > applied_before => Ok(()),
             (Err(_), _) => Err(format!("no write commits within {bound:?}")),
             (Ok(()), false) if fault.is_at_leader() => Err("the leader is not replaced".to_owned()),

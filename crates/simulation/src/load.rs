@@ -1,8 +1,8 @@
 //! The write workload: clients that write secrets, tokens and bindings.
 //!
 //! A writer waits for the outcome of each write before it sends the next. If the outcome is unknown, it usually retries
-//! the same request at a random voter. Occasionally it gives up, and the oracle then treats the write as permanently
-//! open.
+//! the same request at a random voter. Occasionally it gives up, and the oracle then accepts that the write is applied
+//! at any later time, or never.
 
 use std::{
     sync::{
@@ -80,7 +80,7 @@ pub(super) struct Known {
 pub(super) struct Token {
     pub(super) hash: [u8; 32],
     pub(super) caller: Caller,
-    /// The same caller, in requests that name the consumer too.
+    /// Like `caller`, for requests that also state the consumer's name.
     pub(super) naming: Caller,
 }
 
@@ -170,7 +170,7 @@ impl Client {
         WriterState { store, consumer, slots: Vec::new(), tokens: Vec::new(), tokens_created: 0, bound: Vec::new() }
     }
 
-    /// Like [`Client::open_store`], and has the readers look up `secrets` with a token that stays valid.
+    /// Like [`Client::open_store`], and makes the readers look up `secrets` with a token that is never revoked.
     pub(super) async fn open_store_with(&self, secrets: &[SecretName]) -> (StoreId, ConsumerRef) {
         let mut writer = self.open_store().await;
         while writer.tokens.is_empty() && writer.tokens_created < TOKENS_MAX {
@@ -332,7 +332,7 @@ impl Client {
             replace: false,
         };
 
-        // The secret may be gone, or lack the scope.
+        // Accept a rejection, because the secret may have been deleted or may lack the scope.
         let outcome = self.submit(Intent::Other, body, Expect::Anything).await;
         self.update_known(writer, |known| known.bindings.push(name.clone()));
         if matches!(outcome, WriteOutcome::Acknowledged(..)) {
@@ -346,7 +346,7 @@ impl Client {
         }
 
         let name = writer.bound.swap_remove(self.draw(writer.bound.len() as u64) as usize);
-        // Its secret may have been deleted, and the binding with it.
+        // Accept a rejection, because the binding may have been deleted together with its secret.
         self.submit(Intent::Other, CommandBody::Unbind { consumer: writer.consumer.clone(), name }, Expect::Anything)
             .await;
     }
@@ -440,7 +440,8 @@ impl Client {
                 Attempt::Rejected(RejectionKind::Reseal, _)
                     if !matches!(expect, Expect::Rejected(RejectionKind::Reseal)) =>
                 {
-                    // The cluster never records this rejection, so retry the same request under the active data key.
+                    // The cluster does not remember this rejection for the request id, so the same request can be
+                    // retried with the value sealed under the active data key.
                     self.shared.history.count("sealed again");
                     self.reseal(&mut body);
                     self.pause(Duration::from_millis(50)).await;
@@ -482,9 +483,9 @@ impl Client {
         }
     }
 
-    /// Checks a rejection against `expect`. The cluster records most rejections like replies, so all earlier attempts
-    /// were rejected too, and the write was not applied. But `NotFound` and `Denied` depend on the state and are
-    /// evaluated on every attempt, so an earlier attempt that is still in flight may have a different result.
+    /// Checks a rejection against `expect`. The cluster remembers most rejections by request id, so every other attempt
+    /// is rejected too, and the write is never applied. `NotFound` and `Denied` are evaluated again on every attempt,
+    /// so an earlier attempt that is still in flight may yet succeed.
     fn handle_rejection(
         &self,
         id: WriteId,
@@ -513,7 +514,7 @@ impl Client {
         outcome
     }
 
-    /// Sends a report, which produces a change set only if it is new.
+    /// Sends an edge's rollout health report. A repeated report produces no change set.
     pub(super) async fn report(&self, body: CommandBody) {
         let id = self.shared.oracle.on_write_sent(Intent::Other);
         self.send(&body, None).await;
@@ -539,7 +540,8 @@ impl Client {
         }
     }
 
-    /// Like [`Client::commit`], for a command that may not produce a change set. The oracle treats it as open.
+    /// Like [`Client::commit`], for a command that might produce no change set. The oracle treats its outcome as
+    /// unknown.
     pub(super) async fn commit_untracked(&self, body: CommandBody) {
         self.shared.oracle.on_write_sent(Intent::Other);
         self.send_until_done(body).await;
@@ -563,8 +565,8 @@ impl Client {
         }
     }
 
-    /// Sends a command of about `bytes` to one voter until it is committed. It names no existing store, so that it
-    /// changes nothing.
+    /// Sends a command of about `bytes` to one voter until it is committed. The command refers to a nonexistent store,
+    /// so it changes nothing.
     pub(super) async fn commit_padded_write(&self, voter: &Voter, bytes: usize) {
         const PADDING_BYTES: usize = 7_000;
 

@@ -64,7 +64,7 @@ pub const SEEN: &[(Mutation, Plan)] = &[
     (Mutation::StageIgnored, CALM.with_rollouts()),
 ];
 
-/// The other bugs, each with the crate and the test that catch it.
+/// The deliberate bugs that the simulation does not catch, each with the crate and the test that do.
 pub const SEEN_ELSEWHERE: &[(Mutation, &str, &str)] = &[
     (Mutation::AppendAcknowledgedEarly, "consensus", "early_append_acknowledgement_is_caught"),
     (Mutation::AuditLeftBehind, "consensus", "snapshot_ahead_of_the_audit_log_is_caught"),
@@ -83,7 +83,7 @@ pub const SEEN_ELSEWHERE: &[(Mutation, &str, &str)] = &[
     (Mutation::RefusalUnnoted, "control", RULES),
 ];
 
-/// A single test covers all rules of the API in a table.
+/// The table-driven test that catches every deliberately disabled API rule.
 const RULES: &str = "disabling_any_api_rule_fails_its_check";
 
 /// Returns the plan that triggers a deliberate bug, if the simulation can detect that bug.

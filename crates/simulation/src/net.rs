@@ -36,7 +36,7 @@ use super::{
 
 /// The number of messages that one direction of a stream holds.
 const BUFFER_MESSAGES: usize = 8;
-/// An edge gives up after this time if it cannot open a stream because of a cut.
+/// How long an edge tries to open a stream across a partition before it gives up.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// Serves a stream that an edge has opened to a voter or a relay.
@@ -123,7 +123,7 @@ struct State {
     liars: BTreeMap<NodeId, Liar>,
     /// The pipes that may still be in use.
     pipes: Vec<Arc<dyn Pipe>>,
-    /// The edges that wait for a cut to be healed before a stream opens.
+    /// The edges whose connection attempts are waiting for a partition to heal.
     dialling: Vec<Waker>,
     conditions: LinkConditions,
     links: Links,
@@ -133,7 +133,7 @@ struct State {
     snapshot_to: Option<NodeId>,
 }
 
-/// Loss and delay on all links, independent of cuts.
+/// Message loss and delay on all links, in addition to any partitions.
 #[derive(Clone, Copy, Default)]
 pub(super) struct LinkConditions {
     /// The percentage of calls between voters that get lost.
@@ -169,7 +169,7 @@ struct Flow<M> {
     queue: VecDeque<(Duration, M)>,
     /// The time at which the newest message arrives. No message overtakes another.
     last_arrival: Duration,
-    /// The receiver sees the close after the queued messages.
+    /// Set when the sender is dropped. The receiver gets the queued messages first, and then the end of the stream.
     sender_dropped: bool,
     receiver_dropped: bool,
     severed: bool,
@@ -288,7 +288,7 @@ impl<M: Describe> Direction<M> {
             }
             Some(arrives) => {
                 let timer = timer.insert(Box::pin(SimRuntime::sleep(arrives - now)));
-                // This registers the timer, which cannot be ready before the clock moves.
+                // Poll only to register the waker. The timer cannot be ready until the clock advances.
                 let _ = timer.as_mut().poll(context);
                 Poll::Pending
             }
@@ -362,7 +362,7 @@ impl<M: Describe> Drop for Receiver<M> {
 }
 
 impl Network {
-    /// Creates a network without cuts.
+    /// Creates a network without partitions.
     pub(super) fn new(seed: u64, delay_us: u64, history: History) -> Self {
         let entropy = SimEntropy::new(seed);
         Self(Arc::new(Inner {
@@ -439,7 +439,7 @@ impl Network {
         self.wake();
     }
 
-    /// Removes all cuts, loss, extra delay and link limits. No snapshot chunk is lost from then on.
+    /// Removes all partitions, loss, extra delay and link limits. No snapshot chunk is lost from then on.
     pub(super) fn heal(&self) {
         {
             let mut state = lock(&self.0.state);
@@ -518,13 +518,13 @@ impl Network {
         Duration::from_micros(delay_us * (1 + lock(&self.0.state).conditions.slow))
     }
 
-    /// Draws whether a call between two nodes gets lost, apart from any cut.
+    /// Randomly decides whether a call between two nodes is lost. Partitions are checked separately.
     pub(super) fn loses(&self) -> bool {
         let percent = lock(&self.0.state).conditions.loss_percent;
         percent > 0 && self.draw(100) < percent
     }
 
-    /// Draws whether a chunk of a snapshot file, or its response, gets lost.
+    /// Randomly decides whether a chunk of a snapshot file, or its response, is lost.
     pub(super) fn loses_chunk(&self, percent: u64) -> bool {
         !lock(&self.0.state).healed && self.draw(100) < percent
     }

@@ -99,7 +99,7 @@ pub(super) async fn bootstrap_cluster(sim: &Simulation, client: &Client, offline
 
 /// Runs until the clients are stopped and no step is pending.
 pub(super) async fn work(sim: &Simulation, client: Client) {
-    // Every run begins with a revoked token, a data key without grace, and a new KEK.
+    // Every run first revokes a token, replaces the data key without a grace period, and rotates the KEK.
     let mut required = [2, 0, 4].into_iter();
     while !client.shared.stopped() || !lock(&sim.pending_steps).is_empty() {
         client.pause(Duration::from_millis(120)).await;
@@ -177,7 +177,7 @@ async fn change_members(sim: &Simulation, client: &Client, change: Change) -> bo
 
     match outcome {
         Ok(()) => true,
-        // An earlier attempt whose response was lost may have made the change.
+        // An earlier attempt may have succeeded and lost its response, so check the current membership.
         Err(ChangeError::Rejected { .. }) => voter.status().is_some_and(|status| match change {
             Change::Remove(node) => status.voters.iter().chain(&status.learners).all(|(member, _)| *member != node),
             Change::Promote(node) => status.voters.iter().any(|(member, _)| *member == node),

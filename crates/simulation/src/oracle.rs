@@ -13,7 +13,8 @@
 //! - P8: After any crash, an edge immediately publishes what it has acknowledged as durable. If it restarts with an
 //!   older or empty disk, a voter that holds the acknowledgement raises an alert. There are no false alerts. See
 //!   `faults`.
-//! - Log time: A tick is never later than log time, and log time does not follow a single wrong clock.
+//! - Log time (the clock that voters agree on through the Raft log): No tick has a later timestamp than log time, and
+//!   one voter's wrong clock cannot move log time.
 //! - Checkpoints: A checkpoint covers everything that was committed when its tick was applied, and the edge has
 //!   published at least the checkpoint's position.
 
@@ -91,7 +92,8 @@ struct EdgeModel {
     checkpoint: Option<UnixMillis>,
     /// True until the running process publishes its first state.
     is_starting: bool,
-    /// The edge is allowed to publish nothing until it is certain to have regained its last published state.
+    /// Set when the edge has lost its log. It may then withhold its state until it has certainly caught up with what it
+    /// last published.
     has_lost_log: bool,
     /// Set when the edge is behind a position that it once acknowledged. The voters' records of this edge are ignored
     /// until they have forgotten that acknowledgement.
@@ -224,8 +226,8 @@ impl Oracle {
             );
         }
 
-        // If the tick was applied in one batch with later entries, `state` covers more than the tick confirms. So keep
-        // the lowest position.
+        // If the tick was applied in one batch with later entries, `state` is ahead of the tick's true position. So
+        // keep the lowest position that any voter reports for the tick.
         lock(&self.model)
             .ticks
             .entry(time)
@@ -387,8 +389,8 @@ impl Oracle {
         lock(&self.model).edges.insert(edge, EdgeModel { has_stale_acks: true, ..EdgeModel::default() });
     }
 
-    /// Records that an edge has lost its log and its table. It must not regress behind its last published state, and is
-    /// allowed to publish nothing until it is certain to have regained that state.
+    /// Records that an edge has lost its log and its table. It must never publish an older state than before, so it may
+    /// withhold its state until it has caught up.
     pub(super) fn on_edge_log_lost(&self, edge: NodeId) {
         let mut model = lock(&self.model);
         let known = model.edges.entry(edge).or_default();
@@ -541,8 +543,8 @@ impl Oracle {
         }
         self.check_committed(&model, "P1", "the newest state", state.propagated());
 
-        // Voters and edges have served only these states. They are checked last, because only now are the outcomes of
-        // the writes known.
+        // Check every committed state against the clients' writes. This has to wait until the end of the run, when the
+        // outcomes of the writes are known.
         for known in &model.chain {
             self.check_writes(&model, known);
         }

@@ -2,8 +2,8 @@
 //! late.
 //!
 //! Like a packet in flight, the task that delivers a call belongs to no process. So a call arrives even if its caller
-//! has given up or crashed, and the peer still handles it. Across a cut, a call either fails immediately or hangs,
-//! because only some routers report an unreachable host.
+//! has given up or crashed, and the peer still handles it. Across a partition, a call either fails immediately or
+//! hangs, because only some routers report an unreachable host.
 
 use std::time::Duration;
 
@@ -22,14 +22,14 @@ use types::NodeId;
 
 use super::net::Network;
 
-/// The longest time for which a call across a cut hangs.
+/// The longest time for which a call across a partition hangs.
 const HANG_MAX: Duration = Duration::from_secs(3);
 /// The number of appends that may be in flight on one stream.
 const IN_FLIGHT_MAX: usize = 16;
 /// The loss rate of snapshot chunks, and also of their responses. A transfer resumes where it was interrupted.
 const CHUNK_LOSS_PERCENT: u64 = 12;
 
-/// Small enough that a snapshot file needs several chunks, so that a transfer can be interrupted.
+/// The size of a snapshot chunk. It is small, so that a transfer has several chunks and can be interrupted.
 const CHUNK_BYTES: usize = 16 << 10;
 
 /// One voter's connection to the others.
@@ -55,7 +55,7 @@ impl PeerTransport for SimTransport {
         Box::pin(async move {
             let (done, response) = oneshot::channel();
             drop(SimRuntime::spawn(async move {
-                // The caller may have gone.
+                // Sending fails if the caller has timed out or crashed, which is fine.
                 let _ = done.send(deliver_call(&network, from, to, rpc, request, deadline).await);
             }));
             response.await.unwrap_or_else(|_| Err(failed(to, "it was lost")))
@@ -136,7 +136,7 @@ impl Appends {
             }
         }));
 
-        // Handle them in the peer's process.
+        // Handle the requests in the peer's process.
         let consensus = peer.consensus.clone();
         peer.process.spawn(async move {
             let mut results = consensus.handle_appends(ReceiverStream::new(arrived).boxed());

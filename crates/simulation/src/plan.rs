@@ -1,8 +1,8 @@
 //! The parameters of a run, other than its seed.
 //!
 //! A mixed run draws from all kinds of fault. It finds unknown bugs, but each only under some seeds. A focused run
-//! repeats a few faults, with less load and the smallest windows. It finds one known bug within seconds, under nearly
-//! every seed.
+//! repeats a few faults, with less load and the smallest size limits. It finds one known bug within seconds, under
+//! nearly every seed.
 
 use super::{Lie, Trick, faults::InjectedFault};
 
@@ -23,7 +23,8 @@ pub enum Broken {
     InTheMiddle([Trick; 3]),
     /// All relays constantly misbehave in this way. No node may be deceived.
     Liars(Lie),
-    /// A voter is rolled back while no running node can know. The voters must agree in the end, or raise the alert.
+    /// A voter's disk is rolled back while every node that could detect it is down. The voters must agree in the end,
+    /// or raise a divergence alert.
     UnseenRollback,
 }
 
@@ -31,11 +32,11 @@ pub enum Broken {
 #[derive(Clone, Copy, Debug)]
 pub struct Plan {
     pub broken: Broken,
-    /// A focused run repeats these faults in turn.
+    /// The faults that a focused run repeats in turn. `None` in a mixed run.
     pub(crate) focus: Option<&'static [InjectedFault]>,
-    /// At the end of the run, the cluster must work under one of these.
+    /// One of these faults is injected at the end of the run, and a write must commit while it lasts.
     pub(crate) lasting_faults: &'static [LastingFault],
-    /// The run has a tree under every seed.
+    /// Whether the run has relays regardless of its seed.
     needs_tree: bool,
     /// A client rolls values out in stages.
     pub(crate) has_rollouts: bool,
@@ -97,7 +98,7 @@ impl Plan {
     }
 }
 
-/// A run ends under one of these (`liveness.rs`).
+/// A fault during which the cluster must still commit writes. `liveness.rs` injects one at the end of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LastingFault {
     LeaderDiskHangs,

@@ -65,7 +65,7 @@ impl RolloutDriver {
         let store = self.store;
         let first = self.secrets[0].0;
 
-        // The voter may be behind, like a real control node that plans a command.
+        // Plan from a random voter's local state, which may be stale, as it may be on a real control node.
         let Some(state) = client.shared.fleet.pick_running(client.draw(u64::MAX)).and_then(|voter| voter.local_state())
         else {
             return;
@@ -108,7 +108,8 @@ impl RolloutDriver {
         CommandBody::CreateSecrets { account: ACCOUNT, store: self.store, items, new_dek: None }
     }
 
-    /// The label `mark` changes every time, because the oracle expects each write to produce a change set.
+    /// Builds a command that relabels a random edge. The label `mark` gets a new value every time, because the oracle
+    /// expects each write to produce a change set.
     fn plan_label(&self) -> CommandBody {
         let node = EDGES[self.client.draw(EDGES.len() as u64) as usize];
         let is_canary = self.client.draw(2) == 0;
@@ -161,7 +162,7 @@ impl RolloutDriver {
                 let Ok(found) = lookup.get(&caller, &wanted, FreshnessTarget::default()) else { continue };
                 read.insert(*secret);
 
-                // Only a candidate has a fallback.
+                // Skip values that are not candidates. Only a candidate comes with a fallback version.
                 if found.fallback.is_none() {
                     continue;
                 }
@@ -203,7 +204,8 @@ impl RolloutDriver {
             state.judge_rollout(rollout, &record, &Evidence { edges, is_recovering: false }, state.last_time());
         let Some(judgement) = judgement.expect("a sound state") else { return };
 
-        // A revoked edge may still serve its services, but takes no part.
+        // A revoked edge may still serve lookups, but the rollout ignores it. So `in_use` is reliable only while no
+        // edge is revoked.
         let has_all_edges = judgement.edges as usize == EDGES.len();
         if let Ok(decision) = &judgement.next {
             let in_use = if has_all_edges { in_use } else { BTreeSet::new() };

@@ -18,8 +18,8 @@ use openraft::{AsyncRuntime, OptionalSend};
 use seams::{BoxFuture, Spawn};
 use sim_runtime::SimRuntime;
 
-/// The longest that a voter's log waits for its disk between two group commits. Apart from retries, nothing else sleeps
-/// so briefly.
+/// Sleeps up to this length are treated as disk I/O. It is the longest that a voter's log waits for its disk between
+/// two group commits. Apart from retries, nothing else sleeps so briefly.
 pub(super) const DISK_WORK_MAX: Duration = Duration::from_millis(3);
 
 thread_local! {
@@ -82,7 +82,7 @@ impl Process {
     pub(super) async fn call<T: Send + 'static>(&self, future: impl Future<Output = T> + Send + 'static) -> Option<T> {
         let (done, result) = tokio::sync::oneshot::channel();
         self.spawn(async move {
-            // The caller may have gone.
+            // Sending fails if the caller has stopped waiting, which is fine.
             let _ = done.send(future.await);
         });
         result.await.ok()
@@ -290,7 +290,7 @@ impl AsyncRuntime for NodeRuntime {
     }
 }
 
-/// Lets code that is written against the seams start tasks of a process.
+/// Lets production code spawn tasks in a simulated process, through the `Spawn` trait.
 impl Spawn for Process {
     fn spawn(&self, _name: &'static str, task: BoxFuture<'static, ()>) {
         Self::spawn(self, task);

@@ -52,7 +52,7 @@ impl Trick {
     }
 }
 
-/// The signature is at the end of an encoded signed statement.
+/// The length of the signature at the end of an encoded signed statement.
 const SIGNATURE_BYTES: usize = 64;
 
 /// Creates a man in the middle that tampers with some of the messages to an edge.
@@ -95,7 +95,7 @@ pub(super) fn alter_message(trick: Trick, message: &Message, entropy: &SimEntrop
         (Trick::TurnsSignatures, Message::Batch(batch)) => {
             batch.seal_encoded = flip_bit(&batch.seal_encoded, SIGNATURE_BYTES, entropy)?
         }
-        // A chunk ends with the content of a record.
+        // Flip a bit near the end of the chunk, so that it hits a record's content.
         (Trick::ChangesSnapshots, Message::SnapshotChunk(chunk)) => {
             chunk.records = flip_bit(&chunk.records, 8, entropy)?
         }

@@ -1,7 +1,8 @@
-//! The scenario that P1 excludes: a voter is rolled back while every node that could detect it is down.
+//! The scenario that the durability guarantee (P1) excludes: a voter's disk is rolled back while every node that could
+//! detect it is down.
 //!
-//! Writes may be lost, so the oracle is ignored. But the voters must end up either with one state or with the alert,
-//! and never differ silently.
+//! Writes may be lost, so the oracle is ignored. But the voters must never differ silently: they either converge or
+//! raise a divergence alert.
 
 use std::time::Duration;
 
@@ -26,7 +27,8 @@ impl Simulation {
         }
         let image = voter.disk.image();
 
-        // The lost history may end in a higher term than the new one.
+        // Raise the term a few times, so that the history that will be lost can end in a higher term than its
+        // replacement.
         for _ in 0..self.draws.number() % 4 {
             voter.transfer().await;
         }
@@ -41,7 +43,8 @@ impl Simulation {
             self.start_voter(node).await;
         }
 
-        // The holders return before the election, soon after it, or so late that they need a snapshot.
+        // Restart the voters that hold the lost writes at a random time: before the election, soon after it, or so late
+        // that they need a snapshot.
         SimRuntime::sleep(Duration::from_millis(self.draws.number() % 3_000)).await;
         for node in &holders {
             self.start_voter(node).await;

@@ -37,7 +37,7 @@ use super::{
 };
 
 const START_TIMEOUT: Duration = Duration::from_secs(20);
-/// As in production, a voter starts an election after only a few missed heartbeats.
+/// The Raft heartbeat interval. As in production, a voter starts an election after only a few missed heartbeats.
 const HEARTBEAT: Duration = Duration::from_millis(200);
 /// The longest time that a proposal, a read or a membership change waits, including the time for an election.
 const DEADLINE: Duration = Duration::from_secs(2);
@@ -46,11 +46,11 @@ const SCRUB_INTERVAL: Duration = Duration::from_secs(2);
 /// Sizes small enough to exercise every code path within ten seconds.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct VoterSizes {
-    /// The number of change sets in the window. An edge that is further behind gets a snapshot.
+    /// The number of recent change sets kept for edges that catch up. An edge that is further behind gets a snapshot.
     pub(super) window_sets: usize,
     /// The number of entries between two snapshot files.
     pub(super) snapshot_entries: u64,
-    /// The number of entries that stay in the log below a snapshot file.
+    /// The number of log entries that are kept although a snapshot file covers them.
     pub(super) keep_entries: u64,
     /// The size of a log segment.
     pub(super) segment_bytes: u64,
@@ -89,7 +89,7 @@ pub(super) struct Shared {
     pub(super) history: History,
 }
 
-/// A voter, which outlives its processes.
+/// A simulated voter machine. Its disk survives restarts of its process.
 pub(super) struct Voter {
     pub(super) node: NodeId,
     pub(super) disk: NodeDisk,
@@ -105,7 +105,7 @@ pub(super) struct Voter {
     pub(super) may_stop: AtomicBool,
     /// The last term in which the voter was seen as leader. Its vote in that term must already be durable.
     pub(super) term_led: AtomicU64,
-    /// Set once a fault has changed its files. No other voter may ever report a loss.
+    /// Set once a fault has changed this voter's files. A voter without this flag must never report data loss.
     pub(super) may_lose_data: AtomicBool,
     running: Mutex<Option<Running>>,
 }
@@ -136,7 +136,8 @@ pub(super) enum Change {
     Remove(NodeId),
 }
 
-/// Informs the oracle first and the publisher second, because the feed sends out changes at once.
+/// Passes applied changes to the oracle and then to the publisher. The oracle must be first, because the publisher
+/// sends them to the edges at once.
 struct Listener {
     node: NodeId,
     publisher: Arc<Publisher>,
@@ -379,7 +380,7 @@ impl Voter {
         }
     }
 
-    /// Makes its disk `times` times slower.
+    /// Makes the voter's disk `times` times slower.
     pub(super) fn slow_disk(&self, times: u32) {
         if let Some(running) = self.current_process() {
             running.process.slow_disk(times);

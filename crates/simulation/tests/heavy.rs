@@ -8,7 +8,7 @@ use simulation::{Plan, Report, Trick, mutants, run};
 
 use crate::support::{assert_tampering_is_rejected, is_caught};
 
-/// At most this many seeds in a row may have too few faults to count.
+/// The maximum number of consecutive seeds that may have too little coverage.
 const IDLE_MAX: usize = 3;
 
 fn run_and_assert_ok(seed: u64) -> Report {
@@ -29,14 +29,14 @@ fn run_until_covered(seed: u64) {
     );
 }
 
-// Seed 1 runs twice in a test of its own, below.
+// Seed 1 is left out here, because the determinism test below runs it twice.
 #[test]
 fn heavy_guarantees_hold_without_relays() {
     run_until_covered(2);
 }
 
 #[test]
-fn heavy_guarantees_hold_with_three_relay_cycle() {
+fn heavy_guarantees_hold_when_three_relays_prefer_each_other_in_a_cycle() {
     run_until_covered(3);
 }
 
@@ -71,7 +71,7 @@ fn heavy_simulation_checks_each_kind_of_rollout_decision() {
 }
 
 #[test]
-fn heavy_unseen_rollback_ends_in_agreement_or_alert() {
+fn heavy_voters_converge_or_alert_after_an_undetected_disk_rollback() {
     let mut alerts = 0;
     for seed in 1..=10 {
         let report = run(seed, Plan::UNSEEN_ROLLBACK, false);

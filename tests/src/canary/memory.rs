@@ -76,8 +76,8 @@ impl Memory {
         (bytes, found)
     }
 
-    /// Returns the address ranges of `mapping` that were ever written. The allocator reserves a gigabyte but uses about
-    /// 5% of it.
+    /// Returns the address ranges of `mapping` that were ever written. Searching only these is much faster, because the
+    /// allocator reserves a gigabyte but uses about 5% of it.
     fn used_ranges(&self, mapping: &Mapping) -> io::Result<Vec<(u64, u64)>> {
         let page_bytes = rustix::param::page_size() as u64;
         let page_count = (mapping.end - mapping.start) / page_bytes;

@@ -24,7 +24,7 @@ use wire::v1;
 use super::{Leak, Memory, Needle, Search, format_leaks};
 use crate::process::{Server, until};
 
-/// Reserved for the canary: no test creates an account with this name.
+/// The account that holds the canary. No test may create an account with this name.
 const ACCOUNT: &str = "canary";
 /// The name of the secret and of its binding. The worker that reads it has the same name in lower case.
 const NAME: &str = "CANARY";
@@ -209,7 +209,7 @@ async fn create_and_bind(operator: Config, value: String) -> ReadAccess {
 fn search_node(node: &Server, search: &Search) -> BTreeSet<Leak> {
     let mut found = BTreeSet::new();
     for path in ["/metrics", "/readyz", "/livez"] {
-        // A node cannot respond while it is exiting or out of file descriptors.
+        // Tolerate a missing response, because the node may be exiting or out of file descriptors.
         let Ok((_, page)) = node.health_within(path, RESPONSE_TIMEOUT) else { break };
         found.extend(search.bytes(&format!("{path} of {}", node.name()), page.as_bytes()));
     }

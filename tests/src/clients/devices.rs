@@ -59,7 +59,7 @@ impl SoftHsm {
             .expect("a file");
     }
 
-    /// `protection` is `--sensitive` or `--extractable`.
+    /// Creates a key in the token. `protection` is `--sensitive` or `--extractable`.
     pub fn create_key(&self, label: &str, protection: &str) {
         let output = self.pkcs11_tool(&["--keygen", "--key-type", "aes:32", "--label", label, "--private", protection]);
         assert!(output.status.success(), "{output:?}");

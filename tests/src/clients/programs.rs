@@ -9,7 +9,8 @@ use std::{
 
 use crate::process::{Run, TIMEOUT, run_within};
 
-/// Starting Node or Python with a large library takes seconds of CPU time, shared with the other tests.
+/// The timeout for a third-party program. It is long, because starting Node or Python with a large library takes
+/// seconds of CPU time, shared with the other tests.
 const SLOW_START_TIMEOUT: Duration = TIMEOUT.saturating_mul(4);
 
 /// The versions of wrangler that `scripts/clients` installs.
@@ -147,7 +148,7 @@ impl Programs {
         let file = self.home.join("script.mjs");
         fs::write(&file, script).expect("a script");
 
-        // Node looks for a module beside the script that imports it.
+        // Node looks for modules beside the importing script, so link them into the home directory.
         let modules = self.home.join("node_modules");
         if !modules.exists() {
             std::os::unix::fs::symlink(dir.join("node_modules"), &modules).expect("a link");

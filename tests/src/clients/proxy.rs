@@ -38,7 +38,7 @@ impl RecordedRequest {
     }
 }
 
-/// Listens on loopback until dropped.
+/// A proxy that records requests to a control node. It listens on loopback until dropped.
 pub struct RecordingProxy {
     address: SocketAddr,
     requests: Arc<Mutex<Vec<RecordedRequest>>>,

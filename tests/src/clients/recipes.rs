@@ -201,7 +201,7 @@ impl<'a> Pipeline<'a> {
             job_environment.insert("API_KEY_VALUE".into(), format!("{VALUE} {round}"));
 
             let mut variables = job_environment.clone();
-            // Otherwise `$CINNABAR_CA` would also be replaced at the beginning of `$CINNABAR_CA_FILE`.
+            // Remove `CINNABAR_CA`, or it would also be substituted into the start of `$CINNABAR_CA_FILE`.
             variables.remove("CINNABAR_CA");
 
             for job in ["wrangler", "cinnabar"] {
@@ -271,7 +271,7 @@ impl<'a> Pipeline<'a> {
 mod tests {
     use super::*;
 
-    /// This is why only one recipe needs to run several rounds.
+    /// Because both recipes make the same calls, the end-to-end test needs to check updates with only one of them.
     #[test]
     fn recipes_call_wrangler_in_the_same_way() {
         let github = github(&recipe("github-actions.yml"), "wrangler");
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn parser_extracts_complete_steps() {
+    fn recipe_parser_extracts_complete_shell_steps() {
         let text = "jobs:\n  a:\n    env:\n      A: \"1\"\n    steps:\n      - uses: x\n      - name: n\n        \
              env:\n          B: 2\n        run: |\n          one \\\n            two\n          three\n\n      - \
              run: no\n      - name: m\n        run: four\n  b:\n    steps:\n";

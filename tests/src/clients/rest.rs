@@ -17,7 +17,7 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 
 use crate::canary::record_client_output;
 
-/// Long enough to cover a failover.
+/// How long to wait for a response. It is long enough to cover a leader failover.
 pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 const RESPONSE_BYTES_MAX: u64 = 16 << 20;
 
@@ -130,7 +130,8 @@ impl Rest {
         sent.unwrap_or_else(|error| panic!("{method} {path}: {error}"))
     }
 
-    /// A node closes a connection that stays idle, for example while the test waits for a slow program.
+    /// Discards the cached connection if the node has closed it. A node closes idle connections, for example while the
+    /// test waits for a slow program.
     fn drop_closed_connection(&mut self) {
         self.stream
             .take_if(|stream| futures::FutureExt::now_or_never(stream.get_ref().get_ref().0.peek(&mut [0])).is_some());

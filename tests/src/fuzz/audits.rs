@@ -17,7 +17,7 @@ use super::{Outcome, Target, hex, replicated::CLUSTER};
 pub(super) const TARGETS: &[Target] =
     &[Target::new("audit_export", &["node_admin/src/audit/check.rs"], export_seeds, fuzz_export)
         .with_words(WORDS)
-        // Every line may produce an error message.
+        // Allow extra allocations, because every input line may produce an error message.
         .with_limits(8 << 10, 8 << 20)];
 
 const NODE: NodeId = NodeId::new(7);

@@ -32,7 +32,7 @@ pub(super) const TARGETS: &[Target] = &[
     Target::new("snapshot_chunk", &["feed/src/snapshot.rs"], chunk_seeds, fuzz_chunk).with_limits(8 << 10, 8 << 20),
 ];
 
-/// The first byte selects the format.
+/// Round-trips one of the edge's file formats. The input's first byte selects the format.
 fn fuzz_stored(bytes: &[u8]) -> Outcome {
     let Some((form, bytes)) = bytes.split_first() else { return Outcome::Rejected("empty".into()) };
     let form = &feed::FORMS[usize::from(*form) % feed::FORMS.len()];
@@ -73,7 +73,8 @@ fn seeds() -> Vec<Vec<u8>> {
     ]
 }
 
-/// Recomputes the CRC over the preceding bytes. It follows the checkpoint in a `mark`, and ends the file in a `past`.
+/// Recomputes a mutated file's CRC. In the high-water mark file, the CRC follows the checkpoint. In the chain history
+/// file (`past`), it is at the end.
 fn repair(input: &mut [u8]) {
     let forms = feed::FORMS.len() as u8;
     let Some((form, bytes)) = input.split_first_mut() else { return };
@@ -99,7 +100,7 @@ fn cuts() -> &'static [(SnapshotBegin, SnapshotChunk)] {
 }
 
 fn begin_snapshot(state: &state::State) -> Option<(SnapshotBegin, SnapshotChunk)> {
-    /// Keeps inputs small, while a chunk still has several buckets.
+    /// The size of a snapshot chunk: small enough for short inputs, and large enough to hold several buckets.
     const CHUNK_BYTES: usize = 1000;
 
     let cut = |signed| Cut::new(state.propagated().clone(), signed, None, CHUNK_BYTES);

@@ -45,7 +45,7 @@ fn name_seeds() -> Vec<Vec<u8>> {
 fn fuzz_name(bytes: &[u8]) -> Outcome {
     let text = String::from_utf8_lossy(bytes);
 
-    // Route patterns resemble these names, so the same inputs exercise their parser.
+    // Route patterns resemble SPIFFE names, so feed the same input to the route parser too.
     if let Ok(route) = text.parse::<types::RoutePattern>() {
         route.matches(&text, &text);
     }

@@ -12,10 +12,10 @@ pub(super) const TARGETS: &[Target] =
         .with_limits(2048, 1 << 20)];
 
 const URL: &str = "https://a.example";
-/// This key is not on the curve, so no signature verifies.
+/// A JSON Web Key Set whose only key is not on the curve, so no signature verifies.
 const KEYS: &str = r#"{"keys":[{"kty":"EC","crv":"P-256","kid":"one",
     "x":"AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA","y":"AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA"}]}"#;
-/// A JWT that refers to that key and issuer.
+/// A JWT whose key id refers to the key in `KEYS`.
 const TOKEN: &str = "eyJhbGciOiJFUzI1NiIsImtpZCI6Im9uZSJ9.eyJpc3MiOiJodHRwczovL2EuZXhhbXBsZSJ9.c2ln";
 
 fn seeds() -> Vec<Vec<u8>> {

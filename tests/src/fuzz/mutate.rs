@@ -2,7 +2,7 @@
 
 use super::{Target, random::Random};
 
-/// Decoders often go wrong at these numbers.
+/// Numbers that often expose overflows and off-by-one errors in decoders.
 const BOUNDARY_VALUES: [u64; 16] = [
     0,
     1,

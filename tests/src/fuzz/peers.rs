@@ -1,4 +1,5 @@
-//! Fuzzes the `consensus` decoders: Raft log records, slots, state labels, and all messages between voters.
+//! Fuzzes the `consensus` decoders: Raft log records, stored votes and log ids, state labels, and all messages between
+//! voters.
 
 use std::sync::OnceLock;
 
@@ -27,7 +28,7 @@ fn forms() -> &'static [Form] {
     FORMS.get_or_init(consensus::forms::<TokioRuntime>)
 }
 
-/// The first byte selects the format.
+/// Round-trips one of the formats in `range`. The input's first byte selects the format.
 fn fuzz_format(bytes: &[u8], range: std::ops::Range<usize>) -> Outcome {
     let Some((form, bytes)) = bytes.split_first() else { return Outcome::Rejected("empty".into()) };
     let form = &forms()[range.start + usize::from(*form) % range.len()];

@@ -152,7 +152,7 @@ pub fn messages() -> Vec<&'static str> {
         .collect()
 }
 
-/// The first byte selects the message.
+/// Decodes the input as one of the messages in `lists`. The first byte selects the message type.
 fn read(lists: &[&[Kind]], bytes: &[u8]) -> Outcome {
     let Some((kind, bytes)) = bytes.split_first() else { return Outcome::Rejected("empty".into()) };
     let (name, read) =

@@ -101,7 +101,7 @@ fn command(bytes: &[u8]) -> Outcome {
     }
 }
 
-/// A log may hold any command that decodes. `apply` must accept or reject it without a panic.
+/// Applies a command to a state, which must not panic, because the Raft log may hold any command that decodes.
 fn apply(command: &Command) -> String {
     let Some(mut state) = history().states.first().cloned() else { return String::new() };
     match state.apply(LogIndex::new(1000), command) {
@@ -140,7 +140,7 @@ fn records() -> Vec<Vec<u8>> {
     seeds
 }
 
-/// The first byte selects the keyspace.
+/// Decodes the input as a record. The first byte selects the keyspace.
 fn record(bytes: &[u8]) -> Outcome {
     let Some((number, bytes)) = bytes.split_first() else { return Outcome::Rejected("empty".into()) };
     let keyspace = Keyspace::ALL[usize::from(*number) % Keyspace::ALL.len()];

@@ -26,14 +26,15 @@ const FILES: &[&str] =
 
 pub(super) const TARGETS: &[Target] = &[
     Target::new("rest_parts", FILES, part_seeds, fuzz_part).with_words(WORDS).with_limits(16 << 10, 1 << 20),
-    // The node's other threads allocate concurrently, and it reads its audit log in multi-megabyte chunks.
+    // Allow extra allocations: the node's other threads allocate concurrently, and the audit log is read in
+    // multi-megabyte chunks.
     Target::new("rest_request", FILES, request_seeds, fuzz_request)
         .with_words(WORDS)
         .with_limits(8 << 10, 96 << 20)
         .suite_inputs(200),
 ];
 
-/// The value of all secrets here. No response may show it.
+/// The value of every secret in these requests. No response may contain it.
 const CANARY: &str = "s3cr3t-that-nobody-shows";
 const ACCOUNTS: &str = "/client/v4/accounts";
 
@@ -386,7 +387,7 @@ impl Node {
         }
     }
 
-    /// REST cannot create accounts or consumers, so this uses gRPC.
+    /// Creates the account over gRPC, because REST cannot create accounts or consumers.
     fn create_account(&self) {
         use wire::v1;
         self.runtime.block_on(async {

@@ -228,7 +228,7 @@ fn fuzz_key_file(bytes: &[u8]) -> Outcome {
     }
 }
 
-/// The files of the node key and the root key end with a checksum: the first eight bytes of SHA-256 over the rest.
+/// Recomputes the checksum that ends a node key or root key file: the first eight bytes of SHA-256 over the rest.
 fn repair_key_file(input: &mut [u8]) {
     if let Some((_, bytes)) = input.split_first_mut()
         && let Some((content, sum)) = bytes.split_last_chunk_mut::<8>()
@@ -268,7 +268,7 @@ fn token(bytes: &[u8]) -> Outcome {
             }
             Err(error) => {
                 let message = error.to_string();
-                // A mistyped token is nearly the right one, so an error must not repeat it.
+                // An error must not echo the input, because a mistyped token reveals most of the real one.
                 assert!(bytes.len() < 12 || !message.contains(&*text), "an error repeats the token: {message}");
                 last_error = message;
             }

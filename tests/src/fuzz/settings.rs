@@ -162,7 +162,7 @@ fn fuzz_import(bytes: &[u8]) -> Outcome {
         Ok(entries) => {
             let found: Vec<_> = entries.into_iter().map(|entry| (entry.name, entry.value.len())).collect();
             let value_bytes: usize = found.iter().map(|(_, length)| length).sum();
-            // The file may be in UTF-16. Two bytes there can become three bytes of UTF-8.
+            // Allow 50% growth, because two bytes of a UTF-16 file can become three bytes of UTF-8.
             assert!(value_bytes <= bytes.len() * 3 / 2, "{value_bytes} bytes of values out of {}", bytes.len());
             assert!(
                 found.iter().all(|(name, length)| *length > 0 && types::SecretName::new(name.as_str()).is_ok()),

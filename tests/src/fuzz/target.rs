@@ -16,15 +16,15 @@ const SUITE_INPUTS: u64 = 2000;
 /// The outcome of one input.
 #[derive(Debug)]
 pub enum Outcome {
-    /// The decoder rejected it with this message.
+    /// The decoder rejected the input with this message.
     Rejected(String),
-    /// The decoder accepted it. The text summarises the result.
+    /// The decoder accepted the input. The text summarises the result.
     Read(String),
 }
 
-/// One decoder, or several of one kind.
+/// A decoder to fuzz, or a group of related decoders.
 pub struct Target {
-    /// Also the name of the corpus file.
+    /// The name of the target and of its corpus file.
     pub name: &'static str,
     /// The source files covered, relative to `crates`.
     pub reads: &'static [&'static str],

@@ -49,8 +49,8 @@ pub(super) fn check(history: &History) -> Result<(), Violation> {
     history.lookups.iter().try_for_each(|lookup| check_lookup(lookup, history, &keys, &values, &mut known))
 }
 
-/// Checks that a change precedes every change that started after it was acknowledged. `changes` must be sorted by
-/// position.
+/// Checks that positions respect real time: if write A was acknowledged before write B started, A has the lower
+/// position. `changes` must be sorted by position.
 fn check_real_time(changes: &[Change]) -> Result<(), Violation> {
     let mut earliest: Option<&Change> = None;
     // Scan from the highest position down, tracking the earliest end time. A change that started later is out of order.

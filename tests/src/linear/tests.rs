@@ -1,4 +1,4 @@
-//! Both checks must reject exactly the histories that no correct store can produce.
+//! The linearizability check and the order check must reject exactly the histories that no correct store can produce.
 
 use proptest::prelude::*;
 use types::{Generation, Position, Revision};
@@ -386,7 +386,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(2000))]
 
     #[test]
-    fn search_agrees_with_brute_force(calls in histories()) {
+    fn linearizability_search_agrees_with_brute_force(calls in histories()) {
         let mut all: Vec<usize> = (0..calls.len()).collect();
         prop_assert_eq!(wgl::check(&calls).is_ok(), brute_force(&calls, None, &mut all));
     }
@@ -394,7 +394,7 @@ proptest! {
 
 /// Eight clients run several hundred operations on one key, and some responses are lost.
 #[test]
-fn search_terminates_with_eight_concurrent_clients() {
+fn linearizability_search_terminates_with_eight_concurrent_clients() {
     let mut calls = Vec::new();
     let mut key = None;
     for round in 0..60_u64 {

@@ -108,7 +108,7 @@ fn build_list(calls: &[Call]) -> (EventList, Vec<Option<usize>>) {
 
 /// Succeeds if some order explains all responses. Otherwise returns the call that blocked the longest attempt.
 pub(super) fn check(calls: &[Call]) -> Result<(), Call> {
-    // A read without a response constrains nothing.
+    // Drop reads that got no response, because they fit any order.
     let calls: Vec<Call> =
         calls.iter().filter(|call| call.outcome != Outcome::Unknown || call.op != Op::Read).copied().collect();
     let (mut list, ends) = build_list(&calls);
@@ -160,7 +160,7 @@ pub(super) fn check(calls: &[Call]) -> Result<(), Call> {
                 key = last.state_before;
                 index = last.begin;
             }
-            // Only operations without a response can be left here, and they need no explanation.
+            // Any remaining operations got no response, so they may never have taken effect.
             None => return Ok(()),
         }
     }

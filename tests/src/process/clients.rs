@@ -19,7 +19,7 @@ pub(super) const CONTEXT: &str = "test";
 /// A control plane client for one account.
 #[derive(Clone)]
 pub struct Operator {
-    /// For requests that have no helper method.
+    /// The underlying client, for requests that have no helper method.
     pub client: Client,
     account: String,
 }
@@ -137,7 +137,7 @@ impl Operator {
 /// A client of one edge, which reads as the default consumer.
 #[derive(Clone)]
 pub struct Reader {
-    /// For requests that have no helper method.
+    /// The underlying client, for requests that have no helper method.
     pub client: Client,
     account: String,
 }

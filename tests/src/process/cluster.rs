@@ -87,7 +87,7 @@ impl Cluster {
         cluster
     }
 
-    /// The canary is written when the control node first starts, and searched for on drop.
+    /// Returns the canary secret, which is written when the control node first starts and searched for on drop.
     pub fn canary(&self) -> &Canary {
         &self.canary
     }

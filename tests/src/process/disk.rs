@@ -10,9 +10,9 @@ use std::{
 
 use bench::launcher::Namespace;
 
-/// tmpfs can fill up, but cannot fail.
+/// A script that mounts a tmpfs, which can fill up but cannot simulate a disk failure.
 const MOUNT_TMPFS: &str = r#"mount -t tmpfs -o "size=$2,mode=0700" none "$1.disk""#;
-/// ext4 on a loop device can also simulate a disk failure.
+/// A script that mounts ext4 on a loop device, which can both fill up and fail.
 const MOUNT_EXT4: &str = r#"truncate -s "$2" "$1.image"
 mkfs.ext4 -q "$1.image"
 mount -o loop,errors=remount-ro "$1.image" "$1.disk"
@@ -20,7 +20,7 @@ rm "$1.image"
 rmdir "$1.disk/lost+found"
 chmod 700 "$1.disk""#;
 
-/// The disk and its contents are discarded on drop.
+/// A small private file system for one node. Its contents are discarded on drop.
 #[derive(Debug)]
 pub(super) struct SmallDisk {
     namespace: Namespace,

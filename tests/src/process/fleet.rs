@@ -29,14 +29,15 @@ use super::{
 };
 use crate::canary::Canary;
 
-/// The id of the operator's account. This process's uid may read there as any worker, at the sockets of the edges.
+/// The id of the operator's account. The edges' sockets let this process's uid read as any worker of this account.
 const ACCOUNT: &str = "5ca1ab1e5ca1ab1e5ca1ab1e5ca1ab1e";
 const READER: (&str, &str) = (ACCOUNT, "worker/*");
 const QUICK_RECONNECT: &str = "reconnect_max = \"500ms\"\n";
 
 /// Timeout for finding the leader, across all control nodes.
 const LEADER_QUERY_TIMEOUT: Duration = Duration::from_secs(10);
-/// Matches the CLI's timeout, because the library's default is too short for a busy machine.
+/// The timeout for operator requests. It matches the CLI's, because the library's default is too short for a busy
+/// machine.
 const OPERATOR_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,8 +95,8 @@ pub struct Fleet {
 
 #[derive(Clone, Debug, Default)]
 pub struct FleetOptions {
-    /// Appended to each control node's configuration. Here and in `edge`, `{node}` is its name and `{socket}` its
-    /// socket path.
+    /// TOML appended to each control node's configuration. Here and in `edge`, `{node}` expands to the node's name and
+    /// `{socket}` to its socket path.
     pub control: String,
     /// Appended to each edge's configuration.
     pub edge: String,
@@ -111,7 +112,7 @@ pub struct FleetOptions {
     pub dashboard: bool,
     /// A shared `url` for all dashboards. By default, each uses its own address.
     pub dashboard_url: Option<String>,
-    /// This binary creates the cluster and runs its nodes, until [`Fleet::use_current_build`].
+    /// A released binary that creates the cluster and runs its nodes, until [`Fleet::use_current_build`] is called.
     pub release: Option<PathBuf>,
 }
 
@@ -219,7 +220,7 @@ impl Fleet {
         fleet
     }
 
-    /// The canary is written at bootstrap, and searched for on drop.
+    /// Returns the canary secret, which is written at bootstrap and searched for on drop.
     pub fn canary(&self) -> &Canary {
         &self.canary
     }
@@ -491,7 +492,7 @@ impl Fleet {
         self.environment = environment.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
     }
 
-    /// Upgrades the command line, and each node at its next start.
+    /// Switches from the released binary to the current build: the CLI immediately, and each node at its next start.
     pub fn use_current_build(&mut self) {
         self.extra.release = None;
         self.cli.program = None;

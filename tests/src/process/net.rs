@@ -48,7 +48,7 @@ const IN_FLIGHT_MAX: usize = 256;
 type Route = (String, String);
 type BlockedRoutes = BTreeSet<Route>;
 
-/// Applies to all traffic between servers.
+/// Latency and packet loss for all traffic between servers.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LinkConditions {
     /// One-way latency.

@@ -1,8 +1,8 @@
 //! Simulates power loss, which discards everything that was not synced.
 //!
 //! `kill -9` is not enough, because the page cache outlives the process. Instead, a preloaded library (`power.c`)
-//! writes an undo log of every change and sync. Once all processes are dead, [`Power::cut`] replays the log backwards
-//! and reverts whatever is not durable: file contents, lengths and directory entries.
+//! writes an undo log of every mutating file operation and sync. Once all processes are dead, [`Power::cut`] replays
+//! the log backwards and reverts whatever is not durable: file contents, lengths and directory entries.
 //!
 //! **Invariants**
 //! 1. Exactly the synced changes survive. A real disk may keep more, in any order; the simulation covers that case.
@@ -47,7 +47,7 @@ struct UndoPosition {
     offset: u64,
 }
 
-/// One change or sync in the undo log. `power.c` documents the fields.
+/// One mutating file operation or sync in the undo log. `power.c` documents the fields.
 struct UndoRecord {
     position: UndoPosition,
     kind: u8,
@@ -78,7 +78,8 @@ impl Power {
         variables
     }
 
-    /// Reverts all unsynced changes since the last cut. All processes must have exited.
+    /// Simulates a power cut by reverting all unsynced file operations since the previous one. All processes must have
+    /// exited.
     pub fn cut(&self) -> Lost {
         let mut lost = Lost::default();
         // For each inode, the log position up to which it was synced.

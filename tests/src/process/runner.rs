@@ -63,13 +63,13 @@ impl Runner {
     /// Sends SIGKILL to each `workerd`.
     pub fn kill_workerds(&self) {
         for child in self.list_workerds() {
-            // A replaced process may have exited already.
+            // Ignore errors, because a `workerd` that was replaced may have exited already.
             let _ = kill_process(child, Signal::KILL);
         }
     }
 
     pub fn list_workerds(&self) -> Vec<Pid> {
-        // The kernel lists children per parent thread.
+        // The kernel lists children per thread, so read the list of every thread.
         let threads = fs::read_dir(format!("/proc/{}/task", self.server.pid())).expect("it runs").flatten();
         let children: String =
             threads.filter_map(|thread| fs::read_to_string(thread.path().join("children")).ok()).collect();

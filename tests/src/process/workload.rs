@@ -86,8 +86,8 @@ impl Writers {
         .await;
     }
 
-    /// Waits until `reader` returns a newer write of each writer, and counts the acknowledged writes that were lost.
-    /// Writes are sequential and each creates one version, so the shortfall in the version number is the loss.
+    /// Counts the acknowledged writes that were lost, once `reader` returns a new write from each writer. Each write
+    /// creates one version, so the loss is the difference between the expected and the actual version number.
     pub async fn count_lost(&self, reader: &Reader) -> u64 {
         let mut lost = 0;
         for (number, sent) in self.sent.iter().enumerate() {

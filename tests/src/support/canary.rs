@@ -17,7 +17,8 @@ use crate::{
 /// Log entries between Raft snapshots. This is the minimum that the configuration allows.
 const SNAPSHOT_ENTRIES: u64 = 100;
 
-/// Three values: text that every kind of escaping changes, a word that is valid in a header, and non-UTF-8 bytes.
+/// Three canary values: text with characters that every format escapes, a word that is valid in a header, and non-UTF-8
+/// bytes.
 struct Canaries {
     text: String,
     word: String,
@@ -122,7 +123,8 @@ pub async fn use_values_everywhere() -> ExercisedCluster {
     ExercisedCluster { cluster, operator, needles, said, shown, token_file }
 }
 
-/// Records successful responses too, because a bug in these operations could easily return a value.
+/// Runs the environment operations as every role. Successful responses are searched too, because a bug in these
+/// operations could easily return a value.
 async fn use_environments_as_every_role(operator: &Operator, canaries: &Canaries, outputs: &mut Outputs) {
     fn show(response: Result<impl prost::Message, ClientError>) -> String {
         response.map_or_else(
@@ -390,7 +392,7 @@ async fn run_commands(cli: &Cli, canaries: &Canaries, token_file: &std::path::Pa
     outputs.run(cli.ok(&["status"]).await, 0);
 
     let token_file = token_file.display().to_string();
-    // The context names no edge, and nothing listens at the default socket.
+    // This command fails, because the context names no edge and nothing listens at the default socket.
     outputs.run(
         cli.pipe(b"", &["get", "worker/web", "NOT_BOUND", "--token-file", &token_file, "--timeout", "1s"]).await,
         6,

@@ -9,7 +9,7 @@ pub const WORKER: &str = "shop";
 /// A secret that exists in every test.
 pub const TAKEN: &str = "TAKEN";
 
-/// With `url`, all control nodes serve the dashboard under that one address, as behind a proxy.
+/// Starts a cluster with the dashboard enabled. With `url`, all control nodes share that address, as behind a proxy.
 pub async fn start(controls: usize, edges: usize, url: Option<&str>) -> Fleet {
     let extra =
         FleetOptions { dashboard: true, dashboard_url: url.map(str::to_owned), direct: true, ..Default::default() };

@@ -244,8 +244,8 @@ impl Caller {
         }
     }
 
-    /// Whether this caller is needed to distinguish the rules. That covers all cluster-wide callers, but only on the
-    /// first account (`own`), and the most privileged account-scoped caller.
+    /// Whether this caller is in the quick tests' sample. Cluster-wide callers are sampled on the first account only
+    /// (`own`). Of the account-scoped callers, only the most privileged is sampled.
     pub fn is_representative(&self, own: bool) -> bool {
         let is_most_privileged =
             self.role == Role::SuperAdministrator && Permission::ALL.iter().all(|other| self.permission >= *other);
@@ -265,7 +265,7 @@ impl Caller {
 /// Chooses the callers to try, given whether the object is in the first account.
 pub type Select = fn(&Caller, bool) -> bool;
 
-/// Returns what a call such as `Stores.List` is declared to need.
+/// Returns the authorization that a call such as `Stores.List` requires.
 pub fn need_of(call: &str) -> Need {
     rpcs().find(|(rpc, _)| *rpc == call).unwrap_or_else(|| panic!("there is no call {call}")).1.need
 }

@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::process::{Cluster, Reader, Server, TIMEOUT, until};
 
-/// Maximum number of concurrent one-shot connections. The default open file limit is 1,024.
+/// Maximum number of concurrent one-shot connections. It stays below the default limit of 1,024 open files.
 const WAITING_MAX: usize = 900;
 /// Delay between lookups on a persistent connection.
 const LOOKUP_INTERVAL: Duration = Duration::from_millis(20);

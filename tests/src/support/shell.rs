@@ -41,7 +41,7 @@ impl Shell {
         let [output, done, errors] = ["stdout", "done", "stderr"].map(|name| self.dir.join(name));
         writeln!(self.child.stdin.as_ref().unwrap(), "{{\n{commands}\n}} >{output:?} </dev/null\n: >{done:?}").unwrap();
 
-        // Importing the library takes seconds of CPU time, shared with the other tests.
+        // Allow extra time, because importing an SDK takes seconds of CPU time, shared with the other tests.
         until_within(4 * TIMEOUT, commands, async || {
             assert!(self.child.try_wait().unwrap().is_none(), "{commands}\n{}", fs::read_to_string(&errors).unwrap());
             fs::remove_file(&done).map_err(|_| "still running".to_owned())

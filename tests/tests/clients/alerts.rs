@@ -77,8 +77,7 @@ const EVENTS: &[(&str, &str, Event, u32)] = &[
     ("CopyTooOldForServices", r#"cinnabar_lookups_total{outcome="too_stale"}"#, Rate(120), 16),
 ];
 
-/// Some rules compare with these series, which never change. The last one is a server of another product, which is
-/// down.
+/// Constant series that some alert rules need for comparison. The last one is another product's server, which is down.
 const BACKGROUND: [(&str, &str); 4] = [
     (r#"cinnabar_build_info{job="secrets"}"#, "1x40"),
     ("cinnabar_edge_revision", "7x40"),
@@ -119,7 +118,7 @@ fn build_test_case(alert: &str, series: &str, samples: &str, minutes: u32) -> Va
 }
 
 #[test]
-fn each_alert_fires_only_after_its_first_event() {
+fn each_alert_fires_on_the_first_occurrence_of_its_condition() {
     let rules = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/monitoring/prometheus-rules.yml");
     let text = fs::read_to_string(&rules).unwrap();
     let alerts: BTreeSet<_> = text.lines().filter_map(|line| line.trim().strip_prefix("- alert: Cinnabar")).collect();

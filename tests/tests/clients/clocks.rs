@@ -20,7 +20,7 @@ async fn https_and_relay_serve_after_six_days_without_control_plane() {
     let header = format!("Authorization: Bearer {}", created["token"].as_str().unwrap());
     let identity = fleet.data("edge-1").join("identity");
 
-    // An upgraded edge has no serving certificate yet.
+    // Delete the serving certificate, to mimic an edge that was just upgraded and has none yet.
     fleet.stop("edge-1").await;
     fs::remove_file(identity.join("node.pem.serving")).unwrap();
     let before = fs::read(identity.join("node.pem")).unwrap();

@@ -84,7 +84,7 @@ fn read_in_shell(file: &Path) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn render_filters_round_trip_or_reject_each_value() {
+async fn render_filters_never_corrupt_a_value() {
     let cluster = Cluster::start(1).await;
     let operator = cluster.operator();
     let home = tempfile::tempdir().unwrap();

@@ -162,7 +162,7 @@ export default {
 "#;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn worker_calls_gateway_with_own_or_stored_key() {
+async fn worker_calls_gateway_with_its_own_api_key_or_the_stored_one() {
     let fixture = Fixture::new().await;
     let cluster = &fixture.cluster;
     let base = &fixture.base;

@@ -56,7 +56,8 @@ async fn heavy_gateway_quick_start_matches_documented_output() {
             ("sh", commands) if commands.contains("pip install") => {}
             ("sh", commands) => {
                 printed = shell.run(commands).await;
-                // The page has no waits, because startup and reload finish before a reader types the next command.
+                // Wait for startup and reload here. The guide needs no waits, because both finish before a person types
+                // the next command.
                 if commands.contains("gateway run") {
                     until_http_ok(provider, "/headers").await;
                     until_http_ok(health, "/readyz").await;

@@ -27,7 +27,7 @@ fn list_files_recursively(dir: &Path) -> Vec<PathBuf> {
 fn find_plaintext_keys(fleet: &Fleet, node: &str, keys: &[Vec<u8>]) -> Vec<PathBuf> {
     let has_key_name =
         |file: &Path| KEY_FILES.iter().any(|name| file.file_name().unwrap().to_str().unwrap().starts_with(name));
-    // The reserve has only zeros, and is too large to search quickly.
+    // Skip the `reserve` file, which holds only zeros and is too large to search quickly.
     let has_key = |file: &Path| {
         let bytes = if file.ends_with("reserve") { Vec::new() } else { fs::read(file).unwrap_or_default() };
         let content = String::from_utf8_lossy(&bytes);
@@ -82,7 +82,7 @@ async fn expect_start_fails(fleet: &mut Fleet, node: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn node_keys_require_own_keeper_or_recovery_key() {
+async fn decrypting_node_keys_requires_the_nodes_keeper_or_the_recovery_key() {
     let devices = tempfile::tempdir().unwrap();
     let device_path = |name: &str| devices.path().join(name);
     let hsms = CONTROLS.map(|node| SoftHsm::new(&device_path(node)));
@@ -98,7 +98,7 @@ async fn node_keys_require_own_keeper_or_recovery_key() {
     fleet.operator().until_live(position).await;
     assert!(log(&fleet, "edge-1").contains("its join token is still on disk"));
 
-    // The root cannot be extracted from its token. Extractable keys and ambiguous labels are rejected.
+    // The root key cannot be extracted from the HSM. Extractable keys and ambiguous labels are rejected.
     hsms[0].create_key("open", "--extractable");
     assert_eq!((hsms[0].read_key("root-1"), hsms[0].read_key("open").map(|key| key.len())), (None, Some(32)));
     for _ in 0..2 {
@@ -138,7 +138,8 @@ async fn node_keys_require_own_keeper_or_recovery_key() {
         .await;
     assert_eq!(verified.json()["contents"]["key_epochs_opened"], 1);
 
-    // A thief has each directory as a power cut left it, and devices of the same kind with the same labels and PIN.
+    // Simulate a thief who has every data directory, as a power cut left it, and other HSMs and TPMs with the same
+    // labels and PIN.
     let nodes = [&CONTROLS[..], &["edge-1"]].concat();
     for node in &nodes {
         fleet.kill(node);
@@ -220,7 +221,7 @@ async fn heavy_keeper_migration_survives_kills_restore_and_unlock() {
     assert!(expect_start_fails(&mut fleet, "edge-1").await.contains("envelope.key is missing") && !key.exists());
     fs::rename(&aside, &key).unwrap();
 
-    // This keeper only encodes. It kills its node during the call named in `kill_trigger`.
+    // This mock keeper encodes instead of encrypting. It kills its node during the call named in `kill_trigger`.
     let script = fleet.dir().join("keeper.sh");
     let kill_trigger = fleet.dir().join("deadly");
     let lines = format!(

@@ -1,6 +1,6 @@
-//! Rollouts with the guide's first plan, in a fleet where each service runs on only some edges. Every second edge is
-//! behind a relay, and the last one is dead. A value is good if it begins with `good`. Each service appends
-//! `EDGE VALUE` to the file `seen`.
+//! Rollouts with the first example plan in the guide, in a fleet where each service runs on only some edges. Every
+//! second edge is behind a relay, and the last one is dead. A value is good if it begins with `good`. Each service
+//! appends `EDGE VALUE` to the file `seen`.
 
 use std::{collections::BTreeSet, convert::Infallible, fs, io::Write, net::SocketAddr, path::PathBuf, time::Duration};
 

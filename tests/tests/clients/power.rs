@@ -126,7 +126,7 @@ fn power_cut_restores_unlinked_socket_as_socket() {
 }
 
 #[test]
-fn disk_that_ignores_sync_loses_synced_writes() {
+fn power_cut_loses_synced_writes_when_the_disk_ignores_syncs() {
     let (_dir, power, data) = fixture(true);
     let before = read_tree(&data);
 

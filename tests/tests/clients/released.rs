@@ -34,7 +34,7 @@ struct Release {
     dir: PathBuf,
 }
 
-/// The oldest release's data passes through every migration.
+/// Whether this is the oldest release, whose data passes through every migration.
 fn is_oldest(release: &Release) -> bool {
     release.dir.ends_with("fc36c43")
 }
@@ -64,7 +64,7 @@ impl Release {
             .unwrap_or_else(|error| panic!("{}: {error}; `tests/released/make` writes it", path.display()))
     }
 
-    /// The first release could not run workers.
+    /// Whether this release supports Workers. The first release did not.
     fn has_workers(&self) -> bool {
         self.dir.join("workers.txt").exists()
     }
@@ -78,7 +78,7 @@ impl Release {
 }
 
 #[tokio::test]
-async fn released_data_opens_with_unchanged_responses() {
+async fn data_from_each_release_opens_and_returns_the_same_responses() {
     for release in releases() {
         let cluster = Cluster::unpack(&release);
         let control = cluster.start_control().await;
@@ -86,8 +86,7 @@ async fn released_data_opens_with_unchanged_responses() {
         compare_responses(&release, &cluster).await;
         write_and_undelete(&cluster).await;
 
-        // The backup is older than this write. The edge must follow the restored control node, and show the older
-        // value.
+        // The backup predates the write above, so after the restore the edge must serve the older value again.
         control.kill();
         cluster.restore_backup("state.cbsnap").await;
         let _restored = cluster.start_control().await;
@@ -97,7 +96,7 @@ async fn released_data_opens_with_unchanged_responses() {
 
 /// Migrations run when the feature level rises. Their result has to survive a restart and a backup.
 #[tokio::test]
-async fn released_data_migrates_to_highest_feature_level() {
+async fn data_from_each_release_migrates_to_the_highest_feature_level() {
     for release in releases() {
         let cluster = Cluster::unpack(&release);
         let control = cluster.start_control().await;
@@ -129,12 +128,12 @@ async fn released_data_migrates_to_highest_feature_level() {
 }
 
 #[tokio::test]
-async fn oldest_release_survives_keeper_and_key_rotation() {
+async fn data_from_the_oldest_release_survives_keeper_and_key_rotation() {
     add_keeper_and_rotate([releases().find(is_oldest).unwrap()]).await;
 }
 
 #[tokio::test]
-async fn heavy_later_releases_survive_keeper_and_key_rotation() {
+async fn heavy_data_from_later_releases_survives_keeper_and_key_rotation() {
     add_keeper_and_rotate(releases().filter(|release| !is_oldest(release))).await;
 }
 
@@ -220,7 +219,7 @@ async fn wait_for_old_values(release: &Release, cluster: &Cluster) {
 }
 
 #[tokio::test]
-async fn released_dev_directory_keeps_its_secret() {
+async fn dev_cluster_created_by_an_earlier_release_keeps_its_secret() {
     for release in releases() {
         let mut dev = Dev::new();
         let unpacked = tempfile::tempdir().unwrap();
@@ -254,7 +253,7 @@ fn reassign_ports(file: &Path, ports: &mut Ports) {
 }
 
 #[test]
-fn released_config_files_are_accepted() {
+fn config_files_from_each_release_are_still_accepted() {
     for release in releases() {
         for set_optional_keys in [false, true] {
             let errors = [
@@ -282,7 +281,7 @@ fn check_sample<C: config::Checks>(release: &Release, file: &str, set_optional_k
     let sample = release.read(file);
     let text = if set_optional_keys { uncomment(&sample) } else { sample };
     if set_optional_keys && text.contains("[[keeper]]") {
-        // The keys of different keepers exclude each other, so only their names and types can be checked together.
+        // The settings of different keeper kinds are mutually exclusive, so check only their names and types.
         return toml::from_str::<C>(&text).err().map(|error| format!("{file}: {error}"));
     }
     config::parse::<C>(Path::new(file), &text).err().map(|error| error.to_string())

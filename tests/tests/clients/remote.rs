@@ -9,7 +9,7 @@ use tests::{
 };
 
 #[tokio::test(flavor = "multi_thread")]
-async fn remote_gateway_fails_over_only_to_current_edge() {
+async fn remote_gateway_never_fails_over_to_a_stale_edge() {
     let mut fixture = Fixture::start(2, FleetOptions::default()).await;
     let mut ports = Ports::default();
     fixture.fleet.add_to_tree("relay", Tier::Relay, &[]).await;

@@ -67,7 +67,7 @@ async fn application_failures_roll_back_candidate() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn undeliverable_candidate_fails_rollout() {
+async fn rollout_fails_when_exec_or_render_cannot_deliver_the_candidate() {
     let fleet = start(1).await;
     let socket = text(&fleet.socket("edge-1"));
 
@@ -78,7 +78,8 @@ async fn undeliverable_candidate_fails_rollout() {
     assert!(run.stdout == "old" && run.stderr.contains("DB keeps its old value"), "{run:?}");
     until_rollout(&fleet, RolloutState::Failed, 1, "cannot pass the value").await;
 
-    // A failure caused by another secret does not count against the candidate, so the program's report is the first.
+    // A failure caused by another secret does not count against the candidate, so the rollout fails only when the
+    // application reports a failure.
     fleet.operator().create_bound("BINARY", b"\0").await;
     roll_out(&fleet, "innocent", "canary=true", "1h").await;
     until_read(&fleet, "edge-1", "innocent").await;
@@ -86,7 +87,7 @@ async fn undeliverable_candidate_fails_rollout() {
     assert_eq!(post_failure(&fleet, "web"), "204");
     until_rollout(&fleet, RolloutState::Failed, 1, "login refused").await;
 
-    // Two files with one command are replaced together, or not at all.
+    // Files that share an `on_change` command are replaced together, so one unbound secret also blocks the candidate.
     roll_out(&fleet, "cannot update", "canary=true", "1h").await;
     until_read(&fleet, "edge-1", "cannot update").await;
     let plan = fleet.dir().join("render.toml");

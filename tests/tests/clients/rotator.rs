@@ -27,7 +27,8 @@ while sleep 0.2; do
         -qc "CREATE TABLE IF NOT EXISTS $1 (a int); ALTER TABLE $1 ALTER a DROP DEFAULT" 2>>errors
     case $? in 0) echo >>"$1.ok" ;; 1 | 2) echo "$1" >>failed ;; esac
 done"#;
-/// Kills its rotator before or after a verb, if the file `before-VERB` or `after-VERB` exists.
+/// A recipe that kills the rotator before or after a step such as `create`, if the file `before-STEP` or `after-STEP`
+/// exists.
 const CRASHING_RECIPE: &str = r#"if rm "before-$3" 2>/dev/null; then kill -9 $PPID; exit 1; fi
 "$@" || exit
 if rm "after-$3" 2>/dev/null; then kill -9 $PPID; fi"#;
@@ -244,7 +245,7 @@ fn join_states(group: &Value) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn guide_rotation_keeps_old_user_while_it_has_holders() {
+async fn old_database_user_is_kept_while_its_password_has_holders() {
     let mut fixture = Fixture::start("postgres", 1, 2).await;
     let guide = guide_commands();
     assert!(fixture.run(&guide[2..5].join("\n")).await.contains("waiting for the overlap"));
@@ -292,7 +293,7 @@ async fn guide_rotation_keeps_old_user_while_it_has_holders() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn custom_recipes_publish_only_on_success() {
+async fn custom_recipe_must_succeed_before_the_secret_is_updated() {
     let fixture = Fixture::start("none", 1, 1).await;
     let once = format!("{ROTATE}; {RUN} --once");
     let get = "cinnabar -q secret set default/SYNC --wait <<<$RANDOM >&2; cinnabar exec shop --edge ../edge-1.sock \
@@ -327,7 +328,7 @@ async fn custom_recipes_publish_only_on_success() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn holder_on_silent_or_removed_edge_keeps_original_user() {
+async fn old_database_user_is_kept_for_holders_on_a_silent_or_removed_edge() {
     let mut fixture = Fixture::start("none", 1, 1).await;
     fixture.set_recipe(&[]);
     fixture
@@ -349,7 +350,8 @@ async fn holder_on_silent_or_removed_edge_keeps_original_user() {
         .await;
     fixture.wait_for_users("current old", &["worker/shop on edge-1 (running)"]).await;
 
-    // A report takes longer to expire than the 15s deadline, so the deadline has passed when this wait ends.
+    // The edge's last report takes more than 15 s to expire, so this also shows that the old user is kept beyond
+    // `--deadline`.
     fixture.fleet.stop("edge-1").await;
     fixture.wait_for_users("current old", &["edge-1: no report for"]).await;
 
@@ -362,7 +364,7 @@ async fn holder_on_silent_or_removed_edge_keeps_original_user() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_rotations_under_faults_fail_no_connection() {
+async fn heavy_database_connections_succeed_throughout_rotations_with_faults() {
     let mut fixture = Fixture::start("postgres", 3, 2).await;
     fixture.shorten_overlap().await;
     fixture.write("crash", CRASHING_RECIPE);
@@ -608,7 +610,7 @@ async fn heavy_rotator_reports_misconfiguration_and_outages() {
     );
     fixture.run(&format!("{RUN} --once")).await;
 
-    // A repair crashes.
+    // The rotator crashes during `--repair`.
     fixture
         .run(&format!("admin psql -c \"ALTER ROLE {} VALID UNTIL '2020-01-01'\"", fixture.assert_only_login().await))
         .await;

@@ -60,7 +60,8 @@ async fn last_working_version_serves_until_replacement_starts() {
     fixture.deploy(&[&worker("api", &[&good]), &web]);
     fixture.until_reported(&["api.1 running", "web.1 running"]).await;
 
-    // The plan drops the good version. One bad version has a wrong entrypoint, and one throws its secret.
+    // Replace the good versions with bad ones. One has a wrong entrypoint, and one throws an error that contains its
+    // secret.
     let throws = version(
         "3",
         "} }; import { env } from 'cloudflare:workers'; throw Error(env.KEY); { {",
@@ -99,7 +100,8 @@ async fn last_working_version_serves_until_replacement_starts() {
     fixture.runner.until_logs("does not support the compatibility date 2999-01-01").await;
     assert_responds(&fixture.runner, "web", r#"{"role":"reader"}"#).await;
 
-    // A caller may choose a deployed version, even one without a share, but not a replaced one.
+    // A caller may request any deployed version, even one with 0% of the traffic. A request for a replaced version gets
+    // the current one.
     let mut api = worker("api", &[&fixed, &version_returning("0a", "next"), &good]);
     api["shares"].as_array_mut().unwrap().push(json!({ "version": "0a", "basis_points": 0 }));
     fixture.deploy(&[&api]);
@@ -110,7 +112,7 @@ async fn last_working_version_serves_until_replacement_starts() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn worker_stops_when_own_secret_is_deleted_or_edge_rejects() {
+async fn worker_stops_when_its_secret_is_deleted_or_its_edge_is_revoked_or_stale() {
     let fixture = Fixture::new("").await;
     let api = |withdrawn| {
         worker("api", &[&version("1", "return new Response(env.KEY)", &[own_secret(Some("one"), withdrawn)])])
@@ -200,7 +202,7 @@ async fn websocket_survives_deploy_of_bound_worker() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn worker_sandbox_has_cache_and_logs_but_no_loopback() {
+async fn worker_sandbox_blocks_loopback_and_provides_cache_api_and_logs() {
     let fixture = Fixture::new("network = [\"private\"]\n").await;
     let script = "if (request.method == 'POST') return new Response('denied', { status: 401 });
         const url = new URL(request.url);
@@ -218,7 +220,8 @@ async fn worker_sandbox_has_cache_and_logs_but_no_loopback() {
     fixture.runner.get("all.localhost", "/after").await;
     fixture.runner.until_logs(r#"at {\"path\":\"/after\"}"#).await;
 
-    // The whole body is sent before the response is read, and the connection is used again.
+    // The Worker responds without reading the body. The client must still be able to send all of it, and reuse the
+    // connection.
     let mut stream = TcpStream::connect(fixture.runner.http).await.unwrap();
     for bytes in [5 << 20, 100 << 10, 10].repeat(5) {
         let head = format!("POST / HTTP/1.1\r\nHost: all.localhost\r\nContent-Length: {bytes}\r\n\r\n");
@@ -314,8 +317,8 @@ async fn deploy_in_a_row(changes: u32) {
             .await
             .result();
 
-            // Most changes arrive faster than a process starts. Wait for some to take effect, so requests also hit
-            // handovers.
+            // Most deploys are superseded before their process starts. Wait for some to take effect, so that requests
+            // also arrive while one process replaces another.
             if round % 3 == 0 || round == rounds {
                 runner.until_responds("web.localhost", "/", &format!("{round} key-{round} stored")).await;
             }

@@ -35,8 +35,8 @@ const fn block(shell: &'static str, existing: &'static [&'static str], wrangler:
     Block { shell, existing, wrangler, ours }
 }
 
-/// wrangler finds a secret only by its id, and has no command for the quota. The guide says otherwise, and our commands
-/// follow the guide.
+/// wrangler's error when the guide selects a secret by name. Contrary to the guide, wrangler accepts only ids, and has
+/// no quota command. Cinnabar's CLI follows the guide.
 const NO_SUCH_OPTION: Outcome = Rejected("secret-id");
 
 const BLOCKS: [Block; 15] = [
@@ -107,7 +107,8 @@ const BLOCKS: [Block; 15] = [
         Succeeds(&["API_KEY", "OTHER"]),
         Succeeds(&["API_KEY", "OTHER"]),
     ),
-    // From the announcement. At that time there was no `--remote`, and wrangler prompted for omitted arguments.
+    // Commands from Cloudflare's announcement. At that time there was no `--remote`, and wrangler prompted for omitted
+    // arguments.
     block("wrangler secrets-store store create <name>", &[], Rejected("--remote"), Rejected("cinnabar dev")),
     block("wrangler secrets-store secret create <store-id>", &[], Rejected("name"), Rejected("name")),
 ];

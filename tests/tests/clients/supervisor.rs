@@ -190,7 +190,7 @@ async fn server_under_wrapper_script_can_drain_workers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn command_gets_each_signal_once_unless_ignored() {
+async fn supervised_command_receives_each_signal_exactly_once() {
     let mut fixture = Fixture::start().await;
     let front = fixture.run(&format!("trap '' HUP; exec {}", fixture.supervise("python3 program.py")));
     let mut expected = "one".to_owned();
@@ -213,7 +213,8 @@ async fn command_gets_each_signal_once_unless_ignored() {
     );
     fixture.until_logged(&format!("{expected} SIGRTMIN")).await;
 
-    // A signal to the supervisor takes the slowest path, so a duplicate of an earlier signal would arrive before it.
+    // SIGTERM to the supervisor takes the slowest path, so any duplicate of an earlier signal would be logged before
+    // it.
     kill_process(supervisor, Signal::TERM).unwrap();
     assert_eq!((fixture.until_exit().await, fixture.read("log")), (9, format!("{expected} SIGRTMIN SIGTERM")));
 }
@@ -250,7 +251,7 @@ async fn terminal_input_and_job_control_reach_command() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn supervisor_reaps_orphans_and_defers_impossible_restart() {
+async fn supervisor_reaps_orphans_and_postpones_restart_while_the_program_is_missing() {
     let mut fixture = Fixture::start().await;
     let script = "#!/bin/sh\n(true & echo $! >orphan); echo $KEY >>log; exec sleep 1000\n";
     fs::write(fixture.dir.path().join("start"), script).unwrap();

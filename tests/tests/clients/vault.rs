@@ -95,7 +95,7 @@ impl Fixture {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn hvac_reads_only_bound_secrets_without_control_plane() {
+async fn vault_python_client_reads_bound_secrets_while_the_control_plane_is_down() {
     let mut fixture = Fixture::start().await;
     fixture.run_cli("key domain create eu").await;
     fixture.run_cli("quota set --stores 20").await;
@@ -195,7 +195,7 @@ async fn hvac_reads_only_bound_secrets_without_control_plane() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_imported_mounts_match_vault_for_real_clients() {
+async fn heavy_vault_clients_read_the_same_data_from_an_imported_mount() {
     let mut fixture = Fixture::start().await;
     let tools = installed("ecosystem").join("files");
     let address = fixture.ports.claim().unwrap();

@@ -23,7 +23,7 @@ async fn expect_rejection(version: Wrangler, user: &Programs, stdin: &str, argum
     assert_wrangler_fails(version, user, stdin, &secrets_store(arguments), &[message]).await;
 }
 
-/// The last id in a command's output. A copy names the source before the new secret.
+/// Returns the last id in a command's output, because `duplicate` prints the source's id before the new secret's.
 fn id(run: &Run) -> String {
     let Some((_, after)) = run.stdout.rsplit_once("ID: ") else { panic!("{run:?}") };
     let id: String = after.chars().take_while(char::is_ascii_hexdigit).collect();

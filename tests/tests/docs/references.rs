@@ -110,7 +110,7 @@ fn link_target_exists(link: &str, source: &Page, pages: &[Page]) -> bool {
 }
 
 #[test]
-fn links_lead_to_a_file_and_a_heading() {
+fn markdown_links_point_to_existing_files_and_headings() {
     let pages = read_pages();
     check_pages(|page| {
         let local_links = page.links.iter().filter(|link| !link.contains("://"));
@@ -126,7 +126,7 @@ fn table_of_contents_lists_every_page() {
 /// A word counts as a path if it begins with a top-level directory or names a source file. Leading directories may be
 /// omitted, as in `api/run.rs`.
 #[test]
-fn paths_in_pages_exist() {
+fn file_paths_mentioned_in_markdown_exist() {
     let files = list_files();
     let dirs: BTreeSet<&str> = files.iter().filter_map(|path| Some(path.split_once('/')?.0)).collect();
     let is_path = |word: &&str| {
@@ -151,7 +151,7 @@ fn paths_in_pages_exist() {
 
 /// A page names a key as `listen.grpc` or `[listen] grpc`, and a section as `[listen]` or `[[peer]]`.
 #[test]
-fn configuration_keys_in_pages_exist() {
+fn configuration_keys_mentioned_in_markdown_exist() {
     let sections: Vec<Section> = read_files().into_iter().flat_map(|file| file.sections).collect();
     let keys = sections.iter().flat_map(|section| section.keys.iter().map(|key| section.qualify(&key.name)));
     let known: BTreeSet<String> = keys.chain(sections.iter().map(|section| section.path.clone())).collect();
@@ -182,7 +182,7 @@ fn pages_cited_in_other_files_exist() {
     };
 
     let mut missing = Vec::new();
-    // The directories of past releases never change.
+    // Skip the files of past releases, because they are never updated.
     for path in list_files().iter().filter(|path| !path.starts_with("tests/released/")) {
         let Ok(text) = fs::read_to_string(root().join(path)) else { continue };
         let named = words(&text, "docs/", |c| c.is_ascii_lowercase() || c.is_ascii_digit() || "/-.#".contains(c))
@@ -197,7 +197,7 @@ fn pages_cited_in_other_files_exist() {
     assert!(missing.is_empty(), "these do not exist:\n{}", missing.join("\n"));
 }
 
-/// Lists the names of tests in a text. Few other identifiers in the manual have as many words.
+/// Lists the test names in a text. They are recognised by their number of words, which few other identifiers reach.
 fn list_named_tests(text: &str) -> impl Iterator<Item = &str> {
     let is_name = |span: &&str| {
         span.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_') && !span.starts_with("cinnabar_")

@@ -17,7 +17,8 @@ pub(crate) struct File {
     pub(crate) name: &'static str,
     /// The top level comes first, and has an empty path.
     pub(crate) sections: Vec<Section>,
-    /// Only the files of servers have compiled defaults and a generated sample.
+    /// Loads the generated sample. Only set for server configurations, since no others have compiled defaults and a
+    /// sample.
     pub(crate) load_sample: Option<LoadSample>,
 }
 

@@ -48,7 +48,7 @@ struct Arguments {
     unseen_rollback: bool,
 }
 
-/// A seed needs a deep stack, because the futures of a whole cluster are polled on one thread.
+/// The stack size of a thread that runs seeds. It is large, because one thread polls the futures of a whole cluster.
 const STACK_BYTES: usize = 32 << 20;
 
 fn main() -> ExitCode {
@@ -118,7 +118,7 @@ fn replay(seed: u64, plan: Plan, mutation: Option<Mutation>) -> bool {
 #[derive(Default)]
 struct Totals {
     seeds: u64,
-    /// Seeds that passed, but with too little coverage to count.
+    /// Seeds that passed, but had too few faults or writes to be meaningful.
     idle: Vec<u64>,
     broken: Vec<(u64, String)>,
     counts: BTreeMap<&'static str, u64>,

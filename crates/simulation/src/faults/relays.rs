@@ -29,8 +29,8 @@ impl Lane<'_> {
         }
     }
 
-    /// Alternates between a failing relay and a malicious one. The edge that relays gets its other faults from the edge
-    /// lane.
+    /// Injects relay faults, alternating between a failing relay and a malicious one. The edge that doubles as a relay
+    /// also gets the ordinary edge faults, from another lane.
     pub(crate) async fn relays(self) {
         let sim = self.sim;
         let relays: Vec<_> = sim.relays().map(|relay| relay.node).collect();

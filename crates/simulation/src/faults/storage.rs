@@ -1,7 +1,8 @@
 //! Voters that lose data: wiped logs, old disk images, and corrupt or truncated files.
 //!
-//! These faults stay within what P1 guarantees to survive. A quorum of voters is always intact, and every rollback is
-//! known to the peers. The lane does not wait for a repair, so its next fault usually occurs during one.
+//! The cluster must survive all of these faults (guarantee P1, durability): a quorum of voters always stays intact, and
+//! a disk is rolled back only when the peers can detect it. Fault injection does not wait for a repair, so the next
+//! fault usually occurs during the repair.
 
 use std::{
     path::PathBuf,
@@ -15,9 +16,9 @@ use sim_runtime::SimRuntime;
 use super::Lane;
 use crate::{Simulation, clock::wait_until, runtime::lock, voter::Voter};
 
-/// Enough for several rounds of reports.
+/// How long to wait for the peers to learn where a voter's log ends. It allows several rounds of status reports.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(4);
-/// Enough for an election and some writes.
+/// The time allowed for an election and a few writes.
 const ELECTION_TIME: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,7 +48,7 @@ impl Lane<'_> {
             return;
         }
 
-        // If no further voter may lose data, one that is being repaired loses it again.
+        // If one more voter with data loss would leave no intact quorum, pick a voter that is already being repaired.
         let mut unrepaired = sim.list_unrepaired();
         let has_spare_voter = unrepaired.len() < (sim.fleet.alive().len() - 1) / 2;
         let voter = if has_spare_voter { voter } else { unrepaired.pop().unwrap_or(voter) };
@@ -57,7 +58,8 @@ impl Lane<'_> {
             StorageFault::WipeAndLoseQuorum => self.wipe_and_lose_quorum(&voter).await,
             StorageFault::OldImage => self.roll_back(&voter).await,
             StorageFault::CorruptStopped => {
-                // After a power loss, a corrupt last block can pass for a torn write, which P1 excludes.
+                // Kill only the process. After a power loss, a corrupt last block could be mistaken for a torn write, a
+                // case that the durability guarantee (P1) excludes.
                 voter.kill();
                 self.corrupt_file(&voter);
             }
@@ -132,7 +134,8 @@ impl Lane<'_> {
         voter.disk.restore(&image);
         sim.start_voter(voter).await;
 
-        // The peers would forget the rollback if the next fault crashed them first.
+        // Wait until the rollback is detected. If the next fault crashed the peers first, they would forget how long
+        // the voter's log had been.
         let has_noticed =
             || voter.status().is_some_and(|status| status.data_fault.is_some() || status.last_log > Some(last));
         wait_until(has_noticed, 5 * REPORT_TIMEOUT).await;

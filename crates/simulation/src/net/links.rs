@@ -22,7 +22,8 @@ pub(crate) enum LinkLimits {
 #[derive(Default)]
 pub(super) struct Links {
     limits: LinkLimits,
-    /// By sender and receiver. A message occupies its link even if its sender has given up.
+    /// When each link, keyed by `(sender, receiver)`, becomes free. A message occupies its link even if its sender has
+    /// given up.
     busy_until: BTreeMap<(NodeId, NodeId), Duration>,
 }
 
@@ -35,7 +36,8 @@ impl Network {
     pub(crate) fn reserve_link(&self, from: NodeId, to: NodeId, bytes: usize) -> Option<Duration> {
         let links = &mut lock(&self.0.state).links;
         match links.limits {
-            // A single packet slips in between those of other connections.
+            // A one-packet message does not wait, because a real link interleaves it with the packets of large
+            // messages.
             _ if bytes <= PACKET_BYTES => Some(Duration::ZERO),
             LinkLimits::BlackHoleAt(node) if node == from || node == to => None,
             LinkLimits::None | LinkLimits::BlackHoleAt(_) => Some(Duration::ZERO),

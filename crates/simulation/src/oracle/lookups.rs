@@ -22,7 +22,7 @@ use crate::{clock::elapsed, runtime::lock, shape::STAGED};
 
 /// The clock skew that the guarantees allow for.
 const SKEW: Duration = Duration::from_secs(2);
-/// The time that is allowed on top of a bound.
+/// The extra time allowed for a revocation to take effect, on top of the configured bound.
 const MARGIN: Duration = Duration::from_secs(1);
 
 #[derive(Clone)]
@@ -86,8 +86,8 @@ impl Model {
         Duration::from_millis(self.skew_max_ms.abs_diff(self.skew_min_ms))
     }
 
-    /// Returns the bound that `age` exceeds, if any. The caller's `max_age` counts as exceeded unless it is provably
-    /// met. The cluster's bound counts only if it is provably exceeded.
+    /// Returns the limit on the replica's age that `age` exceeds, if any. If the age is uncertain, the caller's
+    /// `max_age` counts as exceeded, and the cluster's `offline_max` counts as met.
     fn exceeded_bound(&self, request: &LookupRequest, age: Age) -> Option<Duration> {
         let requested = request.freshness.max_age.filter(|bound| !age.within(*bound));
         requested.or(self.offline_max.filter(|bound| !age.may_be_within(*bound)))

@@ -7,7 +7,8 @@ use types::{NodeId, Position};
 
 use crate::{HEAL_TIMEOUT, Simulation, clock::wait_until, edge::Edge, keys::domain};
 
-/// A report that a relay has dropped is sent again at the next roll call.
+/// How long an edge's acknowledgement may take to reach the voters. If a relay drops the report, the edge resends it
+/// only after `ROLL_CALL_INTERVAL`.
 const RECEIPT_TIMEOUT: Duration = HEAL_TIMEOUT.saturating_add(feed::ROLL_CALL_INTERVAL);
 
 impl Simulation {
@@ -28,7 +29,7 @@ impl Simulation {
         }
     }
 
-    /// Checks that no relay is in its own path, and requests receipts as a waiting client would.
+    /// Checks that no relay is among its own upstreams, and requests receipts as a waiting client would.
     pub(crate) fn watch_tree(&self) {
         for relay in self.relays() {
             let path = relay.relay().map(|relay| relay.path()).unwrap_or_default();
@@ -63,7 +64,8 @@ impl Simulation {
 
             let node = edge.node;
             if newest.node(node).is_ok_and(|record| record.is_some_and(|record| record.revoked.is_some())) {
-                // An edge that has lost its disk knows no signer, so it can verify no proof.
+                // Exempt an edge that has lost its disk. It knows no signers, so it cannot verify the proof of its
+                // revocation.
                 let has_learnt =
                     || edge.knows_revocation() || edge.status().is_some_and(|status| status.durable.is_none());
                 if !wait_until(has_learnt, RECEIPT_TIMEOUT).await {

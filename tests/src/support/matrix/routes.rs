@@ -79,7 +79,7 @@ const fn route(method: &'static str, path: &'static str, call: &'static str) -> 
     Route { method, path, call, query: "", fresh: Fresh::Nothing, body: |_| Value::Null, also: None }
 }
 
-/// `docs/reference/permissions.md` lists the routes in this order.
+/// Returns all routes, in the order in which `docs/reference/permissions.md` lists them.
 pub fn all() -> Vec<Route> {
     vec![
         route("GET", "/user", "Status.WhoAmI"),
@@ -242,7 +242,7 @@ pub fn verdict(response: &RestResponse) -> Verdict {
         return Verdict::Allowed;
     }
 
-    // Clients know a single error code for all rejected bindings. The actual cause is in the error chain.
+    // All rejected bindings share the one error code that clients know, so read the actual cause from the error chain.
     let cause = response.envelope()["errors"][0]["error_chain"][0]["message"].as_str().unwrap_or_default().to_owned();
     match response.rejection() {
         (401, ..) => Verdict::Unauthenticated,

@@ -9,8 +9,8 @@ use tests::process::{Cli, Ports, Server, WallClock, until};
 
 use super::Release;
 
-/// The clock starts a minute after the data was stored, as in an upgrade. It must never be earlier than the nodes' last
-/// write.
+/// How long after the release stored its data the fake clock starts. The clock must never be earlier than the nodes'
+/// last write.
 const UPGRADED_AFTER_SECONDS: i64 = 60;
 /// The name of the keeper in a release's data, and of its key file.
 pub(super) const RELEASED_KEEPER: &str = "keeper";
@@ -150,7 +150,7 @@ impl Cluster {
         let in_force =
             self.cli.ok(&["cluster", "level", "--format", "json"]).await.json()["in_force"].as_u64().unwrap();
         for level in in_force + 1..=FEATURE_LEVEL_MAX.get().into() {
-            // The nodes report their new build a moment after they are ready.
+            // Retry, because the nodes report their new build only a moment after they are ready.
             until(&format!("feature level {level}"), async || {
                 let run = self.cli.try_run(&["cluster", "level", "raise", "--yes"]).await;
                 if run.code == 0 { Ok(()) } else { Err(run.stderr) }
@@ -158,7 +158,7 @@ impl Cluster {
             .await;
         }
 
-        // This edit changes nothing. Its receipt is the newest position.
+        // Wait for the edge with a no-op edit, whose receipt is the newest position.
         self.cli.ok(&["secret", "edit", "web/DB", "--comment", "orders", "--wait"]).await;
     }
 

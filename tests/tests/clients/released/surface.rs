@@ -22,7 +22,7 @@ use serde_json::Value;
 const OPENAPI: &str = include_str!("../../../../docs/openapi.json");
 /// The HTTP methods among the keys of an OpenAPI path item.
 const METHODS: [&str; 5] = ["get", "put", "post", "patch", "delete"];
-/// Properties are followed to this depth. Schemas may contain themselves.
+/// How many levels of nested properties are listed. The limit is needed because schemas may be recursive.
 const SCHEMA_DEPTH_MAX: usize = 5;
 
 /// Lists everything that this build offers.
@@ -38,7 +38,8 @@ pub(super) fn list_surface() -> BTreeSet<String> {
     lines
 }
 
-/// Hidden options and aliases are listed too: a program that uses the old name of an option still works.
+/// Lists a command's options and subcommands. Hidden options and aliases are included, because they keep old names
+/// working.
 fn list_commands(command: &Command, name: &str, lines: &mut BTreeSet<String>) {
     lines.insert(format!("cli {name}"));
     for argument in command.get_arguments() {

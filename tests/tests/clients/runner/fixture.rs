@@ -1,4 +1,5 @@
-//! A runner with a mock edge. Tests set the plan directly, so they can reach any state immediately without a cluster.
+//! A runner with a mock edge. Tests set the plan (the list of Workers to run) directly, so they can reach any state
+//! without a cluster.
 
 use std::{convert::Infallible, sync::Arc};
 
@@ -67,7 +68,7 @@ pub(super) fn own_secret(value: Option<&str>, withdrawn: bool) -> Value {
 }
 
 impl Fixture {
-    /// For `extra_config`, see [`Runner::start`].
+    /// Starts a mock edge and a runner. `extra_config` is appended to the runner's `[workerd]` table.
     pub(super) async fn new(extra_config: &str) -> Self {
         let dir = TempDir::new().unwrap();
         let socket = dir.path().join("edge.sock");

@@ -1,5 +1,5 @@
-//! P1 over REST. Clients of two accounts write and read at three nodes while leaders are killed. As observed by
-//! the clients, no acknowledged write may be lost, applied twice, or visible in the other account.
+//! Durability (guarantee P1) over REST. Clients of two accounts write and read at three nodes while leaders are killed.
+//! As observed by the clients, no acknowledged write may be lost, applied twice, or visible in the other account.
 
 use std::{
     collections::BTreeMap,
@@ -181,7 +181,7 @@ impl Load {
 
                 let known = locked(&followed).created.get(&own_secret_name(number)).cloned();
                 if let Some(id) = known {
-                    // A read must show every write that was acknowledged before it began, at any node.
+                    // At any node, a read must reflect every write that was acknowledged before the read began.
                     let before = locked(&followed).versions.last().copied().unwrap_or(1);
                     let found =
                         client.request("GET", &format!("{}/{id}", mine.secrets()), None, &Value::Null).await.result();
@@ -287,7 +287,7 @@ async fn heavy_rest_clients_stay_consistent_through_leader_kills() {
     check_values(&cluster, &load).await;
 }
 
-/// Every node must show exactly the secrets that the writers of each account created, each of them once.
+/// Checks that every node lists exactly the secrets that each account's writers created, without duplicates.
 async fn check_listings(load: &Load, rest: &mut Rest) {
     for (side, account) in load.accounts.iter().enumerate() {
         let mut found = BTreeMap::new();

@@ -150,7 +150,7 @@ impl Victim {
         }
     }
 
-    /// Writes a value at a control node, and expects an edge to show it.
+    /// Writes a value at a control node, and expects an edge to serve it.
     async fn assert_serves_new_write(&self, fleet: &Fleet, description: &str) {
         let (control, edge) = match fleet.role(self.node) {
             Role::Control => (self.node, "edge-2"),
@@ -186,14 +186,14 @@ impl Victim {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_corrupt_file_is_healed_or_reported_with_remedy() {
+async fn heavy_node_with_a_corrupt_file_recovers_or_exits_with_repair_advice() {
     let mut fleet = Fleet::start(3, 2).await;
     let mut writers = Writers::start((0..2).map(|_| fleet.operator()).collect()).await;
     fleet.operator().create_bound("HEALED", b"0").await;
     fleet.operator().until_live(writers.bound()).await;
     let readers = Readers::start(vec![("edge-2".to_owned(), fleet.reader("edge-2"))]);
 
-    // Both nodes are tested at the same time, because each is started as often as it has files.
+    // Test both nodes concurrently to save time, because each is restarted once per file.
     let mut victims = ["control-3", "edge-1"].map(|node| Victim::new(&fleet, node));
     for round in 0..rounds() {
         let entropy = SimEntropy::new(seed() + round);

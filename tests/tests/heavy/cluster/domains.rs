@@ -35,7 +35,7 @@ async fn heavy_edge_that_missed_destroyed_epoch_catches_up_by_snapshot() {
     fleet.reader("away").get_at("DB", bound).await.unwrap();
     fleet.kill("away");
 
-    // Consecutive revocations have to wait for free epoch slots.
+    // Each revocation needs a new key epoch, so at the limit it must wait until an old one is destroyed.
     for edge in lost {
         run(&fleet, &format!("node revoke {edge} --yes")).await;
         fleet.operator().set("DB", edge.as_bytes()).await;

@@ -1,5 +1,5 @@
-//! P1, P3 and P5 while processes are killed, frozen or partitioned. Writers and readers record what they observe, and
-//! the records are checked afterwards.
+//! Durability, consistency and edge autonomy (guarantees P1, P3 and P5) while processes are killed, frozen or
+//! partitioned. Writers and readers record what they observe, and the records are checked afterwards.
 
 use std::time::Duration;
 

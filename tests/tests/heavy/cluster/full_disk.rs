@@ -13,13 +13,13 @@ use tests::{
 
 use super::manual::Drill;
 
-/// Several times the size of a node's data, provided that its log segments are small.
+/// The size of a node's private disk: several times its data, provided that its log segments are small.
 const DISK_BYTES: u64 = 96 << 20;
 
 /// A value that quickly uses up a log's preallocated space.
 static LARGE: [u8; 60_000] = [b'v'; 60_000];
 
-/// Small log segments. A node notices a full disk only when it needs the next segment.
+/// Configures small log segments, because a node notices a full disk only when it needs the next segment.
 fn small_segments() -> FleetOptions {
     let limits = "\n[limits]\nlog_segment_bytes = \"1MiB\"\n".to_owned();
     FleetOptions { control: limits.clone(), edge: limits, ..FleetOptions::default() }
@@ -65,7 +65,7 @@ async fn write_until_storage_fails(fleet: &mut Fleet, edge: &str, operator: &Ope
     })
     .await;
 
-    // The edge must not show changes that it cannot store, and receipts must not count them.
+    // The edge must not serve writes that it cannot store, or confirm their receipts.
     until_readyz_contains(fleet, edge, "[!] following ready, but new changes cannot be stored").await;
 }
 
@@ -79,7 +79,7 @@ async fn until_readyz_contains(fleet: &mut Fleet, edge: &str, line: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root: it mounts small disks"]
-async fn heavy_disk_failure_stops_voter_but_edge_keeps_serving() {
+async fn heavy_voter_exits_and_edge_keeps_serving_when_their_disks_fail() {
     let mut fleet = Fleet::start_with(3, 2, small_segments()).await;
     let operator = fleet.operator();
     operator.try_create("LARGE", &LARGE).await.unwrap();
@@ -155,7 +155,7 @@ async fn heavy_disk_failure_stops_voter_but_edge_keeps_serving() {
 
     fleet.break_disk("edge-2");
     write_until_storage_fails(&mut fleet, "edge-2", &operator).await;
-    // Both nodes have named their disks in their last reports.
+    // Both nodes reported the disk failure in their last status report, so `doctor` can name the cause.
     until_diagnosed(&fleet, &[("control_silent", &node), ("disk_failing", &node), ("disk_failing", "edge-2")]).await;
 
     let reader = fleet.reader("edge-2");

@@ -46,7 +46,8 @@ async fn heavy_partitioned_slow_and_lossy_links_lose_no_write() {
     check_idle_cluster_keeps_leader(&fleet, slow).await;
 }
 
-/// Without writes, only heartbeats and the once-a-second tick prevent an election.
+/// Checks that slow links cause no election in an idle cluster, where followers receive only heartbeats and one tick
+/// per second.
 async fn check_idle_cluster_keeps_leader(fleet: &Fleet, slow: LinkConditions) {
     const TICKS: f64 = 8.0;
     fleet.net.set_conditions(slow);
@@ -64,7 +65,7 @@ async fn check_idle_cluster_keeps_leader(fleet: &Fleet, slow: LinkConditions) {
     fleet.operator_at(&[&leader]).try_create("IDLE", b"v").await.unwrap();
 }
 
-/// Cuts one direction between an edge and its upstream. The edge must switch to another upstream, and log why.
+/// Blocks one direction between an edge and its upstream. The edge must switch to another upstream, and log why.
 async fn check_edge_switches_upstream(fleet: &Fleet, cut_inbound: bool) {
     let upstream =
         until("the edge to follow somebody", async || upstream_of(fleet, "edge-1").await.ok_or_else(String::new)).await;
@@ -74,7 +75,7 @@ async fn check_edge_switches_upstream(fleet: &Fleet, cut_inbound: bool) {
 
     let operator = fleet.operator();
     let position = operator.create_bound(if cut_inbound { "DEAF" } else { "DUMB" }, b"v").await;
-    // The edge must get the change while the connection is still cut.
+    // The edge must receive the write while its old connection is still blocked.
     operator.until_live(position).await;
 
     let output = log(fleet, "edge-1")[log_offset..].to_owned();

@@ -83,7 +83,7 @@ impl Site {
         self.run_as(Drill::begin(procedure, &self.fleet, &self.writers), steps).await;
     }
 
-    /// Runs a procedure that restarts edges. The cluster must hold their sockets.
+    /// Runs a procedure that restarts edges. The cluster must have been started with `held_sockets`.
     async fn run_with_edge_restarts(&mut self, procedure: &'static str, steps: impl AsyncFnOnce(&mut Self)) {
         self.run_as(Drill::begin_reconnecting(procedure, &self.fleet, &self.writers), steps).await;
     }
@@ -119,7 +119,7 @@ async fn log_in_as_new(fleet: &Fleet, name: &str) {
     log_in(fleet, created["token"].as_str().unwrap()).await;
 }
 
-/// Waits until no revoked node knows the key of the certificate authority, and all nodes have its certificates.
+/// Waits until the CA is one whose key no revoked node knows, and every node has a certificate from that CA.
 async fn until_certified(fleet: &Fleet) {
     until("all nodes to have new certificates", async || {
         let shown = json(fleet, &["cluster", "ca", "show"]).await;

@@ -14,7 +14,7 @@ async fn heavy_node_key_rotation_tolerates_load_and_offline_nodes() {
     fleet.cli.ok(&["key", "rotate", "node", "control-1", "control-2", "control-3", "edge-1", "--timeout", "50s"]).await;
     verify_workload(&fleet, writers, readers).await;
 
-    // These two nodes miss both the running nodes' next keys and the next CA.
+    // Take two nodes offline, so that they miss both the other nodes' key rotation and the CA rotation.
     fleet.kill("edge-2");
     fleet.stop("control-3").await;
     fleet.cli.ok(&["key", "rotate", "node", "control-1", "control-2", "--timeout", "50s"]).await;

@@ -53,7 +53,7 @@ async fn until_scheduled_backup(fleet: &Fleet, dir: &Path, before: &str) -> Stri
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_backup_is_restored_under_running_edges() {
+async fn heavy_running_edges_follow_a_control_plane_restored_from_backup() {
     let scheduled = tempfile::tempdir().unwrap();
     let dir = scheduled.path().join("archives");
     let control = format!("\n[snapshots]\nfolder = \"{}\"\nevery = \"1s\"\nkeep = {BACKUPS_KEPT}\n", dir.display());
@@ -241,7 +241,7 @@ async fn heavy_backup_is_restored_under_running_edges() {
     let saved = fleet.cli.ok(&["--format", "json", "snapshot", "save", &later]).await.json();
     fleet.cli.ok(&["snapshot", "verify", &later, "--recovery-key-file", &recovery]).await;
 
-    // The origin of a backup can also be proven by its signers. Those of the old generation must be rejected.
+    // A backup can also be verified against a list of signers. The signers from before the restore must be rejected.
     let node_key = text(&fleet.data("control-1").join("identity/envelope.key"));
     let verify = ["snapshot", "verify", &later, "--key-file", &node_key, "--signers"];
     fleet.cli.ok(&[&verify[..], &[saved["signers"].as_str().unwrap()]].concat()).await;

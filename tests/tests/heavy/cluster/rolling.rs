@@ -76,13 +76,13 @@ fn find_release() -> std::path::PathBuf {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_voter_repairs_itself_from_previous_release_leader() {
+async fn heavy_voter_repairs_lost_data_from_a_leader_running_the_previous_release() {
     let mut fleet =
         Fleet::start_with(3, 1, FleetOptions { release: Some(find_release()), ..FleetOptions::default() }).await;
     fleet.operator().create_bound("DB", b"one").await;
     fleet.use_current_build();
 
-    // The first loss happens before this build has ever run on the node.
+    // The node first loses its data before this build has ever run on it.
     let node = "control-2";
     for repairs in 1..=2 {
         fleet.stop(node).await;

@@ -186,8 +186,8 @@ async fn heavy_rotation_and_reseal_are_invisible_to_readers() {
     let silence = writers.take_longest_gap();
     verify_workload(&fleet, writers, readers).await;
 
-    // Edges receive the resealed value as a change, so its position moves. It is no longer pending, because they have
-    // caught up.
+    // Resealing is replicated like a write, so it moves the secret's `changed` position. All other fields are as
+    // before, now that the edges have caught up.
     assert_eq!(
         v1::Secret { changed: shown.changed, ..show().await },
         shown,
@@ -234,7 +234,7 @@ async fn heavy_rotation_and_reseal_finish_despite_leader_kills() {
     stopping.store(true, Ordering::Relaxed);
     caller.join().unwrap();
 
-    // The edge has the new KEK on its disk, so it starts alone.
+    // The edge has the new KEK on its disk, so it can start with no control node running.
     for node in [fleet.names(Role::Control), fleet.names(Role::Edge)].concat() {
         fleet.kill(&node);
     }

@@ -35,7 +35,7 @@ async fn heavy_control_node_whose_disk_hangs_suspends_lookups() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_leader_without_healthy_quorum_stays_and_reports_stall() {
+async fn heavy_leader_keeps_leading_and_reports_a_stall_when_no_quorum_has_working_disks() {
     stall_quorum(2).await;
     stall_quorum(3).await;
 }

@@ -8,11 +8,12 @@ use tests::{
 };
 
 const CONTROLS: [&str; 3] = ["control-1", "control-2", "control-3"];
-/// Short enough that the periodic roll call cannot deliver the reports by chance three times in a row.
+/// How long to wait for a receipt. It is short, so that the edges' periodic reports cannot make the test pass by chance
+/// three times in a row.
 const RECEIPT_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_receipts_and_diagnosis_cover_edges_behind_relays() {
+async fn heavy_receipts_and_doctor_include_edges_behind_relays() {
     let mut fleet = Fleet::start_with(3, 0, FleetOptions { direct: true, ..FleetOptions::default() }).await;
     fleet.add_to_tree("top", Tier::Relay, &[]).await;
     fleet.add_to_tree("middle", Tier::RelayingEdge, &["top"]).await;

@@ -1,4 +1,4 @@
-//! P2: canary values must not remain in any node's memory or environment.
+//! Canary values must not remain in any node's memory or environment (guarantee P2).
 
 use std::{collections::BTreeSet, fs};
 

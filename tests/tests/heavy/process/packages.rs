@@ -181,7 +181,8 @@ async fn assert_documented_files_exist(packages: &Path) {
     assert!(missing.code == 0 && missing.stdout.is_empty(), "{missing:?}");
 }
 
-/// Compares several times, because somebody may be editing the docs in the packages at the same time.
+/// Whether packing again produces identical packages. Retries, because somebody may be editing the packaged docs
+/// meanwhile.
 async fn is_reproducible(mut before: Vec<(String, Vec<u8>)>) -> bool {
     let dir = tempfile::tempdir().unwrap();
     for _ in 0..3 {

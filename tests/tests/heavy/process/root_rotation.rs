@@ -1,4 +1,4 @@
-//! The root rotates while nodes are killed.
+//! Root key rotation while nodes are killed.
 
 use std::{fs, path::Path};
 
@@ -79,8 +79,8 @@ async fn heavy_root_rotation_survives_leader_kill_and_offline_edge() {
     fleet.cli.ok(&["key", "rotate", "root", "--resume"]).await;
     assert_eq!(read_keepers(&fleet).await["in_use"], json!({"old": 4, "new": 4}));
 
-    // The edge's keeper gets a different key under the same name. No slot is wrapped with that key, so the previous key
-    // must be kept.
+    // Give the edge's keeper a different key under the same name. That key cannot decrypt the edge's key file, so the
+    // previous key must be kept.
     let other_key = keeper_dir.path().join("other");
     runtime::write_secret_file(&other_key, &[8; 32]).unwrap();
     let other = old.replace(&format!("{old_key:?}"), &format!("{other_key:?}"));

@@ -59,8 +59,7 @@ async fn dashboard_sets_security_headers_and_prevents_csrf_and_replay() {
     }
     assert_eq!(count_versions(&fleet).await, 1, "a rejected form was applied");
 
-    // A generated value differs each time. Whatever the response to the repeated form, the node must not write a second
-    // version.
+    // Submit the form twice. It generates a different value each time, but the node must not write a second version.
     responses.push((303, pages.post(&path, &form).await));
     pages.post(&path, &form).await;
     let typed = [("value", "typed"), ("expect_version", "2"), ("request_id", "fedcba9876543210fedcba9876543210")];

@@ -121,7 +121,7 @@ fn crafted_paths(mine: &Tenant, theirs: &Tenant) -> Vec<Vec<u8>> {
         format!("{root}//secrets_store/stores"),
         // A full URL with a host name that is not this server's.
         format!("https://cinnabar.example{root}/{b}{other}"),
-        // Another case, and paths that name no route.
+        // Different letter case, and paths that match no route.
         format!("{}/{b}{other}", root.to_uppercase()),
         format!("{root}/{b}{}", other.replace("secrets_store", "SECRETS_STORE")),
         format!("/client/V4/accounts/{b}{other}"),
@@ -321,7 +321,8 @@ async fn check_foreign_ids_appear_unknown(cluster: &TestCluster, mine: &Tenant, 
                 let missing = NormalisedError::new(&rest.request(method, &nobodys, &body).await, &nobodys);
                 assert_eq!(foreign, missing, "{role}: {method} {theirs}");
 
-                // Only in its own account may a token learn that something does not exist.
+                // A token gets 404 only within its own account. Elsewhere it gets 403, which does not reveal what
+                // exists.
                 let expected = if theirs.contains(&mine.account) { 404 } else { 403 };
                 // In its own store, a role that may not write is rejected before the secret is even looked up.
                 let is_denied_early = theirs.contains(&mine.store) && foreign.status == 403;

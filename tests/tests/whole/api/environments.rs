@@ -33,7 +33,7 @@ async fn connect_with(fleet: &Fleet, grants: &[(&str, &str)]) -> Client {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn secrets_and_plain_variables_never_change_kind() {
+async fn secret_never_becomes_a_plain_variable_or_vice_versa() {
     let fleet = &Fleet::start(1, 1).await;
     succeed(fleet, "PORT=80\nDB=one\n", "secret import default - --plain PORT").await;
 
@@ -83,7 +83,7 @@ async fn secrets_and_plain_variables_never_change_kind() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn copy_across_stores_is_authorized_and_audited_in_both() {
+async fn copy_between_stores_is_authorized_and_audited_in_both_stores() {
     let fleet = &Fleet::start(1, 1).await;
     for line in [
         "secret create default/DB",

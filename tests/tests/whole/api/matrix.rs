@@ -25,7 +25,7 @@ async fn rpc_permissions_hold_for_sampled_callers() {
 
 /// The matrix must list exactly the calls that the protocol has.
 #[test]
-fn matrix_has_every_call() {
+fn permission_matrix_lists_every_rpc() {
     let listed: BTreeSet<String> = calls::all()
         .iter()
         .map(|call| call.name.to_owned())

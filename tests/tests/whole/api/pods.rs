@@ -141,7 +141,7 @@ async fn start_edge(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn pod_edge_rejoins_from_old_disk_unless_revoked() {
+async fn removed_pod_edge_can_rejoin_from_its_old_disk() {
     let extra = FleetOptions {
         control: "\n[certificates]\nlifetime = '5s'\n".to_owned(),
         direct: true,
@@ -190,7 +190,7 @@ async fn revocation_warns_of_rule_that_could_readmit_machine() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn restore_blocks_revoked_machine_but_not_removed_one() {
+async fn revoked_machine_cannot_rejoin_after_a_restore() {
     let mut fleet = Fleet::start(1, 0).await;
     let mut ports = Ports::default();
     let kubernetes = Signer::register(&fleet.cli, "kubernetes").await;
@@ -208,7 +208,7 @@ async fn restore_blocks_revoked_machine_but_not_removed_one() {
             .map(|path| path.display().to_string());
     fleet.cli.ok(&["snapshot", "save", &backup]).await;
 
-    // Only the audit export records these changes.
+    // The following changes come after the backup, so the restore learns of them only from the audit export.
     until_readiness(&start_edge(&fleet, "late", "first").await, 200).await;
     fleet.cli.ok(&["node", "revoke", "late", "--yes"]).await;
     fleet.cli.ok(&["node", "remove", "removed", "--yes"]).await;
@@ -237,7 +237,7 @@ async fn restore_blocks_revoked_machine_but_not_removed_one() {
     assert!(lost.iter().all(|line| output.contains(line)), "{output}");
 
     fleet.start_node("control-1").await;
-    // A restore replaces the certificate authority, and with it the pin.
+    // A restore replaces the CA, which changes the fingerprint that joining edges pin.
     until("the old CA to be dropped", async || {
         let shown = fleet.cli.ok(&["--format", "json", "cluster", "ca", "show"]).await.json();
         if shown["exposed"] == false && shown["authorities"].as_array().unwrap().len() == 1 {

@@ -23,14 +23,14 @@ async fn relays_page_examples_work_as_documented() {
     let mut printed = String::new();
     for block in read("docs/operations/relays.md").split("```").skip(1).step_by(2) {
         match block.split_once('\n').unwrap() {
-            // The reader leaves this running in another terminal.
+            // Run this command in the background, as a person would in another terminal.
             ("sh", command) if command.starts_with("cinnabar dev") => {
                 shell.run(&format!("{} >dev.log 2>&1 &", command.trim_end())).await;
                 shell.run("until grep -qs 'Your turn' dev.log; do kill -0 $!; sleep 0.1; done").await;
             }
             ("sh", commands) => printed += &shell.run(commands).await,
             ("toml", text) => drop(check(text)),
-            // These steps need a production cluster and systemd.
+            // Skip these steps, which need a production cluster and systemd.
             ("console" | "bash", _) => {}
             (language, _) => panic!("the page has a block in {language:?}, which this test cannot run"),
         }

@@ -243,7 +243,8 @@ async fn ci_read_recipes_work_without_control_plane() {
         ("ACTIONS_ID_TOKEN_REQUEST_TOKEN", Signer::RUNNER_TOKEN),
     ];
 
-    // The outer shell stands for the runner, which reads a pipe and is not in the step's environment.
+    // The outer shell plays the GitHub Actions runner, which reads the step's output from a pipe and does not share its
+    // environment.
     let run_step = async |code, job: &[(&str, &str)], step: &str| {
         fixture.write("step", step);
         fixture
@@ -255,7 +256,8 @@ async fn ci_read_recipes_work_without_control_plane() {
             .await
     };
 
-    // However the step redirects its output, the mask must reach only the runner.
+    // The command that masks a secret in the job log must reach only the CI runner, wherever the step redirects its
+    // output.
     let orphaned = format!("({step} >~/late 2>&1 &); until [ -s ~/late ]; do sleep 0.1; done; cat ~/late");
     for step in [
         step.clone(),
@@ -292,7 +294,7 @@ struct PublishedKeys {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn unknown_signing_key_triggers_rate_limited_fetch() {
+async fn unknown_jwt_signing_key_triggers_a_rate_limited_key_set_fetch() {
     let [old, new, unpublished] = ["old", "new", "unpublished"].map(|id| LocalIssuer::es256(id).unwrap());
     let published = Arc::new(Mutex::new(PublishedKeys { json: old.keys_json(), fetches: 0 }));
     let bearer = tempfile::NamedTempFile::new().unwrap();

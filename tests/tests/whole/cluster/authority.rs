@@ -1,4 +1,5 @@
-//! P7 for a stolen control node. A control node can decrypt the CA's key, which must be useless after a CA rotation.
+//! Revocation (guarantee P7) of a stolen control node. A control node can decrypt the CA's key, which must be useless
+//! after a CA rotation.
 
 use std::{fs, net::SocketAddr, path::Path, time::Duration};
 

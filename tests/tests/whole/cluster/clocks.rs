@@ -50,7 +50,7 @@ async fn reset_time_recovers_from_future_clocks_without_losing_writes() {
     })
     .await;
 
-    // Cluster time has expired this token.
+    // This token counts as expired, because cluster time is still a year ahead.
     fs::write(&contexts, as_ana).unwrap();
     assert!(fleet.cli.try_run(&["store", "list"]).await.stderr.contains("cluster reset-time"));
     until_ok(&fleet, b"", &["cluster", "reset-time"]).await;

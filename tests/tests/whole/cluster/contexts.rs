@@ -1,4 +1,4 @@
-//! Contexts serve other programs while a control node is down.
+//! `cinnabar context env` gives other programs a working address while a control node is down.
 
 use std::fs;
 

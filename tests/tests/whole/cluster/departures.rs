@@ -40,7 +40,8 @@ async fn departed_edge_frees_its_name_and_stays_revocable() {
     let audit = fleet.cli.ok(&["audit", "list", "--action", "leave-cluster", "--format", "json"]).await.stdout;
     assert_eq!(audit.matches("leave-cluster").count(), 1, "{audit}");
 
-    // Departures share one deferred KEK rotation. A revocation does not wait for it.
+    // When edges leave, the KEK rotation is deferred, so that one rotation covers them all. A revocation rotates the
+    // KEK immediately.
     assert!(fleet.cli.ok(&["node", "exposure", "edge-1"]).await.stderr.contains("its keys can decrypt new values"));
     fleet.cli.ok(&["node", "revoke", "edge-1", "--yes"]).await;
     assert!(!fleet.cli.ok(&["node", "exposure", "edge-1"]).await.stderr.contains("its keys can decrypt new values"));

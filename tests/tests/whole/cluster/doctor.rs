@@ -69,7 +69,7 @@ async fn doctor_reports_each_failing_node_through_quorum_loss() {
     })
     .await;
 
-    // This node never gets the entry that removes it.
+    // Remove the node while it is down, so that it never receives the log entry for its own removal.
     fleet.cli.ok(&["cluster", "remove", &older, "--yes"]).await;
     fleet.launch(&older);
     until_not_ready(&mut fleet, &older, "was removed from the cluster").await;
@@ -128,7 +128,7 @@ async fn doctor_reports_unusable_dashboard_and_backup_directory() {
 async fn doctor_reports_failing_job_until_it_recovers() {
     let mut fleet = Fleet::start(1, 0).await;
     fleet.stop("control-1").await;
-    // A file cannot replace a directory.
+    // Put a directory at the path of the `level` file, so that the job that writes the file fails.
     let level = fleet.data("control-1").join("level");
     let _ = std::fs::remove_file(&level);
     std::fs::create_dir(&level).unwrap();
@@ -150,7 +150,7 @@ async fn doctor_reports_failing_job_until_it_recovers() {
 #[tokio::test(flavor = "multi_thread")]
 async fn doctor_counts_new_voter_immediately_after_promotion() {
     let fleet = Fleet::start(2, 0).await;
-    // Two voters have no spare, which is a fault.
+    // `doctor` exits with 1, because a cluster of two voters cannot survive the loss of either.
     let run = fleet.cli.expect(1, &["--format", "json", "doctor"]).await;
     let report: serde_json::Value = serde_json::from_str(&run.stdout).unwrap();
     assert_eq!(report["summary"]["voters_up_to_date"], 2, "{report}");

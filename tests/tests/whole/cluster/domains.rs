@@ -50,13 +50,13 @@ impl Thief {
         ring
     }
 
-    /// Returns every plaintext that these keys open. A data key counts if any wrap that it ever had can be opened, in
-    /// whatever domain.
+    /// Returns every value that the stolen keys can decrypt. The thief gets a data key by unwrapping any copy of it
+    /// that ever existed, in any domain.
     fn open_all(&self, history: &[State]) -> BTreeSet<String> {
         let ring = self.collect_epochs(history);
         let entropy = runtime::OsEntropy;
 
-        // The thief wraps each data key under a KEK of its own, because a key ring opens a value only with a wrap of
+        // Rewrap each data key under the thief's own KEK, because a key ring insists that the data key is wrapped for
         // the value's domain.
         let forged = KekEpoch::new(u32::MAX);
         for domain in history.last().unwrap().domains() {
@@ -160,7 +160,7 @@ async fn edge_cannot_decrypt_values_outside_its_domains() {
     let [of_global, of_eu, of_revoked] = thieves.map(|thief| thief.open_all(&history));
     let moved = ["moved 1", "moved 2", "moved while deleted"];
     let with_moved = |values: &[&str]| values.iter().chain(&moved).map(ToString::to_string).collect::<BTreeSet<_>>();
-    // The canary is in `global`, too.
+    // Check for a superset, because the canary secret is in `global` too.
     assert!(of_global.is_superset(&with_moved(&["global 1", "global 2", "global 3", "global 4"])));
     assert!(!of_global.iter().any(|value| value.starts_with("eu ")));
     assert_eq!(of_eu, with_moved(&["eu 1", "eu 2", "eu 3", "eu after the move"]));

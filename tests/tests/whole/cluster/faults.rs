@@ -6,9 +6,9 @@ use tests::{
 };
 
 #[tokio::test(flavor = "multi_thread")]
-async fn early_election_follows_killed_leader_but_not_frozen_one() {
+async fn refused_connection_to_the_leader_triggers_an_early_election() {
     const REJECTION: &str = "the leader refuses connections";
-    // The test network's proxies would accept connections for a dead node.
+    // Connect the nodes directly, because the test proxies would accept connections for a dead node.
     let mut fleet = Fleet::start_with(3, 0, FleetOptions { direct: true, ..Default::default() }).await;
     let has_noticed =
         |fleet: &Fleet| fleet.names(Role::Control).iter().any(|name| log(fleet, name).contains(REJECTION));
@@ -19,7 +19,8 @@ async fn early_election_follows_killed_leader_but_not_frozen_one() {
     until_failover(&fleet, &other_controls(&fleet, &frozen)[0], &frozen).await;
     fleet.thaw(&frozen);
 
-    // A node has applied a write when it responds. So each of them has the new leader's stream open afterwards.
+    // Write through every node, to be sure that each is connected to the new leader. A node responds only after it has
+    // applied the write.
     for name in fleet.names(Role::Control) {
         fleet.operator_at(&[&name]).set("AFTERWARDS", name.as_bytes()).await;
     }

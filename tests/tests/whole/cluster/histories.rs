@@ -35,7 +35,7 @@ const READERS: u32 = 2;
 /// Total number of operations between two faults.
 const PHASE_OPERATIONS: usize = 60;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Longer than an election, and shorter than a network partition.
+/// The timeout for one request. It is longer than an election, and shorter than the injected partition.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 fn name(key: u32) -> String {
@@ -207,7 +207,7 @@ async fn run_reader(fixture: Fixture, edge: u32, reader: Reader, seed: u64) {
     }
 }
 
-/// Runs one lookup and returns the position that it showed. It is recorded unless the error says nothing about the key.
+/// Runs and records one lookup, and returns the position in the response. Errors unrelated to the key are not recorded.
 async fn record_lookup(
     fixture: &Fixture,
     edge: u32,

@@ -36,7 +36,7 @@ fn launch_thief(fleet: &mut Fleet, node: &str, stolen: &Files) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn keys_from_before_first_keeper_are_useless_and_reported() {
+async fn node_keys_stolen_before_a_keeper_was_added_are_rejected_and_reported() {
     let mut fleet = Fleet::start(3, 1).await;
     fleet.operator().until_live(fleet.operator().create_bound("DB", b"before").await).await;
 
@@ -70,7 +70,7 @@ async fn keys_from_before_first_keeper_are_useless_and_reported() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn old_node_keys_with_root_key_cannot_open_new_kek() {
+async fn replaced_node_key_cannot_unwrap_the_new_kek_even_with_the_root_key() {
     let mut fleet = Fleet::start(1, 0).await;
     let envelope_key = fleet.data("control-1").join("identity/envelope.key");
     let stolen = fs::read(&envelope_key).unwrap();

@@ -1,4 +1,5 @@
-//! P1 and P3 under power cuts. All nodes die at the same moment, and their disks lose everything that was not synced.
+//! Durability and consistency (guarantees P1 and P3) under power cuts. All nodes die at the same moment, and their
+//! disks lose everything that was not synced.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -9,9 +10,9 @@ use tests::{
 use types::Position;
 use wire::{ErrorKind, v1};
 
-/// Writes that must be acknowledged before and after each cut.
+/// Writes that must be acknowledged before and after each power cut.
 const WRITES: usize = 15;
-/// The second cut tests the data that was recovered after the first.
+/// The number of power cuts. The second one tests the data that was recovered after the first.
 const CUTS: usize = 2;
 
 /// Writes until the power is cut, recording the newest position that every edge has acknowledged as durable.
@@ -32,7 +33,7 @@ async fn power_cut_of_all_nodes_loses_no_acknowledged_write() {
         Fleet::start_with(3, 2, FleetOptions { disks: Disks::LoseUnsynced, ..FleetOptions::default() }).await;
     fleet.operator().create_bound("RECEIPTS", b"a value").await;
     let (mut writers, readers) = clients(&fleet).await;
-    // The edges are about to die, and would reject reads.
+    // Stop the readers first, because their lookups would fail once the edges lose power.
     readers.finish().await;
 
     for cut in 1..=CUTS {

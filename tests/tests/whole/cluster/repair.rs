@@ -38,7 +38,7 @@ async fn deleted_voter_log_loses_no_acknowledged_write() {
     fleet.launch(&lagging);
     fleet.launch(&wiped);
 
-    // These two are a quorum, but neither has the write.
+    // The two running voters form a quorum, but neither has the acknowledged write, so the repair must wait.
     until("the repair to wait for a leader", async || {
         assert!(
             !matches!(fleet.server(&lagging).health("/readyz"), Ok((200, _))),
@@ -99,7 +99,7 @@ async fn leader_replaces_its_corrupt_snapshot_for_a_lagging_follower() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn log_corruption_below_snapshot_on_all_voters_loses_nothing() {
+async fn corrupt_log_entries_covered_by_a_snapshot_lose_no_data() {
     let mut fleet = start_cluster(3, 0, "").await;
     let nodes = fleet.names(Role::Control);
     let operator = fleet.operator();
@@ -165,7 +165,7 @@ async fn running_voter_rewrites_its_deleted_files_from_memory() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn voter_rolled_back_to_single_node_state_exits() {
+async fn voter_exits_when_its_disk_is_rolled_back_to_before_its_peers_joined() {
     let mut fleet = start_cluster(1, 0, "").await;
     let first_node = "control-1";
     fleet.stop(first_node).await;
@@ -177,7 +177,7 @@ async fn voter_rolled_back_to_single_node_state_exits() {
         fleet.operator().set("DB", &[b'A' + number]).await;
     }
 
-    // A starting node exchanges reports, so it learns the length of the first node's log.
+    // Restart `control-2`, so that it exchanges status reports and learns the length of the first node's log.
     fleet.stop("control-2").await;
     fleet.start_node("control-2").await;
 
@@ -185,7 +185,7 @@ async fn voter_rolled_back_to_single_node_state_exits() {
     fleet.launch(first_node);
     assert_eq!(fleet.server(first_node).until_exit().await.code(), Some(1));
 
-    // The first node may have reported to only one of the others.
+    // Both peers must report the divergence, even if the first node contacted only one of them.
     for node in other_controls(&fleet, first_node) {
         let series = r#"cinnabar_control_findings{kind="control_diverged",grade="fault"}"#;
         until(&format!("{node} to report the divergence"), async || match metric(&fleet, &node, series) {
@@ -222,7 +222,7 @@ async fn two_corrupt_voters_of_three_wait_for_the_operator() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn undetected_rollback_stops_node_holding_the_lost_write() {
+async fn node_stops_when_it_holds_a_write_lost_in_an_undetected_disk_rollback() {
     let mut fleet = start_cluster(3, 1, "").await;
     let [holder, rolled_back, lagging] = find_leader_and_followers(&fleet).await;
     fleet.stop(&lagging).await;

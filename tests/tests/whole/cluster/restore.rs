@@ -101,7 +101,7 @@ async fn edge_ignores_superseded_control_plane_and_new_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn superseding_restore_keeps_edges_and_revocations() {
+async fn second_restore_with_supersede_keeps_edges_and_earlier_revocations() {
     let mut fleet = Fleet::start(1, 2).await;
     fleet.operator().create_bound("DB", b"saved").await;
     let [file, first] = ["a.cbsnap", "first.cbsnap"].map(|name| text(&fleet.dir().join(name)));
@@ -119,7 +119,7 @@ async fn superseding_restore_keeps_edges_and_revocations() {
         fleet.cli.ok(&[&restore[..], &options].concat()).await;
         fleet.start_node("control-1").await;
 
-        // This would wait for edge-2 if it were trusted again.
+        // The CA rotation finishes only if `edge-2` is still revoked. Otherwise it would wait for that edge.
         until("a new CA to be the only one", async || {
             let shown = fleet.cli.ok(&["--format", "json", "cluster", "ca", "show"]).await.json();
             if shown["authorities"][0]["number"] == generation && shown["authorities"][1].is_null() {

@@ -1,5 +1,5 @@
-//! P7 and P2 for stolen nodes. A revoked edge must stop serving, and its keys must decrypt nothing that is written
-//! later. The CA key on a stolen control node must be useless after a CA rotation.
+//! Revocation and encryption (guarantees P7 and P2) for stolen nodes. A revoked edge must stop serving, and its keys
+//! must decrypt nothing that is written later. The CA key on a stolen control node must be useless after a CA rotation.
 
 use std::{collections::BTreeMap, fs};
 
@@ -166,7 +166,7 @@ async fn edge_is_stolen(fleet: &mut Fleet) {
         "{exposed}"
     );
 
-    // The edge stays revoked after a restart without a network, because of a mark on its disk.
+    // The edge stays revoked after a restart without a network, because it has recorded the revocation on disk.
     fleet.stop("edge-1").await;
     fleet.net.isolate("edge-1");
     fleet.launch("edge-1");

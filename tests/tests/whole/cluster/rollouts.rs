@@ -22,7 +22,7 @@ async fn until_inspected(fleet: &Fleet, value: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn restore_replays_rollout_abort_and_pause() {
+async fn restore_reapplies_rollout_abort_and_pause_from_the_audit_export() {
     let mut fleet = Fleet::start(1, 1).await;
     let [backup, export] = ["saved.cbsnap", "audit.jsonl"].map(|name| text(&fleet.dir().join(name)));
     let config = text(&fleet.config("control-1"));
@@ -70,7 +70,7 @@ async fn restore_replays_rollout_abort_and_pause() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn render_counts_as_reader_after_edge_restart() {
+async fn render_still_counts_towards_rollout_health_after_an_edge_restart() {
     let mut fleet = start(1).await;
     // The second stage adds no edge, but the canary must report its health once more.
     roll_out(&fleet, "new", "canary=true,100%", "100ms").await;
@@ -140,7 +140,7 @@ async fn exec_exits_if_candidate_fails_without_fallback_value() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn staged_import_tolerates_allowed_silent_edge() {
+async fn staged_import_is_promoted_with_the_allowed_number_of_silent_edges() {
     let mut fleet = start(1).await;
     fleet.add_to_tree("edge-2", Tier::Edge, &[]).await;
     until_read(&fleet, "edge-2", "old").await;
@@ -155,7 +155,7 @@ async fn staged_import_tolerates_allowed_silent_edge() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn failure_with_both_values_neither_promotes_nor_rolls_back() {
+async fn rollout_waits_when_the_command_fails_with_both_old_and_new_values() {
     let fleet = start(1).await;
     let [socket, plan, file, outage, runs] =
         [fleet.socket("edge-1"), "render.toml".into(), "db".into(), "outage".into(), "runs".into()]
@@ -182,7 +182,7 @@ async fn failure_with_both_values_neither_promotes_nor_rolls_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn cancelled_candidate_is_unreadable_until_retried() {
+async fn cancelled_candidate_is_unreadable_until_its_rollout_is_retried() {
     let fleet = start(1).await;
     let run = async |stdin: &str, command: &str| {
         let run = fleet.cli.pipe(stdin.as_bytes(), &command.split(' ').collect::<Vec<_>>()).await;
@@ -216,7 +216,7 @@ async fn cancelled_candidate_is_unreadable_until_retried() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn supervisor_tries_failed_candidate_again_on_retry() {
+async fn supervisor_tries_a_failed_candidate_again_when_the_rollout_is_retried() {
     let fleet = start(1).await;
     let socket = text(&fleet.socket("edge-1"));
     let fixed = text(&fleet.dir().join("fixed"));

@@ -108,7 +108,7 @@ async fn clone_edge(fleet: &mut Fleet, edge: &str, ports: &mut Ports) -> Server 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn cloned_edges_are_reported_and_confirm_no_write() {
+async fn cloned_edges_are_reported_and_do_not_confirm_receipts() {
     let mut fleet = start_cluster(1, 1).await;
     fleet.add_to_tree("relay", Tier::Relay, &[]).await;
     fleet.add_to_tree("edge-2", Tier::Edge, &["relay"]).await;

@@ -201,7 +201,7 @@ async fn restore_preserves_revocations_made_after_backup() {
     fleet.kill("control-1");
     fleet.lose_disk("control-1");
 
-    // Neither a mistake nor a dry run leaves anything behind.
+    // Neither a rejected restore nor a dry run leaves any files behind.
     let config = text(&fleet.config("control-1"));
     let recovery = text(&fleet.recovery_key());
     let restore = ["snapshot", "restore", &backup, "--config", &config, "--recovery-key-file", &recovery];
@@ -342,7 +342,8 @@ async fn restore_merges_revocations_from_several_audit_exports() {
     assert_eq!(report["withdrawn"][1]["id"], rolled.as_str());
     assert!(report["to_check"].to_string().contains("are missing from the exports"), "{report}");
 
-    // The second history begins with a restore that forgot the exports. A node that the backup does not know signs it.
+    // The second history begins with a restore that was run without the audit exports. Its export is signed by a node
+    // that is not in the backup.
     fleet.cli.ok(&restore).await;
     fleet.start_node("control-1").await;
     until_new_authority(&fleet).await;

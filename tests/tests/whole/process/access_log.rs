@@ -100,7 +100,7 @@ async fn access_log_records_every_protocol_without_leaking_secrets() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn unwritable_access_log_records_its_losses_later() {
+async fn access_log_reports_dropped_entries_once_it_is_writable_again() {
     let (mut cluster, path) = start().await;
     cluster.take_edge(1).stop().await;
     fs::remove_dir_all(&path).unwrap();

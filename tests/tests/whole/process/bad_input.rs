@@ -337,7 +337,7 @@ async fn check_malformed_messages(cluster: &Cluster) {
 
         for (description, body) in cases {
             let response = raw::call(&mut channel, path, Some(token), body).await;
-            // These may succeed. A message that is cut between two fields is still a valid message with fewer fields.
+            // These may succeed, because a message that is truncated between two fields is still valid.
             let may_succeed = description.starts_with("a message cut") || description == "two messages";
             assert!(response.code != 0 || may_succeed, "{description} to {path}: {response:?}");
             assert_ne!(response.error.kind, ErrorKind::Unavailable, "{description} to {path}: {response:?}");

@@ -1,6 +1,6 @@
-//! P2 on real processes. Marked values are written in every possible way. Afterwards they must not be found in any
-//! file, log, metric, error, argument or environment, nor in the memory of any node once all clients have disconnected.
-//! The same holds for tokens, except in the files that are meant to hold them.
+//! Checks on real processes that no plaintext leaks (guarantee P2). Canary values are written in every possible way.
+//! Afterwards they must not be found in any file, log, metric, error, argument or environment, nor in the memory of any
+//! node once all clients have disconnected. The same holds for tokens, except in the files that are meant to hold them.
 //!
 //! Every other test of whole processes carries one canary ([`tests::canary::Canary`]). This one has several, and sends
 //! them everywhere.

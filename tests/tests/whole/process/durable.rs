@@ -1,5 +1,5 @@
-//! P1 with `kill -9`. After a restart, every acknowledged write must have been applied exactly once. A client that
-//! waits for a stopped edge must get an error that names it.
+//! Durability (guarantee P1) under `kill -9`. After a restart, every acknowledged write must have been applied exactly
+//! once. A client that waits for a stopped edge must get an error that names it.
 
 use client::{Client, ClientError, Retries};
 use tests::process::{Cluster, Writers};

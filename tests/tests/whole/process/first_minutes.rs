@@ -49,7 +49,7 @@ async fn dev_cluster_restarts_with_expired_certificates_and_serves_cli() {
     assert!(certificates.iter().all(|certificate| !certificate.is_expired(RealClock::new().wall())));
     assert_eq!(certificates.map(|certificate| certificate.public_key), keys);
 
-    // A join that was interrupted leaves a node that is registered, but has no certificate.
+    // Mimic an interrupted join, which leaves a node registered but without a certificate.
     fs::remove_file(dev.path("data/tls/edge-1.pem")).unwrap();
     dev.serve().await;
     let link = dev.cli().ok(&["dashboard"]).await.stdout;

@@ -16,7 +16,7 @@ const SECRET: &str = "default/main_openai_default";
 const FIRST: &str = "sk-first-Q7vXw2LpZ9rT";
 const SECOND: &str = "sk-second-n4KdH8mBc3Ys";
 
-/// A request that has reached the upstream. The upstream echoes its header once this is dropped.
+/// A request that the mock upstream is holding. Dropping it makes the upstream respond with the `authorization` header.
 struct Arrival {
     authorization: String,
     _hold: oneshot::Sender<()>,

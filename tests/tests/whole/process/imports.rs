@@ -68,7 +68,7 @@ async fn certificate_and_key_change_together_or_not_at_all() {
 }
 
 #[tokio::test]
-async fn import_below_level_8_warns_and_updates_individually() {
+async fn import_below_feature_level_8_warns_and_updates_secrets_one_by_one() {
     let dir = tempfile::tempdir().unwrap();
     let [data, context, log] =
         ["data", "contexts.toml", "dev.log"].map(|name| dir.path().join(name).display().to_string());

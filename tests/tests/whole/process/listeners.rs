@@ -30,7 +30,7 @@ fn assert_no_panic(cluster: &Cluster) {
     assert!(!cluster.control().log().contains("panicked"));
 }
 
-/// No other certificate is sufficient, even from the same CA.
+/// A certificate for any other role is rejected, even if the cluster's CA issued it.
 #[tokio::test]
 async fn peer_rpcs_accept_only_control_nodes() {
     let cluster = start_control_node().await;

@@ -45,7 +45,7 @@ async fn render_and_watch_resume_after_token_replacement() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn render_failure_blocks_its_set_and_config_error_blocks_all() {
+async fn file_that_fails_to_render_blocks_the_other_files_in_its_set() {
     let machine = Machine::start(&[("CERT", "cert"), ("OTHER", "other")]).await;
     let plan = |key: &str| {
         machine.plan(&format!(
@@ -104,7 +104,7 @@ async fn only_the_failed_hook_is_retried() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn file_is_rerendered_after_destroy_template_edit_or_removal() {
+async fn file_is_rendered_again_after_a_destroy_a_template_edit_or_its_deletion() {
     let machine = Machine::start(&[("SIGN", "old")]).await;
     machine.operator.until_live(machine.operator.set("SIGN", b"new").await.1).await;
 

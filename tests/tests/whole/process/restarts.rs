@@ -8,12 +8,12 @@ use tests::{
 };
 
 #[tokio::test(flavor = "multi_thread")]
-async fn edge_behind_held_sockets_restarts_without_a_failed_lookup() {
+async fn socket_activated_edge_restarts_without_a_failed_lookup() {
     restart_under_lookups(2, 100).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn edge_rejects_clients_on_held_socket_it_cannot_serve() {
+async fn socket_activated_edge_that_cannot_serve_rejects_waiting_clients() {
     let cluster = Cluster::prepare(1);
     let held = HeldSockets::bind(&cluster);
     let config = cluster.edge_config(1);

@@ -188,7 +188,7 @@ async fn edges_and_relays_discover_replacement_control_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn joining_node_is_promoted_once_reachable_unless_removed() {
+async fn joining_control_node_is_promoted_once_it_is_reachable() {
     let mut fixture = Fixture::with_cluster().await;
     let wrong = fixture.ports.claim().unwrap().to_string();
     fixture.join("two", "control", &format!("--advertise {wrong}")).await;
@@ -205,7 +205,7 @@ async fn joining_node_is_promoted_once_reachable_unless_removed() {
 
     fixture.run(0, "cluster remove two --yes").await;
     fixture.stop("two");
-    // Without its log, the node cannot know that it was a member.
+    // Delete the node's logs, so that it forgets its membership and tries to join again.
     for lost in ["raft", "audit"] {
         fs::remove_dir_all(fixture.at(&format!("two/control/{lost}"))).unwrap();
     }
@@ -215,7 +215,7 @@ async fn joining_node_is_promoted_once_reachable_unless_removed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn init_continues_after_a_failure_at_every_keeper_call() {
+async fn init_can_resume_after_any_keeper_call_fails() {
     for call in 1.. {
         let mut fixture = Fixture::new();
         fs::write(
@@ -279,7 +279,8 @@ async fn init_and_join_never_overwrite_existing_state() {
         fixture.set_up(0, "two", "join ~/token").await;
     }
 
-    // The response was lost, after the token's only use.
+    // Mimic a lost join response by deleting the certificate. The same node may retry with the used token, but no other
+    // node may.
     fs::remove_file(fixture.at("two/control/identity/node.pem")).unwrap();
     fixture.set_up(0, "two", "join ~/token").await;
     fixture.set_up(1, "three", "join ~/token").await;
@@ -328,7 +329,7 @@ async fn app_create_validates_first_and_never_overwrites() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn rejoin_after_restore_requires_wipe_and_keeps_keeper() {
+async fn control_node_rejoins_a_restored_cluster_after_its_data_is_wiped() {
     let mut fixture = Fixture::with_cluster().await;
     fixture.join("two", "control", "--keeper file,path=~/key").await;
     fixture.until_readiness_contains("two", "[+] voter").await;

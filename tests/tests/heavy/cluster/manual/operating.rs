@@ -10,7 +10,7 @@ use tests::{
 use super::{EDGES, Site, edit, json, log_in, log_in_as_new, troubleshooting, until_certified, with_held_sockets};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_daily_operations() {
+async fn heavy_documented_routine_procedures_work_under_load() {
     let mut site = Site::start(2, with_held_sockets()).await;
     site.run("Reload rules", reload_rules).await;
     site.run_with_edge_restarts("Restart nodes", restart_nodes).await;
@@ -20,7 +20,7 @@ async fn heavy_daily_operations() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_revoking_access() {
+async fn heavy_documented_revocation_procedures_work_under_load() {
     let fleet = Fleet::start(3, 3).await;
     // The writer needs a token of its own, because the first one will be stolen.
     let (_, first) = fleet.credentials();
@@ -35,7 +35,7 @@ async fn heavy_revoking_access() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_renewing_certificates() {
+async fn heavy_documented_certificate_renewal_works_under_load() {
     const LIFETIME: &str = "lifetime = \"20s\"\n";
     let mut site =
         Site::start(2, FleetOptions { control: format!("\n[certificates]\n{LIFETIME}"), ..FleetOptions::default() })
@@ -135,7 +135,7 @@ pub(super) async fn remove_edge(fleet: &mut Fleet) {
     fleet.until_health("edge-3", "/readyz", 503).await;
 }
 
-/// The stolen machine had an edge, a consumer's token and the first operator's token.
+/// Revokes everything that a stolen machine held: an edge, a consumer's token and the first operator's token.
 async fn revoke_stolen_credentials(site: &mut Site) {
     let fleet = &mut site.fleet;
     let (token, _) = fleet.operator().consumer_token().await;

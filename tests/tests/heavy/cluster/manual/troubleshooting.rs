@@ -12,7 +12,7 @@ use super::{
 };
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_fixing_what_doctor_reports() {
+async fn heavy_documented_fixes_for_lost_tokens_disk_rollback_and_clock_skew_work() {
     let mut site = Site::start(2, FleetOptions::default()).await;
     site.run("No token works", recover_token).await;
     site.run("Verification failures: a voter with an older disk", start_voter_with_older_disk).await;
@@ -41,7 +41,7 @@ async fn heavy_fixing_what_doctor_reports() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_waiting_out_outages() {
+async fn heavy_documented_recovery_from_temporary_outages_works() {
     let mut site = Site::start(2, FleetOptions::default()).await;
     site.run("A control node is down", restart_lost_leader).await;
     site.run("No quorum", restart_lost_quorum).await;
@@ -51,7 +51,7 @@ async fn heavy_waiting_out_outages() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_fixing_keepers_and_addresses() {
+async fn heavy_documented_fixes_for_a_failed_keeper_and_changed_addresses_work() {
     let roots = tempfile::tempdir().unwrap();
     for node in ["control-1", "control-2", "control-3"].into_iter().chain(EDGES) {
         runtime::write_secret_file(&roots.path().join(node), &[7; 32]).unwrap();
@@ -82,14 +82,14 @@ async fn heavy_fixing_keepers_and_addresses() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_recovery_from_quorum_loss() {
+async fn heavy_documented_recovery_from_quorum_loss_works() {
     let mut site = Site::start(2, FleetOptions::default()).await;
     let steps = async |site: &mut Site| {
         let fleet = &mut site.fleet;
         let leader = fleet.leader().await;
         let [follower, survivor] = other_controls(fleet, &leader).try_into().unwrap();
 
-        // Without the other follower, each write that is acknowledged has reached the survivor.
+        // Kill the other follower first, so that every acknowledged write must have reached the survivor.
         fleet.kill(&follower);
         site.writers.until_acknowledged(10).await;
         fleet.kill(&leader);
@@ -111,7 +111,7 @@ async fn heavy_recovery_from_quorum_loss() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_restore_of_a_lost_control_plane() {
+async fn heavy_documented_restore_of_a_lost_control_plane_works() {
     const WRITES_AFTER: usize = 20;
     let Site { mut fleet, mut writers } = Site::start(2, FleetOptions::default()).await;
     let drill = Drill::begin("Restore a lost control plane: all three destroyed", &fleet, &writers);
@@ -123,7 +123,7 @@ async fn heavy_restore_of_a_lost_control_plane() {
     for node in fleet.names(Role::Control) {
         fleet.kill(&node);
     }
-    // The response to one more write may be in flight.
+    // Add one for a write whose response may still be in flight.
     let lost_at_most = writers.acknowledged() + 1 - saved_at_least;
 
     restore(&mut fleet, "control-1").await;
@@ -170,7 +170,8 @@ async fn recover_token(site: &mut Site) {
     log_in_as_new(fleet, "ops").await;
 }
 
-/// The leader has changed when the voter returns, so only the voter's earlier reports reveal the rollback.
+/// Restarts a voter from an old disk image. The leader changes meanwhile, so only the voter's earlier status reports
+/// reveal the disk rollback.
 async fn start_voter_with_older_disk(site: &mut Site) {
     let fleet = &mut site.fleet;
     let [node, next] = other_controls(fleet, &fleet.leader().await).try_into().unwrap();
@@ -179,7 +180,7 @@ async fn start_voter_with_older_disk(site: &mut Site) {
     fleet.start_node(&node).await;
     until_healthy(fleet).await;
 
-    // These writes take three seconds, and a node reports each second.
+    // These writes take three seconds, long enough for several of the voter's once-a-second status reports.
     site.writers.until_acknowledged(30).await;
     restore_disk_image(fleet, &node);
     fleet.cli.ok(&["cluster", "transfer", &next]).await;

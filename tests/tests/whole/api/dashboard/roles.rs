@@ -213,8 +213,8 @@ async fn try_every_route(fleet: &Fleet, visitor: Visitor) -> Vec<String> {
     violations
 }
 
-/// A role in one store sees a part of many pages. Each link that it is offered must work, and no page may name another
-/// store.
+/// Crawls the dashboard with a role that is limited to one store. Every link offered must work, and no page may name
+/// another store.
 async fn follow_every_link(fleet: &Fleet, visitor: Visitor) -> Vec<String> {
     let pages = visitor.sign_in(fleet).await;
     let mut pending = vec!["/".to_owned()];
