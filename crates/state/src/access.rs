@@ -18,7 +18,7 @@ use types::{
 
 use crate::Feature;
 
-/// Roles are encoded by index, so add new ones at the end.
+/// A named set of rights. Roles are encoded by index, so add new ones at the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Role {
     /// Has full access.
@@ -39,7 +39,8 @@ impl Role {
     pub const ALL: [Self; 6] =
         [Self::SuperAdministrator, Self::Admin, Self::Deployer, Self::Reporter, Self::Backup, Self::Rotator];
 
-    /// The lowest feature level at which a command may use this role. Older nodes cannot decode it.
+    /// The lowest feature level at which a command may use this role. Nodes that predate that level cannot decode the
+    /// role.
     pub const fn level(self) -> FeatureLevel {
         match self {
             Self::Backup => Feature::BackupRole.level(),
@@ -113,7 +114,7 @@ pub struct Grant {
 }
 
 impl Grant {
-    /// The grants of an API token with the permission Read.
+    /// Returns the grants of a read-only API token: the Reporter role for the whole account.
     pub fn read(account: AccountId) -> Vec<Self> {
         vec![Self { role: Role::Reporter, scope: GrantScope::Account(account) }]
     }
@@ -155,7 +156,7 @@ impl Permission {
 pub struct MemberRef {
     /// The account that the member belongs to. `None` means the cluster.
     pub account: Option<AccountId>,
-    /// The name, unique in the home.
+    /// The member's name, which is unique within its account, or among the cluster's members.
     pub name: PrincipalName,
 }
 
@@ -277,8 +278,8 @@ pub enum Right {
     ManageSecrets,
     /// Bind and unbind.
     Bind,
-    /// Create and delete consumers and their tokens. Admin lacks this right, as it lacks `Bind`, because a consumer
-    /// token can read every value bound to the consumer.
+    /// Create and delete consumers and their tokens. A consumer token can read every value bound to its consumer, so
+    /// the Admin role, which may not bind secrets, does not have this right either.
     ManageConsumers,
     /// Create, roll and revoke operator tokens; create members, and grant and revoke their roles.
     /// At cluster scope, this right also covers issuers and their rules.
@@ -329,7 +330,7 @@ struct RightRule {
     name: &'static str,
     roles: RoleSet,
     permission: Permission,
-    /// True if a control node may do this on its own.
+    /// Whether a control node has this right when it acts without an operator.
     open_to_nodes: bool,
 }
 
@@ -355,8 +356,8 @@ const fn row(
     RightRule { right, name, roles, permission, open_to_nodes }
 }
 
-/// The table of rights. Each row has the right, its name, the roles that have it, the permission that it needs, and
-/// whether a control node may do it on its own.
+/// The table of rights. Each row has the right, its name, the roles that have it, the token permission that it needs,
+/// and whether control nodes have it when they act without an operator.
 const TABLE: [RightRule; 25] = [
     row(Right::ReadMetadata, "read metadata", VIEW, READ, true),
     row(Right::ManageAccounts, "manage accounts", SUPER, EDIT, false),
@@ -400,7 +401,7 @@ impl Right {
         &TABLE[self as usize]
     }
 
-    /// The right's name in rejections. The audit chain hashes it, so it never changes.
+    /// The right's name in rejections. These names are hashed into the audit chain, so they must never change.
     pub fn name(self) -> &'static str {
         self.row().name
     }
@@ -413,7 +414,7 @@ impl Right {
         self.row().permission
     }
 
-    /// Returns whether an active control node may do this without an operator.
+    /// Returns whether an active control node has this right when it acts without an operator.
     pub fn open_to_nodes(self) -> bool {
         self.row().open_to_nodes
     }
@@ -429,7 +430,7 @@ mod tests {
     const T: StoreId = StoreId::from_bytes([4; 16]);
 
     #[test]
-    fn table_is_indexed_by_right() {
+    fn rights_table_rows_are_in_enum_order() {
         for (index, row) in TABLE.iter().enumerate() {
             assert_eq!(row.right as usize, index, "{}", row.name);
         }

@@ -14,8 +14,8 @@
 //!    and puts the results into the command.
 //! 2. A rejection discards everything that the handler wrote.
 //! 3. Only an accepted `ResetTime` moves log time backwards.
-//! 4. The wording of a rejection is not part of the outcome, except below feature level 8, where it is frozen. See
-//!    [`Rejection`].
+//! 4. Since feature level 8, a rejection's message text is not part of the outcome, so it may be reworded. Below level
+//!    8 the text is stored, and must not change. See [`Rejection`].
 //!
 //! **Failure**: A [`Rejection`] is an outcome like a [`Reply`]. A [`Halt`] stops the node before anything has changed.
 
@@ -60,16 +60,16 @@ impl State {
     /// Decides what a command does, and changes the state accordingly.
     ///
     /// # Errors
-    /// [`Halt`] if this build cannot follow the log, or if the state is corrupt. Nothing has changed then, and the node
-    /// must stop.
+    /// Returns [`Halt`] if this build cannot apply the command, or if the state is corrupt. The state is then
+    /// unchanged, and the node must stop.
     pub fn apply(&mut self, index: LogIndex, command: &Command) -> Result<Applied, Halt> {
         if index <= self.applied && !mutation::is_on(Mutation::AppliedTwice) {
             return Err(Halt::Order { index, applied: self.applied });
         }
         self.check_level(index, command, FEATURE_LEVEL_MAX)?;
 
-        // Determine log time. A reset is authorized at the corrected time, because the wrong time may have expired
-        // every administrator's token.
+        // Determine log time, which is the highest command timestamp so far. A `ResetTime` command is authorized at the
+        // corrected time, because a log time that ran ahead may have expired every administrator's token.
         let time = self.time.max(self.read_stamp(command.stamp)?);
         let reset_to = if let CommandBody::ResetTime { to } = command.body { Some(to.min(time)) } else { None };
         let mut view = View::new(self, index, reset_to.unwrap_or(time));
@@ -122,7 +122,8 @@ impl State {
     pub fn check_level(&self, index: LogIndex, command: &Command, known: FeatureLevel) -> Result<(), Halt> {
         let new_level = match &command.body {
             CommandBody::InitCluster(init) => init.settings.feature_level,
-            // `apply` rejects any level but the next one, and a node can do that without knowing the level.
+            // Only a raise to the very next level can succeed. `apply` rejects any other raise, so the node need not
+            // support the requested level.
             CommandBody::RaiseFeatureLevel { to } if Some(*to) == self.feature_level()?.next() => *to,
             _ => FeatureLevel::default(),
         };
@@ -143,7 +144,8 @@ impl State {
         if let CommandBody::RaiseFeatureLevel { to } = body
             && *to > FEATURE_LEVEL_MAX
         {
-            // In the log, this command would stop this node and every other one with this build.
+            // Reject a level that this build does not support. Once in the log, the command would halt every node that
+            // runs this build.
             return Ok(Err(Reason::LevelUnknown { max: FEATURE_LEVEL_MAX, to: *to }.into()));
         }
 
@@ -221,7 +223,7 @@ fn run_command(view: &mut View<'_>, identity: &Identity, command: &Command) -> R
     if let Err(rejection) = split_outcome(view, gate::permit_body(view, identity, &command.body))?
         && !mutation::is_on(Mutation::StaleGrantAccepted)
     {
-        // Do not remember this rejection: the same request may succeed once the principal has the grant.
+        // Do not cache this rejection for retries: the same request may succeed once the caller is granted the role.
         return Ok(Decision::rejected(rejection));
     }
 

@@ -21,9 +21,10 @@ use crate::{
 pub enum AuditPrincipal {
     /// The holder of an operator token.
     Operator { token: TokenId, name: PrincipalName },
-    /// The node named in the command. If it is not registered, the outcome records that.
+    /// The node that the command names as its caller. The node may be unregistered, in which case the outcome is a
+    /// rejection.
     Node { node: NodeId },
-    /// The bootstrap.
+    /// The process that bootstraps the cluster.
     System,
     /// The holder of a token that the state does not know.
     Unknown,
@@ -153,23 +154,23 @@ pub struct AuditEntry {
     pub detail: Option<AuditDetail>,
 }
 
-/// The entry alone. The only format at feature levels 1 and 2.
+/// Format byte for an entry without detail. The only format at feature levels 1 and 2.
 const PLAIN: u8 = 1;
-/// Entry, detail. Since level 3.
+/// Format byte for an entry followed by its detail. Since level 3.
 const DETAILED: u8 = 2;
-/// Entry, detail, `rights`. Since level 4.
+/// Format byte for an entry followed by its detail and `rights`. Since level 4.
 const WITH_RIGHTS: u8 = 3;
-/// Entry, detail, key domains. Since level 8.
+/// Format byte for an entry followed by its detail and key domains. Since level 8.
 const WITH_DOMAINS: u8 = 4;
-/// Entry, detail, key domains, issuer identity. Since level 8.
+/// Format byte for an entry followed by its detail, key domains and issuer identity. Since level 8.
 const WITH_IDENTITY: u8 = 5;
-/// Entry, detail, key domains, rollout events. Since level 8.
+/// Format byte for an entry followed by its detail, key domains and rollout events. Since level 8.
 const WITH_ROLLOUTS: u8 = 6;
-/// Entry, new node keys. Since level 9.
+/// Format byte for an entry followed by a node's new keys. Since level 9.
 const WITH_NODE_KEYS: u8 = 7;
-/// Entry, sources of a copy across stores. Since level 9.
+/// Format byte for an entry followed by the sources of a copy across stores. Since level 9.
 const WITH_SOURCES: u8 = 8;
-/// Entry, step of an automatic rotation, rollout events. Since level 9.
+/// Format byte for an entry followed by an automatic rotation step and rollout events. Since level 9.
 const WITH_ROTATION: u8 = 9;
 
 impl AuditEntry {

@@ -35,7 +35,7 @@ const PREFIX_BYTES: usize = HEADER_BYTES + 32;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ChangeSetHeader {
-    /// Currently always 0.
+    /// The hash chain that the set belongs to. Currently always 0.
     pub chain: ChainId,
     /// The position of the state after this set.
     pub position: Position,

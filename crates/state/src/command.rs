@@ -51,7 +51,8 @@ pub use workers::{BindingSource, NewBinding, NewDeployment, WorkerCode, WorkerEd
 
 use crate::{FEATURE_LEVEL_MAX, format, format::FormatError, limits::CHANGE_SET_BYTES_MAX};
 
-/// The caller, as the proposer authenticated it. `apply` looks it up again, because the state may have changed since.
+/// The caller, as authenticated by the node that proposed the command. `apply` authenticates the caller again, because
+/// the state may have changed since.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Principal {
     /// The holder of an operator token.
@@ -61,10 +62,10 @@ pub enum Principal {
     },
     /// A control node that acts on its own.
     Node {
-        /// Its id in the registry.
+        /// The node's id in the registry.
         node: NodeId,
     },
-    /// The bootstrap of an empty cluster. It may do nothing else.
+    /// The caller that bootstraps an empty cluster. It may do nothing else.
     System,
 }
 
@@ -125,7 +126,7 @@ pub enum CommandError {
     Format(#[from] FormatError),
 }
 
-/// Bytes before the postcard part.
+/// The length of the fixed header (format, feature level and kind) that precedes the postcard data.
 const HEADER_BYTES: usize = 7;
 const FORMAT: u8 = 1;
 const WITH_MODIFIERS: u8 = 2;

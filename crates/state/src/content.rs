@@ -25,13 +25,14 @@ use crate::{
 };
 
 const HASH_BYTES: usize = 32;
-/// An offset that is valid in every size class. It is 79 bytes into the allocation, in the cache line that holds most
-/// of the hash.
+/// The buffer offset that `prefetch` reads. It is valid in every size class, and is 79 bytes into the allocation, in
+/// the cache line that holds most of the hash.
 const PREFETCH_OFFSET: usize = 19;
-/// Marks a record that has not been hashed. Its bucket and hash are computed on every access.
+/// The bucket number of a record that has not been hashed yet. Such a record's bucket and hash are computed on every
+/// access.
 const UNHASHED: u16 = u16::MAX;
 
-/// A record with its key. A clone shares it.
+/// A record with its key. Clones share the same allocation.
 #[derive(Clone)]
 pub struct Content(Repr);
 
@@ -210,7 +211,7 @@ impl Content {
         }
     }
 
-    /// The length of the record, wherever its bytes are.
+    /// The length of the record in bytes, whether it is in memory or in a large value backend.
     pub fn len(&self) -> usize {
         self.locate().map_or_else(|large| large.len() as usize, <[u8]>::len)
     }
@@ -263,7 +264,8 @@ impl Content {
     }
 }
 
-/// Compares the bytes, wherever they are stored. Unreadable bytes compare unequal. May block on disk I/O.
+/// Compares the records' bytes, reading them from the large value backend if needed, which may block on disk I/O.
+/// Unreadable bytes compare unequal.
 impl PartialEq for Content {
     fn eq(&self, other: &Self) -> bool {
         match (self.locate(), other.locate()) {

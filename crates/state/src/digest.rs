@@ -10,7 +10,7 @@ use types::Hash;
 
 use crate::Key;
 
-/// Most inputs fit into this many bytes. They are hashed in one call, which allocates nothing.
+/// The size of the hasher's stack buffer. Most inputs fit, and are hashed in one call without allocating.
 const BUFFER_BYTES: usize = 1024;
 
 struct BufferedHasher {
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn merkle_depends_on_every_leaf_and_on_order() {
+    fn merkle_root_depends_on_every_leaf_and_on_leaf_order() {
         let leaves: Vec<Hash> = (0..9).map(|n| Hash::from_bytes([n; 32])).collect();
         let root = merkle(&leaves);
 

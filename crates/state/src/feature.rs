@@ -53,7 +53,8 @@ features! {
 
     /// A secret can follow its store's scopes, or have none.
     StoreScopes: level 5;
-    /// A dropped candidate that was never live is deleted, and a rollback to the candidate unstages it.
+    /// A dropped candidate that was never live is deleted, and a rollback to the candidate clears the candidate
+    /// pointer.
     CandidateCleanup: level 5;
     /// The recovery key can create an operator token.
     AccessRecovery: level 5;
@@ -74,7 +75,7 @@ features! {
     AtomicWorkerChanges: level 8;
     /// Workers own their secrets, and their bytes are counted.
     WorkerOwnedSecrets: level 8;
-    /// A replaced worker version keeps its identity until the leader retires it.
+    /// A replaced worker version can read its secrets until the leader retires it.
     WorkerVersionRetirement: level 8;
     /// Uploads and deployments are rejected if a bound secret is missing.
     WorkerSecretChecks: level 8;
@@ -82,7 +83,7 @@ features! {
     ServiceBindingProps: level 8;
     /// Two spellings of one pattern are the same route.
     NormalizedRoutes: level 8;
-    /// Rejections are stored as reasons instead of sentences.
+    /// Rejections are stored as structured reasons instead of message text.
     StoredReasons: level 8;
     /// A binding cannot shadow a secret in a store that is beyond the caller's reach.
     BindingShadowCheck: level 8;
@@ -100,7 +101,7 @@ features! {
     BackupTracking: level 8;
     /// The `backup` role.
     BackupRole: level 8;
-    /// Edges and relays can leave without being revoked, and former nodes are unlisted.
+    /// Edges and relays can leave without being revoked, and former nodes are deleted from the registry.
     NodeRemoval: level 8;
     /// The node registry is indexed, join tokens allow more uses, and envelopes are deleted in batches.
     LargeFleets: level 8;
@@ -123,7 +124,7 @@ features! {
     VersionAuthors: level 9;
     /// Issuer options, prefixes in rules, and stricter checks of rules.
     IssuerOptions: level 9;
-    /// New rollouts follow the readers of their secrets.
+    /// New rollouts select edges, and advance, based on which consumers read their secrets.
     RolloutEvidence: level 9;
     /// Dropped candidates are retained and can be rolled out again.
     RolloutRetry: level 9;

@@ -15,17 +15,20 @@ pub enum FormatError {
     Corrupt {
         what: &'static str,
         bytes: usize,
-        /// The decoder's reason, without any of the content.
+        /// The decoder's error message. It never includes the stored bytes.
         detail: String,
     },
 }
 
-/// Most commands fit into this many bytes. A buffer that grows has to be copied, and the allocator wipes the old one.
+/// The initial capacity of the encoding buffer, enough for most commands. Growing is costly, because the bytes are
+/// copied and the allocator wipes the old buffer.
 const BUFFER_BYTES: usize = 768;
-/// Most records fit into this many bytes, even a secret with all its versions. A longer record is encoded twice.
+/// The size of the stack buffer for encoding a record. Most records fit, even a secret with all its versions. A longer
+/// record is encoded a second time, on the heap.
 const STACK_BYTES: usize = 2560;
 
-/// The buffer that postcard writes to. Postcard's own vector starts empty and checks its capacity for every byte.
+/// The output buffer for postcard. It replaces postcard's own vector, which is slower because it starts empty and
+/// checks its capacity for every byte.
 struct Buffer(Vec<u8>);
 
 impl Flavor for Buffer {

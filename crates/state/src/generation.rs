@@ -157,7 +157,8 @@ pub struct GenerationPlan {
     /// The highest revision that any edge may hold. The new generation begins above it and above the restored revision.
     /// If this revision is unknown, use the restored one plus [`RESTORE_REVISION_GAP`].
     pub above: Revision,
-    /// The newest generation that edges may have followed, if an earlier restore began one above the restored state.
+    /// The highest generation that any edge may have reached. After an earlier restore, this can exceed the backup's
+    /// generation.
     pub supersedes: Generation,
     /// Nodes to register.
     pub nodes: Vec<NewNode>,
@@ -165,7 +166,7 @@ pub struct GenerationPlan {
     pub remove: Vec<NodeId>,
     /// The first signers: control nodes, sorted by id. The previous signer set does not have to sign for them.
     pub signers: Vec<MemberKey>,
-    /// How many of them must sign the next set.
+    /// The number of `signers` that must sign the next signer set.
     pub threshold: u32,
     /// More records to write, such as envelopes and a first operator token. They may be propagated or not. The head,
     /// the settings, nodes, signers and generations cannot be written here.
@@ -183,7 +184,7 @@ pub struct NewGeneration {
     pub state: State,
     /// The signed statement, which is also in the state.
     pub signed: SignedGeneration,
-    /// The first two change sets: the records from the restorer, then the statement.
+    /// The generation's first two change sets. The first holds the plan's records, and the second the signed statement.
     pub sets: [Arc<ChangeSet>; 2],
     /// The audit entry for the new generation. The state's audit head already includes it, so it must be persisted
     /// before the state.
@@ -251,7 +252,7 @@ pub fn begin_generation(
         return Err(GenerationError::TooLarge { changes: count, bytes });
     }
 
-    // Apply it, and write the control-only records.
+    // Apply the first change set, and write the records that only control nodes hold.
     state.propagated.advance(&first_set);
     for (key, value) in records.into_iter().filter(|(key, _)| !key.is_propagated()) {
         state.control.set(key, value);
@@ -339,7 +340,7 @@ fn collect_records(
     records.insert(TypedKey::Registry.encode(), None);
     mark_epochs_replaced(restored, &mut records, time)?;
 
-    // The backup may hold sessions and logins that have since been revoked.
+    // Invalidate all sessions and logins, because some may have been revoked after the backup was taken.
     for keyspace in [Keyspace::Session, Keyspace::SessionOf, Keyspace::SessionUntil, Keyspace::RuleLogins] {
         records.extend(restored.scan_control(&Prefix::keyspace(keyspace)).map(|(key, _)| (key.clone(), None)));
     }
@@ -377,7 +378,7 @@ fn mark_epochs_replaced(restored: &State, records: &mut Records, time: UnixMilli
     Ok(())
 }
 
-/// The node records that change, and those of the signers.
+/// Collects the records of the nodes that the plan adds, removes or names as signers.
 fn collect_nodes(
     restored: &State,
     plan: &GenerationPlan,

@@ -46,11 +46,11 @@ pub trait LargeValues: Send + Sync {
     fn released(&self, leaf: &Hash);
 }
 
-/// A large value is temporarily unreadable. It is not lost, because the state's owner rebuilds the backend.
+/// A large value is temporarily unreadable. The value is not lost, because the node rebuilds its large value backend.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{detail}")]
 pub struct Unreadable {
-    /// The cause, without any of the bytes.
+    /// The error message. It never includes the value's bytes.
     pub detail: String,
 }
 

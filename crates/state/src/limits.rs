@@ -19,15 +19,16 @@ pub const ITEMS_MAX: usize = 1000;
 /// Maximum number of versions per secret, including current, previous and candidate. A new version evicts the oldest,
 /// whose number is never reused. A per-Worker secret also keeps every version that a retained worker version refers to.
 pub const VERSIONS_MAX: usize = 64;
-/// Maximum number of bindings of one consumer. The consumer and its bindings must be deleted in one change set.
+/// Maximum number of bindings of one consumer, chosen so that deleting the consumer fits into one change set.
 pub const BINDINGS_PER_CONSUMER_MAX: u32 = 1000;
 /// Maximum number of tokens of one consumer. This is enough to replace them one by one across a fleet.
 pub const TOKENS_PER_CONSUMER_MAX: u32 = 16;
 pub const READ_GRANTS_PER_CONSUMER_MAX: usize = 64;
-/// All read tokens fit into one change set, together with the rules and bindings of a consumer.
+/// Maximum number of read tokens in the cluster. Deleting them all must fit into one change set, together with a
+/// consumer's rules and bindings.
 pub const READ_TOKENS_MAX: usize = 1000;
 pub const READ_TOKENS_PER_LOGIN_MAX: usize = 64;
-/// A disconnected edge accepts a read token for at most this long after its revocation.
+/// Maximum lifetime of a read token. This bounds how long a disconnected edge accepts a revoked one.
 pub const READ_TOKEN_AGE: Duration = Duration::from_secs(15 * 60);
 pub const CONSUMERS_PER_ACCOUNT_MAX: u32 = 10_000;
 pub const ACCOUNTS_MAX: u32 = 100_000;
@@ -38,8 +39,8 @@ pub const MEMBER_NODES_MAX: u32 = 200_000;
 /// How long an edge or relay stays in the registry after it leaves or is revoked. Relays use the record to notify the
 /// node.
 pub const FORMER_NODE_RETENTION: Duration = Duration::from_secs(24 * 60 * 60);
-/// The delay from the first pending departure until the leader announces a new epoch. The rest of the hour is reserved
-/// for distributing envelopes.
+/// How long the leader collects node departures before it announces a new KEK epoch. A departed node's epoch must be
+/// replaced within an hour, so this leaves ten minutes to distribute envelopes.
 pub const DEPARTURE_BATCH_WINDOW: Duration = Duration::from_secs(50 * 60);
 pub const OPERATOR_TOKENS_MAX: u32 = 10_000;
 pub const GRANTS_MAX: usize = 64;
@@ -47,10 +48,10 @@ pub const GRANTS_MAX: usize = 64;
 pub const REACH_MAX: usize = 16;
 /// Maximum number of members that belong to one account, or to the cluster.
 pub const MEMBERS_MAX: u32 = 10_000;
-/// Maximum number of tokens of one member. The member and its tokens must be deleted in one command.
+/// Maximum number of tokens of one member, chosen so that one command can delete the member with all its tokens.
 pub const TOKENS_PER_MEMBER_MAX: usize = 64;
-/// Maximum number of records of expired deleted secrets that one command removes. This bounds the work of a command.
-/// Ticks remove them too, once a second, so they do not pile up.
+/// Maximum number of records that one command removes for deleted secrets whose undelete window has expired. The tick
+/// command removes them too, once a second, so they do not pile up.
 pub const DELETED_SWEPT_MAX: usize = 256;
 /// The shortest interval of a rotation reminder: a minute.
 pub const ROTATE_INTERVAL_MIN_MS: u64 = 60_000;
@@ -58,24 +59,24 @@ pub const ROTATE_INTERVAL_MIN_MS: u64 = 60_000;
 pub const ROTATE_INTERVAL_MAX_MS: u64 = 100 * 365 * 86_400_000;
 /// Maximum retention of a deleted secret.
 pub const UNDELETE_WINDOW_MAX: Duration = Duration::from_secs(366 * 24 * 60 * 60);
-/// Maximum number of deleted secrets that an account may be allowed to keep.
+/// Upper bound for an account's limit on the number of deleted secrets kept for undelete.
 pub const UNDELETE_SECRETS_MAX: u32 = 100_000;
-/// Maximum size of their sealed values: 1 GiB.
+/// Upper bound for an account's limit on the total size of deleted secrets kept for undelete: 1 GiB.
 pub const UNDELETE_BYTES_MAX: u64 = 1 << 30;
 /// Maximum number of readers tracked per secret.
 pub const READERS_MAX: usize = 32;
-/// Maximum number of nodes tracked per reader and day. Otherwise a large fleet would report the same day a thousand
-/// times.
+/// Maximum number of nodes tracked per reader and day. Without a limit, every edge of a large fleet would cause a write
+/// for the same reader each day.
 pub const READER_NODES_MAX: usize = 3;
 /// Maximum number of reads in one report.
 pub const READS_NOTED_MAX: usize = 256;
 /// Maximum number of stages of a rollout's plan.
 pub const STAGES_MAX: usize = 8;
-/// Maximum number of secrets of one store in running rollouts. Dropping a candidate takes three changes, and all of
-/// them must fit into one change set with a deletion or a write of [`ITEMS_MAX`] secrets.
+/// Maximum number of a store's secrets that can be in running rollouts. Dropping all their candidates, at three changes
+/// each, must fit into the same change set as a deletion or a write of [`ITEMS_MAX`] secrets.
 pub const STAGED_PER_STORE_MAX: usize = 300;
-/// Maximum number of dropped candidates that a secret retains beside its [`VERSIONS_MAX`] versions. An undelete must
-/// fit both into one change set.
+/// Maximum number of dropped candidates that a secret retains in addition to its [`VERSIONS_MAX`] versions. Undeleting
+/// the secret must fit all these values into one change set.
 pub const DROPPED_MAX: usize = 48;
 /// Maximum number of edges that the percentages of one rollout select. Their ids must fit into one record.
 pub const SELECTED_EDGES_MAX: usize = 15_000;
@@ -105,7 +106,8 @@ pub const WORKER_DEPLOYMENTS_KEPT: usize = 20;
 pub const WORKER_DRAIN: Duration = Duration::from_secs(30);
 /// Maximum number of replaced versions of a worker that can still read secrets.
 pub const WORKER_REPLACED_MAX: usize = 30;
-/// Maximum number of secret bindings across those replaced versions. A worker must be deleted in one change set.
+/// Maximum number of secret bindings across a worker's replaced versions, chosen so that deleting the worker fits into
+/// one change set.
 pub const WORKER_REPLACED_BINDINGS_MAX: usize = 1500;
 /// Maximum number of per-Worker secrets in one version.
 pub const OWN_SECRETS_MAX: usize = 128;
@@ -164,9 +166,10 @@ pub const SESSIONS_SWEPT_MAX: usize = 4;
 pub const SESSION_AGE: Duration = Duration::from_secs(8 * 60 * 60);
 /// The lifetime of a sign-in code, in log time.
 pub const SIGN_IN_CODE_AGE: Duration = Duration::from_secs(60);
-/// Maximum number of issuers. Verifying a new token reads them all.
+/// Maximum number of issuers. It is small because verifying a new JWT reads every issuer.
 pub const ISSUERS_MAX: usize = 64;
-/// Maximum number of rules of all issuers together. They must fit into one change set with the bindings of a consumer.
+/// Maximum number of rules across all issuers. Deleting a consumer with its rules and bindings must fit into one change
+/// set.
 pub const RULES_MAX: usize = 2000;
 /// Maximum number of claims of a rule.
 pub const CLAIMS_MAX: usize = 16;
@@ -176,12 +179,12 @@ pub const CLAIM_BYTES_MAX: usize = 512;
 pub const LOGINS_MAX: u32 = 10_000;
 /// Maximum lifetime of a login.
 pub const LOGIN_AGE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
-/// Maximum number of expired logins, and of spent pod tokens, that one command removes. An idle cluster applies one
-/// tick per second.
+/// Maximum number of expired logins that one command removes. The same limit applies to used pod tokens. Even an idle
+/// cluster applies a tick command every second, so they do not pile up.
 pub const LOGINS_SWEPT_MAX: usize = 128;
 /// Maximum number of request results cached for retries. The oldest are evicted first.
 pub const REQUESTS_MAX: u32 = 100_000;
-/// Maximum number of cached requests that one command evicts. This bounds its work, and each command adds at most one.
+/// Maximum number of cached requests that one command evicts. Each command adds at most one, so eviction keeps up.
 pub const REQUESTS_SWEPT_MAX: usize = 4;
 /// How long a request's result is cached, in log time.
 pub const REQUEST_AGE: Duration = Duration::from_secs(24 * 60 * 60);
@@ -190,12 +193,12 @@ pub const DEK_GRACE: Duration = Duration::from_secs(5 * 60);
 /// Maximum number of values sealed under one data key. Each value has its own derived key, so this bounds only how much
 /// a leaked data key can open.
 pub const DEK_USES_MAX: u64 = 1 << 20;
-/// Since feature level 8, sealers replace a data key after this time at the latest. Unused keys are deleted, so they do
-/// not pile up.
+/// Maximum age of a data key before it is replaced, since feature level 8. Unused keys are deleted, so they do not pile
+/// up.
 pub const DEK_AGE: Duration = Duration::from_secs(24 * 60 * 60);
 /// The default KEK rotation interval: 90 days.
 pub const KEK_INTERVAL_DEFAULT_MS: u64 = 90 * 86_400_000;
-/// The minimum KEK rotation interval. A replaced KEK is kept for a day, so with less they would accumulate.
+/// The minimum KEK rotation interval. A replaced KEK is kept for a day, so a shorter interval would accumulate KEKs.
 pub const KEK_INTERVAL_MIN_DAYS: u64 = 1;
 pub const KEK_INTERVAL_MAX_DAYS: u64 = 3650;
 /// Maximum number of records in one page of a list.
@@ -227,7 +230,7 @@ pub struct Limits {
     pub undelete_window_ms: u64,
     /// Maximum number of deleted secrets that are kept. The oldest is destroyed first.
     pub undelete_secrets: u32,
-    /// Maximum size of their sealed values.
+    /// Maximum total size of the sealed values kept for deleted secrets.
     pub undelete_bytes: u64,
 }
 

@@ -27,7 +27,7 @@ use crate::{Content, Key, reads};
 /// Maximum number of records per leaf, and of children per branch. This trades write cost (one node copied per level
 /// after a clone) against read cost (one node visited per level).
 const NODE_MAX: usize = 24;
-/// A node with fewer entries is merged with a sibling, if the result has room to grow.
+/// A node with fewer entries than this is merged with a sibling, if the merged node still has room to grow.
 const MERGE_THRESHOLD: usize = NODE_MAX / 4;
 /// Maximum number of entries in a merged node, so that it does not split again immediately.
 const MERGED_NODE_MAX: usize = NODE_MAX * 3 / 4;
@@ -515,7 +515,7 @@ mod tests {
         records.filter_map(|(key, content)| content.inline().map(|bytes| (key, bytes)))
     }
 
-    /// Checks invariants 1 to 3, and that all leaves have the same depth, which it returns.
+    /// Checks the invariants in the module docs, and that all leaves have the same depth. Returns that depth.
     fn check_invariants(node: &Node, low: Option<&Key>, high: Option<&Key>, root: bool) -> usize {
         assert!(root || node.len() > 0);
         assert!(node.len() <= NODE_MAX);
@@ -598,7 +598,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(48))]
 
         #[test]
-        fn records_match_btree_map_model(
+        fn map_behaves_like_std_btree_map(
             steps in proptest::collection::vec((0_u16..600, any::<bool>()), 0..3000),
             prefix in proptest::collection::vec(any::<u8>(), 0..2),
             after in 0_u16..700,

@@ -18,7 +18,7 @@ pub const NOTE_TEXT_BYTES_MAX: usize = 128;
 /// is noticed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CallNotes {
-    /// The node's sequence number, starting at 1. A gap means that the node had no space to store a note.
+    /// The note's sequence number on its node, starting at 1. A gap means that the node had no space to store a note.
     pub number: u64,
     /// The hash of the node's previous note; [`Hash::ZERO`] for the first.
     pub previous: Hash,

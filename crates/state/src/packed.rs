@@ -1,4 +1,5 @@
-//! Serde helpers that read a byte string in one piece. Serde would otherwise visit each byte of it, in every lookup.
+//! Serde helpers that read a byte string in one piece. By default serde visits each byte separately, which would slow
+//! down every lookup.
 //!
 //! A byte string is stored as its length and its bytes. Postcard stores a list of bytes in the same way, so the format
 //! does not change.

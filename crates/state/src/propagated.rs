@@ -39,7 +39,7 @@ pub struct ChainHead {
     pub chain: ChainId,
     /// The position of the last set.
     pub position: Position,
-    /// Its hash; [`Hash::ZERO`] before the first.
+    /// The hash of the last change set; [`Hash::ZERO`] before the first.
     pub hash: Hash,
     pub time: UnixMillis,
 }

@@ -40,7 +40,7 @@ const REASON_TAG: u8 = 64;
 /// An extra argument on any rejection that concerns one binding of a worker.
 const WORKER_BINDING: &str = "worker_binding";
 
-/// The arguments of a reason, by name. They hold names, ids and numbers, but never values.
+/// The arguments of a reason, by name. They hold names, ids and numbers, but never secret values.
 pub type Arguments = BTreeMap<String, String>;
 
 /// The response to a failed command. No part of the command has taken effect. `Display` renders the error message.
@@ -68,7 +68,7 @@ impl Rejection {
         Some((Declaration::find(*number).map_or_else(|| number.to_string(), Declaration::name), arguments))
     }
 
-    /// Turns a sentence of an older level back into its reason.
+    /// Parses a rejection that was stored as message text, below feature level 8, back into its structured reason.
     #[must_use]
     pub fn with_reason(self) -> Self {
         let Form::Sentence(sentence) = &self.form else { return self };

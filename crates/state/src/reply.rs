@@ -33,7 +33,7 @@ pub enum ReplyBody {
     SecretEdited,
     /// The secrets are deleted. If there is a job, it removes their data in the background.
     SecretsDeleted { job: Option<JobId> },
-    /// The pointers after the change.
+    /// The secret's current, previous and candidate versions after the command.
     PointersMoved { current: Version, previous: Option<Version>, candidate: Option<Version> },
     /// A value was sealed again under the current data key.
     ValueResealed { version: Version },
@@ -97,8 +97,8 @@ pub enum ReplyBody {
     RoleGranted,
     /// The member no longer has the role.
     RoleRevoked,
-    /// A new token has replaced the old one. `check` is the start of the new token's hash. Several rolls can keep the
-    /// same id, and `check` distinguishes their responses.
+    /// A new token has replaced the old one. `check` is a prefix of the new token's hash. It identifies which token
+    /// this reply is about, because a token can keep its id over several rolls.
     OperatorTokenRolled { token: TokenId, check: u64 },
     /// The new limits are in effect.
     LimitsSet,
@@ -120,7 +120,7 @@ pub enum ReplyBody {
     WorkerDeployed,
     /// A worker was deleted, with all its versions.
     WorkerDeleted,
-    /// A worker has these labels and routes.
+    /// The worker has the requested labels and routes.
     WorkerEdited,
     /// The secrets with their current versions, in the order of the command. `modified` is false if no secret got a new
     /// version.

@@ -78,10 +78,10 @@ pub struct Applied {
     pub audit: Option<AuditEntry>,
 }
 
-/// The data key that a sealer should use for its next value.
+/// The data key that a node should use to seal its next value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SealingDek {
-    /// This key is accepted now.
+    /// Use this existing key, which `apply` currently accepts.
     Use(Box<DekRecord>),
     /// Create a new key, replacing the current one if there is one.
     Mint {
@@ -158,7 +158,7 @@ impl State {
         }
     }
 
-    /// The stored bytes of a record. There are none for the head, which [`State::records`] builds when it is needed.
+    /// The stored bytes of a record. Returns `None` for the head record, which [`State::records`] builds on demand.
     pub(crate) fn stored(&self, key: &Key) -> Option<&[u8]> {
         // Control nodes hold all values in memory, so this finds every record.
         let content = if key.is_propagated() { self.propagated.get(key) } else { self.control.get(key) };
@@ -278,8 +278,8 @@ impl State {
         Ok(self.read_control(key::DekUses { account, dek })?.unwrap_or_default())
     }
 
-    /// Chooses the data key that a sealer should use now. Only sealers replace a key because of its age. `apply`
-    /// rejects a key for its use count, its era or the end of its grace period, but never for its age.
+    /// Chooses the data key for sealing a value now. The age limit of data keys is enforced only here. `apply` rejects
+    /// a key that is used up, from an earlier era or past its grace period, but ignores its age.
     pub fn sealing_dek(
         &self,
         account: AccountId,

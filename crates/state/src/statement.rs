@@ -105,7 +105,7 @@ pub struct BatchStatement {
     pub position: Position,
     /// The hash of the change set at that position.
     pub chain_hash: Hash,
-    /// The state root there.
+    /// The state root at `position`.
     pub state_root: Hash,
 }
 
@@ -142,7 +142,7 @@ pub struct CheckpointStatement {
     pub position: Position,
     /// The hash of the change set at that position.
     pub chain_hash: Hash,
-    /// The state root there.
+    /// The state root at `position`.
     pub state_root: Hash,
     /// Log time, as advanced by a tick.
     pub time: UnixMillis,
@@ -184,7 +184,7 @@ pub struct BackupStatement {
     pub position: Position,
     /// The hash of the change set at that position.
     pub chain_hash: Hash,
-    /// The state root there.
+    /// The state root at `position`.
     pub state_root: Hash,
     /// SHA-256 of the backup's header, which holds the hash of all its records.
     pub header: Hash,
@@ -206,8 +206,8 @@ impl Statement for BackupStatement {
     }
 }
 
-/// States that a node was revoked. A node erases its keys only when it gets this statement, because that cannot be
-/// undone.
+/// States that a node was revoked. Erasing a node's keys cannot be undone, so the node does so only when it receives
+/// this signed statement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RevocationStatement {
     pub cluster: ClusterId,

@@ -23,7 +23,7 @@ const SECRETS: u128 = 2000;
 const VALUE_BYTES: usize = 256;
 const WRITES: usize = 32;
 
-/// Spreads ids as random ones would be.
+/// Derives an id from a number, distributed like a random id.
 fn mix(number: u128) -> [u8; 16] {
     number.wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835).to_be_bytes()
 }
@@ -117,7 +117,7 @@ fn write_allocations_and_memory_per_secret_stay_within_budget() {
     // records share each bucket.
     assert!(bytes_per_secret <= 1250, "a secret takes {bytes_per_secret} bytes");
 
-    // Each measured write also drops the oldest version.
+    // Fill the version history first, so that each measured write also drops the oldest version.
     for _ in 0..VERSIONS_MAX {
         count_write(&mut fixture, 0);
     }

@@ -1,8 +1,8 @@
 //! Tracks the newest backup, and the last change that outdates backups. Every control node can then report how old the
 //! backup is, and whether it is still safe to restore.
 //!
-//! Restoring an outdated backup would bring back revoked access or deleted values.
-//! Edges would not trust a certificate authority that was replaced.
+//! A backup is *outdated* if restoring it would bring back revoked access, deleted values, or a replaced certificate
+//! authority that edges no longer trust.
 
 use types::LogIndex;
 
@@ -12,7 +12,8 @@ use crate::{
     record::{BackupInvalidationRecord, LastBackupRecord},
 };
 
-/// Records a saved backup. A slow save may finish after one that began later, so the higher index wins.
+/// Records that a backup was saved. Saves can finish out of order, so the backup with the highest log index counts as
+/// the newest.
 pub(crate) fn note(view: &mut View<'_>, index: LogIndex) -> Verdict<ReplyBody> {
     if view.read(key::LastBackup)?.is_none_or(|last| last.index <= index) {
         view.put(key::LastBackup, &LastBackupRecord { index: index.min(view.index), saved: view.time });
@@ -20,7 +21,7 @@ pub(crate) fn note(view: &mut View<'_>, index: LogIndex) -> Verdict<ReplyBody> {
     Ok(ReplyBody::BackupNoted)
 }
 
-/// Records that this command outdates every earlier backup.
+/// Records that this command makes every earlier backup unsafe to restore.
 pub(crate) fn outdate(view: &mut View<'_>) -> Result<(), Halt> {
     if view.supports(Feature::BackupTracking)? {
         view.put(key::LastOutdating, &BackupInvalidationRecord { index: view.index, time: view.time });
@@ -28,8 +29,9 @@ pub(crate) fn outdate(view: &mut View<'_>) -> Result<(), Halt> {
     Ok(())
 }
 
-/// Whether this kind of command always outdates backups. Handlers that remove a scope or replace a binding call
-/// [`outdate`] themselves. A root rotation does not count, because the recovery key alone decrypts a backup.
+/// Whether this kind of command always makes earlier backups unsafe to restore. Handlers that remove a scope or replace
+/// a binding call [`outdate`] themselves. A root rotation does not count, because decrypting a backup needs only the
+/// recovery key.
 pub(crate) const fn always_outdates(kind: CommandKind) -> bool {
     use CommandKind as Kind;
     matches!(
@@ -63,7 +65,8 @@ pub(crate) const fn always_outdates(kind: CommandKind) -> bool {
 }
 
 impl State {
-    /// The last change that calls for a new backup; `None` if there was none at feature level 8 or later.
+    /// The last write that made earlier backups unsafe to restore; `None` if there was none at feature level 8 or
+    /// later.
     pub fn last_backup_invalidation(&self) -> Result<Option<BackupInvalidationRecord>, RecordError> {
         self.read_control(key::LastOutdating)
     }

@@ -14,7 +14,7 @@ use crate::{
 
 /// Each string in an [`Origin`] is truncated to this length.
 const TEXT_BYTES_MAX: usize = 128;
-/// The deletion of a store may end many more rollouts than an entry should list.
+/// Maximum number of rollout events in one audit entry. Deleting a store may end many more rollouts than that.
 const ROLLOUT_EVENTS_MAX: usize = 100;
 
 /// Builds the entry and advances the head of the audit chain. Returns `None` for successful housekeeping.
@@ -44,7 +44,7 @@ pub(crate) fn append_audit_entry(
         add_affected_secrets(view, &command.body, reply, &mut target)?;
     }
 
-    // An account's auditors see when its tokens sign in and out.
+    // Attribute sign-ins and sign-outs to the token's account, so that the account's auditors see them.
     if is_sign_in_or_out(&command.body)
         && let Some(Identity::Operator(caller)) = identity
     {
@@ -79,7 +79,7 @@ pub(crate) fn append_audit_entry(
     Ok(Some(entry))
 }
 
-/// Whether the command changes nothing that operators manage.
+/// Whether the command is internal bookkeeping, such as a tick, that changes nothing that operators manage.
 fn is_housekeeping(body: &CommandBody) -> bool {
     matches!(
         body,
@@ -134,7 +134,7 @@ fn complete_detail(
     Ok(detail)
 }
 
-/// Widens the target of a successful command to all secrets of its rollout or rotation group.
+/// Adds all secrets of a successful command's rollout or rotation group to the audit target.
 fn add_affected_secrets(
     view: &View<'_>,
     body: &CommandBody,
@@ -169,7 +169,7 @@ fn add_affected_secrets(
 
 fn describe_action(command: &Command) -> CommandKind {
     match command.body.kind() {
-        // Programs that follow rollouts in the audit log expect this action.
+        // Audit a decision as `StepRollout`, because programs that track rollouts in the audit log expect that action.
         CommandKind::DecideRollout => CommandKind::StepRollout,
         _ if command.modifiers.iter().any(|modifier| matches!(modifier, Modifier::Plain(_))) => {
             CommandKind::SetVariables
@@ -178,7 +178,7 @@ fn describe_action(command: &Command) -> CommandKind {
     }
 }
 
-/// Names the caller, even if the gate has rejected it: an expired token still has a known owner.
+/// Identifies the caller for the audit entry, even if authentication failed: an expired token still has a known owner.
 fn describe_caller(view: &View<'_>, identity: Option<&Identity>, command: &Command) -> Result<AuditPrincipal, Halt> {
     if matches!(command.body, CommandBody::RecoverAccess { .. }) {
         return Ok(AuditPrincipal::RecoveryKey);
@@ -225,7 +225,7 @@ fn describe_detail(body: &CommandBody) -> Option<AuditDetail> {
     let none = AuditDetail::default();
     match body {
         CommandBody::CreateMember { member, grants } => {
-            // Multiple roles are listed only in `rights`.
+            // `grant` holds only one role. Several roles are recorded in the detail's `rights` field instead.
             let grant = if grants.len() == 1 { grants.first().copied() } else { None };
             Some(AuditDetail { member: Some(member.clone()), grant, ..none })
         }
@@ -283,7 +283,7 @@ impl AffectedRights {
         Self { account: member.account.or_else(|| own_account(grants, None)), member: Some(member.clone()), rights }
     }
 
-    /// `grants` are the token's own, or those of its member.
+    /// Describes a token's permissions. `grants` holds the token's own roles, or its member's roles.
     fn from_token(
         name: &PrincipalName,
         grants: &[Grant],
@@ -298,7 +298,7 @@ impl AffectedRights {
     }
 }
 
-/// Bounds the size of an entry, because a rejected command may exceed the limits.
+/// Copies the first `max` items. A rejected command may exceed the limits, and its audit entry must stay small.
 fn copy_at_most<T: Clone>(all: &[T], max: usize) -> Vec<T> {
     all.iter().take(max).cloned().collect()
 }

@@ -23,7 +23,7 @@ pub(crate) enum Identity {
 }
 
 impl Identity {
-    /// The owner of the caller's request ids. The bootstrap has none.
+    /// The token or node to which the caller's request ids are scoped; `None` for the cluster bootstrap.
     pub(crate) fn owner(&self) -> Option<RequestOwner> {
         match self {
             Self::Operator(operator) => Some(RequestOwner::Token(operator.token.token_id)),
@@ -118,7 +118,7 @@ pub(crate) fn permit_body(view: &View<'_>, identity: &Identity, body: &CommandBo
     match (body, permitted) {
         (CommandBody::InitCluster(_), _) if matches!(identity, Identity::System) => Ok(()),
         (CommandBody::InitCluster(_), _) => reject(Reason::OnlyBootstrapFounds),
-        // A control node with `join.voter` records its own admission.
+        // Let a control node audit its own membership change, because with `join.voter` no operator is involved.
         (CommandBody::NoteMembership(note), _)
             if matches!(identity, Identity::Node(node) if note.node == Some(*node))
                 && view.state.supports(Feature::JoinAsVoter)? =>
@@ -161,7 +161,7 @@ fn list_required_permissions(view: &View<'_>, body: &CommandBody) -> Verdict<Vec
             base.chain(content.bound_stores().map(bind_in(*account))).collect()
         }
         CommandBody::ChangeWorker { account, worker, upload } => {
-            // If the version cannot be built, the handler rejects the command.
+            // Ignore a failure to build the worker version here, because the handler rejects the command for it later.
             let newest = view.state.newest_worker_version(*account, worker)?;
             let content = upload.build_on(newest.as_ref().map(|(_, newest)| &newest.content));
             let stores = content.iter().flat_map(|content| content.bound_stores());
@@ -181,8 +181,8 @@ fn list_required_permissions(view: &View<'_>, body: &CommandBody) -> Verdict<Vec
             }
             base.chain(stores.into_iter().map(bind_in(*account))).collect()
         }
-        // The domain decides which edges get the values, so a tenant cannot choose it. The rejection is the same
-        // whether or not the domain exists.
+        // A key domain determines which edges can decrypt the values, so choosing a non-default one requires a
+        // cluster-wide permission. The rejection is the same whether or not the domain exists.
         CommandBody::CreateStoreInDomain { account, domain, .. }
             if *domain != view.state.default_domain(*account)? =>
         {
@@ -252,7 +252,8 @@ fn list_target_scopes(view: &View<'_>, body: &CommandBody) -> Verdict<Vec<GrantS
         CommandBody::RevokeOperatorToken { token } | CommandBody::RollOperatorToken { replaces: token, .. } => {
             return read_token_scopes(view, *token);
         }
-        // A member's roles are confined to its home, so administering the home is sufficient.
+        // A member's roles are confined to its home (its account, or the cluster), so the caller only needs to
+        // administer that scope.
         CommandBody::CreateToken { holder: TokenHolder::Member(member), .. }
         | CommandBody::CreateMember { member, .. }
         | CommandBody::DeleteMember { member }
@@ -288,7 +289,8 @@ fn may_list(view: &View<'_>, identity: &Identity, token: TokenId) -> Verdict<boo
     Ok(read_token_scopes(view, token)?.into_iter().all(|scope| operator.rights.allows(Right::ReadTokens, scope)))
 }
 
-/// For a login that matched several rules: whether the caller has `right` in the home of any additional member.
+/// Whether the caller has `right` over one of a login's additional members, in that member's account or the cluster. A
+/// login has additional members if it matched several rules.
 fn is_joined_login_of(view: &View<'_>, identity: &Identity, right: Right, token: TokenId) -> Verdict<bool> {
     let joined = view.read(key::JoinedRules { token })?.unwrap_or_default();
     Ok(joined.rules.iter().any(|(_, member)| permit(identity, right, member.home()).is_ok()))

@@ -70,7 +70,8 @@ fn describe_issuer(issuer: &IssuerName, claims: Vec<(String, String)>) -> AuditD
     }
 }
 
-/// Truncates the claims, because a rejected rule may exceed the limits on their number and length.
+/// Builds the audit detail for a rule. The claims are truncated, because a rejected rule may exceed the limits on their
+/// number and length.
 fn describe_rule(rule: &RuleRef, claims: &Claims) -> AuditDetail {
     let truncate = |text: &str| text[..text.floor_char_boundary(CLAIM_BYTES_MAX)].to_owned();
     let claims = claims

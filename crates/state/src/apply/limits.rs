@@ -109,7 +109,7 @@ pub(crate) fn reserve_token(view: &mut View<'_>, account: Option<AccountId>) -> 
     Ok(())
 }
 
-/// Stops counting a token that is removed.
+/// Decrements an account's token count when a token is removed.
 pub(crate) fn release_token(view: &mut View<'_>, account: Option<AccountId>) -> Result<(), Halt> {
     let Some(account) = account else { return Ok(()) };
     if !view.supports(Feature::AccountLimits)? {

@@ -31,7 +31,7 @@ use crate::{
 /// The maximum length of the reason for a failed membership change.
 const REASON_BYTES_MAX: usize = 255;
 
-/// Only validates the note. The command exists for its audit entry.
+/// Validates the description of a Raft membership change. Nothing is stored: the command exists only to be audited.
 pub(crate) fn note_membership(note: &MemberNote) -> Verdict<ReplyBody> {
     let is_address_too_long =
         matches!(&note.change, MemberChange::Add { address } if address.len() > ADDRESS_BYTES_MAX);
@@ -197,9 +197,9 @@ pub(crate) fn label(
 /// What happened to a revoked node's keys.
 #[derive(PartialEq)]
 pub(crate) enum NodeKeys {
-    /// Somebody may have them. If they open the certificate authority's key, the authority must be replaced.
+    /// An attacker may have the node's keys. If those can decrypt the CA's private key, the CA must be replaced.
     Exposed,
-    /// Nobody has the node's disk, so the authority can stay.
+    /// Nobody has the node's disk, so the CA need not be replaced.
     Lost,
 }
 
@@ -213,7 +213,7 @@ pub(crate) fn revoke(
     keys: NodeKeys,
 ) -> Verdict<ReplyBody> {
     if let Some(machine) = view.read(key::NodeMachine { node })? {
-        // Otherwise the machine's next pod would simply join again.
+        // Bar the node's machine, because its next pod would otherwise join the cluster again.
         view.put(key::BarredMachine { machine }, &node);
     }
     if let Some(former) = view.read(key::FormerNode { node })? {
@@ -257,7 +257,7 @@ pub(crate) fn check_one_epoch_per_domain(epochs: &[NewEpoch]) -> Verdict<()> {
     if domains.len() == epochs.len() { Ok(()) } else { reject(Reason::RevocationRepeatsDomain) }
 }
 
-/// Activates the new epochs of a revocation. There must be one for each domain in `opened`.
+/// Activates the KEK epochs that replace those known to a revoked node. Each domain in `opened` needs a new epoch.
 pub(crate) fn replace_epochs(
     view: &mut View<'_>,
     node: NodeId,
@@ -352,7 +352,8 @@ fn check_signers(view: &View<'_>, set: &SignerSetRecord) -> Verdict<()> {
     Ok(())
 }
 
-/// Raises the feature level. A level that this build does not know has already stopped the node.
+/// Raises the feature level. This build is known to support the next level, because `apply` would otherwise have halted
+/// before calling this handler.
 pub(crate) fn raise_level(view: &mut View<'_>, to: FeatureLevel) -> Verdict<ReplyBody> {
     let mut settings = view.settings()?;
     if settings.feature_level.next() != Some(to) {

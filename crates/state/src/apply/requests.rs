@@ -1,10 +1,11 @@
 //! Request deduplication. A retry gets the original response, and a request id cannot be reused for a different
 //! request.
 //!
-//! Responses from handlers are stored for 24 hours of log time. Rejections by the gate and the permission table are not
-//! stored, because the same request may succeed later. Neither are `Reseal` and `NotFound`: the proposer seals the
-//! value or resolves the name again, and retries with the same id. At the limit, the oldest responses are evicted
-//! first.
+//! Responses from handlers are stored for 24 hours of log time. When the cache is full, the oldest are evicted first.
+//!
+//! Authentication and permission failures are not stored, because the same request may succeed later. `Reseal` and
+//! `NotFound` rejections are not stored either, because the proposer seals the value or resolves the name again, and
+//! retries with the same id.
 
 use types::{mutation, mutation::Mutation};
 
@@ -110,7 +111,7 @@ fn read_outcome(view: &View<'_>, body: &CommandBody) -> Result<Option<OutcomeRec
     Ok(Some(OutcomeRecord::Secrets { account, store, secrets }))
 }
 
-/// Removes a bounded number of expired requests, or of the oldest ones if there are too many.
+/// Removes a bounded number of cached requests: those that have expired, and the oldest if the cache is over its limit.
 pub(crate) fn sweep(view: &mut View<'_>) -> Result<(), Halt> {
     let ages = Prefix::keyspace(Keyspace::RequestAge);
     let mut totals = view.totals()?;
@@ -128,7 +129,8 @@ pub(crate) fn sweep(view: &mut View<'_>) -> Result<(), Halt> {
         };
         view.delete(age_key);
         let request = key::Request { owner: age.owner, request: age.request };
-        // If the id was used again since, the new request has an age record of its own.
+        // A different expiry means that a newer request has reused the id. Keep that request, which has its own age
+        // record.
         if view.read(request.clone())?.is_some_and(|record| record.expires == age.expires) {
             view.delete(request);
             view.delete(key::RequestOutcome { owner: age.owner, request: age.request });

@@ -63,8 +63,8 @@ fn check_plan(plan: &RolloutPlan) -> Verdict<()> {
 
 /// Returns the plan that a write follows, or `None` if its values become current at once.
 pub(crate) fn choose_plan(view: &View<'_>, store: StoreId, own: Option<&RolloutPlan>) -> Verdict<Option<RolloutPlan>> {
-    // The labels of a default plan were checked when it was set. If their edges have left, its rollouts wait, and the
-    // writes do not fail.
+    // Do not validate the default plan again. If all edges with its labels have left since it was set, the write must
+    // still succeed, and its rollout waits.
     let Some(plan) = own else { return Ok(view.read(key::DefaultPlan { store })?) };
     if plan.stages.is_empty() {
         return Ok(None);
@@ -107,7 +107,8 @@ pub(crate) fn set_default(
     Ok(ReplyBody::StoreEdited)
 }
 
-/// Finds a running rollout with the same values and plan. A job that repeats its write must not restart the rollout.
+/// Finds a running rollout with the same values and plan, so that a client that repeats its write does not restart the
+/// rollout.
 pub(crate) fn find_repeated(
     view: &View<'_>,
     account: AccountId,
@@ -228,8 +229,8 @@ fn advance_stage(view: &mut View<'_>, at: key::Rollout, mut record: RolloutRecor
     Ok(())
 }
 
-/// Finds the rank of the last edge within a percentage. A fixed fraction of the rank space would often include no edge
-/// of a small fleet, or too many.
+/// Returns the rank threshold that selects `percent` percent of the edges. An edge's rank is a hash, so a fixed
+/// fraction of the hash range would often select no edge of a small fleet, or too many.
 fn find_last_rank(view: &View<'_>, reach: &Reach, percent: u8) -> Result<u64, Halt> {
     let ranks = view.state.each_edge_of(&reach.domain).map(|found| found.map(|(edge, _)| reach.rank_of(edge)));
     let mut ranks = ranks.collect::<Result<Vec<u64>, _>>()?;
@@ -238,8 +239,8 @@ fn find_last_rank(view: &View<'_>, reach: &Reach, percent: u8) -> Result<u64, Ha
     Ok(ranks.last().copied().unwrap_or_default())
 }
 
-/// Ends a rollout, and promotes or drops its candidates. The pointers of `skipped` are left to the caller, which is
-/// about to write that secret.
+/// Ends a rollout, and promotes or drops its candidates. The secret `skipped` is not updated, because the caller is
+/// about to write it.
 fn end(
     view: &mut View<'_>,
     at: key::Rollout,
@@ -267,7 +268,7 @@ fn end(
     view.delete(key::Selection { rollout });
     prune_ended_rollouts(view, account)?;
 
-    // Restoring a backup taken during this rollout would resume it.
+    // A backup taken during the rollout is now outdated, because restoring it would resume the rollout.
     if !cause.is_promotion() && view.read(key::LastBackup)?.is_some_and(|last| last.saved >= record.began) {
         backups::outdate(view)?;
     }
@@ -280,8 +281,8 @@ fn end(
     Ok(())
 }
 
-/// Makes room for one more ended rollout. Evicts by end time, because a client may be waiting for the result of a
-/// rollout that began long ago.
+/// Makes room in an account's rollout history. Evicts the rollouts that ended first, not those that began first,
+/// because a client may still be waiting for the result of a long rollout.
 fn prune_ended_rollouts(view: &mut View<'_>, account: AccountId) -> Result<(), Halt> {
     let all = Prefix::ended_rollouts(account);
     let mut ended = Vec::new();
@@ -365,7 +366,8 @@ pub(crate) struct ObservedStage {
     pub(crate) failed_edges: u32,
 }
 
-/// Applies the leader's decision. Only a rollback remains valid if the rollout has changed since it was `observed`.
+/// Applies the leader's decision about a rollout. If the rollout no longer matches `observed`, only a decision to roll
+/// back is accepted.
 pub(crate) fn decide(
     view: &mut View<'_>,
     at: key::Rollout,
@@ -415,7 +417,7 @@ pub(crate) fn step(view: &mut View<'_>, at: key::Rollout) -> Verdict<ReplyBody> 
     Ok(ReplyBody::RolloutChanged { rollout })
 }
 
-/// Records the reports that are new, and skips the others.
+/// Records an edge's rollout health reports, skipping those that add nothing new.
 pub(crate) fn record_rollout_health(view: &mut View<'_>, node: NodeId, reports: &[HealthReport]) -> Verdict<ReplyBody> {
     if reports.len() > HEALTH_REPORTS_MAX {
         return reject(Reason::TooManyTrials { count: reports.len(), max: HEALTH_REPORTS_MAX });

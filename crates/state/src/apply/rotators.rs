@@ -1,5 +1,8 @@
-//! Automatic rotation. A rotator never changes a password: it creates a user, publishes it, and revokes the old one
-//! once that is retired. A crash therefore loses only a password that nobody has, and two rotators need no lock.
+//! Automatic rotation. A rotator never changes a password. It creates a new database user, publishes that user's
+//! credentials as new secret values, and later revokes the old user. A crash therefore loses only a password that
+//! nobody uses, and two rotators need no lock.
+//!
+//! A *group* is a set of secrets that rotate together. These steps (capitalised) move a user through its states:
 //!
 //! ```text
 //! Begin -> pending -> Publish -> issued -> Retire -> retired -> Forget
@@ -33,13 +36,13 @@ use crate::{
 const REVOKED_KEPT: usize = 100;
 
 impl State {
-    /// Finds the group that a secret belongs to.
+    /// Finds the rotation group that a secret belongs to.
     pub fn rotator(&self, store: StoreId, secret: SecretId) -> Result<Option<RotatorRecord>, RecordError> {
         let Some(first) = self.read_control(key::Rotated { secret })? else { return Ok(None) };
         self.read_control(key::Rotator { store, secret: first })
     }
 
-    /// Lists the first secret of every group.
+    /// Lists all rotation groups, each identified by its first secret.
     pub fn list_rotators(&self) -> Vec<(StoreId, SecretId)> {
         self.keys_of::<key::Rotator>(&Prefix::keyspace(crate::Keyspace::Rotator))
             .map(|key| (key.store, key.secret))
@@ -53,7 +56,7 @@ pub(crate) struct Group {
     pub(crate) record: RotatorRecord,
 }
 
-/// Applies an operator's change to a group.
+/// Applies an operator's change to a rotation group.
 pub(crate) fn change(view: &mut View<'_>, at: SecretRef, change: &RotatorChange) -> Verdict<ReplyBody> {
     match change {
         RotatorChange::Enable { others, schedule } => enable(view, at, others, *schedule)?,
@@ -108,8 +111,8 @@ pub(crate) fn step(view: &mut View<'_>, at: SecretRef, step: &RotatorStep) -> Ve
     Ok(ReplyBody::RotatorChanged)
 }
 
-/// Records that the holders on a departing node are now unknown. Its readers can outlive it: they may run on other
-/// machines, or its machine may rejoin as a new node.
+/// Records in each rotation group that a departing node no longer reports which consumers hold the credentials. Those
+/// consumers can outlive the node: they may run on other machines, or the machine may rejoin as a new node.
 pub(crate) fn note_departure(view: &mut View<'_>, node: &NodeRecord) -> Result<(), Halt> {
     if node.role == NodeRole::Relay {
         return Ok(());
@@ -135,7 +138,8 @@ fn is_affected_by_departure(user: &RotatedUser, node: &NodeRecord) -> bool {
 
     match user.old_since {
         Some(since) => node.created <= since,
-        // The deadline of a user that is still served has not started, so only the first departure needs recording.
+        // The user's credentials are still served, so its retirement deadline has not started. The time of the
+        // departure does not matter yet, so record only the first one.
         None => user.lost_holders.is_none(),
     }
 }
@@ -177,7 +181,7 @@ fn enable(view: &mut View<'_>, at: SecretRef, others: &[SecretId], schedule: Rot
         view.put(key::Rotated { secret }, &first.secret);
     }
 
-    // The current values belong to the original user.
+    // Attribute the existing values to a placeholder user, which stands for the credentials from before rotation.
     let users = vec![new_user(view, ORIGINAL_USER, UserState::Issued, versions)];
     let record = RotatorRecord { secrets, schedule, users, retry_at: view.time, ..RotatorRecord::default() };
     Group { first, record }.save(view);
@@ -198,7 +202,8 @@ fn new_user(view: &View<'_>, name: &str, state: UserState, versions: Vec<Version
     }
 }
 
-/// Whether a group has this user, or lists it as unmanaged while its original user is not retired.
+/// Whether a group's secrets may contain the credentials of database user `name`. That includes any of the group's
+/// unmanaged users, until the credentials from before rotation are retired.
 fn may_use_user(group: &RotatorRecord, name: &str) -> bool {
     let is_unmanaged = group.unmanaged.iter().any(|user| user == name);
     let mut active = group.users.iter().filter(|user| user.state != UserState::Retired);
@@ -212,7 +217,8 @@ impl Group {
             return reject(Reason::SecretNotRotated { secret: name });
         };
 
-        // A user that was pending in a restored backup may be in use. It becomes unmanaged.
+        // Stop tracking users that were pending in a restored backup. They may have been published after the backup and
+        // be in use, so they become unmanaged instead of being revoked.
         record.users.retain(|user| user.state != UserState::Pending || user.generation == view.state.generation());
         Ok(Self { first: SecretRef { secret: record.secrets[0], ..at }, record })
     }
@@ -276,7 +282,7 @@ impl Group {
         Ok(())
     }
 
-    /// Issues a pending user, and writes its values to the group's secrets.
+    /// Marks a pending database user as issued, and writes its credentials to the group's secrets.
     fn publish(&mut self, view: &mut View<'_>, name: &str, values: &[(SecretId, SealedInput)]) -> Verdict<()> {
         if !values.iter().map(|(secret, _)| secret).eq(&self.record.secrets) {
             return reject(Reason::RotationOvertaken);
@@ -308,7 +314,7 @@ impl Group {
         }
 
         self.record.attempt_error.clear();
-        // This takes effect only if the new value is rolled back.
+        // Set the retry delay even after success, in case the new value is rolled back.
         self.delay_next_attempt(view);
         Ok(())
     }
@@ -350,7 +356,7 @@ impl Group {
             return reject(Reason::NoRotatedUser);
         }
 
-        // An unmanaged user may belong to another group of this account.
+        // Reject the command if another rotation group of this account may be using the unmanaged user.
         for (store, secret) in view.state.list_rotators() {
             let is_in_account = view.state.store(store)?.is_some_and(|store| store.account == self.first.account);
             if is_in_account
@@ -363,7 +369,7 @@ impl Group {
         }
 
         self.record.users.push(new_user(view, name, UserState::Retired, Vec::new()));
-        // Any unmanaged user may be the one in the original value.
+        // Also retire the credentials from before rotation, because they may belong to this unmanaged user.
         self.retire(view, |user| user.name == ORIGINAL_USER)
     }
 
@@ -374,7 +380,8 @@ impl Group {
 
         let mut needs_repair = false;
         for user in self.record.users.iter_mut().filter(|user| user.state == UserState::Issued) {
-            // After a restore, there is no way to check whether the original user was revoked in the lost history.
+            // After a restore, treat the user from before rotation as missing. It may have been revoked after the
+            // backup, and there is no way to check.
             user.is_missing = if user.name == ORIGINAL_USER {
                 user.is_missing || user.generation != generation
             } else {
@@ -390,7 +397,7 @@ impl Group {
             needs_repair |= user.is_missing && user.is_served(&first);
         }
 
-        // A served user that is missing from the database must be replaced at once.
+        // If the served credentials belong to a user that is missing from the database, request a rotation at once.
         if needs_repair && !self.record.is_urgent() {
             self.record.requested = Some(Urgency::Repair);
             self.record.retry_at = view.time;

@@ -197,8 +197,9 @@ fn check_expected_version(record: &SecretRecord, expect: Option<Version>) -> Ver
     }
 }
 
-/// A write that would end a rollout must expect the rollout's version. Otherwise two writers who both expect the
-/// current version would both succeed, and the value of the first would be lost.
+/// Checks the expected version of a conditional write. During a rollout, the write must expect the candidate instead of
+/// the current version. Otherwise two writers who expect the current version would both succeed, and the first value
+/// would be lost.
 fn check_replaced_version(
     view: &View<'_>,
     at: SecretRef,
@@ -291,12 +292,12 @@ fn keep_value(
 ) -> Verdict<()> {
     variables::check_declaration(view, at.secret, &record.name)?;
 
-    // A repeated write replaces nothing, so it may still expect the version that its first run saw.
+    // A repeated write replaces nothing, so it may expect the current version, as the original write did.
     if !is_repeated || expect != Some(record.current) {
         check_replaced_version(view, at, &record, expect)?;
     }
 
-    // Edges that serve a candidate must return to the current value.
+    // The caller wants the current value, so end any rollout that makes edges serve a candidate instead.
     if !is_repeated && rollouts::preempt(view, at, RolloutEnd::Replaced)? {
         end_candidate(view, at, record, false)?;
     }
@@ -409,8 +410,8 @@ fn set_current(record: &mut SecretRecord, version: Version) {
     record.current = version;
 }
 
-/// Deletes the oldest versions beyond the limit, except those that a pointer or a worker version refers to. Dropped
-/// candidates have a separate limit, so that they and formerly live versions do not evict each other.
+/// Deletes the oldest versions beyond the limit. The current, previous and candidate versions are kept, as are versions
+/// that a worker needs. Dropped candidates have a separate limit, so they never evict ordinary versions, or vice versa.
 fn prune_versions(
     view: &mut View<'_>,
     at: SecretRef,
@@ -425,7 +426,7 @@ fn prune_versions(
     needed.extend([Some(record.current), record.previous, record.candidate].into_iter().flatten());
     let all = Prefix::dropped(at.secret);
     let mut dropped: BTreeSet<Version> = view.state.keys_of::<key::Dropped>(&all).map(|key| key.version).collect();
-    // This command may have dropped the candidate that its value replaces.
+    // Include the candidate that this command has just dropped, because `view.state` does not list it yet.
     dropped.extend(replaced.filter(|version| view.has(key::Dropped { secret: at.secret, version: *version })));
 
     for (is_dropped, max) in [(true, DROPPED_MAX), (false, VERSIONS_MAX)] {

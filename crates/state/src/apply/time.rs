@@ -26,7 +26,8 @@ use crate::{
     record::{SecretRecord, TimeResetRecord},
 };
 
-/// A stamp holds the number of resets in its high bits. The 48 bits of milliseconds last until the year 10889.
+/// The bit offset of the reset count in a command's timestamp. The lower 48 bits hold milliseconds, which last until
+/// the year 10889.
 const RESETS_SHIFT: u32 = 48;
 
 impl State {
@@ -75,7 +76,7 @@ pub(crate) fn reset(view: &mut View<'_>, caller: &Identity) -> Verdict<ReplyBody
         return reject(Reason::TokenExpired { token: operator.token.token_id });
     }
 
-    // Remove all sessions and read tokens, and the logins that are dated in the future.
+    // Remove all sessions, all read tokens, and every login that is dated in the future.
     for session in state.keys_of::<key::Session>(&Prefix::keyspace(Keyspace::Session)) {
         sessions::remove(view, session.hash)?;
     }
@@ -88,7 +89,7 @@ pub(crate) fn reset(view: &mut View<'_>, caller: &Identity) -> Verdict<ReplyBody
         view.delete(token);
     }
 
-    // A data key dated in the future would never be replaced for its age.
+    // Stop sealing with the existing data keys, because a key dated in the future would not reach its age limit.
     deks::begin_era(view)?;
 
     let count = last.map_or(1, |last| last.count.saturating_add(1));
@@ -104,7 +105,7 @@ pub(crate) fn continue_reset(view: &mut View<'_>) -> Verdict<ReplyBody> {
     }
 }
 
-/// Corrects as many records as fit into a change set, credentials first.
+/// Corrects future timestamps in as many records as fit into one change set, starting with credentials.
 fn correct_records(view: &mut View<'_>, reset: TimeResetRecord) -> Verdict<ReplyBody> {
     let fix = Correction { reset, now: view.time };
     let mut batch = Batch { view, records: 0, bytes: 0 };
@@ -219,7 +220,7 @@ struct TokenTimes<'a> {
     expires: Option<&'a mut UnixMillis>,
 }
 
-/// The corrections of one command.
+/// Tracks the records that one command corrects, so that they fit into one change set.
 struct Batch<'a, 'b> {
     view: &'a mut View<'b>,
     records: usize,
@@ -231,7 +232,8 @@ impl Batch<'_, '_> {
         self.records >= CHANGES_MAX / 2 || self.bytes >= CHANGE_SET_BYTES_MAX / 2
     }
 
-    /// A token that expired only because of the wrong time becomes valid again, unless it was rolled.
+    /// Corrects the creation and expiry times of tokens. A token that expired only because log time ran ahead becomes
+    /// valid again. A token that was rolled does not get its grace period back.
     fn correct_tokens<K: RecordKey>(
         &mut self,
         space: Keyspace,

@@ -29,7 +29,8 @@ pub(crate) struct View<'a> {
     pub(crate) state: &'a State,
     pub(crate) index: LogIndex,
     pub(crate) time: UnixMillis,
-    /// For the audit entry, because a command does not show which rollouts it starts or preempts.
+    /// The command's effects on rollouts. They are collected for the audit entry, because the command itself does not
+    /// say which rollouts it starts or ends.
     pub(crate) rollout_events: Vec<RolloutEvent>,
     pub(crate) modifiers: &'a [Modifier],
     pub(crate) author: Option<&'a PrincipalName>,
@@ -159,7 +160,7 @@ impl<'a> View<'a> {
         Ok(self.read(key::Totals)?.unwrap_or_default())
     }
 
-    /// Changes a count. There is no record for a count of zero.
+    /// Updates a counter record, and deletes the record when the count reaches zero.
     pub(crate) fn change_count(
         &mut self,
         key: impl RecordKey<Record = u64>,
@@ -220,14 +221,14 @@ impl<'a> View<'a> {
     }
 }
 
-/// The position that follows this one. The first one is 1.1.
+/// Returns the position after `position`. The first change set has position 1.1.
 fn next_position(position: Position) -> Option<Position> {
     let generation = if position == Position::default() { position.generation.next()? } else { position.generation };
     Some(Position::new(generation, position.revision.next()?))
 }
 
 impl View<'_> {
-    /// Marks a token whose expiry is the end of a grace period.
+    /// Records when a token was rolled, so that a log time reset can recognise its expiry as the end of a grace period.
     pub(crate) fn note_rolled(&mut self, token: TokenId) -> Result<(), Halt> {
         if self.supports(Feature::TokenRollTime)? {
             self.put(key::TokenRolled { token }, &{ self.time });

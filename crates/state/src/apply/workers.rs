@@ -58,7 +58,8 @@ pub(crate) fn author(identity: &Identity) -> Verdict<PrincipalName> {
     }
 }
 
-/// Deletes a worker with its versions and its own secrets. Limits keep them within one change set.
+/// Deletes a worker with its versions and its own secrets. Their number is limited, so the deletion fits into one
+/// change set.
 pub(crate) fn delete(view: &mut View<'_>, at: WorkerRef<'_>) -> Verdict<ReplyBody> {
     let record = at.find(view)?;
     for version in record.running(&at.serving(view, &record)?) {
@@ -79,7 +80,7 @@ pub(crate) fn delete(view: &mut View<'_>, at: WorkerRef<'_>) -> Verdict<ReplyBod
     Ok(ReplyBody::WorkerDeleted)
 }
 
-/// Changes a worker's labels, its routes of either kind, and whether it is reachable by name.
+/// Changes a worker's labels, its path and domain routes, and whether it is reachable by name.
 pub(crate) fn configure(view: &mut View<'_>, at: WorkerRef<'_>, change: &WorkerEdit) -> Verdict<ReplyBody> {
     let record = at.find(view)?;
     let serving = at.serving(view, &record)?;

@@ -37,7 +37,7 @@ pub struct Admission {
     pub expires: UnixMillis,
 }
 
-/// Variants are stored by position, so new ones come last.
+/// One change to an issuer's options. Variants are encoded by index, so add new ones at the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum IssuerEdit {
     ClientSecret(Option<ClientSecret>),
@@ -56,7 +56,7 @@ pub enum TokenHolder {
     Own {
         /// The holder's name, for the audit log.
         name: PrincipalName,
-        /// At least one.
+        /// The token's roles. Must not be empty.
         grants: Vec<Grant>,
     },
 }

@@ -6,8 +6,8 @@
 use serde::{Deserialize, Serialize};
 use types::KeyDomain;
 
-/// One change of an account's settings. The position of a variant is stored, so add new ones at the end. Older nodes
-/// cannot decode a new variant: propose it only at the feature level that adds it.
+/// One change to an account's settings. Variants are encoded by index, so add new ones at the end. Older nodes cannot
+/// decode a new variant, so propose it only once its feature level is enabled.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AccountEdit {
     /// Sets the maximum size of all modules of one version of a worker.
@@ -23,7 +23,7 @@ pub enum AccountEdit {
 /// Limits to change. `None` leaves a limit unchanged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LimitsEdit {
-    /// Maximum number of stores. This limit and the next two can only be set for one account, not as a default.
+    /// Maximum number of stores. `stores`, `secrets` and `value_bytes` can only be set per account, not as a default.
     pub stores: Option<u32>,
     /// Maximum number of secrets in all stores together.
     pub secrets: Option<u32>,
@@ -35,7 +35,7 @@ pub struct LimitsEdit {
     pub undelete_window_ms: Option<u64>,
     /// Maximum number of deleted secrets that are kept.
     pub undelete_secrets: Option<u32>,
-    /// Maximum size of their sealed values.
+    /// Maximum total size of the sealed values kept for deleted secrets.
     pub undelete_bytes: Option<u64>,
 }
 

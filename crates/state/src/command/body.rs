@@ -135,9 +135,9 @@ pub enum CommandBody {
     /// Sets an account's whole quota; `None` returns to the cluster's default. Nodes propose this only below feature
     /// level 2, where [`CommandBody::EditQuota`] does not exist.
     SetQuota { account: AccountId, quota: Option<Quota> },
-    /// Raises the feature level by one. Every active control node must have reported support for the new level. The
-    /// proposer checks the connected edges, because the state does not track them. An edge that does not support the
-    /// level stops replicating.
+    /// Raises the feature level by one. Every active control node must have reported support for the new level. Support
+    /// on connected edges is checked by the proposer, because the state does not track connections. An edge that does
+    /// not support the level stops replicating.
     RaiseFeatureLevel { to: FeatureLevel },
     /// Moves log time forward.
     Tick,
@@ -173,8 +173,8 @@ pub enum CommandBody {
     GrantRole { member: MemberRef, grant: Grant },
     /// Revokes a role from a member. Takes effect immediately for all its tokens.
     RevokeRole { member: MemberRef, grant: Grant },
-    /// Creates an operator token with a permission. `hash` is the SHA-256 of the token. `reach` restricts the token to
-    /// these scopes; empty means unrestricted.
+    /// Creates an operator token with the Read or Edit permission. `hash` is the SHA-256 of the token. `reach`
+    /// restricts the token to these scopes; empty means unrestricted.
     CreateToken {
         token: TokenId,
         hash: [u8; 32],
@@ -259,7 +259,8 @@ pub enum CommandBody {
     DeployKeepingSecrets { account: AccountId, worker: WorkerName, deployment: NewDeployment },
     /// Changes a worker's tags, routes and visibility.
     ConfigureWorker { account: AccountId, worker: WorkerName, edit: WorkerEdit },
-    /// Revokes the identity of replaced worker versions, and records which others some runner is still serving.
+    /// Revokes replaced worker versions' access to secrets, and records which other replaced versions a runner still
+    /// serves.
     RetireWorkerVersions {
         account: AccountId,
         worker: WorkerName,
@@ -298,7 +299,7 @@ pub enum CommandBody {
     DeleteUnusedDeks,
     /// Records that the state at this log index was backed up. Not audited on success.
     NoteBackup { index: types::LogIndex },
-    /// Stores the SHA-256 of a code that starts one session of the caller's token.
+    /// Stores the SHA-256 of a one-time sign-in code, which can start a dashboard session for the caller's token.
     CreateSignInCode { code: [u8; 32] },
     /// Redeems a sign-in code of the caller's token, and stores a session. Both are identified by their SHA-256.
     StartSession { code: [u8; 32], session: [u8; 32] },
@@ -320,7 +321,7 @@ pub enum CommandBody {
         new_dek: Option<NewDek>,
         plan: RolloutPlan,
     },
-    /// Sets a store's default plan. A plan without stages removes it.
+    /// Sets a store's default rollout plan. A plan without stages removes the default.
     SetDefaultPlan { account: AccountId, store: StoreId, plan: RolloutPlan },
     /// Acts on a running rollout. The note goes into the audit log.
     SteerRollout { account: AccountId, store: StoreId, rollout: Position, action: RolloutAction, note: String },
@@ -347,7 +348,7 @@ pub enum CommandBody {
     AdmitEdge { admission: Box<Admission>, enrol: Box<EnrolNode> },
     /// Moves log time back to the time on which the voters' clocks agree.
     ResetTime { to: UnixMillis },
-    /// Corrects more of the future timestamps that did not fit into `ResetTime`.
+    /// Continues a `ResetTime` that could not correct all future timestamps in one change set.
     ContinueTimeReset,
     /// Requests that a node replace its private keys.
     RequestNodeKeys { node: NodeId },
@@ -362,7 +363,8 @@ pub enum CommandBody {
     },
     /// Records that a peer presented one of this node's replaced keys.
     NoteOldNodeKey { node: NodeId },
-    /// Applies the leader's decision, unless the stage, its start or the number of failed edges has changed since.
+    /// Applies the leader's decision about a rollout. The decision is stale if the rollout's stage, stage start time or
+    /// number of failed edges has changed since it was made.
     DecideRollout {
         account: AccountId,
         rollout: Position,
@@ -371,7 +373,8 @@ pub enum CommandBody {
         failures: u32,
         decision: RolloutDecision,
     },
-    /// Rolls out a dropped candidate again. The defaults are the secret's newest version and the plan that it had.
+    /// Rolls out a dropped candidate again. By default, uses the secret's newest version and the plan of its original
+    /// rollout.
     RetryRollout {
         account: AccountId,
         store: StoreId,
@@ -398,7 +401,8 @@ pub enum CommandBody {
     },
     /// Changes the options of an issuer.
     EditIssuer { issuer: IssuerName, edits: Vec<IssuerEdit> },
-    /// Moves a client secret to the active KEK, unless it was replaced since.
+    /// Re-encrypts an issuer's OAuth client secret under the active KEK, if the client secret has not been replaced
+    /// meanwhile.
     ResealClientSecret { issuer: IssuerName, replaces: DekId, secret: Box<ClientSecret> },
     /// Revokes all logins of the people with this label or subject.
     RevokeLogins { user: PrincipalName },
@@ -406,7 +410,7 @@ pub enum CommandBody {
     LogOut,
     /// An operator's change to the automatic rotation of this secret's group.
     ChangeRotator { account: AccountId, store: StoreId, secret: SecretId, change: RotatorChange },
-    /// A rotator's step for this secret's group.
+    /// Records a step that a rotator has taken for this secret's rotation group.
     StepRotator { account: AccountId, store: StoreId, secret: SecretId, step: RotatorStep },
 }
 

@@ -5,10 +5,10 @@ use types::{AccountId, DekId, LogIndex, SecretId, StoreId};
 
 use super::{NewDek, SealedInput};
 
-/// One change of the settings of key rotation. The position of a variant is stored, so add new ones at the end.
+/// One change to the key rotation settings. Variants are encoded by index, so add new ones at the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum KeyEdit {
-    /// Sets the age in milliseconds at which the leader replaces a KEK. `None` turns that off.
+    /// Sets the age in milliseconds at which the leader replaces a KEK. `None` disables automatic KEK rotation.
     KekEvery(Option<u64>),
     /// Sets whether a reseal follows each rotation.
     ResealAfterRotation(bool),
@@ -34,7 +34,7 @@ pub struct ResealStep {
     /// The last secret that this step completes. `None` if the first secret has more values than fit into one step.
     pub last_done: Option<SecretId>,
     pub secrets_done: u32,
-    /// The number of values of these secrets that could not be opened.
+    /// The number of values in this step's secrets that could not be decrypted.
     pub values_unreadable: u32,
 }
 
@@ -42,7 +42,7 @@ pub struct ResealStep {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ResealedValue {
     pub secret: SecretId,
-    /// The data key of the sealed value that was opened.
+    /// The data key under which the value was sealed before this step.
     pub replaces: DekId,
     pub value: SealedInput,
 }

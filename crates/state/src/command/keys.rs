@@ -12,7 +12,8 @@ use crate::{
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewDek {
     pub id: DekId,
-    /// The wrap under the domain's active epoch. Since feature level 8 there must be exactly one.
+    /// The data key, wrapped under the domain's active KEK epoch. Since feature level 8 there must be exactly one
+    /// entry.
     pub wraps: Vec<WrappedDek>,
     /// The data key that this one replaces. `apply` rejects the command if another key is current by now, so that two
     /// sealers do not replace each other's keys.
@@ -35,7 +36,7 @@ pub struct NewEpoch {
     pub domain: KeyDomain,
     /// One more than the newest epoch of the domain.
     pub epoch: KekEpoch,
-    /// Lets a node check the key that it opened.
+    /// A commitment to the KEK, with which a node verifies the key in its envelope.
     pub commitment: [u8; 32],
     pub envelopes: Vec<(EnvelopeHolder, EnvelopeRecord)>,
 }
@@ -45,7 +46,7 @@ pub struct NewEpoch {
 pub enum KekStep {
     /// Publishes a new epoch, so that nodes can fetch their envelopes.
     Announce {
-        /// Lets a node check the key that it opened.
+        /// A commitment to the KEK, with which a node verifies the key in its envelope.
         commitment: [u8; 32],
         envelopes: Vec<(EnvelopeHolder, EnvelopeRecord)>,
     },

@@ -1,5 +1,6 @@
-//! The encoding of a released command cannot gain a field. Since feature level 9, a command can carry modifiers
-//! instead, and so keep its handler, its permissions and its action in the audit log.
+//! Modifiers are optional extras on a command, since feature level 9. A released command's encoding cannot gain a
+//! field, so a new option becomes a modifier. The command keeps its handler, its permissions and its action in the
+//! audit log.
 
 use std::collections::BTreeSet;
 
@@ -8,11 +9,11 @@ use types::SecretName;
 
 use super::access::{IssuerEdit, RuleMatch};
 
-/// Variants are stored by position, so new ones come last.
+/// An option or precondition attached to a command. Variants are encoded by index, so add new ones at the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Modifier {
-    /// A deletion or edit may remove access only from the set of consumers with this
-    /// [tag](crate::State::tag_lost_access), or from none.
+    /// The [hash](crate::State::tag_lost_access) of the consumers that the caller expects to lose access through a
+    /// deletion or edit. The command is rejected if a different, non-empty set of consumers would lose access.
     ExpectLostAccess(u64),
     /// A Worker upload must not replace a binding.
     OnlyNewBindings,
@@ -25,7 +26,8 @@ pub enum Modifier {
 }
 
 impl Modifier {
-    /// A precondition can only reject its command. Until modifiers are enabled, the proposer checks it instead.
+    /// Whether the modifier's only possible effect is to reject its command. Below feature level 9, the proposer checks
+    /// such preconditions itself.
     pub const fn is_precondition(&self) -> bool {
         matches!(self, Self::ExpectLostAccess(_) | Self::OnlyNewBindings)
     }

@@ -18,16 +18,16 @@ pub struct NewNode {
     pub id: NodeId,
     pub name: NodeName,
     pub role: NodeRole,
-    /// Its identity key, as SubjectPublicKeyInfo.
+    /// The node's identity key, as SubjectPublicKeyInfo.
     #[serde(with = "crate::packed::vec")]
     pub public_key: Vec<u8>,
-    /// Its public key for envelopes; empty for a relay.
+    /// The public key for which the node's envelopes are encrypted; empty for a relay.
     #[serde(with = "crate::packed::vec")]
     pub envelope_key: Vec<u8>,
     pub labels: BTreeMap<String, String>,
     /// The advertised address, `host:port`. Only control nodes have one.
     pub address: Option<String>,
-    /// The highest feature level that it supports.
+    /// The highest feature level that the node supports.
     pub feature_level: FeatureLevel,
 }
 
@@ -42,13 +42,13 @@ impl NewNode {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewJoinToken {
     pub id: TokenId,
-    /// The role of the nodes that join with it.
+    /// The role of the nodes that join with this token.
     pub role: NodeRole,
     /// Overrides the name that the node requests, and requires `uses` to be 1. With `None`, the node chooses its name.
     pub name: Option<NodeName>,
     /// The labels that the nodes get.
     pub labels: BTreeMap<String, String>,
-    /// The number of nodes that may join with it.
+    /// The number of nodes that may join with this token.
     pub uses: u32,
     /// The token expires at this log time.
     pub expires: UnixMillis,
@@ -66,7 +66,7 @@ pub struct NodeEnvelope {
 /// who verifies the chain of signer sets later.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewSignerSet {
-    /// One more than the version in effect.
+    /// The new set's version, which must be one more than the current set's.
     pub version: u32,
     /// The number of members that must sign the next set.
     pub threshold: u32,
@@ -79,7 +79,7 @@ pub struct NewSignerSet {
 /// The private key of the issuing certificate authority, encrypted for a joining control node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuthorityShare {
-    /// The authority's number. `apply` compares it, because the authority may have been replaced meanwhile.
+    /// The CA's number. `apply` checks that this is still the issuing CA, which may have been replaced meanwhile.
     pub number: u32,
     pub envelope: EnvelopeRecord,
 }
@@ -89,7 +89,7 @@ pub struct AuthorityShare {
 pub struct RotateAuthority {
     /// One more than the number of the issuing authority.
     pub number: u32,
-    /// Its certificate, and its private key encrypted for every active control node and for the recovery key.
+    /// The new CA's certificate, and its private key encrypted for every active control node and for the recovery key.
     pub authority: AuthorityRecord,
     /// A certificate for the new authority's key, signed by the old one, in DER. With it, clients that know only the
     /// old authority can trust the new authority too.
@@ -106,7 +106,8 @@ pub struct RotateAuthority {
 pub struct EnrolNode {
     /// The hash of the join token that the node presented.
     pub token: [u8; 32],
-    /// The node. Its role and labels must be those of the token, and so must its name if the token gives one.
+    /// The joining node. Its role and labels must match the token's. If the token specifies a name, the name must match
+    /// too.
     pub node: NewNode,
     /// One envelope for each KEK epoch that is not destroyed and that the proposer can open. A relay gets none.
     pub envelopes: Vec<NodeEnvelope>,

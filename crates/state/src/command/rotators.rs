@@ -1,4 +1,4 @@
-//! The commands of automatic rotation. Variants are stored by their position, so add new ones at the end.
+//! The commands of automatic rotation. Variants are encoded by index, so add new ones at the end.
 
 use serde::{Deserialize, Serialize};
 use types::{SecretId, UnixMillis};
@@ -8,7 +8,7 @@ use crate::record::RotatorSchedule;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RotatorChange {
-    /// Forms a group with these other secrets, or changes that group's schedule.
+    /// Enables automatic rotation for the group of this secret and `others`, or changes that group's schedule.
     Enable {
         others: Vec<SecretId>,
         schedule: RotatorSchedule,
@@ -17,7 +17,7 @@ pub enum RotatorChange {
     Rotate {
         is_leaked: bool,
     },
-    /// Retires a user, even if it still has holders.
+    /// Retires a database user, even if consumers still hold its credentials.
     Retire {
         user: String,
     },
@@ -28,7 +28,7 @@ pub enum RotatorStep {
     Begin {
         user: String,
     },
-    /// The values are sorted by secret.
+    /// Writes a new database user's credentials to the group's secrets. `values` must be sorted by secret id.
     Publish {
         user: String,
         values: Vec<(SecretId, SealedInput)>,
@@ -38,12 +38,13 @@ pub enum RotatorStep {
         user: String,
         error: String,
     },
-    /// The proposer has found no holder. `old_since` proves that the user was not served again in between.
+    /// Retires an old user whose credentials have no holders, as checked by the proposer. `old_since` must match the
+    /// record, which shows that the credentials were not served again after that check.
     Retire {
         user: String,
         old_since: UnixMillis,
     },
-    /// The user is revoked.
+    /// Stops tracking a retired user, after the rotator has revoked it in the database.
     Forget {
         user: String,
     },
@@ -53,7 +54,7 @@ pub enum RotatorStep {
     },
 }
 
-/// How the database differs from the record that the rotator read before.
+/// The differences that a rotator has found between the database's users and the rotation group's record.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UserSurvey {
     pub missing: Vec<String>,
@@ -62,7 +63,7 @@ pub struct UserSurvey {
 }
 
 impl RotatorChange {
-    /// The audit chain hashes this text, so it never changes.
+    /// Describes the change for the audit log. The text is hashed into the audit chain, so it must never be reworded.
     pub(crate) fn describe(&self) -> String {
         match self {
             Self::Enable { schedule: RotatorSchedule { every_ms, overlap_ms, deadline_ms }, .. } => {
@@ -79,7 +80,7 @@ impl RotatorChange {
 }
 
 impl RotatorStep {
-    /// The audit chain hashes this text, so it never changes.
+    /// Describes the step for the audit log. The text is hashed into the audit chain, so it must never be reworded.
     pub(crate) fn describe(&self) -> String {
         match self {
             Self::Begin { user } => format!("begin {user}"),

@@ -6,20 +6,21 @@
 use serde::{Deserialize, Serialize};
 use types::{Comment, ScopeSet, SecretScopes, UnixMillis};
 
-/// One change of a secret's metadata. The position of a variant is stored, so add new ones at the end. Older nodes
-/// cannot decode a new variant: propose it only at the feature level that adds it.
+/// One change to a secret's metadata. Variants are encoded by index, so add new ones at the end. Older nodes cannot
+/// decode a new variant, so propose it only once its feature level is enabled.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SecretEdit {
     SetScopes(SecretScopes),
     /// Adds to the scopes that the secret has when the edit is applied. If any scope is new, the secret stops
     /// inheriting its store's scopes.
     AddScopes(ScopeSet),
-    /// Removes scopes in the same way. The command is rejected if the secret lacks one of them.
+    /// Removes scopes from those that the secret has when the edit is applied. The secret then stops inheriting its
+    /// store's scopes. The command is rejected if the secret lacks one of the scopes.
     RemoveScopes(ScopeSet),
     SetComment(Comment),
-    /// `None` removes the reminder, here and in the next variant.
+    /// Sets the time of the expiry reminder. `None` removes the reminder.
     SetExpiry(Option<UnixMillis>),
-    /// Sets the milliseconds after which the secret should get a new value.
+    /// Sets the interval of the rotation reminder, in milliseconds. `None` removes the reminder.
     SetRotation(Option<u64>),
     /// Sets whether writes ignore the store's default rollout plan. Since feature level 9.
     SetPlanExempt(bool),

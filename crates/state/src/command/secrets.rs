@@ -9,7 +9,7 @@ use types::{
 /// A value after sealing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SealedInput {
-    /// Random, chosen by the sealer. The seal binds the value to it, as associated data.
+    /// A random id, chosen by the node that sealed the value. It is authenticated as associated data of the ciphertext.
     pub value_id: ValueId,
     /// The data key that sealed the value.
     pub dek: DekId,
@@ -41,12 +41,12 @@ pub struct CopiedSecret {
 pub struct NewValue {
     pub secret: SecretId,
     pub value: SealedInput,
-    /// The proposer found the same plaintext in this version. If it is still the current one, the secret gets no new
-    /// version. The same holds for the candidate of a rollout, if the command only repeats the write that started it.
+    /// An existing version with the same plaintext, as found by the proposer. No new version is added if this version
+    /// is still current, or if it is a rollout's candidate and the command repeats the write that started the rollout.
     pub same_as: Option<Version>,
-    /// The command is rejected if this is not the current version.
+    /// The version that the caller expects to replace. The command is rejected on a mismatch.
     pub expect: Option<Version>,
-    /// `None` leaves the scopes as they are, and likewise the comment.
+    /// The secret's new scopes. For both `scopes` and `comment`, `None` means no change.
     pub scopes: Option<SecretScopes>,
     pub comment: Option<Comment>,
 }
@@ -87,7 +87,7 @@ pub struct Reminder {
 pub struct ReportedRead {
     pub store: StoreId,
     pub secret: SecretId,
-    /// The kind of the consumer. It belongs to the account of the secret.
+    /// The consumer's kind. Its account is not stored, because it is always the secret's account.
     pub kind: ConsumerKind,
     pub name: ConsumerName,
     pub node: NodeId,

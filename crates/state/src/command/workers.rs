@@ -20,7 +20,7 @@ const RPC_COMPATIBILITY_DATE: &str = "2024-04-03";
 /// A new version of a worker, given as its difference from the newest one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkerUpload {
-    /// Random, chosen by the proposer. It stays unused if the result equals the newest version.
+    /// A random id for the new version, chosen by the proposer. It is unused if the upload changes nothing.
     pub version: WorkerVersionId,
     /// `None` keeps the code of the newest version.
     pub code: Option<WorkerCode>,
@@ -30,7 +30,7 @@ pub struct WorkerUpload {
     pub keep: Vec<BindingKind>,
     /// Bindings to remove, regardless of their kind.
     pub removed: Vec<String>,
-    /// Per-Worker secrets to remove. Any other name is rejected.
+    /// The names of per-Worker secrets to remove. A name that is not a per-Worker secret is rejected.
     pub removed_secrets: Vec<String>,
     /// If set, the version is immediately deployed to serve all requests.
     pub deploy: Option<DeploymentId>,
@@ -177,7 +177,7 @@ impl WorkerUpload {
         let mut own_secrets = Vec::new();
         for binding in existing.iter().filter(|binding| !self.removed.contains(&binding.name)) {
             let kind = binding.target.kind();
-            // An upload cannot name a hidden secret, so leaving it out does not remove it.
+            // Always keep a per-Worker secret that another binding hides, because an upload has no way to list it.
             if !self.keep.contains(&kind) && !binding.target.is_hidden() {
                 continue;
             }
@@ -228,6 +228,6 @@ pub struct NewDeployment {
     pub id: DeploymentId,
     /// A note; may be empty.
     pub message: String,
-    /// One or two versions with their shares.
+    /// One or two versions, each with its share of the traffic.
     pub shares: Vec<VersionShare>,
 }

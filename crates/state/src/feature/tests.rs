@@ -67,7 +67,7 @@ fn released_features_keep_their_levels() {
 }
 
 #[test]
-fn features_have_the_level_of_their_commands() {
+fn feature_and_its_commands_require_same_level() {
     let pairs = [
         (Feature::QuotaEdits, CommandKind::EditQuota),
         (Feature::Members, CommandKind::CreateMember),

@@ -19,7 +19,7 @@ pub(super) struct Writer {
     len: usize,
     /// The whole key, once it is longer than [`SHORT_MAX`].
     long: Vec<u8>,
-    /// The last part is a name, which needs a zero byte if anything follows.
+    /// Whether the last part written is a name, which must be zero-terminated if another part follows.
     after_name: bool,
 }
 
@@ -83,7 +83,7 @@ impl Writer {
         Self { after_name: true, ..self.put_bytes(name.as_bytes()) }
     }
 
-    /// Adds the number of a variant, and 16 bytes for its content.
+    /// Appends an enum value: one byte for the variant, and 16 bytes for its payload.
     #[inline]
     fn variant(self, number: u8, content: &[u8; 16]) -> Self {
         self.put_bytes(&[number]).put_bytes(content)

@@ -144,7 +144,7 @@ impl Prefix {
         Self(Writer::new(Keyspace::Rule).part(issuer).end_prefix())
     }
 
-    /// The rules of an issuer that edges hold.
+    /// An issuer's rules that map to a consumer. These are the only rules that edges hold.
     pub fn lookup_rules(issuer: &IssuerName) -> Self {
         Self(Writer::new(Keyspace::LookupRule).part(issuer).end_prefix())
     }

@@ -124,7 +124,7 @@ keyspaces! {
     0x02 => SignerSet { version: u32 }: record::SignerSetRecord,
     /// The node registry.
     0x03 => Node { node: NodeId }: record::NodeRecord,
-    /// KEK epochs, their public part.
+    /// The public metadata of KEK epochs.
     0x04 => KekEpoch { domain: KeyDomain, epoch: types::KekEpoch }: record::KekEpochRecord,
     0x05 => Account { account: AccountId }: record::AccountRecord,
     /// Wrapped data keys.
@@ -161,7 +161,7 @@ keyspaces! {
     0x21 => Trust: record::TrustRecord,
     /// Scopes of stores, unless they are the default, `workers`.
     0x22 => StoreScopes { store: StoreId }: ScopeSet,
-    /// The key domains of edges whose join token named some. Other edges hold `global`.
+    /// The key domains of edges whose join token listed domains. All other edges hold `global`.
     0x23 => NodeDomains { node: NodeId }: record::DomainSet,
     /// OIDC issuers.
     0x24 => Issuer { issuer: IssuerName }: record::IssuerRecord,
@@ -217,7 +217,7 @@ keyspaces! {
     0x92 => JoinTokenId { token: TokenId }: [u8; 32],
     /// The number of the authority that issued a node's certificate.
     0x93 => Certified { node: NodeId }: record::CertifiedRecord,
-    /// Members by home and name.
+    /// Members by account (or the cluster) and name.
     0x94 => Member { member: MemberRef }: record::MemberRecord,
     /// Tokens of members.
     0x95 => MemberToken { member: MemberRef, token: TokenId }: (),
@@ -225,7 +225,7 @@ keyspaces! {
     0x96 => TokenTerms { token: TokenId }: record::TokenTermsRecord,
     /// Limits that were set for an account, or as the default for all accounts.
     0x97 => Limits { account: Option<AccountId> }: record::LimitsRecord,
-    /// The number of objects that an account or the cluster holds, for these limits.
+    /// The usage of an account or the cluster, as counted against `Limits`.
     0x98 => Holdings { account: Option<AccountId> }: record::HoldingsRecord,
     /// Deleted secrets that can be undeleted.
     0x99 => Deleted { store: StoreId, secret: SecretId }: record::DeletedRecord,
@@ -245,7 +245,7 @@ keyspaces! {
     0xa0 => DeletedStoreScopes { store: StoreId }: ScopeSet,
     /// The consumers that recently read a secret.
     0xa1 => Readers { store: StoreId, secret: SecretId }: record::ReadersRecord,
-    /// The time since which these readers are recorded, one record.
+    /// The time at which read tracking began, one record.
     0xa2 => ReadersSince: record::ReadersSinceRecord,
     /// Limits of workers that differ from the default.
     0xa3 => WorkerLimits { account: AccountId }: record::WorkerLimitsRecord,
@@ -269,7 +269,7 @@ keyspaces! {
     0xb1 => KekRotation: record::KekRotationRecord,
     /// Reseal jobs, for all values or for one store.
     0xb2 => Reseal { store: Option<StoreId> }: record::ResealRecord,
-    /// The origins of values that were copied, or that changed their domain.
+    /// The key domains that a value was ever sealed for, if it was copied or moved to another domain.
     0xb3 => Origin { secret: SecretId, value: ValueId }: record::OriginRecord,
     /// The time since which root key files are no longer used, one record.
     0xb8 => RootKeyRetired: record::RootKeyRetiredRecord,
@@ -293,7 +293,7 @@ keyspaces! {
     0xd3 => FormerNode { node: NodeId }: record::FormerNodeRecord,
     /// Departures of nodes, by the newest epoch that they knew.
     0xd4 => Departures { domain: KeyDomain, epoch: types::KekEpoch }: record::DeparturesRecord,
-    /// The revoked former node that held a key domain for the longest.
+    /// The revoked former node that was the last to lose access to a key domain.
     0xd5 => LastRevoked { domain: KeyDomain }: record::LastRevokedRecord,
     /// All rules of issuers.
     0xd6 => Rule { rule: RuleRef }: record::RuleRecord,
@@ -303,11 +303,11 @@ keyspaces! {
     0xd8 => Login { token: TokenId }: record::LoginRecord,
     /// Logins by the time at which they expire.
     0xd9 => LoginUntil { until: UnixMillis, token: TokenId }: (),
-    /// The tokens of pods that have admitted an edge, by their expiry and the hash of their id.
+    /// Pod tokens that were already used to admit an edge, by expiry and the hash of the token's id.
     0xda => SpentToken { until: UnixMillis, hash: [u8; 32] }: (),
     /// The machines of admitted edges, each as the hash of its Kubernetes node's uid.
     0xdb => NodeMachine { node: NodeId }: [u8; 32],
-    /// The machines that are not admitted again, each with the edge that was revoked there.
+    /// The machines that may not rejoin, each with the revoked edge that ran on it.
     0xdc => BarredMachine { machine: [u8; 32] }: NodeId,
     /// The ids and versions in the responses to cached requests.
     0xdf => RequestOutcome { owner: RequestOwner, request: RequestId }: record::OutcomeRecord,
@@ -327,7 +327,7 @@ keyspaces! {
     0xf1 => ReplacedKeys { node: NodeId }: record::ReplacedKeysRecord,
     /// The members whose logins may read as a consumer.
     0xf2 => ReadGrant { consumer: ConsumerRef, member: MemberRef }: record::ReadGrantRecord,
-    /// The plain variables. A deleted one keeps this mark, and its authors, while it can be undeleted.
+    /// The secrets that are plain variables. This record and `Authors` are kept while a secret can be undeleted.
     0xf3 => Plain { secret: SecretId }: (),
     /// Who wrote the versions of a secret.
     0xf4 => Authors { secret: SecretId }: record::AuthorsRecord,
@@ -350,7 +350,7 @@ impl Keyspace {
         Self::ALL.iter().copied().find(|keyspace| keyspace.number() == number)
     }
 
-    /// Returns whether edges hold its records too.
+    /// Returns whether this keyspace's records are replicated to edges.
     pub const fn is_propagated(self) -> bool {
         self.number() < 0x80
     }

@@ -21,8 +21,8 @@ use crate::{
     reads::{hash_of, trace_reads},
 };
 
-/// At 100 changes per second with four records each, a collision invalidates a result based on ten records after 16
-/// seconds on average.
+/// The number of slots that keys are hashed into. At 100 writes per second of four records each, a cached result that
+/// read ten records lasts 16 seconds on average before a collision invalidates it.
 const SLOTS: usize = 65_536;
 /// Slots are allocated in groups of this size, on first write.
 const SLOTS_PER_GROUP: usize = 1024;
@@ -36,7 +36,7 @@ fn next_sequence() -> u64 {
 }
 
 fn slot_of(hash: u64) -> u16 {
-    // The remainder is below 65,536.
+    // The cast cannot truncate, because the remainder is below 65,536.
     (hash % SLOTS as u64) as u16
 }
 
@@ -83,8 +83,8 @@ pub struct Basis {
 }
 
 impl Propagated {
-    /// Runs a query that reads only this state. Returns no basis if the query ran a scan, because any new record could
-    /// change its result.
+    /// Runs a query that reads only this state, and returns its result and its read set. The read set is `None` if the
+    /// query ran a scan, because any new record could then change the result.
     pub fn with_basis<T>(&self, query: impl FnOnce() -> T) -> (T, Option<Basis>) {
         let (result, reads) = trace_reads(query);
         if reads.iter().any(|read| read.is_scan) {
@@ -96,8 +96,8 @@ impl Propagated {
         (result, Some(basis))
     }
 
-    /// Returns true if the query would have the same result in this state. `basis` must come from this state, an
-    /// ancestor or a descendant.
+    /// Returns true if the query that produced `basis` would have the same result in this state. `basis` must come from
+    /// this state, or from an earlier or later version of it.
     #[inline]
     pub fn is_unchanged_since(&self, basis: &Basis) -> bool {
         let changed = &self.changed;
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn basis_is_valid_until_a_read_record_changes() {
+    fn cached_query_stays_valid_until_a_record_it_read_changes() {
         let mut state = Propagated::from_records(ChainHead::default(), [(key(1), Bytes::from_static(b"a"))]);
         let (found, basis) = state.with_basis(|| (state.get(&key(1)).is_some(), state.get(&key(2)).is_some()));
         let basis = basis.unwrap();
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn scans_and_unrelated_states_have_no_valid_basis() {
+    fn query_result_is_not_reusable_after_scan_or_in_unrelated_state() {
         let new_state = || Propagated::from_records(ChainHead::default(), [(key(1), Bytes::from_static(b"a"))]);
         let state = new_state();
         let same = new_state();

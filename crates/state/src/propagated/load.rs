@@ -10,7 +10,7 @@ use crate::{Content, Key, large::is_large, map::Records, parallel};
 
 /// The number of records that a thread hashes at a time.
 const HASH_BATCH_SIZE: usize = 1024;
-/// Limits preallocation, because the record count in a file is untrusted.
+/// Maximum number of records to preallocate space for, because the record count in a file is untrusted.
 const RESERVED_MAX: usize = 1 << 22;
 
 /// A state that is being loaded. Records may arrive in any order, but key order is fastest. For duplicate keys, the
@@ -78,7 +78,7 @@ mod tests {
 
     #[test]
     fn parallel_load_matches_incremental_inserts() {
-        // Multiplying by an odd number mixes the order. The last thousand records replace the first.
+        // Multiplying by an odd number shuffles the keys. The last thousand records overwrite the first thousand.
         let key = |number: u32| {
             Key::from_bytes([&[9][..], &(number % 17_000).wrapping_mul(2_654_435_761).to_be_bytes()].concat())
         };

@@ -41,7 +41,7 @@ pub(crate) fn decode<T: Stored>(key: &Key, bytes: &[u8]) -> Result<T, RecordErro
     T::from_stored(bytes).map_err(|source| RecordError::Format { key: key.clone(), source })
 }
 
-/// Decodes a record, wherever its bytes are.
+/// Decodes a record, reading its bytes from the large value backend if they are not in memory.
 pub(crate) fn decode_content<T: Stored>(key: &Key, content: &Content) -> Result<T, RecordError> {
     match content.locate() {
         Ok(bytes) => decode(key, bytes),
@@ -136,9 +136,9 @@ impl Propagated {
         secret_even_deleting(store: StoreId, secret: SecretId) -> SecretRecord = key::Secret { store, secret };
         /// The edges at which a secret's candidate is current; `None` if the secret has no running rollout.
         staged(secret: SecretId) -> StagedRecord = key::Staged { secret };
-        /// `None` if the rollout has finished, or follows the rules of feature level 8.
+        /// The edges selected for a rollout; `None` if it has finished, or began at feature level 8.
         selection(rollout: Position) -> SelectionRecord = key::Selection { rollout };
-        /// `None` unless this version is a dropped candidate.
+        /// The record that marks a version as a dropped candidate; `None` for any other version.
         dropped(secret: SecretId, version: Version) -> DroppedRecord = key::Dropped { secret, version };
         /// The scopes of a store; `None` means `workers`.
         store_scopes(store: StoreId) -> ScopeSet = key::StoreScopes { store };

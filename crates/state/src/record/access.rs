@@ -38,7 +38,7 @@ stored!(ReadGrantRecord, "a read grant record");
 /// A consumer token that a login has obtained under a read grant, stored under its SHA-256. Propagated.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadTokenRecord {
-    /// Has the same token id as the login.
+    /// The consumer token. Its token id is that of the login that requested it.
     pub token: ConsumerTokenRecord,
     pub member: MemberRef,
     /// The name of the login, for the access log.
@@ -65,7 +65,7 @@ pub enum BindingTarget {
 }
 
 impl BindingTarget {
-    /// The store, or the store of the secret.
+    /// The bound store, or the store that contains the bound secret.
     pub const fn store(&self) -> StoreId {
         match self {
             Self::Secret { store, .. } | Self::Store { store, .. } => *store,

@@ -9,12 +9,12 @@ use types::{
 use super::RequestOwner;
 use crate::{Grant, Rejection, Reply, format::stored};
 
-/// The head of the state, one record. It is built when the state is saved.
+/// The state's applied index, log time and hashes. This record is built only when the state is saved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeadRecord {
     /// The index of the last command.
     pub applied: LogIndex,
-    /// Log time: the highest stamp so far.
+    /// Log time: the highest command timestamp so far.
     pub time: UnixMillis,
     /// The chain of change sets.
     pub chain: ChainId,
@@ -71,8 +71,8 @@ pub struct RequestRecord {
 }
 stored!(RequestRecord, "a request record");
 
-/// The ids and versions that a response needs beyond its [`Reply`], as they were right after the command. By the time
-/// of a retry, the names in the request may belong to something else. Since feature level 9.
+/// The ids and versions that a response needs in addition to its [`Reply`]. They are stored for retries, because by
+/// then the names in the request may refer to other objects. Since feature level 9.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OutcomeRecord {
     Secrets { account: AccountId, store: StoreId, secrets: Vec<SecretOutcome> },

@@ -12,7 +12,7 @@ use crate::{EnvelopeHolder, format::stored};
 /// for the recovery key, so every control node can issue certificates, even while locked.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuthorityRecord {
-    /// Its own certificate, DER.
+    /// The CA's certificate, in DER.
     #[serde(with = "crate::packed::vec")]
     pub certificate: Vec<u8>,
     /// The private key, in one envelope for each recipient, sorted by recipient.
@@ -37,19 +37,18 @@ impl fmt::Debug for AuthorityRecord {
     }
 }
 
-/// The certificate authorities that nodes trust, one record. Propagated. Nodes trust these and no others. The record
-/// does not exist until the first authority is replaced, or its key is exposed. Until then, nodes trust the one that
-/// they joined with.
+/// The complete list of CAs that nodes trust, as a single record. Propagated. The record is created when the first CA
+/// is replaced or its key is exposed. Until then, nodes trust the CA that they joined with.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TrustRecord {
     /// Incremented on each change. A node can receive updates from several sources, and uses this to order them.
     pub version: u32,
     /// The number of the issuing authority, starting at 1.
     pub issuing: u32,
-    /// Its own certificate, DER.
+    /// The issuing CA's certificate, in DER.
     #[serde(with = "crate::packed::vec")]
     pub certificate: Vec<u8>,
-    /// The log time at which it became the issuing authority.
+    /// The log time at which the current CA began issuing certificates.
     pub since: UnixMillis,
     /// The former authorities that are still trusted, sorted by number.
     pub former: Vec<FormerAuthority>,
@@ -93,15 +92,16 @@ impl fmt::Debug for TrustRecord {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FormerAuthority {
     pub number: u32,
-    /// Its own certificate, DER.
+    /// The former CA's certificate, in DER.
     #[serde(with = "crate::packed::vec")]
     pub certificate: Vec<u8>,
     /// Its successor's certificate, cross-signed by this authority, in DER.
     #[serde(with = "crate::packed::vec")]
     pub crossed: Vec<u8>,
-    /// Stays trusted until this log time even if no node needs it, because clients might.
+    /// The CA stays trusted until this log time even if no node needs it, because clients might.
     pub keep_until: UnixMillis,
-    /// It is dropped at this log time even if nodes need it. With `None`, it stays as long as a node needs it.
+    /// The log time at which the CA is dropped even if nodes still need it. With `None`, it stays as long as a node
+    /// needs it.
     pub drop_by: Option<UnixMillis>,
 }
 
@@ -119,8 +119,8 @@ impl fmt::Debug for FormerAuthority {
     }
 }
 
-/// The number of the authority that issued a node's certificate, stored under the node's number. Control only. Without
-/// a record, it is 1.
+/// The number of the CA that issued a node's certificate, stored under the node's id. Control only. A node without this
+/// record has a certificate from CA 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CertifiedRecord {
     pub authority: u32,
@@ -149,7 +149,7 @@ stored!(RecoveryRecord, "a recovery record");
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinTokenRecord {
     pub token_id: TokenId,
-    /// The role of the nodes that join with it.
+    /// The role of the nodes that join with this token.
     pub role: NodeRole,
     /// The name that the node gets; `None` if the node chooses its name.
     pub name: Option<NodeName>,
@@ -161,18 +161,18 @@ pub struct JoinTokenRecord {
     pub created: UnixMillis,
     /// The token expires at this log time.
     pub expires: UnixMillis,
-    /// The number of nodes that may still join with it.
+    /// The number of nodes that may still join with this token.
     pub uses_left: u32,
     /// When it was revoked, in log time.
     pub revoked: Option<UnixMillis>,
-    /// The last nodes that have joined with it, in order:
+    /// The nodes that most recently joined with this token, oldest first:
     /// [`JOIN_TOKEN_NODES_LISTED`](crate::limits::JOIN_TOKEN_NODES_LISTED) at most.
     pub enrolled: Vec<NodeId>,
 }
 stored!(JoinTokenRecord, "a join token record");
 
 impl JoinTokenRecord {
-    /// Returns whether another node may join with it at this log time.
+    /// Returns whether another node may join with this token at log time `now`.
     pub fn is_usable(&self, now: UnixMillis) -> bool {
         self.uses_left > 0 && self.revoked.is_none() && now < self.expires
     }

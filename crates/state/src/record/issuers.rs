@@ -46,8 +46,8 @@ impl Preset {
         }
     }
 
-    /// A rule must include one of these claims. On GitHub and GitLab the subject is not enough, because anyone can
-    /// register a released name.
+    /// The claims that identify a caller. Every rule must include one of them. On GitHub and GitLab the subject is not
+    /// enough, because it contains a name that anyone can register once its owner gives it up.
     pub const fn identifying_claims(self) -> &'static [&'static str] {
         match self {
             Self::Generic => &["/sub", "/groups", "/roles"],
@@ -61,7 +61,7 @@ impl Preset {
 /// The part of an issuer that an administrator chooses.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IssuerSettings {
-    /// The claim `iss` of its tokens. It is not unique, because many Kubernetes clusters have the same one.
+    /// The `iss` claim of the issuer's tokens. Several issuers may share it, as many Kubernetes clusters do.
     pub url: String,
     pub preset: Preset,
     pub fetches_keys: bool,
@@ -76,7 +76,7 @@ pub struct IssuerSettings {
 /// The part of an issuer that its server publishes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IssuerKeys {
-    /// Sorted, so that reordering does not count as a change.
+    /// The issuer's public keys. They are sorted, so that reordering does not count as a change.
     pub keys: Vec<IssuerKey>,
     /// Present only for SSO issuers.
     pub endpoints: Option<SignInEndpoints>,
@@ -90,7 +90,7 @@ pub struct SignInEndpoints {
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct IssuerKey {
-    /// This is empty if the key has no `kid`.
+    /// The key's `kid`; empty if it has none.
     pub id: String,
     pub public: PublicKey,
 }
@@ -120,12 +120,12 @@ pub struct IssuersEdition {
 }
 stored!(IssuersEdition, "an edition of the issuers");
 
-/// The result of a rule. Variants are encoded by index, so add new ones at the end.
+/// The access that a rule grants to a matching JWT. Variants are encoded by index, so add new ones at the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RuleResult {
     Login(LoginTerms),
     Consumer(ConsumerRef),
-    /// An edge joins, and holds these key domains.
+    /// The caller may join the cluster as an edge that holds these key domains.
     Edge(DomainSet),
 }
 
@@ -163,9 +163,10 @@ stored!(LoginRecord, "a login record");
 /// Counts a rule's logins while it has any. Deleting this record revokes them all. Control only.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RuleLoginsRecord {
-    /// Logins from before this index belong to a record that was deleted.
+    /// The log index at which this record was created. Older logins are invalid, because the record that counted them
+    /// was deleted.
     pub since: LogIndex,
-    /// Expired logins count until they are removed.
+    /// The number of logins, including expired ones that have not been removed yet.
     pub held: u32,
     pub minute_began: UnixMillis,
     pub in_minute: u32,
@@ -192,7 +193,7 @@ pub struct IssuerOptions {
 }
 stored!(IssuerOptions, "a record of an issuer's options");
 
-/// Encrypted like a value, under a data key of its own in the domain `global`.
+/// An issuer's OAuth client secret. It is encrypted like a secret value, under its own data key in the `global` domain.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClientSecret {
     pub dek: DekId,
@@ -201,8 +202,8 @@ pub struct ClientSecret {
     pub sealed: SealedValue,
 }
 
-/// A login's additional rules, with their members. The login counts against each rule's limits, and is revoked with any
-/// of them. Since feature level 9. Control only.
+/// The additional rules that a login matched, each with its member. The login counts against each rule's limits, and
+/// deleting any of the rules revokes it. Since feature level 9. Control only.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinedRules {
     pub rules: Vec<(RuleRef, MemberRef)>,

@@ -9,7 +9,7 @@ use crate::{format::stored, limits::KEK_INTERVAL_DEFAULT_MS};
 /// The settings of key rotation, one record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeySettingsRecord {
-    /// The leader replaces a KEK of this age. With `None`, only operators do.
+    /// The age at which the leader replaces a KEK. With `None`, KEKs are rotated only at an operator's request.
     pub kek_every_ms: Option<u64>,
     /// True if a reseal follows each rotation.
     pub reseal_after_rotation: bool,
@@ -47,7 +47,8 @@ impl KekRotationRecord {
 pub struct ResealRecord {
     /// The index of the command that started the job. Steps name it, so that a step of an earlier job is rejected.
     pub id: LogIndex,
-    /// The job reseals values whose data key is from an earlier era, or whose key domain differs from their store's.
+    /// The oldest data key era that the job accepts. It reseals values whose data key is from an earlier era, and
+    /// values whose key domain differs from their store's.
     pub era: u32,
     /// The last completed secret. The job visits secrets, including deleted ones, in order of store and secret id.
     pub cursor: Option<(StoreId, SecretId)>,

@@ -30,7 +30,7 @@ pub struct KekEpochRecord {
     pub domain: KeyDomain,
     /// The number of the epoch, starting at 1.
     pub n: KekEpoch,
-    /// Lets a node check the key that it has opened.
+    /// A commitment to the KEK, with which a node verifies the key in its envelope.
     pub commitment: [u8; 32],
     pub state: KekState,
     /// When it was announced, in log time.
@@ -39,8 +39,8 @@ pub struct KekEpochRecord {
 stored!(KekEpochRecord, "a KEK epoch record");
 
 impl KekEpochRecord {
-    /// Returns true if an epoch is destroyed, given all epoch records of a state. Old records are deleted, so a node
-    /// that was offline may find only later epochs.
+    /// Returns whether an epoch is destroyed, given all epoch records of a state. Records of old destroyed epochs are
+    /// deleted, so a missing epoch counts as destroyed if a later epoch exists.
     pub fn is_destroyed_among(records: &[Self], domain: &KeyDomain, epoch: KekEpoch) -> bool {
         let first_since = records.iter().find(|record| record.domain == *domain && record.n >= epoch);
         first_since.is_some_and(|record| record.n > epoch || record.state == KekState::Destroyed)
@@ -65,7 +65,7 @@ impl fmt::Debug for WrappedDek {
 /// Whether new values may be sealed under a data key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DekState {
-    /// The key is the current one of its account and domain, or the one before.
+    /// The key is the current or the previous data key of its account and domain.
     Active,
     /// The key only opens old values.
     Retired,
@@ -76,13 +76,14 @@ pub enum DekState {
 pub struct DekRecord {
     pub account: AccountId,
     pub id: DekId,
-    /// Since feature level 8 there is exactly one wrap: a key that two domains shared would open the values of both.
+    /// The key, wrapped under a KEK. Since feature level 8 there is exactly one entry, because a key shared by two
+    /// domains would decrypt the values of both.
     pub wraps: Vec<WrappedDek>,
     /// When it was minted, in log time.
     pub created: UnixMillis,
     pub state: DekState,
-    /// The era in which the key was minted. A revocation, a new KEK and a reseal each begin a new era. Keys of older
-    /// eras cannot seal new values.
+    /// The era in which the key was created. The era is a cluster-wide counter that a node revocation, a new KEK or a
+    /// reseal increments. Keys from earlier eras cannot seal new values.
     pub era: u32,
 }
 stored!(DekRecord, "a data key record");
@@ -96,7 +97,7 @@ impl DekRecord {
 /// The data keys that may seal an account's new values in one key domain. Control only.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CurrentDeksRecord {
-    /// `None` before the first value.
+    /// The current data key; `None` until the first value is written.
     pub current: Option<DekId>,
     /// The previous data key, for sealers that have not seen the current one yet.
     pub previous: Option<PreviousDek>,
@@ -124,7 +125,8 @@ impl fmt::Debug for EnvelopeRecord {
     }
 }
 
-/// The last root rotation. Propagated. A node rewraps its keys if it last did so for an earlier rotation.
+/// The latest root rotation. Propagated. Each node rewraps its keys when it sees a rotation that it has not handled
+/// yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RootRotationRecord {
     /// The log time, which identifies the rotation. A counter would not work, because a restore resets it while edges
@@ -133,7 +135,7 @@ pub struct RootRotationRecord {
 }
 stored!(RootRotationRecord, "a record of the root's rotation");
 
-/// Records that keepers have replaced the root key files, so epochs are no longer sealed for those. Control only.
+/// Records that keepers have replaced the root key files, which no longer get KEK envelopes. Control only.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RootKeyRetiredRecord {
     pub since: UnixMillis,

@@ -1,14 +1,14 @@
-//! Members, the terms of operator tokens, and the limits of accounts. Control only, since feature level 3.
+//! Members, operator token restrictions, and account limits. Control only, since feature level 3.
 
 use serde::{Deserialize, Serialize};
 use types::UnixMillis;
 
 use crate::{Grant, GrantScope, MemberRef, Permission, format::stored};
 
-/// A member, stored under its home and name.
+/// A member, stored under its account (or the cluster) and its name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberRecord {
-    /// Sorted, deduplicated, and confined to the member's home.
+    /// The member's roles, sorted and deduplicated. An account's member has roles only within that account.
     pub grants: Vec<Grant>,
     /// Creation time, in log time.
     pub created: UnixMillis,
@@ -29,8 +29,8 @@ pub struct TokenTermsRecord {
 }
 stored!(TokenTermsRecord, "a token terms record");
 
-/// The limits of one account, or the defaults for all accounts. Stored under the account or the cluster. An account's
-/// limit that is `None` follows the default, and a default that is `None` is the built-in one.
+/// The limits of one account, or the cluster's defaults for all accounts. A limit that is `None` falls back to the
+/// cluster's default, and then to the built-in default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LimitsRecord {
     /// Maximum number of operator tokens that reach only this account.
@@ -39,7 +39,7 @@ pub struct LimitsRecord {
     pub undelete_window_ms: Option<u64>,
     /// Maximum number of deleted secrets that are kept.
     pub undelete_secrets: Option<u32>,
-    /// Maximum size of their sealed values.
+    /// Maximum total size of the sealed values kept for deleted secrets.
     pub undelete_bytes: Option<u64>,
 }
 stored!(LimitsRecord, "a limits record");
@@ -49,11 +49,11 @@ stored!(LimitsRecord, "a limits record");
 pub struct HoldingsRecord {
     /// Operator tokens that reach only this account. Expired ones count until they are removed.
     pub tokens: u32,
-    /// Members whose home this is.
+    /// The number of members that belong to this account, or to the cluster.
     pub members: u32,
     /// Deleted secrets that are kept.
     pub deleted_secrets: u32,
-    /// Bytes of their sealed values.
+    /// The total size of the sealed values kept for deleted secrets.
     pub deleted_bytes: u64,
 }
 stored!(HoldingsRecord, "a holdings record");

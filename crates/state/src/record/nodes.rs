@@ -44,8 +44,8 @@ impl SettingsRecord {
         feature.is_enabled_at(self.feature_level)
     }
 
-    /// The settings of a new cluster. Edges serve for 7 days while offline. The lease is 60 s. A data key seals 2^20
-    /// values at most.
+    /// The settings of a new cluster. Edges serve for 7 days while offline, a control node accepts operator tokens for
+    /// 60 s without a quorum, and a data key seals at most 2^20 values.
     pub fn defaults(cluster: ClusterId) -> Self {
         const DAY_MS: u64 = 24 * 60 * 60 * 1000;
         Self {
@@ -120,7 +120,7 @@ pub struct SetSignature {
 }
 
 /// The nodes that may sign batches and checkpoints, stored under the set's version. Propagated, so that an edge can
-/// follow the sets from the one that it has pinned.
+/// verify each set against its predecessor, starting from the set that the edge has pinned.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SignerSetRecord {
     /// The number of the set, starting at 1.

@@ -35,7 +35,7 @@ pub struct ReaderRecord {
 /// The time since which readers are recorded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadersSinceRecord {
-    /// In log time.
+    /// When read tracking began, in log time.
     pub since: UnixMillis,
 }
 stored!(ReadersSinceRecord, "a read tracking start record");

@@ -24,19 +24,20 @@ stored!(RegistryRecord, "a summary of the registry");
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeKeyRecord {
     pub node: NodeId,
-    /// The token with which the node joined. The token's record lists only the most recent nodes.
+    /// The token with which the node joined. It is stored here because the token's own record lists only recent nodes.
     pub token: Option<TokenId>,
 }
 stored!(NodeKeyRecord, "a record of a node's key");
 
-/// An edge or relay that has left, or that was revoked and then unlisted. Stored permanently under the node's id.
+/// An edge or relay that has left, or that was revoked and later deleted from the registry. Stored permanently under
+/// the node's id.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FormerNodeRecord {
     /// Its last record in the registry, without its envelope key. A node that has left also loses its labels. `revoked`
     /// is the time at which it left or was revoked.
     pub node: NodeRecord,
     pub domains: DomainSet,
-    /// `None` if the node was revoked while it was a member.
+    /// Details of the node's graceful departure; `None` if it was revoked without having left.
     pub departure: Option<Departure>,
 }
 stored!(FormerNodeRecord, "a record of a former node");
@@ -49,19 +50,19 @@ pub struct Departure {
     pub revoked: Option<UnixMillis>,
 }
 
-/// The nodes that have left with knowledge of a KEK epoch, stored under that epoch. They can open new values until a
-/// later one is active.
+/// Tracks the nodes that left the cluster while they knew a KEK epoch, stored under that epoch. Those nodes can decrypt
+/// new values until a later epoch is active.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeparturesRecord {
-    /// When the first of them left, in log time.
+    /// When the first of these nodes left, in log time.
     pub first: UnixMillis,
     /// When a later epoch became active, in log time.
     pub replaced: Option<UnixMillis>,
 }
 stored!(DeparturesRecord, "a record of departures");
 
-/// The revoked former node that could open a key domain's new values until the latest time. Its exposure includes that
-/// of all other revoked former nodes.
+/// Among the revoked former nodes, the last to lose access to a key domain's new values. Any value exposed to one of
+/// the others was also exposed to this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct LastRevokedRecord {
     pub until: UnixMillis,

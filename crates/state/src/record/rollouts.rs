@@ -31,8 +31,8 @@ pub enum PlanStage {
         key: String,
         value: String,
     },
-    /// A share of the edges on which a secret is in use, rounded up. At feature level 8, it was a share of the whole
-    /// key domain.
+    /// A percentage of the edges on which a secret is in use, rounded up. At feature level 8, the percentage applies to
+    /// all edges of the key domain.
     Share {
         percent: u8,
     },
@@ -78,7 +78,8 @@ impl Reach {
         self.stages.len() as u32
     }
 
-    /// An edge's rank. Percentage stages select the lowest ranks first. Ranks are stable, but differ between secrets.
+    /// Returns a hash that orders the edges for percentage stages, which select the lowest ranks first. An edge's rank
+    /// is stable for one secret, but differs between secrets.
     pub fn rank_of(&self, edge: NodeId) -> u64 {
         let hash = hash_parts("cinnabar rollout place v1", &[self.seed.as_bytes(), &edge.get().to_be_bytes()]);
         hash.as_bytes().first_chunk().copied().map_or(0, u64::from_be_bytes)
@@ -218,7 +219,8 @@ pub struct RolloutHealthRecord {
 }
 stored!(RolloutHealthRecord, "a trial record");
 
-/// An edge reports a failure at once. It reports the other outcomes when it has been at a stage for the soak time.
+/// The result that an edge reports for a rollout stage. A failure is reported at once, and the other outcomes after the
+/// soak time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HealthOutcome {
     /// No consumer at this edge has had a candidate for the soak time.

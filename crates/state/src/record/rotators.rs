@@ -11,17 +11,20 @@ use crate::format::stored;
 
 /// A rotator that has not published its user within this time is assumed to have crashed.
 const PENDING_MAX: Duration = Duration::from_secs(600);
-/// Bounds the record, even if users can be created but not revoked.
+/// Maximum number of old users awaiting revocation, even for an urgent rotation. This bounds the record's size when the
+/// rotator can create users but not revoke them.
 const USERS_MAX: usize = 32;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RotatorRecord {
-    /// Sorted. Their version pointers move together, so the first secret represents the group.
+    /// The group's secrets, sorted by id. Their version pointers move together, so the first secret represents the
+    /// group.
     pub secrets: Vec<SecretId>,
     pub schedule: RotatorSchedule,
-    /// Oldest first.
+    /// The database users that the group tracks, oldest first.
     pub users: Vec<RotatedUser>,
-    /// The last revoked users. One that reappears, through a late `create` or a restored database, is revoked again.
+    /// The most recently revoked users. If one reappears, through a delayed `create` or a restored database, it is
+    /// revoked again.
     pub revoked: Vec<String>,
     /// Users that can log in, but are not tracked here. They are revoked only on request.
     pub unmanaged: Vec<String>,
@@ -39,18 +42,20 @@ stored!(RotatorRecord, "a rotator record");
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RotatorSchedule {
     pub every_ms: u64,
-    /// An old user is kept at least this long.
+    /// The minimum time for which a replaced user stays valid.
     pub overlap_ms: u64,
-    /// How long uncertain holders, and unresponsive or removed nodes, can delay retiring an old user.
+    /// How long the retirement of an old user waits for consumers that may still hold its credentials, and for
+    /// unresponsive or removed nodes. `None` means indefinitely.
     pub deadline_ms: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Urgency {
     Normal,
-    /// A served user does not exist, so the rollout plan is skipped.
+    /// The served credentials belong to a user that is missing from the database, so the rotation skips the rollout
+    /// plan.
     Repair,
-    /// Also retires all other users.
+    /// The credentials have leaked, so the rotation skips the rollout plan and retires all other users at once.
     Leaked,
 }
 
@@ -58,7 +63,7 @@ pub enum Urgency {
 pub enum UserState {
     Pending,
     Issued,
-    /// Its versions are destroyed. Only such a user may be revoked.
+    /// The secret versions with the user's credentials are destroyed. Only a retired user may be revoked.
     Retired,
 }
 
@@ -67,17 +72,17 @@ pub struct RotatedUser {
     pub name: String,
     pub state: UserState,
     pub created: UnixMillis,
-    /// One for each secret, while the user is issued.
+    /// The version of each of the group's secrets that holds this user's credentials. Empty unless the user is issued.
     pub versions: Vec<Version>,
-    /// When a rotator first saw that it is neither current nor a candidate.
+    /// When a rotator first saw that the user's credentials are neither current nor a candidate.
     pub old_since: Option<UnixMillis>,
     pub has_sessions: bool,
     /// The user is missing from the database, so it must not be served again.
     pub is_missing: bool,
-    /// The generation in which it was last checked. After a restore, it may have been published or revoked in the lost
-    /// history.
+    /// The generation in which the user was last checked. After a restore it must be checked again, because it may have
+    /// been published or revoked after the backup was taken.
     pub generation: Generation,
-    /// The last event that stopped reports about some of this user's holders.
+    /// The last node departure or restore that made the cluster lose track of some holders of this user's credentials.
     pub lost_holders: Option<LostHolders>,
 }
 

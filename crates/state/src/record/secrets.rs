@@ -70,8 +70,8 @@ pub struct SecretRecord {
     pub current: Version,
     /// The version that was current before. Revert goes back to it.
     pub previous: Option<Version>,
-    /// Promote makes this version current. Until then it is served only if it has a
-    /// [`StagedRecord`](super::StagedRecord).
+    /// The version that awaits promotion. Until it is promoted, edges serve it only during a rollout, as described by
+    /// its [`StagedRecord`](super::StagedRecord).
     pub candidate: Option<Version>,
     /// True while the secret is being deleted. Readers treat it as gone.
     pub deleting: bool,

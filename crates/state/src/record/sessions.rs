@@ -5,7 +5,7 @@ use types::{LogIndex, TokenId, UnixMillis};
 
 use crate::format::stored;
 
-/// Stages are encoded by index, so add new ones at the end.
+/// Whether a record is a sign-in code or a session. Variants are encoded by index, so add new ones at the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SessionStage {
     /// A sign-in code that has not been redeemed yet.
@@ -20,7 +20,7 @@ pub struct SessionRecord {
     pub token: TokenId,
     /// The log index at creation.
     pub made: LogIndex,
-    /// In log time.
+    /// When the session or code expires, in log time.
     pub expires: UnixMillis,
 }
 stored!(SessionRecord, "a session record");

@@ -10,11 +10,12 @@ use crate::format::stored;
 pub struct TimeResetRecord {
     /// The number of resets so far.
     pub count: u16,
-    /// Times signed for earlier positions are void.
+    /// The position of the reset. Timestamps that were signed for earlier positions are no longer valid.
     pub position: Position,
     pub from: UnixMillis,
     pub to: UnixMillis,
-    /// The highest `from` of all resets. Only audit entries after this time are sorted by time.
+    /// The highest log time reached before any reset. Audit entries with timestamps up to this time may be out of time
+    /// order.
     pub peak: UnixMillis,
     /// False while records with future timestamps remain.
     pub is_complete: bool,

@@ -30,7 +30,7 @@ pub struct WorkerRecord {
     pub tags: Vec<String>,
     /// Patterns of the requests that it serves, such as `shop.example.com/*`.
     pub routes: Vec<String>,
-    /// Newest first. The first deployment's versions currently serve requests.
+    /// The recent deployments, newest first. The first deployment's versions currently serve requests.
     pub deployments: Vec<Deployment>,
 }
 stored!(WorkerRecord, "a worker record");
@@ -41,7 +41,7 @@ stored!(WorkerRecord, "a worker record");
 pub struct WorkerServingRecord {
     /// If set, the worker is reachable only through routes and service bindings, not by name.
     pub private: bool,
-    /// Most recently replaced first.
+    /// The replaced versions that can still read secrets, most recently replaced first.
     pub replaced: Vec<ReplacedVersion>,
 }
 stored!(WorkerServingRecord, "a Worker serving record");
@@ -67,10 +67,10 @@ impl ReplacedVersion {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkerUsageRecord {
     pub script_bytes: u64,
-    /// The sealed values of its own secrets.
+    /// The total size of the sealed values of the worker's own secrets.
     pub secret_bytes: u64,
-    /// [`WorkerRecord::find_returned_version`] when the level was raised. It counts as the newest version until the
-    /// next one is added.
+    /// The result of [`WorkerRecord::find_returned_version`] when the cluster was raised to feature level 8. This
+    /// version counts as the newest until another is added.
     pub returned_to: Option<WorkerVersionId>,
 }
 stored!(WorkerUsageRecord, "a Worker usage record");
@@ -193,7 +193,7 @@ pub enum WorkerTarget {
         /// The store that holds it.
         store: StoreId,
         secret: SecretId,
-        /// The version of its value that belongs to this version of the worker.
+        /// The version of the secret that this worker version is pinned to.
         version: Version,
     },
     Text(String),
@@ -207,7 +207,7 @@ pub enum WorkerTarget {
     },
     /// An object that describes the script's own version.
     VersionMetadata,
-    /// Another worker, which finds `props` in its `ctx.props`. Since feature level 8.
+    /// Another worker of the account, which receives `props` as `ctx.props`. Since feature level 8.
     WorkerWithProps {
         name: WorkerName,
         entrypoint: Option<String>,
@@ -262,14 +262,14 @@ pub struct WorkerLimitsRecord {
 stored!(WorkerLimitsRecord, "a Worker limits record");
 
 impl Default for WorkerLimitsRecord {
-    /// Half of the highest possible number of bytes, and 100 versions.
+    /// Allows 100 versions per worker, and 32 MiB per version, which is half of the maximum.
     fn default() -> Self {
         Self { version_bytes: WORKER_VERSION_BYTES_MAX / 2, versions: 100 }
     }
 }
 
 impl WorkerTarget {
-    /// The secret that it reads, with its store.
+    /// The store and secret that this binding reads, if any.
     pub const fn secret(&self) -> Option<(StoreId, SecretId)> {
         match self {
             Self::Secret { store, secret, .. } | Self::OwnSecret { store, secret, .. } => Some((*store, *secret)),
@@ -277,7 +277,7 @@ impl WorkerTarget {
         }
     }
 
-    /// The value of a per-Worker secret, hidden or not.
+    /// The store, id and pinned version of a per-Worker secret, even if another binding hides it.
     pub const fn own_value(&self) -> Option<(StoreId, SecretId, Version)> {
         match self {
             Self::OwnSecret { store, secret, version } | Self::HiddenSecret { store, secret, version } => {
@@ -345,9 +345,9 @@ impl WorkerRecord {
 
     /// Finds the version that is effectively the newest, whatever its number.
     ///
-    /// Below feature level 8, uploading known content redeployed the old version under its old number. So a version
-    /// that was deployed alone after the last one was created counts as the newest. Building on the highest number
-    /// instead would restore deleted secrets.
+    /// Below feature level 8, uploading the same content as an old version redeployed that version under its old
+    /// number. So if the latest deployment has a single version and is newer than every upload, that version counts as
+    /// the newest. Basing the next upload on the highest number instead would bring back deleted secrets.
     pub fn find_returned_version(
         &self,
         versions: &[(WorkerVersionId, WorkerVersionRecord)],
@@ -357,8 +357,8 @@ impl WorkerRecord {
         versions.iter().all(|(_, version)| version.created < deployment.created).then_some(share.version)
     }
 
-    /// Rejects deploying a binding change if that would also deploy other changes. A worker that was never deployed
-    /// passes.
+    /// Checks that no version other than `newest` is deployed. A binding change builds on `newest`, so deploying it
+    /// would otherwise also release undeployed changes. A worker that was never deployed passes.
     pub fn check_deployed_alone(&self, newest: WorkerVersionId) -> Result<(), Rejection> {
         if self.deployed().all(|version| version == newest) {
             return Ok(());

@@ -6,7 +6,7 @@
 //! **Invariants**
 //! 1. The number, name and kind of a released reason never change, and neither do the names and the text of its
 //!    arguments.
-//! 2. An argument is a name, an id or a number. It is never a sentence or a value.
+//! 2. An argument is a name, an id or a number. It is never a sentence or a secret value.
 //! 3. The wording may change at any time. It says what happened, and names no command or option, because each front end
 //!    adds its own advice. It leaves out a part in square brackets if an argument in that part is empty.
 //! 4. The CLI of feature level 7 matches on the text to choose its advice. For compatibility, keep the endings "or use

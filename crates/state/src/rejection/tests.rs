@@ -10,7 +10,7 @@ fn list_names(template: &str) -> BTreeSet<&str> {
 }
 
 #[test]
-fn wording_uses_all_arguments_and_names_no_command() {
+fn rejection_messages_use_all_arguments_and_mention_no_cli_command() {
     for declared in Reason::ALL {
         assert_eq!(list_names(declared.wording), declared.arguments.iter().copied().collect(), "{}", declared.name());
         assert!(
@@ -22,7 +22,7 @@ fn wording_uses_all_arguments_and_names_no_command() {
 }
 
 #[test]
-fn frozen_sentences_round_trip() {
+fn legacy_rejection_messages_parse_back_to_their_reasons() {
     for (number, sentence) in frozen::SENTENCES {
         let all: Arguments =
             list_names(sentence).into_iter().map(|name| (name.to_owned(), name.to_uppercase())).collect();
@@ -41,9 +41,10 @@ fn frozen_sentences_round_trip() {
     }
 }
 
-/// Needed because the fixture logs do not cover every sentence, or every string that other types insert into them.
+/// Pins the message texts that feature levels 1 to 7 store. The fixture logs do not cover every message, or every
+/// string that other types insert into one.
 #[test]
-fn frozen_sentences_never_change() {
+fn legacy_rejection_messages_never_change() {
     let mut text: String =
         frozen::SENTENCES.iter().map(|(number, sentence)| format!("{number} {sentence}\n")).collect();
     // The first 23 `Right`s existed at level 7.
@@ -57,7 +58,7 @@ fn frozen_sentences_never_change() {
 }
 
 #[test]
-fn encoding_switches_from_sentence_to_reason_at_level_8() {
+fn rejection_is_encoded_as_structured_reason_from_level_8() {
     let rejection = Rejection::from(Reason::NoWorker { worker: "api".parse().unwrap() });
     for (level, bytes) in
         [(OLD, &b"\x00\x0dno worker api"[..]), (Feature::StoredReasons.level(), b"\x40\xa0\x06\x01\x06worker\x03api")]
@@ -71,7 +72,7 @@ fn encoding_switches_from_sentence_to_reason_at_level_8() {
 }
 
 #[test]
-fn unknown_reason_or_sentence_is_still_shown() {
+fn unrecognised_rejection_can_still_be_displayed() {
     let newer = Rejection::new(RejectionKind::Denied, 60_000, Arguments::new());
     assert_eq!(newer.reason().unwrap().0, "60000");
     assert!(newer.to_string().contains("reason 60000"));

@@ -33,7 +33,7 @@ impl Propagated {
         }
     }
 
-    /// The key domains whose values a node can never open. There are none if this state is older than the node.
+    /// The key domains whose values a node can never decrypt. Empty if the node is not in this state's registry yet.
     pub fn foreign_domains(&self, node: NodeId) -> Result<DomainSet, RecordError> {
         let all = self.domains();
         // Fast path: edges call this for each new state, and most clusters have only `global`.
@@ -43,7 +43,7 @@ impl Propagated {
         Ok(&all - &self.domains_of_node(node)?)
     }
 
-    /// `named` is the join token's list of domains, if it had one.
+    /// The key domains that a node with this role holds. `named` is its join token's list of domains, if there was one.
     pub(super) fn domains_of_role(&self, role: NodeRole, named: Option<DomainSet>) -> DomainSet {
         match role {
             NodeRole::Control => self.domains(),
@@ -54,8 +54,8 @@ impl Propagated {
 }
 
 impl State {
-    /// The key domain in which a store's new values are sealed, even if the store is deleted. After a move, older
-    /// values are in another one until they are sealed again.
+    /// The key domain in which a store's new values are sealed, even if the store is deleted. After the store moves to
+    /// another domain, existing values stay in the old domain until they are resealed.
     pub fn domain_of_store(&self, store: StoreId) -> Result<KeyDomain, RecordError> {
         Ok(self.read_control(key::StoreDomain { store })?.unwrap_or_else(KeyDomain::global))
     }

@@ -1,4 +1,5 @@
-//! Decides a rollout's next step from what the edges report about its readers (P9).
+//! Decides a rollout's next step from the edges' reports about the consumers that read its secrets (P9). *Evidence* is
+//! a report that a consumer has used the candidate for the soak time.
 //!
 //! Every edge that sees a rollout reports who uses its secrets there, again at each stage. The reports stay in the
 //! memory of control nodes. The leader evaluates them here, and proposes the result as a command.
@@ -38,19 +39,19 @@ const FIRST_REPORTS_TIMEOUT: Duration = Duration::from_secs(3);
 /// How one consumer on one edge uses a secret. Reports encode it as an index into [`ReaderState::ALL`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ReaderState {
-    /// It has read the secret, but no running process is known.
+    /// The consumer has read the secret, but has no known running process.
     Idle,
     /// A running process has the old value, and does not reread it.
     Holding,
-    /// It picks up new values by itself.
+    /// The consumer is a *follower*: it picks up new values by itself.
     Following,
-    /// It fetched the candidate, and then exited or showed no success.
+    /// The consumer fetched the candidate, and then exited or showed no sign of success.
     Unconfirmed,
     Trying,
-    /// It has used the candidate for the soak time, but does not pick up new values by itself, so it does not count as
-    /// evidence for a follower.
+    /// The consumer has used the candidate for the soak time, but does not pick up new values by itself. This is not
+    /// enough evidence for a consumer that does pick them up on other edges.
     ProvenOnce,
-    /// A follower has used the candidate for the soak time.
+    /// The consumer picks up new values by itself, and has used the candidate for the soak time.
     Proven,
 }
 
@@ -65,9 +66,9 @@ pub struct EdgeEvidence {
     pub stage: u32,
     /// The edge has served the candidates at this stage for the soak time, by its own clock.
     pub has_soaked: bool,
-    /// Some readers may be missing, for example after a crash.
+    /// Whether the report may omit some readers, for example after a crash.
     pub is_partial: bool,
-    /// Consumers are written as `KIND/NAME`.
+    /// The state of each secret's readers, keyed by consumer as `KIND/NAME`.
     pub readers: BTreeMap<SecretId, BTreeMap<String, ReaderState>>,
 }
 
@@ -92,7 +93,7 @@ pub enum Obstacle {
     Reader(SecretId, String, NodeName, ReaderState),
     /// This consumer uses the secret only on edges that no stage includes.
     OutsidePlan(SecretId, String),
-    /// No reader is known. These edges have not reported.
+    /// The secret has no known reader. The listed edges have not reported, so they may have one.
     NoReader(SecretId, Vec<NodeName>),
 }
 
@@ -101,7 +102,7 @@ pub struct RolloutEvaluation {
     pub next: Result<RolloutDecision, Obstacle>,
     /// An obstacle that will block the rollout until an operator intervenes.
     pub warning: Option<Obstacle>,
-    /// The secrets that lack evidence, altogether or from the listed consumers.
+    /// The secrets whose candidates are not yet proven to work, either for any consumer or for the listed consumers.
     pub untried: BTreeMap<SecretId, BTreeSet<String>>,
     pub stages: Vec<StageCount>,
     pub edges: u32,
@@ -172,7 +173,7 @@ impl SurveyedSecret<'_> {
             .any(|other| other.is_proven() && other.consumer == consumer && other.edge.stage >= from_stage)
     }
 
-    /// Finds a consumer that is a follower, but not on any edge that `has_edge` accepts.
+    /// Finds a consumer that picks up new values by itself, and does so only on edges for which `has_edge` is false.
     fn find_follower_outside(&self, has_edge: impl Fn(&SurveyedEdge<'_>) -> bool) -> Option<&SurveyedReader<'_>> {
         let followers = self.readers.iter().filter(|reader| reader.rank() == ReaderState::Following);
         let covered: BTreeSet<_> =
@@ -187,8 +188,8 @@ impl SurveyedSecret<'_> {
             .max_by_key(|reader| (reader.rank(), reader.is_reached(), Reverse(reader.edge.order)))
     }
 
-    /// Finds a reader that the current stage must wait for. A reader that does not reread matters only if no stage has
-    /// a better one.
+    /// Finds a reader that the current stage must wait for. A reader that never rereads the secret is ignored if the
+    /// plan includes another reader that is more likely to try the candidate.
     fn find_pending_reader(&self) -> Option<Obstacle> {
         let pending = self.readers.iter().filter(|reader| reader.is_reached()).find(|reader| match reader.state {
             ReaderState::Following | ReaderState::Trying => true,
@@ -282,7 +283,8 @@ impl Survey<'_> {
     }
 
     fn find_silence(&self) -> Option<Obstacle> {
-        // Wait if no edge reports at all. Otherwise an outage would skip the small stages, which have no edges yet.
+        // Wait if no edge reports at all. Otherwise, during an outage, the early stages would select no edges and be
+        // skipped.
         if !self.edges.is_empty() && self.edges.iter().all(|edge| edge.report.is_none()) {
             return Some(Obstacle::Silent(self.edges.iter().map(|edge| edge.name.clone()).collect()));
         }
@@ -301,8 +303,8 @@ impl Survey<'_> {
         let room = SELECTED_EDGES_MAX.saturating_sub(included.len());
         let mut selected = Vec::new();
 
-        // Only the last percentage stage covers every follower. With many consumers, one edge for each would make a
-        // small percentage meaningless.
+        // In the last percentage stage, add an edge for every consumer that picks up new values by itself. Doing so
+        // earlier could select far more edges than a small percentage asks for.
         let is_last = !plan.stages[reach.stages.len()..].iter().any(|later| matches!(later, PlanStage::Share { .. }));
         for secret in &self.secrets {
             while is_last && let Some(reader) = secret.find_follower_outside(|edge| included.contains(&edge.id)) {
@@ -310,8 +312,8 @@ impl Survey<'_> {
                 selected.push(reader.edge.id);
             }
 
-            // Apply the percentage rank by rank, so that idle readers neither crowd out active ones nor cause too many
-            // of those to be selected.
+            // Apply the percentage to the most active readers first, then widen it to less active ones. Idle readers
+            // thus neither displace active readers nor inflate the number of active readers selected.
             let mut pool = BTreeSet::new();
             for rank in [ReaderState::Following, ReaderState::Holding, ReaderState::Idle] {
                 let ranked = secret.readers.iter().filter(|reader| reader.rank() == rank).map(|reader| reader.edge.id);
@@ -330,7 +332,7 @@ impl Survey<'_> {
         selected
     }
 
-    /// Explains each secret that would block a promotion now.
+    /// Returns an obstacle for each secret that lacks the evidence needed for a promotion.
     fn list_missing_evidence(&self) -> impl Iterator<Item = Obstacle> {
         let are_all_unused = self.secrets.iter().all(|secret| secret.is_known_unused);
         self.secrets.iter().filter_map(move |secret| self.find_missing_evidence(secret, are_all_unused))
@@ -463,8 +465,8 @@ impl State {
         record: &RolloutRecord,
         edges: &'a [SurveyedEdge<'a>],
     ) -> Result<SurveyedSecret<'a>, RecordError> {
-        // The daily record of reads fills in for edges that have forgotten readers, and for control nodes that serve
-        // lookups.
+        // Also use the stored daily record of reads. It covers readers that an edge has forgotten, and lookups served
+        // by control nodes.
         let recorded = self.readers(record.store, id)?;
 
         let mut readers = Vec::new();
@@ -478,7 +480,7 @@ impl State {
             readers.extend(states.into_iter().map(|(consumer, state)| SurveyedReader { edge, consumer, state }));
         }
 
-        // Readers on control nodes and on silent edges appear in no report.
+        // Readers on control nodes and on unresponsive edges appear in no report, so check the recorded reads for them.
         for node in recorded.iter().flat_map(|reader| &reader.nodes) {
             may_be_used |= self.node(*node)?.is_some_and(|node| node.is_active_control());
         }

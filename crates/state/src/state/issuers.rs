@@ -94,8 +94,8 @@ impl State {
         Ok(joined.rules.into_iter().map(|(rule, _)| rule).chain([login.rule.clone()]).collect())
     }
 
-    /// Lists the rules that may still admit the machine of a revoked edge. A revocation bars only a machine that a rule
-    /// has admitted before.
+    /// Lists the rules through which a revoked edge's machine could rejoin. Empty if the edge itself joined through a
+    /// rule, because only then does the revocation bar its machine.
     pub fn list_rules_open_to(&self, edge: NodeId) -> Result<Vec<RuleRef>, RecordError> {
         if self.read_control(key::NodeMachine { node: edge })?.is_some() {
             return Ok(Vec::new());
@@ -112,7 +112,8 @@ impl State {
         Ok(open)
     }
 
-    /// Finds the active edge that has joined on the machine of a former one. An edge is named after its machine.
+    /// Finds the active edge that replaced `former` on the same machine. The search is by name, because edges are named
+    /// after their machine.
     pub fn find_successor(&self, former: NodeId, name: &NodeName) -> Result<Option<NodeId>, RecordError> {
         let Some(machine) = self.read_control(key::NodeMachine { node: former })? else { return Ok(None) };
         let Some((node, _)) = self.member_named(name)?.filter(|(node, _)| *node != former) else { return Ok(None) };

@@ -15,11 +15,11 @@ use crate::{
     },
 };
 
-/// The records that no value needs.
+/// The data keys and origin records that no stored value needs.
 #[derive(Default)]
 pub struct Unused {
     pub deks: Vec<DekRecord>,
-    /// The values that are gone, but still have an origin.
+    /// The values that no longer exist, but still have an origin record.
     pub origins: Vec<(SecretId, ValueId)>,
 }
 
@@ -40,12 +40,12 @@ impl State {
         self.read_control(key::KekRotation)
     }
 
-    /// Finds a domain in which an epoch that the rotation replaces is still active, or still wraps a data key.
+    /// Finds a key domain whose KEK rotation is incomplete: an old epoch is still active, or still wraps a data key.
     pub fn find_unfinished_domain(&self, rotation: &KekRotationRecord) -> Result<Option<KeyDomain>, RecordError> {
         let all = Prefix::keyspace(Keyspace::EpochUses);
         for (domain, replaces) in &rotation.replaces {
             let is_replaced = self.active_kek_epoch(domain)?.is_some_and(|active| active.n > *replaces);
-            // An epoch without data keys has no count.
+            // An `EpochUses` record exists only while its epoch wraps a data key, so the counts need not be read.
             if !is_replaced
                 || self.keys_of::<key::EpochUses>(&all).any(|key| key.domain == *domain && key.epoch <= *replaces)
             {
@@ -55,7 +55,7 @@ impl State {
         Ok(None)
     }
 
-    /// Lists the reseal jobs, each with its store. The job for all values has none, and comes first.
+    /// Lists the reseal jobs, each with its store. The cluster-wide job comes first, with `None` as its store.
     pub fn reseals(&self) -> Result<Vec<(Option<StoreId>, ResealRecord)>, RecordError> {
         let all = Prefix::keyspace(Keyspace::Reseal);
         let read = |key: key::Reseal| Ok(self.read_control(key.clone())?.map(|job| (key.store, job)));
@@ -80,8 +80,8 @@ impl State {
         (self.scan(&live).count() + self.scan_control(&deleted).count()) as u64
     }
 
-    /// Finds the secret that follows `after`, by store and id, among the secrets and the deleted secrets of a store or
-    /// of all stores.
+    /// Finds the next live or deleted secret after `after`, in order of store and id. `within` limits the search to one
+    /// store.
     pub fn next_kept_secret(
         &self,
         within: Option<StoreId>,

@@ -287,7 +287,7 @@ impl Propagated {
         })
     }
 
-    /// The data keys of all accounts that an epoch wraps, at most `limit` of them.
+    /// Returns up to `limit` data keys that are wrapped under an epoch, across all accounts.
     pub fn deks_under(&self, domain: &KeyDomain, epoch: KekEpoch, limit: usize) -> Result<Vec<DekRecord>, RecordError> {
         let under = |dek: &DekRecord| dek.wrap(domain).is_some_and(|wrap| wrap.epoch == epoch);
         let wrapped = page(self.scan(&Prefix::keyspace(Keyspace::Dek)), limit, |key, content| {

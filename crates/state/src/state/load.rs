@@ -41,8 +41,8 @@ impl State {
         self.propagated.records().filter_map(to_owned).chain(head).chain(self.control.iter().filter_map(to_owned))
     }
 
-    /// How many records [`State::records`] returns. The state root does not cover the records that only control nodes
-    /// hold, but this number shows when one of them is lost.
+    /// How many records [`State::records`] returns. Comparing this count detects a lost control-only record, which the
+    /// state root does not cover.
     pub fn record_count(&self) -> usize {
         self.propagated.len() + self.control.len() + usize::from(self.applied.get() > 0)
     }
@@ -75,7 +75,7 @@ impl State {
             None if count == 0 => return Ok(Self::empty()),
             None => return Err(LoadError::NoHead { records: count }),
         };
-        // The first head is written after the first command, so its index is never 0.
+        // A head record exists only after the first command, so an applied index of 0 is invalid.
         if head.applied.get() == 0 {
             return Err(LoadError::Unapplied { records: count });
         }

@@ -26,7 +26,7 @@ pub struct Operator {
 }
 
 impl Operator {
-    /// Combines a token with its terms and with its member, if it has one.
+    /// Computes a token's effective permissions from its record, its restrictions (`terms`) and its member, if any.
     pub(crate) fn new(
         token: OperatorTokenRecord,
         terms: Option<TokenTermsRecord>,
@@ -55,9 +55,10 @@ impl Operator {
         self.member().into_iter().chain(&self.joined)
     }
 
-    /// Whether a caller may manage this token. The caller must administer the scope of each of the token's own grants,
-    /// or the home of any of its members: an account's administrators must be able to revoke every login that has roles
-    /// there.
+    /// Whether a caller may manage this token. For a token with its own roles, the caller must administer the scope of
+    /// every role. For a member's token, it must administer the member's account, or the cluster. If a login has
+    /// several members, any one suffices, so that an account's administrators can revoke every login with roles in
+    /// their account.
     pub fn is_managed_by(&self, administers: impl Fn(GrantScope) -> bool) -> bool {
         managed_within(&self.token.grants, self.member()).into_iter().all(&administers)
             || self.joined.iter().any(|member| administers(member.home()))
@@ -75,7 +76,7 @@ pub(crate) fn managed_within(grants: &[Grant], member: Option<&MemberRef>) -> Ve
     }
 }
 
-/// The account that a token belongs to, if it reaches nothing else.
+/// The single account that a token is confined to; `None` if the token has wider access.
 pub(crate) fn own_account(grants: &[Grant], member: Option<&MemberRef>) -> Option<AccountId> {
     match member {
         Some(member) => member.account,

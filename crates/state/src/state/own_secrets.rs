@@ -1,5 +1,6 @@
-//! A version of a worker pins the values of its own secrets, whichever value is current in the store. So only a new
-//! version of the worker can change them, and a write to the store would report success without any effect.
+//! Detects writes to per-Worker secrets that would have no effect. A worker version pins the values of its own secrets,
+//! and ignores the store's current version. A direct write to the store would therefore report success without changing
+//! what the worker reads.
 
 use types::{AccountId, SecretId, SecretName, StoreId, Version, WorkerName, WorkerVersionId};
 
@@ -10,7 +11,8 @@ use crate::{
 };
 
 impl State {
-    /// Returns the reason to reject a command that would change an own secret without reaching its worker.
+    /// Returns a rejection reason if the command writes a per-Worker secret directly, so that its worker would not see
+    /// the change.
     pub fn check_own_secret_write(&self, body: &CommandBody) -> Result<Option<Reason>, RecordError> {
         use CommandBody::*;
 
@@ -53,8 +55,8 @@ impl State {
         Ok(self.store(store)?.is_some_and(|record| record.name.as_str() == OWN_SECRETS_STORE))
     }
 
-    /// Searches for the secret in its worker's serving versions, and in the version that the next upload builds on. A
-    /// force-deleted secret has lost its owner, so the name `WORKER--BINDING` also matches.
+    /// Returns a rejection reason if a serving worker version, or the newest one, pins this secret. A force-deleted
+    /// secret has no owner record, so secrets are also matched by their name, `WORKER--BINDING`.
     fn find_pin(&self, account: AccountId, secret: SecretId, name: &SecretName) -> Result<Option<Reason>, RecordError> {
         let (prefix, suffix) = name.as_str().rsplit_once("--").unwrap_or_default();
         let Some(worker) = self.secret_owner(secret)?.or(WorkerName::new(prefix).ok()) else { return Ok(None) };

@@ -14,7 +14,7 @@ impl State {
         Ok(readers)
     }
 
-    /// The time since which readers are recorded; `None` if they are not.
+    /// When read tracking began; `None` if it is not enabled yet.
     pub fn readers_since(&self) -> Result<Option<UnixMillis>, RecordError> {
         let record = self.read_control(key::ReadersSince)?;
         Ok(record.map(|record| record.since))

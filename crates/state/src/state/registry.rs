@@ -53,9 +53,9 @@ impl State {
         })
     }
 
-    /// Lists the registry's nodes by id, merged with the revoked nodes that it no longer lists. Clients rely on finding
-    /// every revoked node here. Unlisted nodes that left gracefully are omitted, because an autoscaler creates millions
-    /// of them.
+    /// Lists the registry's nodes by id, plus the revoked nodes that were deleted from the registry, because clients
+    /// rely on finding every revoked node here. Deleted nodes that left gracefully are omitted, because an autoscaler
+    /// creates millions of them.
     pub fn nodes_with_all_revoked(
         &self,
         after: Option<&Key>,
@@ -74,7 +74,8 @@ impl State {
             if last.is_some_and(|last| node > last) || items.len() > 2 * limit {
                 break;
             }
-            // This adds no duplicates: only a node that has left can be both in the registry and a former node.
+            // Skip nodes that left gracefully. Only those can also still be in the registry, so no node is listed
+            // twice.
             let former: FormerNodeRecord = decode(key, content)?;
             if former.departure.is_none() {
                 items.push((node, former.node));
@@ -170,7 +171,7 @@ impl State {
         Ok(None)
     }
 
-    /// `public_key` is the node's identity key.
+    /// Whether the node joined with this join token. `public_key` is the node's identity key.
     pub fn has_joined_with(
         &self,
         node: NodeId,
@@ -181,13 +182,14 @@ impl State {
         Ok(owner.is_some_and(|owner| owner.token == Some(token.token_id)) || token.enrolled.contains(&node))
     }
 
-    /// Returns true if an epoch has any envelopes. Those of a large fleet outlast the destruction of their epoch by a
-    /// few commands.
+    /// Returns whether an epoch has any envelopes. A destroyed epoch may still have some, because a large fleet's
+    /// envelopes are deleted over several commands.
     pub fn has_envelopes(&self, domain: &KeyDomain, epoch: KekEpoch) -> bool {
         self.scan_control(&Prefix::envelopes(domain, epoch)).next().is_some()
     }
 
-    /// The departures that wait for a new epoch of a domain, each with the newest epoch that those nodes know.
+    /// Lists a domain's KEK epochs that departed nodes know and that are not replaced yet, each with its record of
+    /// departures.
     pub fn list_waiting_departures(
         &self,
         domain: &KeyDomain,
@@ -230,7 +232,7 @@ impl State {
             .collect())
     }
 
-    /// Among the former nodes that were revoked, finds the one that held a domain for the longest.
+    /// Among the revoked former nodes, finds the last to lose access to a domain's new values.
     pub fn last_revoked(&self, domain: &KeyDomain) -> Result<Option<LastRevokedRecord>, RecordError> {
         self.read_control(key::LastRevoked { domain: domain.clone() })
     }

@@ -19,7 +19,7 @@ use crate::{
 /// The next step of a running rollout, or the reason why there is none.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RolloutStep {
-    /// Enough edges have failed, or all of a stage, so the candidates are dropped.
+    /// Drop the candidates, because the plan's failure threshold is reached or every edge of a stage has failed.
     Drop(Failures),
     /// The next stage begins. After the last one, the candidates are promoted.
     MoveOn,
@@ -87,8 +87,8 @@ impl Propagated {
         Ok(is_in_stage && !selection.failed.contains(&node) && self.is_edge_of(&reach.domain, node, &record)?)
     }
 
-    /// Returns the shortest interval for routine reports. It grows with the fleet, because each costs a control node a
-    /// handshake.
+    /// Returns the minimum interval between a node's routine reports. The interval grows with the fleet, because each
+    /// report costs a control node a handshake.
     pub fn report_interval(&self) -> Duration {
         let nodes = self.scan(&Prefix::keyspace(Keyspace::Node)).take(1000).count();
         (Duration::from_millis(60) * nodes as u32).max(Duration::from_secs(3))
@@ -119,8 +119,8 @@ impl State {
         Ok(dropped)
     }
 
-    /// Lists the dropped candidates to purge. Those of a deleted secret must stay hidden for as long as it can be
-    /// undeleted.
+    /// Lists the dropped candidates whose retention has expired. Skips the candidates of a secret that can still be
+    /// undeleted, because they must stay hidden from lookups after an undelete.
     pub fn list_expired_candidates(&self, now: UnixMillis) -> Result<Vec<(StoreId, SecretId, Version)>, RecordError> {
         let mut expired = Vec::new();
         for (secret, version, DroppedRecord { store, until, .. }) in self.list_dropped()? {
@@ -186,8 +186,8 @@ impl State {
         record: &RolloutRecord,
         now: UnixMillis,
     ) -> Result<RolloutStep, RecordError> {
-        // A stage that has failed on all its edges can never become healthy, and may be too small to reach the plan's
-        // failure threshold.
+        // Also fail the rollout if every edge of a stage has failed. Such a stage can never become healthy, and may be
+        // too small to reach the plan's failure threshold.
         let has_stage_failed =
             |survey: RolloutSurvey| survey.newest_stage().is_some_and(|newest| newest.failed == newest.edges);
         if let Some(failures) = &record.failures

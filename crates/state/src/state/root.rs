@@ -10,13 +10,15 @@ impl State {
         Ok(self.read_control(key::RootKeyRetired)?.map(|record| record.since))
     }
 
-    /// Returns true if a root key file opens an epoch. The envelopes of root keys sort first.
+    /// Returns whether an epoch has an envelope for a root key file. Such envelopes sort first, so only the first is
+    /// checked.
     pub fn has_root_envelope(&self, domain: &KeyDomain, epoch: KekEpoch) -> bool {
         let first = self.keys_of::<key::Envelope>(&Prefix::envelopes(domain, epoch)).next();
         first.is_some_and(|key| matches!(key.recipient, EnvelopeHolder::Root(_)))
     }
 
-    /// Counts the nodes for which an epoch is sealed. Their envelopes sort before that of the recovery key.
+    /// Counts the nodes that have an envelope for an epoch. Node envelopes sort just before the recovery key's
+    /// envelope, which ends the counted range.
     pub fn count_node_envelopes(&self, domain: &KeyDomain, epoch: KekEpoch) -> usize {
         let encode = |recipient| TypedKey::Envelope { domain: domain.clone(), epoch, recipient }.encode();
         self.control.count_between(&encode(EnvelopeHolder::Node(NodeId::new(0))), &encode(EnvelopeHolder::Recovery))

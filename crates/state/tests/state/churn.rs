@@ -16,7 +16,7 @@ fn edge_churn_does_not_grow_replica() {
 }
 
 #[test]
-fn node_list_includes_revoked_nodes_after_unlisting() {
+fn node_list_includes_revoked_nodes_deleted_from_registry() {
     let mut cluster = Cluster::bootstrap();
     for number in 3..=12 {
         cluster.apply(LEADER, CommandBody::RegisterNode { node: new_edge(number, &format!("edge-{number}")) }).unwrap();

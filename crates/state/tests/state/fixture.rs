@@ -46,7 +46,7 @@ pub(crate) fn dek(name: &str) -> DekId {
     DekId::from_bytes(id(name))
 }
 
-/// A session or a code has three records.
+/// Counts the records of sessions and sign-in codes. Each session or code has three.
 pub(crate) fn count_session_records(state: &state::State) -> usize {
     use state::Keyspace::{Session, SessionOf, SessionUntil};
     state.records().filter(|(key, _)| matches!(key.keyspace(), Some(Session | SessionOf | SessionUntil))).count()
@@ -60,7 +60,7 @@ pub(crate) fn request(name: &str, content: &str) -> RequestKey {
     RequestKey { id: RequestId::from_bytes(id(name)), fingerprint: hash(content) }
 }
 
-/// Bytes in the form of a sealed value of `length` bytes. The value id makes them different from others.
+/// Builds a fake sealed value for a plaintext of `length` bytes. Different value ids give different bytes.
 pub(crate) fn sealed(value_id: ValueId, dek: DekId, length: usize) -> SealedInput {
     let mut bytes = vec![value_id.as_bytes()[15]; length + SealedValue::HEADER_BYTES + SealedValue::TAG_BYTES];
     bytes[0] = SealedValue::FORMAT;

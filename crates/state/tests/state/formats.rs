@@ -307,7 +307,7 @@ fn oversized_command_is_rejected() {
 }
 
 #[test]
-fn command_shows_kind_and_length_only() {
+fn command_display_prints_only_kind_and_length() {
     let fixture = Fixture::new();
     let command = &fixture.log[0];
     assert_eq!(command.to_string(), format!("init-cluster ({} bytes)", command.encode().len()));

@@ -48,7 +48,7 @@ fn at(generation: u32, revision: u64) -> Position {
 }
 
 #[test]
-fn new_generation_starts_above_edges_and_stores_its_statement() {
+fn new_generation_starts_above_every_edge_revision() {
     let fixture = fixture();
     let begun = begin_generation(&fixture.state, &generation_plan(), signature).unwrap();
 
@@ -180,7 +180,7 @@ fn invalid_generation_plan_is_rejected_with_cause() {
 }
 
 #[test]
-fn generation_statement_round_trips_and_signs_every_byte() {
+fn generation_statement_round_trips_and_signature_covers_every_byte() {
     let signed = begin_generation(&fixture().state, &generation_plan(), signature).unwrap().signed;
     let bytes = signed.encode();
     assert_eq!(bytes.len(), 242);

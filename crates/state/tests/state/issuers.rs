@@ -18,7 +18,7 @@ use crate::{
 };
 
 #[test]
-fn rule_on_names_or_addresses_alone_is_rejected() {
+fn rule_without_identifying_claim_is_rejected() {
     let mut fixture = Fixture::with_issuers();
     for (preset, claim) in [
         (Preset::Github, "/ref"),
@@ -36,7 +36,7 @@ fn rule_on_names_or_addresses_alone_is_rejected() {
 }
 
 #[test]
-fn issuer_replacement_rejects_duplicate_keys_and_changed_purpose() {
+fn duplicate_issuer_or_incompatible_replacement_is_rejected() {
     let mut fixture = Fixture::with_issuers();
     let mut put = |issuer: &str, key: &str, client_id: Option<&str>| {
         let url = "https://kubernetes.default".to_owned();
@@ -63,7 +63,7 @@ fn issuer_replacement_rejects_duplicate_keys_and_changed_purpose() {
 }
 
 #[test]
-fn only_lookup_rules_replicate_and_are_deleted_with_consumer() {
+fn edges_receive_only_rules_that_map_to_existing_consumers() {
     let mut fixture = Fixture::with_issuers();
     let count = |fixture: &Fixture| {
         fixture.follower.records().filter(|(key, _)| key.keyspace() == Some(Keyspace::LookupRule)).count()

@@ -11,7 +11,7 @@ use super::{
     scripts::{data_keys, requests, roles, secrets_and_versions},
 };
 
-/// Revisions have no gaps, and a follower accepts each change set.
+/// Checks that revisions have no gaps, and that a follower accepts each change set.
 fn each_write_takes_one_revision() {
     let mut fixture = Fixture::new();
     for number in 0..40 {
@@ -23,9 +23,9 @@ fn each_write_takes_one_revision() {
 }
 
 #[test]
-fn each_apply_mutation_is_caught_by_a_test() {
+fn each_deliberate_bug_in_apply_is_caught_by_a_test() {
     if std::env::var_os("UPDATE_GOLDENFILES").is_some() {
-        // This would write the effects of the deliberate bugs into the scripts.
+        // Skip this test while golden files are regenerated, or they would record the deliberate bugs' output.
         return;
     }
 

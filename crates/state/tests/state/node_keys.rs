@@ -42,7 +42,7 @@ fn replace_both() -> Fixture {
 }
 
 #[test]
-fn node_key_replacement_rotates_past_pending_epoch_but_keeps_ca() {
+fn node_key_replacement_rotates_current_and_next_kek_epoch() {
     let mut fixture = replace_both();
     fixture.root(CommandBody::RotateKek { domains: Vec::new(), reseal: false }).result.unwrap();
 

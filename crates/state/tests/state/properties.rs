@@ -1,5 +1,4 @@
-//! Properties over random logs. Whatever the commands are, equal logs give equal states, and followers hold the same as
-//! leaders.
+//! Property tests over random logs: equal logs produce equal states, and followers hold the same records as the leader.
 
 use std::collections::BTreeMap;
 
@@ -30,8 +29,7 @@ struct Step {
 }
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {
-    // Most steps follow soon after one another. Some come after the grace of a data key, or after requests are
-    // forgotten.
+    // Most delays are short. Some are close to a data key's grace period, or to the lifetime of a cached request.
     let wait = prop_oneof![6 => 0..2_000_u32, 2 => 290_000..310_000_u32, 1 => 80_000_000..90_000_000_u32];
     let step = (any::<u8>(), any::<u8>(), any::<u8>(), any::<u8>(), wait).prop_map(|(kind, a, b, c, wait)| Step {
         kind,
@@ -224,7 +222,7 @@ fn run(steps: &[Step]) -> Fixture {
         });
     }
 
-    // Half of the logs rise to the newest level first.
+    // Half of the logs start by raising the feature level to the newest one.
     let last_level = if steps.len().is_multiple_of(2) { FEATURE_LEVEL_MAX.get() } else { 1 };
     for level in (2..=last_level).map(FeatureLevel::new) {
         let node = NodeId::new(1);
@@ -235,7 +233,7 @@ fn run(steps: &[Step]) -> Fixture {
 
     for step in steps {
         fixture.clock += u64::from(step.wait);
-        // Leaders change, and the next one's clock may be behind.
+        // Simulate leader changes, after which the new leader's clock may be behind.
         let ahead = fixture.clock;
         fixture.clock -= u64::from(step.c).min(fixture.clock);
 
@@ -456,7 +454,7 @@ proptest! {
     }
 
     #[test]
-    fn buckets_prove_every_record(steps in steps()) {
+    fn bucket_hashes_cover_every_record_and_match_state_root(steps in steps()) {
         let fixture = run(&steps);
         let state = fixture.state.propagated();
         let hashes = state.bucket_hashes();
@@ -504,7 +502,6 @@ proptest! {
     }
 }
 
-/// A clone keeps its contents, whatever happens to the original.
 #[test]
 fn clone_does_not_see_later_changes() {
     let mut fixture = Fixture::new();

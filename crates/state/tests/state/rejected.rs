@@ -167,7 +167,7 @@ fn empty_follower_accepts_first_change_set_of_any_generation() {
 }
 
 #[test]
-fn apply_of_a_newer_level_halts_and_changes_nothing() {
+fn command_from_newer_feature_level_halts_without_changing_state() {
     let mut fixture = Fixture::new();
     let before: Vec<_> = fixture.state.records().collect();
     let index = LogIndex::new(2);
@@ -178,7 +178,8 @@ fn apply_of_a_newer_level_halts_and_changes_nothing() {
     newer.level = level;
     assert_eq!(fixture.state.apply(index, &newer).unwrap_err(), Halt::Level { index, level, known });
 
-    // Skipping a level is an ordinary rejection, not a halt: deciding it needs no knowledge of that level.
+    // A raise that skips a feature level is rejected without a halt, because a node need not support a level to reject
+    // it.
     let raise = |to| fixture.command(operator("root"), None, CommandBody::RaiseFeatureLevel { to });
     assert_eq!(fixture.state.check_level(index, &raise(level), known), Ok(()));
 
@@ -290,7 +291,7 @@ fn load_rejects_inconsistent_records() {
 fn request_cache_evicts_oldest_first() {
     let mut fixture = chain().0;
     let name = |n: u64, content: &str| request(&format!("r{n}"), content);
-    // Each of these is rejected, and the rejection is remembered.
+    // The account already exists, so each of these requests is rejected, and its rejection is cached.
     let taken = || CommandBody::CreateAccount { account: account("acme"), name: "x".parse().unwrap() };
     for n in 0..3 {
         fixture.apply(operator("root"), Some(name(n, "a")), taken());
@@ -405,7 +406,7 @@ fn state_is_send_and_sync() {
 }
 
 #[test]
-fn epoch_beyond_open_epoch_limit_is_rejected() {
+fn new_kek_epoch_is_rejected_when_key_ring_is_full() {
     let mut fixture = Fixture::new();
     let domain = types::KeyDomain::global;
     let mut step = |epoch: u32, step| {

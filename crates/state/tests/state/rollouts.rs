@@ -123,7 +123,7 @@ fn failure() -> HealthOutcome {
     }
 }
 
-/// Lets the soak time pass, and returns the step that is due then.
+/// Lets the soak time pass, and returns the rollout's next step.
 fn soak(fixture: &mut Fixture, rollout: Position) -> RolloutStep {
     fixture.clock += SOAK_MS;
     let record = fixture.state.rollout(account("acme"), rollout).unwrap().unwrap();
@@ -140,7 +140,7 @@ fn read_versions(fixture: &Fixture, name: &str) -> (u64, usize) {
     (record.current.get(), record.versions.len())
 }
 
-/// Returns why a rollout has ended, and checks that nothing of it still runs.
+/// Returns why a rollout has ended, and checks that no records of the running rollout remain.
 fn read_end(fixture: &Fixture, rollout: Position) -> RolloutEnd {
     use Keyspace::{Rollout, RolloutHealth, Selection, Staged};
     assert!(
@@ -153,7 +153,7 @@ fn read_end(fixture: &Fixture, rollout: Position) -> RolloutEnd {
 }
 
 #[test]
-fn rollout_advances_only_when_all_edges_report_and_new_edge_is_healthy() {
+fn rollout_advances_once_all_reached_edges_report_and_stage_is_healthy() {
     let mut fixture = bootstrap();
     let id = start(&mut fixture, &PAIR, plan(&[canary(), share(50)]));
     assert_eq!(PAIR.map(|name| list_reached(&fixture, name)), [vec![2], vec![2]]);
@@ -226,7 +226,7 @@ fn failure_threshold_drops_all_candidates_and_audits_cause() {
 }
 
 #[test]
-fn failure_on_all_stage_edges_fails_rollout_below_threshold() {
+fn rollout_fails_when_every_edge_of_a_stage_fails() {
     let mut fixture = bootstrap();
     let id = start(&mut fixture, &PAIR, RolloutPlan { failures: 2, ..plan(&[canary(), share(50)]) });
     fixture.root(steer(id, RolloutAction::Pause)).result.unwrap();
@@ -236,7 +236,7 @@ fn failure_on_all_stage_edges_fails_rollout_below_threshold() {
 }
 
 #[test]
-fn percentage_selection_is_exact_stable_and_per_secret() {
+fn percentage_stage_selects_exact_and_stable_edge_set_for_each_secret() {
     let mut fixture = bootstrap();
     let mut choose = |name: &str, percent: u8| -> BTreeSet<u64> {
         start(&mut fixture, &[name], plan(&[share(percent)]));
@@ -251,7 +251,7 @@ fn percentage_selection_is_exact_stable_and_per_secret() {
 }
 
 #[test]
-fn percentage_stage_reselects_departed_edges_and_may_allow_silence() {
+fn percentage_stage_selects_new_edge_when_its_edge_leaves() {
     let mut fixture = bootstrap();
     let id = start(&mut fixture, &PAIR, RolloutPlan { silent_edges: 1, ..plan(&[share(10), share(30)]) });
 
@@ -275,7 +275,7 @@ fn percentage_stage_reselects_departed_edges_and_may_allow_silence() {
 }
 
 #[test]
-fn change_of_one_secret_overtakes_the_whole_rollout() {
+fn changing_one_secret_ends_the_rollout_for_all_its_secrets() {
     let account = account("acme");
     let store = store("main");
     let secret = secret("CERT");
@@ -349,7 +349,7 @@ fn change_of_one_secret_overtakes_the_whole_rollout() {
 }
 
 #[test]
-fn conditional_write_replaces_a_rollout_only_if_it_expects_its_version() {
+fn conditional_write_during_rollout_must_expect_candidate_version() {
     let mut fixture = bootstrap();
     let mut write = |same_as: Option<u64>, expect: u64, plan: RolloutPlan| {
         let same_as = same_as.map(Version::new);
@@ -395,7 +395,7 @@ fn conditional_write_replaces_a_rollout_only_if_it_expects_its_version() {
 }
 
 #[test]
-fn largest_deletion_has_room_to_end_all_rollouts_of_a_store() {
+fn largest_deletion_ends_all_rollouts_of_a_store_in_one_change_set() {
     let mut fixture = bootstrap_at(FEATURE_LEVEL_MAX);
     let account = account("acme");
     let store = store("main");
@@ -421,7 +421,7 @@ fn largest_deletion_has_room_to_end_all_rollouts_of_a_store() {
 }
 
 #[test]
-fn default_plan_skips_urgent_writes_and_bare_candidates() {
+fn default_plan_applies_to_current_values_written_without_a_plan() {
     let mut fixture = bootstrap();
     let account = account("acme");
     let store = store("main");
@@ -455,7 +455,7 @@ fn default_plan_skips_urgent_writes_and_bare_candidates() {
 }
 
 #[test]
-fn aborted_rollout_outdates_only_backup_that_contains_it() {
+fn aborting_rollout_outdates_backup_taken_while_it_ran() {
     for is_saved in [false, true] {
         let mut fixture = bootstrap();
         let id = start(&mut fixture, &PAIR, plan(&[canary()]));
@@ -487,7 +487,7 @@ fn oldest_finished_rollouts_are_pruned_first() {
 }
 
 #[test]
-fn deleted_secret_is_kept_without_the_candidate_of_its_rollout() {
+fn secret_deleted_during_rollout_loses_its_candidate() {
     let mut fixture = bootstrap();
     start(&mut fixture, &PAIR, plan(&[canary()]));
 

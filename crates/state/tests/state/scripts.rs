@@ -94,7 +94,7 @@ scripts! {
 
 struct Script {
     fixture: Fixture,
-    /// Names by the hex ids that were made from them.
+    /// Maps each hex id to the name that it was derived from.
     names: BTreeMap<String, String>,
 }
 

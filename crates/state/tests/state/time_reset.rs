@@ -42,7 +42,7 @@ fn roll(fixture: &mut Fixture, name: &str, grace_days: u64) {
         .unwrap();
 }
 
-/// A cluster that has been used before and while its clocks were ahead.
+/// Builds a cluster that applied commands first at the correct time, and then with its clocks far ahead.
 fn run_ahead() -> Fixture {
     let mut fixture = Fixture::bootstrapped_at(9);
     for (name, days) in [("ana", 90), ("expired", 1), ("revoked", 900), ("rolled-before", 900), ("rolled-since", 900)] {
@@ -100,7 +100,7 @@ fn time_reset_restores_only_tokens_expired_by_clock_skew() {
 }
 
 #[test]
-fn stale_stamp_and_retried_reset_do_not_move_time() {
+fn log_time_ignores_pre_reset_timestamps_and_retried_reset() {
     let mut fixture = run_ahead();
     let id = Some(request("one", "reset"));
     let first = fixture.apply(operator("root"), id, RESET).result.unwrap();

@@ -35,7 +35,8 @@ pub(crate) fn create(view: &mut View<'_>, consumer: &ConsumerRef) -> Verdict<Rep
     Ok(ReplyBody::ConsumerCreated)
 }
 
-/// Deletes a consumer with everything that belongs to it. The limits ensure that this fits into one change set.
+/// Deletes a consumer with everything that belongs to it, such as tokens and bindings. Their number is limited, so the
+/// deletion fits into one change set.
 pub(crate) fn delete(view: &mut View<'_>, consumer: &ConsumerRef) -> Verdict<ReplyBody> {
     check_consumer_exists(view, consumer)?;
 
@@ -171,7 +172,7 @@ pub(crate) fn bind(
             return reject(Reason::BindingExists { consumer: consumer.clone(), binding: name.clone() });
         }
         Some(bound) => {
-            // The old target may be in a different store from the new one.
+            // Replacing a binding also requires the permission to unbind the old target, which may be in another store.
             gate::permit(
                 identity,
                 CommandKind::Unbind.right(),
@@ -199,8 +200,10 @@ pub(crate) fn bind(
     Ok(ReplyBody::Bound { target })
 }
 
-/// Programs get the secrets of a bound store as variables, and a binding with the same name takes precedence. Such a
-/// binding effectively replaces a secret of that store, so it requires the permission to unbind there.
+/// Checks that the caller may create a binding that shadows a secret of a store that the consumer has bound.
+///
+/// Programs get a bound store's secrets as variables, and a binding with the same name takes precedence. The binding
+/// effectively replaces the secret, so it requires the permission to unbind in the secret's store.
 fn check_shadowing(view: &View<'_>, identity: &Identity, consumer: &ConsumerRef, name: &BindingName) -> Verdict<()> {
     let variable = name.as_str().replace('$', "_");
     let is_shadowed =
@@ -217,8 +220,8 @@ fn check_shadowing(view: &View<'_>, identity: &Identity, consumer: &ConsumerRef,
     Ok(())
 }
 
-/// Finds the target and its name, and checks that the consumer may use it. For a whole store, lookups check the scopes
-/// of each secret.
+/// Finds the secret or store to bind, and checks that the consumer may use it. When a whole store is bound, the scopes
+/// of its secrets are checked later, on each lookup.
 pub(crate) fn resolve_target(
     view: &View<'_>,
     consumer: &ConsumerRef,

@@ -1,5 +1,5 @@
-//! Issuer options. A client secret counts as a use of its KEK epoch, so a rotation reseals the secret before the epoch
-//! is destroyed.
+//! Issuer options. An issuer's OAuth client secret counts as a use of the KEK epoch that protects it, so a KEK rotation
+//! must reseal the client secret before it can destroy that epoch.
 
 use types::{DekId, IssuerName};
 

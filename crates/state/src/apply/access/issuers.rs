@@ -36,7 +36,7 @@ pub(crate) fn put(
     let all = view.state.issuers()?;
     match view.read(key::Issuer { issuer: issuer.clone() })? {
         Some(_) if !replace => return reject(Reason::IssuerExists { issuer: issuer.clone() }),
-        // The existing rules were written for the old issuer's claims.
+        // Reject incompatible settings, because the existing rules were written for the old issuer's claims.
         Some(old) if !is_compatible(&old.settings) => {
             return reject(Reason::IssuerDiffers { issuer: issuer.clone() });
         }
@@ -47,7 +47,8 @@ pub(crate) fn put(
         _ => {}
     }
 
-    // A token resolves to only one of two indistinguishable issuers, so it could be matched against the wrong rules.
+    // Reject an issuer that shares its URL, client id and a key with another. A JWT would resolve to only one of the
+    // two, and could be matched against the wrong rules.
     let is_twin = |other: &IssuerRecord| {
         other.settings.url == settings.url
             && other.settings.client_id == settings.client_id
@@ -58,7 +59,7 @@ pub(crate) fn put(
     }
 
     let reply = write_issuer(view, issuer, settings, published);
-    // Only new issuers get these options by default, because they could widen access under an existing one.
+    // Enable these options by default only for a new issuer. For an existing issuer, they could widen access.
     if has_options && settings.client_id.is_some() && view.state.issuer(issuer)?.is_none() {
         issuer_options::edit(view, issuer, &[IssuerEdit::AllRules(true), IssuerEdit::Userinfo(true)])?;
     }
@@ -80,8 +81,8 @@ fn write_issuer(
     ReplyBody::IssuersChanged
 }
 
-/// Stores keys that a node has fetched. `modified` is the record's timestamp when the fetch began, so that a slow fetch
-/// cannot undo a later change.
+/// Stores the public keys that a node has fetched from an issuer. `modified` is the issuer record's timestamp when the
+/// fetch began. It must still match, so that a slow fetch cannot undo a later change.
 pub(crate) fn note_keys(
     view: &mut View<'_>,
     issuer: &IssuerName,
@@ -181,7 +182,7 @@ pub(crate) fn remove_rules(
     Ok(())
 }
 
-/// Invalidates the rule's logins immediately. Their records stay until they expire.
+/// Deletes a rule, which invalidates its logins immediately. The login records are removed when they expire.
 fn remove_rule(view: &mut View<'_>, rule: &RuleRef) {
     view.delete(key::Rule { rule: rule.clone() });
     view.delete(key::RuleLogins { rule: rule.clone() });

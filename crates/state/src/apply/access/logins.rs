@@ -73,7 +73,7 @@ pub(crate) fn create(view: &mut View<'_>, login: &NewLogin) -> Verdict<ReplyBody
     Ok(ReplyBody::LoggedIn { expires })
 }
 
-/// Returns the result of a rule, unless the rule was deleted after the token had matched it.
+/// Returns the access that a matched rule grants. Rejects the command if the rule was deleted after the JWT matched it.
 pub(crate) fn find_result(view: &View<'_>, matched: &RuleMatch) -> Verdict<RuleResult> {
     match view.read(key::Rule { rule: matched.rule.clone() })? {
         Some(record) if record.made == matched.made => Ok(record.result),
@@ -137,8 +137,8 @@ pub(crate) fn sweep(view: &mut View<'_>) -> Result<(), Halt> {
     Ok(())
 }
 
-/// Prevents a login from creating a token that outlives it. Operator tokens are denied altogether, because even a
-/// short-lived one could create the next. The same goes for issuers, rules and control nodes.
+/// Prevents a login from creating access that outlives the login. A login may not create any operator token, because
+/// even a short-lived token could create another. For the same reason, it may not add issuers, rules or control nodes.
 pub(crate) fn check_new_token(view: &View<'_>, caller: TokenId, body: &CommandBody) -> Verdict<()> {
     let reject_login = |reason: Reason| if view.has(key::Login { token: caller }) { reject(reason) } else { Ok(()) };
     let expires: Option<UnixMillis> = match body {

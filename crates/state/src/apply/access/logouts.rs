@@ -20,7 +20,8 @@ pub(crate) fn revoke_own(view: &mut View<'_>, identity: &Identity) -> Verdict<Re
     }
 }
 
-/// Matches by issuer and subject, so that it also finds logins from before the user was renamed.
+/// Revokes all logins of a user. Logins are matched by issuer and subject, to include those from before the user was
+/// renamed.
 pub(crate) fn revoke_person(view: &mut View<'_>, user: &PrincipalName) -> Verdict<ReplyBody> {
     let mut logins = Vec::new();
     let mut matched = BTreeSet::new();

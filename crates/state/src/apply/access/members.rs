@@ -82,7 +82,8 @@ pub(crate) fn revoke(view: &mut View<'_>, member: &MemberRef, grant: Grant) -> V
     Ok(ReplyBody::RoleRevoked)
 }
 
-/// Adds a role, which must be within the member's home. Returns whether it is new.
+/// Grants a role to a member. The role's scope must be within the member's home (its account, or the cluster). Returns
+/// false if the member already had the role.
 fn add_grant(view: &View<'_>, member: &MemberRef, record: &mut MemberRecord, grant: Grant) -> Verdict<bool> {
     if !member.home().covers(grant.scope) {
         return reject_beyond_home(member, grant.scope);
@@ -97,7 +98,7 @@ fn add_grant(view: &View<'_>, member: &MemberRef, record: &mut MemberRecord, gra
     Ok(true)
 }
 
-/// Rejects a scope that is outside a member's home.
+/// Returns the rejection for a scope outside the account that the member belongs to.
 pub(crate) fn reject_beyond_home<T>(member: &MemberRef, scope: GrantScope) -> Verdict<T> {
     let member = member.clone();
     reject(match scope {

@@ -14,7 +14,7 @@ use crate::{
 
 pub(crate) const RECOVERY_GRANT: Grant = Grant { role: Role::SuperAdministrator, scope: GrantScope::Cluster };
 
-/// The parts of a token that are new even if it replaces another one.
+/// The fields of a new operator token that are supplied by the command, even when it replaces an existing token.
 pub(crate) struct NewToken {
     pub(crate) token: TokenId,
     pub(crate) hash: [u8; 32],
@@ -57,7 +57,7 @@ fn build_record(view: &View<'_>, new: &NewToken, name: &PrincipalName, grants: &
     OperatorTokenRecord { token_id: token, name: name.clone(), grants: grants.to_vec(), created: view.time, expires }
 }
 
-/// Creates a token with a permission, either with roles of its own or with those of a member.
+/// Creates a token with the Read or Edit permission. The token either has its own roles, or uses a member's roles.
 pub(crate) fn create_with_terms(
     view: &mut View<'_>,
     new: &NewToken,
@@ -249,7 +249,7 @@ pub(crate) fn list_administrators(view: &View<'_>) -> Result<Vec<TokenId>, Halt>
     Ok(found)
 }
 
-/// Removes as many expired tokens that match `filter` as fit into one command, and returns their number.
+/// Removes expired tokens that match `filter`, up to the limit for one command. Returns how many were removed.
 pub(crate) fn drop_expired(view: &mut View<'_>, filter: impl Fn(&Operator) -> bool) -> Result<usize, Halt> {
     let mut expired = Vec::new();
     visit_operators(view, |operator| {
@@ -269,8 +269,10 @@ pub(crate) fn drop_expired(view: &mut View<'_>, filter: impl Fn(&Operator) -> bo
     Ok(expired.len())
 }
 
-/// Calls `visit` for each token that existed before this command, with this command's changes applied. Skips logins:
-/// they count against no token limit, and the cluster must stay accessible when their provider is down.
+/// Calls `visit` for each operator token that existed before this command, with this command's changes applied.
+///
+/// Logins are skipped. They do not count against token limits, and must not count as the last administrator, because
+/// their identity provider may be down.
 pub(crate) fn visit_operators(view: &View<'_>, mut visit: impl FnMut(&Operator)) -> Result<(), Halt> {
     for key in view.state.keys_of::<key::OperatorToken>(&Prefix::keyspace(Keyspace::OperatorToken)) {
         let Some(record) = view.read(key)? else { continue };

@@ -3,7 +3,7 @@
 //! Only the read token is sent to an edge.
 //!
 //! **Invariants**
-//! 1. No role implies a grant. A grant is deleted with its consumer or member.
+//! 1. Read grants are always explicit: no role implies one. A grant is deleted with its consumer or member.
 //! 2. A read token expires no later than its login or grant, and the command that revokes either also deletes the
 //!    token.
 //! 3. Read tokens do not count against their consumer's limit. When their own limits are reached, the oldest token is
@@ -61,7 +61,7 @@ pub(crate) fn create(
     match find_active(view, consumer, member)? {
         None => view.put(make_key(consumer, member), &ReadGrantRecord { created: view.time, expires }),
         Some(same) if same.expires == expires => {}
-        // A restore replays revocations, but could not replay a shortened expiry.
+        // Reject a change of expiry. After a restore, revocations are replayed, but a shortened expiry would be lost.
         Some(_) => return reject(Reason::ReadGrantExists { consumer: consumer.clone(), member: member.name.clone() }),
     }
     Ok(ReplyBody::ReadGrantChanged { member: member.clone() })
@@ -113,7 +113,7 @@ fn evict_tokens(view: &mut View<'_>, login: TokenId) -> Result<(), Halt> {
     let mut tokens = list_tokens(view)?;
     tokens.sort_by_key(|(_, record)| std::cmp::Reverse(record.token.created));
 
-    // Both counts include the new token.
+    // Start both counts at 1, to include the token that is about to be created.
     let mut kept = 1;
     let mut kept_of_login = 1;
     for (key, ReadTokenRecord { token, .. }) in tokens {

@@ -47,7 +47,7 @@ pub(crate) fn check(view: &View<'_>, issuer: &IssuerName, settings: &IssuerSetti
         }
     }
 
-    // The rule must require an exact value for at least one of them.
+    // The rule must require an exact value for at least one identifying claim.
     let mut present = needed.iter().filter(|pointer| has_exact(claims, pointer)).peekable();
     if present.peek().is_none() {
         return reject(Reason::RuleTooWide { claims: list_names(&needed) });
@@ -60,7 +60,8 @@ pub(crate) fn check(view: &View<'_>, issuer: &IssuerName, settings: &IssuerSetti
     Ok(())
 }
 
-/// Checks that each existing rule of an issuer has an identifying claim of its new preset.
+/// Before an issuer switches to `preset`, checks that each of its rules has a claim that identifies callers under that
+/// preset.
 pub(crate) fn check_existing(view: &View<'_>, issuer: &IssuerName, preset: Preset) -> Verdict<()> {
     for (rule, record) in view.state.rules_of(issuer)? {
         if !has_id_of(&record.claims, preset) {
@@ -82,7 +83,8 @@ fn has_id_of(claims: &Claims, preset: Preset) -> bool {
     preset.identifying_claims().iter().any(|pointer| has_exact(claims, pointer))
 }
 
-/// Detects a rule for a self-managed GitHub or GitLab: it has a subject without an id, or an id without a subject.
+/// Returns the GitHub or GitLab preset if the claims look like a rule for a self-managed instance. Such a rule has
+/// either a subject like `repo:…` but no id claim, or one of the preset's id claims but no subject.
 fn find_missing_preset(claims: &Claims) -> Option<Preset> {
     let is_match = |&(preset, prefix): &(Preset, &str)| match claims.get("/sub") {
         Some(subject) => subject.starts_with(prefix) && !has_id_of(claims, preset),
@@ -91,7 +93,8 @@ fn find_missing_preset(claims: &Claims) -> Option<Preset> {
     [(Preset::Github, "repo:"), (Preset::Gitlab, "project_path:")].into_iter().find(is_match).map(|(preset, _)| preset)
 }
 
-/// Providers have many names for a person's groups, such as `cognito:groups` and `/realm_access/roles`.
+/// Whether a claim lists a person's groups or roles. Providers use many names for that claim, such as `cognito:groups`
+/// and `/realm_access/roles`.
 fn is_groups_claim(pointer: &str, knows_variants: bool) -> bool {
     let path = pointer.replace("~1", "/");
     let last = path.rsplit(['/', ':']).next().unwrap_or_default().to_ascii_lowercase();

@@ -4,7 +4,7 @@
 //! **Invariants**
 //! 1. A code starts at most one session, because one command removes the code and stores the session.
 //! 2. A session has no permissions of its own. It acts as its token, and is removed with it.
-//! 3. A token has at most [`SESSIONS_PER_TOKEN_MAX`] sessions, and as many codes.
+//! 3. A token has at most [`SESSIONS_PER_TOKEN_MAX`] sessions. The same limit applies separately to its sign-in codes.
 
 use std::time::Duration;
 
@@ -53,7 +53,7 @@ pub(crate) fn remove_all(view: &mut View<'_>, token: TokenId) -> Result<(), Halt
     Ok(())
 }
 
-/// Removes a few sessions and codes that have expired.
+/// Removes a bounded number of expired sessions and sign-in codes.
 pub(crate) fn sweep(view: &mut View<'_>) -> Result<(), Halt> {
     let all = Prefix::keyspace(Keyspace::SessionUntil);
     let state = view.state;
@@ -72,8 +72,8 @@ fn require_token(identity: &Identity) -> Verdict<&OperatorTokenRecord> {
     }
 }
 
-/// Stores a session or a code, and returns its expiry. At the limit, evicts the oldest one, so that abandoned sessions
-/// cannot lock anybody out.
+/// Stores a session or a sign-in code, and returns its expiry. If the token is at its limit, the oldest one is evicted,
+/// so that abandoned sessions cannot lock anybody out.
 fn insert(
     view: &mut View<'_>,
     token: &OperatorTokenRecord,
@@ -123,8 +123,9 @@ fn list_of_token(view: &View<'_>, token: TokenId) -> Result<Vec<([u8; 32], Sessi
 }
 
 impl State {
-    /// Returns the hash of the token behind a session or a code, or `None` if that is unknown or has expired. Uses the
-    /// later of `now` and log time. The caller must check that the token itself is still valid.
+    /// Returns the hash of the operator token that a session or sign-in code belongs to. Returns `None` if the session
+    /// or code is unknown, or has expired by the later of `now` and log time. The caller must check that the token
+    /// itself is still valid.
     pub fn token_of_session(
         &self,
         stage: SessionStage,

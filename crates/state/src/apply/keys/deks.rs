@@ -29,7 +29,7 @@ pub(crate) fn count_use(view: &mut View<'_>, account: AccountId, store: StoreId,
         return reject(Reason::DataKeyNotCurrent);
     }
 
-    // A key of an earlier era may have been deleted.
+    // The account may still list an outdated data key that was deleted, so treat a missing key as not current.
     let dek = view.require(key::Dek { account, dek: value.dek }, || Reason::DataKeyNotCurrent)?;
     if dek.era != settings.dek_era {
         return reject(Reason::DataKeyExposed);
@@ -47,8 +47,8 @@ pub(crate) fn count_use(view: &mut View<'_>, account: AccountId, store: StoreId,
     Ok(())
 }
 
-/// Installs the new data key that accompanies a value. If another key has become current meanwhile, the proposer must
-/// seal the value again with that key.
+/// Installs the new data key that was sent with a value, if any. If another key has become current meanwhile, the
+/// command is rejected, and the proposer must seal the value again with the current key.
 pub(crate) fn install_if_new(view: &mut View<'_>, account: AccountId, new_dek: Option<&NewDek>) -> Verdict<()> {
     match new_dek {
         Some(dek) => install(view, account, dek, true, RejectionKind::Reseal),
@@ -162,7 +162,8 @@ fn check_wrap(view: &View<'_>, wrap: &WrappedDek, stale: RejectionKind) -> Verdi
     }
 }
 
-/// Updates the epochs' use counts for a data key that belongs to no account.
+/// Updates the use counts of KEK epochs when wrap `old` is replaced by `new`, for a data key that belongs to no
+/// account.
 pub(crate) fn replace_wrap(view: &mut View<'_>, old: Option<&WrappedDek>, new: Option<&WrappedDek>) -> Verdict<()> {
     if let Some(new) = new {
         check_wrap(view, new, RejectionKind::Reseal)?;
@@ -204,7 +205,7 @@ pub(crate) fn rewrap(view: &mut View<'_>, items: &[Rewrap]) -> Verdict<ReplyBody
     Ok(ReplyBody::DeksRewrapped { count })
 }
 
-/// Starts a new era, in which no existing data key may seal new values. Returns its number.
+/// Stops all existing data keys from sealing new values, by incrementing the data key era. Returns the new era.
 pub(crate) fn begin_era(view: &mut View<'_>) -> Verdict<u32> {
     let mut settings = view.settings()?;
     settings.dek_era = settings.dek_era.saturating_add(1);

@@ -28,7 +28,7 @@ pub(crate) fn read_store_domain(view: &View<'_>, store: StoreId) -> Result<KeyDo
     Ok(view.read(key::StoreDomain { store })?.unwrap_or_else(KeyDomain::global))
 }
 
-/// Sets the domain of a store, or the default of an account.
+/// Sets a store's key domain, or an account's default key domain.
 pub(crate) fn assign(view: &mut View<'_>, key: impl RecordKey<Record = KeyDomain>, domain: &KeyDomain) -> Verdict<()> {
     if domain.is_global() {
         view.delete(key);

@@ -35,7 +35,8 @@ pub(crate) fn change_settings(view: &mut View<'_>, edits: &[KeyEdit]) -> Verdict
     Ok(ReplyBody::KeySettingsChanged)
 }
 
-/// Requests a new KEK for the given domains, or for all if there are none. Extends a rotation that is in progress.
+/// Requests a new KEK for each of `domains`, or for every domain if the list is empty. If a rotation is in progress,
+/// the domains are added to it.
 pub(crate) fn request(view: &mut View<'_>, domains: &[KeyDomain], reseal: bool) -> Verdict<ReplyBody> {
     let newest = list_newest_epochs(view);
     if let Some(unknown) = domains.iter().find(|domain| newest.iter().all(|(known, _)| known != *domain)) {

@@ -32,16 +32,19 @@ pub(crate) fn step_epoch(
         KekStep::Activate => {
             let record = find_epoch(view, domain, epoch, &[KekState::Announced])?;
             if view.supports(Feature::KekRotation)? {
-                // A revocation has activated a later epoch meanwhile, and the revoked node may have this one.
+                // Reject the epoch if a node revocation has activated a later one meanwhile, because the revoked node
+                // may know the announced KEK.
                 if view.state.active_kek_epoch(domain)?.is_some_and(|active| active.n > epoch) {
                     return reject(Reason::EpochOvertaken { epoch, domain: domain.clone() });
                 }
-                // Whoever has the old KEK also has the existing data keys, even after they are rewrapped.
+                // Stop sealing with the existing data keys. Anyone with the old KEK knows them, even after they are
+                // rewrapped.
                 deks::begin_era(view)?;
             }
             activate(view, record)?;
         }
-        // An active epoch retires only when another one becomes active. So there is always one for new data keys.
+        // Only an announced epoch can be retired directly. An active epoch retires when its successor is activated, so
+        // there is always an active epoch to wrap new data keys.
         KekStep::Retire => {
             let record = find_epoch(view, domain, epoch, &[KekState::Announced])?;
             put_epoch(view, KekEpochRecord { state: KekState::Retired, ..record });
@@ -141,8 +144,8 @@ fn destroy(view: &mut View<'_>, domain: &KeyDomain, epoch: KekEpoch) -> Verdict<
     Ok(())
 }
 
-/// Deletes the records of all but the newest destroyed epochs. Every edge holds these records, and every write scans
-/// them.
+/// Deletes the records of old destroyed epochs, and keeps the newest few. Epoch records must not accumulate, because
+/// every edge holds them and every write scans them.
 fn delete_old_records(view: &mut View<'_>, domain: &KeyDomain) -> Verdict<()> {
     let mut destroyed = Vec::new();
     for key in view.state.keys_of::<key::KekEpoch>(&Prefix::kek_epochs(domain)) {
@@ -191,7 +194,8 @@ pub(crate) fn put_envelopes(
         }
         match recipient {
             EnvelopeHolder::Node(node) => check_key_holder(view, *node, domain)?,
-            // The command was built before the root key was retired. Do not reject it: it may be a revocation.
+            // Skip an envelope for a root key that was retired after the command was built. Rejecting the whole command
+            // could block a node revocation.
             EnvelopeHolder::Root(_) if view.has(key::RootKeyRetired) => continue,
             EnvelopeHolder::Root(_) | EnvelopeHolder::Recovery => {}
         }

@@ -6,7 +6,7 @@
 //! **Invariants**
 //! 1. A job misses no value. Once it has started, new values are rejected unless they are sealed as the job would seal
 //!    them. Deleting or undeleting a secret does not change its position in the job's order.
-//! 2. A data key is deleted only if no stored value uses it, and no new value may.
+//! 2. A data key is deleted only when no stored value uses it, and it can no longer seal new values.
 
 use types::{SecretId, StoreId, ValueId};
 
@@ -19,7 +19,8 @@ use crate::{
     record::{ResealRecord, SecretRecord, ValueRecord},
 };
 
-/// Starts the job for all values. A running job continues instead, unless keys were replaced since it started.
+/// Starts the cluster-wide reseal job. If that job is already running, it continues, or starts over if keys were
+/// replaced since it began.
 pub(crate) fn start(view: &mut View<'_>) -> Verdict<ReplyBody> {
     let era = view.settings()?.dek_era;
     if !view.read(key::Reseal { store: None })?.is_some_and(|job| job.ended.is_none() && job.era == era) {
@@ -29,7 +30,7 @@ pub(crate) fn start(view: &mut View<'_>) -> Verdict<ReplyBody> {
     Ok(ReplyBody::ResealStarted)
 }
 
-/// Starts the job for a store whose domain has changed. An earlier job for the store starts over.
+/// Starts the reseal job for a store whose key domain has changed. An earlier job for the store starts over.
 pub(crate) fn start_for_store(view: &mut View<'_>, store: StoreId) {
     put_new_job(view, Some(store), 0);
 }
@@ -111,7 +112,7 @@ fn replace_value(view: &mut View<'_>, step: &ResealStep, resealed: &ResealedValu
     Ok(true)
 }
 
-/// Finds the record that lists a value: that of the secret, or of its deleted copy.
+/// Finds the secret record that has `value` among its versions: either the live secret, or the copy kept for undelete.
 fn find_owner(view: &View<'_>, store: StoreId, secret: SecretId, value: ValueId) -> Result<Option<SecretRecord>, Halt> {
     let lists_value = |record: &SecretRecord| record.versions.iter().any(|entry| entry.value_id == value);
     match view.read(key::Secret { store, secret })?.filter(lists_value) {
@@ -120,18 +121,18 @@ fn find_owner(view: &View<'_>, store: StoreId, secret: SecretId, value: ValueId)
     }
 }
 
-/// Deletes the data keys that a job has freed, and finishes the job when none is left.
+/// Deletes a batch of the data keys that a reseal has left unused, and finishes the job once all of them are deleted.
 pub(crate) fn finish(view: &mut View<'_>, progress: ResealCursor) -> Verdict<ReplyBody> {
     let job = find_job(view, progress)?;
     let deleted = delete_unused(view)?;
-    // There may be more. The leader repeats this command, so the job is never reported as finished while old keys
-    // remain.
+    // After a full batch, more unused keys may remain, so leave the job unfinished. The leader repeats this command.
     if deleted == (ReplyBody::UnusedDeksDeleted { count: ITEMS_MAX as u32 }) {
         return Ok(deleted);
     }
 
     if progress.job.is_none() {
-        // The job for all values has recounted the values that earlier per-store jobs could not open.
+        // Delete earlier per-store jobs. They were kept to report unreadable values, which the cluster-wide job has now
+        // counted again.
         for (store, other) in view.state.reseals()? {
             if other.ended.is_some_and(|ended| ended <= job.began) {
                 view.delete(key::Reseal { store });

@@ -22,7 +22,7 @@ pub(crate) fn admit(view: &mut View<'_>, admission: &Admission, enrol: &EnrolNod
         _ => return reject(Reason::NoRule { rule: admission.matched.rule.clone() }),
     };
 
-    // A retry gets the same response.
+    // If this edge was already admitted, the command is a retry, so return the same response.
     if let Some(node) = view.state.find_admitted_node(machine, &enrol.node.public_key)? {
         return Ok(ReplyBody::NodeEnrolled { node });
     }

@@ -13,7 +13,7 @@ use crate::{
     record::{AuthorityRecord, CertifiedRecord, FormerAuthority, JoinTokenRecord, TrustRecord},
 };
 
-/// How many nodes a rejection names.
+/// Maximum number of node names listed in a rejection.
 const NAMED_MAX: usize = 8;
 
 /// Reads the trusted CAs and the issuing one. If there is no trust record yet, derives it from the first CA.
@@ -50,7 +50,8 @@ pub(crate) fn rotate(view: &mut View<'_>, identity: &Identity, new: &RotateAutho
         drop_by,
     });
     if trust.exposed.take().is_some() {
-        // Whoever has the last key may also have the keys before it.
+        // An attacker with the outgoing CA's key may also have the older CAs' keys, so trust none of them for longer
+        // than the outgoing CA.
         for former in &mut trust.former {
             former.keep_until = former.keep_until.min(keep_until);
             former.drop_by = former.drop_by.into_iter().chain(drop_by).min();
@@ -71,8 +72,8 @@ pub(crate) fn rotate(view: &mut View<'_>, identity: &Identity, new: &RotateAutho
     Ok(ReplyBody::AuthorityRotated { authority: new.number })
 }
 
-/// The new key must be encrypted for everyone who had the old one. Only the recovery key and active control nodes may
-/// be recipients.
+/// Checks that the new CA key is encrypted for everyone who had the old one. Only the recovery key and active control
+/// nodes may be recipients.
 fn check_recipients(view: &View<'_>, before: &AuthorityRecord, new: &AuthorityRecord) -> Verdict<()> {
     for (recipient, _) in &new.envelopes {
         match recipient {
@@ -105,7 +106,8 @@ fn revoke_join_tokens(view: &mut View<'_>) -> Verdict<()> {
     Ok(())
 }
 
-/// Drops former CAs: all of them if an operator calls, and only those that are due if a node does.
+/// Stops trusting former CAs. An operator's command drops all of them. A control node's command drops only those that
+/// are due for removal.
 pub(crate) fn finish(view: &mut View<'_>, identity: &Identity, number: u32, force: bool) -> Verdict<ReplyBody> {
     let (mut trust, _) = read_authorities(view)?;
     if trust.issuing != number {
@@ -180,7 +182,7 @@ pub(crate) fn mark_exposed(view: &mut View<'_>) -> Verdict<()> {
     Ok(())
 }
 
-/// Checks that an envelope holds the key of the issuing CA.
+/// Checks that `number` identifies the issuing CA, so that a joining node is not given the key of a replaced CA.
 pub(crate) fn check_number(view: &View<'_>, number: u32) -> Verdict<()> {
     let (trust, _) = read_authorities(view)?;
     if trust.issuing == number {

@@ -1,8 +1,8 @@
 //! Graceful removal of edges and relays, since feature level 8.
 //!
-//! An autoscaler removes machines all day, and a new KEK costs an envelope for every node. A departure therefore
-//! invalidates the node's identity immediately, but only records that its epochs must be replaced. The leader replaces
-//! them once for all nodes that have left meanwhile.
+//! An autoscaler removes machines constantly, and each new KEK needs an envelope for every node. A departure therefore
+//! invalidates the node's identity immediately, but only records that its KEK epochs must be replaced. The leader later
+//! runs one replacement for all nodes that have left meanwhile.
 //!
 //! | when | registry, which edges hold too | only at control nodes |
 //! |---|---|---|
@@ -119,7 +119,7 @@ fn note_revoked(view: &mut View<'_>, node: NodeId) -> Result<(), Halt> {
     Ok(())
 }
 
-/// Deletes former nodes from the registry, and thus from every replica. Skips nodes that are not due.
+/// Deletes former nodes from the registry, and thus from every replica. Skips nodes that must stay listed for now.
 pub(crate) fn unlist(view: &mut View<'_>, nodes: &[NodeId]) -> Verdict<ReplyBody> {
     let highest = registry::complete_indexes(view)?.highest;
     let mut count = 0;

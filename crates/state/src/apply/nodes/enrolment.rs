@@ -163,7 +163,7 @@ pub(crate) fn provision_keys(view: &mut View<'_>, enrol: &EnrolNode) -> Verdict<
 
     for item in &enrol.envelopes {
         let epoch = view.read(key::KekEpoch { domain: item.domain.clone(), epoch: item.epoch })?;
-        // An epoch that was destroyed meanwhile is not needed any more.
+        // Skip the envelope of an epoch that was destroyed after the command was built.
         if epoch.is_some_and(|epoch| epoch.state != KekState::Destroyed) {
             keks::put_envelopes(
                 view,
@@ -206,7 +206,7 @@ pub(crate) fn unshare_authority(view: &mut View<'_>, node: NodeId) -> Verdict<bo
     Ok(true)
 }
 
-/// Stores the authority, with its envelopes in order.
+/// Stores the CA record, with its envelopes sorted by recipient.
 pub(crate) fn put_authority(view: &mut View<'_>, mut authority: AuthorityRecord) -> Verdict<()> {
     authority.envelopes.sort_by_key(|(recipient, _)| *recipient);
 

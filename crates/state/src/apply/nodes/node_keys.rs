@@ -47,8 +47,7 @@ pub(crate) fn replace(
         _ => return reject(Reason::KeysDoNotFitRole),
     };
 
-    // The next epoch may already be on its way to the log, sealed for the old key. Only the one after it is certainly
-    // safe.
+    // Replace the next KEK epoch too: it may already have been proposed, with an envelope for the node's old key.
     let domains = view.state.domains_of_node(node)?;
     let held = kek_rotation::list_newest_epochs(view).into_iter().filter(|(domain, _)| domains.contains(domain));
     let epochs: Vec<_> = held.map(|(domain, newest)| (domain, newest.next().unwrap_or(newest))).collect();
@@ -56,7 +55,8 @@ pub(crate) fn replace(
         kek_rotation::replace_epochs(view, epochs.clone(), false)?;
     }
 
-    // An attacker who has taken over the identity must not be able to clear the alert with another replacement.
+    // Preserve `old_key_seen`, so that an attacker who has taken over the node's identity cannot clear the alert by
+    // replacing the keys again.
     let old_key_seen = view.read(key::ReplacedKeys { node })?.and_then(|before| before.old_key_seen);
     view.put(key::ReplacedKeys { node }, &ReplacedKeysRecord { at: view.time, epochs, authority, old_key_seen });
 
@@ -68,8 +68,8 @@ pub(crate) fn replace(
     Ok(ReplyBody::NodeUpdated)
 }
 
-/// Rejects a key that was ever used before. The new index entry keeps the node's join token, because revoking the node
-/// must find that token.
+/// Adds a node's new identity key to the key index, and rejects a key that was ever used before. The new index entry
+/// keeps the node's join token, because revoking the node must find that token.
 fn index_new_key(view: &mut View<'_>, node: NodeId, record: &NodeRecord, public_key: &[u8]) -> Verdict<()> {
     registry::complete_indexes(view)?;
     registry::check_key_unused(view, public_key)?;

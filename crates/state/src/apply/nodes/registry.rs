@@ -18,8 +18,8 @@ pub(crate) fn is_id_taken(view: &View<'_>, node: NodeId) -> bool {
     view.has(key::Node { node }) || view.has(key::FormerNode { node })
 }
 
-/// Checks that the key of a new node was never used, that its name is free, and that there is room. Adds it to the
-/// indexes.
+/// Adds a new node to the indexes, after checking that its key was never used, that its name is free, and that the
+/// cluster is below its node limit.
 pub(crate) fn admit(view: &mut View<'_>, node: &NewNode) -> Verdict<()> {
     if !view.supports(Feature::LargeFleets)? {
         return check_by_scan(view, node);
@@ -51,7 +51,8 @@ pub(crate) fn check_key_unused(view: &View<'_>, public_key: &[u8]) -> Verdict<()
     reject(Reason::NodeKeyTaken { node: record.name })
 }
 
-/// The checks below feature level 8, where revoked nodes count against the limit permanently.
+/// Validates a new node by scanning the registry. Used below feature level 8, where there are no indexes and revoked
+/// nodes count against the node limit permanently.
 fn check_by_scan(view: &View<'_>, node: &NewNode) -> Verdict<()> {
     for key in view.state.keys_of::<key::Node>(&Prefix::keyspace(Keyspace::Node)) {
         let Some(other) = view.read(key)? else { continue };
@@ -102,7 +103,7 @@ fn add_to_indexes(view: &mut View<'_>, registry: &mut RegistryRecord, node: Node
     }
 }
 
-/// Frees the name and the slot of a node that leaves or is revoked.
+/// Frees the name of a node that leaves or is revoked, and stops counting the node against the node limit.
 pub(crate) fn release(view: &mut View<'_>, node: NodeId, record: &NodeRecord) -> Result<(), Halt> {
     view.delete(key::KeysRequested { node });
     let Some(mut registry) = view.read(key::Registry)? else { return Ok(()) };

@@ -1,8 +1,9 @@
-//! Retains dropped candidates for the undelete window, because a provider may have shown the value only once.
+//! Retains dropped candidates for the undelete window, because they may be the only copy of a value: some providers
+//! show a new API key only once.
 //!
 //! Such a candidate stays among its secret's versions, so reseals, exposure reports and `Destroy` treat it like any
-//! other. A [`DroppedRecord`] hides it from lookups. That record may outlive its version until the next purge: version
-//! numbers are not reused.
+//! other. A [`DroppedRecord`] hides it from lookups. That record may outlive its version until the next purge, which is
+//! harmless because version numbers are never reused.
 
 use std::time::Duration;
 
@@ -23,11 +24,13 @@ use crate::{
 
 const PURGED_PER_COMMAND_MAX: usize = 300;
 
-/// Marks a candidate as dropped. Returns false if it is not retained, so that the caller must destroy it.
+/// Marks a candidate as dropped, and retains its value. Returns false if retention is disabled, in which case the
+/// caller must destroy the value.
 pub(crate) fn retain(view: &mut View<'_>, at: SecretRef, version: Version) -> Result<bool, Halt> {
     let state = view.state;
     let mut window = Duration::from_millis(view.state.limits(at.account)?.undelete_window_ms);
-    // Edges forget the uncertain holders of a destroyed version, so only retirement may destroy a rotated one.
+    // Keep an automatically rotated secret's candidate until its database user is retired. Destroying the version
+    // earlier would make edges forget which consumers may still hold it.
     if view.has(key::Rotated { secret: at.secret }) {
         window = Duration::from_millis(ROTATE_INTERVAL_MAX_MS);
     }
@@ -35,7 +38,7 @@ pub(crate) fn retain(view: &mut View<'_>, at: SecretRef, version: Version) -> Re
         return Ok(false);
     }
 
-    // This command has already deleted the rollout from the view.
+    // Read the rollout from the state before this command, because it is already deleted from the view.
     let rollout = match state.staged(at.secret)? {
         Some(staged) => state.rollout(at.account, staged.rollout)?.map(|record| (staged.rollout, record.plan)),
         None => None,
@@ -47,8 +50,8 @@ pub(crate) fn retain(view: &mut View<'_>, at: SecretRef, version: Version) -> Re
     Ok(true)
 }
 
-/// Starts a new rollout of a dropped candidate, together with the others of its old rollout whose secrets were not
-/// written since.
+/// Starts a new rollout of a dropped candidate. The other candidates of its original rollout are included, if their
+/// secrets have not been written since.
 pub(crate) fn retry(
     view: &mut View<'_>,
     at: SecretRef,

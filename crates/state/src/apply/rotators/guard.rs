@@ -41,7 +41,7 @@ pub(crate) fn reject_direct_write(view: &View<'_>, body: &CommandBody) -> Verdic
     reject(Reason::SecretIsRotated { secret: find_secret(view, SecretRef { account, store, secret })?.name })
 }
 
-/// Moves a secret's pointers, and with them those of its group.
+/// Moves a secret's version pointers. If the secret is in a rotation group, the group's other secrets move with it.
 pub(crate) fn move_pointer(
     view: &mut View<'_>,
     at: SecretRef,
@@ -64,8 +64,8 @@ pub(crate) fn move_pointer(
     Ok(reply)
 }
 
-/// Checks that the group's current versions and its candidates each belong to a valid user, and resets the overlap
-/// period of those users.
+/// Checks that a rotation group's current versions belong to one valid database user, and likewise its candidates.
+/// Resets those users' overlap period, which is the minimum time for which a replaced user is kept.
 pub(crate) fn confirm_served_users(view: &mut View<'_>, at: SecretRef) -> Verdict<()> {
     if !view.has(key::Rotated { secret: at.secret }) {
         return Ok(());

@@ -15,7 +15,7 @@ pub(crate) fn note_newest(view: &mut View<'_>, secret: SecretId, record: &Secret
         && known.runs.last().is_none_or(|(_, last)| last != author)
         && view.supports(Feature::VersionAuthors)?
     {
-        // Keep only the runs that still cover a version.
+        // A run is a range of consecutive versions by one author. Drop the runs whose versions have all been deleted.
         let mut runs: Vec<_> =
             record.versions.iter().filter_map(|entry| known.find_run(entry.version)).cloned().collect();
         runs.dedup();

@@ -1,8 +1,8 @@
 //! Deletions, which may be too large for one change set.
 //!
-//! A deletion takes effect immediately. Records that do not fit are marked, and readers treat marked records as gone. A
-//! background job then removes them in steps. The job needs no cursor: each step starts with the remaining records,
-//! whichever node proposes it.
+//! A deletion takes effect immediately. Records that do not fit into the change set are marked as deleting, and readers
+//! treat them as gone. A background job then removes them in steps. The job needs no cursor: each step starts with the
+//! remaining records, whichever node proposes it.
 
 use std::collections::BTreeSet;
 
@@ -76,8 +76,8 @@ pub(crate) fn delete_secrets(
     Ok(ReplyBody::SecretsDeleted { job })
 }
 
-/// Destroys one worker's own secrets without keeping copies. All values are left to a job, because the change set may
-/// already be large.
+/// Permanently destroys a worker's per-Worker secrets. A background job removes their values, because this command's
+/// change set may already be large.
 pub(crate) fn destroy_secrets(view: &mut View<'_>, secrets: Vec<(SecretRef, SecretRecord)>) -> Result<(), Halt> {
     let Some(&(SecretRef { account, store, .. }, _)) = secrets.first() else { return Ok(()) };
     let kind = JobKind::ClearSecrets { store, secrets: secrets.iter().map(|(at, _)| at.secret).collect() };
@@ -130,7 +130,7 @@ fn find_blocking_bindings(view: &View<'_>, target: BoundTo) -> Result<Option<Blo
     Ok(Some(BlockingBindings { bindings, more, draining: List::new(draining), standing_in: List::new(standing_in) }))
 }
 
-/// Runs the first step at once, and leaves a job if more is to be done.
+/// Runs the first step of a deletion now, and creates a background job if records remain.
 fn begin_job(view: &mut View<'_>, record: JobRecord) -> Verdict<Option<JobId>> {
     let job = JobId::new(view.index);
     let Some(rest) = clear_records(view, record)? else { return Ok(None) };
@@ -161,7 +161,7 @@ fn clear_records(view: &mut View<'_>, record: JobRecord) -> Result<Option<JobRec
                 }
             }
 
-            // Without their store, these secrets can never be undeleted.
+            // If the store cannot be undeleted, neither can its deleted secrets, so destroy them.
             if !is_kept {
                 for secret in first_secrets(view, &Prefix::deleted(store)) {
                     let changes = deleted::destroy(view, store, secret)?;
@@ -177,7 +177,8 @@ fn clear_records(view: &mut View<'_>, record: JobRecord) -> Result<Option<JobRec
         }
         JobKind::ClearSecrets { store, mut secrets } => {
             let mut done = 0;
-            // An unmarked secret was removed with its store before, and has been undeleted since.
+            // Skip a secret that is no longer marked as deleting: it was removed with its store, and has since been
+            // undeleted.
             while let Some(secret) = secrets.get(done)
                 && (!is_marked(view, store, *secret)? || remove_secret(view, store, *secret, None, &mut budget)?)
             {
@@ -190,8 +191,8 @@ fn clear_records(view: &mut View<'_>, record: JobRecord) -> Result<Option<JobRec
     Ok(kind.map(|kind| JobRecord { account: record.account, kind }))
 }
 
-/// Lists the first live or deleted secrets under a prefix. The cap is more than one step can remove, because each
-/// secret takes several changes.
+/// Lists the first live or deleted secrets under a prefix. The list is capped, but is long enough to fill a deletion
+/// step, because removing each secret takes several changes.
 fn first_secrets(view: &View<'_>, prefix: &Prefix) -> Vec<SecretId> {
     let secrets = view.state.keys(prefix).filter_map(|key| match key {
         TypedKey::Secret { secret, .. } | TypedKey::Deleted { secret, .. } => Some(secret),
@@ -218,7 +219,8 @@ fn remove_secret(
     let Some(record) = view.read(key.clone())? else { return Ok(true) };
 
     let changes = record.versions.len() + 2;
-    // A per-Worker secret can slightly exceed the budget of a whole step. It then gets a step of its own.
+    // A per-Worker secret with many versions can slightly exceed the budget of a whole step, so always allow the first
+    // secret of a step.
     if changes > *budget && *budget < STEP_CHANGES_MAX {
         return Ok(false);
     }

@@ -46,7 +46,8 @@ pub(crate) fn copy_across(
             return reject(Reason::CopyNeedsScope { secret: source.name });
         }
 
-        // Binding a gateway-only key does not reveal it, but an Admin of the target can add any scope to the copy.
+        // A gateway-only secret also requires the permission to manage the source. Binding such a secret does not
+        // reveal it, but an Admin of the target store could reveal the copy by adding a scope.
         if scopes.iter().eq([Scope::of_kind(ConsumerKind::Gateway)])
             && gate::permit(identity, Right::ManageSecrets, GrantScope::Store(account, from)).is_err()
         {
@@ -58,7 +59,8 @@ pub(crate) fn copy_across(
     secrets::create(view, account, store, &copies, new_dek)
 }
 
-/// Gives the copy the type and the exposure of its source, and returns the source.
+/// Carries over to the copy whether its source is a plain variable, and which key domains the value was ever sealed
+/// for. Returns the source's record.
 fn inherit(view: &mut View<'_>, source: SecretRef, source_version: Version, item: &NewSecret) -> Verdict<SecretRecord> {
     let record = find_secret(view, source)?;
     let Some(entry) = record.version(source_version) else {
@@ -69,7 +71,8 @@ fn inherit(view: &mut View<'_>, source: SecretRef, source_version: Version, item
         view.put(key::Plain { secret: item.id }, &());
     }
 
-    // Whoever could open the source knows the copy, too.
+    // Record the source's key domains for the copy, because a node that could decrypt the source knows the copy's value
+    // too.
     if view.supports(Feature::KekRotation)? {
         let sealed = view.read(key::Value { secret: source.secret, value: entry.value_id })?;
         let sealed = sealed.ok_or(Halt::Broken { what: "a version refers to a missing value" })?;

@@ -25,7 +25,7 @@ use crate::{
     state::trim_to_fit,
 };
 
-/// Keeps copies of the secrets that one command deletes.
+/// Keeps copies of the secrets that one command deletes, so that they can be undeleted.
 pub(crate) struct Trash {
     account: AccountId,
     /// The limits of the account; `None` if nothing is kept.
@@ -48,8 +48,8 @@ impl Trash {
         Ok(Self { account, limits, after: None, kept: VecDeque::new() })
     }
 
-    /// Keeps a secret that is being deleted, if it fits. If not all versions fit, only the current and the previous one
-    /// are kept.
+    /// Keeps a copy of a secret that is being deleted, if it fits into the account's undelete size limit. If not all
+    /// versions fit, only the current and previous versions are kept.
     pub(crate) fn keep_secret(
         &mut self,
         view: &mut View<'_>,
@@ -86,7 +86,7 @@ impl Trash {
         self.evict_oldest(view, limits)
     }
 
-    /// Destroys the oldest copies while there are too many.
+    /// Destroys the oldest deleted secrets until the account is within its undelete limits.
     fn evict_oldest(&mut self, view: &mut View<'_>, limits: Limits) -> Result<(), Halt> {
         let is_over_limit = |held: &HoldingsRecord| {
             held.deleted_secrets > limits.undelete_secrets || held.deleted_bytes > limits.undelete_bytes
@@ -130,7 +130,7 @@ pub(crate) fn destroy(view: &mut View<'_>, store: StoreId, secret: SecretId) -> 
     Ok(record.secret.versions.len() + 3)
 }
 
-/// Forgets a secret's settings once neither it nor a copy is left.
+/// Deletes a secret's settings, once the secret neither exists nor can be undeleted.
 pub(crate) fn forget_secret(view: &mut View<'_>, store: StoreId, secret: SecretId) {
     if !view.has(key::Secret { store, secret }) && !view.has(key::Deleted { store, secret }) {
         view.delete(key::PlanExempt { secret });
@@ -147,13 +147,13 @@ pub(crate) fn keep_store(view: &mut View<'_>, store: StoreId, record: &StoreReco
     Ok(())
 }
 
-/// Returns whether a store that is being removed can be undeleted. This depends on the level at which it was deleted,
-/// not on the current one.
+/// Returns whether a store that is being removed can be undeleted. This depends on the feature level at the time of the
+/// deletion, not on the current level.
 pub(crate) fn is_store_kept(view: &View<'_>, account: AccountId, store: StoreId) -> bool {
     view.has(key::DeletedStore { account, store })
 }
 
-/// Forgets a deleted store when its data is removed and none of its secrets is kept.
+/// Permanently deletes a deleted store's records, once its data is removed and none of its secrets can be undeleted.
 pub(crate) fn forget_store(view: &mut View<'_>, account: AccountId, store: StoreId) {
     let key = key::DeletedStore { account, store };
     if view.has(key.clone()) && !view.has(key::Store { store }) && !view.any(&Prefix::deleted(store)) {
@@ -206,7 +206,7 @@ pub(crate) fn undelete_store(
     Ok(ReplyBody::StoreUndeleted { store })
 }
 
-/// Destroys a bounded number of copies whose undelete window has expired.
+/// Destroys a bounded number of deleted secrets whose undelete window has expired.
 pub(crate) fn sweep(view: &mut View<'_>) -> Result<(), Halt> {
     let mut changes = 0;
     for key in view.state.keys(&Prefix::keyspace(Keyspace::DeletedUntil)) {

@@ -24,7 +24,8 @@ pub(crate) fn edit(view: &mut View<'_>, at: SecretRef, edits: &[SecretEdit]) -> 
     Ok(ReplyBody::SecretEdited)
 }
 
-/// Changes `record`, which the caller must write. The reminder has a record of its own, and is written here.
+/// Applies edits to `record`, which the caller must then store. Reminder edits are stored here, because a reminder has
+/// a separate record.
 pub(crate) fn apply_edits(
     view: &mut View<'_>,
     at: SecretRef,
@@ -70,7 +71,7 @@ pub(crate) fn apply_edits(
         }
     }
 
-    // Restoring an earlier backup would bring back a removed scope.
+    // Removing a scope outdates earlier backups, because restoring one would bring the scope back.
     if !scopes_before.without(view.scopes_of(record)?).is_empty() {
         backups::outdate(view)?;
     }

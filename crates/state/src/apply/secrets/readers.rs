@@ -9,7 +9,7 @@ use crate::{
     record::{ReadersRecord, ReadersSinceRecord},
 };
 
-/// Remembers when recording began. A secret without readers may have been read before that.
+/// Stores the time at which read tracking began, because a secret without recorded readers may have been read earlier.
 pub(crate) fn begin_recording(view: &mut View<'_>) {
     let since = view.time;
     view.put(key::ReadersSince, &ReadersSinceRecord { since });
@@ -23,7 +23,7 @@ pub(crate) fn note_reads(view: &mut View<'_>, reads: &[ReportedRead]) -> Verdict
     for read in reads {
         let store = read.store;
         let secret = read.secret;
-        // The secret may have been deleted since it was read.
+        // Skip a secret that was deleted after it was read.
         let record = view.read(key::Secret { store, secret })?;
         if record.is_none_or(|record| record.deleting) {
             continue;

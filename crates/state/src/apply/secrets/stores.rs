@@ -35,7 +35,7 @@ pub(crate) fn create_store(
     name: &StoreName,
 ) -> Verdict<ReplyBody> {
     view.account(account)?;
-    // Deleted secrets that can be undeleted are stored under the id of their store.
+    // A store id is also taken while deleted secrets are kept under it for undelete.
     if view.has(key::Store { store }) || view.any(&Prefix::deleted(store)) {
         return reject(Reason::StoreIdTaken { store });
     }

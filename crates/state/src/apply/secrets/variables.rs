@@ -1,9 +1,10 @@
 //! A plain variable is stored and served like a secret, but anyone who may see its metadata may also read its value.
 //!
 //! **Invariants**
-//! 1. Only the command that creates a secret can mark it as plain, and the mark lasts as long as any of its values.
-//! 2. Every later value must be declared plain too. Otherwise somebody could recreate a secret as a variable, and read
-//!    a job's next write.
+//! 1. Only the command that creates a secret can declare it plain, and it stays plain as long as any of its values
+//!    exists.
+//! 2. Every later value must be declared plain too. Otherwise an attacker could recreate a secret as a variable, and
+//!    read the next secret value that a pipeline writes to that name.
 
 use types::{SecretId, SecretName};
 

@@ -62,7 +62,7 @@ pub(crate) fn deploy(
         at.serving(view, &record)?
     };
 
-    // Only running versions have an identity.
+    // Delete the consumers of versions that no longer run, so that those versions cannot read secrets.
     let running = record.running(&serving);
     for version in running_before.difference(&running) {
         delete_identity(view, at, *version)?;
@@ -75,7 +75,7 @@ pub(crate) fn deploy(
     restore_identities(view, identity, at, new)
 }
 
-/// Recreates the identities of deployed versions that were deleted manually, since feature level 8.
+/// Recreates the consumer of each deployed version, if an operator has deleted it. Since feature level 8.
 fn restore_identities(
     view: &mut View<'_>,
     identity: &Identity,
@@ -90,8 +90,8 @@ fn restore_identities(
     Ok(ReplyBody::WorkerDeployed)
 }
 
-/// Deploys, unless that would undo a change of own secrets. Only an older version can do that, because a newer one
-/// builds on the change.
+/// Deploys worker versions, but rejects a deployment that would undo a change to per-Worker secrets. Only an older
+/// version can undo such a change, because newer versions inherit it.
 pub(crate) fn deploy_keeping_secrets(
     view: &mut View<'_>,
     identity: &Identity,
@@ -135,8 +135,8 @@ fn check_shares(new: &NewDeployment) -> Verdict<()> {
     Ok(())
 }
 
-/// Adds the previously deployed versions to the replaced ones, and evicts those beyond the limits. The oldest is kept
-/// longest, because it is the last one that is known to start.
+/// Adds the previously deployed versions to the list of replaced versions, and trims the list to its limits. The oldest
+/// entry is kept longest, because it is the last version known to have started successfully.
 fn replace_versions(
     view: &View<'_>,
     at: WorkerRef<'_>,
@@ -170,7 +170,7 @@ fn replace_versions(
 }
 
 /// Records which replaced versions still serve on some runner, and removes the `retired` ones. A version that is still
-/// draining stays, because the leader's decision may predate a rollback and another deployment.
+/// draining is kept: it may have been redeployed and replaced again since the leader decided to retire it.
 pub(crate) fn retire(
     view: &mut View<'_>,
     at: WorkerRef<'_>,
@@ -208,7 +208,7 @@ pub(crate) fn delete_identity(view: &mut View<'_>, at: WorkerRef<'_>, version: W
     Ok(())
 }
 
-/// Lets a version read its secrets.
+/// Creates the consumer and bindings through which a worker version reads its secrets.
 fn create_identity(
     view: &mut View<'_>,
     identity: &Identity,

@@ -29,8 +29,8 @@ use crate::{
 /// The own secrets that some worker versions refer to, each with the referenced versions of its value.
 type NamedValues = BTreeMap<(StoreId, SecretId), BTreeSet<Version>>;
 
-/// Rejects a write that would not reach the worker, since feature level 9. At level 8, the proposer checks the same
-/// rule on its own state.
+/// Rejects a direct write to a per-Worker secret, because the worker would keep using its pinned value. Applies since
+/// feature level 9. At level 8, the proposer runs this check instead.
 pub(crate) fn reject_direct_write(view: &View<'_>, body: &CommandBody) -> Verdict<()> {
     match view.state.check_own_secret_write(body)? {
         Some(reason) if view.supports(Feature::OwnedSecretGuard)? => reject(reason),
@@ -77,7 +77,8 @@ pub(crate) fn store_values(
                 view.put(key::SecretOwner { secret }, at.worker);
                 secrets::insert(view, at.account, store, &item)?
             }
-            // The seal binds the value to the secret's id.
+            // The proposer chose an outdated secret id. Reject the upload, because the value is sealed for that id and
+            // cannot be stored under another.
             _ => return reject(Reason::OwnSecretChanged),
         };
 
@@ -104,8 +105,8 @@ fn read_owner(view: &View<'_>, secret: SecretId) -> Result<Option<WorkerName>, H
     view.read(key::SecretOwner { secret })
 }
 
-/// Makes the worker the owner of any unowned own secrets in `content`. These come from an older feature level, or were
-/// created or undeleted manually.
+/// Records the worker as the owner of each per-Worker secret in `content` that has no owner yet. Such secrets date from
+/// an older feature level, or were created or undeleted manually.
 pub(crate) fn adopt(view: &mut View<'_>, at: WorkerRef<'_>, content: &WorkerContent) -> Result<(), Halt> {
     for (_, (store, secret, _)) in content.own_values() {
         if read_owner(view, secret)?.is_none() && view.live_secret(store, secret)?.is_some() {
@@ -124,8 +125,8 @@ fn list_named_values(versions: &[(WorkerVersionId, WorkerVersionRecord)]) -> Nam
     named
 }
 
-/// Rejects the new version, the last in `kept`, if it takes the worker over its limits. A worker that already exceeded
-/// them may continue to.
+/// Checks the limits on the number of per-Worker secrets for a new worker version, which is the last in `kept`. A
+/// worker that already exceeded a limit may stay above it.
 pub(crate) fn check_counts(kept: &Versions) -> Verdict<()> {
     let Some(((_, new), older)) = kept.split_last() else { return Ok(()) };
     let count = new.content.own_values().count();

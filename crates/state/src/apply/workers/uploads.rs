@@ -133,7 +133,8 @@ fn check_secrets(view: &View<'_>, at: WorkerRef<'_>, content: &WorkerContent) ->
         check_secrets_exist(view, content)?;
     }
 
-    // Messages name the worker itself, because a version has no identity before it runs.
+    // Check as the worker's consumer, so that errors name the worker. A version gets its own consumer only once it
+    // runs.
     let consumer = ConsumerRef::worker(at.account, at.worker);
     for binding in &content.bindings {
         let Some((store, secret)) = binding.target.secret() else { continue };
@@ -185,8 +186,8 @@ pub(crate) fn check_secrets_exist(view: &View<'_>, content: &WorkerContent) -> V
     Ok(())
 }
 
-/// Makes room for one more version, and returns the kept and the dropped versions. Running versions are always kept. A
-/// deployment is removed as soon as one of its versions is.
+/// Makes room for one more version, and returns the kept and the dropped versions. Running versions are always kept.
+/// Dropping a version also removes the past deployments that refer to it.
 fn drop_old_versions(
     view: &mut View<'_>,
     at: WorkerRef<'_>,
@@ -207,7 +208,8 @@ fn drop_old_versions(
     Ok(kept.into_iter().partition(|(version, _)| !old.contains(version)))
 }
 
-/// Counts a worker's kept versions against the account's byte quotas. A worker that does not grow always passes.
+/// Counts a worker's retained versions against the account's byte quotas. An upload that does not increase the worker's
+/// size is accepted even over quota.
 fn reserve_bytes(view: &mut View<'_>, at: WorkerRef<'_>, kept: &Versions) -> Verdict<()> {
     let before = view.read(at.usage_key())?.unwrap_or_default();
     let after = measure_usage(view, kept)?;

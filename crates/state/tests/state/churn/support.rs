@@ -14,7 +14,8 @@ use crate::fixture::{envelope, hash, init, new_node, operator, token};
 
 pub(crate) const LEADER: Principal = Principal::Node { node: NodeId::new(1) };
 
-/// Unlike [`Fixture`](crate::fixture::Fixture), this has no follower to compare after each of its many commands.
+/// A test cluster for long runs. Unlike [`Fixture`](crate::fixture::Fixture), it has no follower, because comparing one
+/// after each command would be slow.
 pub(crate) struct Cluster {
     pub(crate) state: State,
     pub(crate) now: UnixMillis,

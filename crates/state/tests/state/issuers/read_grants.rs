@@ -30,7 +30,7 @@ impl Fixture {
 }
 
 #[test]
-fn read_token_needs_a_login_and_a_grant_whatever_the_role() {
+fn creating_read_token_requires_login_and_read_grant() {
     let mut fixture = Fixture::with_login();
     assert_eq!(fixture.exchange("ann", "read"), "read_not_granted");
     assert_eq!(fixture.attempt(operator("ann"), grant(None)), "grant_outlives_login");
@@ -87,7 +87,7 @@ fn read_token_is_deleted_by_every_revocation_and_by_a_restore() {
 }
 
 #[test]
-fn read_token_limits_evict_instead_of_rejecting() {
+fn read_token_beyond_limit_evicts_an_older_token() {
     let mut fixture = Fixture::with_login();
     fixture.root(grant(None)).result.unwrap();
 

@@ -25,7 +25,7 @@ fn delete_and_undelete(fixture: &mut Fixture, name: &str) {
 }
 
 #[test]
-fn retry_restarts_group_except_secrets_written_since() {
+fn rollout_retry_includes_all_secrets_unchanged_since_first_attempt() {
     let mut fixture = bootstrap_at(FEATURE_LEVEL_MAX);
     start(&mut fixture, &PAIR, plan(&[canary()]));
     delete_and_undelete(&mut fixture, "KEY");
@@ -43,7 +43,7 @@ fn retry_restarts_group_except_secrets_written_since() {
 }
 
 #[test]
-fn purge_destroys_expired_candidates_but_not_one_that_became_current() {
+fn purge_destroys_candidates_that_are_still_dropped_at_expiry() {
     let mut fixture = bootstrap_at(FEATURE_LEVEL_MAX);
     let id = start(&mut fixture, &PAIR, plan(&[canary()]));
     fixture.root(steer(id, RolloutAction::Abort)).result.unwrap();
@@ -69,7 +69,7 @@ fn purge_destroys_expired_candidates_but_not_one_that_became_current() {
 }
 
 #[test]
-fn dropped_candidates_evict_only_each_other() {
+fn dropped_candidates_do_not_evict_ordinary_versions() {
     let mut fixture = bootstrap_at(FEATURE_LEVEL_MAX);
     for _ in 0..3 {
         start(&mut fixture, &["KEY"], plan(&[]));
@@ -82,7 +82,7 @@ fn dropped_candidates_evict_only_each_other() {
 }
 
 #[test]
-fn exempt_secret_skips_the_default_plan_but_follows_an_explicit_one() {
+fn exempt_secret_skips_the_default_rollout_plan() {
     let mut fixture = bootstrap_at(FEATURE_LEVEL_MAX);
     let account = account("acme");
     let store = store("main");

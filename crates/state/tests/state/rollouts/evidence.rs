@@ -1,4 +1,4 @@
-//! Stages follow readers, and each secret needs its own evidence.
+//! Rollout stages select edges that have readers, and each secret's candidate must be proven to work before promotion.
 
 use std::collections::BTreeMap;
 
@@ -79,7 +79,7 @@ impl RolloutFixture {
 }
 
 #[test]
-fn percentages_are_drawn_from_live_edges_with_readers() {
+fn percentage_stage_selects_from_live_edges_that_have_readers() {
     let mut test = RolloutFixture::start(&["KEY"], plan(&[canary(), share(10), share(20), share(50)]));
     test.set(&[5, 6, 7, 8], "KEY", Following);
     test.dead = vec![8];
@@ -102,7 +102,7 @@ fn percentages_are_drawn_from_live_edges_with_readers() {
 }
 
 #[test]
-fn each_secret_needs_evidence_unless_known_unused() {
+fn promotion_requires_successful_reader_for_every_secret_in_use() {
     let mut test = RolloutFixture::start(&PAIR, plan(&[canary()]));
     assert!(matches!(test.step(), Err(Obstacle::NoReader(..))), "nothing is promoted without any evidence");
 
@@ -124,7 +124,7 @@ fn each_secret_needs_evidence_unless_known_unused() {
 }
 
 #[test]
-fn passive_holder_blocks_stage_only_without_better_reader() {
+fn stage_stops_waiting_for_passive_holder_once_a_reloading_reader_appears() {
     let mut test = RolloutFixture::start(&["KEY"], plan(&[canary(), share(10)]));
     test.set(&[2, 3, 4, 5], "KEY", Holding);
     assert!(matches!(test.step(), Err(Obstacle::Reader(.., Holding))) && test.evaluate().warning.is_some());
@@ -134,7 +134,7 @@ fn passive_holder_blocks_stage_only_without_better_reader() {
 }
 
 #[test]
-fn dead_selected_edge_is_replaced_only_if_silence_is_allowed() {
+fn dead_selected_edge_is_replaced_when_plan_allows_silent_edges() {
     for silent_edges in [0, 1] {
         let mut test = RolloutFixture::start(&["KEY"], RolloutPlan { silent_edges, ..plan(&[share(25)]) });
         test.set(&[3, 4, 5], "KEY", Following);
@@ -148,7 +148,7 @@ fn dead_selected_edge_is_replaced_only_if_silence_is_allowed() {
 }
 
 #[test]
-fn failure_is_tolerated_only_if_consumer_can_succeed_elsewhere() {
+fn rollout_tolerates_failure_when_same_consumer_succeeds_on_another_edge() {
     for (other, decision) in [("worker/web", Advance), ("worker/other", RollBack)] {
         let mut test = RolloutFixture::start(&["KEY"], RolloutPlan { failures: 2, ..plan(&[share(100)]) });
         test.readers = [((3, "KEY", "worker/web"), Proven), ((4, "KEY", other), Proven)].into();
@@ -162,7 +162,7 @@ fn failure_is_tolerated_only_if_consumer_can_succeed_elsewhere() {
 }
 
 #[test]
-fn rollout_keeps_rules_of_its_starting_level() {
+fn running_rollout_keeps_old_rules_after_feature_level_is_raised() {
     let mut fixture = bootstrap();
     let id = start(&mut fixture, &PAIR, plan(&[canary(), share(100)]));
     for node in (1..=11).map(NodeId::new) {
@@ -182,7 +182,7 @@ fn rollout_keeps_rules_of_its_starting_level() {
 }
 
 #[test]
-fn promotion_requires_evidence_from_each_following_consumer() {
+fn promotion_requires_success_of_every_consumer_that_reloads_values() {
     let start = |stages: &[PlanStage]| {
         let mut test = RolloutFixture::start(&["KEY"], plan(stages));
         test.readers = [((2, "KEY", "worker/web"), Proven), ((4, "KEY", "worker/pay"), Following)].into();
@@ -195,7 +195,7 @@ fn promotion_requires_evidence_from_each_following_consumer() {
 }
 
 #[test]
-fn single_canary_read_is_not_enough_evidence() {
+fn reloading_reader_is_still_selected_after_one_off_read_on_canary() {
     let mut test = RolloutFixture::start(&["KEY"], plan(&[canary(), share(10)]));
     test.set(&[2], "KEY", ProvenOnce);
     test.set(&[4], "KEY", Following);

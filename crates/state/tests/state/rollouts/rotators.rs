@@ -1,4 +1,5 @@
-//! A seeded model of two rotators that crash and act on stale views, an operator who tries everything, and a database.
+//! Randomised tests of automatic rotation. The model has a database, two rotators that crash and act on stale state,
+//! and an operator who sends random commands.
 
 use std::collections::BTreeMap;
 
@@ -146,7 +147,7 @@ impl Model {
         }
     }
 
-    /// Returns the users that the current value and the candidate name.
+    /// Returns the database users whose credentials are in the secret's current version and candidate.
     fn list_served(&self, name: &str) -> Vec<String> {
         let record = self.fixture.state.secret(store("main"), secret(name)).unwrap().unwrap();
         let find_user = |version| {
@@ -161,7 +162,7 @@ fn change(change: RotatorChange) -> CommandBody {
 }
 
 #[test]
-fn no_current_or_candidate_value_ever_names_a_revoked_user() {
+fn served_credentials_never_belong_to_a_revoked_user() {
     let mut succeeded = BTreeSet::new();
     for seed in 0..30 {
         let mut model = Model::new(seed);
@@ -207,7 +208,7 @@ fn no_current_or_candidate_value_ever_names_a_revoked_user() {
 }
 
 #[test]
-fn eight_pending_users_block_rotation_unless_leaked() {
+fn routine_rotation_stops_while_eight_old_users_await_revocation() {
     let mut model = Model::new(0);
     for (is_leaked, users) in (2..=9).chain([9]).map(|users| (false, users)).chain([(true, 9)]) {
         model.fixture.root(change(RotatorChange::Rotate { is_leaked }));
@@ -220,7 +221,7 @@ fn eight_pending_users_block_rotation_unless_leaked() {
 }
 
 #[test]
-fn departure_marks_the_users_that_the_node_may_have_served() {
+fn node_removal_is_recorded_on_users_whose_credentials_it_may_have_served() {
     let mut model = Model::new(0);
     let remove = |model: &mut Model, node| {
         model.fixture.root(CommandBody::RemoveNode { node: NodeId::new(node) }).result.unwrap();
@@ -241,7 +242,7 @@ fn departure_marks_the_users_that_the_node_may_have_served() {
 }
 
 #[test]
-fn user_of_another_group_cannot_be_retired_as_unmanaged() {
+fn retiring_database_user_of_another_rotation_group_is_rejected() {
     let mut model = Model::new(0);
     let account = account("acme");
     let store = store("main");

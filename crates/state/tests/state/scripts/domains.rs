@@ -85,7 +85,8 @@ impl Script {
         Ok(())
     }
 
-    /// If the domain has no data key yet, the value keeps that of `global`.
+    /// Makes `value` use the domain's current data key. If the domain has none yet, the value keeps the data key of
+    /// `global`.
     fn seal_in(&self, account: AccountId, value: &mut SealedInput, domain: &KeyDomain) -> Result<(), Failure> {
         value.dek = self.fixture.state.current_deks(account, domain)?.current.unwrap_or(value.dek);
         value.domain = domain.clone();
