@@ -7,25 +7,27 @@ use types::{ChainId, ClusterId, FeatureLevel, Generation, Hash, LogIndex, NodeId
 
 pub(super) const MAGIC: &[u8; 8] = b"CBARCHIV";
 pub(super) const FORMAT: u32 = 1;
-/// Magic, format, length of the header, and CRC.
+/// The size of the file's first fields: magic, format, header length and CRC.
 pub(super) const PREFIX_BYTES: usize = 20;
-/// Signer set, signature, and CRC.
+/// The size of the fields after the header: signer set version, signature and CRC.
 pub(super) const SIGNED_BYTES: usize = 4 + 64 + 4;
 pub(super) const HEADER_BYTES_MAX: usize = 1 << 20;
-/// The kind and length of a chunk.
+/// The size of a chunk's header, which holds its kind and length.
 pub(super) const CHUNK_HEADER_BYTES: usize = 5;
 pub(super) const CRC_BYTES: usize = 4;
-/// A chunk ends with the record that reaches this length, so corruption can be located to within 256 KiB.
+/// The target size of a chunk, which ends with the record that reaches it. Each chunk has a CRC, so corruption can be
+/// located to within 256 KiB.
 pub(super) const CHUNK_BYTES: usize = 256 << 10;
-/// Bounds the allocation that a corrupt length field can cause. Far more than the largest record needs.
+/// The maximum size of an encrypted chunk, so that a corrupt length field cannot cause a huge allocation. Far more than
+/// the largest record needs.
 pub(super) const SEALED_BYTES_MAX: usize = 2 << 20;
-/// Each record begins with the lengths of its key and value.
+/// The size of a record's header, which holds the lengths of its key and value.
 pub(super) const RECORD_HEADER_BYTES: usize = 8;
 
 pub(super) const CHUNK: u8 = 1;
 pub(super) const LAST_CHUNK: u8 = 2;
 pub(super) const FOOTER: u8 = 3;
-/// The footer without its hash.
+/// The size of the footer without its hash.
 pub(super) const TOTALS_BYTES: usize = 21;
 pub(super) const FOOTER_BYTES: usize = TOTALS_BYTES + 32;
 
@@ -40,17 +42,17 @@ pub struct Header {
     pub position: Position,
     /// The chain hash at `position`.
     pub chain_hash: Hash,
-    /// The state root of the propagated records.
+    /// The root hash over the records that are replicated to edges.
     pub state_root: Hash,
     /// The last applied log index.
     pub applied: LogIndex,
-    /// The log time at that entry.
+    /// The log time of the last applied entry.
     pub time: UnixMillis,
     /// The feature level in force.
     pub level: FeatureLevel,
     /// The number of records.
     pub records: u64,
-    /// The total length of their keys and values.
+    /// The total length of the records' keys and values.
     pub bytes: u64,
     /// The SHA-256 over all records.
     pub records_hash: Hash,

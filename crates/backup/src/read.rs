@@ -61,7 +61,8 @@ impl<R: Read> BackupReader<R> {
         read_part(&mut source, &mut prefix, PREAMBLE, 0)?;
         let has_valid_crc = ends_with_valid_crc(&prefix);
         if !prefix.starts_with(MAGIC) {
-            // If only one byte differs, this is a corrupt backup. Otherwise it is a file of another kind.
+            // If only one byte of the magic differs, this is a corrupt backup. Otherwise the file is not a backup at
+            // all.
             let is_backup = prefix.iter().zip(MAGIC).filter(|(got, wanted)| got != wanted).count() <= 1;
             return Err(if is_backup { corrupt(PREAMBLE, 0, "invalid magic bytes") } else { BackupError::Other });
         }
@@ -118,7 +119,7 @@ impl<R: Read> BackupReader<R> {
         &self.header
     }
 
-    /// Returns the hash to which the chunks are bound.
+    /// Returns the header's hash, which is the associated data for decrypting each chunk.
     pub fn header_hash(&self) -> [u8; 32] {
         self.header_hash
     }

@@ -155,9 +155,9 @@ fn open_rejects_tampered_backup_with_valid_checksums() {
     let fixture = Fixture::new(1);
     let bytes = fixture.backup();
     let header = 20 + u32::from_be_bytes(bytes[12..16].try_into().unwrap()) as usize;
-    // The forger does not change the lengths of the parts.
+    // Tamper only with content, and leave the length fields intact.
     let chunk = header + 72 + 5;
-    // No field is shorter than four bytes, so every fourth byte is enough.
+    // No header field is shorter than four bytes, so changing every fourth byte hits them all.
     let fields = (20..20 + 196).step_by(4).chain([
         header - 1,
         header,
@@ -229,7 +229,7 @@ fn multi_chunk_backup_opens_only_with_all_chunks() {
 }
 
 #[test]
-fn draft_requires_initialised_cluster_and_signer() {
+fn preparing_backup_requires_initialised_cluster_and_signer() {
     let entropy = SimEntropy::new(1);
     let identity = Identity { node: NodeId::new(1), now: UnixMillis::new(1) };
     assert!(matches!(Draft::prepare(State::empty(), identity, &entropy, &|_| None), Err(BackupError::Empty)));

@@ -41,10 +41,10 @@ pub struct Contents {
     pub accounts: u64,
     pub stores: u64,
     pub secrets: u64,
-    /// One sealed value per retained version.
+    /// The number of encrypted values: one per retained version.
     pub values: u64,
     pub bindings: u64,
-    /// Revoked nodes are included.
+    /// The number of nodes, including revoked ones.
     pub nodes: u64,
     pub operator_tokens: u64,
 }
@@ -57,7 +57,7 @@ pub enum Origin {
     Signers(Anchor),
     /// The Ed25519 public key of the recovery key that signed the first signer set or the generation.
     RecoveryKey([u8; 32]),
-    /// There is no proof, so the backup may come from anyone.
+    /// The origin is not checked, so the backup may come from anyone.
     Unproven,
 }
 
@@ -150,9 +150,9 @@ fn unwrap_backup_key(header: &Header, key: &NodeKeyPair) -> Result<(Recipient, B
 /// The number of key epochs, and how many of them a key opens.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeyEpochs {
-    /// Destroyed epochs are not counted.
+    /// The number of epochs that have not been destroyed.
     pub total: u64,
-    /// Epochs whose envelope opens with the key and matches the commitment.
+    /// The number of epochs whose envelope opens with the key, and whose KEK matches the commitment in the state.
     pub opened: u64,
 }
 
@@ -189,7 +189,7 @@ fn check_and_count_records(records: &[(Key, Bytes)]) -> Result<Contents, BackupE
     for (key, value) in records {
         let Some(keyspace) = key.keyspace() else { continue };
         *counts.entry(keyspace.number()).or_insert(0) += 1;
-        // The earliest backups have a shorter form of the recovery record, and must still open. A restore reads it.
+        // Skip the recovery record: the earliest backups have a shorter form of it, which a restore can still read.
         if keyspace != Keyspace::Recovery {
             keyspace.check_record(value).map_err(|source| state::RecordError::Format { key: key.clone(), source })?;
         }

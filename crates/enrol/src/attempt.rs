@@ -7,7 +7,7 @@ use seams::{Clock, Entropy, timeout};
 use tonic::{Response, Status};
 use wire::PublicError;
 
-/// Long enough for a write during an election.
+/// How long to wait for one control node's response. Long enough for a write that is delayed by an election.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(crate) enum AttemptError {
@@ -45,7 +45,7 @@ fn classify_failure(status: &Status) -> AttemptError {
     if let Some(error) = types::list_causes(status).find_map(|cause| cause.downcast_ref::<ConnectError>()) {
         let source = types::and_causes(String::new(), error);
         return match error {
-            // A relay closes the connection if none of its upstreams responds.
+            // A relay closes the connection if none of its upstreams responds, so this is not a trust failure.
             ConnectError::Handshake { source: cause, .. }
                 if matches!(cause.kind(), ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset) =>
             {
@@ -68,7 +68,7 @@ fn classify_failure(status: &Status) -> AttemptError {
         return AttemptError::Retryable(types::and_causes(public.message, status));
     }
 
-    // The message of a rejection says what to do next.
+    // Pass the rejection's message on, because it tells the operator what to do next.
     let request =
         if public.request_id.is_empty() { String::new() } else { format!(" (request {})", public.request_id) };
     AttemptError::Rejected(public.kind, format!("{}{request}", public.message))

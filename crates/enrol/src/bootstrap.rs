@@ -38,9 +38,9 @@ pub struct BootstrapData {
 /// The public halves of the offline recovery key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecoveryKeys {
-    /// The Ed25519 key that verifies the beginning of a new generation.
+    /// The Ed25519 key that verifies the statement with which a restore starts a new generation.
     pub signing: [u8; 32],
-    /// Key epochs are sealed for this key. The crate `seal` defines its encoding.
+    /// The public key to which KEK epochs are sealed. The crate `seal` defines its encoding.
     pub envelope: Vec<u8>,
     /// The recovery key's signature over the first signer set, which contains only the bootstrap node. Empty if the key
     /// has not signed one.
@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bootstrap_round_trips() {
+    fn bootstrap_file_round_trips_through_encoding() {
         let bootstrap = BootstrapData {
             cluster: ClusterId::from_bytes([1; 16]),
             operator_token: [2; 32],

@@ -8,7 +8,8 @@ use wire::internal::NodeCondition;
 /// A restore writes a new operator token to this file in the data directory.
 pub const OPERATOR_TOKEN_FILE: &str = "operator.token";
 
-/// Measures the condition now. The sender sets `wall_ms`.
+/// Measures the machine's current condition, such as its disk space. The caller sets `wall_ms` when it sends the
+/// result.
 pub fn measure_condition(
     data_dir: &Path,
     join: &Join,
@@ -34,7 +35,7 @@ pub fn measure_condition(
     }
 }
 
-/// `cinnabar init` writes the key next to the configuration.
+/// Returns the path at which `cinnabar init` writes the recovery key, next to the configuration.
 fn locate_recovery_key(data_dir: &Path) -> std::path::PathBuf {
     if data_dir.starts_with("/var/lib/cinnabar") {
         "/etc/cinnabar/recovery.key".into()

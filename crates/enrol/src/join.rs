@@ -93,8 +93,8 @@ pub fn envelope_key(path: &std::path::Path, entropy: &dyn Entropy) -> Result<Nod
     }
 }
 
-/// Joins the cluster that the proof pins. While no endpoint can be reached, this keeps trying. If it is cancelled, it
-/// leaves no file.
+/// Joins the cluster that the join token or pin file identifies. Keeps retrying while no endpoint can be reached. A
+/// cancelled call leaves no file behind.
 ///
 /// # Errors
 /// [`EnrolError::Rejected`] if the control plane rejects the node, [`EnrolError::Nowhere`] if no endpoint presents the
@@ -251,7 +251,7 @@ impl CheckedReply {
             return Err(invalid("its signer set does not match the one pinned by the token"));
         }
 
-        // A current control node has already rejected a token for the wrong role, but older releases do not check.
+        // Check the role here too, because control nodes of older releases accept a token for the wrong role.
         if reply.role() != encode_role(options.role) {
             return Err(invalid(&format!(
                 "the token registers node {node} as {}, but this server has a different role: create a token for \

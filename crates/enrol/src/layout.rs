@@ -58,7 +58,8 @@ impl Layout {
         }
     }
 
-    /// `node leave`, and a node that has lost its replica or log, find the control nodes in this file.
+    /// Returns the path of the file that lists the control nodes last seen in the state. `node leave` uses it, as does
+    /// a node that has lost its replica or log.
     pub fn discovered_peers(&self) -> PathBuf {
         self.peers.with_extension("discovered")
     }

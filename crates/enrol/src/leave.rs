@@ -19,7 +19,7 @@ use crate::{
 /// The first wait when no endpoint could be reached. It doubles each time.
 const RETRY_MIN: Duration = Duration::from_millis(250);
 const RETRY_MAX: Duration = Duration::from_secs(2);
-/// A machine that is shutting down has little time, and one unresponsive endpoint must not use all of it.
+/// How long to wait for one endpoint. Short, because a machine that is shutting down needs time to try the others.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Tries the endpoints in order until one has removed this node or `time_limit` expires. Returns the node's name.

@@ -23,9 +23,9 @@ const FORMAT: u8 = 1;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Peer {
     pub node: NodeId,
-    /// The address at which others reach it, as HOST:PORT.
+    /// The address at which other nodes reach this control node, as HOST:PORT.
     pub address: String,
-    /// Its key in the registry, as DER `SubjectPublicKeyInfo`.
+    /// The control node's key in the registry, as DER `SubjectPublicKeyInfo`.
     pub public_key: Vec<u8>,
 }
 

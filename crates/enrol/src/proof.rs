@@ -1,5 +1,5 @@
-//! A new node and its cluster must authenticate each other. A join token works in both directions. A pod token
-//! authenticates only the node, so it comes with a pin.
+//! Credentials for joining. A new node and its cluster must authenticate each other. A join token works in both
+//! directions. A pod token authenticates only the node, so the node also needs a `JoinPin` to authenticate the cluster.
 
 use std::{fs, path::Path};
 
@@ -43,7 +43,7 @@ impl JoinPin {
 #[derive(Clone, Copy)]
 pub enum Proof<'a> {
     JoinToken(&'a JoinToken),
-    /// The kubelet keeps a token of the edge's pod in this file.
+    /// The service account token of the edge's pod, which the kubelet keeps in `token_file`.
     Pod {
         token_file: &'a Path,
         pin: JoinPin,
@@ -58,8 +58,8 @@ impl Proof<'_> {
         }
     }
 
-    /// Returns the request with the proof in it. A pod's token is read each time, because it may expire while the node
-    /// waits.
+    /// Adds this credential to a join request. A pod's token is reread each time, because it may expire between
+    /// attempts.
     pub(crate) fn add_to(self, request: JoinRequest) -> Result<JoinRequest, EnrolError> {
         match self {
             Self::JoinToken(token) => Ok(JoinRequest { token: token.expose_secret().to_vec(), ..request }),

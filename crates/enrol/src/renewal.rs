@@ -50,7 +50,8 @@ const CA_ROTATION_JITTER: Duration = Duration::from_secs(3);
 const RETRY_MIN: Duration = Duration::from_secs(1);
 /// The longest wait after a failure. For short-lived certificates, it is a twentieth of their life.
 const RETRY_MAX: Duration = Duration::from_secs(600);
-/// A future-dated certificate can be replaced as soon as the last wrong clock is corrected.
+/// The longest wait after a failure while the certificate is not yet valid. Short, because renewal can succeed as soon
+/// as the wrong clocks are corrected.
 const EARLY_RETRY_MAX: Duration = Duration::from_secs(10);
 
 /// A new certificate, with the current control nodes and CAs.
@@ -169,7 +170,7 @@ impl Source for Remote {
     }
 }
 
-/// Loads renewed files, such as [`runtime::tls::ServerTls::reload`].
+/// A callback that loads the renewed TLS files, such as [`runtime::tls::ServerTls::reload`].
 pub type Reload = Box<dyn Fn(&TlsIdentity) -> Result<(), TlsError> + Send + Sync>;
 
 /// Returns the trusted CAs in the node's state, or `None` if the CA was never rotated.
@@ -184,15 +185,15 @@ pub struct Renewal {
     pub name: NodeName,
     /// The names requested for the certificate.
     pub names: Vec<String>,
-    /// Reports any of these names that the certificate lacks.
+    /// Used to report in `/readyz` any of `names` that the certificate lacks.
     pub readiness: Readiness,
     pub clock: Arc<dyn Clock>,
     /// Randomness for jitter.
     pub entropy: Arc<dyn Entropy>,
     pub source: Arc<dyn Source>,
-    /// A reload callback for each user of the TLS files.
+    /// A reload callback for each TLS server or client that uses the certificate.
     pub users: Vec<Reload>,
-    /// `None` if this node does not follow CA rotations.
+    /// Reads the trusted CAs from the state. `None` if this node does not follow CA rotations.
     pub trust: Option<TrustReader>,
     /// Set this when a control node rejects a certificate that looks valid locally. That happens if the node was down
     /// while its CA was rotated and dropped. It triggers a renewal, at most every 30 seconds.
@@ -203,29 +204,29 @@ pub struct Renewal {
 /// The state that the renewal loop keeps between rounds.
 #[derive(Default)]
 struct LoopState {
-    /// The certificate that its users have loaded.
+    /// The certificate that the TLS servers and clients have loaded.
     held: Option<PeerCertificate>,
     /// The time on the monotonic clock when the certificate file was last read.
     read_at: Option<Duration>,
-    /// The time of the next renewal. It is drawn once for each certificate.
+    /// The time of the next renewal. Its random jitter is chosen once for each certificate.
     due: UnixMillis,
     /// The number of failures since the last success.
     failures: u32,
     /// Do not try again before this time on the monotonic clock.
     retry_at: Duration,
-    /// The text of the CA file when its users last loaded it.
+    /// The text of the CA file when the TLS servers and clients last loaded it.
     trusted: Option<String>,
-    /// The version of the CA list that made the certificate due early. A flag would miss a rotation that directly
-    /// follows a renewal.
+    /// The version of the CA list that triggered an early renewal. A plain flag would miss a second CA rotation that
+    /// directly follows that renewal.
     expedited_for: Option<u32>,
-    /// The monotonic time since which the CA file has differed from the state while claiming to be newer.
+    /// The monotonic time since which the CA file has held a list that the replicated state does not confirm.
     unconfirmed_since: Option<Duration>,
     /// The time on the monotonic clock when the node last acted on [`Renewal::doubted`].
     rejection_handled_at: Option<Duration>,
-    /// Set once a certificate lacked a name. That triggers only one early renewal, because the control plane may reject
-    /// the name.
+    /// The readiness check for configured names, created when a certificate first lacks one. A missing name triggers
+    /// only one early renewal, because the control plane may never grant it.
     names_check: Option<Check>,
-    /// Set once a certificate was expired or not yet valid.
+    /// The readiness check for the validity period, created when a certificate is first found expired or not yet valid.
     validity: Option<Check>,
     was_early: bool,
     /// The cluster's feature level when this node last requested a missing serving certificate.
@@ -268,7 +269,7 @@ impl Renewal {
             self.read_certificate(progress);
         }
 
-        // Each of these can bring the renewal forward.
+        // Each of the following checks can make the renewal due earlier.
         self.update_authorities(progress);
         self.handle_rejection(progress);
         self.require_serving_certificate(progress);
@@ -316,7 +317,8 @@ impl Renewal {
         }
     }
 
-    /// An edge that was upgraded has no serving certificate, and gets none until the control nodes are upgraded, too.
+    /// Renews early if an edge or relay has no serving certificate, as after an upgrade. Tries once per feature level,
+    /// because only upgraded control nodes issue one.
     fn require_serving_certificate(&self, progress: &mut LoopState) {
         let (Some(held), Some(replacement)) = (&progress.held, &self.replacement) else { return };
         let Some(settings) = replacement.holder.read_state().and_then(|state| state.settings().ok()?) else { return };
@@ -342,7 +344,7 @@ impl Renewal {
             }
 
             let result = self.run_step(replacement, step, &held).await;
-            // Pause after a success, too: the state needs a moment to show it.
+            // Pause after a success too, because the step's result takes a moment to reach this node's state.
             let pause = Backoff::new(RETRY_MIN, POLL_INTERVAL).pause_after(progress.replacement_failures.min(12));
             progress.replace_at = self.clock.monotonic() + jittered(&*self.entropy, pause);
 
@@ -381,7 +383,8 @@ impl Renewal {
         }
     }
 
-    /// The node stays ready, because lookups on its socket need no certificate.
+    /// Reports an expired or future-dated certificate in `/readyz`. The node stays ready, because lookups on its UNIX
+    /// socket need no certificate.
     fn report_validity(&self, progress: &mut LoopState, held: &PeerCertificate, now: UnixMillis) {
         let problem = if now < held.not_before {
             format!(
@@ -403,12 +406,13 @@ impl Renewal {
         progress.validity.get_or_insert_with(|| self.readiness.check("node certificate")).ready_with_limits(problem);
     }
 
-    /// Reads the certificate file, reloads its users if the certificate has changed, and updates the expiry metric.
+    /// Reads the certificate file, runs the reload callbacks if the certificate has changed, and updates the expiry
+    /// metric.
     fn read_certificate(&self, progress: &mut LoopState) {
         progress.read_at = Some(self.clock.monotonic());
         match self.layout.certificate() {
             Ok(found) if progress.held.as_ref() != Some(&found) => {
-                // In the first round, the users have only just loaded the file.
+                // Skip the reload in the first round, because the file was just loaded at startup.
                 let reloaded = if progress.held.is_some() { self.reload_users() } else { Ok(()) };
                 match reloaded {
                     Ok(()) => {
@@ -507,8 +511,8 @@ impl Renewal {
         }
     }
 
-    /// Replaces a list of CAs in the file that the state has not confirmed in time. If the list has the state's version
-    /// but other content, it never came from the cluster, and is replaced at once.
+    /// Resets the CA file to the state's list if the state has not confirmed the file's newer list in time. A file with
+    /// the same version as the state but different content is forged, and is reset at once.
     fn revert_unconfirmed_authorities(&self, progress: &mut LoopState, trust: &Trust) {
         let path = &self.layout.tls.ca;
         let Ok(text) = std::fs::read_to_string(path) else { return };
@@ -554,7 +558,7 @@ impl Renewal {
 
         progress.rejection_handled_at = Some(now);
 
-        // The rejection shows that an outage is over, so its backoff no longer applies.
+        // The rejection shows that a control node is reachable again, so reset the backoff.
         progress.failures = 0;
         progress.retry_at = Duration::ZERO;
         progress.due = progress.due.min(self.now());
@@ -564,13 +568,13 @@ impl Renewal {
         );
     }
 
-    /// Returns true if the state's list of CAs is at least as new as the file. An older list says nothing about the
-    /// certificate.
+    /// Returns true if the state's list of CAs is at least as new as the CA file. An older list cannot show whether the
+    /// current CA issued this node's certificate.
     fn is_trust_current(&self, trust: &Trust) -> bool {
         trust.version >= Trust::version_in(&self.layout.tls.ca)
     }
 
-    /// Makes one attempt. It checks the new certificate before it replaces the old one.
+    /// Makes one renewal attempt. Checks the new certificate before replacing the old one.
     async fn renew(&self, held: &PeerCertificate) -> Result<UnixMillis, EnrolError> {
         let key = NodeKey::parse(&self.identity.files.key, &self.identity.expose_key()?)?;
         let renewed = self
@@ -587,7 +591,7 @@ impl Renewal {
         }
         check_clock(self.now(), &leaf, &"the control plane")?;
 
-        // A node that never joined has no file of control nodes, and needs none.
+        // Only update an existing `peers` file. A node that never joined has none, and needs none.
         if let Some(peers) = renewed.peers
             && !peers.0.is_empty()
             && self.layout.peers.exists()

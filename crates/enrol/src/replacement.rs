@@ -1,5 +1,5 @@
-//! Replaces the private keys of a running node: when they may have been stored unencrypted before it got its keeper, or
-//! on request.
+//! Replaces the private keys of a running node. This happens on request, or when the keys may have been stored
+//! unencrypted before a keeper was configured.
 //!
 //! | step | done when |
 //! |---|---|
@@ -24,7 +24,7 @@ use crate::{EnrolError, NodeKey};
 pub trait KeyHolder: Send + Sync {
     fn read_state(&self) -> Option<Propagated>;
 
-    /// Opens envelopes with this key from now on. It includes the previous ones.
+    /// Switches to this key pair for opening envelopes. It also contains the previous keys, for older envelopes.
     fn use_envelope_key(&self, key: NodeKeyPair);
 
     /// On a control node, generates and loads a signing key, and returns its file content.
@@ -55,7 +55,8 @@ impl KeyReplacement {
         let node = held.identity.node()?;
         let report = self.keys.report();
 
-        // Below this level, the node may be downgraded to a release that cannot read multiple keys.
+        // Wait for the feature level, because until then the node may be downgraded to a release that cannot read
+        // multiple keys.
         let settings = state.settings().ok().flatten()?;
         if !settings.supports(Feature::NodeKeyReplacement) {
             return None;

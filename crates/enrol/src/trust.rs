@@ -25,7 +25,7 @@ use crate::EnrolError;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Trust {
-    /// The version rises by one with each change. It is 0 before the first change.
+    /// The version of the CA list. It starts at 0, and is incremented whenever the list changes.
     pub version: u32,
     /// The certificates as DER, with the current CA first.
     pub certificates: Vec<Vec<u8>>,

@@ -45,12 +45,12 @@ pub struct UpkeepParts {
 
 pub struct KeyUpkeep {
     parts: UpkeepParts,
-    /// A node without keepers has no such check.
+    /// The keepers' check in `/readyz`. `None` on a node without keepers.
     check: Option<Check>,
     published: Option<KeeperReport>,
     test: Timer,
     relock: Timer,
-    /// The newest rotation that this process knows.
+    /// The newest root rotation that this process has seen in the state.
     rotation: u64,
     /// The newest rotation for which the keepers were reloaded. For unencrypted keys, this is not persisted.
     followed: u64,
@@ -82,7 +82,7 @@ impl Timer {
 }
 
 impl KeyUpkeep {
-    /// Publishes the first report before it returns.
+    /// Creates the task, and immediately publishes a first report on the keepers.
     pub fn new(parts: UpkeepParts) -> Self {
         let report = parts.keys.report();
         // Startup tries the keepers only until one unlocks the file, so some may be untested.
@@ -200,7 +200,7 @@ impl KeyUpkeep {
     }
 }
 
-/// Includes the HSM key label, which distinguishes an old root from a new one under the same keeper name.
+/// Returns a keeper's display name. It includes the HSM key label, which distinguishes an old root from a new one.
 fn name_keeper(keeper: &keeper::KeeperReport) -> String {
     keeper.key.as_ref().map_or_else(|| keeper.name.clone(), |label| format!("{} ({label})", keeper.name))
 }

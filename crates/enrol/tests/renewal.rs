@@ -248,7 +248,7 @@ async fn missing_configured_name_triggers_one_renewal() {
 
     // The control plane rejects one name. The node must not keep requesting it.
     fixture.names.push(REJECTED_NAME.to_owned());
-    // Two certificates from the same second could not be told apart.
+    // Advance the clock, because two certificates issued in the same second could not be told apart.
     fixture.clock.advance(Duration::from_secs(1));
     let requests = fixture.authority.requests.load(Ordering::SeqCst);
 

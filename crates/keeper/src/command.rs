@@ -40,7 +40,7 @@ pub(crate) struct CommandKeeper {
 }
 
 struct Login {
-    /// Module and token. A PIN that one token has rejected may be right for another.
+    /// Identifies the PKCS#11 module and HSM token, because a PIN that one token has rejected may be right for another.
     token: String,
     pin_file: PathBuf,
 }
@@ -96,7 +96,7 @@ impl CommandKeeper {
         }
 
         let message = last_line(&stderr).unwrap_or_else(|| "no error message".to_owned());
-        // Our own binary explains each failure itself, and begins the line with its name.
+        // Our own binary prints a complete error message, so use that without its `cinnabar: ` prefix.
         let own_message = if self.login.is_some() { message.strip_prefix("cinnabar: ") } else { None };
         Err(match status.code() {
             Some(code) if code == i32::from(EXIT_REJECTED) => {

@@ -8,7 +8,7 @@ use seal::SealError;
 /// The failure of a single keeper call.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
-    /// The keeper rejected the credentials. Retrying with them could lock it.
+    /// The keeper rejected the credentials. They must not be retried, because an HSM locks after a few wrong PINs.
     #[error("{0}")]
     Rejected(String),
     #[error("{0}")]

@@ -12,7 +12,7 @@ use crate::{
     kind::{Credentials, Keeper, read_secret},
 };
 
-/// The credential that `deploy/keepers/credential.conf` loads.
+/// The path of the encrypted systemd credential that `deploy/keepers/credential.conf` loads.
 pub const ENCRYPTED_CREDENTIAL: &str = "/etc/cinnabar/keeper.cred";
 
 pub(crate) struct FileKeeper {
@@ -30,7 +30,7 @@ impl FileKeeper {
             read_secret(&self.path).await?
         };
 
-        // A key in text form may gain or lose a trailing newline when it is copied.
+        // Trim a key in text form, because copying it may add or remove a trailing newline.
         let key = if bytes.is_ascii() { bytes.trim_ascii() } else { &bytes };
         if key.len() < KEY_BYTES {
             let path = self.path.display();
@@ -43,7 +43,8 @@ impl FileKeeper {
     }
 }
 
-/// systemd provides the credential only while the unit runs, but root also needs it to set up or restore the node.
+/// Decrypts the credential with `systemd-creds`. systemd provides it only while the unit runs, but the root user also
+/// needs it to set up or restore the node.
 async fn decrypt_credential() -> Result<Zeroizing<Vec<u8>>, CallError> {
     let mut command = tokio::process::Command::new("systemd-creds");
     let output =
@@ -64,7 +65,7 @@ impl Keeper for FileKeeper {
     fn wrap<'a>(&'a self, context: Context, key: &'a LockKey) -> BoxFuture<'a, Result<Vec<u8>, CallError>> {
         Box::pin(async move {
             let secret = self.read_key().await?;
-            // Only wrapping rejects such a key, so that a file already locked with it still opens.
+            // Reject an all-zero key only when wrapping, so that a file already encrypted with one still opens.
             if secret.iter().all(|byte| *byte == 0) {
                 return Err(CallError::Failed(format!(
                     "{} has only zeros, but a key needs random bytes",

@@ -19,7 +19,7 @@ use seams::{Disk, OpenMode};
 use crate::{KeeperError, KeyName, LockedFile, PrivateKeys};
 
 const LOCKED_FILE: &str = "keys.locked";
-/// Far above the size of any valid key file.
+/// The size limit when reading a key file. Valid files are far smaller.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// The locations of a node's private keys.
@@ -69,7 +69,7 @@ impl KeyFiles {
     }
 
     pub(crate) fn read_locked(&self) -> Result<Option<LockedFile>, KeeperError> {
-        // The mode does not matter, because nothing in the file is secret.
+        // The file's permissions are not checked, because the keys in it are encrypted.
         let file =
             absent_as_none(self.disk.open(&self.locked, OpenMode::Read)).map_err(failed("open", &self.locked))?;
         let bytes = file.map(|file| read_all(&*file)).transpose().map_err(failed("read", &self.locked))?;
@@ -108,7 +108,8 @@ impl KeyFiles {
 
             let bytes = match file.is_private() {
                 Ok(true) => read_all(&*file).map_err(failed("read", path))?,
-                // This accepts a group-readable mounted file, and explains what is wrong with any other mode.
+                // `read_secret_file` accepts a group-readable mounted file, and gives a clear error for other unsafe
+                // permissions.
                 _ => runtime::read_secret_file(path)?,
             };
             keys.0.insert(*name, Arc::new(Plaintext::from_vec(bytes)));

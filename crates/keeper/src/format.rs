@@ -70,7 +70,7 @@ pub(crate) struct Slot {
 /// When the file got its current lock key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Locked {
-    /// The round passed to [`crate::NodeKeys::relock`], or 0 for the first file.
+    /// The root rotation that was passed to [`crate::NodeKeys::relock`] as `round`, or 0 for the first file.
     pub round: u64,
     pub at: UnixMillis,
 }
@@ -79,7 +79,8 @@ pub struct Locked {
 #[derive(Clone)]
 pub(crate) struct Content {
     pub(crate) locked: Locked,
-    /// Each new file gets a slot for this key, even while the state cannot be read.
+    /// The public recovery key. Stored here so that a rewritten file gets a recovery slot even while the cluster state
+    /// cannot be read.
     pub(crate) recovery: Option<NodePublicKey>,
     pub(crate) keys: PrivateKeys,
     /// True if the newest keys were never stored unencrypted.
@@ -107,7 +108,7 @@ impl LockedFile {
         let recovery = content.recovery.as_ref().map(NodePublicKey::encode);
         let keys: Vec<_> = content.keys.0.iter().map(|(name, bytes)| (*name, bytes.expose())).collect();
 
-        // Allocate enough at once, because a buffer that grows leaves copies behind.
+        // Allocate the full size at once, because growing the buffer would leave unwiped copies of the keys in memory.
         let capacity =
             64 + recovery.as_ref().map_or(0, Vec::len) + keys.iter().map(|(_, bytes)| 16 + bytes.len()).sum::<usize>();
         let mut buffer = Zeroizing::new(vec![0; capacity]);

@@ -1,5 +1,5 @@
-//! The keepers of one node, and the rules for every call to one: it has a deadline, and rejected credentials are not
-//! tried again.
+//! Calls the keepers of one node. Every call has a deadline, and credentials that a keeper has rejected are not tried
+//! again.
 
 use std::{collections::HashMap, sync::Arc};
 

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, fmt, sync::Arc};
 use seal::Plaintext;
 use serde::{Deserialize, Serialize};
 
-/// The locked file stores the variant's index, so add new variants at the end.
+/// Identifies one of a node's private keys. The locked file stores the variant's index, so add new variants at the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum KeyName {
     /// The key of the node's certificate.
@@ -29,7 +29,7 @@ impl fmt::Display for KeyName {
     }
 }
 
-/// Clones share the bytes, which are wiped when the last one is dropped.
+/// A node's private keys by name. Clones share the bytes, which are wiped when the last clone is dropped.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct PrivateKeys(pub(crate) BTreeMap<KeyName, Arc<Plaintext>>);
 

@@ -30,8 +30,8 @@ pub struct Report {
     /// True if this process opened the file with the recovery key.
     pub opened_by_recovery_key: bool,
     pub has_recovery_slot: bool,
-    /// True if the newest keys were never stored unencrypted. That is unknown for keys that an older release has
-    /// locked.
+    /// True if the newest keys are known never to have been stored unencrypted. Key files from older releases do not
+    /// record this.
     pub is_protected: bool,
 }
 
@@ -82,9 +82,9 @@ struct Shared {
     files: KeyFiles,
     clock: Arc<dyn Clock>,
     config_file: Option<ConfigFile>,
-    /// Serialises changes and tests, which hold this lock while they wait for keepers.
+    /// Serialises updates of the key file and tests of the keepers. Both hold this lock while they wait for a keeper.
     current: tokio::sync::Mutex<Current>,
-    /// Readers get these copies, so that they never wait for a keeper.
+    /// `keys` and `report` are copies kept outside `current`, so that reading them never waits for a keeper.
     keys: Mutex<PrivateKeys>,
     report: Mutex<Report>,
 }
@@ -193,7 +193,7 @@ impl NodeKeys {
             Held::Clear { recovery, .. } => *recovery = Some(public),
             Held::Locked(open) if open.content.recovery.as_ref() == Some(&public) => {}
             Held::Locked(open) => {
-                // Remember the key first. If this write fails, the next file still gets the slot.
+                // Update the content in memory first, so that a later rewrite still adds the slot if this write fails.
                 open.content.recovery = Some(public);
                 self.rewrite(&mut current)?;
                 tracing::info!("added a recovery key slot to the encrypted key file");
@@ -261,7 +261,8 @@ impl NodeKeys {
         Ok(())
     }
 
-    /// Locks the keys with the keepers that the node started with. A failure is logged and reported, but is not fatal.
+    /// Re-encrypts the key file with the keepers that the node started with. A failure is logged and reported, but is
+    /// not fatal.
     pub(crate) async fn renew_slots(&self) {
         self.renew_slots_under_lock(&mut *self.0.current.lock().await).await;
     }
@@ -313,7 +314,7 @@ impl NodeKeys {
     fn rewrite(&self, current: &mut Current) -> Result<(), KeeperError> {
         let Held::Locked(open) = &mut current.held else { return Ok(()) };
 
-        // If the write fails, the next test notices that the file on disk differs, and rewrites it.
+        // If the write fails, the next `test_slots` notices that the file on disk differs, and rewrites it.
         open.file = LockedFile::seal(
             &*current.keepers.entropy,
             open.file.id,

@@ -49,7 +49,7 @@ impl HsmKey<'_> {
         }
 
         self.with_key(|session, key| {
-            // Only wrapping rejects an extractable key. A file already locked with one must still open.
+            // Reject an extractable HSM key only when wrapping, so that a file already encrypted with one still opens.
             self.reject_extractable(session, key)?;
 
             let mut nonce = [0; NONCE_BYTES];
@@ -117,12 +117,12 @@ impl HsmKey<'_> {
 
     fn find_token(&self, library: &Pkcs11) -> Result<Slot, CallError> {
         let slots = library.get_slots_with_token().map_err(failed("cannot list the tokens"))?;
-        // A broken token in another slot must not matter.
+        // Skip HSM slots that cannot be read, so that an unrelated broken token does not fail the call.
         let tokens = slots.into_iter().filter_map(|slot| Some((slot, library.get_token_info(slot).ok()?)));
         let (slot, token) =
             exactly_one("token", self.token, tokens.filter(|(_, token)| token.label() == self.token).collect())?;
 
-        // Each restart of the node tries the PIN once. Leave the last attempt to a person.
+        // Never use the last PIN attempt. Each restart tries the PIN once, so restarts could otherwise lock the token.
         if token.user_pin_final_try() {
             return Err(CallError::Failed(format!(
                 "one more wrong PIN would lock the token {:?}: log in once with the HSM's own tool",
@@ -171,7 +171,8 @@ fn gcm<'a>(nonce: &'a mut [u8], context: &'a Context) -> Result<Mechanism<'a>, C
     GcmParams::new(nonce, &context.0, TAG_BITS.into()).map(Mechanism::AesGcm).map_err(failed("cannot set up AES-GCM"))
 }
 
-/// Labels need not be unique. With two matches, a key could be wrapped by one and offered to the other.
+/// Returns the only token or key with `label`. Duplicate labels are an error, because wrapping and unwrapping could
+/// then use different keys.
 fn exactly_one<T>(what: &str, label: &str, mut found: Vec<T>) -> Result<T, CallError> {
     match (found.pop(), found.len()) {
         (Some(one), 0) => Ok(one),
@@ -184,7 +185,7 @@ fn exactly_one<T>(what: &str, label: &str, mut found: Vec<T>) -> Result<T, CallE
 
 fn failed(what: &str) -> impl FnOnce(Error) -> CallError {
     move |error| match error {
-        // The library's own message for an error code is a whole paragraph of the standard.
+        // Print only the error code, because the library's message for it is a whole paragraph of the standard.
         Error::Pkcs11(code, function) => CallError::Failed(format!("{what}: C_{function:?} returned {code:?}")),
         Error::LibraryLoading(error) => CallError::Failed(format!("{what}: {error}")),
         other => CallError::Failed(format!("{what}: {other}")),

@@ -40,7 +40,7 @@ pub struct KeeperTestResult {
     pub kind: KeeperKind,
     /// True if the keeper can wrap and unwrap a new key.
     pub works: bool,
-    /// `None` if there is no locked file.
+    /// Whether the keeper opens the existing locked file. `None` if there is no such file.
     pub opens_file: Option<bool>,
     pub problem: Option<String>,
 }
@@ -80,7 +80,7 @@ impl KeyStore {
         self
     }
 
-    /// Gives a new file a slot for this public recovery key.
+    /// Sets the public recovery key, so that a newly created locked file can also be opened with the recovery key.
     #[must_use]
     pub fn with_recovery_slot(mut self, public: NodePublicKey) -> Self {
         self.recovery_slot = Some(public);
@@ -211,7 +211,8 @@ impl KeyStore {
             keys.record_test(keeper, problem);
         }
 
-        // After a recovery, a keeper may be a new device with the old name.
+        // After a start with the recovery key, renew the slots even if their names match: a keeper may be a new device
+        // with the old name.
         if self.has_keepers() && (by_recovery_key || !self.keepers.match_slots(file)) {
             keys.renew_slots().await;
         }

@@ -33,13 +33,14 @@ pub use self::{
 };
 use crate::Serving;
 
-/// A row that no prepared lookup refers to is closed after this long without a lookup.
+/// How long a row of the access table may go without a lookup before it is removed. Rows that a cached lookup refers to
+/// are kept.
 const ROW_IDLE_MAX: Duration = Duration::from_secs(60);
-/// A busy row refreshes its holder only this often.
+/// How often repeated identical lookups update the list of holders.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 const REPORTED_HOLDERS_MAX: usize = 2000;
 const DENIALS_KEPT: usize = 100;
-/// At most this many rows wait for the daily record of reads.
+/// The maximum number of (consumer, secret) pairs that are queued for the daily record of reads.
 const READERS_MAX: usize = 10_000;
 
 /// One consumer that read one secret.
@@ -50,11 +51,11 @@ pub struct SecretReader {
     pub reader: ConsumerRef,
 }
 
-/// Identical lookups within a period.
+/// One event in the access log, which summarises identical lookups within a period.
 pub struct AccessEvent {
     pub access: Arc<Access>,
     pub account_name: Option<String>,
-    /// `STORE/NAME`.
+    /// The secret's name, as `STORE/NAME`.
     pub secret: Option<String>,
     pub binding: Option<String>,
     pub count: u64,
@@ -67,7 +68,7 @@ pub struct AccessEvent {
 pub struct Accesses {
     rows: Vec<TrackedRow>,
     pub holders: Holders,
-    /// The newest comes last.
+    /// The most recent denied lookups, oldest first.
     denials: Vec<(SecretId, v1::SecretHolder)>,
     unreported: BTreeSet<SecretReader>,
     readers_left_out: u64,
@@ -77,7 +78,7 @@ pub struct Accesses {
 struct TrackedRow {
     row: Arc<Row>,
     name: KnownName,
-    /// The lookups since the last event.
+    /// The lookups since this row's last access log event.
     unlogged: Option<UnloggedLookups>,
     last: Moment,
     logged: Option<Duration>,
@@ -99,7 +100,7 @@ struct HolderRefresh {
 }
 
 impl Serving {
-    /// Brings the accesses up to date, and locks them.
+    /// Drains the access table's counters into `Accesses`, and returns it locked.
     pub fn collect_accesses(&self) -> MutexGuard<'_, Accesses> {
         let mut accesses = self.accesses.lock();
         let new_rows = self.table.take_new_rows();
@@ -135,8 +136,8 @@ impl Serving {
         accesses
     }
 
-    /// Returns the events that are due, and the number of lookups lost because the table was full. A row is due
-    /// immediately at first, and then once per `interval`.
+    /// Returns the access log events that are due, and the number of lookups lost because the access table was full. A
+    /// row's first event is due immediately, and later ones once per `interval`.
     pub fn take_access_events(&self, interval: Duration) -> (Vec<AccessEvent>, u64) {
         let mut accesses = self.collect_accesses();
         let now = self.clock().monotonic();
@@ -165,7 +166,7 @@ impl Serving {
         (events, std::mem::take(&mut accesses.lost))
     }
 
-    /// Returns this node's holders and recent denials. There is no report before the first state.
+    /// Returns this node's holders and recent denials, or `None` before the initial sync.
     pub fn report_holders(&self) -> Option<internal::HoldersReport> {
         // Load the state first, so that the report covers the lookups in all earlier states.
         let view = self.view().clone()?;
@@ -203,7 +204,7 @@ impl Accesses {
             if tracked.refresh.is_some_and(|last| last.sequence == sequence && now.monotonic < last.due) {
                 continue;
             }
-            // The second update shows that the reader rereads, so it is not delayed.
+            // Do not delay a holder's second update, because that is how a client that rereads its secret is detected.
             let delay = if tracked.refresh.is_some() { REFRESH_INTERVAL } else { Duration::ZERO };
             tracked.refresh = Some(HolderRefresh { sequence, due: now.monotonic + delay });
 

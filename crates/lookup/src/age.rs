@@ -4,9 +4,9 @@
 //! then on the monotonic clock counts, so a wall clock that is set back later does not make an old state look young.
 //! After a restart, the checkpoint's arrival time is unknown, so the age is computed from the wall clock each time.
 //!
-//! A wall clock that is behind a previously signed or observed time is either wrong now, or was ahead before. Neither
-//! makes the replica stale. Until the clock passes that time, only a lower bound of the age is known. That bound
-//! ignores times that only this node's clock has shown.
+//! If the wall clock is behind a previously signed or observed time, the clock is either wrong now or was ahead before.
+//! Neither makes the replica stale. Until the clock passes that time, only a lower bound of the age is known. The bound
+//! ignores this node's earlier clock readings, because they may have been wrong.
 //!
 //! **Invariants**
 //! 1. The age never falls while no checkpoint arrives and nobody sets the wall clock.
@@ -18,8 +18,8 @@ use std::{fmt, time::Duration};
 use seams::Clock;
 use types::{UnixMillis, roughly, to_millis};
 
-/// A checkpoint that is dated further ahead of this node's clock proves no age. It may have been signed long ago, under
-/// wrong clocks.
+/// How far ahead of this node's clock a checkpoint may be dated. Beyond that its age is not known, because it may have
+/// been signed long ago while the clocks were wrong.
 const AHEAD_MAX: Duration = Duration::from_secs(600);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,7 +73,8 @@ pub struct Checkpoint {
     high_water: UnixMillis,
     /// A time that had certainly passed at `counted_from`, even if this node's clock was ahead before a restart.
     passed: UnixMillis,
-    /// The age at `counted_from`. `None` after a restart or for a future date, when only the wall clock gives the age.
+    /// The age at `counted_from`. `None` after a restart, or if the checkpoint is dated too far ahead: the age is then
+    /// computed from the wall clock.
     received: Option<Duration>,
     /// The monotonic clock when this checkpoint arrived or was restored.
     counted_from: Duration,
@@ -87,8 +88,8 @@ impl Checkpoint {
         Self { time, high_water: time, passed: time, received, counted_from: clock.monotonic() }
     }
 
-    /// The last checkpoint before a restart. `wall_mark` is the highest time of the wall clock that was stored since,
-    /// and `passed` the highest time that has surely passed.
+    /// Restores the last checkpoint from before a restart. `wall_mark` is the highest wall clock reading stored since
+    /// that checkpoint, and `passed` is the latest time that has certainly passed.
     pub fn restored(time: UnixMillis, wall_mark: UnixMillis, passed: UnixMillis, clock: &dyn Clock) -> Self {
         let passed = passed.max(time);
         Self { time, high_water: wall_mark.max(passed), passed, received: None, counted_from: clock.monotonic() }
@@ -118,7 +119,7 @@ impl Checkpoint {
         if wall >= self.high_water { Age::Known(wall.since(self.time).max(least)) } else { Age::AtLeast(least) }
     }
 
-    /// Returns how far the wall clock is behind a time that has passed already.
+    /// Returns how far the wall clock is behind the latest time that this node has seen.
     pub fn clock_behind(&self, clock: &dyn Clock) -> Duration {
         self.high_water.plus(self.elapsed(clock)).since(clock.wall())
     }
@@ -161,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn future_checkpoint_has_age_zero() {
+    fn checkpoint_slightly_in_future_has_age_zero() {
         let clock = ManualClock::at(at(10_000));
         assert_eq!(Checkpoint::received(at(10_300), &clock).age(&clock), Age::Known(Duration::ZERO));
     }
@@ -207,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn now_is_never_before_the_checkpoint() {
+    fn time_for_expiry_checks_is_never_before_the_checkpoint() {
         let clock = ManualClock::at(at(5_000));
         assert_eq!(Checkpoint::received(at(9_000), &clock).now(&clock), at(9_000));
 
@@ -216,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn now_advances_when_wall_clock_is_set_back() {
+    fn time_for_expiry_checks_advances_when_wall_clock_is_set_back() {
         let clock = ManualClock::at(at(10_000));
         let checkpoint = Checkpoint::received(at(9_000), &clock);
 

@@ -1,8 +1,8 @@
-//! Authenticates callers by token, certificate or uid, and maps that proof to a consumer in a given state.
+//! Authenticates callers by token, certificate or uid, and maps that credential to a consumer in a given state.
 //!
-//! Only [`Authenticator::verify_caller`] creates a [`Caller`], which holds the proof and not the consumer. Each lookup
-//! resolves the proof in its own state. So a token stops working with the first state in which it is revoked or its
-//! consumer is deleted, and immediately when it expires.
+//! Only [`Authenticator::verify_caller`] creates a [`Caller`], which holds the credential and not the consumer. Each
+//! lookup resolves the credential again in the state that it reads. So a token stops working with the first state in
+//! which it is revoked or its consumer is deleted, and immediately when it expires.
 //!
 //! **Invariants**
 //! 1. The identity in a certificate and the uid come from the transport ([`ProvenPeer`]), and never from the data of
@@ -35,13 +35,14 @@ use wire::{
 
 use crate::{LookupError, Origin, Reader, Serving, pods::PodToken, prepared::hash_key};
 
-/// The identity that the transport has proved. The server puts it into the extensions of each request. If it is
-/// missing, nothing was proved.
+/// The peer's identity, as authenticated by TLS or the UNIX socket. The server puts it into the extensions of each
+/// request. A request without it has no transport identity.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ProvenPeer {
     /// The consumer in the peer's verified certificate (`spiffe://CLUSTER/account/A/KIND/NAME`).
     pub identity: Option<ConsumerRef>,
-    /// The time when that certificate expires. The connection may stay open longer, but then proves nothing.
+    /// When the peer's certificate expires. The connection may stay open longer, but the certificate then no longer
+    /// authenticates it.
     pub not_after: Option<UnixMillis>,
     /// The uid of the process at the other end of a UNIX socket, as the kernel reports it.
     pub uid: Option<u32>,
@@ -91,10 +92,11 @@ pub struct Authenticator(Arc<SharedRules>);
 
 #[derive(Debug, Default)]
 struct SharedRules {
-    /// The rules for callers on the UNIX socket, in the order of the configuration. Without rules, a uid proves
-    /// nothing.
+    /// The `[[peer]]` rules for callers on the UNIX socket, in configuration order. Without a rule, a uid grants no
+    /// access.
     peers: ArcSwap<Vec<LocalUserRule>>,
-    /// Counts the replacements. A stream reads it at each lookup, which is cheaper than reading the rules.
+    /// Incremented whenever the rules are replaced. A stream checks it at each lookup, which is cheaper than loading
+    /// the rules.
     edition: AtomicU64,
     replaced: watch::Sender<()>,
 }
@@ -114,7 +116,7 @@ enum Proof {
     /// The SHA-256 hash of the caller's token.
     Token([u8; 32]),
     Pod(PodToken),
-    /// The consumer that the transport has proved, by a certificate that may expire, or by `uid` and a rule.
+    /// A consumer authenticated by the transport: by a client certificate, or by `uid` and a `[[peer]]` rule.
     Consumer {
         consumer: ConsumerRef,
         not_after: Option<UnixMillis>,
@@ -122,7 +124,7 @@ enum Proof {
     },
 }
 
-/// Omits the proof, to keep token hashes out of logs.
+/// Omits the credential, to keep token hashes out of logs.
 impl fmt::Debug for Caller {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.proof {
@@ -166,9 +168,9 @@ impl Authenticator {
         }
     }
 
-    /// Authenticates a caller by its strongest proof: a token, then a certificate, then a uid. `bearer` is the text
-    /// after `Bearer `. A token takes precedence even if it is invalid, because falling back to another identity would
-    /// hide the mistake. Each lookup later checks that the proof matches `wanted`.
+    /// Authenticates a caller by the first credential present: a token, then a certificate, then a uid. `bearer` is the
+    /// text after `Bearer `. A token takes precedence even if it is invalid, because falling back to another identity
+    /// would hide the mistake. Each lookup later checks that the credential belongs to `wanted`.
     pub fn verify_caller(
         &self,
         connection: &ProvenPeer,
@@ -199,7 +201,8 @@ impl Authenticator {
         let not_mapped = || LookupError::PeerNotMapped { uid, wanted: wanted.cloned().map(Box::new) };
 
         if let Some(wanted) = wanted {
-            // An account name needs a state to resolve, so the lookup compares it later.
+            // Compare only an account id here. Resolving an account name needs the state, so the lookup checks that
+            // later.
             let account = wanted.account.as_ref().and_then(|account| account.id);
             let allows = |rule: &&LocalUserRule| {
                 account.is_none_or(|account| account == rule.account) && rule.pattern.matches(wanted)
@@ -264,7 +267,8 @@ impl Caller {
     pub(crate) fn describe(&self, serving: &Serving, state: Option<&Propagated>) -> Reader {
         let mut origin = self.origin.clone();
         let (consumer, token) = match &self.proof {
-            // A uid rule admits any name, and the name may be a pasted value.
+            // Log the consumer only if it exists. A uid rule may admit any name, including a secret value pasted by
+            // mistake.
             Proof::Consumer { consumer, uid: Some(_), .. } => {
                 (state.and_then(|state| state.consumer(consumer).ok()?).map(|_| consumer.clone()), None)
             }
@@ -309,7 +313,7 @@ impl Caller {
         }
     }
 
-    /// Resolves the proof to a consumer in `state`.
+    /// Resolves the caller's credential to a consumer in `state`.
     pub(crate) fn consumer(&self, serving: &Serving, state: &Propagated) -> Result<ConsumerRef, LookupError> {
         let now = serving.now();
         let revoked = |what: String| LookupError::Revoked { what, position: state.position() };
@@ -342,7 +346,7 @@ impl Caller {
             }
         };
 
-        // If the request names a consumer, it must be the owner.
+        // If the request names a consumer, the credential must belong to that consumer.
         if let Some(wanted) = &self.wanted
             && !is_same_consumer(wanted, &consumer, state)?
         {
@@ -356,7 +360,7 @@ impl Caller {
         }
     }
 
-    /// Returns the consumer that the issuer rule of this name maps the caller's JWT to.
+    /// Returns the consumer to which the issuer rule named `rule` maps the caller's JWT.
     pub fn find_consumer_of_rule(&self, serving: &Serving, rule: &str) -> Result<ConsumerTarget, LookupError> {
         let Proof::Pod(token) = &self.proof else {
             return Err(LookupError::NotAToken { reason: "not a JWT".to_owned() });
@@ -395,8 +399,8 @@ impl Caller {
         Ok(consumers.first().cloned())
     }
 
-    /// Returns the consumer in the proof, or the one that the request names with the id of its account. Only mutations
-    /// use this.
+    /// Returns the caller's consumer without consulting the state: from its certificate or uid, or else as the request
+    /// names it with an account id. Needed only for mutation tests.
     pub(crate) fn named(&self) -> Option<ConsumerRef> {
         if let Proof::Consumer { consumer, .. } = &self.proof {
             return Some(consumer.clone());

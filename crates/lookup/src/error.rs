@@ -1,8 +1,8 @@
 //! The reasons for rejecting a lookup.
 //!
-//! The message says what is wrong. The advice comes from the table in `wire`, by the kind of the error. A message has
-//! advice only if it can be more precise than the table, and it names no command: the command line adds that by the
-//! reason.
+//! An error's message says what is wrong. Advice on what to do comes from the table of error kinds in `wire`, so a
+//! message includes advice only if it can be more precise. Messages leave suggested commands to the CLI, which selects
+//! them by the error's reason.
 //!
 //! Errors must not reveal what a caller may not know:
 //! - An unauthenticated caller learns only that it is unauthenticated.
@@ -25,7 +25,7 @@ use wire::{
 
 use crate::Age;
 
-/// While an edge is catching up, callers should try again after this time. A few batches take about as long.
+/// The retry delay suggested to callers while an edge is catching up. A few replication batches take about this long.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 const MAY_BE_NEW: &str = "If it was just created, it may not have replicated to this node yet: retry, or set \
      `min_position` to the position returned when it was created";
@@ -50,7 +50,7 @@ pub enum LookupError {
     /// The uid may act as several consumers, and the request does not name one.
     #[error("uid {uid} may act as more than one consumer: specify the consumer and its account id in the request")]
     PeerAmbiguous { uid: u32 },
-    /// The credential belongs to another consumer than the request names.
+    /// The request names one consumer, but the credential belongs to another.
     #[error(
         "the credential belongs to {proven}, but the request is for {}: correct or omit the consumer and account \
          in the request, or use that consumer's credential",
@@ -66,8 +66,8 @@ pub enum LookupError {
     },
     #[error("{what} has expired: replace it")]
     Expired { what: &'static str },
-    /// The issuer may have a new key. `is_callers` is false if a proxy was checking its client's token, so that the
-    /// proxy does not suspect its own.
+    /// The JWT is signed with an unknown key, which the issuer may have just added. `is_callers` is false if a proxy
+    /// was checking its client's token, so that the proxy does not blame its own token.
     #[error("the token's signing key is not among the issuer's known keys yet: retry shortly")]
     UnknownSigningKey { is_callers: bool },
     /// The credential names a consumer that this replica does not have.
@@ -82,7 +82,7 @@ pub enum LookupError {
     PathNotBound { consumer: ConsumerRef },
     #[error("nothing readable exists at this path")]
     NoSuchPath,
-    /// The secret does not have the scope of the consumer's kind.
+    /// The secret lacks the scope that this kind of consumer needs.
     #[error("{consumer} cannot read the secret bound as {binding}: the secret needs the scope {scope}")]
     ScopeNotAllowed { consumer: ConsumerRef, binding: BindingName, scope: Scope },
     /// The bound secret or store was deleted. A new one with the same name is not bound.
@@ -117,7 +117,7 @@ pub enum LookupError {
          an active rollout"
     )]
     NoCandidateServed,
-    /// The consumer may read more secrets than a list can have.
+    /// The consumer has access to more secrets than fit in one list response.
     #[error(
         "{consumer} may read more than {max} secrets, the most that a list can return: request each secret by \
          name, or bind individual secrets instead of whole stores"

@@ -46,7 +46,7 @@ impl Lookup {
                 outcomes.push(authorized.map(|authorized| self.decrypt(&authorized?)));
             }
 
-            // The values on disk must come from the same state.
+            // Keep the view if any value is on disk, because all values must come from the same state.
             if on_disk.is_empty() { None } else { view.as_ref().cloned() }
         };
 

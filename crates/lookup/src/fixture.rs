@@ -55,14 +55,14 @@ pub struct Fixture {
     pub serving: Arc<Serving>,
     pub lookup: Arc<Lookup>,
     pub records: BTreeMap<Key, Bytes>,
-    /// The backend for large values of the next states. None keeps them in memory.
+    /// Where states published from now on store their large values. `None` keeps them in memory.
     pub backend: Option<Arc<dyn LargeValues>>,
     /// The last published state, and its records.
     published: Option<Published>,
     entropy: SimEntropy,
     dek: MintedDek,
     revision: u64,
-    /// Restoring a backup starts a new generation.
+    /// The generation of the published states. Tests raise it to simulate a restore from a backup.
     pub generation: Generation,
 }
 
@@ -351,7 +351,7 @@ impl Fixture {
     }
 }
 
-/// Encodes an id as `state` stores it under a name: the format 1, and then the bytes.
+/// Encodes a secret id as `state` stores it in the name index: the format byte 1, then the id.
 fn encoded_id(id: SecretId) -> Bytes {
     let mut bytes = vec![1];
     bytes.extend_from_slice(id.as_bytes());

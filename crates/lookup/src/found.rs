@@ -12,7 +12,7 @@ pub struct OpenedValue {
     /// If the value is the candidate of a rollout, this is the version that it is to replace.
     pub fallback: Option<Version>,
     pub rollout: Option<Position>,
-    /// The position of the state that had the value.
+    /// The position of the state from which the value was read.
     pub position: Position,
     pub age: Age,
     /// Differs for each value of the secret.

@@ -26,8 +26,8 @@ impl Lookup {
         identify_caller(self.serving(), view.as_deref().ok_or(LookupError::NotSynced)?, caller, freshness)
     }
 
-    /// Like [`Lookup::identify_reader`], for a response that others rely on. Also fails if this node may not serve
-    /// lookups, for example because it was revoked or its replica is stale.
+    /// Like [`Lookup::identify_reader`], but also fails if this node may not serve lookups, for example because it was
+    /// revoked or its replica is stale. Use it when the result itself grants access, as for a proxy.
     pub fn identify_if_serving(&self, caller: &Caller) -> Result<ConsumerRef, LookupError> {
         if self.serving().is_revoked() {
             return Err(LookupError::NodeRevoked);

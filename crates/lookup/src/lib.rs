@@ -5,7 +5,7 @@
 //! or a bearer token into a [`Caller`]. [`Lookup`] resolves the caller's request against the state. Start reading at
 //! `path.rs`.
 //!
-//! **Invariants**
+//! **Invariants** (P2 to P6 are guarantees in `docs/reference/guarantees.md`)
 //! 1. Each lookup, `fetch_many` and watch event reads a single state (P3).
 //! 2. A value is decrypted only after its binding, consumer and scope have been checked in that same state (P6).
 //!    Earlier checks are reused if none of the records that they depend on has changed.

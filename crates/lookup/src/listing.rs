@@ -24,7 +24,7 @@ use crate::{
     serving::View,
 };
 
-/// The most names in one list.
+/// The maximum number of names in one list.
 const LISTED_MAX: usize = 10_000;
 
 /// A name under which a consumer reads a secret.
@@ -48,7 +48,7 @@ pub struct Listing {
     /// The bindings to single secrets that cannot be read.
     pub unreadable: Vec<Unreadable>,
     pub exclusions: Vec<v1::ScopeExclusion>,
-    /// The position of the state that had these names.
+    /// The position of the state from which the names were read.
     pub position: Position,
 }
 
@@ -117,7 +117,7 @@ impl Lookup {
     ) -> Result<BTreeSet<ConsumerRef>, LookupError> {
         let view = self.serving().view();
         let view = view.as_deref().ok_or(LookupError::NotSynced)?;
-        // An older state may lack the binding, so do not search it.
+        // Check freshness first, because a stale state may lack the binding.
         check_freshness(self.serving(), view, freshness)?;
 
         let state = &view.state;
@@ -212,7 +212,8 @@ impl<V: FnMut(SecretId, &SecretRecord)> ListBuilder<'_, V> {
         if view.unstored.is_some() {
             let wanted =
                 LookupTarget { binding: binding.clone(), secret: secret.clone(), which: VersionChoice::Current };
-            // Other denials stay in the list, so that a service fails to start instead of starting without the secret.
+            // Omit a secret whose access was revoked. After any other error it stays listed, so that a service fails to
+            // start instead of starting without it.
             if let Err(LookupError::NotBound { .. } | LookupError::NoSuchSecret { .. }) =
                 check_not_revoked(view, consumer, &wanted, id)
             {

@@ -101,8 +101,8 @@ impl Lookup {
         self.run_blocking(1, authorize).await?
     }
 
-    /// Authorizes a lookup without waiting. Returns `None`, and counts nothing, if the lookup needs a later position or
-    /// a disk read.
+    /// Authorizes a lookup without waiting. Returns `None` if the lookup needs a later position or a disk read, and
+    /// then records no read or denial.
     #[inline]
     pub fn try_authorize(&self, query: &Query<'_>) -> Option<Result<Authorized, LookupError>> {
         if query.freshness.min_position.is_some_and(|position| !self.serving.can_serve_at(position)) {
@@ -126,7 +126,7 @@ impl Lookup {
         Some(Authorized { prepared, position: view.position(), age })
     }
 
-    /// Authorizes a lookup in `view`. Returns `None`, and counts nothing, if the value is on disk.
+    /// Authorizes a lookup in `view`. Returns `None` if the value is on disk, and then records no read or denial.
     pub(crate) fn authorize_in_memory(
         &self,
         view: Option<&View>,
@@ -206,7 +206,7 @@ impl Lookup {
         self.count_decryption(&authorized.prepared, authorized.prepared.value.open_into(target))
     }
 
-    /// Finds which value a lookup would return now. Decrypts, caches and counts nothing.
+    /// Finds which value a lookup would return now, without decrypting it, caching it or recording a read or denial.
     ///
     /// # Errors
     /// Returns the errors of a lookup, except those from reading the value from disk or decrypting it.

@@ -27,12 +27,12 @@ use types::{ConsumerRef, IssuerName, RuleName, UnixMillis};
 
 use crate::LookupError;
 
-/// A machine has some hundred pods, and each has two tokens while one is renewed.
+/// The capacity of the token cache. A machine runs a few hundred pods, and each has two tokens during a renewal.
 const TOKENS_MAX: usize = 16_384;
-/// This many bytes at the end of a token are part of its signature.
+/// How many bytes at the end of a token are hashed for the cache key. They all lie within its signature.
 const TAIL_BYTES: usize = 64;
 
-/// Randomly keyed, so that the timing of a comparison reveals nothing to a caller.
+/// Hashes tokens for the cache. Randomly keyed, so that the timing of a comparison reveals nothing to a caller.
 static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
 
 /// An unverified token. SHA-256 over its kilobyte of text would take longer than the lookup, so tokens are indexed by a
@@ -51,7 +51,7 @@ impl PodToken {
 
 impl PartialEq for PodToken {
     fn eq(&self, other: &Self) -> bool {
-        // The lookups of one stream share their text.
+        // Compare the pointers first, because all lookups on one stream share the same token text.
         self.hash == other.hash && (Arc::ptr_eq(&self.text, &other.text) || self.text == other.text)
     }
 }
@@ -143,8 +143,8 @@ fn reject_token(
     now: UnixMillis,
 ) -> LookupError {
     match error {
-        // If the token has expired, or its key was known before, only a new token helps. `revoked` makes its holder
-        // reread the file.
+        // Refreshing the issuer's keys can help only if the token is unexpired and was not accepted before. Otherwise
+        // the error is `Revoked`, which makes the client reread its token file.
         TokenError::UnknownKey { issuers, claimed_expiry }
             if claimed_expiry > Some(now) && seen.find(token).is_none() =>
         {
@@ -182,7 +182,7 @@ fn check_token(
     let (names, consumers): (Vec<_>, Vec<_>) = consumers.unzip();
 
     if consumers.is_empty() {
-        // A job never sees its own token, so show what a rule must match.
+        // List the claims that a rule could match in the error, because a job's author cannot inspect its token.
         let claims: Vec<_> = token
             .matchable_claims()
             .iter()

@@ -116,7 +116,7 @@ fn check_and_unlock<'a>(
     let Some((record, dek)) = read_sealed(&permitted, chosen.value_id, disk)? else { return Ok(None) };
     check_domain(view, &record)?;
     if disk == DiskRead::Block {
-        // `choose_version` ran this check without reading large values.
+        // Repeat this check, because `choose_version` ran it without reading large values from disk.
         check_version_remains(&permitted, chosen.version, disk)?;
     }
 
@@ -155,7 +155,8 @@ pub(crate) fn check_permission<'a>(
     Ok(Permitted { view, reader: consumer, store, id, secret })
 }
 
-/// If the edge has a newer state that it could not store, checks that this state still grants the same secret (P7).
+/// If the edge has received a newer state that it could not write to disk, checks that the newer state still grants the
+/// same secret (guarantee P7).
 pub(crate) fn check_not_revoked(
     view: &View,
     consumer: &ConsumerRef,
@@ -167,12 +168,12 @@ pub(crate) fn check_not_revoked(
     let (store, granted, secret) = resolve_secret(newer, consumer, wanted, target)?;
     check_scope(newer, consumer, wanted, &secret)?;
 
-    // The name now leads to another secret, whose value this edge cannot serve yet.
+    // In the newer state, the requested name refers to another secret, whose value this edge cannot serve yet.
     if granted != id {
         return Err(LookupError::Unstored);
     }
 
-    // Revoking, rotating and granting again must not bring the old value back.
+    // If the binding was removed and recreated, and the secret was rotated, the new binding must not get the old value.
     let read_created =
         |state: &Propagated| state.binding(consumer, &wanted.binding).map(|record| record.map(|record| record.created));
     let is_rotated = view.state.secret(store, id)?.is_none_or(|served| served.current != secret.current);
@@ -182,8 +183,8 @@ pub(crate) fn check_not_revoked(
     Ok(())
 }
 
-/// Checks that the state which the edge could not store has not destroyed this version, or moved it to a foreign key
-/// domain.
+/// If the edge has received a newer state that it could not write to disk, checks that the newer state has not
+/// destroyed this version or moved it to a key domain that the edge does not hold.
 fn check_version_remains(permitted: &Permitted<'_>, version: Version, disk: DiskRead) -> Result<(), LookupError> {
     let Some(newer) = &permitted.view.unstored else { return Ok(()) };
     let secret = newer.secret(permitted.store, permitted.id)?;
@@ -258,7 +259,7 @@ pub(crate) fn check_freshness(serving: &Serving, view: &View, freshness: Freshne
     Ok(age)
 }
 
-/// Always fails, except under a mutation test.
+/// Returns the error for a stale replica. Returns `Ok` only when a mutation test disables the age limit.
 fn reject_stale(age: Age, limit: Duration, limit_name: &'static str) -> Result<(), LookupError> {
     if !mutation::is_on(Mutation::AgeUnbounded) {
         return Err(LookupError::TooStale { age, allowed: to_millis(limit), bound: limit_name });
@@ -314,8 +315,8 @@ fn resolve_secret(
     }
 }
 
-/// Checks that the secret has the scope of the consumer's kind. This is the second of the two permission checks, made
-/// against the node's own replica (P6).
+/// Checks that the secret has the scope that this kind of consumer needs. The control plane checks this when binding,
+/// and the node checks it again in its own replica (guarantee P6).
 fn check_scope(
     state: &Propagated,
     consumer: &ConsumerRef,
@@ -328,7 +329,7 @@ fn check_scope(
 
     let scope = Scope::of_kind(consumer.kind);
     Err(match &wanted.secret {
-        // The caller chose this name, and must not learn that such a secret exists.
+        // In a bound store the caller chooses the name, so report "no such secret" to hide that the secret exists.
         Some(name) => no_such_secret(consumer, wanted, name),
         None => LookupError::ScopeNotAllowed { consumer: consumer.clone(), binding: wanted.binding.clone(), scope },
     })
@@ -350,8 +351,8 @@ pub(crate) struct Chosen {
     pub(crate) rollout: Option<Position>,
 }
 
-/// Returns the secret's candidate and its rollout id, if the rollout has reached this edge (P9). Reads no records if
-/// there is no candidate.
+/// Returns the secret's candidate and its rollout id, if the rollout has reached this edge (guarantee P9). Reads no
+/// records if there is no candidate.
 pub(crate) fn find_staged(
     view: &View,
     id: SecretId,
@@ -433,7 +434,8 @@ pub(crate) fn check_domain(view: &View, value: &ValueRecord) -> Result<(), Looku
     }
 }
 
-/// Unlocks the value's key. The context includes the record's location, so a record that was moved fails to decrypt.
+/// Derives the value's key. The derivation includes the ids of the account, store and secret, so a record that was
+/// moved to another secret fails to decrypt.
 fn unlock_key(
     serving: &Serving,
     permitted: &Permitted<'_>,

@@ -32,11 +32,13 @@ use crate::{Caller, Serving, Tag, access::table::Row, serving::View};
 /// The cache capacity. An entry takes about a kilobyte plus its encrypted value. Each has two candidate slots, so
 /// nearly all of 100,000 distinct lookups fit.
 pub(crate) const SLOTS: usize = 1 << 18;
-/// Longer values are not cached, because decrypting them takes longer than all other steps.
+/// The size of the largest cached value. Caching larger ones gains little, because decryption dominates their lookups.
 const VALUE_BYTES_MAX: usize = 1024;
-/// The number of sweeps that cover all slots. Together they must take less than the 30 seconds that P2 promises.
+/// The number of sweeps that cover the whole cache. Together they must take less than 30 seconds, because
+/// `docs/internals/mechanisms.md` promises that obsolete keys are wiped within that time.
 const SWEEPS: usize = 32;
-/// Entries that were not used for this many rounds of sweeps are dropped. Most belong to processes that have exited.
+/// An entry is evicted if it goes unused for this many passes over the whole cache. Most such entries belong to exited
+/// processes.
 const IDLE_ROUNDS: usize = 4;
 pub(crate) const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -57,15 +59,15 @@ pub(crate) struct Prepared {
     pub(crate) rollout: Option<Position>,
     pub(crate) tag: Tag,
     pub(crate) value: ReadyValue,
-    /// A lookup has used this entry since another entry last competed for its slot.
+    /// Set on each cache hit, and cleared by eviction, which gives recently used entries a second chance.
     pub(crate) used: AtomicBool,
 }
 
-/// One consumer reads one secret.
+/// Identifies the secret and the consumer of a read, for the access log.
 pub(crate) struct ReadBy {
     pub(crate) secret: SecretId,
     pub(crate) reader: ConsumerRef,
-    /// None if the access table was full.
+    /// The row that counts these reads. `None` if the access table was full.
     pub(crate) row: Option<Arc<Row>>,
 }
 
@@ -87,7 +89,7 @@ impl Prepared {
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct RawTarget<'a> {
     pub binding: &'a [u8],
-    /// Empty if the request names none.
+    /// The secret's name within a bound store, or empty if the request has none.
     pub secret: &'a [u8],
     pub which: VersionChoice,
 }
@@ -130,7 +132,7 @@ impl PreparedLookups {
         for slot in choose_slots(self.slots.get()?, caller, target) {
             let entry = slot.load();
             if let Some(prepared) = entry.as_ref().filter(|entry| entry.is_for(caller, target)) {
-                // An unconditional store would bounce the cache line between cores.
+                // Check the flag first, because an unconditional store would bounce the CPU cache line between cores.
                 if !prepared.used.load(Ordering::Relaxed) {
                     prepared.used.store(true, Ordering::Relaxed);
                 }
@@ -186,7 +188,7 @@ impl PreparedLookups {
     }
 
     pub(crate) fn clear(&self) {
-        // Reading costs less than writing, and most slots are empty.
+        // Skip empty slots, which are the majority, because a load is cheaper than a store.
         for slot in self.slots.get().into_iter().flatten() {
             if slot.load().is_some() {
                 slot.store(None);
@@ -196,8 +198,8 @@ impl PreparedLookups {
 }
 
 impl Drop for PreparedLookups {
-    /// Dropping a slot visits the readers of every thread, which takes seconds for all of them. An empty slot owns
-    /// nothing, so forget it.
+    /// Skips the destructor of empty slots, which own nothing. That destructor inspects every thread's readers, and
+    /// would take seconds for the whole cache.
     fn drop(&mut self) {
         for slot in self.slots.take().into_iter().flatten() {
             if slot.load().is_none() {

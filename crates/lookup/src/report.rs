@@ -31,7 +31,8 @@ impl Lookup {
         let rollout = rollout.ok_or(LookupError::NoCandidateServed)?;
 
         let result = match (result, permitted.view.state.selection(rollout)?) {
-            // A rollout without a selection record follows the rules of feature level 8.
+            // A rollout without a selection record began at feature level 8, where `Suspect` fails it and `Error` is
+            // ignored.
             (CandidateResult::Suspect(reason), None) => CandidateResult::Failure(reason),
             (CandidateResult::Error, None) => return Ok(()),
             _ => result,

@@ -30,11 +30,11 @@ use crate::{
     access::{Reader, holders::Moment},
 };
 
-/// Longer reasons are truncated.
+/// The maximum length of a reported failure reason. Longer ones are truncated.
 const REASON_CHARACTERS_MAX: usize = 200;
-/// A series of errors must last this long, or for the soak time.
+/// How long errors must continue before a candidate that has never worked fails. Capped at the soak time.
 const ERRORS_LAST_MIN: Duration = Duration::from_secs(10);
-/// This many successes end any series of errors.
+/// The cap on a consumer's error count. Each success decrements the count, so this many successes always clear it.
 const ERRORS_MAX: u32 = 10;
 
 /// What a consumer reports about a candidate. `UseResult` in `lookup.proto` explains the cases.
@@ -87,7 +87,7 @@ impl RolloutHealth {
         let usage = observed.uses.entry(consumer.clone()).or_default().entry(secret).or_default();
         match (reader.origin.kind, reader.origin.pid) {
             (ReaderKind::Inspection, _) => {}
-            // A remote `exec` replaces itself with its command, so nothing would report a crash.
+            // A remote `exec` is not evidence: it replaces itself with its command, so nothing would report a crash.
             (ReaderKind::Exec, None) if reader.origin.address.is_some() => {}
             (ReaderKind::Unmarked, _) | (ReaderKind::Exec, None) => _ = usage.read_at.get_or_insert(now),
             (ReaderKind::Exec, Some(_)) => usage.was_executed = true,
@@ -95,7 +95,8 @@ impl RolloutHealth {
         }
     }
 
-    /// Returns `None` if the consumer was served no candidate of this rollout.
+    /// Records a consumer's report about a candidate. Returns `None` if the consumer was served no candidate of this
+    /// rollout.
     pub(crate) fn record_result(
         &self,
         rollout: Position,
@@ -143,7 +144,8 @@ impl RolloutObservations {
         now >= since + soak
     }
 
-    /// A candidate that has worked before gets the whole soak time to recover, for example from a rate limit.
+    /// Fails the rollout if a consumer's errors have lasted too long. A candidate that has worked before gets the whole
+    /// soak time to recover, for example from a rate limit.
     fn check_errors(&mut self, soak: Duration) {
         let has_failed = |usage: &CandidateUse| {
             let timeout = if usage.succeeded_at.is_some() { soak } else { soak.min(ERRORS_LAST_MIN) };
@@ -154,7 +156,8 @@ impl RolloutObservations {
         }
     }
 
-    /// The rule of feature level 8, where any read counts as evidence. Returns `None` while there is no outcome yet.
+    /// Judges a rollout that began at feature level 8, where any read counts as evidence that the candidate works.
+    /// Returns `None` while there is no outcome yet.
     fn judge_by_reads(&self, soak: Duration, now: Duration) -> Option<HealthOutcome> {
         match self.last_new_reader {
             None => Some(HealthOutcome::Unread),
@@ -210,7 +213,8 @@ impl Serving {
             let mut health = self.health.0.lock();
             let observed = health.entry(rollout).or_default();
             if !is_reached && observed.stage.is_some() {
-                // The edge has lost its label. If it regains the label, the gap must not count as soak time.
+                // The stage no longer selects this edge, because its label was removed. Reset the observations, so that
+                // the gap does not count as soak time if the label returns.
                 *observed = RolloutObservations { failure: observed.failure.take(), ..RolloutObservations::default() };
             }
 

@@ -31,14 +31,15 @@ use crate::{
     rollout_health::RolloutHealth,
 };
 
-/// This limit applies while the state has no settings record. A new cluster starts with the same value.
+/// The maximum replica age while the state has no settings record. A new cluster starts with the same value.
 const EDGE_OFFLINE_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// One state and the settings that every lookup needs, which are decoded only once.
 #[derive(Clone)]
 pub(crate) struct View {
     pub(crate) state: Propagated,
-    /// A verified state that the edge could not store. It only denies: a lookup must be allowed in both states.
+    /// A newer, verified state that the edge could not write to disk. It is used only to deny: a lookup must be allowed
+    /// in both states.
     pub(crate) unstored: Option<Propagated>,
     /// The signed state of an edge. It is none on a control node, which has applied the state itself.
     served: Option<Arc<ServedState>>,
@@ -46,7 +47,7 @@ pub(crate) struct View {
     pub(crate) edge_offline_max: Option<Duration>,
     /// The key domains that this node does not hold. A control node holds all.
     pub(crate) foreign: DomainSet,
-    /// The edge that serves. A control node is in no stage of a rollout.
+    /// This edge's id. `None` on a control node, which takes no part in rollout stages.
     pub(crate) edge: Option<NodeId>,
 }
 
@@ -55,7 +56,8 @@ impl View {
         self.state.position()
     }
 
-    /// Resolves the caller to a consumer, which must be the same in the unstored state.
+    /// Resolves the caller to a consumer. If there is a newer state in `unstored`, it must resolve the caller to the
+    /// same consumer.
     pub(crate) fn identify(&self, serving: &Serving, caller: &Caller) -> Result<ConsumerRef, LookupError> {
         let consumer = caller.consumer(serving, &self.state)?;
         match &self.unstored {
@@ -68,25 +70,25 @@ impl View {
     }
 }
 
-/// Holds what a node serves. All readers go through it.
+/// The state, keys and caches from which a node serves all lookups.
 pub struct Serving {
     clock: Arc<dyn Clock>,
     keys: Arc<KeyRing>,
-    /// The edge that serves; none on a control node.
+    /// This edge's id, or `None` on a control node.
     edge: Option<NodeId>,
     /// The node has the role `relay`. It holds a state, but serves no lookups.
     pub(crate) only_relays: bool,
     view: ArcSwapOption<View>,
     checkpoint: ArcSwapOption<Checkpoint>,
-    /// Set if log time may have moved back since the last checkpoint. The next one then replaces it regardless of its
-    /// time.
+    /// Set if log time may have moved back since the last checkpoint. The next checkpoint is then accepted even if its
+    /// time is earlier.
     is_checkpoint_void: AtomicBool,
     prepared: PreparedLookups,
     pub(crate) health: RolloutHealth,
     pub(crate) table: AccessTable,
     pub(crate) accesses: Mutex<Accesses>,
     pub(crate) pod_tokens: PodTokens,
-    /// Set once the chain says that this node is revoked.
+    /// Set once this node learns from the replication stream that it is revoked.
     revoked: AtomicBool,
     suspended: AtomicBool,
     /// The position that readers see, or none before the first state. It wakes the tasks that wait for a position.
@@ -161,7 +163,8 @@ impl Serving {
         let before = self.position().unwrap_or_default();
         if before < state.time_base() {
             self.is_checkpoint_void.store(true, Ordering::Relaxed);
-            // A reset is itself signed evidence of a time, so lookups continue until the next checkpoint.
+            // A time reset record carries a signed time, so use it as a checkpoint to keep serving until the next one
+            // arrives.
             if let Ok(Some(reset)) = state.time_reset()
                 && before < reset.position
             {
@@ -170,11 +173,13 @@ impl Serving {
         }
 
         let edge_offline_max = read_offline_max(&state);
-        // If the edge's record is corrupt, foreign lookups still fail, because the keys are missing.
+        // Ignoring a corrupt edge record is safe: lookups in key domains that the edge does not hold still fail for
+        // lack of keys.
         let foreign = self.edge.and_then(|edge| state.foreign_domains(edge).ok()).unwrap_or_default();
         let view = View { state, unstored: None, served, edge_offline_max, foreign, edge: self.edge };
 
-        // Swap the view. An unstored state stays in force while it is ahead.
+        // Swap the view. Keep a state that could not be written to disk while it is still newer, so that its denials
+        // still apply.
         self.view.rcu(|before| {
             let unstored =
                 before.as_ref().and_then(|before| before.unstored.clone()).filter(|newer| newer.position() > position);
@@ -183,8 +188,8 @@ impl Serving {
         self.position.send_replace(Some(position));
     }
 
-    /// Denies what `newer` no longer allows, until its position is published. Values, position and age stay as they
-    /// are.
+    /// Applies the revocations in `newer`, a state that the edge could not write to disk, until its position is
+    /// published. The served values, position and age do not change.
     pub fn restrict(&self, newer: &Propagated) {
         self.view.rcu(|view| {
             let view = view.as_ref()?;
@@ -194,7 +199,7 @@ impl Serving {
             Some(Arc::new(View { unstored: Some(newer.clone()), ..View::clone(view) }))
         });
 
-        // Watches must notice a denial.
+        // Wake the watches, so that they notice if they have lost access.
         self.position.send_modify(|_| {});
     }
 
@@ -284,7 +289,7 @@ impl Serving {
         self.checkpoint.load().as_ref().is_some_and(|checkpoint| checkpoint.was_received())
     }
 
-    /// Returns how far this node's wall clock is behind a time that has passed already.
+    /// Returns how far this node's wall clock is behind the latest time that the node has seen.
     pub fn clock_behind(&self) -> Duration {
         self.checkpoint.load().as_ref().map_or(Duration::ZERO, |checkpoint| checkpoint.clock_behind(&*self.clock))
     }
@@ -375,7 +380,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn restored_checkpoint_does_not_replace_received_one() {
+    fn checkpoint_loaded_from_disk_does_not_replace_one_received_live() {
         let clock = Arc::new(ManualClock::at(UnixMillis::new(10_000)));
         let serving = Serving::new(clock.clone(), Arc::new(KeyRing::new(ClusterId::from_bytes([1; 16]))));
         let time = UnixMillis::new(9_000);

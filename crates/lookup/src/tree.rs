@@ -36,7 +36,7 @@ pub struct Tree<'a> {
     caller: &'a Caller,
     consumer: ConsumerRef,
     branches: Vec<Branch>,
-    /// Bindings to deleted stores. An edge does not know those stores' names.
+    /// Bindings to deleted stores. They have no path in the tree, because an edge does not know a deleted store's name.
     dangling: Vec<BindingName>,
 }
 
@@ -180,7 +180,8 @@ impl Tree<'_> {
                     }
                 }
 
-                // A deeper store contributes only one subdirectory.
+                // A store below the listed directory adds only one subdirectory entry, so stop once that entry is
+                // present.
                 if !is_above && keys.contains(key) {
                     break;
                 }
@@ -193,14 +194,16 @@ impl Tree<'_> {
         Ok(keys)
     }
 
-    /// Whether the newer state that the edge could not store deletes the secret or removes its scope.
+    /// Whether the secret is deleted, or lacks the caller's scope, in a newer state that the edge could not write to
+    /// disk.
     fn is_withdrawn(&self, store: StoreId, id: types::SecretId) -> Result<bool, LookupError> {
         let Some(newer) = &self.view.unstored else { return Ok(false) };
         let Some(secret) = newer.secret(store, id)? else { return Ok(true) };
         Ok(!newer.scopes_of(&secret)?.admits(self.consumer.kind))
     }
 
-    /// Selects the binding for `path` (invariant 2). Also returns the path within the store.
+    /// Selects the binding for `path`: the one to that exact secret, or else the deepest bound store. Also returns the
+    /// path within the store.
     fn select_branch<'p>(&self, path: &'p str) -> Option<(&Branch, &'p str)> {
         self.branches
             .iter()
@@ -266,7 +269,8 @@ impl Tree<'_> {
         self.lookup.deny(self.caller, wanted, LookupError::ScopeNotAllowed { consumer, binding, scope })
     }
 
-    /// A bound store's own path counts as absent: Spring tries it, and does not start if that is denied.
+    /// Returns the error for a path that cannot be read: absent within the caller's bindings, and otherwise denied. A
+    /// bound store's own path counts as absent, because Spring reads it and does not start if that is denied.
     fn deny_path(&self, path: &str) -> LookupError {
         let covers = |branch: &Branch| {
             strip_directory(path, &branch.directory)

@@ -43,7 +43,8 @@ pub struct Watch {
     freshness: FreshnessTarget,
     positions: watch::Receiver<Option<Position>>,
     last: Option<Fingerprint>,
-    /// The row of the last value. While the watch is open, its reader counts as following the secret.
+    /// The access table row of the last value returned. The watch keeps it active, so that the client counts as waiting
+    /// for updates.
     row: Option<Arc<Row>>,
 }
 
@@ -85,7 +86,7 @@ impl Watch {
     async fn check_for_change(&mut self) -> Option<Result<OpenedValue, LookupError>> {
         let query = Query { caller: &self.caller, wanted: &self.wanted, freshness: self.freshness };
 
-        // Most new states change something else, so check without decrypting first.
+        // Most new states do not affect this secret, so compare versions before decrypting.
         let expected = match self.lookup.resolve_version(&query) {
             Ok(ResolvedVersion { secret, version, generation, .. }) => {
                 Fingerprint::Value { secret, version, generation }

@@ -50,8 +50,9 @@ pub struct AccessLog {
 }
 
 impl AccessLog {
-    /// Call this before the first lookup. `role` goes into the file names. An earlier run may have served the values
-    /// created up to `served_until`. Nothing here can keep the node from starting.
+    /// Starts the access log and loads the saved holders. Call this before the first lookup. `role` goes into the file
+    /// names. An earlier run may have served the values created up to `served_until`. No failure here keeps the node
+    /// from starting.
     pub fn start(
         config: &AccessLogConfig,
         node: &Node,
@@ -66,7 +67,7 @@ impl AccessLog {
             let (path, mode) = choose_path(config, &node.data_dir);
             let sink = Sink::new(path, mode, role, config.bytes_max.bytes());
             let writer = Writer::new(sink, config, node, losses.clone());
-            // Without the thread, the queue is closed and every event counts as lost.
+            // If the thread cannot be spawned, the queue is closed and every event counts as lost.
             drop(std::thread::Builder::new().name("access-log".into()).spawn(move || writer.run(&batches)));
         }
 

@@ -21,7 +21,7 @@ use crate::{LookupServices, Rules, credentials, dispatch::Dispatcher, grpc, turn
 #[derive(Clone, Copy, Debug)]
 pub struct ListenAddresses<'a> {
     pub unix: Option<Configured<&'a UnixListen>>,
-    /// systemd loads credentials here.
+    /// The socket from which systemd loads the credentials of units.
     pub credentials: Option<Configured<&'a UnixListen>>,
     pub tls: Option<Configured<SocketAddr>>,
     pub vault: Option<VaultAddress<'a>>,
@@ -48,7 +48,7 @@ pub struct Listeners {
     credentials: Option<CredentialSocket>,
     tls: Option<TlsSocket>,
     vault: Option<VaultSocket>,
-    /// These sockets were passed, but the configuration does not name them.
+    /// Sockets that systemd passed for addresses that are not in the configuration.
     unconfigured: PassedSockets,
     rules: Rules,
     listener_health: ListenerHealth,
@@ -66,7 +66,7 @@ struct VaultSocket {
 
 enum CredentialSocket {
     Bound(UnixSocket),
-    /// The socket is bound when there is a `[[unit]]` rule.
+    /// The socket is not bound yet, because there is no `[[unit]]` rule.
     Unneeded(UnixListen),
 }
 
@@ -211,7 +211,8 @@ impl Listeners {
 }
 
 impl CredentialSocket {
-    /// Waits for a `[[unit]]` rule. If the socket cannot be bound then, the next reload tries again.
+    /// Binds the credentials socket once there is a `[[unit]]` rule. If binding fails, the next configuration reload
+    /// tries again.
     async fn bind_when_needed(self, rules: &Rules) -> Option<UnixSocket> {
         let listen = match self {
             Self::Bound(socket) => return Some(socket),

@@ -8,7 +8,7 @@
 //! 2. Every connection gets a value or a rejection before it closes, unless this process dies. After an empty response,
 //!    systemd would start the unit with an empty credential. A rejection exceeds the size limit for credentials, so
 //!    systemd does not start the unit.
-//! 3. No connection reserves its slot, because a listener whose slots are all reserved silently closes new connections.
+//! 3. Connections never call `keep_slot`, because a full listener that cannot evict any silently closes new ones.
 
 use std::{io, time::Duration};
 
@@ -25,7 +25,8 @@ use wire::{
 
 use crate::{Rules, service::Service};
 
-/// systemd accepts credentials of up to 1 MiB. A rejection is one byte longer.
+/// The size of the response that rejects a request. It exceeds systemd's 1 MiB limit for credentials by one byte, so
+/// that the unit fails to start.
 const REJECTION_BYTES: usize = (1 << 20) + 1;
 /// How long a unit waits for an edge that has no replica yet. The unit's own `TimeoutStartSec` normally expires first.
 const TIMEOUT: Duration = Duration::from_mins(10);
@@ -116,7 +117,7 @@ async fn fetch_credential(
     Ok(found)
 }
 
-/// Sends a rejection if the caller is systemd, and closes the connection.
+/// Closes a connection. If the peer is systemd, first sends an oversized credential, so that the unit fails to start.
 pub(crate) async fn reject_systemd(stream: std::os::unix::net::UnixStream) -> io::Result<()> {
     stream.set_nonblocking(true)?;
     let mut stream = UnixStream::from_std(stream)?;

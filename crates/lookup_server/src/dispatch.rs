@@ -106,12 +106,13 @@ impl Dispatcher {
         }
     }
 
-    /// There is no timeout for the first request, because proxies open connections before they need them.
+    /// Serves a TLS connection on the fast path, or hands it to the HTTP server. There is no timeout for the first
+    /// request, because proxies open connections before they need them.
     pub(crate) async fn route_tls(self, mut accepted: TlsConnection, server: ToServer<TlsConnection>) {
         let mut unhandled = BytesMut::new();
         if !accepted.is_http2() {
             match self.serve_plain_gets(&[], &mut accepted).await {
-                // The node is stopping, and a request may be in flight.
+                // The node is stopping. Wait briefly for a request that may be in flight.
                 Some(rest) if rest.is_empty() => {
                     drop(timeout(&*self.clock, LINGER, accepted.read_buf(&mut unhandled)).await)
                 }
@@ -119,7 +120,8 @@ impl Dispatcher {
             }
 
             if unhandled.is_empty() {
-                // Strict clients report an error if a connection ends without TLS's closing alert.
+                // Shut down cleanly, because strict clients report an error if a connection ends without TLS
+                // `close_notify`.
                 timeout(&*self.clock, LINGER, accepted.shutdown()).await;
                 return;
             }

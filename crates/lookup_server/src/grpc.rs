@@ -73,7 +73,7 @@ pub(crate) fn serve<S>(
     let open = TaskTracker::new();
     let lingering = stream::once(linger(open.clone())).filter_map(|()| ready(None));
     let incoming = incoming.map(move |connection| {
-        // A connection may have been served on the fast path before.
+        // Subtract the time that the connection has already spent on the HTTP fast path.
         let age = connection.as_ref().map_or(Duration::ZERO, |connection| connection.connect_info().age());
         let expired = timer.sleep(age_max.saturating_sub(age));
         let stopped = cutting.clone().cancelled_owned();
@@ -95,8 +95,8 @@ pub(crate) fn serve<S>(
         .layer(MapRequestLayer::new(with_connection))
         .layer(MapResponseLayer::new(wire::add_error_details))
         .add_routes(routes)
-        // The end of the stream begins the shutdown. A signal would drop connections that were accepted, but not served
-        // yet.
+        // Shut down when `incoming` ends. tonic's shutdown signal would drop connections that were accepted but not yet
+        // served.
         .serve_with_incoming_shutdown(incoming.chain(lingering), pending());
 
     let serving = async move {
@@ -127,7 +127,7 @@ pub(crate) async fn wait_for_cutoff(stop: &CancellationToken, clock: &dyn Clock)
     clock.sleep(DRAIN_TIMEOUT).await;
 }
 
-/// Gives the services the identity that the transport has proved.
+/// Adds the peer's authenticated certificate identity or uid to the request's extensions.
 fn with_connection(mut request: http::Request<Body>) -> http::Request<Body> {
     if let Some(connection) = request.extensions().get::<Peer>().map(convert_peer) {
         request.extensions_mut().insert(connection);

@@ -15,7 +15,8 @@ use tonic_health::pb::{
     health_server::{Health, HealthServer},
 };
 
-/// Unauthenticated clients may call this service, and a request holds only a name.
+/// The maximum request size. Small, because unauthenticated clients may call this service and a request holds only a
+/// name.
 const REQUEST_BYTES_MAX: usize = 1024;
 
 #[derive(Clone)]
@@ -63,7 +64,7 @@ impl Health for HealthService {
 
     async fn watch(&self, request: Request<HealthCheckRequest>) -> Result<Response<Self::WatchStream>, Status> {
         if self.check(request).await.is_err() {
-            // The specification keeps the stream open.
+            // The gRPC health specification requires the stream to stay open for an unknown service.
             let unknown = HealthCheckResponse { status: ServingStatus::ServiceUnknown.into() };
             return Ok(Response::new(stream::iter([Ok(unknown)]).chain(stream::pending()).boxed()));
         }

@@ -28,20 +28,20 @@ const FRAME_HEADER_BYTES: usize = 9;
 const READ_BYTES: usize = 8 << 10;
 /// The longest frame that a client may send, unless the server allows more.
 const FRAME_BYTES_MAX: usize = 16 << 10;
-/// A value for `passing` that disables checks for the whole connection.
+/// A value for `passing` that forwards the rest of the connection without inspecting it.
 const ALL: usize = usize::MAX;
 const HEADERS: u8 = 1;
 const PADDED: u8 = 0x08;
 const PRIORITY: u8 = 0x20;
 
-/// A connection that accepts any authority.
+/// Wraps a connection and rewrites each HTTP/2 `:authority`, so that the HTTP library accepts a socket path there.
 pub(crate) struct AnyAuthority<S> {
     stream: S,
     /// The bytes that were read but not passed on yet.
     read: BytesMut,
     /// The number of bytes in `read` that were checked and may be passed on.
     checked: usize,
-    /// The number of coming bytes that need no check.
+    /// The number of upcoming bytes to forward without inspecting them.
     passing: usize,
 }
 
@@ -63,7 +63,7 @@ impl<S> AnyAuthority<S> {
         Self { stream, read: BytesMut::from(first), checked: first.len(), passing: ALL }
     }
 
-    /// Checks the bytes in `read`, up to the last complete frame.
+    /// Scans the bytes in `read` up to the last complete frame, and rewrites the authority in each HEADERS frame.
     fn check(&mut self) {
         loop {
             let passed = self.passing.min(self.read.len() - self.checked);
@@ -113,11 +113,11 @@ impl Text<'_> {
     }
 }
 
-/// Skips fields until one has an authority with its value. Returns that value.
+/// Skips to the next `:authority` field that has a literal value, and returns that value.
 fn next_authority<'a>(fields: &mut &'a mut [u8]) -> Option<Text<'a>> {
     loop {
-        // The number in the other bits is the index of a table entry, or a new size of the table. Entry 1 has the name
-        // `:authority`.
+        // The first byte's high bits give the kind of field. Its low `prefix` bits begin an HPACK table index or a new
+        // table size. Index 1 has the name `:authority`.
         let (has_value, prefix) = match *fields.first()? {
             0x80.. => (false, 7),
             0x40.. => (true, 6),
@@ -136,7 +136,7 @@ fn next_authority<'a>(fields: &mut &'a mut [u8]) -> Option<Text<'a>> {
     }
 }
 
-/// Reads a number that begins in the last `prefix` bits of a byte.
+/// Reads an HPACK integer, which begins in the low `prefix` bits of the first byte.
 fn read_number(from: &mut &mut [u8], prefix: u32) -> Option<usize> {
     let prefix_max = (1 << prefix) - 1;
     let mut value = usize::from(take_bytes(from, 1)?[0]) & prefix_max;
@@ -247,7 +247,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for AnyAuthority<S> {
         while this.checked == 0 {
             this.read.reserve(READ_BYTES);
             if ready!(poll_read_buf(Pin::new(&mut this.stream), cx, &mut this.read))? == 0 {
-                // The rest is an incomplete frame. The library reports that.
+                // The connection ended within a frame. Pass the rest on, so that the HTTP library reports the error.
                 this.checked = this.read.len();
                 break;
             }
@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn replacement_keeps_decoded_and_encoded_length() {
+    fn rewritten_authority_keeps_decoded_and_encoded_length() {
         let mut path = CODED[1..].to_vec();
         assert_eq!(count_characters(&path), 26);
         write_letters(&mut path);

@@ -13,7 +13,7 @@ use tokio::sync::watch;
 pub struct Rules {
     authenticator: Authenticator,
     units: watch::Sender<Vec<UnitRule>>,
-    /// A rule without a uid names a user who was not found yet.
+    /// The `[[peer]]` rules. A rule has no uid while its user name cannot be resolved.
     peers: Arc<Mutex<Vec<PeerRule>>>,
 }
 
@@ -37,7 +37,8 @@ impl Rules {
         *peers = resolved;
     }
 
-    /// Users from a directory service such as LDAP may appear only after the node has started.
+    /// Keeps trying to resolve unknown user names, because users from a directory service such as LDAP may appear only
+    /// after the node has started.
     pub(crate) async fn retry_unknown_users(self, clock: Arc<dyn Clock>) {
         let mut reloads = self.authenticator.watch_rules();
         loop {

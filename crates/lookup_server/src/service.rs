@@ -9,8 +9,8 @@
 //! backpressure: it stays in memory until the client reads it. So the bytes of replies with values are counted
 //! (`bounds.rs`).
 //!
-//! Watches, streams and reply bytes are limited. Only callers that the current state knows get a part of them, and one
-//! caller gets at most a quarter (`permits.rs`).
+//! Watches, streams and reply bytes are limited by permits. Only callers that exist in the current state get permits,
+//! and one caller gets at most a quarter (`permits.rs`).
 //!
 //! **Failure**: a rejected lookup fails a unary call. In the other calls, the error is one of the outcomes. When the
 //! node stops, streams end with "unavailable".
@@ -81,7 +81,7 @@ impl Default for ServiceOptions {
         Self {
             watches_max: 4096,
             streams_max: 1024,
-            // This leaves one caller room for two replies of the largest size.
+            // One caller's quarter of this limit fits two replies of the largest size.
             reply_bytes_max: 136 << 20,
             stream_waiting_max: 64,
             position_timeout: Duration::from_secs(1),
@@ -152,7 +152,8 @@ impl Service {
         self.authenticator.confirm_caller(caller).map_err(|error| self.lookup.deny(caller, None, error))
     }
 
-    /// Waits for the position that `freshness` demands, if any. The rules may change meanwhile.
+    /// Waits for the position that `freshness` demands, if any. Then rechecks the caller, because the `[[peer]]` rules
+    /// may have changed meanwhile.
     async fn wait_for_position(
         &self,
         caller: &Caller,
@@ -189,8 +190,8 @@ impl Service {
 
     fn encode_found(&self, found: &OpenedValue) -> v1::Found {
         v1::Found {
-            // This is the only copy of the plaintext. The message owns it until prost has encoded it. P2 names this
-            // exception.
+            // This is the only copy of the plaintext. The message owns it until prost has encoded it. Guarantee P2
+            // documents this exception.
             value: found.value.expose().to_vec(),
             version: found.version.get(),
             position: Some(found.position.into()),
@@ -239,7 +240,7 @@ impl Service {
         let found = self.lookup.fetch_many(&caller, &valid, many.freshness).await;
         if found.iter().all(Result::is_err) {
             // A reply without values needs no permit. But the call must fail for an unknown caller, because a
-            // successful call lets the connection keep its slot.
+            // successful call protects the connection from eviction.
             self.lookup
                 .identify_reader(&caller, many.freshness)
                 .map_err(|error| self.lookup.deny(&caller, None, error))?;
@@ -324,7 +325,7 @@ impl Service {
                 let consumer = self.lookup.identify_reader(&caller, FreshnessTarget::default());
                 PermitOwner::Consumer(consumer.map_err(|error| self.lookup.deny(&caller, None, error))?)
             }
-            // This user may act as several consumers, and each request names one.
+            // This user may act as a different consumer in each request, so charge the permit to the uid.
             Err(LookupError::PeerAmbiguous { uid }) => PermitOwner::Uid(uid),
             Err(error) => return Err(self.reject(credential, error)),
         };

@@ -10,13 +10,13 @@ use seams::Clock;
 use crate::credentials::reject_systemd;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// systemd has this long to read its rejection.
+/// How long systemd may take to read the oversized response that rejects its credential request.
 const REJECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Closes the connections that are queued now.
 pub async fn turn_away_waiting(sockets: &PassedSockets) {
     sockets.close_waiting_tcp();
-    // An error means that the caller is gone.
+    // Ignore errors, which mean that the client has disconnected.
     let _ =
         tokio::time::timeout(REJECT_TIMEOUT, join_all(sockets.accept_waiting_unix().into_iter().map(reject_systemd)))
             .await;

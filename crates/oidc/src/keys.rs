@@ -11,7 +11,8 @@ use state::record::{IssuerKey, PublicKey, SignInEndpoints};
 
 use crate::token::sanitize;
 
-/// These bounds keep an issuer within the size of a record.
+/// The maximum number of keys per issuer. With the two limits below, it ensures that an issuer fits in one state
+/// record.
 const KEYS_MAX: usize = 32;
 const KEY_ID_BYTES_MAX: usize = 255;
 const URL_BYTES_MAX: usize = 512;
@@ -86,7 +87,8 @@ impl Discovery {
             .is_none_or(|all| all.iter().any(|method| method == "client_secret_basic"))
     }
 
-    /// A remote issuer must not direct a node to plain HTTP on the node's own machine.
+    /// Checks a URL from the discovery document. An HTTPS issuer must list only HTTPS URLs, so that it cannot direct a
+    /// node to plain HTTP on the node's own machine.
     fn check_address(&self, name: &'static str, url: &str) -> Result<(), DocumentError> {
         if self.issuer.starts_with("https://") && !url.starts_with("https://") {
             return Err(DocumentError::Url { name });
@@ -133,7 +135,7 @@ pub fn list_published_keys(document: &[u8]) -> Option<Vec<IssuerKey>> {
 fn read_key(key: &Value) -> Option<IssuerKey> {
     let number = |name: &str, bytes: std::ops::RangeInclusive<usize>| {
         let decoded = URL_SAFE_NO_PAD.decode(key[name].as_str()?.trim_end_matches('=')).ok()?;
-        // Some servers put a zero before the modulus, and the library rejects that.
+        // Strip the leading zero that some issuers put before the RSA modulus, because the JWT library rejects it.
         let digits = if name == "n" { decoded.strip_prefix(&[0]).unwrap_or(&decoded) } else { &decoded[..] };
         bytes.contains(&digits.len()).then(|| URL_SAFE_NO_PAD.encode(digits))
     };

@@ -25,7 +25,8 @@ enum Pair {
 }
 
 impl LocalIssuer {
-    /// Most issuers use RS256. Generating the key takes a large fraction of a second.
+    /// Creates an issuer that signs with RS256, as most real ones do. Generating the key takes a large fraction of a
+    /// second.
     pub fn rs256(key_id: &str) -> Result<Self, SigningError> {
         let pair = RsaKeyPair::generate(KeySize::Rsa2048).map_err(|_| SigningError)?;
         Ok(Self { key_id: key_id.to_owned(), pair: Pair::Rs256(pair) })

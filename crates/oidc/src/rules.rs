@@ -9,7 +9,8 @@ use state::{
 use crate::token::{Purpose, SignedToken, ValidToken, sanitize};
 
 const EVENT: &str = "/event_name";
-/// GitHub runs this event for untrusted pull requests, with the claims of the base branch.
+/// A GitHub Actions event that matches only rules that name it, because it runs for untrusted pull requests with the
+/// claims of the base branch.
 const UNTRUSTED_EVENT: &str = "pull_request_target";
 
 /// The first reason why a rule does not match. It reveals what the rule requires, so only administrators may see it.

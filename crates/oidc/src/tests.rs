@@ -152,7 +152,7 @@ fn issuers_sharing_a_url_are_distinguished_by_key_and_client() {
 }
 
 #[test]
-fn sso_token_allows_extra_audiences_unless_azp_differs() {
+fn sso_token_issued_to_our_client_may_have_extra_audiences() {
     let signer = LocalIssuer::es256("one").unwrap();
     let sign_in = |audiences: &[&str], party: Option<&str>| {
         let text = signer.sign(&claims_with(&json!({"aud": audiences, "azp": party, "nonce": "mine"}))).unwrap();
@@ -167,7 +167,7 @@ fn sso_token_allows_extra_audiences_unless_azp_differs() {
 }
 
 #[test]
-fn reused_repository_name_does_not_match_old_id() {
+fn reused_repository_name_does_not_match_rule_for_old_repository_id() {
     let rule = [("/repository_id", "42"), ("/repository", "acme/shop")];
     assert_eq!(compare(&json!({"repository": "acme/shop", "repository_id": 42}), &rule), None);
 
@@ -187,7 +187,7 @@ fn pull_request_target_requires_explicit_rule() {
 }
 
 #[test]
-fn holder_is_the_subject_and_groups_match_exactly() {
+fn user_is_identified_by_subject_and_group_names_match_exactly() {
     let token = json!({"sub": "u7", "email": "boss@example.com", "groups": ["dev", "ops-interns"]});
     assert_eq!(accept(Purpose::Login, &token).unwrap().describe_holder(), "u7");
     assert_eq!(compare(&token, &[("/groups", "dev")]), None);

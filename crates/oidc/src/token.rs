@@ -9,7 +9,8 @@ use types::{ClusterId, IssuerName, PrincipalName, UnixMillis, escape_invisible};
 
 /// How far ahead an issuer's clock may be. Expiry times get no such leeway.
 const CLOCK_AHEAD_MAX: Duration = Duration::from_secs(60);
-/// A pod's token cannot be revoked, and Kubernetes grants lifetimes of a year on request.
+/// The longest lifetime accepted for a pod's token. Limited, because such a token cannot be revoked and Kubernetes
+/// grants lifetimes of a year on request.
 const POD_TOKEN_AGE_MAX: Duration = Duration::from_secs(60 * 60);
 /// Messages and the audit log show this many bytes of a claim.
 const SHOWN_BYTES_MAX: usize = 255;
@@ -69,7 +70,7 @@ pub enum TokenError {
     Claim { name: &'static str },
     #[error("no issuer has the URL {url}")]
     UnknownIssuer { url: String },
-    /// These issuers have the token's URL. One of them may have a new key.
+    /// No known key matches. `issuers` lists the issuers with the token's URL, one of which may have added a key.
     #[error("the token's signing key is not among the issuer's known keys")]
     UnknownKey { issuers: Vec<IssuerName>, claimed_expiry: Option<UnixMillis> },
     #[error("the token's signature is invalid")]
@@ -122,14 +123,15 @@ impl SignedToken {
         }
 
         let url = read_text(&claims, "/iss")?;
-        // Google documents both spellings.
+        // Normalise Google's issuer URL, which its tokens may carry with or without `https://`.
         let url = if url == "accounts.google.com" { "https://accounts.google.com" } else { url };
         let mut candidates: Vec<_> = issuers.iter().filter(|(_, record)| record.settings.url == url).collect();
         if candidates.is_empty() {
             return Err(TokenError::UnknownIssuer { url: sanitize(url) });
         }
 
-        // One server may be registered twice: as an issuer for pipelines, and for SSO.
+        // One URL may be registered twice, for pipelines and for SSO. Prefer the SSO issuer if the token is for its
+        // client id.
         candidates.sort_by_key(|(_, record)| match record.settings.client_id.as_deref() {
             Some(client) if is_for_client(&claims, client) => 0,
             None => 1,
@@ -235,8 +237,8 @@ impl SignedToken {
             .collect()
     }
 
-    /// Describes the holder: `acme/shop@refs/heads/main#4711` for a pipeline, and otherwise the subject. An e-mail
-    /// address is not a reliable identifier.
+    /// Describes the token's owner: `acme/shop@refs/heads/main#4711` for a pipeline, and otherwise the subject. The
+    /// e-mail address is not used, because it is not a reliable identifier.
     pub fn describe_holder(&self) -> String {
         let read =
             |pointers: &[&'static str]| pointers.iter().find_map(|pointer| read_text(&self.claims, pointer).ok());
@@ -246,7 +248,7 @@ impl SignedToken {
         }
     }
 
-    /// Returns a readable name for an SSO user, and `None` for other holders.
+    /// Returns a readable name for an SSO user, or `None` if this is not an SSO token.
     pub fn find_label(&self) -> Option<String> {
         self.client_id.as_ref()?;
 
@@ -261,8 +263,8 @@ impl SignedToken {
         Some(format!("{mark}{}", shorten(label, 100).replace(['(', ')', '/'], "_")))
     }
 
-    /// Describes an SSO user's groups, and returns `None` for other holders. Only a control node sees an SSO token, so
-    /// operators cannot test it themselves.
+    /// Describes an SSO user's groups, or returns `None` if this is not an SSO token. Operators need this description
+    /// because they cannot inspect an SSO token: only a control node sees it.
     pub fn describe_groups(&self, bytes: usize) -> Option<String> {
         self.client_id.as_ref()?;
 
@@ -285,15 +287,15 @@ impl SignedToken {
         Some(if shown.is_empty() { "no groups or roles".to_owned() } else { shown.join(" ") })
     }
 
-    /// Entra ID omits the groups of a person who has more than 200.
+    /// Whether Entra ID has omitted the `groups` claim, as it does for a person with more than 200 groups.
     pub fn has_group_overage(&self) -> bool {
         self.claims.get("groups").is_none() && self.claims.pointer("/_claim_names/groups").is_some()
     }
 }
 
 impl ValidToken {
-    /// Adds the claims that the token lacks. Returns false, and adds none, unless `userinfo` describes the same
-    /// subject.
+    /// Adds the claims from a userinfo response that the token lacks. Returns false, and adds none, if the response is
+    /// invalid or is for another subject.
     pub fn add_userinfo(&mut self, userinfo: &[u8]) -> bool {
         let Ok(Value::Object(mut more)) = serde_json::from_slice(userinfo) else { return false };
         let Value::Object(claims) = &mut self.token.claims else { return false };
@@ -301,7 +303,8 @@ impl ValidToken {
             return false;
         }
 
-        // `email_verified` from one source must not vouch for a different address from the other.
+        // If userinfo has a different e-mail address, drop its `email_verified`, which must not apply to the token's
+        // address.
         if claims.contains_key("email") && claims.get("email") != more.get("email") {
             more.remove("email_verified");
         }

@@ -17,7 +17,7 @@ const FORMAT: u8 = 1;
 /// The maximum private key length, chosen so that the envelope fits in a state record. A P-256 key takes 138 bytes.
 const PKCS8_BYTES_MAX: usize = 1024;
 
-/// HPKE's info: format, cluster, recipient.
+/// Builds the HPKE `info`, which binds an envelope to its format, cluster and recipient.
 fn info(cluster: ClusterId, recipient: Recipient) -> Labelled {
     let mut labelled = Labelled::new("cinnabar authority key");
     labelled.field(&[FORMAT]).field(cluster.as_bytes()).field(&recipient.bytes());

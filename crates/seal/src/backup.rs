@@ -28,7 +28,7 @@ const FORMAT: u8 = 1;
 /// The overhead that sealing adds to each chunk.
 pub const BACKUP_CHUNK_EXTRA_BYTES: usize = cipher::TAG_BYTES;
 
-/// HPKE's info: format, cluster, backup id, recipient.
+/// Builds the HPKE `info`, which binds an envelope to its format, cluster, backup id and recipient.
 fn info(cluster: ClusterId, backup: [u8; 16], recipient: Recipient) -> Labelled {
     let mut labelled = Labelled::new("cinnabar archive key");
     labelled.field(&[FORMAT]).field(cluster.as_bytes()).field(&backup).field(&recipient.bytes());
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn chunks_are_bound_to_order_and_header() {
+    fn chunks_fail_to_open_out_of_order_or_with_another_header() {
         let key = BackupKey::generate(&SimEntropy::new(1));
         let plain: [&[u8]; 3] = [b"first", b"", b"third"];
         let chunks = seal_chunks(&key, &plain);

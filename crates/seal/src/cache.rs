@@ -19,7 +19,7 @@ pub(crate) struct CachedDek {
     account: AccountId,
     wrapped: WrappedDek,
     pub(crate) values: Prk,
-    /// Set on a hit. The clock hand clears the flag, and evicts entries whose flag is already clear.
+    /// Set on a cache hit. Eviction clears the flag, and removes an entry only if its flag is already clear.
     used: AtomicBool,
 }
 
@@ -43,7 +43,7 @@ type CacheKey = (DekId, KekEpoch);
 pub(crate) struct DekCache {
     max: usize,
     deks: BTreeMap<CacheKey, Arc<CachedDek>>,
-    /// The keys of `deks`, each once, in the order in which the hand visits them.
+    /// The keys of `deks`, each once, in the order in which eviction visits them.
     clock: VecDeque<CacheKey>,
 }
 
@@ -62,7 +62,7 @@ impl DekCache {
     }
 
     /// Adds a DEK, replacing any entry with the same id and epoch. A full cache evicts the first entry that has not
-    /// been used since the clock hand last passed it.
+    /// been used since eviction last visited it.
     pub(crate) fn insert(&mut self, cache_key: CacheKey, cached: Arc<CachedDek>) {
         if self.deks.insert(cache_key, cached).is_some() {
             return;
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn cache_serves_only_the_same_account_domain_and_wrap() {
+    fn cache_hit_requires_same_account_domain_and_wrapped_dek() {
         let fixture = Fixture::new();
         let mut cache = DekCache::new(3);
         fixture.insert(&mut cache, 1, 1);

@@ -15,13 +15,13 @@ use zeroize::{Zeroize, ZeroizeOnDrop, Zeroizing};
 
 use crate::{SealError, keys::KEY_BYTES};
 
-/// A nonce has 96 bits.
+/// The size of an AES-GCM nonce: 96 bits.
 pub(crate) const NONCE_BYTES: usize = 12;
-/// A tag has its full 128 bits.
+/// The size of an AES-GCM authentication tag: the full 128 bits.
 pub(crate) const TAG_BYTES: usize = 16;
 
-// This does not compile if a library loses the feature that wipes its state. HMAC has no such marker. It consists of
-// two SHA-256 states and a block buffer, which wipe themselves by the same feature.
+// Fails to compile if a library stops wiping its state on drop. HMAC cannot be checked directly, because it does not
+// implement `ZeroizeOnDrop`. It consists of two SHA-256 states and a block buffer, which wipe themselves.
 const _: () = {
     const fn wiped<T: ZeroizeOnDrop>() {}
     wiped::<Aes256Gcm>();

@@ -152,10 +152,11 @@ impl KekName<'_> {
     }
 }
 
-/// The length of the longest list above: label 16, format 3, domain 65, five ids of 18 each, name 257.
+/// The size of the longest associated data, which is a value's: label 16, format 3, domain 65, five ids of 18 each,
+/// name 257.
 const LABELLED_BYTES_MAX: usize = 16 + 3 + 2 + KeyDomain::BYTES_MAX + 5 * 18 + 2 + SecretName::BYTES_MAX;
 
-/// A label and its fields. Stack-allocated, because every lookup builds one.
+/// Encoded associated data: a label and its fields. Stack-allocated, because every lookup builds one.
 pub(crate) struct Labelled {
     bytes: [u8; LABELLED_BYTES_MAX],
     /// The total encoded length. Exceeds the buffer only after a bug, which [`Labelled::bytes`] then reports.
@@ -191,7 +192,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn labelled_field_boundaries_are_unambiguous() {
+    fn associated_data_has_unambiguous_field_boundaries() {
         let encode = |fields: &[&str]| {
             let mut labelled = Labelled::new("l");
             for field in fields {
@@ -206,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn labelled_fits_longest_names_and_reports_overflow() {
+    fn associated_data_buffer_fits_longest_names_and_reports_overflow() {
         let domain = KeyDomain::new("d".repeat(KeyDomain::BYTES_MAX)).unwrap();
         let name = SecretName::new("n".repeat(SecretName::BYTES_MAX)).unwrap();
         let context = ValueContext {

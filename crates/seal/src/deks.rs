@@ -43,7 +43,7 @@ impl WrappedDek {
             .map_err(|_| SealError::Corrupt { subject: subject(), detail: "it has the wrong length" })
     }
 
-    /// The bytes in the layout above.
+    /// Returns the encoded bytes, in the layout documented on this type.
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }
@@ -55,7 +55,7 @@ impl fmt::Debug for WrappedDek {
     }
 }
 
-/// One wrap of a DEK, borrowed from the DEK's record.
+/// A DEK as wrapped by one KEK epoch, borrowed from the DEK's record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DekWrap<'a> {
     /// The epoch that wraps the DEK, in the key domain of the value's context.

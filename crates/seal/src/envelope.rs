@@ -177,8 +177,8 @@ pub fn seal_envelope(
     seal_bytes(entropy, &name.envelope(FORMAT, recipient.into()), to, kek.expose())
 }
 
-/// Seals `plain` to a public key under `info`. The envelope has the layout above, except for the length of its
-/// ciphertext.
+/// Seals `plain` to a public key under `info`. The envelope has the layout of `seal_envelope`, except for the length of
+/// its ciphertext.
 pub(crate) fn seal_bytes(
     entropy: &dyn Entropy,
     info: &Labelled,
@@ -322,7 +322,8 @@ mod tests {
     use super::*;
     use crate::hex::bytes;
 
-    /// The first test vector of draft-connolly-cfrg-xwing-kem: the seed, and both ends of its public key.
+    /// Uses the first test vector of draft-connolly-cfrg-xwing-kem, and compares the first and last bytes of the public
+    /// key.
     #[test]
     fn node_public_key_matches_xwing_test_vector() {
         let pair = NodeKeyPair::from_seed(SecretBytes::copy_of(&bytes(

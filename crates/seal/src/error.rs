@@ -45,7 +45,7 @@ impl fmt::Display for Subject {
 /// No message contains any byte of a key, a token or a plaintext.
 #[derive(Debug, thiserror::Error)]
 pub enum SealError {
-    /// The ring does not hold the epoch. The process is locked, the envelope has not arrived, or the epoch was
+    /// The key ring does not hold the KEK epoch. The process is locked, the envelope has not arrived, or the epoch was
     /// destroyed.
     #[error(
         "this node lacks key epoch {epoch} of key domain {domain}. Connect it to an unlocked control node to \
@@ -59,7 +59,7 @@ pub enum SealError {
     /// The bytes were modified, or were sealed for a different context.
     #[error("{subject} cannot be decrypted: it was modified, moved, or encrypted with another key")]
     NotAuthentic { subject: Subject },
-    /// The key does not match the commitment that the chain has for its epoch.
+    /// The KEK does not match its epoch's commitment, which is a hash of the KEK in the signed state.
     #[error(
         "rejected the key for KEK epoch {epoch} of key domain {domain}: it does not match the commitment in the chain"
     )]
@@ -99,7 +99,7 @@ pub enum SealError {
         /// The only identifier that this version knows.
         known: u16,
     },
-    /// No version of Cinnabar can have written these bytes.
+    /// The bytes are malformed in a way that a newer format cannot explain.
     #[error("{subject} is corrupt: {detail}")]
     Corrupt {
         subject: Subject,
@@ -135,7 +135,7 @@ pub enum SealError {
     /// The text lacks the prefix of the expected token kind.
     #[error("not {what}: it should start with {prefix}")]
     TokenPrefix {
-        /// The kind of token, with its article.
+        /// The kind of token, such as "a join token".
         what: &'static str,
         /// The prefix of every such token.
         prefix: &'static str,
@@ -158,7 +158,7 @@ pub enum SealError {
     /// The token was mistyped.
     #[error("not {what}: at least one character is wrong. Copy it again")]
     TokenChecksum {
-        /// The kind of token, with its article.
+        /// The kind of token, such as "a join token".
         what: &'static str,
     },
     /// A cipher rejected lengths that this crate had already checked. This is a bug in Cinnabar, not bad input.

@@ -157,7 +157,7 @@ impl Eq for Plaintext {}
 
 impl Drop for Plaintext {
     fn drop(&mut self) {
-        // The library wipes a vector byte by byte, and a slice as a whole.
+        // Wipe slices instead of the `Vec`, because `zeroize` wipes a `Vec` byte by byte and a slice all at once.
         self.0.as_mut_slice().zeroize();
         self.0.spare_capacity_mut().zeroize();
     }

@@ -71,7 +71,7 @@ impl LockKey {
     }
 }
 
-/// HPKE's info: format, and the file's id.
+/// Builds the HPKE `info`, which binds an envelope to its format and the locked file's id.
 fn recovery_info(file: [u8; 16]) -> Labelled {
     let mut labelled = Labelled::new("cinnabar lock key");
     labelled.field(&[FORMAT]).field(&file);

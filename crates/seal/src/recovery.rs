@@ -1,8 +1,8 @@
 //! The offline recovery key. With it, operators can restore a cluster that has lost all its control nodes.
 //!
-//! Every KEK epoch and the CA key are also sealed to the recovery key. It is a signing key too: an edge accepts the
-//! chain of a new generation only with a statement signed by it. The key is shown once, at bootstrap, and operators
-//! store it offline.
+//! Every KEK epoch and the CA key are also sealed to the recovery key. It is a signing key too: after a restore, an
+//! edge accepts the new generation only with a statement signed by the recovery key. The key is shown once, at
+//! bootstrap, and operators store it offline.
 //!
 //! ```text
 //! text         "cbr_" and 56 characters, as laid out in `token`: base32 of a 32-byte seed and 3 bytes of checksum

@@ -1,8 +1,8 @@
 //! The unlocked keys of a process.
 //!
-//! The caller installs epochs, and removes them when the chain destroys them. A DEK is unwrapped on first use and kept
-//! in a bounded cache, because unwrapping is too slow for every lookup. The cache holds the extracted HKDF key, from
-//! which each value's key is derived.
+//! The caller installs KEK epochs, and removes them when the cluster destroys them. A DEK is unwrapped on first use and
+//! kept in a bounded cache, because unwrapping is too slow for every lookup. The cache holds the extracted HKDF key,
+//! from which each value's key is derived.
 //!
 //! **Invariants**
 //! 1. The ring contains an epoch only if its KEK matched the commitment.
@@ -44,7 +44,7 @@ const CACHED_DEKS: usize = 4096;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MintedDek {
     pub id: DekId,
-    /// The epoch that wraps it.
+    /// The KEK epoch that wraps the DEK.
     pub epoch: KekEpoch,
     pub wrapped: WrappedDek,
 }
@@ -80,7 +80,8 @@ impl KeyRing {
         self.cluster
     }
 
-    /// Adds an epoch if its KEK matches the commitment in the chain. Adding it again changes nothing.
+    /// Adds an epoch if its KEK matches the commitment, which is a hash of the KEK in the signed state. Adding it again
+    /// changes nothing.
     ///
     /// # Errors
     /// [`SealError::CommitmentMismatch`], or [`SealError::TooManyEpochs`] if the ring has 64 epochs already.
@@ -304,7 +305,8 @@ impl KeyRing {
         let cached = Arc::new(CachedDek::new(context, wrapped, &dek));
 
         let mut keys = self.write();
-        // While the DEK was being unwrapped, the epoch may have been removed, or removed and installed again.
+        // Cache the DEK only if its KEK is still installed. During unwrapping, the epoch may have been removed, or
+        // removed and installed again.
         if keys.epochs.get(&(context.domain.clone(), wrap.epoch)).is_some_and(|current| Arc::ptr_eq(current, &kek)) {
             keys.deks.insert((context.dek, wrap.epoch), cached.clone());
         }

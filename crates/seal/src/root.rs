@@ -65,12 +65,12 @@ impl WrappedKek {
             .map_err(|_| SealError::Corrupt { subject: subject(), detail: "it has the wrong length" })
     }
 
-    /// The bytes in the layout above.
+    /// Returns the encoded bytes, in the layout documented on this type.
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }
 
-    /// The id of the root key that can unwrap this.
+    /// The id of the root key that can unwrap this KEK.
     pub fn root_key_id(&self) -> RootKeyId {
         let mut id = [0; 16];
         id.copy_from_slice(&self.0[1..NONCE_AT]);

@@ -36,7 +36,7 @@ const ALPHABET: &[u8; 32] = b"abcdefghijklmnopqrstuvwxyz234567";
 
 /// The parameters of one kind of token.
 pub(crate) struct Kind {
-    /// The name of the kind in messages, with its article.
+    /// How messages refer to this kind, such as "a join token".
     what: &'static str,
     pub(crate) prefix: &'static str,
     /// The length of the payload. Payload and checksum together are a multiple of five bytes, so that base32 needs no
@@ -52,7 +52,7 @@ const JOIN: Kind = Kind { what: "a join token", prefix: prefixes::JOIN_TOKEN, pa
 pub(crate) const RECOVERY: Kind =
     Kind { what: "a recovery key", prefix: prefixes::RECOVERY_KEY, payload: SECRET_BYTES };
 
-/// Secret, cluster id, fingerprint of the CA, hash of the signer set.
+/// The size of a join token's payload: secret, cluster id, CA fingerprint and hash of the signer set.
 const JOIN_BYTES: usize = SECRET_BYTES + 16 + 32 + 32;
 const CLUSTER_AT: usize = SECRET_BYTES;
 const CA_AT: usize = CLUSTER_AT + 16;

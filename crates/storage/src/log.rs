@@ -39,7 +39,8 @@
 //! 5  carry:    next index 8, first index 8, length 2, note; the first record of each segment, then the slots
 //! ```
 //!
-//! `marks`: two pages of 4,096 bytes, at 0 and 4,096. The valid page with the higher sequence is current.
+//! `marks` holds the high-water mark, up to which the log is known to be durable. It has two pages of 4,096 bytes, at 0
+//! and 4,096. The valid page with the higher sequence is current.
 //! ```text
 //! 0      4    "CNBM"
 //! 4      4    format, 1
@@ -55,20 +56,19 @@
 //!
 //! # Torn or corrupt
 //! The log writes a block only after the fdatasync of the previous one has returned, so a crash can tear only the last
-//! block. The mark records how far the log is durable. It is written after each fdatasync, and synced only at each
-//! vote, purge and close.
+//! block. The high-water mark is written after each fdatasync, and synced only at each vote, purge and close.
 //!
 //! When a block fails a check, recovery discards it as torn only if all of the following hold. Otherwise the block is
 //! corrupt, and the log fails to open:
-//! - The block is in the last segment, after the mark.
-//! - If its header is readable, it continues the chain, and only zeros follow the block.
+//! - The block is in the last segment, after the high-water mark.
+//! - If its header is readable, the header repeats the previous header's CRC, and only zeros follow the block.
 //! - If its header is unreadable, no valid block header follows anywhere.
 //!
 //! The discarded bytes are overwritten with zeros, so that they cannot reappear. [`read_tail`] reads the entries that
 //! follow a corrupt block.
 //!
-//! One case is ambiguous: an acknowledged last block looks torn if its mark was lost in a power failure and the block
-//! was corrupted afterwards.
+//! One case is ambiguous: an acknowledged last block looks torn if a power failure lost the update of the high-water
+//! mark, and the block was corrupted afterwards.
 //!
 //! **Invariants**
 //! 1. An operation whose `done` was called with success survives a crash, unless a later operation undoes it.
@@ -123,10 +123,10 @@ pub type Done = Box<dyn FnOnce(Result<(), Arc<LogError>>) + Send>;
 pub enum Slot {
     /// The Raft vote. It is durable when its `done` is called.
     Vote = 0,
-    /// A hint: the last known commit index. It may be past the last entry.
+    /// The last known commit index. It is only a hint, and may exceed the index of the last entry.
     ///
     /// To save a sync, `done` is called as soon as the hint would survive a process crash. It survives a power loss
-    /// once the next group is written. With [`Drive::Thread`], the hint first waits up to 2 ms for such a group.
+    /// after the next group commit. With [`Drive::Thread`], the hint first waits up to 2 ms to join one.
     Committed = 1,
 }
 
@@ -139,9 +139,10 @@ impl Slot {
 pub enum Drive {
     /// A dedicated writer thread, with group commit.
     Thread,
-    /// The caller, within each call: an operation is durable when the call returns. For simulation.
+    /// The calling thread writes, so an operation is durable when the call returns. For simulation.
     Inline,
-    /// The caller of `run_pending`. This lets a simulation crash while operations are visible but not durable.
+    /// Operations are written only by `run_pending`. This lets a simulation crash while they are visible but not
+    /// durable.
     Manual,
 }
 
@@ -157,7 +158,7 @@ pub struct LogOptions {
     pub cache_bytes_max: usize,
     /// The size of the write queue. Senders wait while it is full.
     pub queue_bytes_max: usize,
-    /// The maximum size of a group. A larger operation is written as a group of one.
+    /// The maximum size of the operations in one group commit. A larger operation is written on its own.
     pub group_bytes_max: usize,
 }
 

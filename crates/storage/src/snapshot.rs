@@ -5,8 +5,8 @@
 //! several snapshots, and finds the newest intact one.
 //!
 //! # The file
-//! `%032x.snap`, where the number is the snapshot's order. While it is being written, it is `%032x.new`. Numbers are
-//! little-endian; CRC means CRC32C.
+//! `%032x.snap`, where the number is the snapshot's sort key, `order`. While the file is being written, it is
+//! `%032x.new`. Numbers are little-endian; CRC means CRC32C.
 //! ```text
 //! header
 //! 0      8    "CNBSNAP" 0
@@ -62,9 +62,9 @@ pub use write::SnapshotWriter;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotInfo {
     pub path: PathBuf,
-    /// Orders the snapshots: the newest has the highest. It is a log index, or `generation << 64 | revision`.
+    /// The sort key, which is highest for the newest snapshot. It is a log index, or `generation << 64 | revision`.
     pub order: u128,
-    /// The caller's bytes from the header.
+    /// The metadata that the snapshot's creator stored in the header.
     pub meta: Bytes,
     pub records: u64,
     pub bytes: u64,

@@ -8,12 +8,12 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use parking_lot::Mutex;
 use seams::Clock;
 
-/// The slowest operation is remembered for this many times its duration, because a slow disk completes few of them.
+/// An operation's latency is remembered for this many times its duration, because a slow disk completes few operations.
 const PEAK_RETENTION_FACTOR: u32 = 3;
 const PEAK_RETENTION_MIN: Duration = Duration::from_secs(3);
 const PEAK_RETENTION_MAX: Duration = Duration::from_secs(30);
 
-/// Clones share the measurements.
+/// Measures the latency of disk operations. Clones share the measurements.
 #[derive(Clone)]
 pub struct IoTimer {
     clock: Arc<dyn Clock>,
@@ -42,7 +42,7 @@ impl Sample {
     }
 }
 
-/// Dropping this ends the measurement.
+/// A disk operation that is being timed. Dropping it ends the measurement.
 #[must_use]
 pub struct TimedIo {
     timer: IoTimer,
@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn latency_includes_running_operations_and_expires() {
+    fn latency_includes_running_operations_and_forgets_old_ones() {
         let clock = Arc::new(ManualClock::at(Default::default()));
         let timer = IoTimer::new(clock.clone());
         let read = || [timer.blocked_for(), timer.latency(), timer.peak_latency()].map(|time| time.as_secs());

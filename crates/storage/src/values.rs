@@ -43,7 +43,7 @@ use crate::table::{VALUE_BYTES_MAX, Visit, crc, failed, io_failed};
 const FORMAT: u8 = 1;
 const PREFIX_BYTES: usize = 9;
 
-/// The longest key without its first byte. In hex, it is a file name.
+/// The maximum key length, excluding the first byte. Limited, because the key in hex is used as a file name.
 const NAME_BYTES_MAX: usize = 100;
 
 /// A directory of values. Clones share it. One thread may write while others read.
@@ -55,7 +55,8 @@ pub struct ValueFiles {
 }
 
 impl ValueFiles {
-    /// The values whose keys begin with `first`. The directory is created with the first value.
+    /// Creates a handle for the values whose keys begin with the byte `first`. The directory is created on the first
+    /// write.
     pub fn new(disk: Arc<dyn Disk>, dir: impl Into<PathBuf>, first: u8) -> Self {
         Self { disk, dir: dir.into(), first }
     }

@@ -16,7 +16,7 @@ fn read_mebibytes(field: &str) -> u64 {
 }
 
 #[test]
-fn heavy_large_batches_free_replaced_memory() {
+fn heavy_large_batches_do_not_accumulate_garbage_in_memory() {
     const BATCHES: u64 = 30;
     const RECORDS: u64 = 5000;
     let dir = tempfile::tempdir().unwrap();
@@ -56,7 +56,7 @@ fn heavy_table_is_scanned_and_compacted_in_little_memory() {
     let mut table = open();
     let scanned = read_mebibytes("VmHWM");
 
-    // sled counts the files in this directory towards its size.
+    // Add a file to trigger compaction: sled counts the files in `blobs` towards the table's size.
     let ballast = path.join("blobs/ballast");
     std::fs::File::create(&ballast).unwrap().set_len(1 << 30).unwrap();
     table.flush().unwrap();

@@ -18,8 +18,8 @@ use seams::{
 
 use crate::fixture::{Fixture, is_complete, recovery_key};
 
-/// Counts the operations that a process has left. After the last one nothing reaches the disk, not even its attempts to
-/// clean up.
+/// Counts down the disk operations until a simulated kill. After that nothing reaches the disk, not even the process's
+/// attempts to clean up.
 #[derive(Clone)]
 struct StepBudget(Arc<AtomicI64>);
 

@@ -26,7 +26,7 @@ async fn program_receives_file_id_as_context() {
 }
 
 #[tokio::test]
-async fn protocol_violation_leaves_keys_unchanged() {
+async fn misbehaving_keeper_program_leaves_keys_unchanged() {
     let fixture = Fixture::new();
     let cases = [
         ("echo first >&2; printf 'no \\033route\\n\\n' >&2; exit 3", "wrap failed (exit status: 3): no \\u{1b}route"),

@@ -36,7 +36,7 @@ async fn all_zero_keeper_key_is_rejected() {
 }
 
 #[tokio::test]
-async fn missing_key_is_an_error_unless_node_is_joining() {
+async fn missing_private_key_is_an_error_for_enrolled_node() {
     let fixture = Fixture::new();
     let keeper = fixture.file_keeper("a");
     fixture.disk.remove_file(Path::new("/data/identity/envelope.key")).unwrap();
@@ -55,7 +55,7 @@ async fn missing_key_is_an_error_unless_node_is_joining() {
 }
 
 #[tokio::test]
-async fn conflicting_unencrypted_key_is_preserved() {
+async fn unencrypted_key_that_differs_from_locked_file_is_not_removed() {
     let fixture = Fixture::new();
     let file = Path::new("/data/identity/node.key");
     let keeper = fixture.file_keeper("a");
@@ -68,13 +68,13 @@ async fn conflicting_unencrypted_key_is_preserved() {
 }
 
 #[tokio::test]
-async fn slots_follow_configured_keepers() {
+async fn key_file_slots_are_updated_when_keepers_change() {
     let fixture = Fixture::new();
     let a = fixture.file_keeper("a");
     let b = fixture.file_keeper("b");
     fixture.store(&a).open().await.unwrap();
 
-    // A new keeper that is down is reported, and gets its slot at a later test.
+    // A new keeper that is down is reported. It gets its slot when the keepers are tested after it recovers.
     fs::remove_file(fixture.at("b")).unwrap();
     let running = fixture.store(&format!("{a}{b}")).open().await.unwrap();
     assert_eq!(failing(&running), ["b"]);
@@ -102,7 +102,7 @@ async fn running_node_replaces_failed_keeper() {
     running.test_slots().await;
     assert_eq!(failing(&running), ["old"]);
 
-    // A failing keeper is never skipped, and removing all keepers does not unlock the keys.
+    // Relocking fails instead of skipping a failing keeper. Removing all keepers does not leave the keys unencrypted.
     for keepers in [format!("{new}{old}"), String::new(), "[[keeper]]".to_owned()] {
         fixture.configure(&keepers);
         assert!(running.relock(7).await.is_err());
@@ -163,7 +163,7 @@ async fn corrupt_file_is_detected_and_repaired() {
 }
 
 #[tokio::test]
-async fn forget_bootstrap_removes_it_from_disk_and_memory() {
+async fn forgotten_bootstrap_data_is_removed_from_disk_and_memory() {
     let fixture = Fixture::new();
     for keepers in [String::new(), fixture.file_keeper("a")] {
         let store =
@@ -178,8 +178,8 @@ async fn forget_bootstrap_removes_it_from_disk_and_memory() {
     }
 }
 
-/// `cluster init` wrote the fixture for a cluster that never ran. It never changes, because nodes have files of this
-/// format.
+/// `cluster init` wrote the fixture for a cluster that never ran. Never regenerate it, because deployed nodes have
+/// files in this format.
 #[tokio::test]
 async fn format_1_file_opens_with_keeper_and_recovery_key() {
     let fixture = Fixture::new();

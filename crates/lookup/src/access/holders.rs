@@ -7,8 +7,8 @@
 //! | a unit, a pod or rendered files | uncertain | the instance reads another version, or the version is destroyed |
 //! | an exited process, or a remote address | uncertain | the version is destroyed |
 //!
-//! Exited processes merge into one holder per credential. A gateway or Worker leaves nothing behind, and a supervisor
-//! reports its exit.
+//! Exited processes merge into one holder per credential. A gateway or Worker is forgotten when it exits, and a
+//! supervisor reports its own exit.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -22,7 +22,8 @@ use super::{Origin, Reader, ServedValue};
 use crate::VersionChoice;
 
 const HOLDINGS_MAX: usize = 100_000;
-/// Above this limit, the least recently seen uncertain holders lose their names and addresses. Most are deleted pods.
+/// The maximum number of uncertain holders, most of which are deleted pods. Above it, the least recently seen are
+/// merged into one holder per credential.
 const UNCERTAIN_MAX: usize = 1000;
 const REPORT_VALID_FOR: Duration = Duration::from_secs(30);
 const PRUNE_INTERVAL: Duration = Duration::from_secs(10);
@@ -50,10 +51,11 @@ pub(crate) struct UseReport {
     pub(crate) is_following: bool,
 }
 
-/// Persisted by the node. Changing a field requires a new file name.
+/// All holders that this node knows. They are saved to a file, which needs a new name if any saved field changes.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct Holders {
-    /// The key of an identified instance omits the token, because tokens get replaced.
+    /// The holders by reader. For a reader with a pid or instance name, the map key omits the token, so that a new
+    /// token does not create a second holder.
     pub(crate) instances: BTreeMap<Reader, Holder>,
     /// Rollout state that must survive a restart.
     pub(crate) rollouts: BTreeMap<Position, BTreeMap<(SecretId, ConsumerRef), CandidateHistory>>,
@@ -77,7 +79,8 @@ pub(crate) struct Holder {
     pub(crate) has_reported: bool,
 
     is_following: bool,
-    /// After a restart this is zero, so that a follower has time to report again.
+    /// The monotonic time of the instance's last report. It is zero after this node restarts, which gives the client
+    /// time to report again.
     #[serde(skip)]
     pub(crate) reported_at: Duration,
     pub(crate) secrets: BTreeMap<SecretId, Vec<Holding>>,
@@ -102,7 +105,7 @@ pub(crate) struct Holding {
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct CandidateHistory {
-    /// The consumer got the candidate, and must show that it works.
+    /// The consumer got the candidate, and must report that the candidate works.
     pub(crate) needs_proof: bool,
     /// The consumer's plain `exec` ran with the old value for the soak time. An early exit is therefore a crash, not a
     /// finished job.
@@ -151,7 +154,7 @@ impl Holder {
         replaced == 0
     }
 
-    /// Returns true if it removed something.
+    /// Removes the holdings for which `is_gone` returns true. Returns true if there were any.
     fn remove(&mut self, mut is_gone: impl FnMut(SecretId, &mut Holding) -> bool) -> bool {
         let mut removed = 0;
         self.secrets.retain(|secret, held| {
@@ -162,7 +165,7 @@ impl Holder {
     }
 }
 
-/// Returns the key for a reader at another origin.
+/// Returns the key in `Holders::instances` for `reader`, with its origin replaced by `origin`.
 fn make_key(reader: &Reader, origin: Origin) -> Reader {
     Reader {
         consumer: reader.consumer.clone(),
@@ -208,7 +211,8 @@ impl Holders {
                 .any(|old| (1..=60).contains(&now.wall.since(old.last_seen).as_secs()) || old.reread_at.is_some());
 
             if is_same_instance && !sends_reports && !is_pinned {
-                // Rows are drained in any order, so a later read may already have been applied.
+                // Ignore this read if a later one was already applied. That can happen because rows are drained in any
+                // order.
                 if held.iter().any(|other| other.tag != value.tag && !other.is_pinned && other.sequence > sequence) {
                     return;
                 }
@@ -321,7 +325,7 @@ impl Holders {
             let all = holder.secrets.iter().flat_map(|(secret, held)| held.iter().map(|holding| (*secret, holding)));
             all.filter_map(move |(secret, holding)| {
                 let certain = holder.is_certain(key, now) && !holding.is_pinned;
-                // A destroyed version is listed, as not current, only while its holder is certain.
+                // List a destroyed version, as not current, only while its holder is still running or reporting.
                 let is_current = holding.is_current(state, key, secret).or(certain.then_some(false))?;
                 if is_current != current {
                     return None;

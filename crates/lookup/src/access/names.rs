@@ -62,7 +62,8 @@ impl NameFinder {
     }
 }
 
-/// Follows the consumer's binding. Without one, the request must match the name of exactly one secret in the account.
+/// Finds the secret that a denied lookup requested, through the consumer's binding. Without a binding, the requested
+/// name must match exactly one secret in the account.
 fn find_denied_secret(
     state: &Propagated,
     consumer: &ConsumerRef,

@@ -8,20 +8,21 @@ use wire::{ReaderKind, v1};
 
 const INSTANCE_BYTES_MAX: usize = 200;
 
-/// Where a lookup comes from. The client chooses `kind` and `instance`, and the transport proves the rest.
+/// Where a lookup comes from. `kind` and `instance` are self-reported by the client, and the other fields come from the
+/// transport.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Origin {
     pub uid: Option<u32>,
-    /// A process in another PID namespace has none.
+    /// The client's pid. `None` for a process in another PID namespace.
     pub pid: Option<i32>,
     pub address: Option<IpAddr>,
     pub kind: ReaderKind,
-    /// A unit, pod or set of rendered files. Unlike a pid, it outlives a restart.
+    /// The name of a systemd unit, pod or set of rendered files. Unlike a pid, it outlives a restart.
     pub instance: Option<Arc<str>>,
 }
 
 impl Origin {
-    /// Ignores a name that is long, is not printable, or may contain a token.
+    /// Parses a client's instance name. Returns `None` if it is too long, is not printable, or may contain a token.
     pub fn parse_instance(name: &[u8]) -> Option<Arc<str>> {
         let is_plain =
             (1..=INSTANCE_BYTES_MAX).contains(&name.len()) && name.iter().all(|byte| (b' '..=b'~').contains(byte));
@@ -33,7 +34,8 @@ impl Origin {
             .map(Into::into)
     }
 
-    /// Whether this origin identifies a single instance. A uid or an address does not, because replicas share them.
+    /// Whether this origin identifies a single instance. A uid or an address does not, because several instances of a
+    /// service may share one.
     pub(crate) fn is_identified(&self) -> bool {
         self.pid.is_some() || self.instance.is_some()
     }
@@ -41,7 +43,7 @@ impl Origin {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Reader {
-    /// An unauthenticated client has none.
+    /// `None` for an unauthenticated client.
     pub consumer: Option<ConsumerRef>,
     /// A token's public id, or a JWT's issuer and subject.
     pub token: Option<Arc<str>>,

@@ -1,7 +1,7 @@
 //! The bounded table of counters that lookups write to, with one row for each distinct [`Access`].
 //!
-//! Reads and denials have separate limits, so unauthenticated clients cannot evict a read. A consumer with over a
-//! quarter of the rows gets coarser ones. Lookups that still do not fit are counted as lost.
+//! Reads and denials have separate limits, so unauthenticated clients cannot evict a read. Once a consumer has a
+//! quarter of the rows, its new rows omit details such as the pid. Lookups that still do not fit are counted as lost.
 //!
 //! **Concurrency**: a cached lookup already has its row. Other lookups lock one shard for a hash map access.
 
@@ -37,7 +37,7 @@ pub struct Access {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum AccessOutcome {
     Read(ServedValue),
-    /// `wanted` is the client's own text. Never write it anywhere.
+    /// A denied lookup. Never log or store `wanted`, because the client may have pasted a secret value as the name.
     Denied {
         kind: ErrorKind,
         wanted: Option<LookupTarget>,
@@ -57,7 +57,8 @@ pub struct ServedValue {
 pub(crate) struct Row {
     pub(super) access: Arc<Access>,
     count: AtomicU64,
-    /// Increases whenever a lookup is prepared, which shows which of two versions a reader got last.
+    /// A sequence number that increases with each uncached lookup. Comparing it between rows shows which of two
+    /// versions a reader got last.
     sequence: AtomicU64,
     is_watched: AtomicBool,
 }
@@ -124,7 +125,8 @@ pub(crate) struct AccessTable {
 }
 
 impl AccessTable {
-    /// All reads of a secret share a shard, so their sequence numbers can be compared. Ids are random.
+    /// Chooses the shard for an access. Reads are sharded by the secret's random id, so that the sequence numbers of
+    /// all reads of one secret can be compared.
     fn choose_shard(&self, access: &Access) -> &Mutex<Shard> {
         match &access.outcome {
             AccessOutcome::Read(value) => &self.reads[usize::from(value.secret.as_bytes()[0]) % READ_SHARDS],
@@ -132,7 +134,7 @@ impl AccessTable {
         }
     }
 
-    /// Returns `None` if the shard is full.
+    /// Finds or adds the row that counts this read. Returns `None` if the shard is full.
     pub(crate) fn open_row(&self, reader: Reader, value: ServedValue) -> Option<Arc<Row>> {
         let access = Access { reader, outcome: AccessOutcome::Read(value) };
         let mut shard = self.choose_shard(&access).lock();
@@ -152,7 +154,8 @@ impl AccessTable {
         row.as_ref().map_or(&self.lost_denials, |row| &row.count).fetch_add(1, Relaxed);
     }
 
-    /// Drops the report if the queue is full. The instance then keeps the values from its previous report.
+    /// Queues a client's report of the values that it uses. If the queue is full, the report is dropped and the
+    /// client's previous report still applies.
     pub(crate) fn queue_report(&self, reader: Reader, report: UseReport) {
         let mut reports = self.reports.lock();
         if reports.len() < WAITING_REPORTS_MAX {
@@ -172,7 +175,7 @@ impl AccessTable {
         (self.lost_reads.swap(0, Relaxed), self.lost_denials.swap(0, Relaxed))
     }
 
-    /// Removes a drained row that only the table and the caller refer to. Returns false for any other.
+    /// Removes a row. Returns false, and keeps the row, if it has uncollected counts or a lookup still refers to it.
     pub(super) fn close(&self, row: &Arc<Row>) -> bool {
         let mut shard = self.choose_shard(&row.access).lock();
         let is_shared = Arc::strong_count(row) > 2;

@@ -1,11 +1,11 @@
 //! Works out the [`ReaderState`] of each consumer that uses a secret of a rollout on this edge.
 //!
-//! | reader | is evidence once |
+//! | reader | counts as evidence that the candidate works once |
 //! |---|---|
 //! | `exec --on-change restart`, `render --watch` | every instance has reported success for the soak time, and runs |
 //! | plain `exec` | its process has lived for the soak time, and still runs |
 //! | gateway, Worker, a single `render` | a success is as old as the soak time, and no series of errors is open |
-//! | unmarked | its first read is as old as the soak time |
+//! | a client that does not state its kind | its first read is as old as the soak time |
 //! | inspection, plain `exec` over TLS | never |
 
 use std::{collections::BTreeMap, time::Duration};
@@ -23,9 +23,11 @@ use crate::access::{
     holders::{CandidateHistory, Holder, Holders, Holding, Moment},
 };
 
-/// A single error may be caused by the request itself, so a series needs at least this many.
+/// The error count at which a consumer counts as failing. A single error may be caused by the request, not by the
+/// candidate.
 pub(super) const ERRORS_MIN: u32 = 3;
-/// A client that rereads counts as following for this long after its last read, or for the soak time.
+/// How long after its last read a client that rereads is still expected to pick up the candidate. The soak time applies
+/// if it is longer.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(30);
 /// An exited process stops counting as a reader after this long, which allows for monthly jobs.
 const IDLE_MAX: Duration = Duration::from_hours(35 * 24);
@@ -33,7 +35,7 @@ const IDLE_MAX: Duration = Duration::from_hours(35 * 24);
 /// What one consumer has done with one candidate.
 #[derive(Clone, Copy, Default)]
 pub(super) struct CandidateUse {
-    /// The first read by a client that gives no other signal.
+    /// When the candidate was first read by a client that does not report whether it works.
     pub(super) read_at: Option<Duration>,
     /// The candidate was read by a client that reports whether it works.
     pub(super) needs_proof: bool,
@@ -50,7 +52,8 @@ pub(super) struct CandidateUse {
 #[derive(Default)]
 struct Instances {
     best: Option<ReaderState>,
-    /// The least advanced of the instances that report. They all get the candidate, so the stage waits for each.
+    /// The lowest state among the instances that keep reporting. They all get the candidate, so the stage waits for
+    /// each.
     slowest_follower: Option<ReaderState>,
     rereads: bool,
     /// A plain `exec` has run with the old value for the soak time.
@@ -81,7 +84,7 @@ impl Soak {
 
         for holding in held.iter().filter(|holding| !holding.is_pinned) {
             let is_exec = is_running && key.origin.kind == ReaderKind::Exec && holder.has_reported;
-            // A process that is older than this node counts from the node's start.
+            // If the process started before this node did, measure its lifetime from the node's start.
             let survival = self.judge(holding.working_since.unwrap_or_default(), now);
             let is_candidate = Some(holding.tag) == self.tag;
             all.has_service |= is_exec && !is_candidate && survival == ReaderState::Proven;
@@ -110,7 +113,8 @@ impl Soak {
         history: &mut CandidateHistory,
     ) -> Option<ReaderState> {
         history.needs_proof |= usage.needs_proof;
-        // A long job that has outlived the soak time with the candidate may finish.
+        // Once the process has run with the candidate for the soak time, its exit no longer counts as a crash: it may
+        // be a long job that finished.
         history.is_service =
             (history.is_service || instances.has_service) && instances.best != Some(ReaderState::Proven);
         if usage.errors >= ERRORS_MIN {
@@ -172,7 +176,8 @@ pub(super) fn gather(
     Ok(evidence)
 }
 
-/// A consumer that has lost its access will never get the candidate.
+/// Whether the consumer may still read the secret. One that may not will never get the candidate, so the rollout must
+/// not wait for it.
 fn may_read(
     state: &Propagated,
     consumer: &ConsumerRef,

@@ -92,7 +92,7 @@ fn first_read_is_logged_immediately_and_repeats_are_aggregated() {
 }
 
 #[test]
-fn denial_flood_is_bounded_and_evicts_no_reads() {
+fn flood_of_denials_does_not_evict_reads_from_access_table() {
     let fixture = Fixture::new();
     for number in 0..3000 {
         assert!(fixture.lookup.get(&certified(&format!("worker/w{number}")), &wanted("hunter2"), unbounded()).is_err());

@@ -15,7 +15,7 @@ fn get(fixture: &Fixture, caller: &Caller) -> Result<(String, u64), LookupError>
 }
 
 #[test]
-fn token_reads_until_it_is_removed() {
+fn token_grants_access_until_it_is_removed() {
     let mut fixture = Fixture::new();
     let token = fixture.token("worker/web", None);
     fixture.publish();
@@ -49,7 +49,7 @@ pub(super) fn token_expiry_uses_later_of_wall_clock_and_checkpoint() {
 }
 
 #[test]
-fn unknown_token_behind_min_position_returns_not_synced() {
+fn unknown_token_gets_not_synced_while_replica_is_behind_min_position() {
     let mut fixture = Fixture::new();
     let token = fixture.token("worker/web", None);
     let caller = bearer(&token);
@@ -73,7 +73,7 @@ fn malformed_token_is_rejected_without_echoing_it() {
 }
 
 #[test]
-fn caller_without_any_proof_is_unauthenticated() {
+fn caller_without_any_credential_is_unauthenticated() {
     let error =
         Authenticator::default().verify_caller(&ProvenPeer::default(), None, Some(target("worker/web"))).unwrap_err();
     assert_eq!(error, LookupError::Unauthenticated);
@@ -87,7 +87,7 @@ fn invalid_token_does_not_fall_back_to_certificate() {
 }
 
 #[test]
-fn certificate_reads_while_its_consumer_exists() {
+fn certificate_grants_access_while_its_consumer_exists() {
     let mut fixture = Fixture::new();
     assert!(get(&fixture, &certified("worker/web")).is_ok());
     assert!(matches!(get(&fixture, &certified("worker/unknown")), Err(LookupError::NoConsumer { .. })));
@@ -98,7 +98,7 @@ fn certificate_reads_while_its_consumer_exists() {
 }
 
 #[test]
-fn certificate_expires_on_open_connection() {
+fn expired_certificate_is_rejected_on_already_open_connection() {
     let fixture = Fixture::new();
     let not_after = Some(START.plus(Duration::from_secs(60)));
     let connection = ProvenPeer { identity: Some(consumer("worker/web")), not_after, uid: None, ..Default::default() };

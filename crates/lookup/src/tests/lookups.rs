@@ -26,7 +26,7 @@ fn lookup_returns_value_version_position_and_age() {
 }
 
 #[test]
-fn lookup_by_version_finds_old_versions_but_not_candidate() {
+fn lookup_by_version_serves_old_versions_and_hides_candidate() {
     let mut fixture = Fixture::new();
     let id = fixture.first();
     let get = |fixture: &Fixture, which| {
@@ -38,7 +38,7 @@ fn lookup_by_version_finds_old_versions_but_not_candidate() {
     fixture.set(id, "second");
     fixture.set(id, "third");
     fixture.edit(id, |record| {
-        // `SetValue` with the stage "candidate" leaves such a record.
+        // Make version 3 a candidate, as `SetValue` with the stage "candidate" would.
         record.candidate = Some(Version::new(3));
         record.current = Version::new(2);
         record.previous = Some(Version::new(1));
@@ -78,7 +78,7 @@ pub(super) fn lookup_before_initial_sync_returns_not_synced() {
 
 /// Each case breaks one thing in a valid state, and names the error that must follow.
 #[test]
-fn lookup_rejections_are_distinct() {
+fn each_cause_of_rejection_has_its_own_lookup_error() {
     type Break = fn(&mut Fixture);
     let consumer = consumer("worker/web");
     let binding = binding("API_KEY");
@@ -306,7 +306,7 @@ pub(super) fn lookup_enforces_min_position_max_age_and_offline_limit() {
 }
 
 #[test]
-fn unknown_age_is_served_only_without_age_limit() {
+fn replica_of_unknown_age_serves_lookups_that_have_no_age_limit() {
     let mut fixture = Fixture::new();
     fixture.put(
         TypedKey::Settings,
@@ -366,7 +366,7 @@ fn fetch_many_returns_outcomes_in_request_order() {
 }
 
 #[test]
-fn staged_lookup_reports_each_stage() {
+fn benchmark_lookup_reports_end_of_each_stage() {
     let fixture = Fixture::new();
     let mut stages = Vec::new();
     let found = fixture

@@ -63,7 +63,7 @@ impl Fixture {
         self.publish();
     }
 
-    /// Looks up three times: the first checks the token, the second is prepared, and the third repeats that.
+    /// Looks up three times, to exercise both token verification and the cached path.
     fn read_as_pod(&self, token: &str, named: Option<&str>) -> Result<(), ErrorKind> {
         let caller =
             Authenticator::default().verify_caller(&ProvenPeer::default(), Some(token), named.map(target)).unwrap();
@@ -78,7 +78,7 @@ impl Fixture {
 }
 
 #[test]
-fn pod_token_needs_current_rule_key_and_expiry() {
+fn pod_token_is_rejected_after_rule_removal_key_rotation_or_expiry() {
     let mut fixture = Fixture::new();
     fixture.map_web_pods_to("web", "worker/web");
     let token = sign(&fixture.trust_new_key(1), "web", Purpose::Lookup);
@@ -118,7 +118,7 @@ fn pod_access_is_limited_to_its_signed_claims() {
         Err(ErrorKind::Unauthenticated)
     );
 
-    // This forged token has the signature, and so the cache hash, of the accepted one.
+    // This forged token reuses the accepted token's signature, so both have the same cache key.
     let mixed = format!("{}.{}", shop.rsplit_once('.').unwrap().0, web.rsplit_once('.').unwrap().1);
     assert_eq!(fixture.read_as_pod(&mixed, Some("worker/web")), Err(ErrorKind::Unauthenticated));
 }

@@ -128,7 +128,7 @@ fn soak(fixture: &Fixture) -> Option<ReaderState> {
 }
 
 #[test]
-fn unmarked_read_is_evidence_and_an_inspection_is_not() {
+fn ordinary_read_counts_as_rollout_evidence_and_inspection_is_ignored() {
     for (kind, state) in [(ReaderKind::Unmarked, Some(ReaderState::ProvenOnce)), (ReaderKind::Inspection, None)] {
         let fixture = make_canary();
         read(&fixture, &process(1, kind, None));
@@ -137,7 +137,7 @@ fn unmarked_read_is_evidence_and_an_inspection_is_not() {
 }
 
 #[test]
-fn process_is_evidence_only_while_it_runs() {
+fn exited_process_no_longer_counts_as_rollout_evidence() {
     let fixture = make_canary();
     let caller = process(1, ReaderKind::Supervisor, None);
     for state in [ReaderState::Trying, ReaderState::Proven] {
@@ -154,7 +154,7 @@ fn process_is_evidence_only_while_it_runs() {
 }
 
 #[test]
-fn plain_exec_exit_blocks_only_if_earlier_than_before() {
+fn exec_service_that_exits_during_soak_leaves_candidate_unconfirmed() {
     for (was_running, survives, state) in
         [(true, false, ReaderState::Unconfirmed), (true, true, ReaderState::Idle), (false, false, ReaderState::Idle)]
     {
@@ -179,7 +179,7 @@ fn plain_exec_exit_blocks_only_if_earlier_than_before() {
 }
 
 #[test]
-fn request_reader_needs_success_and_fails_on_sustained_errors() {
+fn sustained_request_errors_with_candidate_fail_the_rollout() {
     let fixture = make_canary();
     let caller = process(1, ReaderKind::Requests, None);
     let report = |result| fixture.lookup.report_result(&caller, &wanted("API_KEY"), result);
@@ -204,7 +204,7 @@ fn request_reader_needs_success_and_fails_on_sustained_errors() {
 }
 
 #[test]
-fn suspect_report_fails_rollout_only_at_feature_level_8() {
+fn suspect_report_fails_rollout_begun_at_feature_level_8() {
     let mut fixture = make_canary();
     let caller = certified("worker/web");
     for failure in

@@ -62,7 +62,7 @@ fn fetch_many_reads_one_state_during_concurrent_publishes() {
     assert_eq!(fixture.serving.position(), Some(at(202)));
 }
 
-/// The changes that an operator may make to the binding and what it needs.
+/// The changes that an operator may make to the binding, its consumer, its secret and the secret's scopes.
 #[derive(Clone, Copy, Debug)]
 enum Step {
     Set,
@@ -86,7 +86,9 @@ proptest! {
     /// A lookup succeeds exactly when consumer, binding, secret and scope are all there, whatever happened before. It
     /// then returns the newest value.
     #[test]
-    fn lookup_succeeds_exactly_when_every_condition_holds(steps in prop::collection::vec(step(), 1..24)) {
+    fn lookup_succeeds_exactly_when_consumer_binding_secret_and_scope_exist(
+        steps in prop::collection::vec(step(), 1..24)
+    ) {
         let mut fixture = Fixture::new();
         let mut id = fixture.first();
         let mut bound_to = Some(fixture.first());

@@ -1,4 +1,5 @@
-//! A state that an edge has verified but cannot store takes access away, and grants nothing.
+//! Tests of an unstored state: one that an edge has verified but cannot write to disk. It revokes access, and grants
+//! none.
 
 use state::{
     TypedKey,
@@ -60,7 +61,7 @@ fn each_kind_of_revocation_denies_cached_lookups_and_watches() {
 }
 
 #[test]
-fn unstored_token_revocation_denies_caller() {
+fn token_revocation_applies_even_when_edge_cannot_store_it() {
     let mut fixture = Fixture::new();
     let without_token = fixture.records.clone();
     let caller = bearer(&fixture.token("worker/web", None));
@@ -79,7 +80,7 @@ fn unstored_token_revocation_denies_caller() {
 }
 
 #[test]
-fn new_values_and_bindings_are_not_served() {
+fn values_and_bindings_that_edge_cannot_store_are_not_served() {
     let mut fixture = Fixture::new();
     let position = fixture.publish();
     fixture.set(fixture.first(), "second");
@@ -92,7 +93,7 @@ fn new_values_and_bindings_are_not_served() {
 }
 
 #[test]
-fn denial_lasts_until_the_edge_has_caught_up() {
+fn denial_from_unstored_state_lasts_until_edge_catches_up() {
     let mut fixture = Fixture::new();
     let secret = fixture.first();
     let before_revocation = fixture.served();
@@ -109,7 +110,7 @@ fn denial_lasts_until_the_edge_has_caught_up() {
 }
 
 #[test]
-fn unstored_rollout_abort_serves_current_version() {
+fn rollout_abort_applies_even_when_edge_cannot_store_it() {
     let mut fixture = make_edge();
     label_edge(&mut fixture, "true");
     stage(&mut fixture, &[ReachedStage::Label { key: "canary".into(), value: "true".into() }]);
@@ -123,7 +124,7 @@ fn unstored_rollout_abort_serves_current_version() {
 }
 
 #[test]
-fn value_moved_to_a_foreign_key_domain_is_denied() {
+fn value_moved_to_key_domain_that_edge_lacks_is_denied() {
     let mut fixture = make_edge();
     let foreign = KeyDomain::new("eu").unwrap();
     label_edge(&mut fixture, "false");
@@ -150,7 +151,7 @@ fn value_moved_to_a_foreign_key_domain_is_denied() {
 }
 
 #[tokio::test]
-async fn vault_listing_omits_deleted_and_unscoped_secrets() {
+async fn vault_listing_omits_deleted_and_out_of_scope_secrets() {
     let mut fixture = Fixture::new();
     let deleted = fixture.secret("DELETED", "workers", "value");
     let unscoped = fixture.secret("UNSCOPED", "workers", "value");

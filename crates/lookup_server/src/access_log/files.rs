@@ -38,7 +38,7 @@ impl Sink {
     /// Writes some of the lines, at least one, and returns how many. An error means that none was written.
     pub(super) fn append(&mut self, lines: &[String]) -> io::Result<usize> {
         if self.path.as_os_str() == "-" {
-            // A blocked write must not hold the lock of `stdout`.
+            // Write to a duplicate of the descriptor, so that a blocked write does not hold the lock of `stdout`.
             return File::from(io::stdout().as_fd().try_clone_to_owned()?).write_all(lines[0].as_bytes()).map(|()| 1);
         }
 
@@ -79,7 +79,7 @@ impl Sink {
             let length = file.metadata()?.len();
             let mut last = [b'\n'];
             file.read_at(&mut last, length.saturating_sub(1))?;
-            // A power loss can leave half a line.
+            // Reuse the file only if it has room and ends with a newline, because a power loss can leave half a line.
             if length + needed <= self.file_bytes_max && last == [b'\n'] {
                 return Ok((file, length));
             }
@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_stay_bounded_across_restarts_deletions_and_torn_lines() {
+    fn log_files_stay_within_limits_across_restarts_deletions_and_partial_lines() {
         let top = tempfile::tempdir().unwrap();
         let path = top.path().join("log");
         let lines = vec!["123456789\n".to_owned(); 5];

@@ -24,17 +24,17 @@ use serde::{Deserialize, Serialize};
 use types::{Position, UnixMillis, to_millis};
 use wire::internal::{HoldersReport, UsageReport};
 
-/// Limits the write rate, so that a long list is saved less often.
+/// The maximum average write rate for the holders file, so that a long list is saved less often.
 const SAVED_BYTES_PER_SECOND: u64 = 16 << 10;
-/// A larger change of the computed boot time counts as a reboot.
+/// How much the computed boot time may differ from the saved one before the machine counts as rebooted.
 const BOOT_TIME_TOLERANCE_SECONDS: u64 = 10;
-/// Large reports are sent less often, to spare slow links.
+/// The minimum pause between reports, per holder in the report, so that large reports do not saturate slow links.
 const REPORT_PAUSE_PER_HOLDER: Duration = Duration::from_millis(30);
 
 /// The file's contents. Postcard is positional, so never reorder the fields.
 #[derive(Default, Serialize, Deserialize)]
 struct SavedHolders<H> {
-    /// In Unix seconds.
+    /// When the machine booted, in Unix seconds.
     boot_time: u64,
     progress: ReplicaProgress,
     /// `Holders` when loading, and `&Holders` when saving.
@@ -73,8 +73,8 @@ impl HolderFile {
             holders.incomplete_until = holders.incomplete_until.max(served_until.unwrap_or(fallback));
         }
 
-        // After a reboot, the saved pids belong to other processes. A clock step looks like a reboot, but only makes
-        // holders uncertain.
+        // After a reboot the saved pids belong to other processes, so treat them all as exited. A clock step looks like
+        // a reboot too, but the holders then stay listed, as uncertain.
         let has_rebooted = boot_time.abs_diff(read_boot_time(serving)) > BOOT_TIME_TOLERANCE_SECONDS;
         if has_rebooted {
             holders.is_running = Some(|_| false);

@@ -23,7 +23,7 @@ use types::UnixMillis;
 
 use super::files::Sink;
 
-/// `doctor` shows a loss for this long.
+/// How long `doctor` keeps reporting that lookups were lost from the access log.
 const LOSS_SHOWN_FOR: Duration = Duration::from_mins(5);
 /// Losses are aggregated for this long, so that `lost` lines do not flood the log.
 const LOSSES_INTERVAL: Duration = Duration::from_secs(10);
@@ -97,7 +97,8 @@ pub(super) struct Writer {
     losses: Arc<Losses>,
     node: String,
     run: String,
-    /// The number of lines written. A gap therefore means that a line was lost afterwards.
+    /// The number of lines written, logged as `seq`. A gap in `seq` therefore means that a line was lost after it was
+    /// written.
     sequence: u64,
     every: Duration,
     /// The hourly limit on denial lines. Denials may fill a tenth of the log per day, so that they cannot push out
@@ -159,7 +160,7 @@ impl Writer {
             self.denials_logged = 0;
         }
 
-        // Unauthenticated clients must leave room for the denials of known consumers.
+        // Unauthenticated clients get only half the limit, to leave room for the denials of known consumers.
         let limit = if event.access.reader.consumer.is_some() { self.denials_max } else { self.denials_max / 2 };
         let has_room = self.denials_logged < limit;
         self.denials_logged += u64::from(has_room);

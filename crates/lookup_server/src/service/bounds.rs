@@ -5,7 +5,7 @@
 //!
 //! | sender | largest message |
 //! |---|---|
-//! | has no valid proof | none: the call is rejected at once |
+//! | has no valid credential | none: the call is rejected at once |
 //! | unknown to this replica, for example with a new token | 2 KiB, and a limited number of concurrent calls |
 //! | known | 16 KiB, or 256 KiB for calls that may name many secrets |
 //!
@@ -33,11 +33,11 @@ use super::{
     permits::{Permit, hold_until_sent},
 };
 
-/// This is enough for 256 of the longest names.
+/// The request size limit for the calls in `MANY_NAMES`. It fits 256 of the longest names.
 const MANY_NAMES_BYTES_MAX: usize = 256 << 10;
-/// This is enough for 256 names of typical length, and for every other call.
+/// The request size limit for a known sender's other calls. It fits 256 names of typical length.
 const REQUEST_BYTES_MAX: usize = 16 << 10;
-/// This is enough for one lookup with the longest names.
+/// The request size limit for a sender that this replica does not know. It fits one lookup with the longest names.
 const UNKNOWN_BYTES_MAX: usize = 2 << 10;
 /// Limits concurrent calls from unknown senders, across all connections. tonic needs another 8 KiB for each.
 const UNKNOWN_CALLS_MAX: usize = 2048;
@@ -87,7 +87,7 @@ impl Bounded {
             .verify_caller(&self.service.authenticator, None)
         {
             Ok(caller) => self.service.lookup.whoami(&caller).is_ok(),
-            // A local user who names its consumer in the request.
+            // A local user who may act as several consumers counts as known. The request body will name the consumer.
             Err(LookupError::PeerAmbiguous { .. }) => true,
             Err(error) => return Err(error),
         };

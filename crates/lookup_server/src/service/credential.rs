@@ -14,7 +14,7 @@ use super::ServiceOptions;
 /// The longest `authorization` metadata that is read.
 const AUTHORIZATION_BYTES_MAX: usize = "Bearer ".len() + wire::frames::TOKEN_BYTES_MAX;
 
-/// The proof of the connection, the bearer token, and the deadline of the call.
+/// What a call presents: the connection's authenticated identity, the bearer token, and the deadline.
 pub struct Credential {
     connection: ProvenPeer,
     bearer: Option<Result<zeroize::Zeroizing<String>, LookupError>>,
@@ -54,7 +54,8 @@ impl Credential {
         Self { bearer: Some(parse_bearer(format!("Bearer {token}").as_bytes())), ..self }
     }
 
-    /// Omits the client's self-reported fields, which are recorded only after authentication.
+    /// Returns where the call comes from, without the client's self-reported fields. Those are recorded only after
+    /// authentication.
     pub(super) fn origin(&self) -> Origin {
         self.connection.origin()
     }
@@ -77,11 +78,11 @@ impl Credential {
     }
 }
 
-/// The id of a call in the logs of both sides. The metadata value is shared and not copied, because only a failed call
-/// reads it.
+/// The request id that identifies a call in the client's and the server's logs. The header value is shared and not
+/// copied, because only a failed call reads it.
 pub(crate) struct CallId(Option<HeaderValue>);
 
-/// The longest id that is taken from a caller. Control nodes have the same limit.
+/// The maximum length of a request id that a caller supplies. Control nodes have the same limit.
 const LABEL_BYTES_MAX: usize = 64;
 
 impl CallId {

@@ -32,11 +32,12 @@ const FLUSH_THRESHOLD: usize = 128 << 10;
 /// The time limits of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct FrameLimits {
-    /// The time from the start of the connection until its first frame is complete.
+    /// How long a new connection may take to send its first complete frame.
     pub(crate) hello_timeout: Duration,
     /// The time that a caller may leave replies unread.
     pub(crate) write_timeout: Duration,
-    /// A node that stops serves a connection up to this age, so that a caller who has just connected gets its response.
+    /// At shutdown, a connection is still served until it is this old, so that a caller who has just connected gets its
+    /// response.
     pub(crate) age_min: Duration,
     /// The maximum age of a connection. After that, the caller has to connect again.
     pub(crate) age_max: Duration,
@@ -234,7 +235,7 @@ fn handle_frames(
         };
 
         if plain.is_none() {
-            // The frame may hold a token.
+            // Wipe the frame, because it may hold a token.
             received[..used].zeroize();
         }
         received.advance(used);

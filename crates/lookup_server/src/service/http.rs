@@ -41,7 +41,7 @@ use super::{
     permits::{Permit, PermitOwner, hold_until_sent},
 };
 
-/// The longest time that a request may wait for another value.
+/// The longest time that a long poll may wait for a new value.
 const WAIT_MAX: Duration = Duration::from_secs(25);
 /// How often a long poll is rechecked without a new state, because its token may have expired.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -148,13 +148,14 @@ impl Service {
         if let Some(wait) = target.wait
             && headers.contains_key(header::IF_NONE_MATCH)
         {
-            // Leave time to wait for the position before, and to read the value after.
+            // Shorten the long poll, so that waiting for `min_position` and reading the value also fit in the time
+            // limit.
             let limit = self.options.timeout_max;
             let wait = wait.min(limit - self.options.position_timeout.min(limit / 10));
             let deny = |error| self.lookup.deny(&caller, Some(wanted), error);
             let reader = self.lookup.identify_reader(&caller, target.freshness).map_err(deny)?;
 
-            // Otherwise the connection would count as unauthenticated until the response, and could be evicted.
+            // Mark the connection as authenticated now, so that it is not evicted during the wait.
             on_long_poll();
             let _permit = self.watches.take(|| PermitOwner::Consumer(reader), 1)?;
 
@@ -288,7 +289,7 @@ impl Service {
 pub(super) enum HttpError {
     /// The request itself is wrong.
     Request(PublicError),
-    /// The method would change something, which is not possible here.
+    /// The HTTP method is not allowed, because this API is read-only.
     Method,
     Lookup(LookupError),
 }
@@ -453,7 +454,7 @@ pub(super) fn json_response(status: StatusCode, body: Body) -> http::Response<Bo
 /// Encodes an error as JSON, with the matching status and headers.
 pub fn build_error_response(error: &PublicError) -> http::Response<Body> {
     let status = StatusCode::from_u16(error.kind.http_status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-    // The default advice for these kinds is for operators. Consumers have no roles or contexts.
+    // Replace the default advice for these kinds, which is about operators' roles and contexts. Consumers have neither.
     let next = match error.kind {
         ErrorKind::Denied | ErrorKind::Unauthenticated => {
             "Check the consumer's token, or the `[[peer]]` rule for this user in edge.toml."

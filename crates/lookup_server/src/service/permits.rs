@@ -16,8 +16,8 @@ use types::ConsumerRef;
 
 /// One caller gets at most one in four permits, so it takes four greedy callers to fill a node.
 const SHARE: usize = 4;
-/// While total usage is within this fraction (1/N) of one share, permits are not tracked per owner. That saves a lock
-/// and a clone of the caller's name on nearly every lookup, but lets one caller exceed its share by that much.
+/// Permits are not tracked per owner while total usage is within one caller's share divided by this number. That saves
+/// a lock and a clone of the caller's name on nearly every lookup, but lets one caller exceed its share by that much.
 const UNTRACKED_SHARE: usize = 8;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -94,7 +94,7 @@ impl Permits {
 /// Returns a body that holds `permit` until it is dropped, which is after its last frame was sent, or when the call is
 /// cancelled.
 pub(super) fn hold_until_sent(body: Body, permit: Arc<Permit>) -> Body {
-    // The closure only owns the permit. Unlike `map_frame`, `map_err` passes on the length of the body.
+    // The closure exists only to own the permit. Use `map_err`, because `map_frame` would lose the body's length.
     Body::new(body.map_err(move |error| {
         let _held = &permit;
         error

@@ -159,7 +159,8 @@ impl StreamLookups {
         }
     }
 
-    /// An invalid token yields a normal response instead of an error, because the requesting proxy did nothing wrong.
+    /// Finds the consumer that owns a token. An invalid token yields a normal response instead of an error, because the
+    /// requesting proxy did nothing wrong.
     fn identify(
         &mut self,
         request: v1::IdentifyRequest,
@@ -188,7 +189,8 @@ impl StreamLookups {
             Err(LookupError::UnknownSigningKey { .. }) => {
                 return Err(LookupError::UnknownSigningKey { is_callers: false });
             }
-            // Omit the default advice, which is about lookups. The token's owner makes none.
+            // Omit the default advice, which is about lookups: the token's owner is calling a proxy, not making a
+            // lookup.
             Err(LookupError::Revoked { what, .. }) => (None, what),
             Err(error) if matches!(error.kind(), ErrorKind::Unauthenticated | ErrorKind::Revoked) => {
                 (None, error.to_string())
@@ -213,7 +215,7 @@ impl StreamLookups {
     }
 }
 
-/// Remembers the last caller. Nearly all requests of a stream name the same consumer.
+/// Caches the last verified caller, because nearly all requests on a stream name the same consumer.
 struct CallerCache {
     credential: Credential,
     last: Option<LastCaller>,
@@ -225,7 +227,7 @@ struct LastCaller {
     /// `named` in its wire encoding.
     encoded: Option<Box<[u8]>>,
     caller: Caller,
-    /// The caller was verified under this edition of the rules.
+    /// The version of the `[[peer]]` rules against which the caller was verified.
     edition: u64,
 }
 

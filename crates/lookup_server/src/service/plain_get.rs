@@ -29,7 +29,7 @@ use super::{
 pub(crate) const GET: [u8; 4] = *b"GET ";
 const READ_BYTES: usize = 2 << 10;
 const HEADERS_MAX: usize = 24;
-/// These headers change how a request is parsed or handled.
+/// A request with any of these headers goes to the HTTP server, because they change how it is parsed or handled.
 const SPECIAL_HEADERS: [&str; 5] = ["content-length", "transfer-encoding", "expect", "upgrade", "if-none-match"];
 
 /// A request that needs nothing but a lookup.
@@ -56,7 +56,7 @@ impl Service {
         on_success: impl Fn(Option<&[u8]>),
     ) -> Option<BytesMut> {
         let clock = self.lookup.serving().clock();
-        // Older connections go to the HTTP server, which notifies the client before closing them.
+        // At half its maximum age, hand the connection to the HTTP server, which notifies the client before closing it.
         let hand_over_at = clock.monotonic() + limits.age_max / 2;
         let mut age_max_reached = clock.sleep(limits.age_max);
         let mut stop = std::pin::pin!(self.stop.cancelled());
@@ -142,7 +142,7 @@ impl Service {
 }
 
 impl<'a> PlainGet<'a> {
-    /// Returns `None` for any other kind of request, and for an incomplete one.
+    /// Parses a plain `GET`. Returns `None` for any other kind of request, and for an incomplete one.
     fn read(received: &'a [u8]) -> Option<Self> {
         let mut headers = [EMPTY_HEADER; HEADERS_MAX];
         let mut request = Request::new(&mut headers);

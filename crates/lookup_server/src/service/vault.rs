@@ -31,9 +31,11 @@ use super::{
 };
 
 const BODY_BYTES_MAX: usize = wire::frames::TOKEN_BYTES_MAX + 1024;
-/// Bounds the memory for bodies, which arrive before their sender is authenticated.
+/// The maximum number of request bodies that are read at once. Bounds memory, because a body arrives before its sender
+/// is authenticated.
 const BODIES_MAX: usize = 4096;
-/// After this time, 404 is returned even without the control plane, because Spring needs it to start.
+/// How long a newly started edge returns 503 instead of 404 while it waits for a checkpoint. Limited, because Spring
+/// needs the 404 to start even when the control plane is down.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
 
 struct VaultApi {
@@ -52,9 +54,9 @@ pub(crate) fn build_router(service: Service, readiness: Readiness, mounts: Vault
 
 impl VaultApi {
     async fn respond(&self, request: Request) -> Response<Body> {
-        // tonic's own timeout would return an empty 200.
+        // Time out before tonic does, because its timeout would return an empty response with status 200.
         let timeout = self.service.lookup.serving().clock().sleep(self.service.choose_time_limit(request.headers()));
-        // The edge may catch up between the lookup and the response.
+        // Check this before the lookup. Otherwise the edge could catch up in between, and return an outdated 404.
         let is_catching_up = self.is_catching_up();
 
         let outcome = tokio::select! {
@@ -64,7 +66,8 @@ impl VaultApi {
         forbid_caching(outcome.unwrap_or_else(|rejection| self.encode_rejection(rejection, is_catching_up)))
     }
 
-    /// Replaces 404 with 503 while this edge may be missing the path (invariant 2).
+    /// Builds an error response. Replaces 404 with 503 while this edge may be behind, because clients delete their copy
+    /// of a secret on 404.
     fn encode_rejection(&self, mut rejection: Rejection, is_catching_up: bool) -> Response<Body> {
         if rejection.status == StatusCode::NOT_FOUND && !self.is_ready() {
             rejection = Rejection::unavailable("this edge is not ready: see its /readyz");
@@ -89,8 +92,8 @@ impl VaultApi {
         let authenticate = || Ok::<_, Rejection>(self.authenticate(&head, &Login::from_headers(&head.headers))?);
         request::check_headers(&head.headers)?;
 
-        // A client whose token has expired cannot learn a mount's version, and tries the wrong route. It must be told
-        // to log in again.
+        // If the route is invalid, report an authentication error first, so that the client logs in again. A client
+        // with an expired token cannot look up a mount's KV version, and so tries the wrong route.
         let route = Route::parse(&head.method, &head.uri, &self.mounts).or_else(|rejection| {
             if head.headers.contains_key("x-vault-token") { authenticate().and(Err(rejection)) } else { Err(rejection) }
         });
@@ -105,7 +108,7 @@ impl VaultApi {
             Route::Login => self.log_in(&head, body).await.map(|(caller, lease)| (caller, lease.encode_login()))?,
             Route::RenewSelf => authenticate().map(|(caller, lease)| (caller, lease.encode_login()))?,
             Route::LookupSelf => authenticate().map(|(caller, lease)| (caller, lease.encode_lookup()))?,
-            // Every mount exists for every caller: after an error, Spring would fall back to KV version 1.
+            // Report every mount as existing, because after an error Spring would fall back to KV version 1.
             Route::Mount { path, version } => (
                 authenticate()?.0,
                 wrap_data(json!({ "path": path, "type": "kv", "options": { "version": version.to_string() } })),
@@ -138,7 +141,7 @@ impl VaultApi {
         self.authenticate(head, &login).map_err(Rejection::for_login)
     }
 
-    /// Counts a failure in the metrics and the access log.
+    /// Authenticates the caller, and counts a failure in the metrics and the access log.
     fn authenticate(&self, head: &Parts, login: &Login) -> Result<(Caller, Lease), LookupError> {
         let credential = Credential::from_head(&head.headers, &head.extensions).with_token(&login.secret);
         let verified =

@@ -15,8 +15,7 @@ use super::Service;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Service {
-    /// Returns the current value for a consumer that the transport has proved. It waits at most `timeout` while the
-    /// error is temporary.
+    /// Returns the current value for an already authenticated consumer. Retries temporary errors for at most `timeout`.
     pub(crate) async fn fetch_when_ready(
         &self,
         consumer: ConsumerRef,

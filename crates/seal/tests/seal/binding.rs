@@ -143,10 +143,11 @@ proptest! {
     }
 
     #[test]
-    fn value_is_bound_to_context_without_dek_wrap(
+    fn value_sealed_with_unwrapped_dek_opens_only_in_its_context(
         location in location(), at in any::<usize>(), mask in 1..=255u8, seed in any::<u64>(),
     ) {
-        // Use an unwrapped DEK, so that only the value's own binding can cause the failure.
+        // Use an unwrapped DEK, so that a failure comes from the value's associated data and not from unwrapping the
+        // DEK.
         let entropy = SimEntropy::new(seed);
         let dek = seal::Dek::generate(&entropy);
         let domain = KeyDomain::global();
@@ -174,7 +175,7 @@ proptest! {
     }
 
     #[test]
-    fn dek_unwraps_only_under_its_name(
+    fn dek_unwraps_only_in_the_context_it_was_wrapped_for(
         account in any::<[u8; 16]>(), at in any::<usize>(), mask in 1..=255u8, seed in any::<u64>(),
     ) {
         let cluster = ClusterId::from_bytes([1; 16]);
@@ -206,7 +207,9 @@ proptest! {
     }
 
     #[test]
-    fn kek_unwraps_only_under_its_name_and_root(at in any::<usize>(), mask in 1..=255u8, seed in any::<u64>()) {
+    fn kek_unwraps_only_with_its_own_context_and_root_key(
+        at in any::<usize>(), mask in 1..=255u8, seed in any::<u64>()
+    ) {
         let entropy = SimEntropy::new(seed);
         let domain = KeyDomain::global();
         let zone = KeyDomain::new("zone").unwrap();
@@ -254,7 +257,9 @@ proptest! {
     // X-Wing takes milliseconds without optimization, so try few cases.
     #![proptest_config(config(6))]
     #[test]
-    fn envelope_opens_only_for_its_name_and_recipient(at in any::<usize>(), mask in 1..=255u8, seed in any::<u64>()) {
+    fn envelope_opens_only_for_its_key_epoch_and_recipient(
+        at in any::<usize>(), mask in 1..=255u8, seed in any::<u64>()
+    ) {
         let entropy = SimEntropy::new(seed);
         let domain = KeyDomain::global();
         let zone = KeyDomain::new("zone").unwrap();

@@ -139,7 +139,7 @@ fn removing_kek_invalidates_its_cached_deks() {
 }
 
 #[test]
-fn lock_removes_all_keys() {
+fn locking_key_ring_removes_all_keys() {
     let fixture = Fixture::new();
     let ring = KeyRing::new(CLUSTER);
     assert!(ring.is_locked());
@@ -192,8 +192,8 @@ fn dek_can_be_rewrapped_across_epochs_and_domains() {
     let wrap = DekWrap { epoch: KekEpoch::new(2), bytes: rewrapped.as_bytes() };
     assert!(ring.open_value(&context, wrap, &sealed).unwrap().expose() == b"text", "a KEK rotation touches no value");
 
-    // The zone can unwrap the DEK, and opens values that were sealed for the zone. Values for `global` still do not
-    // open there.
+    // The zone's key domain can now unwrap the DEK, and opens values sealed for that domain. Values sealed for `global`
+    // still do not open there.
     let wrap = DekWrap { epoch: KekEpoch::new(1), bytes: in_zone.as_bytes() };
     let for_zone = ValueContext { domain: &zone, ..context };
     assert!(ring.open_value(&for_zone, wrap, &sealed).is_err());
@@ -202,7 +202,7 @@ fn dek_can_be_rewrapped_across_epochs_and_domains() {
 }
 
 #[test]
-fn forged_wrap_is_rejected_though_the_dek_is_cached() {
+fn forged_wrapped_dek_is_rejected_even_when_dek_is_cached() {
     let fixture = Fixture::new();
     let ring = KeyRing::new(CLUSTER);
     fixture.install(&ring, 1);
@@ -301,7 +301,7 @@ fn kek_round_trips_through_envelope_and_root_wrap() {
 }
 
 #[test]
-fn open_racing_kek_removal_succeeds_or_reports_unavailable() {
+fn decryption_during_kek_removal_succeeds_or_reports_key_unavailable() {
     let fixture = Fixture::new();
     let ring = KeyRing::with_cache(CLUSTER, 2);
     fixture.install(&ring, 1);

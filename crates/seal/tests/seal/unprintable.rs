@@ -1,5 +1,4 @@
-//! Checks invariant 3 at compile time: a type that holds a secret cannot be printed or copied, and is wiped when
-//! dropped.
+//! Checks at compile time that a type that holds a secret cannot be printed or copied, and is wiped when dropped.
 
 use std::fmt::{Debug, Display};
 
@@ -10,7 +9,7 @@ use seal::{
 use serde::Serialize;
 use zeroize::ZeroizeOnDrop;
 
-/// Fails to compile if the type has the trait, because the name is then ambiguous.
+/// Fails to compile if the type implements the trait, because two impls then apply and the reference is ambiguous.
 macro_rules! lacks {
     ($($type:ty),+: $trait:path) => {
         $(const _: () = {
@@ -68,7 +67,7 @@ fn secrets_compare_by_content() {
 }
 
 #[test]
-fn take_wipes_source_bytes() {
+fn taking_key_from_buffer_wipes_the_buffer() {
     let mut bytes = [7; 32];
     let kek = Kek::take(&mut bytes);
     assert_eq!((bytes, *kek.expose()), ([0; 32], [7; 32]));

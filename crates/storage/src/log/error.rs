@@ -31,7 +31,7 @@ pub enum LogError {
     Closed,
     #[error("log: the writer thread exited unexpectedly; restart the node")]
     WriterDied,
-    /// The index is not the next one. Nothing was changed.
+    /// The operation's index does not match the end of the log. Nothing was changed.
     #[error("log: the next index is {expected}, got {got}")]
     Gap { expected: u64, got: u64 },
     /// The index was purged already. Nothing was changed.

@@ -37,7 +37,7 @@ pub(super) enum HeaderError {
 }
 
 impl SegmentHeader {
-    /// Returns the header's bytes and its CRC, which starts the chain of blocks.
+    /// Returns the header's bytes and its CRC, which the segment's first block repeats as its `chain`.
     pub(super) fn encode(&self) -> (Vec<u8>, u32) {
         let mut bytes = Vec::with_capacity(SEGMENT_HEADER_BYTES as usize);
         bytes.extend_from_slice(SEGMENT_MAGIC);
@@ -52,7 +52,7 @@ impl SegmentHeader {
         (bytes, crc)
     }
 
-    /// Checks everything except the chain, which the caller must check.
+    /// Decodes and checks a segment header. The caller must check that `chain` links it to the previous segment.
     pub(super) fn decode(bytes: &[u8]) -> Result<(Self, u32), HeaderError> {
         let end = SEGMENT_HEADER_BYTES as usize - 4;
         if bytes.len() < end + 4 {
@@ -110,8 +110,8 @@ impl BlockHeader {
         (crc32c::crc32c(padded) == self.payload_crc).then(|| &padded[..self.payload_len as usize])
     }
 
-    /// Decodes a header, and checks that it was written at this location. The caller must check the payload and the
-    /// chain.
+    /// Decodes a block header, and checks that it was written at this location. The caller must check the payload, and
+    /// that `chain` is the previous header's CRC.
     pub(super) fn decode(bytes: &[u8], segment: u64, offset: u64) -> Option<Self> {
         let mut fields = bytes.get(..BLOCK_HEADER_BYTES)?.strip_prefix(BLOCK_MAGIC)?;
         let header = Self {
@@ -134,7 +134,7 @@ pub(super) struct BlockBuilder {
 
 impl BlockBuilder {
     pub(super) fn clear(&mut self) {
-        // Release the buffer after a rare huge group, which would otherwise keep its memory for ever.
+        // Release the buffer after an unusually large block, so that its memory is not held forever.
         if self.bytes.capacity() > 8 << 20 {
             self.bytes = Vec::new();
         }
@@ -190,7 +190,8 @@ impl BlockBuilder {
         put_small(&mut self.bytes, note);
     }
 
-    /// Fills in the header and the padding. Returns the bytes to write, and the chain for the next block.
+    /// Fills in the header and the padding. Returns the bytes to write, and the header's CRC, which is the next block's
+    /// `chain`.
     pub(super) fn finish(&mut self, segment: u64, offset: u64, chain: u32) -> (&[u8], u32) {
         let payload = self.bytes.len() - BLOCK_HEADER_BYTES;
         self.bytes.resize(block_len(payload as u64) as usize, 0);

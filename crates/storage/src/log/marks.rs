@@ -1,5 +1,5 @@
-//! The marks file records how far the log is known to be durable, and holds the slots. Only one of its two pages is
-//! written between syncs, so the other is always intact.
+//! The `marks` file holds the high-water mark, up to which the log is known to be durable, as well as the vote and the
+//! commit index hint. Only one of its two pages is written between syncs, so the other is always intact.
 
 use std::{
     io,
@@ -54,8 +54,8 @@ impl HighWaterMark {
         bytes
     }
 
-    /// Returns the page's sequence and mark, `Ok(None)` if the page is invalid, or `Err(format)` if its format is
-    /// newer.
+    /// Returns the page's sequence number and high-water mark, `Ok(None)` if the page is invalid, or `Err(format)` if
+    /// its format is newer.
     pub(super) fn decode(bytes: &[u8], page: u64) -> Result<Option<(u64, Self)>, u32> {
         let Some((body, crc)) = bytes.split_at_checked(PAGE_BYTES - 4) else { return Ok(None) };
         if !crc.starts_with(&page_crc(page, body).to_le_bytes()) || !body.starts_with(MAGIC) {
@@ -89,7 +89,7 @@ fn page_crc(page: u64, body: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&page.to_le_bytes()), body)
 }
 
-/// The newer of the intact pages.
+/// The content of the newest intact page of the `marks` file.
 pub(super) struct StoredMarks {
     pub(super) newest: HighWaterMark,
     sequence: u64,
@@ -150,7 +150,7 @@ pub(super) struct MarkFile {
 }
 
 impl MarkFile {
-    /// Creates the file in a new log, or opens it, and returns the newest mark.
+    /// Opens the `marks` file, or creates it for a new log. Also returns the newest high-water mark.
     pub(super) fn open(disk: &dyn Disk, dir: &Path, exists: bool) -> Result<(Self, HighWaterMark), LogError> {
         let path = dir.join(NAME);
         if !exists {
@@ -160,9 +160,11 @@ impl MarkFile {
         let file = disk.open(&path, OpenMode::Write).map_err(LogError::io("open", &path))?;
         let StoredMarks { newest: mark, sequence, page, are_both_intact } = StoredMarks::read(&*file, &path)?;
 
-        // The newest mark may exist only in the page cache, so make it durable before the other page is overwritten.
-        // Rewrite it first, because after a failed sync the kernel skips it otherwise. Exception: if the other page is
-        // not intact, the newest mark was durable before that page was written, and must not be touched.
+        // The newest page may exist only in the OS cache, so make it durable before the other page is overwritten.
+        // Rewrite it before syncing, because after a failed sync the kernel considers it clean.
+        //
+        // If the other page is not intact, the newest page is already durable and is the only good copy, so leave it
+        // alone.
         if are_both_intact {
             file.write_all_at(&mark.encode(sequence, page), page * PAGE_BYTES as u64)
                 .map_err(LogError::io("write", &path))?;
@@ -178,7 +180,7 @@ impl MarkFile {
         disk.replace(&path, &[mark.encode(1, 0), mark.encode(2, 1)].concat()).map_err(LogError::io("create", &path))
     }
 
-    /// Writes a mark without a sync. The mark survives a process crash, but possibly not a power loss.
+    /// Writes the high-water mark without a sync. It survives a process crash, but possibly not a power loss.
     pub(super) fn write(&mut self, mark: &HighWaterMark) -> Result<(), LogError> {
         self.sequence += 1;
         let bytes = mark.encode(self.sequence, self.page);

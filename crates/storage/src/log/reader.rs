@@ -37,7 +37,8 @@ impl LogReader {
         self.shared.lock().view.durable()
     }
 
-    /// The note of the last purge. It is empty if there was none.
+    /// The bytes that the caller stored with the last purge, such as the last purged log id. Empty if there was no
+    /// purge.
     pub fn purge_note(&self) -> Bytes {
         self.shared.lock().view.note.clone()
     }
@@ -59,7 +60,7 @@ impl LogReader {
     /// [`LogReader::read_cached`] first.
     ///
     /// # Errors
-    /// [`LogError::Stopped`] if the log has failed. [`LogError::Corrupt`] or [`LogError::Io`] if the disk has.
+    /// [`LogError::Stopped`] if the log has failed. [`LogError::Corrupt`] or [`LogError::Io`] if the disk read fails.
     pub fn read(&self, range: Range<u64>, bytes_max: usize) -> Result<Vec<(u64, Bytes)>, Arc<LogError>> {
         let (start, locations) = self.locations(range, bytes_max)?;
         fetch(start, locations).map_err(Arc::new)

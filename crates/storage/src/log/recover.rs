@@ -64,7 +64,7 @@ pub(super) fn open(disk: Arc<dyn Disk>, options: &LogOptions) -> Result<Recovere
     // written to that segment.
     disk.sync_dir(dir).map_err(LogError::io("sync", dir))?;
 
-    // Segments before the last gap in the numbering were purged, but a crash undid the unlink.
+    // Set apart the segments before the last gap in the numbering. They were purged, but a crash undid their removal.
     let gap = segments.windows(2).rposition(|pair| pair[0] + 1 != pair[1]).map_or(0, |at| at + 1);
     let (leftover, numbers) = segments.split_at(gap);
     if mark.segment > numbers.last().copied().unwrap_or(0) {
@@ -125,8 +125,8 @@ pub(super) fn open(disk: Arc<dyn Disk>, options: &LogOptions) -> Result<Recovere
     Ok(Recovered { log, entries: replay.entries, cut: replay.cut })
 }
 
-/// Rewrites the bytes that no mark confirms. After a failed sync, the kernel may mark pages clean although they never
-/// reached the disk. Reads still return them, but the next sync skips them.
+/// Rewrites the bytes after the high-water mark, so that the next sync includes them. After a failed sync, the kernel
+/// may treat pages as clean although they never reached the disk, and reads still return them.
 fn rewrite_unconfirmed(segment: &Segment, from: u64, end: u64) -> Result<(), LogError> {
     if mutation::is_on(Mutation::FailedSyncBelieved) {
         return Ok(());
@@ -143,8 +143,8 @@ fn is_intact(block: &[u8], header: &BlockHeader) -> bool {
 }
 
 impl SegmentLog {
-    /// Takes the committed hint from the marks if it is newer than the one in the blocks. A vote must not be newer in
-    /// the marks, because it is written to a block first.
+    /// Takes the commit index hint from the `marks` file if it is newer than the one in the blocks. A newer vote in
+    /// that file is an error, because a vote is always written to a block first.
     fn adopt_newer_hint(&mut self, mark: HighWaterMark) -> Result<(), LogError> {
         let [vote, hint] = mark.slots;
         if vote.sequence > self.summary.slots[Slot::Vote as usize].sequence {
@@ -192,7 +192,7 @@ struct Replay {
     dir: PathBuf,
     mark: HighWaterMark,
     mark_seen: bool,
-    /// True after the first carry record, which holds the state before the first segment.
+    /// True once a carry record has been replayed. That record starts each segment, and summarises all earlier ones.
     has_carry: bool,
     segments: VecDeque<Segment>,
     offset: u64,

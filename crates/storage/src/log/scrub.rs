@@ -19,8 +19,8 @@ impl LogReader {
         self.shared.lock().view.files.keys().copied().collect()
     }
 
-    /// Returns true if the marks or a segment appear to have been deleted. A purge in progress can cause a false
-    /// positive. Blocks.
+    /// Returns true if the `marks` file or a segment appears to have been deleted. A purge in progress can cause a
+    /// false positive. Blocks on I/O.
     pub fn has_missing_files(&self, disk: &dyn Disk) -> bool {
         let segments = self.segments();
         let names = match disk.list(&self.shared.options.dir) {
@@ -34,8 +34,8 @@ impl LogReader {
     /// size 0. Blocks.
     ///
     /// # Errors
-    /// [`LogError::Corrupt`] if the file is corrupt, unreadable or missing. The marks count as a part of the newest
-    /// segment.
+    /// [`LogError::Corrupt`] if the file is corrupt, unreadable or missing. The `marks` file is checked together with
+    /// the newest segment.
     pub fn verify_segment(&self, disk: &dyn Disk, number: u64) -> Result<u64, LogError> {
         let Some(segment) = self.shared.lock().view.files.get(&number).cloned() else { return Ok(0) };
 
@@ -47,7 +47,8 @@ impl LogReader {
         match verify(disk, &segment) {
             Ok(()) => Ok(segment.end),
             Err(LogError::Io { source, file, .. }) if source.kind() == io::ErrorKind::NotFound => {
-                // A purge removes the file just before the list of segments is updated.
+                // A missing file is fine if its entries were purged, because a purge removes the file before it updates
+                // the list of segments.
                 let is_purged = self.shared.lock().view.is_purged(number);
                 if is_purged { Ok(0) } else { Err(LogError::corrupt(file, 0, "the file is missing")) }
             }
@@ -60,7 +61,7 @@ impl LogReader {
 }
 
 fn verify(disk: &dyn Disk, segment: &Segment) -> Result<(), LogError> {
-    // The log's own handle would not notice that the file was deleted or replaced.
+    // Reopen the file by path, because the log's own handle would not notice that it was deleted or replaced.
     let path = &segment.path;
     let file = disk.open(path, OpenMode::Read).map_err(LogError::io("open", path))?;
     if file.len().map_err(LogError::io("measure", path))? != segment.len {

@@ -24,7 +24,8 @@ pub(super) enum Operation {
     Append { first: u64, entries: Vec<Bytes> },
     /// Removes the entries from this index on.
     Truncate { from: u64 },
-    /// Removes the entries before an index, which may lie past the end. The log keeps the note until the next purge.
+    /// Removes the entries before an index, which may exceed the last one. The log stores the caller's `note` until the
+    /// next purge.
     Purge { before: u64, note: Bytes },
     /// Replaces the value of a slot.
     Slot { slot: Slot, bytes: Bytes },
@@ -54,7 +55,7 @@ pub(super) struct EntryLocation {
     pub(super) len: u32,
 }
 
-/// The state of the log after all blocks so far. Each new segment starts with it.
+/// The log's index range, purge note and slots after all blocks so far. Each new segment starts with a copy.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Summary {
     pub(super) first: u64,
@@ -69,7 +70,7 @@ pub(super) struct Segment {
     pub(super) path: PathBuf,
     pub(super) file: Arc<dyn DiskFile>,
     pub(super) len: u64,
-    /// The offset at which its durable blocks end.
+    /// The offset at which the segment's durable blocks end.
     pub(super) end: u64,
     /// The highest index of the entries in this segment.
     pub(super) last: Option<u64>,
@@ -87,7 +88,7 @@ pub(super) struct SegmentLog {
     pub(super) chain: u32,
     pub(super) marks: MarkFile,
     pub(super) summary: Summary,
-    /// True if the committed hint is newer than the last block.
+    /// True if the newest commit index hint has not been written to a block yet.
     pub(super) hint_pending: bool,
     /// True if the next block must go into a new segment.
     pub(super) must_rotate: bool,
@@ -115,7 +116,8 @@ pub(super) fn parse_segment_name(name: &str) -> Option<u64> {
 }
 
 impl SegmentLog {
-    /// Marks the end of the log as durable, so that corruption of the last block cannot be mistaken for a torn write.
+    /// Syncs a high-water mark at the end of the log, so that corruption of the last block cannot be mistaken for a
+    /// torn write.
     pub(super) fn finish(&mut self) -> Result<(), LogError> {
         if self.hint_pending {
             self.append_block(&[])?;
@@ -134,7 +136,7 @@ impl SegmentLog {
             }
         }
 
-        // A group that contains only hints needs no block: the marks store the hint.
+        // A group that only updates the commit index hint needs no block, because the `marks` file stores the hint.
         let locations =
             if operations.iter().all(Operation::is_hint) { Vec::new() } else { self.append_block(operations)? };
 
@@ -189,7 +191,8 @@ impl SegmentLog {
         Ok(locations)
     }
 
-    /// The marks and the spare segment may have been deleted or corrupted along with the active segment.
+    /// Recreates the `marks` file and discards the preallocated segment, because both may have been deleted or
+    /// corrupted along with the active segment.
     fn replace_open_files(&mut self) -> Result<(), LogError> {
         MarkFile::create(&*self.disk, &self.dir, &self.mark())?;
         (self.marks, _) = MarkFile::open(&*self.disk, &self.dir, true)?;
@@ -245,7 +248,7 @@ impl SegmentLog {
                 let sequence = self.set_slot(Slot::Vote, bytes);
                 self.block.put_slot(Slot::Vote, sequence, bytes);
             }
-            // `append_block` adds the hint once, at the end of the block.
+            // `append_block` adds the commit index hint once, at the end of the block.
             Operation::Slot { slot: Slot::Committed, .. } => {}
         }
     }
@@ -317,8 +320,8 @@ impl SegmentLog {
             && self.active().is_some_and(|segment| self.offset > segment.len / 2 && self.spare_failed != segment.number)
     }
 
-    /// Preallocates a part of the next segment early, so that no group has to wait for a whole segment. If this fails,
-    /// for example on a full disk, the log continues: it fails only when it needs the segment.
+    /// Preallocates a part of the next segment early, so that no write has to wait for a whole segment to be zeroed. If
+    /// this fails, for example on a full disk, the log continues until it needs the segment.
     pub(super) fn prepare_spare(&mut self) {
         let Some(active) = self.active().map(|segment| segment.number) else { return };
         let path = self.dir.join(format!("{:016x}.new", active + 1));
@@ -336,7 +339,7 @@ impl SegmentLog {
         }
     }
 
-    /// Removes the oldest segments that a durable purge covers.
+    /// Removes the oldest segments whose entries have all been durably purged.
     pub(super) fn unlink_purged(&mut self) -> Result<(), LogError> {
         let mut removed = false;
         while self.segments.len() > 1

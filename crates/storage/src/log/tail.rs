@@ -1,15 +1,16 @@
 //! Reads the intact end of a corrupt log, without changing a file.
 //!
-//! A caller with a snapshot needs only the entries after it. A corrupt block may have held anything, including a
-//! truncation, so nothing before it can be trusted. But an entry record proves that the log ended just before that
-//! entry. So an unbroken run of blocks that reaches the end of the log determines every entry from the run's first one:
+//! A caller with a snapshot needs only the entries after the snapshot. A corrupt block may have held anything,
+//! including a truncation, so nothing before that block can be trusted. But entries are always appended at the end of
+//! the log, so an entry cannot be affected by earlier blocks. If consecutive intact blocks reach the end of the log,
+//! their entries can therefore be trusted:
 //!
 //! ```text
 //! blocks   [1 2] [3 4] [corrupt] [7 8] [9]
 //! result   entries from 7 on can be read; a caller who needs 6 gets an error
 //! ```
 //!
-//! A vote in a corrupt block is not lost, because it is synced to the marks before it is acknowledged.
+//! A vote in a corrupt block is not lost, because it is synced to the `marks` file before it is acknowledged.
 
 use std::{io::Cursor, path::Path};
 
@@ -57,19 +58,19 @@ pub fn read_tail(disk: &dyn Disk, dir: &Path, first: u64) -> Result<Option<LogTa
     Ok(Some(LogTail { entries: run.entries, vote, committed }))
 }
 
-/// The state replayed from the latest unbroken chain of blocks.
+/// The state replayed from a run of consecutive intact blocks.
 #[derive(Default)]
 struct Run {
     /// The checksum that the next header must repeat.
     chain: Option<u32>,
-    /// True if the log ended at or before the first wanted entry at some point of this run.
+    /// True if this run includes every entry from the first requested index on.
     covers_first: bool,
     entries: Vec<Bytes>,
     slots: [SlotValue; 2],
 }
 
 impl Run {
-    /// Adds a header to the chain, or starts a new run if the header does not continue it.
+    /// Extends the run with a header. Starts a new run if the header does not repeat the previous header's checksum.
     fn link(&mut self, previous: u32, own: u32) {
         if self.chain != Some(previous) {
             *self = Self::default();
@@ -116,9 +117,9 @@ struct Scan<'a> {
     first: u64,
     mark: &'a HighWaterMark,
     run: Run,
-    /// True once an intact block has ended at or after the mark.
+    /// True once an intact block has ended at or after the high-water mark.
     has_reached_mark: bool,
-    /// True if at most one torn block follows the run.
+    /// True if the run of intact blocks reaches the end of the log, ignoring one torn last block.
     is_at_end: bool,
 }
 
@@ -142,7 +143,8 @@ impl Scan<'_> {
 
         self.read_blocks(&mut pieces, number)?;
 
-        // The marks may lag after a power loss, so they do not show how much a shortened file has lost.
+        // Treat a truncated file as incomplete. The high-water mark may lag after a power loss, so it cannot show how
+        // much was lost.
         self.is_at_end &= header.is_none_or(|header| header.len == len);
         Ok(())
     }

@@ -26,12 +26,12 @@ pub(super) struct View {
     cache: VecDeque<Bytes>,
     cache_bytes: usize,
     cache_bytes_max: usize,
-    /// Entries that are not durable yet, each with the id of its operation. The id is needed because a truncation may
-    /// remove an entry, and another one may take its index, before the first one is durable.
+    /// Entries that are not durable yet, each with the id of its append operation. The index alone is ambiguous,
+    /// because a pending entry may be truncated and its index reused.
     pending: VecDeque<(u64, Bytes)>,
     pub(super) note: Bytes,
     pub(super) slots: [Option<Bytes>; 2],
-    /// A file that is removed stays readable until its readers drop it.
+    /// The segment files by number. A removed file stays readable until its readers drop it.
     pub(super) files: BTreeMap<u64, Segment>,
 }
 
@@ -67,7 +67,7 @@ impl View {
         self.located.front().is_none_or(|first| first.segment > segment)
     }
 
-    /// Checks that an operation may follow the visible ones. Returns `false` if it would change nothing.
+    /// Checks that an operation is valid for the log as readers now see it. Returns `false` if it would change nothing.
     pub(super) fn check(&self, operation: &Operation) -> Result<bool, LogError> {
         match operation {
             Operation::Append { first, .. } if *first != self.next() => {

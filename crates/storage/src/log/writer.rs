@@ -26,7 +26,7 @@ const APPEND_BYTES_MAX: usize = 64 << 20;
 /// The minimum number of bytes that an operation is charged in the queue.
 const WEIGHT_MIN: usize = 256;
 
-/// How long a committed hint waits to join a group before it is written on its own.
+/// How long a commit index hint waits to join a group commit before it is written on its own.
 const HINT_WAIT: Duration = Duration::from_millis(2);
 
 /// Creates a [`Done`] and the future that it completes. Dropping the future does not cancel the operation.
@@ -69,7 +69,8 @@ pub(super) struct Inner {
     pub(super) view: View,
     queue: VecDeque<Queued>,
     next_id: u64,
-    /// `None` until the files are opened, while a thread is writing, and permanently after a failure or close.
+    /// The open files. `None` until they are opened, while a thread is writing, and permanently after a failure or
+    /// close.
     log: Option<Box<SegmentLog>>,
     failed: Option<Arc<LogError>>,
     closing: bool,
@@ -208,7 +209,7 @@ impl Shared {
         let mut has_waited = false;
 
         loop {
-            // Write any hint whose wait has expired, then everything urgent.
+            // Write any commit index hint that has waited long enough, then all operations that cannot wait.
             if has_waited {
                 self.write_group();
             }
@@ -222,8 +223,8 @@ impl Shared {
                 break;
             }
 
-            // Wait for more work. In a log that uses hints, one follows most groups closely, so linger with a timeout
-            // to save its sender a wakeup.
+            // Wait for more work. If this log stores commit index hints, one usually follows each group commit. Waiting
+            // with a timeout then saves the hint's sender from having to wake this thread.
             let expects_hint = !has_waited && inner.view.slots[Slot::Committed as usize].is_some();
             has_waited = false;
             if is_log_in_use || (inner.queue.is_empty() && !expects_hint) {
@@ -238,7 +239,8 @@ impl Shared {
         self.finish();
     }
 
-    /// Writes a group on the caller's thread if no other thread is writing. Otherwise that thread will write it.
+    /// Writes a group of queued operations on the calling thread. If another thread is already writing, leaves the
+    /// group to that thread.
     fn write_here(&self) {
         let _guard = PanicGuard(self);
 
@@ -331,7 +333,8 @@ impl LogWriter {
         Ok(())
     }
 
-    /// Makes the next write recreate the marks and begin a new segment, so that a purge can remove the current one.
+    /// Makes the next write recreate the `marks` file and begin a new segment, so that a purge can remove the current
+    /// one.
     pub fn rotate_segment(&self) {
         self.shared.lock().must_rotate = true;
     }
@@ -397,7 +400,7 @@ impl LogWriter {
         let is_hint = operation.is_hint();
         self.push_operation(operation, done).await?;
 
-        // A lingering writer wakes on its own, which is soon enough for a hint.
+        // Do not wake the writer thread for a commit index hint if it will wake on its own within `HINT_WAIT`.
         let can_wait = is_hint && self.shared.lock().is_lingering;
         if !can_wait {
             self.drive();

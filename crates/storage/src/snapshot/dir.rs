@@ -11,8 +11,8 @@ pub(super) fn name(order: u128) -> String {
     format!("{order:032x}.snap")
 }
 
-/// A directory of snapshot files. Clones share it. All calls block. Only one process may use it, with one writer for
-/// each order at a time.
+/// A directory of snapshot files. Clones share it. All calls block. Only one process may use it, and concurrent writers
+/// must use different values of `order`.
 #[derive(Clone)]
 pub struct SnapshotDir {
     disk: Arc<dyn Disk>,
@@ -65,7 +65,7 @@ impl SnapshotDir {
         Ok(target)
     }
 
-    /// The orders of all files, newest first. The files are not checked.
+    /// Lists the sort key (`order`) of each snapshot file, newest first. The files are not checked.
     pub fn orders(&self) -> Result<Vec<u128>, SnapshotError> {
         let names = self.disk.list(&self.dir).map_err(SnapshotError::io("list", &self.dir))?;
         let order =

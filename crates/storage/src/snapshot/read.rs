@@ -20,7 +20,7 @@ pub struct SnapshotReader {
     at: u64,
     chunks: u32,
     records: u64,
-    /// `None` after [`SnapshotReader::without_hash`].
+    /// The running hash of the file. `None` after [`SnapshotReader::without_hash`].
     hash: Option<Sha256>,
     verified_hash: Option<[u8; 32]>,
 }
@@ -76,7 +76,7 @@ impl SnapshotReader {
         &self.path
     }
 
-    /// The caller's bytes from the header.
+    /// The metadata that the snapshot's creator stored in the header.
     pub const fn meta(&self) -> &Bytes {
         &self.meta
     }

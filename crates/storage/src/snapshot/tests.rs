@@ -128,7 +128,7 @@ fn crash_always_leaves_newest_complete_snapshot() {
                     for number in 0..count {
                         writer.put(&number.to_be_bytes(), &[1; 300]).unwrap();
                     }
-                    // The process dies here, so nothing is dropped.
+                    // Simulate a crash by skipping the writer's destructor, which would clean up.
                     std::mem::forget(writer);
                 }
                 1 => drop(dir.create(order, b"").unwrap()),
@@ -177,7 +177,7 @@ fn snapshot_dir_removes_old_and_unfinished_files() {
 }
 
 #[test]
-fn newer_snapshot_format_prevents_fallback() {
+fn snapshot_in_newer_format_is_an_error_instead_of_being_skipped() {
     let disk = SimDisk::new();
     let dir = dir(&disk);
     write(&dir, 1, 1).unwrap();

@@ -62,8 +62,8 @@ impl SnapshotWriter {
         if self.chunk.is_full() { self.flush_chunk() } else { Ok(()) }
     }
 
-    /// Writes the footer, makes the file durable and gives it its final name. It replaces an older file of the same
-    /// order.
+    /// Writes the footer, makes the file durable and gives it its final name. Replaces any existing file with that
+    /// name.
     ///
     /// # Errors
     /// [`SnapshotError::Full`], [`SnapshotError::Io`]. The file is removed, unless only the final directory sync

@@ -1,10 +1,10 @@
 //! Updates a table in the background. Batches are queued, and a separate thread applies them.
 //!
-//! Nothing depends on the table being up to date, because the log holds the rest. A newer table only shortens the next
-//! start. So the thread waits a while before it writes ([`WriteBehindOptions::linger`]). Values that are overwritten in
-//! that time, such as the mark in each batch, are never written at all. This matters because every flush of sled wakes
-//! its threads, writes and syncs, however small it is. On an edge with a few writes a second, flushes were half of all
-//! its work.
+//! The table may lag, because the log holds the newer changes. An up-to-date table only shortens the next start. So the
+//! thread waits a while before it writes ([`WriteBehindOptions::linger`]). Values that are overwritten in that time,
+//! such as the position that each batch stores, are never written at all. This matters because every flush of sled
+//! wakes its threads, writes and syncs, however small it is. On an edge with a few writes a second, flushes were half
+//! of all its work.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -20,20 +20,20 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, TryAcquireError, watch};
 
 use crate::log::Drive;
 
-/// The weight of a batch in the queue, in addition to its bytes.
+/// The overhead in bytes that is charged for each queued batch. A batch's weight is its size plus all overheads.
 const BATCH_WEIGHT: usize = 128;
-/// The weight of a record, in addition to its bytes.
+/// The overhead in bytes that is charged for each queued record.
 const RECORD_WEIGHT: usize = 64;
-/// The weight of a deferred record, chosen so that about a thousand records share a flush.
+/// The assumed size of a record that is not encoded yet, chosen so that about a thousand such records share a flush.
 const DEFERRED_WEIGHT: usize = 2 << 10;
-/// Batches are merged into one write up to this weight. Until a write completes, sled keeps the replaced data in
-/// memory, about 10 KiB per record.
+/// The maximum estimated size of one merged write. Limited, because sled keeps the replaced data in memory until a
+/// write completes, about 10 KiB per record.
 const WRITE_WEIGHT_MAX: usize = 128 * DEFERRED_WEIGHT;
 
 /// Records that the sender already has in memory. They are encoded just before the write, so the queue needs no copy.
 pub struct Deferred {
     pub records: usize,
-    /// The queue capacity that they use.
+    /// The queue capacity that these records use.
     pub bytes: usize,
     /// Adds the records to their batch.
     pub encode: Box<dyn FnOnce(&mut TableBatch) + Send>,
@@ -51,16 +51,16 @@ pub struct WriteBehindOptions {
 }
 
 impl Default for WriteBehindOptions {
-    /// 64 MiB, 2 MiB and two seconds. After a crash, startup must replay up to two more seconds of the log, which takes
-    /// about 0.2 s under heavy write load.
+    /// Queues up to 64 MiB, and flushes after 2 MiB or two seconds. After a crash, startup must therefore replay up to
+    /// two more seconds of the log, which takes about 0.2 s under heavy write load.
     fn default() -> Self {
         Self { queue_bytes_max: 64 << 20, merge_bytes_max: 2 << 20, linger: Duration::from_secs(2) }
     }
 }
 
 impl WriteBehindOptions {
-    /// The queued size at which the thread stops lingering. At most half the queue, so that senders still have room
-    /// during the write.
+    /// The queued size at which the thread stops waiting for more batches. At most half the queue, so that senders
+    /// still have room during the write.
     fn flush_threshold(&self) -> usize {
         self.merge_bytes_max.min(self.queue_bytes_max / 2)
     }
@@ -68,7 +68,7 @@ impl WriteBehindOptions {
 
 #[derive(Clone, Debug, Default)]
 pub struct Durable {
-    /// The mark of the last durable batch. 0 before the first one.
+    /// The sequence number that the caller gave the last durable batch. 0 before the first one.
     pub mark: u64,
     /// The first failure. After it, nothing is written any more.
     pub error: Option<Arc<TableError>>,
@@ -107,12 +107,12 @@ struct Shared {
     written: OnceLock<OnWritten>,
 }
 
-/// Called with the mark of each merged batch that was written.
+/// Called after each flush with the sequence number of the last batch written.
 type OnWritten = Box<dyn Fn(u64) + Send + Sync>;
 
 struct Inner {
     queue: VecDeque<Queued>,
-    /// The weight of all queued batches.
+    /// The estimated size of all queued batches.
     bytes: usize,
     /// `None` while a thread is writing, and after a failure or close.
     table: Option<Box<dyn Table>>,
@@ -163,7 +163,7 @@ impl Shared {
             }
         }
 
-        // Release their queue permits.
+        // Release the queue permits of the written batches.
         drop(taken);
         true
     }
@@ -184,7 +184,7 @@ impl Shared {
         taken
     }
 
-    /// Makes the thread stop lingering, because a caller is waiting.
+    /// Makes the thread write now instead of collecting more batches, because a caller is waiting.
     fn request_flush(&self) {
         self.lock().flush_requested = true;
         self.wake.notify_all();
@@ -219,8 +219,8 @@ impl Shared {
             self.wake.wait_while_for(&mut inner, should_linger, self.options.linger);
             drop(inner);
 
-            // Write only once, so that batches arriving meanwhile linger too. Otherwise a steady stream would keep the
-            // thread flushing a few records at a time.
+            // Write only once, and then wait for more batches again. Otherwise a steady stream would keep the thread
+            // flushing a few records at a time.
             self.write_merged();
         }
 
@@ -310,14 +310,14 @@ impl WriteBehind {
         Ok(Self { shared, thread: Mutex::new(thread) })
     }
 
-    /// Sets a callback for the mark of each batch that is readable and durable in the table. It runs on the thread that
-    /// writes, in order. Call this once, before the first batch.
+    /// Sets a callback that receives a batch's sequence number (`mark`) once the batch is readable and durable in the
+    /// table. It runs on the thread that writes, in order. Call this once, before the first batch.
     pub fn on_written(&self, written: impl Fn(u64) + Send + Sync + 'static) {
         let _ = self.shared.written.set(Box::new(written));
     }
 
-    /// Queues a batch, waiting while the queue is full. Marks must not decrease. If the call is cancelled while it
-    /// waits, the batch is not queued.
+    /// Queues a batch, waiting while the queue is full. `mark` is the batch's sequence number, and must not decrease.
+    /// If the call is cancelled while it waits, the batch is not queued.
     ///
     /// # Errors
     /// [`WriteBehindError`]. The batch is not queued.
@@ -325,7 +325,7 @@ impl WriteBehind {
         self.push_with(mark, batch, None).await
     }
 
-    /// Like [`WriteBehind::push`], for a batch to which the writer adds more records.
+    /// Like [`WriteBehind::push`], but the `deferred` records are added to the batch just before it is written.
     pub async fn push_with(
         &self,
         mark: u64,
@@ -377,7 +377,7 @@ impl WriteBehind {
         self.shared.durable.borrow().clone()
     }
 
-    /// Waits until the batch with this mark is durable, or the table has failed.
+    /// Waits until the batch with the sequence number `mark` is durable, or the table has failed.
     pub async fn wait_for(&self, mark: u64) {
         let mut durable = self.watch();
         if durable.borrow().mark < mark {

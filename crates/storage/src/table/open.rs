@@ -47,8 +47,8 @@ pub struct OpenedTable {
 /// table if the log no longer reaches back that far.
 ///
 /// # Errors
-/// [`TableError`] if not even an empty table can be opened, or if another process has the directory open. In the second
-/// case nothing was moved.
+/// [`TableError`] if not even an empty table can be opened, or if another process has the directory open. A directory
+/// that is in use is never moved.
 pub fn open_or_set_aside(
     dir: &Path,
     options: SledOptions,

@@ -110,9 +110,9 @@ impl Database {
 
     /// Iterates over the stored records with keys above `after`.
     ///
-    /// Each of the 256 shards of sled's cache evicts pages only once in 64 accesses, and its iterator accesses a page
-    /// once. A scan would thus leave up to 16,384 pages in memory, whatever the cache's size. Looking the keys up as
-    /// well makes sled evict sooner.
+    /// Also looks up each key, to make sled evict pages sooner. Each of the 256 shards of sled's cache evicts only once
+    /// in 64 accesses, and its iterator accesses each page once. A plain scan would thus leave up to 16,384 pages in
+    /// memory, whatever the cache's size.
     fn read_after(
         &self,
         operation: &'static str,
@@ -135,7 +135,7 @@ impl TableRead for Database {
     }
 }
 
-/// Dropping the last handle makes sled flush the database, which may fail or panic.
+/// Closes the database and catches panics, because dropping the last handle makes sled flush, which may fail or panic.
 fn close_db(db: Option<sled::Db>) -> Result<(), TableError> {
     seams::contained(|| drop(db)).map_err(|_| failed("close", "sled panicked"))
 }
@@ -150,15 +150,15 @@ pub struct SledTable {
     file: File,
     /// The bytes of live records at the last count. `None` before the first scan.
     live_bytes: Option<u64>,
-    /// A record above this key is certainly new, so it adds to `live_bytes`. A table that is filled in key order thus
-    /// needs no scan.
+    /// The highest key so far. A record above it is certainly new and adds to `live_bytes`, so a table that is filled
+    /// in key order needs no scan to count them.
     highest_key: Vec<u8>,
     /// No compaction runs below this size on disk, because the last one could not shrink the table further.
     compact_above: u64,
     compaction: Option<Compaction>,
 }
 
-/// A copy of the table into a new directory, to save space.
+/// A compaction in progress, which copies the table into a new directory to reclaim space.
 ///
 /// The copy proceeds in slices, one per flush. Copying all at once would make the table fall behind and stall the node:
 /// half a gigabyte blocked all voters for longer than the write timeout.
@@ -174,7 +174,7 @@ struct Compaction {
     before: u64,
 }
 
-/// A copy takes at most this many flushes, plus those for records that are written meanwhile.
+/// The maximum number of slices in a compaction, each copied with one flush. Records written meanwhile may add more.
 const COPY_SLICES: u64 = 128;
 
 impl Compaction {
@@ -184,8 +184,8 @@ impl Compaction {
         for record in table.read_after("copy", self.after.clone())? {
             let (key, stored) = record?;
             copied += live_bytes_of(&key, decode_record("copy", &key, &stored)?);
-            // A batch would keep every page that it replaces in memory. An unfinished copy is never used, so it needs
-            // no atomic writes.
+            // Insert records one by one, because a batch would keep every page that it replaces in memory. An
+            // unfinished copy is never used, so it needs no atomic writes.
             self.copy.db.call("copy", |db| db.insert(&key, stored))?;
             self.after = Some(key);
             if copied >= self.slice {
@@ -226,7 +226,7 @@ impl SledTable {
         })
     }
 
-    /// Sets how many bytes of records the table holds. From then on, the table limits its size on disk.
+    /// Sets how many bytes of records the table holds. This enables automatic compaction.
     pub(super) const fn set_live_bytes(&mut self, bytes: u64) {
         self.live_bytes = Some(bytes);
     }
@@ -260,7 +260,7 @@ impl SledTable {
         let slice = self.options.copy_bytes.max(self.live_bytes.unwrap_or(0) / COPY_SLICES);
         let options = SledOptions { compact_bytes_min: u64::MAX, ..self.options.clone() };
 
-        // An earlier compaction may have left these directories behind. The swap needs both names.
+        // Remove any directories that an earlier compaction left behind, because this one needs both names.
         let cleared = remove_dir(&copy_dir).and_then(|()| remove_dir(&sibling_path(&self.dir, "old")));
         match cleared.and_then(|()| Self::open(&copy_dir, options)) {
             Ok(copy) => self.continue_compaction(Compaction { copy: Box::new(copy), after: None, slice, before })?,
@@ -429,14 +429,15 @@ fn open_db(dir: &Path, options: &SledOptions) -> Result<(sled::Db, File), TableE
     Ok((db, file))
 }
 
-/// sled's first start allocates 20 MiB of zeroed histograms that it never uses. mimalloc leaves such memory untouched
-/// only in a segment from which no page was freed yet, as a new thread gets. On any other thread, it would all become
-/// resident.
+/// Opens sled on a new thread, to save memory. sled's first start allocates 20 MiB of zeroed histograms that it never
+/// uses. On a new thread, mimalloc takes them from a fresh segment and leaves them untouched. On any other thread, they
+/// would all become resident.
 fn open_on_new_thread(config: &sled::Config) -> Result<sled::Db, TableError> {
     let open = || call_sled("open", || config.open());
     std::thread::scope(|scope| match std::thread::Builder::new().name("table".into()).spawn_scoped(scope, open) {
         Ok(opening) => opening.join().unwrap_or_else(|_| Err(failed("open", "sled panicked"))),
-        // An error would make the caller rebuild a healthy table.
+        // If no thread can be spawned, open on this one. Returning an error would make the caller rebuild a healthy
+        // table.
         Err(_) => open(),
     })
 }

@@ -39,7 +39,7 @@ fn options() -> SledOptions {
 }
 
 fn sled(dir: &Path) -> SledTable {
-    // The table that was open before releases the directory a moment after it is dropped.
+    // Retry, because the previously open table releases the directory only a moment after it is dropped.
     (0..1000)
         .find_map(|_| SledTable::open(dir, options()).inspect_err(|_| std::thread::yield_now()).ok())
         .unwrap_or_else(|| SledTable::open(dir, options()).unwrap())
@@ -277,7 +277,7 @@ fn corrupt_table_rolls_back_or_is_set_aside() {
 }
 
 #[test]
-fn table_with_swapped_record_is_set_aside() {
+fn table_with_record_under_wrong_key_is_set_aside() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("table");
     fill(&path);
@@ -293,7 +293,7 @@ fn table_with_swapped_record_is_set_aside() {
 }
 
 #[test]
-fn visitor_error_sets_table_aside() {
+fn table_is_set_aside_when_scan_callback_fails() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("table");
     fill(&path);
@@ -303,7 +303,7 @@ fn visitor_error_sets_table_aside() {
 }
 
 #[test]
-fn table_is_set_aside_after_two_crashed_opens() {
+fn table_is_set_aside_after_two_crashes_while_opening() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("table");
     fill(&path);
@@ -416,7 +416,7 @@ fn failed_compaction_leaves_table_usable() {
     let options = SledOptions { compact_bytes_min: 1, ..options() };
     let mut table = open_or_set_aside(&dir.path().join("table"), options, None, &mut |_, _| Ok(())).unwrap().table;
 
-    // A file has the name that the copy needs.
+    // Make compaction fail by putting a file where it needs to create its directory.
     std::fs::write(dir.path().join("table.compact"), b"").unwrap();
     table.write(&batch(&[("key", Some("value"))])).unwrap();
     table.flush().unwrap();
@@ -425,7 +425,7 @@ fn failed_compaction_leaves_table_usable() {
 }
 
 #[test]
-fn table_recovers_from_interrupted_swap() {
+fn table_recovers_from_crash_while_swapping_in_compacted_copy() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("table");
     let count = fill(&path);
@@ -579,7 +579,7 @@ fn write_behind_thread_persists_all_batches() {
 }
 
 #[test]
-fn write_behind_bounds_writes_without_splitting_batches() {
+fn write_behind_limits_write_size_without_splitting_batches() {
     let spy = SpyTable::default();
     let behind = WriteBehind::start(Box::new(spy.clone()), WriteBehindOptions::default(), Drive::Manual).unwrap();
     for (mark, records) in (1..).zip([60, 60, 60, 300, 1]) {
@@ -598,7 +598,7 @@ fn write_behind_bounds_writes_without_splitting_batches() {
 }
 
 #[test]
-fn write_behind_lingers_until_threshold_or_close() {
+fn write_behind_delays_writing_until_size_threshold_or_close() {
     // The linger time outlasts any test run, so a write proves that the thread stopped waiting early.
     let options = WriteBehindOptions {
         merge_bytes_max: 20_000,
@@ -624,7 +624,7 @@ fn write_behind_lingers_until_threshold_or_close() {
 }
 
 #[test]
-fn deferred_records_bypass_queue_limit_but_keep_order() {
+fn deferred_records_are_written_in_order_without_filling_the_queue() {
     let backing = MemTable::new();
     let options = WriteBehindOptions { queue_bytes_max: 1000, ..WriteBehindOptions::default() };
     let behind = WriteBehind::start(Box::new(backing.clone()), options, Drive::Manual).unwrap();
@@ -645,7 +645,7 @@ fn deferred_records_bypass_queue_limit_but_keep_order() {
 }
 
 #[test]
-fn write_behind_crash_leaves_records_consistent_with_mark() {
+fn write_behind_batches_stay_atomic_and_durable_across_crash() {
     for seed in 0..100 {
         let random = SimEntropy::new(seed);
         let backing = MemTable::new();

@@ -38,7 +38,7 @@ fn scanned(table: &dyn Table) -> BTreeMap<Vec<u8>, Vec<u8>> {
     all.into_iter().collect()
 }
 
-/// Records 1 and 0, and values 7 and 200.
+/// Creates a table with the small records 1 and 0, and the large values 7 and 200.
 fn fixture() -> (SimDisk, SplitTable) {
     let disk = SimDisk::new();
     let mut table = SplitTable::new(Box::new(MemTable::new()), files(&disk));
@@ -67,7 +67,7 @@ fn split_table_merges_records_and_value_files() {
 }
 
 #[test]
-fn flush_removes_deleted_value_unless_rewritten() {
+fn flush_removes_files_of_values_that_are_still_deleted() {
     let (disk, mut table) = fixture();
     let mut batch = TableBatch::default();
     batch.delete(key(7));
@@ -154,7 +154,7 @@ fn values_are_set_aside_with_their_table() {
     assert!(disk.files().iter().all(|path| path.starts_with("data/table.damaged-1/values")));
     assert_eq!(scanned(&table).len(), 2);
 
-    // A table may have no values.
+    // Setting aside also succeeds for a table without large values.
     files(&disk).set_aside(Path::new("data/table.damaged-2")).unwrap();
 }
 

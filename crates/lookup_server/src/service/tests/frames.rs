@@ -231,7 +231,7 @@ async fn malformed_frame_closes_connection_after_earlier_replies() {
 }
 
 #[tokio::test]
-async fn waiting_frames_block_others_only_at_the_limit() {
+async fn framed_connection_stops_reading_at_limit_of_waiting_lookups() {
     let mut framed = Framed::with(ServiceOptions { stream_waiting_max: 2, ..ServiceOptions::default() });
     let mut caller = framed.connect_with_token().await;
     let late = v1::Freshness { min_position: Some(at(3).into()), max_age_ms: None };
@@ -287,7 +287,7 @@ async fn stalled_reader_times_out_and_releases_stream_permit() {
 }
 
 #[tokio::test]
-async fn framed_connection_closes_on_age_hello_timeout_or_shutdown() {
+async fn framed_connection_closes_at_max_age_or_hello_timeout_or_shutdown() {
     let framed = Framed::new();
     let ended = Some((frames::TAG_OF_CONNECTION, Err(ErrorKind::Unavailable)));
     let mut caller = framed.connect_with_token().await;

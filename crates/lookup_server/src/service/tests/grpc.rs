@@ -118,7 +118,7 @@ async fn grpc_calls_without_valid_credential_are_rejected() {
 #[tokio::test]
 async fn grpc_get_many_with_unknown_token_fails_whole_call() {
     let mut grpc = grpc(vec![], ServiceOptions::default()).await;
-    // This token is in no published state.
+    // The token is never published, so the server does not know it.
     let made_up = grpc.fixture.token("worker/web", None).text().expose().to_owned();
 
     for wanted in [vec![want("API_KEY")], vec![]] {
@@ -159,7 +159,7 @@ async fn grpc_get_many_keeps_order_and_isolates_errors() {
 }
 
 #[tokio::test]
-async fn grpc_get_waits_for_its_position() {
+async fn grpc_get_waits_until_replica_reaches_min_position() {
     let mut grpc = grpc(vec![], ServiceOptions::default()).await;
     let freshness = v1::Freshness { min_position: Some(at(3).into()), max_age_ms: None };
     let request = grpc.with_token(v1::GetRequest { freshness: Some(freshness), ..get("API_KEY") });
@@ -404,7 +404,7 @@ async fn grpc_stream_is_not_blocked_by_waiting_lookup() {
 }
 
 #[tokio::test]
-async fn grpc_stream_identifies_tokens_only_while_node_can_serve() {
+async fn grpc_stream_stops_identifying_tokens_on_stale_or_revoked_node() {
     let mut grpc = grpc(vec![], ServiceOptions::default()).await;
     grpc.fixture.consumer("container/shop");
     let token = grpc.fixture.token("container/shop", None).text().expose().to_owned();

@@ -116,7 +116,7 @@ async fn http_get_returns_raw_value_with_metadata_in_headers() {
 }
 
 #[tokio::test]
-async fn fast_path_matches_http_server_or_falls_back() {
+async fn fast_path_responds_like_http_server_or_hands_request_over() {
     let http = Http::new(vec![]).await;
     let token = http.token();
     let get =
@@ -158,7 +158,7 @@ async fn fast_path_matches_http_server_or_falls_back() {
 }
 
 #[tokio::test]
-async fn ambiguous_uid_acts_as_the_consumer_with_the_binding() {
+async fn uid_with_several_consumers_acts_as_the_one_with_the_binding() {
     let any = LocalUserRule { uid: 7, account: ACCOUNT, pattern: PeerPattern::Any };
     let mut http = Http::new(vec![any]).await;
     assert_eq!(http.send_get("/v1/secrets/API_KEY", &[]).await.2, b"first");
@@ -215,7 +215,7 @@ async fn long_poll_returns_504_before_grpc_timeout() {
 }
 
 #[tokio::test]
-async fn long_poll_returns_on_rule_removal_or_shutdown() {
+async fn long_poll_ends_on_peer_rule_removal_or_shutdown() {
     let rule = || vec![LocalUserRule { uid: 7, account: ACCOUNT, pattern: PeerPattern::Any }];
     let http = Http::new(rule()).await;
     let begin_wait = || {

@@ -9,9 +9,9 @@ use types::{RuleName, Version, prefixes, vault_path::strip_directory};
 
 use super::response::Rejection;
 
-/// Two names of 255 bytes, percent-encoded, fit easily.
+/// The maximum length of a request path. Two percent-encoded names of 255 bytes fit easily.
 const PATH_BYTES_MAX: usize = 4096;
-/// A JWT login with a role returns `role.ROLE.JWT`.
+/// The prefix of the token that a JWT login with a role returns: `role.ROLE.JWT`.
 const ROLE_PREFIX: &str = "role.";
 
 pub enum Route {
@@ -47,7 +47,8 @@ impl Route {
         };
         let status = |name| query(name)?.parse().ok().filter(|status: &StatusCode| !status.is_informational());
 
-        // These need no token. `KeepCallers` must recognize them, so they have no other spelling.
+        // These routes need no token. Accept only these exact spellings, because `KeepCallers` must recognize them as
+        // unauthenticated.
         match (method.as_str(), uri.path().trim_matches('/')) {
             ("GET" | "HEAD", "v1/sys/health") => {
                 return Ok(Self::Health {
@@ -133,7 +134,8 @@ fn split_mount<'a>(path: &'a str, mounts: &'a VaultMounts) -> (&'a str, u8, &'a 
     matching.max_by_key(|(mount, ..)| mount.len()).unwrap_or((first, 2, rest))
 }
 
-/// Ignoring these headers would return an unwrapped value, or that of another namespace.
+/// Rejects requests for response wrapping or a namespace. Ignoring those headers would return an unwrapped value, or
+/// one from another namespace.
 pub(super) fn check_headers(headers: &HeaderMap) -> Result<(), Rejection> {
     let is_other_than =
         |name, harmless: &[&str]| headers.get(name).is_some_and(|value| !harmless.iter().any(|text| value == text));

@@ -14,7 +14,7 @@ use serde_json::{Map, Value, json};
 use types::{ConsumerRef, UnixMillis};
 use wire::ErrorKind;
 
-/// Clients select features by this version.
+/// The Vault version that this API reports. Clients use it to select features.
 const VERSION: &str = "1.15.0+cinnabar";
 const LEASE_SECONDS_MAX: u64 = 3600;
 
@@ -49,7 +49,7 @@ impl From<LookupError> for Rejection {
         let denied = "permission denied".to_owned();
 
         let (status, errors) = match error.kind() {
-            // Vault's Go client reports a missing secret only if there is no message.
+            // Send no message, because only then does Vault's Go client report a missing secret.
             ErrorKind::Absent => (StatusCode::NOT_FOUND, Vec::new()),
             // Vault Agent logs in again only if it sees these words.
             ErrorKind::Unauthenticated | ErrorKind::Revoked => {
@@ -75,7 +75,8 @@ fn wrap(data: impl Display, auth: &Value) -> String {
     format!(r#"{{{fixed},"data":{data},"auth":{auth}}}"#)
 }
 
-/// A JSON object is passed through unparsed, so that large numbers keep their digits.
+/// Encodes a value as Vault's JSON fields. A JSON object is passed through unchanged, so that large numbers keep their
+/// digits.
 pub(super) fn encode_fields(value: &[u8]) -> String {
     match std::str::from_utf8(value) {
         Ok(text) if text.trim_start().starts_with('{') && serde_json::from_str::<IgnoredAny>(text).is_ok() => {
@@ -94,7 +95,7 @@ pub(super) fn encode_data(found: &OpenedValue, history: &History) -> String {
 }
 
 pub(super) fn encode_metadata(History { current, created, versions }: &History) -> Value {
-    // Vault reports 0 until it has dropped a version.
+    // Like Vault, report the oldest version as 0 while version 1 still exists.
     let oldest = versions.keys().next().map(|version| version.get()).filter(|oldest| *oldest > 1).unwrap_or(0);
     let described: Map<_, _> =
         versions.iter().map(|(version, created)| (version.to_string(), describe_version(*created))).collect();
@@ -120,7 +121,7 @@ fn format_time(time: UnixMillis) -> String {
     humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(time.get())).to_string()
 }
 
-/// Has the fields of both `sys/health` and `sys/seal-status`.
+/// Builds one response with the fields of both `sys/health` and `sys/seal-status`.
 pub(super) fn encode_health(is_ready: bool, now: UnixMillis) -> Value {
     json!({
         "initialized": true,
@@ -136,8 +137,8 @@ pub(super) fn encode_health(is_ready: bool, now: UnixMillis) -> Value {
     })
 }
 
-/// Describes a token. It is `renewable`, or Spring would never log in again, and `batch`, so that clients do not try to
-/// revoke it.
+/// Describes a token to a Vault client. The token is reported as `renewable`, because Spring would otherwise never log
+/// in again. Its type is `batch`, so that clients do not try to revoke it.
 pub(super) struct Lease {
     pub(super) token: String,
     pub(super) consumer: ConsumerRef,
@@ -146,7 +147,8 @@ pub(super) struct Lease {
 }
 
 impl Lease {
-    /// Never returns 0, which some clients treat as expired and others as unlimited.
+    /// Returns the lease duration in seconds. It is never 0, which some clients treat as expired and others as
+    /// unlimited.
     fn count_seconds(&self) -> u64 {
         self.expires.map_or(u64::MAX, |end| end.get().saturating_sub(self.now.get()) / 1000).clamp(1, LEASE_SECONDS_MAX)
     }

@@ -94,7 +94,7 @@ fn truncating_queued_entries_keeps_later_appends() {
 }
 
 #[test]
-fn purge_unlinks_segments_and_keeps_note() {
+fn purge_deletes_segment_files_and_stores_callers_note() {
     let disk = SimDisk::new();
     let (log, reader) = open(&disk, Drive::Inline).unwrap();
     vote(&log, b"v").unwrap();
@@ -118,7 +118,7 @@ fn purge_unlinks_segments_and_keeps_note() {
 }
 
 #[test]
-fn purge_past_end_advances_next_index() {
+fn purge_beyond_last_entry_advances_next_index() {
     let disk = SimDisk::new();
     let (log, reader) = open(&disk, Drive::Inline).unwrap();
     append(&log, 0, entries(0, 5, 10)).unwrap();
@@ -155,7 +155,7 @@ fn group_commit_needs_one_sync() {
 }
 
 #[test]
-fn committed_hint_persists_without_extra_sync() {
+fn commit_index_hint_persists_without_extra_sync() {
     let disk = SimDisk::new();
     let (log, _) = open(&disk, Drive::Inline).unwrap();
     append(&log, 0, entries(0, 1, 10)).unwrap();
@@ -208,7 +208,7 @@ fn entry_may_exceed_queue_group_and_segment_size() {
 }
 
 #[test]
-fn closed_log_rejects_writes_but_stays_readable() {
+fn closed_log_is_read_only() {
     let disk = SimDisk::new();
     let (log, reader) = open(&disk, Drive::Thread).unwrap();
     now(log.append(0, entries(0, 5, 10), ignore())).unwrap();
@@ -261,7 +261,7 @@ fn append_here_writes_on_calling_thread_when_idle() {
 }
 
 #[test]
-fn append_here_interleaves_with_writer_thread() {
+fn appends_from_calling_thread_and_writer_thread_stay_in_order() {
     let disk = SimDisk::new();
     let (log, reader) = open(&disk, Drive::Thread).unwrap();
     let next = std::sync::Mutex::new(0_u64);
@@ -294,7 +294,7 @@ fn append_here_interleaves_with_writer_thread() {
 }
 
 #[test]
-fn append_here_failure_reaches_callback_and_close() {
+fn write_failure_on_calling_thread_is_reported_to_callback_and_by_close() {
     let disk = SimDisk::new();
     let (log, _reader) = open(&disk, Drive::Thread).unwrap();
     disk.set_faults(seams::sim::DiskFaults { sync_fails: true, ..Default::default() });
@@ -323,7 +323,7 @@ fn empty_append_waits_for_earlier_operations() {
 
 proptest! {
     #[test]
-    fn block_round_trips_and_is_bound_to_location(
+    fn block_decodes_only_at_the_location_it_was_written_for(
         records in prop::collection::vec((0u8..5, any::<u64>(), prop::collection::vec(any::<u8>(), 0..300)), 1..20),
         segment in any::<u64>(), offset in any::<u64>(), chain in any::<u32>(),
     ) {

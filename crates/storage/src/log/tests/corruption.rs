@@ -55,7 +55,7 @@ fn any_bit_flip_in_log_is_detected_or_harmless() {
 }
 
 #[test]
-fn corrupt_inner_block_is_never_treated_as_torn() {
+fn corrupt_block_before_the_last_is_never_treated_as_torn_write() {
     let intact = SimDisk::new();
     let (log, _) = open(&intact, Drive::Inline).unwrap();
     append(&log, 0, entries(0, 2, 60)).unwrap();
@@ -65,7 +65,7 @@ fn corrupt_inner_block_is_never_treated_as_torn() {
     let segment = Path::new(DIR).join("0000000000000001.seg");
     drop(log);
 
-    // The blocks are at 512, 1024 and 1536. The mark covers only the first.
+    // The blocks are at 512, 1024 and 1536. The high-water mark covers only the first.
     for offset in 0..2048 {
         let disk = copy(&intact);
         disk.open(&Path::new(DIR).join("marks"), OpenMode::Write).unwrap().write_all_at(&old_marks, 0).unwrap();
@@ -115,7 +115,7 @@ fn log_with_missing_middle_segment_fails_to_open() {
 }
 
 #[test]
-fn recovery_removes_reappeared_purged_segments() {
+fn recovery_removes_purged_segments_that_reappear_after_crash() {
     let disk = SimDisk::new();
     let (log, _) = open(&disk, Drive::Inline).unwrap();
     for index in 0..60 {

@@ -9,7 +9,7 @@ use seams::{
 use super::*;
 use crate::log::format::SEGMENT_HEADER_BYTES;
 
-/// The expected content of a log after an operation. It leaves out the committed hint, because a hint may be lost.
+/// The expected content of a log after an operation. It leaves out the commit index hint, which a crash may lose.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Model {
     first: u64,
@@ -168,11 +168,12 @@ fn run_crash_cycles(seed: u64, loss: Option<Loss>) -> usize {
     run.cuts
 }
 
-/// Enough seeds to catch a log that trusts a block merely because its last byte is present. The simulation tries more.
+/// The number of random seeds per test. Enough to catch a log that trusts a block merely because its last byte is
+/// present. The simulation tries more.
 const SEEDS: u64 = 20;
 
 #[test]
-fn repeated_crashes_neither_lose_acknowledged_nor_invent_entries() {
+fn repeated_crashes_lose_no_acknowledged_entry_and_invent_none() {
     for loss in [None, Some(Loss::Suffix), Some(Loss::Writes), Some(Loss::Pages(512)), Some(Loss::Pages(4096))] {
         let cuts: usize = (0..SEEDS).map(|seed| run_crash_cycles(seed, loss)).sum();
         let tears = matches!(loss, None | Some(Loss::Suffix | Loss::Pages(512)));
@@ -181,7 +182,7 @@ fn repeated_crashes_neither_lose_acknowledged_nor_invent_entries() {
 }
 
 #[test]
-fn trusting_block_end_is_caught_with_reordered_writes() {
+fn crash_test_catches_mutation_that_checks_only_last_byte_of_block() {
     let caught = |loss| {
         (0..SEEDS).find(|seed| catch_unwind(|| with(Mutation::EndBelieved, || run_crash_cycles(*seed, loss))).is_err())
     };
@@ -250,7 +251,7 @@ fn overwritten_torn_block_never_reappears() {
 /// A process dies before it has synced the name of a new segment. The next process appends to that segment, and then
 /// the power fails.
 #[test]
-fn recovery_syncs_segment_name_before_appending() {
+fn recovery_syncs_new_segments_directory_entry_before_appending() {
     let disk = SimDisk::new();
     let (log, _) = open(&disk, Drive::Inline).unwrap();
     append(&log, 0, vec![entry(0, 3000)]).unwrap();
@@ -274,8 +275,8 @@ fn recovery_syncs_segment_name_before_appending() {
     assert_eq!(reader.next_index(), 3, "it was acknowledged");
 }
 
-/// Leaves the files of a process that died between creating a segment and writing its first block: old marks, and a
-/// segment without blocks.
+/// Simulates a process that died between creating a segment and writing its first block: restores the old `marks` file,
+/// and leaves the segment without blocks.
 fn erase_first_block(disk: &SimDisk, segment: &str, marks: &[u8]) {
     let marks_file = disk.open(&Path::new(DIR).join("marks"), OpenMode::Write).unwrap();
     marks_file.write_all_at(marks, 0).unwrap();
@@ -285,7 +286,7 @@ fn erase_first_block(disk: &SimDisk, segment: &str, marks: &[u8]) {
 }
 
 #[test]
-fn empty_segment_inherits_state_of_purged_predecessor() {
+fn log_state_survives_purge_when_crash_left_newest_segment_empty() {
     let disk = SimDisk::new();
     let (log, _) = open(&disk, Drive::Inline).unwrap();
     vote(&log, b"mine").unwrap();
@@ -311,7 +312,7 @@ fn empty_segment_inherits_state_of_purged_predecessor() {
 }
 
 #[test]
-fn log_reopens_after_oversized_group_follows_empty_segment() {
+fn log_reopens_after_write_too_large_for_its_empty_segment() {
     let disk = SimDisk::new();
     let (log, _) = open(&disk, Drive::Inline).unwrap();
     let marks = disk.read(&Path::new(DIR).join("marks")).unwrap();
@@ -355,8 +356,8 @@ fn torn_block_without_header_is_discarded_permanently() {
     let marks = disk.read(&Path::new(DIR).join("marks")).unwrap();
     append(&log, 1, vec![entry(1, 1800)]).unwrap();
 
-    // A disk may write the later sectors of a block first. Here the header is missing, and the mark is still the old
-    // one.
+    // A disk may write the later sectors of a block first. Here the block's header is missing, and the high-water mark
+    // has not advanced.
     let write = |name: &str, offset: u64, bytes: &[u8]| {
         disk.open(&Path::new(DIR).join(name), seams::OpenMode::Write).unwrap().write_all_at(bytes, offset).unwrap();
     };

@@ -97,7 +97,7 @@ fn recovery_rewrites_cached_pages_after_failed_sync() {
 }
 
 #[test]
-fn skipping_rewrite_after_failed_sync_is_caught() {
+fn recovery_test_catches_mutation_that_skips_rewrite_after_failed_sync() {
     let mutated = || with(Mutation::FailedSyncBelieved, check_recovery_after_failed_sync);
     assert!(std::panic::catch_unwind(mutated).is_err());
 }
@@ -131,7 +131,7 @@ fn failed_preallocation_is_tolerated_until_segment_is_needed() {
 }
 
 #[test]
-fn mark_with_failed_sync_becomes_durable_on_reopen() {
+fn high_water_mark_whose_sync_failed_becomes_durable_on_reopen() {
     let disk = SimDisk::new();
     let dir = Path::new(DIR);
     let (mut marks, _) = MarkFile::open(&disk, dir, false).unwrap();
@@ -142,7 +142,7 @@ fn mark_with_failed_sync_becomes_durable_on_reopen() {
     assert!(marks.sync().is_err());
     disk.set_faults(DiskFaults::default());
 
-    // The mark is still in the page cache, where the next process finds it. From then on it counts as durable.
+    // The high-water mark is still in the page cache. The next process finds it there, and so must make it durable.
     let found = || MarkFile::open(&disk, dir, true).unwrap().1;
     assert_eq!(found(), newest);
 

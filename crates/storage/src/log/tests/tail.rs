@@ -1,4 +1,4 @@
-//! Tests of what can be read from a corrupt log, and of the scrub.
+//! Tests of reading entries from a corrupt log, and of verifying the segments of an open one.
 
 use std::path::PathBuf;
 
@@ -25,7 +25,7 @@ fn tail_from(disk: &SimDisk, first: u64) -> Option<LogTail> {
 }
 
 #[test]
-fn tail_is_readable_only_if_corruption_precedes_it() {
+fn entries_after_a_corrupt_block_are_still_readable() {
     let intact = SimDisk::new();
     build(&intact);
     let expected = LogTail { entries: entries(8, 12, 100), vote: Some("vote".into()), committed: None };
@@ -42,7 +42,7 @@ fn tail_is_readable_only_if_corruption_precedes_it() {
 }
 
 #[test]
-fn corrupt_truncation_never_restores_entries() {
+fn corrupt_truncate_record_does_not_bring_back_removed_entries() {
     let disk = SimDisk::new();
     let (log, _) = build(&disk);
     now(log.truncate_from(10, ignore())).unwrap();
@@ -54,7 +54,7 @@ fn corrupt_truncation_never_restores_entries() {
 }
 
 #[test]
-fn tail_is_lost_if_last_segment_is_incomplete() {
+fn no_entries_are_recovered_when_last_segment_is_truncated_or_missing() {
     let disk = SimDisk::new();
     build(&disk);
     let last = segment_path(&disk, 1);
