@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn anchor_loads_from_record_or_hash() {
+    fn trust_anchor_loads_from_signer_set_record_or_its_hash() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("signers");
         let cluster = ClusterId::from_bytes([1; 16]);
@@ -68,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_anchor_error_names_the_file() {
+    fn error_for_invalid_trust_anchor_names_the_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("signers");
         let cluster = ClusterId::from_bytes([1; 16]);

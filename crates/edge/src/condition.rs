@@ -21,7 +21,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Free space changes constantly, so it is reported only this often. The interval is measured on the wall clock, so a
 /// clock step triggers an immediate report.
 const REPEAT_INTERVAL_MS: u64 = 30_000;
-/// After a restart, the age is high until the first checkpoint arrives.
+/// How many polls in a row must find no recent checkpoint before the replica is reported as stale. This gives the first
+/// checkpoint after a restart time to arrive.
 const STALE_AFTER_POLLS: u32 = 3;
 
 pub(crate) struct ConditionWatch {

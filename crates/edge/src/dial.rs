@@ -26,13 +26,14 @@ use seams::{Dial, DialError, Link, LinkClosed, RecvHalf};
 use types::NodeId;
 use wire::internal::{RefusedKind, SubscribeDown, SubscribeUp, subscribe_down::Message};
 
-/// Connecting and the TLS handshake take two round trips, so this is enough at any distance. It doubles after each
-/// timeout, because a burst of connecting edges can keep a healthy server busy for longer.
+/// The initial timeout for connecting and the TLS handshake, enough for their two round trips at any distance. It
+/// doubles after each timeout, because a burst of connecting edges can keep a healthy server busy for longer.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
 /// The cap on the doubled timeout. An edge with only one upstream always uses this value.
 const CONNECT_TIMEOUT_MAX: Duration = Duration::from_secs(5);
 
-/// The addresses at which an edge reaches the control plane. Clones share what the feed has learned about them.
+/// The addresses at which an edge reaches the control plane. Clones share the list and its status, such as which
+/// upstream is active.
 #[derive(Clone)]
 pub struct Upstreams(Arc<UpstreamList>);
 
@@ -51,9 +52,9 @@ struct UpstreamList {
 /// Tracks whether calls reach a control node through the relays.
 #[derive(Default)]
 pub(crate) struct Probe {
-    /// Set when a stream opens or a call fails.
+    /// Requests an immediate probe. Set when a stream opens or a call fails.
     pub(crate) is_wanted: AtomicBool,
-    /// True if the last two probes failed. One may fail because a control node restarts.
+    /// True if the last two probes failed. A single failure is ignored, because a control node may be restarting.
     pub(crate) is_failing: AtomicBool,
 }
 
@@ -101,7 +102,7 @@ impl Upstreams {
     }
 }
 
-/// Dials the feed. The peers are the relays, and then the control nodes.
+/// Opens replication streams. Peers are indexed with the relays first, and then the control nodes.
 pub struct FeedDial {
     upstreams: Upstreams,
     control_tls: ClientTls,

@@ -20,7 +20,8 @@ struct Discovery {
     saved: Peers,
 }
 
-/// `initial` is the list received at enrolment or the last renewal. It is used only until there is a replica.
+/// Starts the job that discovers control nodes. `initial` is the list received at enrolment or the last certificate
+/// renewal, and is used only until there is a replica.
 pub(crate) fn start(jobs: &Jobs, serving: Arc<Serving>, upstreams: Upstreams, initial: &Peers, file: PathBuf) {
     let saved = Peers::read_discovered(&file);
     upstreams.set_discovered(saved.addresses().chain(initial.addresses()));
@@ -43,7 +44,8 @@ impl Discovery {
     }
 }
 
-/// Iterates over the signer set, which omits removed nodes and avoids a scan of the whole registry.
+/// Lists the current control nodes. It reads the signer set, which omits removed nodes and avoids a scan of the whole
+/// registry.
 fn list_control_nodes(state: &Propagated) -> Result<Peers, RecordError> {
     let mut peers = Vec::new();
     for node in state.signer_set()?.into_iter().flat_map(|set| set.keys).map(|signer| signer.node) {

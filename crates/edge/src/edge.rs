@@ -46,7 +46,7 @@ use crate::{
     workers::Workers,
 };
 
-/// A status request is empty, so this limit is generous. The request is read before the caller is known.
+/// The size limit for a status request, which is read before the caller is authenticated. A valid request is empty.
 const STATUS_REQUEST_BYTES_MAX: usize = 4096;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -279,7 +279,7 @@ impl Edge {
         &self.lookup
     }
 
-    /// Returns the rules for local users and units, which can be replaced.
+    /// Returns the access rules for local users and systemd units. They can be replaced while the edge runs.
     pub fn rules(&self) -> &Rules {
         &self.rules
     }
@@ -367,7 +367,7 @@ impl Startup<'_> {
         let wall_clock = Arc::clone(self.clock);
 
         // A "revoked" response to a renewal is unsigned. Trust it only once the certificate has expired, because the
-        // feed can then no longer deliver the signed proof.
+        // replication stream can then no longer deliver the signed revocation.
         let on_revoked = move || {
             if layout.certificate().is_ok_and(|own| own.is_expired(wall_clock.wall())) {
                 revoked.cancel();
@@ -453,8 +453,8 @@ impl Startup<'_> {
         }
     }
 
-    /// Starts the access log and the reports about readers, once the state is recovered from disk. A relay has no
-    /// readers.
+    /// Starts the access log and the reports about lookups, once the state is recovered from disk. Returns `None` on a
+    /// node that only relays, because it serves no lookups.
     fn start_reports(&self, jobs: &Jobs, reporter: &Reporter) -> Option<Arc<AccessLog>> {
         let Self { config, lookup, entropy, .. } = *self;
         if config.only_relays() {
@@ -541,7 +541,8 @@ fn core_options(config: &EdgeConfig, cluster: ClusterId, anchor: feed::Anchor, d
     let limits = &config.limits;
     CoreOptions {
         segment_bytes: limits.log_segment_bytes.bytes(),
-        // Two snapshot files are kept, and the log is truncated at the older one, so it grows to about twice this size.
+        // Use half of the log's size limit. The log is truncated at the older of two snapshot files, so it spans about
+        // two snapshot intervals.
         snapshot_every_bytes: (limits.log_bytes_max.bytes() / 2).max(limits.log_segment_bytes.bytes()),
         index_bytes_max: limits.index_bytes_max.bytes(),
         unsigned_bytes_max: usize::try_from(limits.received_bytes_max.bytes()).unwrap_or(usize::MAX),
@@ -555,7 +556,7 @@ fn follower_options(config: &EdgeConfig, cluster: ClusterId, node: NodeId) -> Fo
         backoff_min: config.control.reconnect_min,
         backoff_max: config.control.reconnect_max,
         quiet_max: config.control.silence_max,
-        // The follower never waits longer than this, so it must not be shorter than what is configured.
+        // `silence_max` caps `quiet_max`, so it must be at least the configured value.
         silence_max: defaults.silence_max.max(config.control.silence_max),
         ..defaults
     }
@@ -566,7 +567,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn configured_silence_max_is_never_reduced() {
+    fn follower_timeouts_are_at_least_the_configured_silence_max() {
         for (configured, longest) in [(3, 10), (60, 60)] {
             let mut config = EdgeConfig::default();
             config.control.silence_max = Duration::from_secs(configured);

@@ -102,7 +102,7 @@ impl FollowerTask {
             .signing(Arc::clone(&self.sign))
     }
 
-    /// Follows until `stop` is cancelled. If an upstream proves that this node was revoked, the edge stops serving.
+    /// Replicates until `stop` is cancelled. If an upstream proves that this node was revoked, the edge stops serving.
     pub(crate) async fn run(self, first: Follower, stop: CancellationToken) {
         let mut follower = first;
         // Only a durable write resets the backoff. Opening the follower only reads, so it does not prove that the disk
@@ -121,7 +121,7 @@ impl FollowerTask {
         }
     }
 
-    /// Returns `None` if `stop` is cancelled first.
+    /// Reopens the follower after a disk failure, retrying with backoff. Returns `None` if `stop` is cancelled first.
     async fn reopen(&self, mut error: FeedError, backoff: &mut Backoff, stop: &CancellationToken) -> Option<Follower> {
         loop {
             let chain = types::with_causes(&error);
@@ -161,8 +161,8 @@ impl FollowerTask {
         }
     }
 
-    /// Follows in memory until this future is dropped. `add_reason` adds the reason to each report of the node's
-    /// condition.
+    /// Replicates in memory only, so that revocations still take effect, until this future is dropped. `add_reason`
+    /// adds the disk problem to each report of the node's condition.
     async fn run_standby(&self, add_reason: fn(NodeCondition) -> NodeCondition) -> Infallible {
         let read_condition = || add_reason(self.condition.borrow().clone());
         let (reports, condition) = watch::channel(read_condition());
@@ -221,8 +221,9 @@ impl FollowerTask {
         result
     }
 
-    /// Completes when an upstream has proved that this node was revoked, and the edge has recorded that on disk. The
-    /// chain also contains the revocation, but a revoked node is disconnected before it can read that far (P7).
+    /// Completes when an upstream has sent this node's signed revocation, and the edge has recorded it on disk. A
+    /// change set also contains the revocation, but a revoked node is disconnected before it receives that change set
+    /// (P7).
     async fn wait_for_revocation(&self, proved: CancellationToken) {
         proved.cancelled().await;
 

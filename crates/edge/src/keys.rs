@@ -40,9 +40,9 @@ use wire::internal as proto;
 
 use crate::EdgeError;
 
-/// The limit on envelopes waiting for their epoch to be announced. It equals the key ring's capacity.
+/// The limit on envelopes waiting for their key epoch to appear in the state. It equals the key ring's capacity.
 const WAITING_MAX: usize = 64;
-/// A larger file is not read. Real envelopes are far smaller.
+/// The size limit for an envelope file. Real envelopes are far smaller.
 const ENVELOPE_BYTES_MAX: u64 = 16 << 10;
 
 type EpochName = (KeyDomain, KekEpoch);
@@ -54,7 +54,7 @@ pub(crate) struct EdgeKeys {
     ring: Arc<KeyRing>,
     disk: Arc<dyn Disk>,
     dir: PathBuf,
-    /// Held during disk writes.
+    /// The envelopes and their status. This lock is held during disk writes, so taking it may block.
     inner: Mutex<Inner>,
     /// The last result of [`EdgeKeys::peek_missing`].
     last_missing: Mutex<Vec<EpochName>>,
@@ -62,7 +62,7 @@ pub(crate) struct EdgeKeys {
 
 #[derive(Default)]
 struct Inner {
-    /// Envelopes that have not matched a commitment yet.
+    /// Envelopes whose KEK has not been verified against a commitment in the state yet.
     waiting: BTreeMap<EpochName, Bytes>,
     /// The epochs in the published state.
     announced: Vec<KekEpochRecord>,
@@ -97,7 +97,7 @@ impl EdgeKeys {
         let mut inner = Inner::default();
         for name in disk.list(&dir).map_err(EdgeError::disk("list", &dir))? {
             if name.ends_with(".new") {
-                // The process crashed before the rename. The control plane resends the envelope.
+                // Remove a temporary file that a crash left before its rename. The control plane resends the envelope.
                 if let Err(error) = remove(&*disk, &dir.join(&name)) {
                     tracing::warn!(
                         file = name,
@@ -211,7 +211,7 @@ impl EdgeKeys {
         self.list_missing(&self.lock())
     }
 
-    /// Like [`EdgeKeys::missing`], but repeats the last result rather than wait for the disk.
+    /// Like [`EdgeKeys::missing`], but never blocks: during a disk write, it returns its previous result.
     pub(crate) fn peek_missing(&self) -> Vec<EpochName> {
         let mut last = self.last_missing.lock();
         if let Some(inner) = self.inner.try_lock() {
@@ -373,7 +373,8 @@ impl KeyReceiver for EdgeKeys {
         }
 
         self.open_waiting(&mut inner);
-        // The next state may be hours away, and a restart without the control plane needs the envelope.
+        // Write the envelopes now. The next state may be hours away, and a restart without the control plane needs
+        // them.
         self.write_envelopes(&mut inner);
     }
 

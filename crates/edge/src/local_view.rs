@@ -1,4 +1,5 @@
-//! Serves [`LocalView`] to root and the edge's own user, who could read the same names from its data directory.
+//! Serves [`LocalView`], which lists account names, to root and the edge's own user. Both could read these names from
+//! the data directory anyway.
 
 use std::sync::Arc;
 
@@ -62,7 +63,8 @@ fn read_view(
     Ok(LocalView { accounts, obstacles, position: state.position(), rules_edition })
 }
 
-/// An edge learns a store's key domain only from its values, so this checks one value of each bound store.
+/// Returns an explanation if `consumer` is bound to a store in a key domain that this edge does not hold. An edge
+/// learns a store's key domain only from its values, so this checks one value of each bound store.
 fn explain_missing_domain(
     state: &Propagated,
     node: NodeId,

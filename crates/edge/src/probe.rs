@@ -1,5 +1,6 @@
-//! Tests that calls get through the relays to a control node. A working feed does not prove that, and real calls are
-//! rare: a closed tunnel would first show as a stalled rollout or an expired certificate.
+//! Periodically checks that calls get through the relays to a control node. Working replication does not prove that.
+//! Real calls are rare, so without this probe a broken tunnel would go unnoticed until a rollout stalls or a
+//! certificate expires.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -15,11 +16,11 @@ use crate::{
 };
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Each probe costs a control node a handshake.
+/// The longest time between two probes. It is long because each probe costs a control node a TLS handshake.
 const PROBE_INTERVAL: Duration = Duration::from_secs(600);
 const RETRY: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(30));
 
-/// Runs until it is dropped.
+/// Probes the tunnel to the control plane periodically and on request, until the future is dropped.
 pub(crate) async fn probe_tunnel(source: Arc<StatusSource>, reporter: Reporter, entropy: Arc<dyn Entropy>) {
     let clock = &reporter.clock;
     let probe = reporter.upstreams.probe();
@@ -29,7 +30,8 @@ pub(crate) async fn probe_tunnel(source: Arc<StatusSource>, reporter: Reporter, 
     loop {
         sleep_aligned(&**clock, POLL_INTERVAL).await;
 
-        // Without a feed, the whole control plane may be down.
+        // Do not probe while no checkpoints arrive. The whole control plane may be down, so a failure would not mean
+        // that the tunnel is broken.
         if !source.read_status().has_recent_checkpoint() {
             due = Duration::ZERO;
             failures = 0;

@@ -25,7 +25,8 @@ use wire::internal::RefusedKind;
 use crate::Upstreams;
 
 const REVOCATION_POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// When the listener closes, streams and tunnels stop immediately, and handshakes within a second.
+/// How long the listener waits for its tasks at shutdown. Streams and tunnels stop immediately, and handshakes within a
+/// second.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Creates the relay that buffers the feed for subscribers. `dir` is the follower's directory.
@@ -124,7 +125,8 @@ async fn serve_connection(connection: TlsConnection, relay: Arc<Relay>, serving:
     }
     peer.keep_slot();
 
-    // The registry has a previous key of the node during its key replacement, and after a restore of an older backup.
+    // Accept a certificate whose key succeeds the registered one. The registry still has the previous key during a key
+    // replacement, and after a restore of an older backup.
     let registered = serving.served_state().and_then(|served| Some(served.state.node(node).ok()??.public_key));
     let public_key =
         registered.filter(|key| certificate.continues(key)).unwrap_or_else(|| certificate.public_key.clone());
@@ -132,7 +134,7 @@ async fn serve_connection(connection: TlsConnection, relay: Arc<Relay>, serving:
 
     tokio::select! {
         biased;
-        // A subscriber that has renewed its certificate continues on a new stream.
+        // Close the stream when its certificate expires. A subscriber that has renewed the certificate reconnects.
         () = sleep_until(&**clock, now, certificate.not_after) => {
             tracing::info!(%node, "closed a replication stream: the subscriber's certificate has expired");
         }
@@ -141,8 +143,8 @@ async fn serve_connection(connection: TlsConnection, relay: Arc<Relay>, serving:
     server.close().await;
 }
 
-/// Lets a registered node through the handshake after its CA was dropped, so that it learns that it must renew its
-/// certificate.
+/// Lets a registered node complete the TLS handshake even if the CA that issued its certificate is no longer trusted,
+/// so that the node learns that it must renew.
 struct Registry(Arc<Serving>);
 
 impl Registered for Registry {

@@ -40,7 +40,8 @@ impl Reporter {
         self.send(&mut None, report, call).await
     }
 
-    /// Tries `connection`, and then each upstream, until one accepts the report. It may arrive more than once.
+    /// Tries `connection`, and then each upstream, until one accepts the report. The report may be delivered more than
+    /// once.
     pub(crate) async fn send<M, R, F>(
         &self,
         connection: &mut Connection,
@@ -54,8 +55,8 @@ impl Reporter {
         let deadline = DEADLINE + Duration::from_secs(report.encoded_len() as u64 / SLOW_LINK_BYTES_PER_SECOND);
 
         let mut endpoints = self.upstreams.list_for_calls();
-        // Redial the cached connection's server last. It may be frozen, or the connection may only have outlived its
-        // certificate.
+        // If the cached connection fails, redial its server last, because that server may be frozen. It is still worth
+        // a try, because only the connection's certificate may have expired.
         endpoints.sort_by_key(|endpoint| connection.as_ref().is_some_and(|(kept, _)| kept == endpoint));
         let mut endpoints = endpoints.into_iter();
 

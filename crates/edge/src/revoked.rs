@@ -22,7 +22,7 @@ const TEXT: &[u8] = b"The control plane has revoked this edge, with a signature 
 /// Whether an entry of the data directory belongs to the replica, the envelopes or the revocation flag. An edge that
 /// rejoins starts without these.
 pub fn is_replica_entry(name: &str) -> bool {
-    // A table that was found corrupt is set aside under a longer name.
+    // The prefix matches corrupt tables that were set aside as `table.damaged-N`.
     matches!(name, "feed" | "keks" | "scripts" | "table" | "values" | FILE) || name.starts_with("table.")
 }
 
@@ -43,8 +43,8 @@ impl RevocationFlag {
     pub(crate) fn is_set(&self) -> Result<bool, EdgeError> {
         match self.disk.open(&self.path(), OpenMode::Read) {
             Ok(_) => {
-                // The process that set the flag may have died before the flag was durable. It counts even if this sync
-                // fails.
+                // Sync the flag, because the process that set it may have died before it was durable. The edge counts
+                // as revoked even if this sync fails.
                 let _ = self.disk.sync_dir(&self.dir);
                 Ok(true)
             }
@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn flag_is_idempotent_and_survives_crash() {
+    fn setting_revocation_flag_is_idempotent_and_survives_crash() {
         let disk = SimDisk::new();
         disk.create_dir_all(Path::new("data")).unwrap();
         let flag = RevocationFlag::new(Arc::new(disk.clone()), Path::new("data"));
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn reading_unsynced_flag_makes_it_durable() {
+    fn reading_unsynced_revocation_flag_makes_it_durable() {
         let disk = SimDisk::new();
         let flag = RevocationFlag::new(Arc::new(disk.clone()), Path::new("data"));
 

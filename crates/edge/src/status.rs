@@ -1,4 +1,5 @@
-//! The status of an edge, for people, probes and metrics. One task reads the state of all parts and updates all three.
+//! An edge's status, as shown to operators, readiness probes and metrics. One task polls the edge's components and
+//! updates all three views.
 
 use std::{
     sync::{
@@ -30,15 +31,16 @@ use crate::{
 /// Readiness and gauges are updated this often, which is as often as checkpoints come.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long a starting edge holds callers while it has no usable replica. After that, they get errors that explain what
-/// is missing.
+/// How long a starting edge keeps clients waiting while it has no usable replica. After that, they get errors that
+/// explain what is missing.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(5);
 const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A clock that is further behind than this is reported as a problem.
 const CLOCK_BEHIND_MAX: Duration = Duration::from_secs(2);
 
-/// Checkpoints come every second, and a failover takes less than this.
+/// The age up to which a checkpoint counts as recent. Checkpoints arrive every second, and this leaves time for a
+/// failover.
 const RECENT_MS: u64 = 10_000;
 
 const DISK_STALLED: &str =
@@ -51,8 +53,8 @@ pub struct EdgeStatus {
     pub position: Option<Position>,
     /// The replica's age in milliseconds, if known.
     pub age_ms: Option<u64>,
-    /// Whether lookups are served, unless they require a fresher replica. The edge must have a state no older than
-    /// `edge_offline_max`, and must not be revoked.
+    /// Whether the edge serves lookups: it has a state no older than `edge_offline_max`, and is not revoked. An
+    /// individual lookup may still require a fresher replica.
     pub serving: bool,
     /// Whether a stream to the control plane is open.
     pub connected: bool,
@@ -128,7 +130,7 @@ impl StatusSource {
         let recent_rejections = self.listener_health.describe_recent_rejections();
         problems.extend(recent_rejections.map(str::to_owned));
 
-        // A revoked edge has dropped its keys on purpose.
+        // A revoked edge has dropped its keys on purpose, so do not report them as missing.
         if !serving.is_revoked() {
             for (domain, epoch) in &missing {
                 problems.push(format!(
@@ -160,7 +162,7 @@ pub(crate) struct Checks {
     synced: Check,
     fresh: Check,
     following: Check,
-    /// A node that only relays has no such check.
+    /// Checks that the edge has all the KEKs that it needs. `None` on a node that only relays.
     unlocked: Option<Check>,
     accepting: Check,
     /// Set once the edge is shutting down.
@@ -225,8 +227,8 @@ impl Checks {
             set(unlocked, status.unlocked, "a required key epoch is missing");
         }
 
-        // An edge that cannot replicate or store changes still serves its replica, so it stays ready while that is
-        // fresh.
+        // An edge that cannot replicate or store changes still serves its replica, so it stays ready while the replica
+        // is fresh.
         match (status.can_store, status.connected) {
             (false, _) => {
                 self.following.ready_with_limits("new changes cannot be stored on this edge's disk: see the log")
@@ -270,7 +272,8 @@ pub(crate) async fn watch(source: Arc<StatusSource>, checks: Arc<Checks>, cancel
             biased;
             () = cancel.cancelled() => return,
             () = sleep_aligned(&*clock, WATCH_INTERVAL) => {}
-            // The first state makes the edge ready immediately. This early wakeup does not count as a second poll.
+            // Wake up at the first state, so that the edge is ready immediately. This wakeup must not count as the
+            // second poll that gets a problem logged.
             Ok(()) = positions.changed(), if status.position.is_none() => {
                 previous.retain(|problem| logged.contains(problem));
             }

@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn table_with_inline_large_value_is_set_aside() {
+    fn table_with_large_value_in_sled_is_set_aside_as_corrupt() {
         let dir = tempfile::tempdir().unwrap();
         let mut batch = TableBatch::default();
         batch.put([feed::LARGE_VALUE_KEY, 0xab, 0xcd], *b"large");

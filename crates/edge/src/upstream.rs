@@ -72,8 +72,9 @@ impl ServerCheck for UpstreamVerifier {
     }
 }
 
-/// Whether `node` was removed from the registry. A revoked relay is removed after a day, and its certificate may last
-/// longer. The node with the highest id is never removed, so a lower id without a record cannot be a new node.
+/// Whether `node` was removed from the registry. This matters because a revoked relay's record is removed after a day,
+/// while its certificate may still be valid. The node with the highest id is never removed, so a lower id without a
+/// record cannot be a new node.
 fn is_former(state: &Propagated, node: NodeId) -> bool {
     let has_later =
         || state.nodes(Some(&TypedKey::Node { node }.encode()), 1).is_ok_and(|later| !later.items.is_empty());
@@ -251,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn unlisted_node_below_highest_id_is_former() {
+    fn unregistered_node_with_id_below_highest_counts_as_removed() {
         let listed = (TypedKey::Node { node: NodeId::new(7) }.encode(), record(NodeRole::Edge, KEY, false).encode());
         let state = Propagated::from_records(state::ChainHead::default(), [listed]);
         assert_eq!([6, 7, 8].map(|node| is_former(&state, NodeId::new(node))), [true, false, false]);

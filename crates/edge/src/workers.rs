@@ -39,9 +39,9 @@ use workers::{AccountPlan, BindingPlan, ModulePlan, Plan, Report, SharePlan, Ver
 
 use crate::reporter::runners::RunnerReports;
 
-/// The longest time that a response may wait for a change.
+/// The longest time that a long poll waits for the plan to change.
 const WAIT_MAX: Duration = Duration::from_secs(25);
-/// Coalesces a burst of changes into one plan.
+/// The delay before the plan is rebuilt, so that a burst of changes produces only one new plan.
 const DEBOUNCE: Duration = Duration::from_millis(20);
 const REPORT_BYTES_MAX: usize = 3 << 20;
 
@@ -65,7 +65,8 @@ impl Workers {
             .with_state(self)
     }
 
-    /// The accounts whose workers the caller may run: those for which a `[[peer]]` lets it read as every worker.
+    /// Returns the accounts whose Workers the caller may run: those in which a `[[peer]]` rule lets it read the secrets
+    /// of every Worker.
     fn allowed_accounts(&self, peer: Option<&Peer>) -> Result<BTreeSet<AccountId>, PublicError> {
         let uid = peer.and_then(Peer::uid);
         let uid = uid.ok_or_else(|| {
@@ -94,7 +95,8 @@ impl Workers {
 
     fn current_plan(&self, accounts: &BTreeSet<AccountId>) -> Result<Plan, PublicError> {
         let served = self.served()?;
-        // A runner holds the values of own secrets, so it must stop when lookups do.
+        // A runner keeps per-Worker secret values in memory. So withhold its plan once the replica is too stale for
+        // lookups, which makes it stop too.
         if !self.serving.fresh_enough() {
             return Err(PublicError::new(
                 ErrorKind::TooStale,
@@ -155,7 +157,8 @@ impl Workers {
     }
 }
 
-/// `ScriptFiles::run` has logged the cause already.
+/// Returns the public error for a failure of the scripts directory. It omits the cause, which `ScriptFiles::run` has
+/// already logged.
 fn scripts_unavailable(_: io::Error) -> PublicError {
     PublicError::new(ErrorKind::Unavailable, "this edge cannot access its scripts directory: see its log")
 }
@@ -282,7 +285,8 @@ async fn post_report(State(workers): State<Arc<Workers>>, request: Request) -> R
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// `newest` may be ahead of `state` if the disk has failed. It can only remove Workers and secrets from the plan.
+/// Builds the plan for one account from `state`. If the disk has failed, `newest` may be a later state that could not
+/// be stored. That state can only remove Workers and secrets from the plan.
 fn account_plan(state: &Propagated, newest: &Propagated, account: AccountId) -> Result<AccountPlan, RecordError> {
     let mut workers = Vec::new();
     for (name, record) in state.workers(account)? {
@@ -357,7 +361,7 @@ fn secret_path(consumer: &ConsumerRef, binding: &str) -> String {
     format!("/v1/accounts/{}/consumers/{}/{}/secrets/{binding}", consumer.account, consumer.kind, consumer.name)
 }
 
-/// Returns whether a lookup of an own secret would succeed.
+/// Whether a lookup of a per-Worker secret would succeed.
 fn can_read(
     state: &Propagated,
     consumer: &ConsumerRef,

@@ -57,7 +57,8 @@ pub struct AcksOptions {
 }
 
 impl Default for AcksOptions {
-    /// 100,000 nodes, and ten minutes, which is also the rule for the status of a secret.
+    /// Allows 100,000 nodes, and keeps a disconnected node active for ten minutes. A secret's status uses the same
+    /// period.
     fn default() -> Self {
         Self { nodes_max: 100_000, active_for: Duration::from_secs(600) }
     }
@@ -96,7 +97,8 @@ pub struct AckRow {
     pub node: NodeId,
     /// `None` if the node holds no state yet.
     pub durable: Option<Position>,
-    /// True if the node may hold another history: it has presented one, or has last followed a diverged control node.
+    /// Whether the node may be on a fork: its chain hash contradicted this node's, or it last replicated from a control
+    /// node whose state has diverged.
     pub is_diverged: bool,
     /// True if several machines use this identity. `durable` is then `None`.
     pub is_cloned: bool,
@@ -119,21 +121,21 @@ pub struct Report {
     pub node: NodeId,
     /// The position last acknowledged on the subscriber's newest stream, if any.
     pub durable: Option<Position>,
-    /// See [`AckRow::is_diverged`].
+    /// Whether the subscriber may be on a fork, as in [`AckRow::is_diverged`].
     pub is_diverged: bool,
-    /// The age of the last proof that several machines use this identity, while it is valid.
+    /// The time since several machines were last proven to share this identity. `None` without recent evidence.
     pub cloned_ago: Option<Duration>,
-    /// Whether that stream is open.
+    /// Whether the subscriber's newest stream is open.
     pub connected: bool,
     /// The time since the subscriber's last message.
     pub heard_ago: Duration,
-    /// The time since that stream began.
+    /// The time since the subscriber's newest stream began.
     pub claimed_ago: Duration,
-    /// None if the subscriber follows the control node itself.
+    /// The relay that the subscriber replicates from. `None` if it is connected directly to the control node.
     pub behind_relay: Option<BehindRelay>,
     /// The highest feature level that the subscriber supports.
     pub level: FeatureLevel,
-    /// The subscriber's last report about its keepers on that stream.
+    /// The last keeper report on the subscriber's newest stream.
     pub keepers: Option<Arc<KeeperReport>>,
     pub condition: Option<NodeCondition>,
 }
@@ -200,13 +202,14 @@ impl Inner {
     }
 }
 
-/// The table, which all streams of a process share.
+/// The acknowledgement table: the position that each node has reported as durable. All streams of a process share it.
 pub struct Acks {
     options: AcksOptions,
     clock: Arc<dyn Clock>,
     inner: Mutex<Inner>,
     changed: Changing<u64>,
-    /// Changes only with this process's own subscribers, so that reports from other control nodes are not forwarded.
+    /// Signals a change to one of this process's own subscribers. Reports from other control nodes do not trigger it,
+    /// so they are not forwarded.
     own_changed: Changing<u64>,
     demand_changed: Changing<()>,
     report_role: OnceLock<ReportRole>,
@@ -335,8 +338,8 @@ impl Acks {
         }
     }
 
-    /// Scans the table once, and waits at each row while `is_pending` holds. So a thousand acknowledgements cost a
-    /// thousand steps, in whatever order they arrive.
+    /// Scans the table once, and waits at each row until `is_pending` is false for it. The scan never restarts, so the
+    /// total cost is linear in the number of acknowledgements, whatever their order.
     async fn wait_for_rows(&self, is_pending: impl Fn(NodeId, &NodeReports, Moment) -> bool) {
         let find_from = |first: NodeId| {
             let now = self.now();
@@ -483,8 +486,8 @@ impl Acks {
         self.claim_with_ids(node, level, None)
     }
 
-    /// Like [`Acks::claim`], but a stream that `ids` lists as an earlier one is not a duplicate: the node has closed
-    /// it, and this process has not noticed yet.
+    /// Like [`Acks::claim`], but also takes the ids of the node's streams. If `ids` lists the evicted stream as an
+    /// earlier one, the node has already closed that stream, so it is not reported as a duplicate.
     pub(crate) fn claim_with_ids(
         self: &Arc<Self>,
         node: NodeId,
@@ -521,8 +524,8 @@ impl Acks {
         (StreamClaim { acks: self.clone(), node, stream, superseded }, duplicate)
     }
 
-    /// Whether the node has already replaced this stream. If so, its hello was delayed, and must not evict the newer
-    /// stream.
+    /// Whether the node has already replaced `stream` with a newer one. That happens if a hello is delayed, and such a
+    /// hello must not evict the newer stream.
     pub(crate) fn is_abandoned(&self, node: NodeId, stream: &StreamIds) -> bool {
         let inner = self.lock();
         let current = inner.rows.get(&node).and_then(|row| row.own.as_ref()).filter(|own| own.last.connected);
@@ -559,8 +562,8 @@ impl Acks {
 impl StreamClaim {
     /// Records the position that the node holds. It counts as durable only if it is published to readers.
     ///
-    /// If the node previously acknowledged a higher position, returns that: the node's disk was lost or restored from a
-    /// copy, or the node lied. The caller raises an alert, but the node may still catch up.
+    /// If the node previously acknowledged a higher position, returns the higher position. The node's disk was then
+    /// lost or restored from a copy, or the node lied. The caller raises an alert, but the node may still catch up.
     pub(crate) fn present(&self, held: Option<Position>, is_published: bool) -> Option<Position> {
         let mut inner = self.acks.lock();
         let Some(NodeReports { own: Some(own), highest, is_diverged, .. }) = inner.claimed_row(self) else {

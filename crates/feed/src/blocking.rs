@@ -1,5 +1,5 @@
-//! Bridges async and blocking code. Streams are async and pass disk work to [`Offload`]. That work waits for the
-//! store's async writers with [`block_on`].
+//! Bridges async and blocking code. Async streams pass disk work to [`Offload`], and blocking code waits for the
+//! storage layer's async writers with [`block_on`].
 
 use std::{
     pin::pin,
@@ -53,13 +53,14 @@ impl Wake for Unpark {
     }
 }
 
-/// Blocks this thread until `future` completes. If the store works inline, the first poll completes it.
+/// Blocks this thread until `future` completes. If storage runs without background threads, the first poll completes
+/// it.
 pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
     let waker = Waker::from(Arc::new(Unpark(thread::current())));
     let mut context = Context::from_waker(&waker);
 
-    // Once a tokio task has exhausted its budget, tokio's channels stay pending until the task yields. This thread
-    // would never yield.
+    // Opt out of tokio's cooperative budget. Once a task has exhausted it, channels stay pending until the task yields,
+    // which this thread never does.
     let mut future = pin!(unconstrained(future));
     loop {
         if let Poll::Ready(value) = future.as_mut().poll(&mut context) {

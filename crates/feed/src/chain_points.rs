@@ -29,7 +29,7 @@ const CHAIN_POINTS_MAX: usize = 1 << 20;
 /// The reason why a file of chain points does not decode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ChainPointsError {
-    /// It is another kind of file, or a newer Cinnabar wrote it.
+    /// The file is of another kind, or a newer Cinnabar wrote it.
     #[error("not a chain marks file: it does not begin with CINMARK1")]
     Format,
     /// The file is truncated or too long.

@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn changes_are_seen_once_and_never_missed() {
+    fn receiver_wakes_once_for_all_unseen_changes() {
         let changing = Changing::new(1);
         let mut changes = changing.changes();
         assert_eq!(changes.changed().now_or_never(), None);

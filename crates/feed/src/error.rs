@@ -39,11 +39,11 @@ pub enum VerifyError {
         "{got} belongs to a different generation than {have}; only a signed recovery of the control plane may change it"
     )]
     WrongGeneration { got: Position, have: Position },
-    /// The recovery key has not signed the beginning of this generation, or the statement does not fit.
+    /// The statement that begins this generation is missing, invalid, or not signed by the recovery key.
     #[error("generation {generation} is not trusted: {detail}")]
     UntrustedGeneration { generation: Generation, detail: String },
-    /// The other side follows another generation. Either a newer generation has replaced it, or it is newer itself and
-    /// has no signed statement to prove that. `at` is the position held here.
+    /// The upstream is in another generation: either an obsolete one, or a newer one for which it has no recovery key
+    /// signature. `at` is this edge's position.
     #[error(
         "the control node is in a different generation than this edge, which is at {at} ({detail}). The edge \
          keeps its state"
@@ -61,7 +61,7 @@ pub enum VerifyError {
     /// The change set's bytes do not have the hash that it states, or its changes do not have the stated Merkle root.
     #[error("wrong hash at {at}: {detail}")]
     WrongHash { at: Position, detail: String },
-    /// The change set breaks another rule of the chain.
+    /// The change set is invalid for a reason that has no variant of its own, such as an unsupported feature level.
     #[error("change set rejected at {at}: {detail}")]
     BadChangeSet { at: Position, detail: String },
     /// Change sets were followed by another kind of message instead of their signature.
@@ -78,7 +78,7 @@ pub enum VerifyError {
     WrongSignerSet { what: &'static str, at: Position, got: u32, want: u32 },
     #[error("{what} at {at}: the signature of node {signer} does not verify")]
     BadSignature { what: &'static str, at: Position, signer: NodeId },
-    /// The signer set does not descend from the pinned one.
+    /// No valid chain of signatures leads to this signer set from the one that the edge pinned when it joined.
     #[error("signer set {version} is not trusted: {detail}")]
     UntrustedSignerSet { version: u32, detail: String },
     /// The signed statement covers another position than that of the last change set.
@@ -107,8 +107,7 @@ pub enum VerifyError {
     SnapshotWhole { at: Position, detail: String },
     #[error("the snapshot at {got} is not newer than this edge's state at {have}")]
     SnapshotBack { got: Position, have: Position },
-    /// The other side has another chain hash at a position that both know, so two histories exist. `at` is the position
-    /// held here.
+    /// The upstream and this edge have different chain hashes at the same position. `at` is this edge's position.
     #[error(
         "fork: the control node and this edge have different histories at {at} ({detail}). The edge rejects \
          changes from this control node. Check if one of them was restored from an old backup"
@@ -203,36 +202,37 @@ pub enum FeedError {
     Revoked { peer: String, node: NodeId, retry_after_ms: u64 },
     #[error("cannot reach the control plane")]
     Dial(#[source] seams::DialError),
-    /// The edge log failed. It is unknown which entries are durable, so the core must be reopened.
+    /// The edge log failed. It is unknown which entries are durable, so the `FollowerCore` must be reopened.
     #[error("the edge log failed while it {operation}")]
     Log {
         operation: &'static str,
         #[source]
         source: Box<dyn Error + Send + Sync>,
     },
-    /// The table failed, and its large values are lost or unreadable. Reopening the core recovers them.
+    /// The on-disk table failed, and its large values are lost or unreadable. Reopening the `FollowerCore` recovers
+    /// them.
     #[error("the table failed while it {operation}")]
     Table {
         operation: &'static str,
         #[source]
         source: TableError,
     },
-    /// A snapshot file could not be written or read. If it was being received, all of it must be sent again. So this
-    /// core stops, and its owner opens a new one after a delay.
+    /// A snapshot file could not be written or read. A retry may have to download the whole snapshot again, so the
+    /// `FollowerCore` stops, and its owner reopens it after a delay.
     #[error("snapshot file: {operation} failed")]
     Snapshot {
         operation: &'static str,
         #[source]
         source: Box<dyn Error + Send + Sync>,
     },
-    /// One of the follower's other files failed, such as the mark.
+    /// I/O failed on one of the follower's other files, such as the high-water mark.
     #[error("{operation} failed")]
     Disk {
         operation: &'static str,
         #[source]
         source: io::Error,
     },
-    /// The thread that did blocking work panicked or was cancelled, and the core was lost with it.
+    /// The thread that did blocking work panicked or was cancelled, and the `FollowerCore` was lost with it.
     #[error("the replication thread exited unexpectedly")]
     Lost,
 }
@@ -250,7 +250,7 @@ impl FeedError {
         move |source| Self::Disk { operation, source }
     }
 
-    /// Whether the follower can continue with the same core after closing the stream.
+    /// Whether the follower can retry on a new stream without reopening its files.
     pub const fn retryable(&self) -> bool {
         !self.is_disk_failure() && !matches!(self, Self::Lost)
     }

@@ -6,7 +6,7 @@
 //! signatures arrive with the data. In both cases, streams share the encoded messages.
 //!
 //! **Invariants**
-//! 1. The tip of the window is the position of the state.
+//! 1. The window always ends at the position of the newest state.
 //! 2. A stream sees a change to nodes or keys no later than the change set that caused it: one lock covers both.
 //! 3. The owner never waits for a stream. It takes one short lock, and never waits for the signing lock.
 
@@ -46,8 +46,8 @@ use crate::{
 /// catching up need older ones.
 const CACHE_ENTRIES_MAX: usize = 32;
 
-/// An empty edge gets a snapshot instead of all change sets if the window is larger than this. A snapshot begins with
-/// 128 KiB of hashes, so it is not cheaper before that.
+/// The most bytes of change sets that an empty edge replays. Above this, it gets a snapshot. A snapshot begins with 128
+/// KiB of hashes, so it is no cheaper for a short history.
 const REPLAYED_BYTES_MAX: usize = 256 << 10;
 
 pub(crate) struct Fanout {
@@ -55,10 +55,11 @@ pub(crate) struct Fanout {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) offload: Arc<dyn Offload>,
     pub(crate) acks: Arc<Acks>,
-    /// `None` on a relay.
+    /// This control node's signing keys. `None` on a relay.
     signers: Option<Arc<Signers>>,
     inner: Mutex<Inner>,
-    /// Held while signing. A stream that needs the same signature waits 21 us instead of computing it again.
+    /// The cache of signatures. The lock is held while signing, so a stream that needs the same signature waits 21 us
+    /// instead of computing it again.
     signed: Mutex<SignedCache>,
     cuts: Cuts,
     /// Streams wait here for their turn to send a snapshot.
@@ -67,8 +68,8 @@ pub(crate) struct Fanout {
     catching_up: AtomicUsize,
     /// Wakes the streams when they have something to do.
     pub(crate) wake: Changing<()>,
-    /// Changes with the node registry and the settings. Every stream then checks if its node is revoked, even while it
-    /// waits for a send.
+    /// Signals a change to the node registry or the settings. Every stream then checks if its node is revoked, even
+    /// while it waits for a send.
     pub(crate) registry: Changing<()>,
 }
 
@@ -87,7 +88,7 @@ struct Inner {
     epochs_changed: Position,
 }
 
-/// A moment at which the control plane was alive.
+/// A heartbeat of the control plane, from which a checkpoint is made.
 struct Tick {
     point: SigningPoint,
     time: UnixMillis,
@@ -113,7 +114,7 @@ struct BatchRange {
 pub(crate) enum SignatureSource {
     /// This node signs when a stream needs it.
     Own,
-    /// No batch will end here, so the state root need not be computed.
+    /// The tip gets no signature. No batch can end there, so its state root need not be computed.
     Skipped,
     Received(Bytes),
 }
@@ -121,7 +122,7 @@ pub(crate) enum SignatureSource {
 /// The next step of a stream.
 pub(crate) struct Next {
     pub(crate) after: After,
-    /// The stream must handle these events before it sends `after`.
+    /// The counts of key, tick and relay path events. The stream must handle new events before it sends `after`.
     pub(crate) counters: EventCounters,
     pub(crate) head: Position,
 }
@@ -173,11 +174,12 @@ impl Fanout {
         })
     }
 
-    /// Restarts at `state`, without change sets that lead to it.
+    /// Replaces the whole state, for example after a snapshot, when the change sets that lead to `state` are not
+    /// available.
     pub(crate) fn replace(&self, state: &Propagated, signing: SignatureSource) {
         self.lock().ticks.clear();
 
-        // The window keeps its chain points, so that a subscriber with another history is still detected.
+        // The window keeps its old chain hashes, so that a subscriber on a fork is still detected.
         self.advance(&[], state, signing, &Touched::everything());
         self.restore_chain_points(generation_chain_point(state));
     }
@@ -292,7 +294,7 @@ impl Fanout {
         self.wake_streams();
     }
 
-    /// Notifies the streams that the path above this relay has changed.
+    /// Notifies the streams that the list of nodes between the control plane and this relay has changed.
     pub(crate) fn announce_path(&self) {
         self.lock().events.counters.path += 1;
         self.wake_streams();
@@ -331,7 +333,8 @@ impl Fanout {
         self.lock().window.restore_chain_points(chain_points);
     }
 
-    /// Returns the newest chain points up to a position, for an edge that gets there by a snapshot.
+    /// Returns the newest chain points (position and chain hash) up to `position`. They are sent with a snapshot, for
+    /// later fork detection.
     pub(crate) fn chain_points_until(&self, position: Position) -> Vec<ChainPoint> {
         self.lock().window.chain_points_until(position)
     }
@@ -355,7 +358,7 @@ impl Fanout {
         WindowHold(self)
     }
 
-    /// Returns the next step for a subscriber at the chain point `held`, which is `None` if it has no state.
+    /// Returns what to send next to a subscriber. `held` is its position and chain hash, or `None` if it has no state.
     pub(crate) fn find_next(&self, held: Option<ChainPoint>) -> Result<Next, CannotServe> {
         // A subscriber that holds nothing starts before the first change set, where the chain hash is zero.
         let (position, hash) = held.unwrap_or((Position::default(), Hash::ZERO));
@@ -443,8 +446,8 @@ impl Fanout {
         })
     }
 
-    /// Signs as this control node. A relay never gets here, because it has received a signature for each point that it
-    /// offers.
+    /// Signs as this control node. A relay never calls this, because it sends only data whose signature it has
+    /// received.
     fn sign<T: state::Statement>(&self, statement: T, point: SigningPoint) -> Bytes {
         let Some(signers) = &self.signers else { return Bytes::new() };
         signers.for_set(point.signer_set).sign(statement, self.options.node, point.signer_set).encode()
@@ -488,8 +491,8 @@ fn signing_point(state: &Propagated, signing: &SignatureSource) -> SigningPoint 
     }
 }
 
-/// Returns the beginning of the state's generation as a chain point. Two control planes that were recovered from the
-/// same backup differ in this chain point.
+/// Returns the position and chain hash at which the state's generation began. They differ between two control planes
+/// that were restored from the same backup, which reveals that fork.
 fn generation_chain_point(state: &Propagated) -> Option<ChainPoint> {
     let signed = read_generation_start(state, state.generation()).ok().flatten()?;
     Some((signed.statement.begins, signed.statement.chain_hash))

@@ -1,4 +1,5 @@
-//! The edge half: follow the chain, verify everything, and publish only what is durable.
+//! The edge's side of replication: it receives change sets, verifies them, and publishes them to readers once they are
+//! durable.
 //!
 //! A change passes through `stream.rs` (the async loop of a [`Follower`]), `core.rs` (the synchronous [`FollowerCore`])
 //! and `verify.rs`. `run.rs` chooses the upstream, and `failover.rs` decides when to leave it. `recovery.rs` runs at
@@ -56,7 +57,7 @@ pub struct CoreOptions {
     pub cluster: ClusterId,
     /// The root of trust: the edge accepts signatures from this signer set and its successors.
     pub anchor: Anchor,
-    /// The directory for the log, the snapshot files and the mark.
+    /// The directory for the log, the snapshot files and the high-water mark.
     pub dir: PathBuf,
     /// Decides which threads write the log and the table.
     pub drive: Drive,
@@ -71,10 +72,10 @@ pub struct CoreOptions {
     /// The highest feature level that this node accepts, at most that of the build. A batch or snapshot with a higher
     /// one is rejected.
     pub level_max: FeatureLevel,
-    /// Sealed values above this size are in the table and not in memory.
+    /// The largest encrypted value that is kept in memory. Larger ones are read from the on-disk table.
     pub inline_bytes_max: usize,
-    /// The edge keeps a chain point at each multiple of this revision. It must be the same as on control nodes
-    /// ([`WindowLimits`](crate::WindowLimits)).
+    /// The interval, in revisions, at which the edge keeps a chain hash for fork detection. It must be the same as on
+    /// control nodes ([`WindowLimits`](crate::WindowLimits)).
     pub chain_point_every: u64,
 }
 
@@ -99,7 +100,7 @@ impl CoreOptions {
 /// The dependencies of a [`FollowerCore`].
 pub struct CoreParts {
     pub clock: Arc<dyn Clock>,
-    /// The disk for the log, the snapshot files and the mark.
+    /// The disk for the log, the snapshot files and the high-water mark.
     pub disk: Arc<dyn Disk>,
     pub tables: Box<dyn Tables>,
     pub publish: Arc<dyn Publish>,
@@ -114,7 +115,8 @@ pub trait Publish: Send + Sync + 'static {
     /// Called with each checkpoint, from which the replica's age is measured.
     fn checkpoint(&self, seen: VerifiedCheckpoint);
 
-    /// Called with a verified state that cannot be stored. Until it is published, it must also allow each lookup.
+    /// Called with a verified state that cannot be stored. Until that state is published, a lookup must be allowed by
+    /// both it and the served state, so that revocations still take effect.
     fn restrict(&self, _newer: &Propagated) {}
 
     /// Called with a position that was verified in memory, for measurements. It is not durable or published yet.
@@ -128,8 +130,8 @@ pub struct VerifiedCheckpoint {
     pub position: Position,
     /// The time on the control plane's clock.
     pub time: UnixMillis,
-    /// `None` for a checkpoint that has just arrived. After a restart, the latest wall time recorded in the mark. If
-    /// the wall clock is behind it, the clock was set back, and the replica's age is unknown.
+    /// For a checkpoint restored from disk, the latest wall time recorded before the restart. `None` for one that has
+    /// just arrived. If the wall clock is behind this time, the clock was set back, and the replica's age is unknown.
     pub restored_wall: Option<UnixMillis>,
     /// A lower bound for the real time, even if the wall clock was ahead before the restart.
     pub passed: UnixMillis,
@@ -143,8 +145,8 @@ pub trait KeyReceiver: Send + Sync + 'static {
     /// Returns the epochs whose keys the node already has.
     fn held_epochs(&self) -> Vec<proto::KeyEpoch>;
 
-    /// Returns true if the node cannot open some values that it should serve from the published state. It acknowledges
-    /// nothing then.
+    /// Whether the node lacks a KEK that it needs to serve the published state. While it does, the follower
+    /// acknowledges nothing.
     fn lacks_epochs(&self) -> bool {
         false
     }

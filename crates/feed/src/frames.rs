@@ -42,7 +42,7 @@ use crate::Frame;
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(3);
 /// The server closes a stream after this many consecutive heartbeat intervals without a byte from the subscriber.
 const SILENT_PERIODS_MAX: u32 = 3;
-/// The largest message from a subscriber. A relay's hello lists the nodes below it.
+/// The size limit for a message from a subscriber. It is this large because a relay's hello lists all nodes below it.
 const UP_BYTES_MAX: usize = 2 << 20;
 /// The server waits this long for the subscriber to read the last message and hang up.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -104,7 +104,7 @@ impl<S: ByteStream> FrameServer<S> {
     }
 }
 
-/// Both halves of a link use the socket. They run in one task, so the lock is never contended.
+/// The socket that both halves of a link share. They run in one task, so the lock is never contended.
 type Shared<S> = Arc<Mutex<Socket<S>>>;
 
 /// The byte stream, and the rest of the frame that is being written to it.
@@ -130,9 +130,9 @@ impl<S: ByteStream> Socket<S> {
         self.length_written < LENGTH_BYTES || !self.body.is_empty()
     }
 
-    /// The previous frame must be completely written.
+    /// Sets the next frame to write. The previous frame must be completely written.
     fn begin_frame(&mut self, body: Bytes) {
-        // A body of 4 GiB cannot exist, and the other side would reject this length.
+        // Saturating is safe: no body reaches 4 GiB, and the peer would reject that length.
         self.length = u32::try_from(body.len()).unwrap_or(u32::MAX).to_be_bytes();
         self.length_written = 0;
         self.body = body;
@@ -185,7 +185,7 @@ impl<S: ByteStream> FrameWriter<S> {
         let mut body = Some(body);
         Box::pin(poll_fn(move |cx| {
             let mut socket = self.0.lock();
-            // A heartbeat, or a send that was cancelled, may have left a part of its frame.
+            // First finish any partly written frame, from a heartbeat or a cancelled send.
             if body.is_some() && socket.is_writing() {
                 ready!(socket.poll_finish_frame(cx)).map_err(to_link_closed)?;
             }
@@ -212,8 +212,8 @@ impl<S: ByteStream> SendHalf<Frame> for FrameWriter<S> {
 
 impl<S: ByteStream> Drop for FrameWriter<S> {
     fn drop(&mut self) {
-        // This completes immediately, unless the peer has stopped reading. The peer then notices when the socket
-        // closes.
+        // Poll the shutdown once. It completes immediately if the peer is still reading. Otherwise the peer notices
+        // when the socket closes.
         let _ = self.0.lock().poll_close(&mut Context::from_waker(Waker::noop()));
     }
 }
@@ -322,7 +322,8 @@ impl<S: ByteStream> FrameReader<S> {
             }
         }
 
-        // If writing fails, reading will too, but only after the messages that have arrived.
+        // Ignore a write error here. Reading will fail too, after it has returned the messages that have already
+        // arrived.
         if let Heartbeats::Send { is_due: is_due @ true } = &mut self.heartbeats {
             *is_due = self.socket.lock().poll_finish_frame(cx).is_pending();
         }

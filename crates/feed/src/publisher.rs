@@ -30,7 +30,7 @@ use crate::{
 #[derive(Clone, Debug)]
 pub struct PublisherOptions {
     pub cluster: ClusterId,
-    /// This node. The signer set lists the key of a control node under this id.
+    /// This node's id. The signer set lists a control node's key under its id.
     pub node: NodeId,
     pub window: WindowLimits,
     /// The approximate size of a message with change sets. It is exceeded only by a single larger change set.
@@ -45,8 +45,8 @@ pub struct PublisherOptions {
     pub turns_max: usize,
     /// The maximum number of open streams.
     pub subscribers_max: usize,
-    /// If set, a node without streams computes the root of a small state only at ticks. An edge that connects later
-    /// then catches up in fewer, longer batches.
+    /// If set, a node without subscribers computes the state root only once per tick, even for a small state. An edge
+    /// that connects later then catches up in fewer, longer batches.
     pub signs_at_ticks_only: bool,
 }
 
@@ -112,9 +112,9 @@ struct Applied {
     state: State,
     /// The change sets that lead from the fanout's state to `state`.
     pending: Vec<Arc<ChangeSet>>,
-    /// The monotonic time of the last release.
+    /// The monotonic time at which change sets were last passed to the streams.
     released_at: Option<Duration>,
-    /// Whether the fanout's state was released without its state root.
+    /// Whether the newest state was passed to the fanout without computing its state root.
     lacks_state_root: bool,
     tick: Option<PendingTick>,
     /// The monotonic time since which ticks have been too far from this node's clock. Each warning moves it into the
@@ -131,13 +131,14 @@ struct PendingTick {
 /// The batching delay grows by this much per stream. With few streams, a batch is too cheap to be worth a long wait.
 const DELAY_PER_STREAM: Duration = Duration::from_micros(500);
 
-/// The state root of a state with fewer records is cheap enough to compute even without streams.
+/// Below this many records, the state root is cheap enough to compute even without subscribers.
 const SMALL_STATE_RECORDS: usize = 10_000;
 
-/// This node signs no checkpoint for a tick that is further than this from its own clock.
+/// The largest difference between a tick's time and this node's clock at which the node still signs a checkpoint.
 const SKEW_MAX: Duration = Duration::from_secs(1);
 
-/// A node that starts or joins replays old ticks for up to this long, which needs no warning.
+/// How long checkpoints may be skipped before a warning is logged. A node that starts or joins replays old ticks, and
+/// skipping those is normal.
 const REPLAY_MAX: Duration = Duration::from_secs(10);
 const WARN_INTERVAL: Duration = Duration::from_secs(600);
 
@@ -188,14 +189,16 @@ impl Publisher {
         let mut applied = self.applied.lock();
         applied.state = state.clone();
         if sets.is_empty() {
-            // Only records for control nodes changed. A stream that lacks a key envelope retries at the next tick.
+            // Nothing that edges replicate has changed, so wake no stream. A stream that waits for a key envelope
+            // retries at the next tick.
             return;
         }
 
         let is_first = applied.pending.is_empty();
         applied.pending.extend_from_slice(sets);
 
-        // Streams read keys and revocations from the newest state, so such changes skip the batching delay.
+        // Changes to nodes, signers or key epochs skip the batching delay, because streams already read keys and
+        // revocations from the newest state.
         let touched = Touched::by(sets);
         if touched.has_registry() || touched.has_epochs() || self.remaining_delay(&applied).is_zero() {
             self.release(&mut applied);
@@ -252,7 +255,7 @@ impl Publisher {
             applied.lacks_state_root = !needs_root;
         }
 
-        // A checkpoint covers the state root too, so without one the tick stays pending.
+        // A checkpoint includes the state root, so the tick stays pending until the root is computed.
         if needs_root && let Some(tick) = applied.tick.take() {
             self.fanout.add_own_tick(&tick.state, tick.time);
         }
@@ -319,8 +322,8 @@ impl Publisher {
         }
     }
 
-    /// Signs the signer set that will follow the one in force at `state`. Returns none if that one does not list this
-    /// node.
+    /// Signs `next`, the successor of the current signer set in `state`. Returns `None` if the current set does not
+    /// list this node.
     pub fn sign_signer_set(
         &self,
         state: &State,
@@ -365,7 +368,8 @@ impl Publisher {
         &self.fanout.acks
     }
 
-    /// Returns the chain points. The owner keeps them across restarts.
+    /// Returns the old positions and chain hashes that are used to detect forks. The caller stores them across
+    /// restarts.
     pub fn chain_points(&self) -> Vec<(Position, Hash)> {
         self.fanout.chain_points()
     }

@@ -48,7 +48,8 @@ use crate::{
     fanout::{Fanout, SignatureSource, Touched},
 };
 
-/// No legitimate tree is deeper. The limit keeps a forged path small.
+/// The limit on nodes between the control plane and a relay. No legitimate tree is deeper, and the limit keeps a forged
+/// path small.
 const PATH_NODES_MAX: usize = 256;
 
 #[derive(Clone, Debug)]
@@ -67,7 +68,7 @@ impl RelayOptions {
 
 pub struct RelayParts {
     pub clock: Arc<dyn Clock>,
-    /// Plans snapshots and writes the relay's file.
+    /// Runs blocking work: preparing snapshots, and writing the file of downstream nodes' key envelopes.
     pub offload: Arc<dyn Offload>,
     pub disk: Arc<dyn Disk>,
 }
@@ -83,7 +84,7 @@ pub struct Relay {
 
 #[derive(Default)]
 struct Neighbours {
-    /// The path of the upstream. It is empty without a stream.
+    /// The nodes from the control plane down to this relay's upstream. Empty while the relay is disconnected.
     above: Vec<NodeId>,
     /// The number of open streams of each subscriber.
     children: BTreeMap<NodeId, usize>,
@@ -100,7 +101,8 @@ impl Relay {
         Arc::new(Self { fanout, neighbours: Mutex::default(), below, is_revoked: AtomicBool::new(false) })
     }
 
-    /// Returns the part that talks to the upstream. Give it to [`Follower::with_hook`](crate::Follower::with_hook).
+    /// Returns the hook through which the relay exchanges messages with its upstream. Pass it to
+    /// [`Follower::with_hook`](crate::Follower::with_hook).
     pub fn hook(self: &Arc<Self>) -> Box<dyn StreamHook> {
         Box::new(stream_hook::RelayHook::new(self.clone()))
     }
@@ -128,7 +130,7 @@ impl Relay {
         !self.neighbours.lock().above.is_empty()
     }
 
-    /// Restarts at a verified state, without change sets that lead to it.
+    /// Replaces the relay's whole state with a verified one, at startup or after a snapshot.
     pub(crate) fn replace(&self, state: &Propagated, signature: Bytes) {
         if !self.is_revoked.load(Ordering::Relaxed) {
             self.fanout.replace(state, SignatureSource::Received(signature));
@@ -161,7 +163,8 @@ impl Relay {
         Some(Child { relay: self, node })
     }
 
-    /// Whether this relay may follow an upstream with this path.
+    /// Whether this relay can replicate from an upstream without forming a loop. `path` lists the nodes from the
+    /// control plane down to that upstream.
     fn may_follow(&self, neighbours: &Neighbours, path: &[u64]) -> bool {
         let is_below = |node: NodeId| node == self.fanout.options.node || neighbours.children.contains_key(&node);
         let is_valid = path.len() < PATH_NODES_MAX && !path.iter().copied().map(NodeId::new).any(is_below);

@@ -50,21 +50,23 @@ use crate::{is_valid_signature, messages::hash_from_bytes};
 
 /// How often a control node requests a report from all nodes behind its relays.
 pub const ROLL_CALL_INTERVAL: Duration = Duration::from_secs(30);
-/// A response to an older challenge is ignored, and a node whose last response is older counts as disconnected.
+/// How long a challenge is valid. A later response to it is ignored, and a node that has responded to no valid
+/// challenge counts as disconnected.
 const CHALLENGE_TTL: Duration = Duration::from_secs(45);
 
-/// For domain separation: the node's key also signs TLS handshakes and certificate requests, which cannot begin with
-/// these bytes.
+/// The prefix of a report's signed bytes, for domain separation. The node's key also signs TLS handshakes and
+/// certificate requests, which cannot begin with these bytes.
 const LABEL: &[u8] = b"cinnabar node report 1\0";
 
-/// With these bounds, a message stays below 1 MiB.
+/// The most signed reports in one message. Together with the next four limits, it keeps a message below 1 MiB.
 const REPORTS_MAX: usize = 128;
 const ENDED_MAX: usize = 1000;
 const REPORT_BYTES_MAX: usize = 4096;
 const SIGNATURE_BYTES_MAX: usize = 1024;
 const CHALLENGE_BYTES_MAX: usize = 64;
 
-/// With these bounds, a message of 1,000 rows between control nodes stays well below gRPC's limit of 4 MiB.
+/// The most keepers in a node's report. Together with the text limits below, it keeps a message of 1,000 rows between
+/// control nodes well below gRPC's limit of 4 MiB.
 pub(crate) const KEEPERS_MAX: usize = 8;
 pub(crate) const KEEPER_NAME_BYTES_MAX: usize = 64;
 pub(crate) const KEEPER_PROBLEM_BYTES_MAX: usize = 300;
@@ -139,7 +141,8 @@ fn verify_report(
         return Ok(false);
     };
 
-    // Around a key replacement, honest nodes disagree about the current key.
+    // Ignore a report that names another key than the registered one. It need not be forged: during a key replacement,
+    // honest nodes disagree about the current key.
     if ![0, types::abbreviate_key(&record.public_key)].contains(&signed.key_id) {
         return Ok(false);
     }

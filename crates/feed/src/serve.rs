@@ -35,7 +35,7 @@ pub use self::{
 };
 use crate::{Frame, messages::LAST_POSITION};
 
-/// A rejection may wait this long for a subscriber that does not read.
+/// How long to try to send a rejection to a subscriber that is not reading.
 const REJECTION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Serves one subscriber until it disconnects or is rejected. To stop earlier, drop the future: the subscriber sees the
@@ -74,17 +74,17 @@ async fn send_rejection(sender: &mut Sender, source: &Source, node: NodeId, kind
 
     let proof = if kind == RefusedKind::Revoked { source.prove_revocation(node).await } else { None };
     let retry_after_ms = match kind {
-        // A node that gets no proof should retry soon.
+        // Without a signed revocation, the node cannot trust this rejection, so let it retry soon.
         RefusedKind::Revoked if proof.is_none() => 10_000,
-        // If the evicted process is alive, its reconnection proves that it has a clone.
+        // Let the evicted process reconnect at once. If it does, that proves that two machines share the identity.
         RefusedKind::Duplicate if !source.fanout().acks.row(node).is_some_and(|row| row.is_cloned) => 0,
         _ => retry_after(kind),
     };
     let rejected =
         proto::Refused { kind: kind.into(), message: message.to_owned(), retry_after_ms, ..proof.unwrap_or_default() };
 
-    // The stream's permit is already released, so do not wait long. If the subscriber is gone or does not read,
-    // only this node's log shows the rejection.
+    // This stream no longer counts towards the subscriber limit, so do not wait long. If the subscriber is gone or does
+    // not read, only this node's log shows the rejection.
     sender.send_last(Message::Refused(rejected), REJECTION_TIMEOUT).await;
     metrics::counter!("cinnabar_feed_subscribers_refused_total", "kind" => kind.as_str_name()).increment(1);
 }
@@ -138,7 +138,7 @@ async fn serve(
     Err(end)
 }
 
-/// Sends this node's head and newest checkpoint to a node that is comparing its upstreams.
+/// Sends this node's newest position and checkpoint to a node that is comparing its upstreams.
 async fn respond_to_probe(sender: &mut Sender, source: &Source) -> Result<(), ServeEnd> {
     sender.send(Message::Welcome(source.make_welcome())).await?;
     match source.fanout().find_checkpoint(LAST_POSITION, 0) {

@@ -42,7 +42,7 @@ pub struct SigningKey(ed25519_dalek::SigningKey);
 /// The reason why the bytes of a signing key's file were rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum SigningKeyError {
-    /// It is another kind of file, or a newer Cinnabar wrote it.
+    /// The file is of another kind, or a newer Cinnabar wrote it.
     #[error("not a signing key file: it does not begin with CINSIGN1")]
     Format,
     /// The file is truncated or too long.
@@ -114,7 +114,7 @@ impl SigningKey {
     }
 }
 
-/// Signs the next signer set as a member of the one in force.
+/// Signs the next signer set as a member of the current set.
 pub fn sign_signer_set(key: &SigningKey, node: NodeId, cluster: ClusterId, next: &SignerSetRecord) -> SetSignature {
     SetSignature { signer: node, signature: key.sign_bytes(&next.signing_bytes(cluster)).to_vec() }
 }
@@ -158,9 +158,9 @@ fn is_signed_by(key: &VerifyingKey, bytes: &[u8], signature: &[u8]) -> bool {
 /// An edge's trust anchor: the hash of a signer set, and the recovery key if the edge knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Anchor {
-    /// The SHA-256 of [`SignerSetRecord::signing_bytes`], which include the cluster's id. It is the first signer set of
-    /// the cluster, or a later one that was in force when the edge was enrolled. The edge follows the sets from this
-    /// one on.
+    /// The hash of the cluster's first signer set, or of the set that was current when the edge enrolled. The edge
+    /// trusts this set and its successors. The hash is the SHA-256 of [`SignerSetRecord::signing_bytes`], which include
+    /// the cluster's id.
     pub first_signer_set: Hash,
     /// The Ed25519 public key that signs the beginning of a new generation. If there is none, the edge pins the key
     /// that its first verified state names.
@@ -168,7 +168,7 @@ pub struct Anchor {
 }
 
 impl Anchor {
-    /// Pins `set`, and no recovery key.
+    /// Creates an anchor that trusts `set` and has no recovery key.
     pub fn from_signer_set(cluster: ClusterId, set: &SignerSetRecord) -> Self {
         Self { first_signer_set: set.hash(cluster), recovery: None }
     }
@@ -221,7 +221,7 @@ pub(crate) struct Trust {
     /// in it: they may have signed the next set while they were trusted, and an edge that joins later must be able to
     /// check that.
     set: Option<Arc<SignerSetRecord>>,
-    /// The parsed keys of `set`. Parsing one costs a tenth of a verification.
+    /// The parsed keys of `set`. They are cached because parsing one costs a tenth of a signature verification.
     keys: Arc<[VerifyingKey]>,
     /// The generation of `set`.
     generation: Generation,
@@ -358,8 +358,8 @@ impl Trust {
         })
     }
 
-    /// Returns the set at which the generation of `state` starts for this edge: the one that the signed statement
-    /// names, or the pinned one.
+    /// Returns the first signer set that this edge trusts in the generation of `state`: the set that the recovery key
+    /// signed for, or the set in the trust anchor.
     fn find_starting_set(&self, state: &Propagated) -> Result<SignerSetRecord, VerifyError> {
         let generation = state.generation();
         let untrusted = |detail: &str| VerifyError::UntrustedGeneration { generation, detail: detail.into() };
@@ -387,7 +387,7 @@ impl Trust {
             .ok_or_else(|| untrusted("its initial signer set does not match the set signed by the recovery key"))
     }
 
-    /// Finds the pinned set among the sets of version `first` and later.
+    /// Finds the signer set whose hash is in the trust anchor, among the sets of version `first` and later.
     fn find_pinned_set(&self, state: &Propagated, first: u32) -> Result<SignerSetRecord, VerifyError> {
         let reject = |detail: &str| VerifyError::UntrustedSignerSet { version: first, detail: detail.into() };
         let mut sets = (first..=u32::MAX).map_while(|version| signer_set_at(state, version)).peekable();
@@ -405,7 +405,8 @@ impl Trust {
         })
     }
 
-    /// Whether `verify` already has the right set for a signature made at `at` under this version.
+    /// Whether the trusted signer set has version `signer_set` and belongs to the generation of `at`, so that `verify`
+    /// can already check such a signature.
     pub(crate) fn knows(&self, at: Position, signer_set: u32) -> bool {
         at.generation == self.generation && self.set.as_ref().is_some_and(|set| set.version == signer_set)
     }
@@ -487,7 +488,8 @@ pub fn anchor_by_recovery_key(
     let anchor = Anchor { recovery: Some(recovery), ..Anchor::from_signer_set(cluster, &first) };
 
     if let Some(signed) = read_generation_start(state, state.generation())? {
-        // This does not compare the first set with the statement. Each later check with the anchor does that.
+        // Check only the statement's signature. Whether `first` matches the statement is checked each time the anchor
+        // is used.
         return verify_generation(cluster, &recovery, &signed).map(|()| anchor);
     }
 
@@ -619,7 +621,7 @@ mod tests {
     }
 
     #[test]
-    fn successor_requires_threshold_of_distinct_previous_members() {
+    fn next_signer_set_needs_signatures_from_enough_distinct_current_members() {
         let first = set(1, 2, &[1, 2, 3]);
         let cases: [(&str, SignerSetRecord, bool); 7] = [
             ("two members", signed_by(set(2, 1, &[4]), &[1, 3]), true),

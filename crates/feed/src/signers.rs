@@ -14,7 +14,8 @@ use crate::{
 pub struct Signers {
     first: Arc<SigningKey>,
     added: Mutex<Vec<Arc<SigningKey>>>,
-    /// A batch for a lagging edge may end under an earlier signer set.
+    /// This node's key in each version of the signer set. Old versions are kept, because a batch for a lagging edge may
+    /// need a signature under one of them.
     by_set: Mutex<BTreeMap<u32, Arc<SigningKey>>>,
 }
 
@@ -23,7 +24,7 @@ impl Signers {
         Self { first: Arc::new(key), added: Mutex::default(), by_set: Mutex::default() }
     }
 
-    /// Call this before a signer set lists the key.
+    /// Adds a signing key. Call this before a signer set lists the key.
     pub fn add(&self, key: SigningKey) {
         self.added.lock().push(Arc::new(key));
     }

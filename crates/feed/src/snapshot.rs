@@ -38,7 +38,7 @@ use crate::{
     sign::{Anchor, Trust},
 };
 
-/// One immutable state at a signed position, divided into chunks. All streams that send it share it.
+/// A snapshot that is ready to send: one immutable state at a signed position, divided into chunks. Streams share it.
 pub struct Cut {
     state: Propagated,
     signed: Bytes,
@@ -101,7 +101,7 @@ impl Cut {
         &self.state
     }
 
-    /// The position that a subscriber must hold to use this snapshot, or none if it is complete.
+    /// For a delta snapshot, the position that a subscriber must have to use it. `None` for a full snapshot.
     pub const fn base(&self) -> Option<Position> {
         self.base
     }
@@ -116,7 +116,7 @@ impl Cut {
             && [0, self.chunks()].contains(&begun.chunks)
     }
 
-    /// Returns the message that announces the chunks from `first_chunk` on. The caller adds the chain points.
+    /// Returns the snapshot's header, which announces the chunks from `first_chunk` on. The caller fills in `marks`.
     pub fn begin(&self, first_chunk: u32) -> proto::SnapshotBegin {
         proto::SnapshotBegin {
             position: Some(self.position().into()),
@@ -193,15 +193,17 @@ pub struct SnapshotBuilder {
     /// The memory used by the records so far.
     bytes: u64,
     bytes_max: u64,
-    /// The chain points that the sender added.
+    /// The old positions and chain hashes that the sender attached for fork detection.
     chain_points: Vec<ChainPoint>,
 }
 
 impl SnapshotBuilder {
-    /// Begins a snapshot, or continues `before` if it is the same one. This compares the signed statement with the
-    /// bucket hashes. It checks the signature only if the signer set is known already. The caller always checks the
-    /// signature at the end, when the signer set inside the snapshot is proven too. Records may take at most
+    /// Begins to receive a snapshot, or resumes `before` if it is the same snapshot. Records may take at most
     /// `bytes_max` of memory.
+    ///
+    /// Checks the bucket hashes against the signed statement, and checks the signature if its signer set is already
+    /// known. The caller must always check the signature at the end, once it can verify the signer set inside the
+    /// snapshot.
     pub(crate) fn begin(
         begin: &proto::SnapshotBegin,
         held: &Propagated,
@@ -267,8 +269,8 @@ impl SnapshotBuilder {
         }
     }
 
-    /// Begins as an edge that holds nothing and trusts no signer yet. Callers can then check chunks without a stream,
-    /// but their origin is not verified.
+    /// Begins to receive a snapshot without a replica or any trusted signer. Callers can then check chunks without a
+    /// stream, but the snapshot's signature is not verified.
     ///
     /// # Errors
     /// [`VerifyError`] if the first message contradicts itself or belongs to another cluster.
@@ -285,7 +287,8 @@ impl SnapshotBuilder {
         self.head.position
     }
 
-    /// Returns the chain points that the sender added. They are not signed, so they only help to detect a fork.
+    /// Returns the old positions and chain hashes that the sender attached. They are not signed, so they only help to
+    /// detect a fork.
     pub(crate) fn chain_points(&self) -> Vec<ChainPoint> {
         self.chain_points.clone()
     }

@@ -1,19 +1,19 @@
 //! The newest change sets, kept in memory for subscribers that are only a little behind.
 //!
 //! The window holds change sets with consecutive revisions, as encoded bytes that all streams share. It does not keep
-//! the decoded records, because old values would then be in memory twice. Some change sets also have the state root
-//! that followed them. A signed statement needs it, so a batch can end only there. A relay cannot sign, so its window
-//! keeps the signed statement that came with those change sets.
+//! the decoded records, because old values would then be in memory twice. For some change sets it also has the
+//! resulting state root. A batch's signature covers the state root, so a batch can end only at one of these change
+//! sets. A relay cannot sign, so its window keeps the signed statements that it received.
 //!
-//! The window also keeps *chain points*, which are pairs of revision and chain hash. They reveal an edge with a
-//! different history, however far behind it is. Every 1,024th revision has a chain point, which is kept forever. From
-//! the start of a window up to the next such chain point, every revision has one, because that is where the history of
-//! a control node that was restored from a disk copy diverges from the edges'.
+//! The window also keeps *chain points*, which are pairs of revision and chain hash. They reveal an edge on a fork,
+//! however far behind it is. Every 1,024th revision has a *regular* chain point, which is kept forever. After a window
+//! starts, every revision up to the next regular chain point gets one too (a *dense run*). If a control node was
+//! restored from a disk copy, its history diverges from the edges' in that range.
 //!
 //! **Invariants**
 //! 1. The change sets form one chain: each names the hash of the one before, and the last one's hash is that of the
 //!    tip.
-//! 2. The window never exceeds its limits, except that the newest applied run stays until it is old.
+//! 2. The window stays within its limits. Only the change sets of the last push may exceed them, until they expire.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -33,21 +33,22 @@ pub struct WindowLimits {
     /// This many bytes of the newest change sets are kept regardless of age, so that an edge that was offline needs no
     /// snapshot.
     pub bytes_kept: usize,
-    /// Other change sets are dropped at this age, unless a subscriber is catching up.
+    /// Change sets beyond `bytes_kept` are dropped at this age. They are kept longer while a subscriber is catching up.
     pub age_max: Duration,
-    /// The window keeps a chain point for each multiple of this revision. A chain point takes about 48 bytes.
+    /// The interval, in revisions, at which a chain hash is kept for fork detection. Each takes about 48 bytes.
     pub chain_point_every: u64,
 }
 
-/// Control nodes and edges keep a chain point for each multiple of this revision: 47 KB per million revisions.
+/// The interval at which control nodes and edges keep a chain hash for fork detection. That takes 47 KB per million
+/// revisions.
 pub(crate) const CHAIN_POINT_INTERVAL_REVISIONS: u64 = 1024;
 
-/// A new window keeps a chain point for every revision up to the next regular chain point. It keeps this many of these
-/// dense runs of chain points.
+/// How many *dense runs* are kept for fork detection. A dense run has the chain hash of every revision from the start
+/// of a window to the next multiple of `chain_point_every`.
 const DENSE_RUNS_KEPT: usize = 16;
 
-/// An edge can verify nothing of a batch before its end. If the next point for a signature is further away than this,
-/// it gets a snapshot.
+/// The most bytes of change sets that are sent under one signature, because an edge must buffer them unverified until
+/// it arrives. A subscriber that would need more gets a snapshot.
 const UNSIGNED_BYTES_MAX: usize = 16 << 20;
 
 impl Default for WindowLimits {
@@ -64,37 +65,37 @@ impl Default for WindowLimits {
 
 /// What follows a subscriber's position.
 pub(crate) enum After {
-    /// The change sets that follow. They end at the newest point where a batch can be signed and that the byte limit
-    /// allows.
+    /// The next change sets to send: as many as fit the byte limit, ending at a position that can be signed.
     Tail(Tail),
-    /// The position is the tip, so nothing follows.
+    /// The subscriber is up to date.
     Current,
     /// The window no longer has the next change set, so the subscriber needs a snapshot.
     Behind,
-    /// The position is newer than the tip, so this node is the one that lags.
+    /// The subscriber is ahead of this node.
     Ahead,
     /// This node has another hash for the position, so two histories exist.
     Fork,
     OtherGeneration,
 }
 
-/// Consecutive change sets that end where a batch can be signed.
+/// The next change sets for a subscriber. They end at a position whose state root is known, so they can be signed as a
+/// batch.
 pub(crate) struct Tail {
     /// The encoded change sets in order, without a gap; at least one.
     pub(crate) sets: Vec<Bytes>,
-    /// The point that the signed statement covers.
+    /// The position and hashes after the last change set, which the batch's signature covers.
     pub(crate) end: SigningPoint,
     /// The signed statement, if this node has received one.
     pub(crate) signature: Option<Bytes>,
 }
 
-/// A point of the chain at which a batch can be signed, with the values that the signed statement covers.
+/// A position at which a batch can end, with the hashes that the batch's signature covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SigningPoint {
     pub(crate) position: Position,
     pub(crate) chain_hash: Hash,
     pub(crate) state_root: Hash,
-    /// The version of the signer set in force there.
+    /// The version of the signer set that is current at `position`.
     pub(crate) signer_set: u32,
 }
 
@@ -112,21 +113,21 @@ struct Entry {
     previous: Hash,
     hash: Hash,
     encoded: Bytes,
-    /// Set only for the last change set of an applied run, and only if this node may sign.
+    /// Set if a batch can end at this change set: it was the last of a push, and this node may sign.
     signable: Option<Signable>,
-    /// The signed statement that a relay has received for this point.
+    /// On a relay, the signed statement that it received for this position.
     signature: Option<Bytes>,
     time: UnixMillis,
 }
 
-/// Not synchronised: the owner must hold a lock around it.
+/// The buffer of recent change sets. It is not synchronised, so the owner must hold a lock around it.
 pub(crate) struct Window {
     limits: WindowLimits,
     entries: VecDeque<Entry>,
     bytes: usize,
     tip: SigningPoint,
     chain_points: BTreeMap<Revision, Hash>,
-    /// Every revision up to this one gets a chain point.
+    /// The chain hash of every revision up to this one is added to `chain_points`.
     dense_until: u64,
 }
 
@@ -139,13 +140,15 @@ impl Window {
         window
     }
 
-    /// Adds applied change sets. `tip` describes the state after the last of them. If they do not continue the window,
-    /// it restarts with them. That happens after a snapshot was installed, or when consensus replays its log.
+    /// Adds applied change sets. `tip` describes the state after the last of them. If they do not follow the newest
+    /// buffered change set, the buffer is cleared first. That happens after a snapshot was installed, or when consensus
+    /// replays its log.
     ///
     /// A batch can end at `tip` only if `may_sign` is true.
     pub(crate) fn push(&mut self, sets: &[Arc<ChangeSet>], tip: SigningPoint, may_sign: bool) {
         if tip.position.generation != self.tip.position.generation {
-            // The chain points belong to the old generation, and its revisions name other change sets.
+            // Drop the old generation's chain hashes, because the same revisions stand for other change sets in the new
+            // one.
             self.chain_points.clear();
         }
 
@@ -218,7 +221,7 @@ impl Window {
         }
     }
 
-    /// Returns the newest two regular chain points at or before a position, oldest first.
+    /// Returns the two newest chain hashes at multiples of `chain_point_every`, up to `position`, oldest first.
     pub(crate) fn chain_points_until(&self, position: Position) -> Vec<(Position, Hash)> {
         let generation = position.generation;
         if generation != self.tip.position.generation {
@@ -227,7 +230,8 @@ impl Window {
 
         let every = self.limits.chain_point_every.max(1);
         let until = self.chain_points.range(..=position.revision).rev();
-        // All control nodes have the regular chain points. The dense ones exist only on this node.
+        // Use only multiples of `every`, because all control nodes keep those hashes. The others exist only on this
+        // node.
         let sparse = until.filter(|(revision, _)| revision.get().is_multiple_of(every)).take(2);
 
         let mut chain_points: Vec<_> =
@@ -236,7 +240,7 @@ impl Window {
         chain_points
     }
 
-    /// Returns the newest position and the values that a signed statement there covers.
+    /// Returns the newest position, with its chain hash, state root and signer set.
     pub(crate) fn tip(&self) -> SigningPoint {
         self.tip
     }
@@ -246,7 +250,8 @@ impl Window {
         self.bytes
     }
 
-    /// Returns all chain points, oldest first. The owner keeps them across restarts.
+    /// Returns all positions and chain hashes that are kept for fork detection, oldest first. The caller stores them
+    /// across restarts.
     pub(crate) fn chain_points(&self) -> impl Iterator<Item = (Position, Hash)> {
         let generation = self.tip.position.generation;
         self.chain_points.iter().map(move |(revision, hash)| (Position::new(generation, *revision), *hash))
@@ -262,8 +267,8 @@ impl Window {
         }
     }
 
-    /// Returns what follows `position`, if `hash` is the chain hash there. The change sets have about `bytes_max` bytes
-    /// at most, but always reach at least the first point where a batch can be signed.
+    /// Returns what to send to a subscriber that is at `position` with the chain hash `hash`. Change sets are limited
+    /// to about `bytes_max` bytes, but always extend to the first position that can be signed.
     pub(crate) fn after(&self, position: Position, hash: Hash, bytes_max: usize) -> After {
         // A subscriber that holds nothing may start in any generation.
         let is_empty = position.revision == Revision::new(0) && hash == Hash::ZERO;
@@ -305,7 +310,7 @@ impl Window {
         let mut end = None;
         for (index, entry) in (skip..).zip(self.entries.range(skip.min(self.entries.len())..)) {
             bytes += entry.encoded.len();
-            // The tail may exceed `bytes_max` to reach its first signing point.
+            // A batch must end at a position that can be signed, so it may exceed `bytes_max` to reach the first one.
             let limit = if end.is_some() { bytes_max } else { UNSIGNED_BYTES_MAX };
             if bytes > limit {
                 break;
@@ -349,8 +354,8 @@ impl Window {
         }
     }
 
-    /// Adds a chain point for the tip, and makes [`Window::add_chain_point_if_due`] add one for each revision up to the
-    /// next regular chain point. It drops the oldest dense runs if there are too many.
+    /// Starts a dense run: keeps the tip's chain hash, and makes [`Window::add_chain_point_if_due`] keep that of every
+    /// revision up to the next multiple of `chain_point_every`. Drops the oldest such runs if there are too many.
     fn begin_at_tip(&mut self) {
         let every = self.limits.chain_point_every.max(1);
         let tip = self.tip.position.revision.get();
@@ -364,7 +369,8 @@ impl Window {
         self.add_chain_point_if_due(self.tip.position, self.tip.chain_hash);
     }
 
-    /// `every` is the distance between regular chain points.
+    /// Drops the chain hashes between multiples of `every`, except in the newest `DENSE_RUNS_KEPT` intervals that have
+    /// any.
     fn drop_old_dense_runs(&mut self, every: u64) {
         let mut runs: Vec<u64> = self
             .chain_points

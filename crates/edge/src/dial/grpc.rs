@@ -52,8 +52,8 @@ enum Down {
 }
 
 impl Down {
-    /// Closes the stream after a gRPC error. A control node of the first release reports a revocation as a status,
-    /// without proof, and the follower then tries another control node.
+    /// Closes the stream after a gRPC error. A control node of the first release reports a revocation as an unsigned
+    /// gRPC status. The follower cannot verify that, so it tries another control node.
     fn close(&mut self, status: &Status) -> Result<SubscribeDown, LinkClosed> {
         *self = Self::Closed;
 

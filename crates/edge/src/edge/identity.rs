@@ -18,7 +18,7 @@ pub(super) struct NodeIdentity {
     pub(super) cluster: ClusterId,
     pub(super) node: NodeId,
     pub(super) tls: TlsIdentity,
-    /// For the lookup listeners.
+    /// The TLS configuration of the lookup listeners.
     pub(super) server_tls: ServerTls,
     pub(super) signer: Arc<NodeSigner>,
     pub(super) peers: Peers,
@@ -49,7 +49,7 @@ pub(super) struct PeerTls {
 }
 
 impl PeerTls {
-    /// Upstreams are verified against the registry in the served state.
+    /// Loads the TLS configurations. They verify upstreams against the node registry in the served state.
     pub(super) fn load(
         config: &EdgeConfig,
         identity: &NodeIdentity,

@@ -60,7 +60,7 @@ fn chain(epochs: &[&KekEpochRecord]) -> Propagated {
 }
 
 #[test]
-fn envelope_is_unused_until_epoch_is_announced() {
+fn envelope_is_unused_until_its_epoch_appears_in_state() {
     let node = Node::new();
     let (envelope, record) = node.epoch(1, KekState::Active);
     let keys = node.start();
@@ -76,7 +76,7 @@ fn envelope_is_unused_until_epoch_is_announced() {
 }
 
 #[test]
-fn envelope_for_announced_epoch_is_opened_and_persisted_immediately() {
+fn envelope_for_known_epoch_is_opened_and_persisted_immediately() {
     let node = Node::new();
     let (envelope, record) = node.epoch(1, KekState::Active);
     let keys = node.start();
@@ -125,7 +125,7 @@ fn invalid_envelope_is_rejected_without_blocking_valid_one() {
 }
 
 #[test]
-fn destroyed_epoch_is_removed_from_ring_and_disk() {
+fn destroyed_epoch_is_removed_from_key_ring_and_disk() {
     let node = Node::new();
     let (first, record) = node.epoch(1, KekState::Retired);
     let (second, active) = node.epoch(2, KekState::Active);
@@ -177,7 +177,7 @@ fn destroyed_epoch_files_are_removed_even_if_unreadable() {
 }
 
 #[test]
-fn forgotten_keys_are_erased_and_new_envelopes_ignored() {
+fn revoked_edge_erases_keys_and_ignores_new_envelopes() {
     let node = Node::new();
     let (first, record) = node.epoch(1, KekState::Retired);
     let (second, active) = node.epoch(2, KekState::Active);
@@ -195,7 +195,7 @@ fn forgotten_keys_are_erased_and_new_envelopes_ignored() {
 }
 
 #[test]
-fn waiting_envelopes_are_bounded() {
+fn number_of_envelopes_waiting_for_their_epoch_is_limited() {
     let node = Node::new();
     let keys = node.start();
     let (envelope, _) = node.epoch(1, KekState::Active);

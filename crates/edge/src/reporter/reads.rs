@@ -15,7 +15,7 @@ use super::Reporter;
 const REPORTED_MAX: usize = 1000;
 
 pub(crate) fn start(jobs: &Jobs, reporter: Reporter, lookup: Arc<Lookup>, interval: Duration) {
-    // A long pause would keep `job_failing` raised after an outage has ended.
+    // Cap the backoff at a minute. A longer one would keep the `job_failing` alert raised after an outage has ended.
     let backoff = Backoff::new(Duration::from_secs(10), interval.min(Duration::from_secs(60)));
 
     let job = Job { backoff, ..Job::new("report_holders", Duration::from_secs(1)) };

@@ -17,7 +17,7 @@ use wire::internal::{self, reads_client::ReadsClient};
 use super::Reporter;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// Used while there is no rollout, or no control node responds.
+/// The poll interval while there is no rollout, or no control node responds.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The backoff for repeating unchanged reports. Each repeat costs a control node a handshake.
 const REPEAT: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(60));
@@ -36,7 +36,8 @@ struct HealthJob {
 }
 
 pub(crate) fn start(jobs: &Jobs, reporter: Reporter, serving: Arc<Serving>, entropy: Arc<dyn Entropy>) {
-    // Each run also times the soak, and may find a new failure. So only repeated reports back off.
+    // The job's own backoff does not grow, because each run also measures the soak time and may find a new failure.
+    // Repeated reports have a separate backoff.
     let job = Job {
         backoff: Backoff::new(IDLE_POLL_INTERVAL, IDLE_POLL_INTERVAL),
         ..Job::new("report_rollout_health", IDLE_POLL_INTERVAL)
@@ -95,7 +96,8 @@ impl HealthJob {
         } else if reports.evidence.is_empty() {
             self.backoff.next_pause()
         } else {
-            // Evidence must be refreshed. It expires so that the control plane notices a dead edge.
+            // Resend rollout evidence at a fixed interval, because the control plane lets it expire in order to notice
+            // a dead edge.
             evidence_interval
         }
     }

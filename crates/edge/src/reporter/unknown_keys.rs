@@ -9,7 +9,7 @@ use wire::internal::{UnknownKeysReport, usage_client::UsageClient};
 
 use super::{Reporter, ignore_unimplemented};
 
-/// Unauthenticated clients can cause reports, so their rate is limited.
+/// The minimum time between two reports. It is needed because unauthenticated clients can trigger them.
 const PAUSE_AFTER_REPORT: Duration = Duration::from_secs(5);
 
 pub(crate) fn start(jobs: &Jobs, reporter: Reporter, serving: Arc<Serving>) {
@@ -17,7 +17,8 @@ pub(crate) fn start(jobs: &Jobs, reporter: Reporter, serving: Arc<Serving>) {
     jobs.start(job, (reporter, serving), |(reporter, serving)| step(send_if_due(reporter, serving)));
 }
 
-/// A failed report is not kept, because the client's next attempt causes another.
+/// Reports the issuers whose keys seem outdated. A failed report is not retried, because the client's next attempt
+/// triggers another.
 async fn send_if_due(reporter: &Reporter, serving: &Serving) -> JobResult {
     let issuers: Vec<String> = serving.take_outdated_issuers().into_iter().map(Into::into).collect();
     if issuers.is_empty() {

@@ -60,7 +60,7 @@ fn epoch() -> KekEpoch {
     KekEpoch::new(1)
 }
 
-/// All tests of this process share one recorder.
+/// Returns the metrics recorder, which all tests of this process share.
 fn metrics() -> Metrics {
     static METRICS: OnceLock<Metrics> = OnceLock::new();
     METRICS.get_or_init(|| init_metrics().unwrap()).clone()
@@ -74,9 +74,9 @@ pub(crate) struct TestCluster {
     ring: KeyRing,
     dek: Option<MintedDek>,
     publisher: Arc<Publisher>,
-    /// Rejects subscriptions with the status "revoked" but no proof, as control nodes of the first release do.
+    /// If set, subscriptions are rejected with an unsigned "revoked" status, as by control nodes of the first release.
     pub(crate) rejecting: Arc<AtomicBool>,
-    /// Sends no envelopes, as if none existed for the edge yet.
+    /// If set, no envelopes are sent, as if none existed for the edge yet.
     pub(crate) withholding: Arc<AtomicBool>,
     tls: ServerTls,
     address: SocketAddr,
@@ -224,7 +224,7 @@ impl TestCluster {
         self.publisher.acks()
     }
 
-    /// Advances log time and publishes a checkpoint of it.
+    /// Advances the control plane's time and publishes a checkpoint.
     pub(crate) fn tick(&mut self) {
         let stamp = self.clock.wall();
         let principal = Principal::Node { node: CONTROL };

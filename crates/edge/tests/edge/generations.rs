@@ -6,7 +6,7 @@ use crate::{
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn edge_follows_restore_only_if_signed_by_recovery_key() {
+async fn edge_requires_recovery_key_signature_to_follow_restored_cluster() {
     let mut cluster = TestCluster::start().await;
     let edge = cluster.edge().await;
     cluster.write("GREETING", "of yesterday");
@@ -31,7 +31,7 @@ async fn edge_follows_restore_only_if_signed_by_recovery_key() {
     );
     cluster.stop().await;
 
-    // The operator restores it with the recovery key.
+    // The operator restores the backup with the recovery key.
     let begun = cluster.recover(&yesterday, &recovery_key());
     cluster.serve().await;
     cluster.tick();

@@ -128,8 +128,8 @@ async fn edge_counts_for_receipts_only_once_it_has_the_kek() {
     cluster.write("GREETING", "hello");
     let position = cluster.bind("API_KEY", "GREETING");
 
-    // The first time, the position comes with the stream. The second time, the edge has it on its disk, but has lost
-    // its envelope.
+    // In the first round, the edge receives the write from the stream. In the second, it has the write on disk, but has
+    // lost its envelope.
     for _ in 0..2 {
         cluster.withholding.store(true, Ordering::Release);
         cluster.tick();

@@ -1,19 +1,21 @@
-//! Detects machines that share one identity, such as VMs from a template of a joined edge. An acknowledgement from one
-//! clone proves nothing about the others, so the node confirms no write.
+//! Detects *clones*: machines that share one identity, such as VMs from a template of a joined edge. An acknowledgement
+//! from one clone proves nothing about the others, so a cloned node never counts as having a write.
 //!
 //! | the clones follow | evidence |
 //! |---|---|
 //! | one control node | their streams evict each other repeatedly. One eviction also follows a power cut. |
 //! | different upstreams | two streams stay alive together. A brief overlap also occurs when delayed messages arrive. |
-//! | one relay | a clone signs that this relay has evicted it |
+//! | one relay | a clone states in a signed report that the relay has evicted its stream |
 
 use std::time::Duration;
 
 use super::moment::{Moment, since};
 
-/// Longer than the interval of roll calls, which renew the evidence for nodes behind relays.
+/// How long a node counts as cloned after the last evidence. It must exceed the interval at which nodes behind relays
+/// report, because their reports renew the evidence.
 const EVIDENCE_LIFETIME: Duration = Duration::from_secs(45);
-/// Must exceed the 10 s for which an evicted clone backs off.
+/// Two stream evictions within this time prove that a node is cloned. It must exceed the 10 s for which an evicted
+/// clone backs off.
 const EVICTION_INTERVAL_MAX: Duration = Duration::from_secs(20);
 const OVERLAP_MIN: Duration = Duration::from_secs(2);
 
@@ -35,7 +37,8 @@ impl CloneEvidence {
         }
     }
 
-    /// `both_alive_at` is `None` if the node has at most one live stream.
+    /// Records that two of the node's streams were alive at `both_alive_at`. Pass `None` if it has at most one live
+    /// stream. An overlap that lasts for `OVERLAP_MIN` proves that the node is cloned.
     pub(super) fn record_overlap(&mut self, both_alive_at: Option<Moment>) {
         let Some(at) = both_alive_at else {
             self.overlap_began_at = None;
@@ -47,7 +50,7 @@ impl CloneEvidence {
         }
     }
 
-    /// Returns the age of the last proof while it is valid.
+    /// Returns the time since the node was last proven to be cloned, or `None` without recent evidence.
     pub(super) fn find_proof_age(&self, now: Moment) -> Option<Duration> {
         self.proven_at.map(|at| since(now, at)).filter(|age| *age < EVIDENCE_LIFETIME)
     }

@@ -1,8 +1,8 @@
 //! The demand for acknowledgements. By default, a subscriber reports its position once a second, and a node behind a
 //! relay twice a minute. Callers that need fresher positions request them here.
 //!
-//! The demand is a single position that only increases. Each control node sends its own demand to the others, and the
-//! highest of all to its subscribers.
+//! The *demand* is the highest position that nodes are requested to acknowledge. It only increases. Each control node
+//! sends its own demand to the other control nodes, and the highest demand of any of them to its subscribers.
 
 use std::time::Duration;
 
@@ -16,29 +16,32 @@ use super::{
 };
 use crate::changes::Changes;
 
-/// Responses are in flight for about this long after a demand.
+/// How long responses are expected to keep arriving after acknowledgements were requested.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// A page that shows positions waits at most this long for fresh ones.
+/// How long a status page waits for nodes to report their current positions.
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(500);
-/// The minimum time between two refreshes, per node that must respond. It limits status pages to a tenth of a core.
+/// The minimum time between two refreshes, per node that must respond. It limits the load from status pages to a tenth
+/// of a CPU core.
 const REFRESH_PAUSE_PER_NODE: Duration = Duration::from_millis(1);
 const REFRESH_PAUSE_MIN: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy, Default)]
 pub(super) struct Demand {
-    /// The highest position that this process has wanted.
+    /// The highest position for which this process has requested acknowledgements.
     own: Position,
-    /// The highest position that any control node has wanted, and the time at which it rose.
+    /// The highest position for which any control node has requested acknowledgements. It last increased at
+    /// `raised_at`.
     all: Position,
     raised_at: Option<Moment>,
     refresh: Option<Refresh>,
 }
 
-/// The last demand that came from a page.
+/// The last request for acknowledgements that a status page made.
 #[derive(Clone, Copy)]
 struct Refresh {
     position: Position,
-    /// The previous demand. A node that has not even reported this is stuck, and no page waits for it.
+    /// The previously requested position. A node that has not even reported that one is stuck, so status pages do not
+    /// wait for it.
     before: Position,
     deadline: Moment,
     next_allowed_at: Moment,
@@ -59,7 +62,8 @@ impl Acks {
         self.own_changed.change(|version| *version = version.wrapping_add(1));
     }
 
-    /// Records the demand of another control node, without forwarding it to other control nodes.
+    /// Records that another control node requests acknowledgements of `position`. The request is passed to local
+    /// subscribers, but not to other control nodes.
     pub fn want_for_other(&self, position: Position) {
         let now = self.now();
         let mut inner = self.lock();
@@ -111,17 +115,19 @@ impl Acks {
         }
     }
 
-    /// Returns the highest position that any control node has wanted.
+    /// Returns the highest position for which any control node has requested acknowledgements.
     pub fn wanted(&self) -> Position {
         self.lock().demand.all
     }
 
-    /// Returns the highest position that this process has wanted, for the other control nodes.
+    /// Returns the highest position for which this process has requested acknowledgements. The caller sends it to the
+    /// other control nodes.
     pub fn wanted_here(&self) -> Position {
         self.lock().demand.own
     }
 
-    /// Whether a demand or its responses are in flight. Control nodes then exchange reports without delay.
+    /// Whether acknowledgements were requested so recently that they may still be arriving. Control nodes then exchange
+    /// reports without delay.
     pub fn is_in_demand(&self) -> bool {
         let now = self.now();
         self.lock().demand.raised_at.is_some_and(|raised_at| since(now, raised_at) < RESPONSE_TIMEOUT)

@@ -1,7 +1,7 @@
-//! Keeps nodes that may hold another history out of receipts. Their positions look like ours, but stand for other
+//! Keeps nodes that may be on a fork from confirming a write. On a fork, the same position stands for different
 //! changes.
 //!
-//! Such a node has no durable position until a control node has compared its chain hash, and accepted it again.
+//! Such a node has no durable position until a control node has checked its chain hash and found that it matches.
 
 use std::collections::BTreeSet;
 

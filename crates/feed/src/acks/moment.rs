@@ -1,4 +1,5 @@
-//! Times in the table of acknowledgements. A report from another node may predate this process.
+//! Timestamps in the acknowledgement table. They can be negative, because another node may report an event from before
+//! this process started.
 
 use std::time::Duration;
 

@@ -1,7 +1,8 @@
 //! Records the verified reports of nodes behind relays, and marks their streams as closed.
 //!
-//! A relay may delay a report, so its arrival time proves little. A report was signed after its challenge was issued,
-//! and before it arrived. Each rule here uses whichever of these two bounds a delay cannot turn against the node.
+//! A relay may delay a report, so the time of signing is unknown: it lies between the time at which the report's
+//! challenge was issued and the report's arrival. Each rule here picks one of these two bounds, such that a relay
+//! cannot harm a node by delaying its reports.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -59,8 +60,8 @@ impl RelayedStream {
         Self { last, carrier, sequence: report.sequence, arrived: now }
     }
 
-    /// Whether this report was signed after `other`. The second test covers a node whose clock was set back across a
-    /// restart.
+    /// Whether this report was signed after `other`. Sequence numbers start from the node's wall clock, which may be
+    /// set back across a restart. So a report also counts as later if its challenge was issued after `other` arrived.
     fn follows(&self, other: &Self) -> bool {
         self.sequence > other.sequence
             || self.last.newest_at() > other.arrived
@@ -200,8 +201,10 @@ impl NodeReports {
         self.relayed.as_ref().is_some_and(|relayed| relayed.last.connected)
     }
 
-    /// Stores a report unless it is older than the last one. Returns whether the duplicate identity alert is due and,
-    /// if a new stream presents less than the node once acknowledged, that acknowledged position.
+    /// Stores a report unless it is older than the last one.
+    ///
+    /// The first result is whether to raise the duplicate identity alert. The second is set if a new stream shows that
+    /// the node has lost data, and holds the highest position that the node had acknowledged.
     fn merge_relayed(
         &mut self,
         mut new: RelayedStream,
@@ -217,7 +220,8 @@ impl NodeReports {
                 new.last.durable = new.last.durable.max(before.last.durable);
                 new.last.claimed_at = new.last.claimed_at.min(before.last.claimed_at);
             } else {
-                // A report may be delayed until the node has moved on, and then legitimately has a lower position.
+                // A delayed report legitimately has a lower position than the node has acknowledged since. So only the
+                // node's latest report can show that it has lost data.
                 let is_earlier = |last: &StreamReport| {
                     last.newest_at() <= new.last.newest_at() && !last.is_same_relayed_stream(&new.last)
                 };
@@ -230,7 +234,7 @@ impl NodeReports {
             self.relayed = Some(new);
         }
 
-        // Both reports are signed, so no delay explains their overlap.
+        // Signed reports show two streams alive at once. A relay's delay cannot fake that, so the node is cloned.
         if overlaps {
             self.clones.record_proof(now);
         }

@@ -1,5 +1,5 @@
-//! One node's row. It combines the reports of the node's local streams, direct or behind a relay, with those from other
-//! control nodes, and picks the current one.
+//! One node's row in the acknowledgement table. It holds reports about the node's streams to this process (direct or
+//! through a relay) and to other control nodes, and decides which stream is current.
 //!
 //! An open stream takes precedence over a closed one, and a newer one over an older one. Times are milliseconds on this
 //! process's monotonic clock, and negative before the process started. Reports carry ages instead of timestamps, so no
@@ -51,7 +51,8 @@ pub(super) struct SignedAt {
     pub(super) relay: NodeId,
     /// The id that the node gave its stream. The stream survives when the relay switches control nodes.
     pub(super) stream: u64,
-    /// The time of the report's challenge. A relay that delays the report cannot make this later.
+    /// When the report's challenge was issued, so the earliest possible time of signing. A relay cannot change it by
+    /// delaying the report.
     pub(super) after: Moment,
 }
 
@@ -70,7 +71,8 @@ impl StreamReport {
     }
 
     /// Whether two streams were alive at once: the older one sent a message after the newer one began. A relay can make
-    /// a stream seem to begin later, so with a relay this must hold both ways.
+    /// a stream seem to begin later, so if a relay is involved, each stream must have sent a message after the other
+    /// began.
     pub(super) fn overlaps(&self, other: &Self) -> bool {
         let outlives_start = |one: &Self, other: &Self| {
             one.signed.map_or(one.last_message_at, |signed| signed.after)
@@ -114,19 +116,19 @@ pub(super) struct NodeReports {
     remote: Vec<(NodeId, StreamReport)>,
     /// The highest position that the node ever acknowledged to any control node.
     pub(super) highest: Option<Position>,
-    /// The time at which this process began to expect the node, without having seen it.
+    /// When this process began to treat the node as active without having seen it, so that receipts wait for it.
     pub(super) expected: Option<Moment>,
     /// When the node was last seen, according to older processes.
     pub(super) recalled: Option<Moment>,
     /// When the alert for two live streams was last raised.
     pub(super) alerted_at: Option<Moment>,
-    /// See [`AckRow::is_diverged`](super::AckRow::is_diverged).
+    /// Whether the node may be on a fork, as in [`AckRow::is_diverged`](super::AckRow::is_diverged).
     pub(super) is_diverged: bool,
     pub(super) clones: CloneEvidence,
 }
 
 impl NodeReports {
-    /// Returns the position that counts for receipts. It is withheld if a clone is even suspected.
+    /// Returns the position that counts for receipts, or `None` if several machines may be sharing the node's identity.
     pub(super) fn confirmed_position(&self, now: Moment) -> Option<Position> {
         if self.clones.find_proof_age(now).is_some() || self.find_overlap().is_some() {
             return None;
@@ -272,8 +274,8 @@ impl NodeReports {
         self.has_two_live_streams() && self.take_duplicate_alert(now)
     }
 
-    /// Discards the position that `reporter` has reported. The node is suspect unless it has moved to another control
-    /// node since.
+    /// Discards the position that the control node `reporter` has reported for this node. If that leaves the node
+    /// without a position, it is marked as diverged.
     pub(super) fn discard_position_from(&mut self, reporter: NodeId) {
         let Some((_, report)) = self.remote.iter_mut().find(|(node, _)| *node == reporter) else { return };
         report.durable = None;

@@ -101,7 +101,7 @@ fn wait_live_completes_when_last_lagging_node_is_revoked() {
 }
 
 #[test]
-fn newer_stream_supersedes_older_and_reports_regression() {
+fn newer_stream_supersedes_older_one_and_lost_data_is_detected() {
     let (_, acks) = table();
     let (old, duplicate) = acks.claim(NodeId::new(1), LEVEL);
     assert_eq!((duplicate, old.present(Some(at(9)), true)), (false, None));
@@ -119,7 +119,7 @@ fn newer_stream_supersedes_older_and_reports_regression() {
 }
 
 #[test]
-fn position_counts_only_once_presented_and_published() {
+fn position_counts_for_receipts_once_node_reports_it_as_published() {
     let (_, acks) = table();
     let (one, _) = acks.claim(NodeId::new(1), LEVEL);
     assert_eq!(acks.count_live(at(1), |_| true), Liveness { live: 0, of: 1 }, "its history was not compared yet");
@@ -186,7 +186,7 @@ fn two_tables() -> (Arc<ManualClock>, Arc<Acks>, Arc<Acks>) {
 }
 
 #[test]
-fn merged_reports_count_and_identify_their_control_node() {
+fn edges_reported_by_another_control_node_count_for_receipts() {
     let (_, a, b) = two_tables();
     let (one, _) = a.claim(NodeId::new(1), LEVEL);
     let (two, _) = b.claim(NodeId::new(2), LEVEL);
@@ -289,7 +289,7 @@ fn own_reports_returns_changes_in_pages() {
 }
 
 #[test]
-fn duplicate_alert_fires_once_and_only_for_two_live_streams() {
+fn two_live_streams_of_one_node_raise_one_duplicate_alert() {
     let (clock, a, b) = two_tables();
     let count_alerts = |acks: &Acks, from: NodeId, reports: &[Report]| {
         let now = acks.now();
@@ -316,7 +316,7 @@ fn duplicate_alert_fires_once_and_only_for_two_live_streams() {
 }
 
 #[test]
-fn expected_node_is_active_until_timeout() {
+fn node_not_seen_since_startup_counts_as_active_until_timeout() {
     let (clock, acks) = table();
     acks.expect_nodes([NodeId::new(1)]);
     assert_eq!(acks.count_live(at(1), |_| true), Liveness { live: 0, of: 1 });
@@ -327,7 +327,7 @@ fn expected_node_is_active_until_timeout() {
 }
 
 #[test]
-fn expected_nodes_use_last_seen_time_from_older_process() {
+fn new_process_adopts_last_seen_times_from_older_process() {
     let (_, older, newer) = two_tables();
     let minutes = |minutes: u64| Duration::from_secs(60 * minutes);
     let ids = [1, 2, 3].map(NodeId::new);
@@ -395,7 +395,7 @@ fn keeper_report_is_truncated_and_cleared_by_new_stream() {
 }
 
 #[test]
-fn edge_of_diverged_control_node_is_unconfirmed_until_accepted_elsewhere() {
+fn edge_of_diverged_control_node_confirms_no_write_until_it_switches_upstream() {
     let (clock, acks) = table();
     let (_, diverged) = table();
     let edge = NodeId::new(7);
@@ -419,7 +419,7 @@ fn edge_of_diverged_control_node_is_unconfirmed_until_accepted_elsewhere() {
 }
 
 #[test]
-fn repeated_eviction_temporarily_withholds_receipts_on_all_control_nodes() {
+fn node_whose_streams_keep_evicting_each_other_temporarily_confirms_no_write() {
     let (clock, here) = table();
     let (_, there) = table();
     let edge = NodeId::new(7);
@@ -442,7 +442,7 @@ fn repeated_eviction_temporarily_withholds_receipts_on_all_control_nodes() {
 }
 
 #[test]
-fn overlap_withholds_receipts_but_proves_clone_only_if_sustained() {
+fn sustained_overlap_of_two_streams_marks_node_as_cloned() {
     for (seconds, is_cloned) in [(2, false), (4, true)] {
         let (clock, here) = table();
         let there = Acks::new(AcksOptions::default(), clock.clone());

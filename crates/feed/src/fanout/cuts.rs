@@ -15,8 +15,8 @@ const CUT_TTL: Duration = Duration::from_secs(600);
 pub(super) struct Cuts {
     /// Each snapshot with the monotonic time at which it was planned, newest at the end.
     cached: Mutex<VecDeque<(Duration, Arc<Cut>)>>,
-    /// Only one stream plans at a time, so that the next ones can reuse its result. Otherwise hundreds of streams could
-    /// exhaust the blocking threads.
+    /// Lets only one stream prepare a snapshot at a time, so that the others can reuse it. Otherwise hundreds of
+    /// streams could exhaust the blocking threads.
     planning: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -49,10 +49,11 @@ impl Fanout {
             return Ok(cut.clone());
         }
 
-        // Otherwise reuse one that the window still reaches.
+        // Otherwise reuse a snapshot whose following change sets are all still buffered in the window.
         let base = cached.iter().find(|cut| held == Some((cut.position(), cut.chain_hash())));
         let inner = self.lock();
-        // After an older snapshot, the subscriber would at once need another one, or keys that no longer exist.
+        // A snapshot must be recent, or the subscriber would immediately need a second one, or KEKs that no longer
+        // exist.
         let is_recent = |cut: &Cut| {
             cut.position() >= inner.epochs_changed && inner.window.reaches(cut.position(), cut.chain_hash())
         };

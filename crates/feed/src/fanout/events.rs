@@ -5,26 +5,26 @@ use std::{collections::VecDeque, sync::Arc};
 use state::{ChangeSet, Keyspace, TypedKey};
 use types::NodeId;
 
-/// A stream that has missed more per-node changes than this rechecks all its nodes.
+/// How many per-node changes the event log keeps. A stream that has missed more rechecks the keys of all its nodes.
 const NODES_KEPT: usize = 4096;
 
-/// Counters of the events that a stream must handle besides the chain. A stream compares them with the values that it
-/// saw last.
+/// Counters of the events, other than new change sets, that a stream must handle. A stream detects new events by
+/// comparing the counters with the values that it saw last.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct EventCounters {
     /// Incremented when the record or the keys of a node may have changed.
     pub(crate) keys: u64,
     pub(crate) ticks: u64,
-    /// Incremented when the path above a relay changes.
+    /// Incremented when the list of nodes between the control plane and this relay changes.
     pub(crate) path: u64,
 }
 
-/// Which of the records that affect streams were modified by a run of change sets.
+/// Which nodes, key epochs and signers some change sets have modified. Streams must react to these changes.
 #[derive(Default)]
 pub(crate) struct Touched {
     nodes: Vec<NodeId>,
     epochs: bool,
-    /// The settings or a signer set.
+    /// Whether the settings or a signer set changed, or the cluster's time was reset.
     signers: bool,
 }
 
@@ -62,7 +62,8 @@ impl Touched {
 #[derive(Default)]
 pub(super) struct EventLog {
     pub(super) counters: EventCounters,
-    /// The node behind each recent increment of `counters.keys`. An increment that affects all nodes clears the list.
+    /// The node that caused each recent increment of `counters.keys`. An increment that affects all nodes clears the
+    /// list.
     nodes: VecDeque<NodeId>,
 }
 

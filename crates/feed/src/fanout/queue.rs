@@ -1,4 +1,5 @@
-//! The FIFO queue for snapshots. If 200 edges shared the bandwidth at once, none would be ready until all were.
+//! The FIFO queue that limits how many snapshots are sent at once. If 200 edges shared the bandwidth, none would be
+//! ready until all were.
 
 use std::{collections::VecDeque, sync::Arc};
 

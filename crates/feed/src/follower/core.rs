@@ -47,8 +47,8 @@ use crate::{FeedError, Relay, SnapshotBuilder, VerifyError, blocking::block_on, 
 /// The bytes added to the size of each change set, so that empty ones count towards limits too.
 pub(super) const SET_OVERHEAD: usize = 64;
 
-/// The mark is written at least this often, even without a control plane. It records the wall time, so that the next
-/// startup detects a clock that was set back by a power cut.
+/// The longest time between two writes of the high-water mark, even without a control plane. Each write records the
+/// wall time, so that the next startup detects a clock that was set back by a power cut.
 const MARK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// This node's clock may be this far behind the control plane's and still count as correct.
@@ -89,9 +89,10 @@ pub struct FollowerCore {
     pub(super) values: Arc<Values>,
     /// The *held state*: the newest state that is verified and durable.
     pub(super) held: VerifiedState,
-    /// The latest log time up to which `held` is proven complete, by a verified change set or checkpoint.
+    /// The control plane time up to which `held` is known to have every change, from a verified change set or
+    /// checkpoint.
     pub(super) proven_time: UnixMillis,
-    /// The [time base](Propagated::time_base) of `held`.
+    /// The position of the last restore or time reset in `held`: its [time base](Propagated::time_base).
     pub(super) time_base: Position,
     /// The position that readers see. It never decreases.
     pub(super) published: Option<Position>,
@@ -108,7 +109,7 @@ pub struct FollowerCore {
     pub(super) wall_floor: TimeFloor,
     /// Like `wall_floor`, but independent of the local wall clock, which may have been ahead.
     pub(super) passed_floor: TimeFloor,
-    /// The monotonic time at which the mark was last written.
+    /// The monotonic time at which the high-water mark was last written.
     pub(super) mark_written_at: Duration,
     pub(super) meters: ChangeMetrics,
 }
@@ -165,7 +166,8 @@ pub enum Base {
     Nothing,
     /// The table, at this position. Its records matched the signed state root.
     Table(Position),
-    /// The newest valid snapshot file, at this position. The table was missing, corrupt, or did not connect to the log.
+    /// The newest valid snapshot file, at this position. The table was missing, corrupt, or too old for the log to
+    /// continue it.
     Snapshot(Position),
 }
 
@@ -261,7 +263,7 @@ impl FollowerCore {
                 outcome.queued = true;
                 Ok(())
             }
-            // These are for the follower's hooks.
+            // The follower's reporter and stream hooks handle these messages.
             Message::AckWanted(_) | Message::KeysBelow(_) | Message::Path(_) => Ok(()),
             Message::Generation(begun) => {
                 self.flush_staged(staged, outcome)?;
@@ -293,7 +295,7 @@ impl FollowerCore {
         outcome: &mut HandleOutcome,
     ) -> Result<(), FeedError> {
         let have = staged.held.state.position();
-        // Change sets advance the held state, possibly beyond an unfinished snapshot.
+        // Drop any unfinished snapshot, because these change sets may advance the replica beyond it.
         self.abandon_snapshot();
 
         // Buffer the change sets until their signature arrives.
@@ -379,7 +381,7 @@ impl FollowerCore {
         staged: &mut StagedChanges,
         outcome: &mut HandleOutcome,
     ) -> Result<(), FeedError> {
-        // The upstream confirms the held state, so it is not sending a snapshot.
+        // An upstream sends no checkpoints during a snapshot, so any unfinished snapshot is obsolete.
         self.abandon_snapshot();
         if staged.held.signed.is_none() {
             return Err(VerifyError::Protocol("a checkpoint arrived before any state").into());
@@ -398,7 +400,8 @@ impl FollowerCore {
                 staged.checkpoint = Some(checkpoint);
                 outcome.fresh = true;
             }
-            // This upstream may be a tick behind the previous one. Its checkpoint is then old, but not wrong.
+            // After a failover, the new upstream may be a checkpoint behind the previous one. So skip an old checkpoint
+            // without closing the stream.
             Err(fault @ VerifyError::OldCheckpoint { .. }) => {
                 fault.count_rejection();
                 outcome.skipped.push(fault);
@@ -415,7 +418,7 @@ impl FollowerCore {
     }
 
     /// Makes staged changes durable and publishes them. The order matters for a crash: append and fdatasync, write the
-    /// mark, swap the state, and only then update the table.
+    /// high-water mark, swap the state, and only then update the table.
     fn make_durable(
         &mut self,
         staged: StagedChanges,
@@ -462,7 +465,7 @@ impl FollowerCore {
             return Ok(());
         }
 
-        // Write the mark and swap the state.
+        // Write the high-water mark, and publish the state to readers.
         outcome.acknowledge = self.publish_held(checkpointed)?.or(outcome.acknowledge);
 
         // Update the table in the background.
@@ -506,8 +509,8 @@ impl FollowerCore {
         self.past.add_chain_points_of(sets, self.options.chain_point_every);
     }
 
-    /// Forgets all times from before a restore or a time reset. They may be in the future, and every new checkpoint
-    /// would look old.
+    /// Discards all recorded times after a restore or a time reset. They may be in the future, which would make every
+    /// new checkpoint look old.
     pub(super) fn follow_time_base(&mut self) {
         let base = self.held.state.time_base();
         if mem::replace(&mut self.time_base, base) == base {
@@ -528,13 +531,14 @@ impl FollowerCore {
         }
     }
 
-    /// Publishes the held state, unless it may lack data that readers saw before a disk corruption.
+    /// Publishes the newest durable state to readers. After disk corruption, publishes nothing while that state may be
+    /// older than what readers have already seen.
     pub(super) fn publish_held(&mut self, checkpointed: bool) -> Result<Option<DurablePosition>, FeedError> {
         if self.held.signed.is_none() {
             return Ok(None);
         }
 
-        // After corruption, wait until the state has caught up with the mark.
+        // After corruption, wait until the state has caught up with the high-water mark.
         let released = match self.mark.hold {
             Some(until) if self.proven_time <= until || self.held.state.position() < self.mark.position => {
                 tracing::warn!(
@@ -551,7 +555,7 @@ impl FollowerCore {
         // Persist the first checkpoint at once. Without one, an edge that restarts offline does not know its replica's
         // age, and may not serve.
         let first_checkpoint = checkpointed && self.mark.checkpoint.is_none();
-        // Write the mark first: nothing later than the mark plus the stride may be published.
+        // Write the high-water mark first, because published state may be at most `STRIDE` later than the mark on disk.
         if released || first_checkpoint || self.published.is_none() || self.newest_time() > self.mark.time.plus(STRIDE)
         {
             self.write_mark()?;
@@ -578,7 +582,7 @@ impl FollowerCore {
         }
     }
 
-    /// Returns the latest log time that is known for the held state.
+    /// Returns the latest control plane time that is known for the replica, from a change set or a checkpoint.
     pub(super) fn newest_time(&self) -> UnixMillis {
         self.held.state.head().time.max(self.proven_time)
     }
@@ -591,7 +595,7 @@ impl FollowerCore {
     pub(super) fn write_mark(&mut self) -> Result<(), FeedError> {
         let now = self.parts.clock.monotonic();
 
-        // After corruption, the mark keeps its higher position until the edge has caught up.
+        // After corruption, the high-water mark keeps its higher position until the edge has caught up.
         if self.mark.hold.is_none() || self.mark.position <= self.held.state.position() {
             self.mark.position = self.held.state.position();
             self.mark.chain_hash = Some(self.held.state.chain_hash());
@@ -627,7 +631,7 @@ impl FollowerCore {
         })
     }
 
-    /// Returns the durable position, which the follower presents when it subscribes. None if nothing is held.
+    /// Returns the durable position, which the follower sends when it subscribes. `None` if the edge has no replica.
     pub fn synced(&self) -> Option<DurablePosition> {
         self.held
             .signed
@@ -649,7 +653,7 @@ impl FollowerCore {
         self.checkpoint.as_ref().map(|checkpoint| checkpoint.statement.time)
     }
 
-    /// Returns the newest time that the control plane has signed for the held state.
+    /// Returns the newest time that the control plane has signed for this replica.
     pub(super) const fn signed_time(&self) -> UnixMillis {
         self.proven_time
     }
@@ -677,7 +681,8 @@ impl FollowerCore {
         self.sender = Sender::default();
     }
 
-    /// Whether the mark is a minute old, or [`FollowerCore::write_mark_if_due`] has a failure to report.
+    /// Whether to call [`FollowerCore::write_mark_if_due`]: the high-water mark is a minute old, or there is a table
+    /// failure to report.
     pub fn mark_due(&self) -> bool {
         if self.check_large_values().is_err() {
             return true;
@@ -685,8 +690,8 @@ impl FollowerCore {
         self.held.signed.is_some() && self.parts.clock.monotonic().saturating_sub(self.mark_written_at) >= MARK_INTERVAL
     }
 
-    /// Writes the mark if it is due. The mark must record the wall time even if the edge is without a control plane for
-    /// days.
+    /// Writes the high-water mark if it is a minute old. That keeps the recorded wall time current, even if the edge is
+    /// without a control plane for days.
     ///
     /// # Errors
     /// [`FeedError::Disk`], or [`FeedError::Table`] if a large value could not be read.
@@ -695,8 +700,8 @@ impl FollowerCore {
         if self.mark_due() { self.write_mark() } else { Ok(()) }
     }
 
-    /// Makes the mark durable, flushes the table, and closes all files. The directory can then be reopened with
-    /// [`FollowerCore::open`].
+    /// Makes the high-water mark durable, flushes the table, and closes all files. The directory can then be reopened
+    /// with [`FollowerCore::open`].
     pub fn close(mut self) -> Result<(), FeedError> {
         if self.held.signed.is_some() {
             self.write_mark()?;

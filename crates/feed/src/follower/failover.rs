@@ -7,7 +7,7 @@
 //! | response | decision |
 //! |---|---|
 //! | a valid checkpoint that is newer than anything from the stream | switch to that upstream |
-//! | a later position without such a proof, as after a change of signers | switch only if the stream is silent too |
+//! | a later position without a valid checkpoint, as after a change of signers | switch if the stream is silent too |
 //! | nothing newer | stay however long the silence lasts, and probe again with backoff |
 //! | none | close the stream after [`FollowerOptions::silence_max`], since the connection may be dead |
 //!
@@ -30,7 +30,8 @@ use super::{
 
 /// The time between two probes of relays in a round.
 const RELAY_STEP: Duration = Duration::from_millis(150);
-/// The same for control nodes. It is longer, because one response from them is enough.
+/// The time between two probes of control nodes in a round. It is longer than for relays, because one control node's
+/// response is enough.
 const CONTROL_STEP: Duration = Duration::from_millis(400);
 /// An edge behind a relay waits for a random time in this range before it probes a control node. Another relay or a new
 /// leader may make the probe unnecessary.
@@ -44,9 +45,9 @@ const ROUND_PAUSE: Duration = Duration::from_secs(1);
 pub(super) enum Leave {
     /// Nothing has arrived for this long, and no other upstream confirms that the control plane is silent.
     Silent(Duration),
-    /// This upstream has newer data.
+    /// The upstream with this index has newer data than the current one.
     Overtaken(usize),
-    /// This preferred relay is healthy again.
+    /// The preferred relay with this index is healthy again.
     Return(usize),
 }
 
@@ -63,16 +64,17 @@ pub(super) struct FailoverContext<'a> {
 /// What the probes in flight are meant to find out.
 #[derive(Clone, Copy)]
 enum ProbeGoal {
-    /// Whether any upstream has newer data. Holds the most authoritative negative result so far.
+    /// Whether any upstream has newer data. Holds the best "nothing newer" response so far; a control node's outranks a
+    /// relay's.
     Newer(Option<NothingNewer>),
     /// Whether a preferred relay has reached this checkpoint.
     Reached(UnixMillis),
 }
 
-/// An upstream had nothing newer than the stream.
+/// The result of probing an upstream that had nothing newer than the current stream.
 #[derive(Clone, Copy)]
 struct NothingNewer {
-    /// The newest signed time of that upstream or the stream, as of the monotonic time `seen`.
+    /// The newest signed time that the probed upstream or the current stream had at the monotonic time `seen`.
     newest: UnixMillis,
     seen: Duration,
     by_control: bool,
@@ -87,7 +89,7 @@ struct AheadClaim {
 
 pub(super) struct Failover {
     pub(super) pace: Pace,
-    /// The stream may be behind for this long if another upstream is not.
+    /// How long the stream may lag before the follower switches to an upstream that has newer data.
     pub(super) lag_timeout: Duration,
     current_peer: usize,
     goal: Option<ProbeGoal>,
@@ -96,7 +98,8 @@ pub(super) struct Failover {
     planned: VecDeque<(Duration, usize)>,
     rounds: u32,
     next_round: Duration,
-    /// Whether another upstream had nothing newer in the last round, so that the control plane itself is silent.
+    /// Whether the last round of probes found an upstream with nothing newer either. The control plane itself is then
+    /// silent, so the stream stays open.
     is_explained: bool,
     claim: Option<AheadClaim>,
 }
@@ -144,7 +147,7 @@ impl Failover {
             });
         }
 
-        // If the stream is suspect, search for a better upstream.
+        // If the stream seems to lag, search for a better upstream.
         context.upstreams.grow(context.parts.dial.peers());
         if !context.upstreams.has_others() {
             return Ok(give_up_at);
@@ -170,7 +173,8 @@ impl Failover {
     fn probe_others(&mut self, context: &mut FailoverContext<'_>, now: Duration) -> Duration {
         self.finish_round_if_complete(context, now);
         if !matches!(self.goal, Some(ProbeGoal::Newer(_))) {
-            // The round that has just finished may have cleared the suspicion.
+            // Check the deadline again, because the round that has just finished may have shown that the stream does
+            // not lag.
             let due = self.next_round.max(self.pace.suspect_at(context.offset));
             if now < due {
                 return due;
@@ -205,7 +209,8 @@ impl Failover {
                 self.planned.push_back((at, peer));
                 at += RELAY_STEP;
             } else if !(is_behind_relay && self.pace.is_in_initial_sync(now)) {
-                // Empty edges often start together and slow a relay down. They must not all fail over to control nodes.
+                // An edge in its initial sync from a relay probes no control nodes. Empty edges often start together
+                // and slow a relay down, and they must not all fail over to control nodes.
                 at = at.max(control_at);
                 self.planned.push_back((at, peer));
                 at += CONTROL_STEP;
@@ -286,7 +291,8 @@ impl Failover {
                     self.claim = Some(AheadClaim { peer, head });
                 }
 
-                // An upstream without a checkpoint explains nothing, unless this edge has none either.
+                // Count the response as "nothing newer" if it has a valid checkpoint. If this edge has no checkpoint
+                // either, it is enough that the upstream is not ahead.
                 if proven.is_some() || !is_ahead && context.core.checkpoint_time().is_none() {
                     let by_control = !context.upstreams.is_relay(peer) && proven >= context.core.checkpoint_time();
                     if by_control {

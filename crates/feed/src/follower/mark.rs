@@ -18,8 +18,8 @@
 //! control plane writes the mark once a minute.
 //!
 //! The wall clock may have been ahead, so the mark has a third time that does not depend on it: the last checkpoint's
-//! time plus the monotonic time since, accumulated across restarts. Only this time proves an age. Older versions ignore
-//! it, at the end of the block.
+//! time plus the monotonic time since, accumulated across restarts. Only this time proves that the replica has reached
+//! a given age. It is stored at the end of the block, where older versions ignore it.
 //!
 //! ```text
 //! file `mark`: two blocks of 4096 bytes, written in turn, so that a torn write leaves the other
@@ -47,8 +47,8 @@ use types::{Hash, Position, UnixMillis};
 
 use crate::head::{next_hash, next_position};
 
-/// Published state may be this much later than the durable mark, in log time. This costs one small fdatasync per five
-/// seconds of log time, and after corruption the edge waits at most that much longer.
+/// How far published state may be ahead of the high-water mark on disk, in control plane time. Five seconds cost one
+/// small fdatasync per five seconds, and delay serving after corruption by at most as long.
 pub(crate) const STRIDE: Duration = Duration::from_secs(5);
 
 const BLOCK: usize = 4096;
@@ -60,30 +60,30 @@ const NAME: &str = "mark";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HighWaterMark {
-    /// A position that was durable when the mark was written.
+    /// A position that was durable when the high-water mark was written.
     pub position: Position,
-    /// The chain hash at that position.
+    /// The chain hash at `position`.
     pub chain_hash: Option<Hash>,
-    /// In log time: nothing was published that is later than this plus the stride of five seconds.
+    /// The latest known control plane time. No published state is more than `STRIDE` (five seconds) later.
     pub time: UnixMillis,
     /// The latest known wall time: the wall clock's reading, or the last checkpoint's time plus the monotonic time
     /// since.
     pub wall: UnixMillis,
-    /// A lower bound for the real time, even if the wall clock was ahead. `None` in a mark from an older version.
+    /// A lower bound for the real time, even if the wall clock was ahead. `None` if an older version wrote the file.
     pub passed: Option<UnixMillis>,
-    /// Set after corruption: nothing may be published until the state, or a checkpoint for it, is later than this log
-    /// time.
+    /// Set after corruption: nothing may be published until the state, or a checkpoint for it, is later than this
+    /// control plane time.
     pub hold: Option<UnixMillis>,
     /// The last verified checkpoint, encoded.
     pub checkpoint: Option<Bytes>,
 }
 
-/// The mark found at startup.
+/// The high-water mark found at startup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum StoredMark {
-    /// There is no mark, so nothing was ever published from this directory.
+    /// There is no high-water mark, so nothing was ever published from this directory.
     Nothing,
-    /// The newest valid mark.
+    /// The newest valid high-water mark.
     Mark(HighWaterMark),
     /// The file has no valid block.
     Corrupt,
@@ -102,7 +102,7 @@ impl MarkFile {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 let file = disk.open(&path, OpenMode::CreateNew)?;
                 file.set_len(2 * BLOCK as u64)?;
-                // Allocate both blocks, so that the mark can be written on a full disk.
+                // Allocate both blocks, so that the high-water mark can be written on a full disk.
                 file.write_all_at(&[0; 2 * BLOCK], 0)?;
                 file.sync_data()?;
                 disk.sync_dir(dir)?;
@@ -111,13 +111,13 @@ impl MarkFile {
             Err(error) => return Err(error),
         };
 
-        // The last process may have died before it synced the mark that is read here. Sync it now, because later
-        // decisions rely on it.
+        // The previous process may have died before it synced this file. Sync it now, because recovery relies on what
+        // it reads here.
         file.sync_data()?;
         disk.sync_dir(dir)?;
 
         let blocks = [read_block(&*file, 0)?, read_block(&*file, 1)?];
-        // The file is all zeros after a crash between its creation and the first mark.
+        // The file is all zeros after a crash between its creation and the first high-water mark.
         let untouched = blocks.iter().all(|block| block.iter().all(|byte| *byte == 0));
         let newest = blocks.iter().filter_map(|block| decode(block)).max_by_key(|(sequence, _)| *sequence);
         let (sequence, found) = match newest {
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn open_returns_last_written_mark() {
+    fn open_returns_last_written_high_water_mark() {
         let disk = SimDisk::new();
         assert_eq!(open(&disk).1, StoredMark::Nothing);
         assert_eq!(open(&disk).1, StoredMark::Nothing);
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn new_mark_file_is_not_sparse() {
+    fn new_high_water_mark_file_is_fully_allocated() {
         let dir = tempfile::tempdir().unwrap();
         let disk: Arc<dyn Disk> = Arc::new(runtime::RealDisk);
         MarkFile::open(&disk, dir.path()).unwrap();
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn torn_write_preserves_previous_mark() {
+    fn torn_write_preserves_previous_high_water_mark() {
         for seed in 0..200 {
             let disk = SimDisk::new();
             let (mut file, _) = open(&disk);
@@ -263,10 +263,10 @@ mod tests {
         }
     }
 
-    /// If a process dies between writing a mark and syncing it, the next process still relies on the mark that it
-    /// reads.
+    /// A process may die between writing a high-water mark and syncing it. The next process relies on that mark, so it
+    /// must make it durable.
     #[test]
-    fn open_syncs_the_mark_it_reads() {
+    fn open_makes_unsynced_high_water_mark_durable() {
         let disk = SimDisk::new();
         let (mut file, _) = open(&disk);
         file.write(&mark(1)).unwrap();
@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn mark_is_corrupt_only_if_both_blocks_are() {
+    fn high_water_mark_file_tolerates_one_corrupt_block_of_two() {
         let disk = SimDisk::new();
         let (mut file, _) = open(&disk);
         file.write(&mark(1)).unwrap();

@@ -1,5 +1,5 @@
-//! Decides when a stream becomes *suspect*. A suspect stream stays open while the follower probes the other upstreams
-//! (`failover.rs`).
+//! Decides when a stream becomes *suspect*: it seems to lag or to be dead. A suspect stream stays open while the
+//! follower probes the other upstreams (`failover.rs`).
 //!
 //! The control plane signs a time into each change set and checkpoint. The smallest difference between the local
 //! monotonic clock and such a time, the *offset*, corresponds to the fastest delivery so far. With it, the follower can
@@ -13,39 +13,42 @@ use std::time::Duration;
 
 use types::{Position, UnixMillis, to_millis};
 
-/// A healthy stream delivers a checkpoint each second, so its age regularly reaches a second.
+/// The lowest data age at which a stream may be suspected of lagging. It exceeds a second, because a healthy stream
+/// delivers only one checkpoint per second.
 const SUSPECT_AGE_MIN: Duration = Duration::from_millis(1250);
-/// A stream becomes suspect this long before the failover deadline, which leaves time for the probes.
+/// The time reserved for probing other upstreams. Probing starts this long before the failover deadline.
 const PROBING_TIME: Duration = Duration::from_millis(1500);
 /// The control plane signs a checkpoint this often.
 const TICK_MS: i64 = 1000;
-/// A stream that is steadily a little late may get this much older before it is suspect.
+/// The steady delay that a stream may have without being suspected of lagging.
 const LAG_TOLERATED: Duration = Duration::from_millis(500);
-/// The limit on the grace period for a queue, a snapshot, a long run of old changes or this edge's own slowness.
+/// The longest grace period, during which a stream may lag because of a snapshot queue, a snapshot, a backlog of
+/// changes or this edge's own slowness.
 const GRACE_MAX: Duration = Duration::from_secs(120);
-/// A stream that delivers bulk data earns one second of grace for this many bytes.
+/// Each time a stream delivers this many bytes of bulk data, its grace period grows by one second.
 const BULK_BYTES: u64 = 64 << 10;
-/// A long snapshot counts as silence if it is this many times slower than that.
+/// A long transfer counts as silence if it is this many times slower than `BULK_BYTES` per second.
 const SLOWEST_FACTOR: u32 = 8;
 /// This many bytes may count as progress before any of them are verified.
 const UNVERIFIED_BYTES_MAX: u64 = wire::FEED_MESSAGE_BYTES_MAX as u64;
-/// The offset is reviewed this often.
+/// How often the `Offset` between signed times and the local clock is estimated again.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(60);
-/// The clocks may drift apart by this much between two reviews.
+/// How far the local clock and the control plane's may drift apart per `REVIEW_INTERVAL`.
 const DRIFT_MS: i64 = 30;
 
-/// Relates signed times to the monotonic clock. It outlives the streams.
+/// The difference between the local monotonic clock and the times that the control plane signs. It is kept across
+/// streams.
 #[derive(Debug)]
 pub(super) struct Offset {
     min_ms: i64,
-    /// This much lag is normal until the next review, because no other upstream has less.
+    /// Extra lag that is tolerated because probes found no upstream with less. It is reset every `REVIEW_INTERVAL`.
     slack_ms: i64,
     reviewed: Duration,
 }
 
 impl Offset {
-    /// Starts from the wall clock, so that an upstream that lags from the start is suspect too. A wrong clock only
-    /// costs probes.
+    /// Takes the first estimate from the wall clock, so that an upstream that lags from the start is detected too. A
+    /// wrong wall clock only causes needless probes.
     pub(super) fn new(now: Duration, wall: UnixMillis) -> Self {
         Self { min_ms: difference_ms(now, wall), slack_ms: 0, reviewed: now }
     }
@@ -71,7 +74,7 @@ fn difference_ms(now: Duration, time: UnixMillis) -> i64 {
 /// The follower's state after the core has handled some messages.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Progress {
-    /// The newest time that the control plane has signed for the held state.
+    /// The newest time that the control plane has signed for this replica.
     pub(super) signed: UnixMillis,
     pub(super) checkpoint: Option<UnixMillis>,
     pub(super) position: Option<Position>,
@@ -79,7 +82,7 @@ pub(super) struct Progress {
     pub(super) chunks: u32,
 }
 
-/// An arrival that clearly reduced the stream's lag.
+/// A moment at which new data clearly reduced the stream's lag.
 #[derive(Clone, Copy, Debug)]
 struct Gain {
     /// The difference between the monotonic clock and the signed time.
@@ -90,7 +93,7 @@ struct Gain {
 /// The progress of one stream.
 #[derive(Debug)]
 pub(super) struct Pace {
-    /// The stream is suspect at this age.
+    /// The stream is suspected of lagging once its newest data is this old.
     suspect_age: Duration,
     /// A multiplier for grace periods. It grows if every upstream seems too slow, since the cause is then local.
     lenience: u32,
@@ -98,7 +101,7 @@ pub(super) struct Pace {
     /// When the newest signed time arrived.
     arrived_at: Option<Duration>,
     last_gain: Option<Gain>,
-    /// The stream is not suspect before this time.
+    /// The end of the grace period. The stream is not suspected of lagging before this time.
     grace_until: Duration,
     /// After this time, only catching up extends the grace period.
     grace_limit: Duration,
@@ -135,15 +138,15 @@ impl Pace {
         }
     }
 
-    /// Returns when the stream becomes suspect if nothing more arrives.
+    /// Returns when to suspect the stream of lagging, and so to probe other upstreams, if nothing more arrives.
     pub(super) fn suspect_at(&self, offset: &Offset) -> Duration {
         let signed = self.best.signed;
         let Some(arrived_at) = self.arrived_at else {
             return offset.when_aged(signed, self.suspect_age).max(self.grace_until);
         };
 
-        // A stream this late would become suspect before each checkpoint. Keep it suspect, so that a round of probes
-        // can finish.
+        // If the newest data arrived very late, the stream stays suspected of lagging. Otherwise each checkpoint would
+        // briefly clear the suspicion, and cancel the round of probes before it finishes.
         let is_late = arrived_at > offset.when_aged(signed, self.suspect_age - LAG_TOLERATED);
         let due = if is_late {
             arrived_at
@@ -163,7 +166,8 @@ impl Pace {
         self.began_empty && !self.has_checkpoint && now < self.grace_limit
     }
 
-    /// Records that the upstream has queued this edge. That message is not signed.
+    /// Extends the grace period because this edge waits in the upstream's snapshot queue. Queue messages are not
+    /// signed, so they count only until `grace_limit`.
     pub(super) fn record_queued(&mut self, now: Duration) {
         if now < self.grace_limit {
             self.last_alive_at = now;
@@ -171,8 +175,8 @@ impl Pace {
         }
     }
 
-    /// Records bytes of a change that is still arriving. Another upstream would have to send it from the start, over
-    /// the same slow link.
+    /// Counts the bytes of a partly received change as progress. A failover would not help: another upstream would have
+    /// to resend the change from the start, over the same slow link.
     pub(super) fn record_partial(&mut self, bytes: u64, now: Duration) {
         self.unverified_bytes += bytes;
         if bytes == 0 || self.unverified_bytes > UNVERIFIED_BYTES_MAX {
@@ -186,8 +190,8 @@ impl Pace {
         }
     }
 
-    /// Records messages that delivered new data, with `bytes` of records. The core spent `work_time` on them, until
-    /// `now`.
+    /// Records messages that delivered new data, with `bytes` of records. Handling them took `work_time`, and finished
+    /// at `now`.
     pub(super) fn record_progress(
         &mut self,
         offset: &mut Offset,
@@ -210,8 +214,8 @@ impl Pace {
 
         let may_extend_grace = now < self.grace_limit;
         let bulk = Duration::from_millis(bytes as u64 * 1000 / BULK_BYTES) * self.lenience;
-        // A chunk may be empty, so past the grace limit, chunks show liveness only in proportion to their size. That
-        // also bounds an empty edge's wait.
+        // An upstream could stall with nearly empty snapshot chunks. So after `grace_limit`, a chunk postpones the
+        // silence timeout only in proportion to its size. That also limits how long an edge without a replica waits.
         self.last_alive_at =
             if has_chunks && !may_extend_grace { now.min(self.last_alive_at + bulk * SLOWEST_FACTOR) } else { now };
 
@@ -230,7 +234,7 @@ impl Pace {
 
     fn record_signed_time(&mut self, offset: &mut Offset, now: Duration) {
         let difference = difference_ms(now, self.best.signed);
-        // Remove slack that is no longer needed.
+        // If this delivery was faster than earlier ones, reduce the offset and the tolerated lag.
         offset.min_ms = offset.min_ms.min(difference);
         offset.slack_ms = offset.slack_ms.min(difference.saturating_sub(offset.min_ms));
         self.arrived_at = Some(now);
@@ -250,9 +254,11 @@ impl Pace {
         }
     }
 
-    /// Corrects the offset after probes found nothing later than `newest` at the time `seen`, which means that `newest`
-    /// was at most a tick old. A control node's response corrects it permanently, a relay's only until the next review.
-    /// Does nothing while the stream is silent, since there may be no ticks at all.
+    /// Adjusts the offset after probes have shown that the stream does not lag. At the monotonic time `seen`, they
+    /// found no signed time later than `newest`, so `newest` was then at most a second old.
+    ///
+    /// A control node's response adjusts the offset permanently, and a relay's for at most `REVIEW_INTERVAL`. Does
+    /// nothing while the stream is silent, because the control plane may be signing no checkpoints at all.
     pub(super) fn correct_offset(&self, offset: &mut Offset, newest: UnixMillis, seen: Duration, by_control: bool) {
         if self.arrived_at.is_none_or(|arrived_at| arrived_at + SUSPECT_AGE_MIN < seen) {
             return;
@@ -274,7 +280,7 @@ mod tests {
     const WALL: UnixMillis = UnixMillis::new(1_000_000_000);
 
     /// Calls `step` once a second on the stream of an edge that is an hour behind. Returns the second in which the
-    /// stream becomes suspect.
+    /// stream is first suspected of lagging.
     fn suspect_after(step: impl Fn(&mut Pace, &mut Offset, Progress, u32)) -> Option<u32> {
         let held = Progress {
             signed: UnixMillis::new(WALL.get() - 3_600_000),
@@ -292,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn grace_period_is_limited_unless_stream_catches_up() {
+    fn stream_that_does_not_catch_up_gets_limited_grace_period() {
         let snapshot = |bytes, chunks: fn(u32) -> u32| {
             suspect_after(|pace, offset, held, second| {
                 pace.record_progress(

@@ -1,5 +1,5 @@
-//! Facts about the chain that an edge keeps for as long as its directory exists, long after its log has dropped the
-//! entries.
+//! The edge's chain metadata (`Past`): facts that it keeps for as long as its directory exists, long after its log has
+//! dropped the entries.
 //!
 //! - **Chain points**: chain hashes at the newest multiples of 1,024 revisions, and at the beginning of the generation.
 //!   The edge presents them with every subscription. If the control node knows another hash there, it notices the fork,
@@ -43,7 +43,8 @@ use crate::{
     messages::ChainPoint,
 };
 
-/// How many chain points the edge keeps. The newest is enough, unless the control node has not reached it yet.
+/// How many old chain hashes the edge keeps for fork detection. The older ones are for a control node that has not
+/// reached the newest yet.
 pub(crate) const CHAIN_POINTS_KEPT: usize = 4;
 
 const MAGIC: &[u8; 8] = b"CINPAST1";
@@ -52,13 +53,15 @@ const NAMES: [&str; 2] = ["past", "past.copy"];
 const BYTES_MAX: u64 = 4096;
 
 impl FollowerCore {
-    /// Returns the chain points to present when the edge subscribes, oldest first.
+    /// Returns old positions with their chain hashes, oldest first. The edge sends them when it subscribes, so that the
+    /// upstream can detect a fork.
     pub fn chain_points(&self) -> &[(Position, Hash)] {
         &self.past.chain_points
     }
 
-    /// Verifies the statement that begins a new generation. Without it, the edge accepts nothing of that generation. An
-    /// edge that holds nothing needs no statement, because its pinned signer set decides.
+    /// Verifies the recovery key's statement that begins a new generation. Until then, the edge accepts no data of that
+    /// generation. An edge without a replica skips this check, and relies on the signer set that it pinned when it
+    /// joined.
     pub(super) fn accept_generation(&mut self, begun: &proto::GenerationBegun) -> Result<(), FeedError> {
         let signed = SignedGeneration::decode(&begun.signed_encoded)
             .map_err(|error| VerifyError::malformed("generation", error))?;
@@ -71,7 +74,7 @@ impl FollowerCore {
         Ok(())
     }
 
-    /// Records the facts about the held state, and makes them durable if they have changed.
+    /// Updates the chain metadata from the replica, and writes it to disk if it has changed.
     pub(super) fn save_past(&mut self) -> Result<(), FeedError> {
         self.past.pin_recovery_key(&self.held.state);
         self.held.trust.pin(self.past.recovery, self.past.followed_generation());
@@ -129,7 +132,7 @@ impl Past {
         }
     }
 
-    /// Records the statement that began the generation now held.
+    /// Records the signed statement that began the replica's current generation.
     pub(crate) fn begin_generation(&mut self, signed: SignedGeneration) {
         self.generation = Some(signed);
         self.add_chain_points([(signed.statement.begins, signed.statement.chain_hash)]);
@@ -175,7 +178,7 @@ impl Past {
     }
 }
 
-/// The two files, and their current content.
+/// The two chain metadata files, `past` and `past.copy`, and their current content.
 pub(crate) struct PastFile {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
@@ -264,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn saved_past_survives_restart_and_crash() {
+    fn saved_chain_metadata_survives_restart_and_crash() {
         let mut full = Past { recovery: Some([7; 32]), ..Past::default() };
         full.add_chain_points((1..4).map(|n| (at(1, n * 1024), Hash::from_bytes([n as u8; 32]))));
         let mut later = full.clone();
@@ -288,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn corrupt_past_file_is_restored_from_its_copy() {
+    fn corrupt_chain_metadata_file_is_restored_from_its_copy() {
         let mut past = Past { recovery: Some([7; 32]), ..Past::default() };
         past.begin_generation(signed());
 
@@ -315,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn corrupt_past_fails_to_decode() {
+    fn corrupt_or_truncated_chain_metadata_fails_to_decode() {
         let mut past = Past { recovery: Some([7; 32]), ..Past::default() };
         past.begin_generation(signed());
         let good = past.encode();
@@ -330,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn past_keeps_the_newest_chain_points_of_the_newest_generation() {
+    fn chain_metadata_keeps_newest_hashes_of_newest_generation() {
         let mut past = Past::default();
         past.add_chain_points((1..9).map(|n| (at(1, n * 4), Hash::ZERO)));
         assert_eq!(

@@ -8,11 +8,11 @@ use wire::internal::{self as proto, SubscribeDown, SubscribeUp, subscribe_down::
 
 use super::FollowerParts;
 
-/// A response is delayed this long, because the follower's own stream may deliver the same checkpoint just after the
-/// probe.
+/// How long a probe's response is held back. The follower's own stream may deliver the same checkpoint a moment later,
+/// and should not appear to lag.
 pub(super) const GRACE: Duration = Duration::from_millis(250);
-/// An older control node treats a probe as a subscription, and sends changes before the checkpoint. The probe reads at
-/// most this many messages.
+/// The most messages that a probe reads. An older control node treats a probe as a subscription, and sends changes
+/// before the checkpoint.
 const MESSAGES_MAX: usize = 32;
 
 /// The response to a probe. Nothing in it is verified.

@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn log_entry_round_trips_with_and_without_a_statement() {
+    fn log_entry_round_trips_with_and_without_signature() {
         for signed in [None, Some(&b"signed"[..])] {
             let (set, found) = decode(&encode(b"set", signed)).unwrap();
             assert_eq!((&set[..], found.as_deref()), (&b"set"[..], signed));

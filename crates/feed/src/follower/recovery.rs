@@ -126,10 +126,10 @@ impl FollowerCore {
         Ok(core)
     }
 
-    /// Loads the held state from the table or a snapshot file. Returns the state that is in the table afterwards.
+    /// Loads the replica from the table or a snapshot file. Returns the state that is in the table afterwards.
     fn choose_base(&mut self, in_table: TableContent) -> Result<Propagated, FeedError> {
         match in_table {
-            // The log must continue the table. If the log begins later, a snapshot file may be newer.
+            // Use the table only if there is no gap between it and the log. With a gap, a snapshot file may be newer.
             TableContent::Proven(held) if self.log_continues(&held) => {
                 self.base = Base::Table(held.state.position());
                 self.held = *held;
@@ -152,13 +152,14 @@ impl FollowerCore {
         Ok(empty)
     }
 
-    /// Whether the log can continue this state, and the state's generation is not older than the one last followed.
+    /// Whether the log can be replayed on `held`: there is no gap between them, and `held` is not of an obsolete
+    /// generation.
     fn log_continues(&self, held: &VerifiedState) -> bool {
         held.state.position().revision.get() + 1 >= self.reader.first_index()
             && held.state.generation() >= self.past.followed_generation()
     }
 
-    /// Replays the log on top of the held state. Returns true if the result is known to contain everything that was
+    /// Replays the log on top of the loaded state. Returns true if the result is known to contain everything that was
     /// ever published.
     fn recover(&mut self, log_intact: bool, mark_lost: bool) -> Result<bool, FeedError> {
         let base = self.held.state.position();
@@ -186,7 +187,7 @@ impl FollowerCore {
         if is_complete && self.reader.next_index() > end {
             wait_for_log("discarded an incomplete batch", |done| self.log.truncate_from(end, done))?;
         } else if self.reader.next_index() != end || !is_complete {
-            // Without a mark, it is unknown whether this log once had more entries.
+            // Without a high-water mark, it is unknown whether this log has lost entries, so assume that it has.
             is_complete &= !mark_lost && self.reaches_mark(self.reader.next_index());
             if self.held.signed.is_some() {
                 self.write_snapshot()?;
@@ -200,12 +201,12 @@ impl FollowerCore {
         Ok(is_complete && self.reaches_mark(end))
     }
 
-    /// Whether the entries before `index` reach the position that was durable when the mark was written.
+    /// Whether a log that ends just before `index` contains the position in the high-water mark.
     fn reaches_mark(&self, index: u64) -> bool {
         self.mark.position == Position::default() || index > self.mark.position.revision.get()
     }
 
-    /// Applies the log's entries to the held state, batch by batch.
+    /// Verifies the log's entries and applies them to the loaded state, batch by batch.
     fn replay_log(&mut self) -> Result<(), VerifyError> {
         let mut index = self.held.state.position().revision.get() + 1;
         let mut sets = Vec::new();
@@ -235,14 +236,14 @@ impl FollowerCore {
         Ok(())
     }
 
-    /// Puts publishing on hold if readers may have seen more than the held state has. The hold is stored in the mark,
-    /// so that it survives a restart.
+    /// Suspends publishing if readers may have seen newer data than was recovered. The suspension is stored in the
+    /// high-water mark, so that it survives a restart.
     fn decide_hold(&mut self, stored_mark: &StoredMark, is_complete: bool) -> Result<(), FeedError> {
         let hold = match stored_mark {
             _ if mutation::is_on(Mutation::MarkForgotten) => None,
             StoredMark::Nothing => None,
             StoredMark::Mark(_) if is_complete => self.mark.hold,
-            // The mark's time predates a restore or a time reset, so it is meaningless.
+            // The high-water mark's time predates a restore or a time reset, so use the current time instead.
             StoredMark::Mark(mark) if mark.position < self.time_base => Some(self.parts.clock.wall()),
             StoredMark::Mark(mark) => Some(mark.hold.unwrap_or_default().max(mark.time.plus(STRIDE))),
             StoredMark::Corrupt if is_complete => None,
@@ -350,7 +351,7 @@ fn report_corrupt_table(why: &FeedError) {
     );
 }
 
-/// Opens the edge log. The flag is false if a corrupt log was set aside for an empty one.
+/// Opens the edge log. The returned flag is false if the log was corrupt and has been replaced with an empty one.
 fn open_log(options: &CoreOptions, disk: &Arc<dyn Disk>) -> Result<(LogWriter, LogReader, bool), FeedError> {
     let failed = FeedError::log("was opened");
     let open = || LogWriter::open(disk.clone(), log_options(options), options.drive);

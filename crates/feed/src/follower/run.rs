@@ -25,7 +25,7 @@ use super::{
 };
 use crate::{Acks, FeedError, Offload, SignReport, blocking::run_blocking};
 
-/// The follower sleeps for at most this long before it checks the mark.
+/// How often a disconnected follower checks whether the high-water mark is due to be written.
 const MARK_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Debug)]
@@ -35,10 +35,11 @@ pub struct FollowerOptions {
     pub node: NodeId,
     /// The highest feature level that this node supports.
     pub level: FeatureLevel,
-    /// A stream that delivers nothing new for this long is closed, unless another upstream has nothing newer either.
+    /// How long a stream may deliver nothing new before it is closed. It stays open if probes show that another
+    /// upstream has nothing newer either.
     pub silence_max: Duration,
-    /// The follower leaves an upstream within this time if another one has newer data. The time doubles whenever all of
-    /// them were too slow, up to [`FollowerOptions::silence_max`].
+    /// The follower leaves an upstream within this time if another one has newer data. The time doubles whenever all
+    /// upstreams were too slow, up to [`FollowerOptions::silence_max`].
     pub quiet_max: Duration,
     /// The approximate upper bound of the first, random backoff. The bound doubles with each failure.
     pub backoff_min: Duration,
@@ -73,7 +74,7 @@ pub struct FollowerParts {
     pub keys: Arc<dyn KeyReceiver>,
 }
 
-/// Follows the chain until it is cancelled.
+/// Replicates from an upstream, and fails over between upstreams, until it is cancelled.
 pub struct Follower {
     pub(super) options: FollowerOptions,
     pub(super) parts: FollowerParts,
@@ -92,7 +93,8 @@ pub(super) enum StreamEnd {
     Failed(FeedError),
     /// The follower has left the upstream with this name.
     Left(String, Leave),
-    /// The other follower of this process has begun a stream (`standby.rs`).
+    /// This process has opened a newer stream: the in-memory standby has taken over from the regular follower, or the
+    /// reverse (`standby.rs`).
     Displaced,
 }
 
@@ -138,14 +140,14 @@ impl Follower {
         self
     }
 
-    /// See [`Reporter::signing`](crate::Reporter::signing).
+    /// Lets the node sign its reports, so that it can send them through relays.
     #[must_use]
     pub fn signing(mut self, sign: SignReport) -> Self {
         self.upward.reporter = self.upward.reporter.signing(sign);
         self
     }
 
-    /// See [`Reporter::passing`](crate::Reporter::passing).
+    /// Forwards the reports of the nodes that replicate from this relay. `acks` is the relay's acknowledgement table.
     #[must_use]
     pub fn passing(mut self, acks: &Acks) -> Self {
         self.upward.reporter = self.upward.reporter.passing(acks);
@@ -189,7 +191,8 @@ impl Follower {
         Err(error)
     }
 
-    /// Opens one stream after another, until the core fails. The core never awaits, so this is safe to cancel.
+    /// Opens one stream after another, until the `FollowerCore` fails. Safe to cancel, because the core's work is
+    /// synchronous.
     async fn run_streams(&mut self) -> FeedError {
         let mut chosen: Option<usize> = None;
         loop {
@@ -197,7 +200,7 @@ impl Follower {
                 return error;
             }
 
-            // Choose an upstream, unless the last stream was left for a specific one.
+            // Use the upstream that failover picked, if any. Otherwise choose the best one.
             let peers = self.parts.dial.peers();
             self.upstreams.resize(peers);
             let peer = match chosen.take() {
@@ -254,7 +257,8 @@ impl Follower {
         }
     }
 
-    /// Waits between two streams. The control plane may be unreachable for days, so this also keeps the mark current.
+    /// Waits between two streams. The control plane may be unreachable for days, so this also keeps the high-water mark
+    /// current.
     async fn pause(&mut self, until: Duration) -> Result<(), FeedError> {
         loop {
             let remaining = until.saturating_sub(self.parts.clock.monotonic());

@@ -45,7 +45,8 @@ pub(super) struct Sender {
 }
 
 impl Sender {
-    /// Records the start of a snapshot. A relay that kept restarting one could appear alive forever.
+    /// Records the start of a snapshot. Fails if a relay starts one before finishing the last, because it could
+    /// otherwise appear alive forever.
     pub(super) fn begin_snapshot(&mut self) -> Result<(), VerifyError> {
         self.queue_position = None;
         if std::mem::replace(&mut self.sends_snapshot, true) && self.is_relay {
@@ -62,7 +63,7 @@ impl FollowerCore {
         self.sender = Sender { is_relay, ..Sender::default() };
     }
 
-    /// Passes the held state to `relay`, and from now on everything that this core verifies.
+    /// Passes the current replica to `relay`, and from now on everything that this follower verifies.
     pub fn feed_relay(&mut self, relay: Arc<Relay>) {
         relay.fanout.drop_cuts();
         if let Some(signed) = &self.held.signed {
@@ -98,8 +99,8 @@ impl FollowerCore {
         }
     }
 
-    /// Treats a relay as silent if it has sent changes or checkpoints without their keys, until the keys arrive. Such a
-    /// stream is useless, so neither a queue nor a snapshot earns it a grace period.
+    /// Treats a relay as silent while it sends changes or checkpoints without the KEKs that they need. Such a stream is
+    /// useless, so not even queue updates or snapshot chunks count as progress.
     pub(super) fn discount_if_keys_withheld(&mut self, has_advanced: bool, outcome: &mut HandleOutcome) {
         let is_suspect = self.sender.is_relay && (has_advanced || self.sender.withholds_keys);
         self.sender.withholds_keys = is_suspect && self.parts.keys.lacks_epochs();

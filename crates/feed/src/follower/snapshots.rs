@@ -22,14 +22,15 @@ use crate::{
     sign::{Trust, read_generation_start},
 };
 
-/// The newest snapshot file, and one in case that is corrupt.
+/// How many snapshot files are kept: the newest, and a fallback in case the newest is corrupt.
 const SNAPSHOTS_KEPT: usize = 2;
 
 impl FollowerCore {
     pub(super) fn begin_receiving(&mut self, begin: &proto::SnapshotBegin) -> Result<(), FeedError> {
         self.sender.begin_snapshot()?;
 
-        // A snapshot that is smaller than the held state passes even if memory is full. See `check_limits`.
+        // Accept a snapshot that is smaller than the replica even above the memory limit, so that deletes can free
+        // memory.
         let bytes_max = self.options.index_bytes_max.max(self.held.state.bytes());
         let builder =
             SnapshotBuilder::begin(begin, &self.held.state, &self.held.trust, bytes_max, self.builder.take())?;
@@ -38,7 +39,7 @@ impl FollowerCore {
         Ok(())
     }
 
-    /// Rejects a snapshot that is not newer than the held state.
+    /// Rejects a snapshot that is not newer than the replica.
     fn check_newer(&self, got: Position) -> Result<(), VerifyError> {
         let have = self.held.state.position();
         if self.held.signed.is_some() && got <= have { Err(VerifyError::SnapshotBack { got, have }) } else { Ok(()) }
@@ -62,11 +63,12 @@ impl FollowerCore {
     /// Installs a complete snapshot: makes its file durable, restarts the log after it, then publishes it.
     pub(super) fn install_snapshot(&mut self, outcome: &mut HandleOutcome) -> Result<(), FeedError> {
         let builder = self.builder.take().ok_or(VerifyError::Protocol("a snapshot ended before it began"))?;
-        // The held state may have moved on since the snapshot began.
+        // Check again, because the replica may have advanced since the snapshot began.
         self.check_newer(builder.position())?;
         self.sender.sends_snapshot = false;
 
-        // Chain points are not signed. With forged ones, every honest upstream would treat this edge as a fork.
+        // Ignore the old chain hashes that a relay attaches, because they are not signed. With forged ones, every
+        // honest upstream would treat this edge as a fork.
         let is_trusted = !self.sender.is_relay || mutation::is_on(Mutation::RelayPointsBelieved);
         let chain_points = if is_trusted { builder.chain_points() } else { Vec::new() };
 
@@ -79,7 +81,7 @@ impl FollowerCore {
         self.check_limits(&self.held.state, &verified.state)?;
         let begun = read_generation_start(&verified.state, verified.state.generation())?;
 
-        // Pass it to the relay and the standby before touching the disk.
+        // Pass the snapshot to the relay and the in-memory standby before touching the disk.
         if let Some(relay) = &self.relay {
             relay.replace(&verified.state, Bytes::copy_from_slice(&signed));
         }
@@ -90,7 +92,7 @@ impl FollowerCore {
             return Ok(());
         }
 
-        // Make it durable.
+        // Make the snapshot durable.
         let timed = self.time_disk_work();
         let before = mem::replace(&mut self.held, verified);
         if let Err(error) = self.write_snapshot().and_then(|()| self.restart_log()) {
@@ -106,8 +108,8 @@ impl FollowerCore {
         drop(timed);
 
         self.parts.publish.verified(self.held.state.position());
-        // The mark needs the new position before publishing. A snapshot's time is not signed, so after corruption only
-        // the position shows whether its content has been recovered.
+        // Record the new position in the high-water mark before publishing. A snapshot's time is not signed, so after
+        // corruption only the position shows whether the snapshot's content has been recovered.
         self.write_mark()?;
         outcome.acknowledge = self.publish_held(false)?.or(outcome.acknowledge);
         self.table.replace(&before.state, &self.held, &mut *self.parts.tables);
@@ -119,8 +121,8 @@ impl FollowerCore {
     pub(super) fn load_newest_snapshot(&mut self) -> Result<Option<VerifiedState>, FeedError> {
         for order in self.snapshots.orders().map_err(FeedError::snapshot("listing"))? {
             let opened = match self.snapshots.read(order) {
-                // This file is not corrupt. Falling back to an older one would silently drop what the newer version
-                // received.
+                // A newer Cinnabar wrote this file, so fail. Falling back to an older file would silently drop the data
+                // that the newer version received.
                 Err(source @ SnapshotError::Newer { .. }) => return Err(FeedError::snapshot("reading")(source)),
                 opened => opened.map_err(FeedError::snapshot("reading")),
             };
@@ -155,13 +157,14 @@ impl FollowerCore {
         Ok(verify_state(loading.finish(head), &Trust::new(self.options.cluster, self.options.anchor), &signed)?)
     }
 
-    /// Writes a snapshot file of the held state, if there is none yet, and removes the oldest.
+    /// Writes a snapshot file of the replica, if there is none at its position yet, and removes the oldest files.
     pub(super) fn write_snapshot(&self) -> Result<(), FeedError> {
         let Some(job) = self.snapshot_job() else { return Ok(()) };
         let order = snapshot_order(job.run()?);
 
         let failed = FeedError::snapshot("removing old files");
-        // Files at later positions are unusable, or this one would not be needed. They must not evict it.
+        // Files at later positions are unusable, or startup would have loaded them. Do not count them towards the
+        // limit, so that they cannot evict the new file.
         let later = self.snapshots.orders().map_err(failed)?.iter().filter(|other| **other > order).count();
         self.snapshots.keep_newest(later + SNAPSHOTS_KEPT).map_err(failed)
     }
@@ -171,8 +174,8 @@ impl FollowerCore {
         self.log_bytes >= self.options.snapshot_every_bytes && self.held.signed.is_some()
     }
 
-    /// Returns a job that writes a snapshot file of the held state, or `None` if there is no state. The job may run
-    /// concurrently with the core.
+    /// Returns a job that writes a snapshot file of the replica, or `None` if there is no replica. The job may run
+    /// while replication continues.
     pub fn snapshot_job(&self) -> Option<SnapshotJob> {
         let signed = self.held.signed.as_ref()?.encode();
         Some(SnapshotJob {
@@ -205,10 +208,10 @@ impl FollowerCore {
         }
     }
 
-    /// Empties the log, which then continues after the held state.
+    /// Empties the log, and sets its next index to the revision after the replica's.
     pub(super) fn restart_log(&mut self) -> Result<(), FeedError> {
-        // One durable operation empties the log and moves it to its new index. After a crash, the log is either
-        // unchanged or continues after the held state. It is never empty at an index that connects to nothing.
+        // One durable operation empties the log and moves it to its new index. So after a crash, the log is either
+        // unchanged or starts right after the replica's position, and never leaves a gap.
         self.purge_before(self.held.state.position().revision.get() + 1)?;
         self.log_bytes = 0;
         Ok(())
@@ -244,7 +247,7 @@ impl SnapshotJob {
             if self.verify(order).is_ok() {
                 return Ok(position);
             }
-            // The file of this position is corrupt. It is useless, and the new one needs its name.
+            // The existing file for this position is corrupt. Remove it, because the new file needs its name.
             self.disk
                 .remove_file(&self.dir.path(order))
                 .map_err(FeedError::disk("removing a corrupt snapshot file"))?;

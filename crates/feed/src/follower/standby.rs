@@ -7,7 +7,7 @@
 //! **Invariants**
 //! 1. A standby never touches the disk. It publishes no state and no checkpoint, and acknowledges nothing.
 //! 2. A process has one stream at a time. A follower leaves its stream when the other one has begun a newer one, so
-//!    that upstreams do not take the two for clones.
+//!    that upstreams do not mistake the two for machines that share an identity.
 
 use std::sync::Arc;
 
@@ -27,9 +27,9 @@ use super::{
 };
 use crate::reports::StreamHistory;
 
-/// The state shared by the followers of one process. Accessing it never blocks on the disk.
+/// The state shared by the regular follower and its in-memory standby. Accessing it never blocks on the disk.
 pub struct Handoff {
-    /// Times the disk work of the follower that has the files.
+    /// Times the regular follower's disk operations, to detect a stalled disk.
     pub disk: IoTimer,
     pub(super) streams: StreamHistory,
     newest: Mutex<Option<NewestState>>,
@@ -38,7 +38,7 @@ pub struct Handoff {
 #[derive(Clone)]
 struct NewestState {
     verified: VerifiedState,
-    /// Holds the large values of that state and its successors.
+    /// Holds the large values of `verified` and of the states that follow it.
     values: Arc<Values>,
 }
 
@@ -49,13 +49,14 @@ impl Handoff {
 }
 
 impl FollowerCore {
-    /// Lets a standby take over from this core.
+    /// Lets an in-memory standby take over from this follower if the disk fails or hangs.
     pub fn attach_handoff(&mut self, handoff: Arc<Handoff>) {
         self.handoff = Some(handoff);
         self.hand_off(&self.held);
     }
 
-    /// Creates the core of a standby, and enforces what was verified so far. Returns `None` before the first state.
+    /// Creates the core of an in-memory standby, and applies the revocations in the newest verified state to lookups.
+    /// Returns `None` if no state was verified yet.
     pub fn open_standby(options: CoreOptions, parts: CoreParts, handoff: Arc<Handoff>) -> Option<Self> {
         let NewestState { verified, values } = handoff.newest.lock().clone()?;
         parts.publish.restrict(&verified.state);
@@ -114,14 +115,15 @@ impl FollowerCore {
         }
     }
 
-    /// What a standby does instead of storing and publishing.
+    /// Applies verified changes in memory, where they can only deny lookups. A standby does this instead of storing and
+    /// publishing them.
     pub(super) fn enforce_in_memory(&mut self, staged: StagedChanges) {
         if staged.held.state.position() > self.held.state.position() {
             self.advance_held(staged.held, &staged.sets);
             self.parts.publish.restrict(&self.held.state);
         }
 
-        // Checkpoints only show that the upstream keeps up.
+        // Record the checkpoint without publishing it. A standby needs it only to detect a lagging upstream.
         if let Some(checkpoint) = staged.checkpoint.filter(|checkpoint| checkpoint.statement.position >= self.time_base)
         {
             self.proven_time = self.proven_time.max(checkpoint.statement.time);

@@ -25,7 +25,7 @@ use crate::FeedError;
 const LAST_REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Buffered messages are handled together, up to this many bytes.
 const MERGE_BYTES_MAX: usize = 4 << 20;
-/// The minimum that each message counts towards that limit, so that empty ones count too.
+/// The minimum that each message counts towards `MERGE_BYTES_MAX`, so that empty ones count too.
 const MESSAGE_BYTES_MIN: usize = 256;
 /// The maximum number of acknowledgement and report messages sent per iteration.
 const REPORT_MESSAGES_MAX: usize = 8;
@@ -112,7 +112,8 @@ impl Follower {
             let due = failover
                 .poll(&mut self.failover_context(), now)
                 .map_err(|reason| StreamEnd::Left(link.peer.clone(), reason))?;
-            // Each change postpones the deadline. A timer that fires too early is cheaper than a new timer per change.
+            // Reset the timer only if the deadline moves earlier. Each change postpones the deadline, and an early
+            // wakeup is cheaper than a new timer per change.
             let due = due.min(now + self.options.silence_max);
             if due < timer_at {
                 timer = self.parts.clock.sleep(due.saturating_sub(now));
@@ -162,7 +163,8 @@ impl Follower {
         }
     }
 
-    /// Handles `first` and all messages buffered behind it, so that they cost one append and one swap.
+    /// Handles `first` and all messages buffered behind it together, so that they need only one log append and one
+    /// published state.
     async fn handle_buffered(
         &mut self,
         link: &mut UpstreamLink,
@@ -230,7 +232,8 @@ impl Follower {
         Ok(())
     }
 
-    /// Sends a few messages at most, so that a flood of reports from below cannot keep a relay from following.
+    /// Sends pending acknowledgements and reports. Each call sends only a few messages, so that a flood of reports from
+    /// downstream nodes cannot stall a relay's own replication.
     async fn send_reports(&mut self, link: &mut UpstreamLink, within: Duration) -> Result<(), FeedError> {
         for _ in 0..REPORT_MESSAGES_MAX {
             let Some(message) = self.upward.reporter.take_message() else { break };
@@ -239,7 +242,8 @@ impl Follower {
         Ok(())
     }
 
-    /// Reports a disk failure to the upstream. Without a standby, this is the last chance to do so.
+    /// Reports a disk failure to the upstream before the stream closes. If no in-memory standby takes over, there is no
+    /// later chance.
     async fn report_failed_disk(&mut self, mut link: UpstreamLink) {
         let Some(report) = self.upward.reporter.report_failed_disk() else { return };
         if self.send(&mut link, report, LAST_REPORT_TIMEOUT).await.is_ok() {
@@ -295,8 +299,8 @@ fn record_bytes(message: &SubscribeDown) -> usize {
     }
 }
 
-/// Adds the peer's name to an error. A revocation proof for a node other than `own` is an ordinary rejection, because a
-/// faulty server may replay any proof that it has.
+/// Adds the peer's name to an error. Also turns a signed revocation of any node other than `own` into an ordinary
+/// rejection, because a faulty server may replay another node's revocation.
 fn name_peer(error: FeedError, name: &str, own: NodeId) -> FeedError {
     match error {
         FeedError::Revoked { node, retry_after_ms, .. } if node == own => {

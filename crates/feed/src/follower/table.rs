@@ -1,5 +1,5 @@
-//! The table: an on-disk copy of the held state. It is loaded at startup, and large values are read from it. It is
-//! updated after the state is published.
+//! The table: an on-disk copy of the replica. It is loaded at startup, and large values are read from it. It is updated
+//! after the state is published.
 //!
 //! ```text
 //! key                 value
@@ -11,10 +11,10 @@
 //! A large value is written before the record that references it, and removed after it. A rewrite that takes several
 //! batches first removes the head, and writes it again at the end. So a table without a head is unfinished.
 //!
-//! sled is much slower than the rest of the follower, which therefore does not wait for it. A batch only points to the
-//! state's own records, and the table's thread encodes them. So the table can be far behind at little cost, and an
-//! empty edge is ready before it is filled. But the queue also keeps records alive that the state has replaced since,
-//! so these count with their full size.
+//! sled is much slower than the rest of the follower, so writes to it are queued. A queued batch only points to records
+//! that are in memory anyway, and the table's thread encodes them. So the table can be far behind at little cost, and a
+//! new edge is ready before its table is filled. But the queue also keeps replaced records in memory, so their full
+//! size counts towards its limit.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -188,7 +188,7 @@ impl TableBehind {
     ) {
         let keys = sets.iter().flat_map(|set| &set.changes).map(|change| &change.key);
         let (mut writes, bytes) = collect_writes(keys.collect(), &before, &held.state);
-        // The old state's handles would keep replaced large values from being removed.
+        // Drop the old state now, because its handles would keep replaced large values from being removed.
         drop(before);
 
         put_head(&mut writes.batch, held);
@@ -201,7 +201,7 @@ impl TableBehind {
     /// or never if verification fails.
     pub(super) fn spill_values(&mut self) {
         if self.values.fresh_bytes() >= SPILL_BYTES {
-            // If this fails, the next batch of records fails too and handles it.
+            // Ignore a failure here: the next batch of records then fails too, and rebuilds the table.
             self.put_values();
         }
     }
@@ -315,7 +315,7 @@ impl TableBehind {
         self.enqueue_writes(Writes { batch, shared: Vec::new() }, 0)
     }
 
-    /// Queues a batch, and charges `bytes` of queue space for its shared records.
+    /// Queues a batch, and charges `bytes` of queue space for the records that are not encoded yet.
     fn enqueue_writes(&mut self, Writes { batch, shared }: Writes, bytes: usize) -> bool {
         self.last_batch += 1;
         let Some(writer) = &self.writer else { return true };
@@ -374,8 +374,8 @@ impl TableBehind {
 #[derive(Default)]
 struct Writes {
     batch: TableBatch,
-    /// Records that are not encoded yet. Large values are not among them, because their handles would keep them from
-    /// being removed.
+    /// Records that the writer's thread will encode. Records with large values are encoded immediately instead, because
+    /// a queued handle would delay the value's removal.
     shared: Vec<Content>,
 }
 
@@ -433,7 +433,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn queued_writes_count_only_replaced_and_deleted_bytes() {
+    fn write_queue_is_charged_for_size_of_replaced_and_deleted_values() {
         let [replaced, deleted, added] = [1, 2, 3].map(|number| Key::from_bytes([9, number]));
         let load = |records: [(&Key, usize); 2]| {
             Propagated::from_records(ChainHead::default(), records.map(|(key, len)| (key.clone(), vec![0; len].into())))

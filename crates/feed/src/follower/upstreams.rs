@@ -14,12 +14,13 @@ use crate::FeedError;
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
 /// The backoff after a *miss*: a relay was unreachable, or still behind.
 const MISS_BACKOFF: Backoff = Backoff::new(Duration::from_secs(4), Duration::from_secs(30));
-/// The backoff after a *strike*: a relay failed while it was followed. Each return to it may cause a gap in
-/// replication, so this grows much longer.
+/// The backoff after a *strike*: a relay failed while the edge replicated from it. Each switch back to such a relay may
+/// stall replication again, so this backoff grows much longer than `MISS_BACKOFF`.
 const STRIKE_BACKOFF: Backoff = Backoff::new(Duration::from_secs(8), Duration::from_secs(600));
-/// A stream that lasts this long clears its upstream's strikes.
+/// A stream that lasts this long resets its upstream's `STRIKE_BACKOFF`.
 const PROVEN_AFTER: Duration = Duration::from_secs(60);
-/// A relay must pass this many probes in a row. One that is a little late passes some by chance.
+/// How many probes in a row a preferred relay must pass before the follower switches back. A relay that lags slightly
+/// can pass a single probe by chance.
 const PASSES_REQUIRED: u32 = 2;
 
 #[derive(Clone, Debug, Default)]
@@ -40,13 +41,13 @@ struct Peer {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct StreamRecord {
     pub(super) lasted: Duration,
-    /// Whether it delivered new data.
+    /// Whether the stream delivered new data.
     pub(super) was_fresh: bool,
-    /// Whether it delivered up-to-date data.
+    /// Whether the stream delivered up-to-date data.
     pub(super) was_current: bool,
 }
 
-/// Counters and deadlines that outlive a stream. All times are monotonic.
+/// Chooses the next upstream, from the failures and backoffs of earlier streams. All times are monotonic.
 #[derive(Debug, Default)]
 pub(super) struct UpstreamSelector {
     peers: Vec<Peer>,
@@ -57,12 +58,14 @@ pub(super) struct UpstreamSelector {
     rounds: u32,
     /// The number of streams in a row that were left as too slow, and were never up to date.
     slow_streams: u32,
-    /// No peer is dialled until this time, because one gave a reason that applies to all.
+    /// No peer is dialled until this time. It is set after a rejection that every peer would repeat, such as a
+    /// revocation.
     all_retry_at: Duration,
 }
 
 impl UpstreamSelector {
-    /// The first `relays` peers are relays. If one fails, `random` spreads its edges over the control nodes.
+    /// The first `relays` peers are relays. `random` picks the first control node to try, so that the edges of a failed
+    /// relay spread over all control nodes.
     pub(super) fn new(peers: usize, relays: usize, random: u64) -> Self {
         let control_turn = if relays == 0 { 0 } else { usize::from(random as u16) };
         let mut upstreams = Self { relays, control_turn, ..Self::default() };
@@ -100,8 +103,8 @@ impl UpstreamSelector {
         self.peers[peer].penalised_until > now
     }
 
-    /// Returns the peers to probe when the stream from `current` is suspect, best first. The control nodes rotate with
-    /// each call.
+    /// Returns the peers to probe when the stream from `current` seems to lag, best first. The control nodes rotate
+    /// with each call.
     pub(super) fn list_others(&mut self, current: usize, now: Duration) -> Vec<usize> {
         let mut others: Vec<usize> =
             self.ranked().filter(|peer| *peer != current && self.peers[*peer].retry_at <= now).collect();
@@ -110,7 +113,7 @@ impl UpstreamSelector {
         others
     }
 
-    /// Returns when to probe next among the relays that rank above `current`, and which one.
+    /// Returns the time and peer index of the next probe of a relay that is preferred over `current`.
     pub(super) fn next_return(&self, current: usize) -> Option<(Duration, usize)> {
         let better = self.peers.iter().take(current.min(self.relays));
         better.enumerate().map(|(index, peer)| (peer.probe_at.max(peer.retry_at), index)).min()
@@ -126,7 +129,8 @@ impl UpstreamSelector {
         }
 
         peer.passes += 1;
-        // Probe again at another moment between two checkpoints.
+        // Probe again after a random delay, so that the next probe falls at a different point of the checkpoint
+        // interval.
         peer.probe_at = now + jitter_between(Duration::from_millis(250), Duration::from_millis(1250), random);
         peer.passes >= PASSES_REQUIRED
     }
@@ -208,7 +212,8 @@ impl UpstreamSelector {
 
 impl Peer {
     fn record_end(&mut self, error: &FeedError, stream: StreamRecord, now: Duration, random: u64) {
-        // A stream that was only silent is no strike: while the control plane is down, every upstream is silent.
+        // Silence alone is not held against an upstream, because every upstream is silent while the control plane is
+        // down.
         let has_failed = matches!(error, FeedError::Behind { .. } | FeedError::VerifyError(_));
         let pause = if has_failed || stream.was_current || self.passes >= PASSES_REQUIRED {
             next_backoff(STRIKE_BACKOFF, &mut self.strikes, random)
@@ -233,7 +238,7 @@ fn next_backoff(backoff: Backoff, failures: &mut u32, random: u64) -> Duration {
 }
 
 /// Whether every other peer would reject this node for the same reason. One faulty peer must not keep an edge from the
-/// others. So a revocation needs a proof, and only a control node is trusted to report a duplicate identity.
+/// others, so this is true only for a signed revocation, and for a duplicate identity that a control node reports.
 fn applies_to_all_peers(error: &FeedError, is_relay: bool) -> bool {
     match error {
         FeedError::Revoked { .. } => true,
@@ -271,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn rejection_blocks_all_peers_only_with_proof_or_from_control_node() {
+    fn signed_revocation_or_duplicate_reported_by_control_node_pauses_all_dialling() {
         let wait = |peer, error: FeedError| {
             let mut upstreams = UpstreamSelector::new(3, 1, 0);
             upstreams.record_end(peer, &error, NO_DATA, SECOND, 0);
@@ -289,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn wait_ends_with_earliest_requested_backoff() {
+    fn dialling_resumes_when_earliest_requested_backoff_expires() {
         let mut upstreams = UpstreamSelector::new(2, 0, 0);
         upstreams.record_end(0, &rejected(RefusedKind::Fork, 60_000), NO_DATA, SECOND, 0);
         upstreams.record_end(1, &rejected(RefusedKind::Fork, 60_000), NO_DATA, 11 * SECOND, 0);
@@ -298,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn lenience_doubles_when_all_peers_are_too_slow() {
+    fn timeouts_double_when_all_peers_are_too_slow() {
         let mut upstreams = UpstreamSelector::new(2, 0, 0);
         let silent = FeedError::Silent { peer: "a".into(), silent_ms: 3000 };
 

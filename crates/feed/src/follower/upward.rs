@@ -16,7 +16,8 @@ pub(super) struct Upward {
     options: FollowerOptions,
     keys: Arc<dyn KeyReceiver>,
     pub(super) reporter: Reporter,
-    /// Receipts must not count an edge that cannot open its values. So a position waits here until the keys arrive.
+    /// A published position whose acknowledgement waits for missing KEKs. Receipts must not count an edge that cannot
+    /// decrypt its values.
     unacknowledged: Option<DurablePosition>,
 }
 

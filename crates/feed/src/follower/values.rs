@@ -91,7 +91,8 @@ impl Values {
         self.lock().table = table;
     }
 
-    /// Records that the table is about to be closed. States outlive it, and their readers may still reach its values.
+    /// Records that the table is about to be closed. Readers may still try to read large values, and a failure is then
+    /// not reported as corruption.
     pub(super) fn mark_closed(&self) {
         self.lock().is_closed = true;
     }
@@ -106,7 +107,7 @@ impl Values {
         self.lock().unreferenced.push(leaf);
     }
 
-    /// Returns the next batch of new values for the table, or none. The batch will have this number.
+    /// Returns the next batch of new values to write to the table, if any. The caller must queue it as batch `number`.
     pub(super) fn take_fresh(&self, number: u64) -> Option<TableBatch> {
         let inner = &mut *self.lock();
         let mut batch = TableBatch::default();
@@ -201,7 +202,8 @@ impl Values {
     ) -> Arc<LargeValue> {
         let inner = &mut *self.lock();
         let entry = inner.entries.remove(&leaf);
-        // The upgrade also fails while another thread drops the last handle. The entry is still correct then.
+        // `upgrade` also fails while another thread is dropping the last handle. The entry is still valid then, and
+        // only needs a new handle.
         let live_handle = entry.as_ref().and_then(|entry| entry.handle.upgrade());
         let handle = live_handle.unwrap_or_else(|| LargeValue::new(self.clone(), leaf, len));
 

@@ -11,12 +11,12 @@ use wire::internal::{self as proto, SubscribeDown, subscribe_down::Message};
 
 use crate::{VerifyError, fanout::Touched, is_valid_signature, messages::CHAIN, sign::Trust};
 
-/// A state with its signed statement, and the signers that are trusted there.
+/// A state with its signed statement, and the signers that are trusted at its position.
 #[derive(Clone)]
 pub(super) struct VerifiedState {
     pub(super) state: Propagated,
     pub(super) trust: Trust,
-    /// None while the edge holds nothing.
+    /// The control plane's signature over `state`. `None` while the edge has no replica.
     pub(super) signed: Option<Signed<BatchStatement>>,
 }
 
@@ -35,8 +35,8 @@ impl StagedChanges {
     }
 }
 
-/// Batches are joined up to this size. A relay forwards the result as one batch, and downstream nodes must see progress
-/// before they time out.
+/// The size limit for merging consecutive batches into one. It is small because a relay forwards the result as one
+/// batch, and downstream nodes must see progress before they time out.
 const JOINED_BYTES_MAX: usize = 256 << 10;
 
 /// Joins the signed batches at the front of `messages`. Returns their count and the joined batch, or `None` if there
@@ -84,14 +84,14 @@ pub(super) fn verify_batch(
         next.accept(set).map_err(|error| chain_fault(error, next.position(), position))?;
     }
 
-    // Most batches change neither the signer set nor a node, so the same signers count.
+    // Most batches change neither the signer set nor a node, so the trusted signers need not be recomputed.
     let has_same_signers =
         held.signed.is_some() && next.generation() == held.state.generation() && !Touched::by(sets).has_registry();
     check_statement(next, &held.trust, signed, has_same_signers)
 }
 
-/// Checks a state against its signed statement. The signer set in force comes from that state itself, so it must
-/// descend from the trusted one.
+/// Checks a state against its signed statement. The signer set is read from the unverified state itself, so a chain of
+/// signatures must lead to it from the set in `trust`.
 pub(super) fn verify_state(state: Propagated, trust: &Trust, signed: &Bytes) -> Result<VerifiedState, VerifyError> {
     check_statement(state, trust, signed, false)
 }
@@ -128,7 +128,7 @@ fn check_statement(
     Ok(VerifiedState { state, trust, signed: Some(signed) })
 }
 
-/// Verifies a checkpoint. It must be later than `last`, and must not go beyond the held position.
+/// Verifies a checkpoint. Its time must be later than `last`, and its position must not be ahead of the replica.
 pub(super) fn verify_checkpoint(
     held: &VerifiedState,
     last: UnixMillis,
@@ -147,7 +147,7 @@ pub(super) fn verify_checkpoint(
     }
     trust.verify("checkpoint", at, &signed)?;
 
-    // The checkpoint is authentic. Check that it fits the held state and is new.
+    // The checkpoint is authentic. Check that it matches the replica and is newer than the last one.
     if at > have {
         return Err(VerifyError::CheckpointAhead { got: at, have });
     }

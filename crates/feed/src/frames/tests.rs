@@ -5,7 +5,7 @@ use wire::internal::{Hello, subscribe_up};
 
 use super::*;
 
-/// Frames are larger than this, so they are written in parts.
+/// The pipe's capacity. It is smaller than a frame, so frames are written in parts.
 const PIPE_BYTES: usize = 7;
 
 fn connect(clock: &Arc<ManualClock>) -> (Link<SubscribeUp, SubscribeDown>, FrameServer<DuplexStream>) {
@@ -33,7 +33,7 @@ async fn cancelled_send_and_receive_do_not_tear_frames() {
 }
 
 #[tokio::test]
-async fn server_closes_stream_without_heartbeats() {
+async fn server_closes_stream_when_subscriber_stops_sending_heartbeats() {
     let clock = Arc::<ManualClock>::default();
     let (mut edge, server) = connect(&clock);
     let mut link = server.link("edge".into());

@@ -1,4 +1,4 @@
-//! The key envelopes of the nodes below a relay, and the proofs for those that were revoked.
+//! A relay's cache of key envelopes for the nodes below it, and of signed revocations for the revoked ones.
 //!
 //! The upstream keeps them up to date. A node stays in the list for a day after its stream has closed, and the list is
 //! stored in a file. So a node that reconnects gets its keys even while the control plane is down. The file is only a
@@ -30,9 +30,9 @@ use super::Relay;
 
 /// At most this many nodes can be below one relay.
 pub(crate) const NODES_BELOW_MAX: usize = 100_000;
-/// The keys of one node are far smaller, even with 64 epochs.
+/// The size limit for one node's key envelopes. Real ones are far smaller, even with 64 epochs.
 const NODE_BYTES_MAX: usize = 128 << 10;
-/// A node without a stream stays in the list for this long.
+/// How long a node's key envelopes stay cached after its last stream has closed.
 const IDLE_MAX: Duration = Duration::from_secs(24 * 3600);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(600);
 /// The whole file is written each time, so the pause between two writes grows by this much with each node.
@@ -45,7 +45,7 @@ pub(super) struct KeysBelow {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     list: Mutex<NodeList>,
-    /// Wakes the hook when nodes are added or removed.
+    /// Wakes the task that requests keys from the upstream when nodes are added or removed.
     changed: Notify,
     /// Held while the file is written. Lock it before `list`.
     writing: Mutex<()>,
@@ -58,7 +58,7 @@ struct NodeList {
     added: BTreeSet<NodeId>,
     dropped: BTreeSet<NodeId>,
     is_unsaved: bool,
-    /// This and `next_sweep` are monotonic times.
+    /// The earliest time for the next write of the file. Like `next_sweep`, it is on the monotonic clock.
     next_save: Duration,
     next_sweep: Duration,
 }
@@ -95,7 +95,7 @@ impl KeysBelow {
         Self { disk, dir: dir.to_owned(), list: Mutex::new(list), changed: Notify::new(), writing: Mutex::new(()) }
     }
 
-    /// Returns the request for a new upstream.
+    /// Returns a request for the keys of all listed nodes, to send to a new upstream.
     pub(super) fn list_all(&self) -> proto::KeysWanted {
         let mut list = self.list.lock();
         list.added.clear();
@@ -229,8 +229,8 @@ impl Relay {
     }
 }
 
-/// Copies the bytes too, because a slice would keep the whole message in memory, with the envelopes of destroyed
-/// epochs.
+/// Makes a deep copy. A plain clone would keep the whole received message in memory, including envelopes of epochs that
+/// are later destroyed.
 fn copy_keys(keys: &proto::NodeKeys) -> proto::NodeKeys {
     proto::NodeKeys::decode(&keys.encode_to_vec()[..]).unwrap_or_else(|_| keys.clone())
 }

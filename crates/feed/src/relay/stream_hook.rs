@@ -1,4 +1,5 @@
-//! A relay's use of its upstream stream: it learns its path, and requests the keys of the nodes below it.
+//! The messages that a relay exchanges with its upstream: it learns which nodes are above it, and requests the keys of
+//! the nodes below it.
 
 use std::sync::Arc;
 
@@ -40,8 +41,9 @@ impl RelayHook {
 impl StreamHook for RelayHook {
     fn begin(&mut self, hello: &mut proto::Hello) {
         hello.below = Some(self.relay.below.list_all());
-        // The nodes below may be in any key domain. If an epoch was created and destroyed meanwhile, the relay must
-        // skip it for them.
+        // List the key epochs of all domains, because downstream nodes may be in any of them. If the relay has missed
+        // an epoch that is already destroyed, the upstream then sends a snapshot instead of changes that those nodes
+        // could not decrypt.
         hello.holds = read_epochs(&self.relay.fanout.state()).iter().map(epoch_to_proto).collect();
     }
 

@@ -1,7 +1,7 @@
 //! The relay's side of signed reports: it forwards requests downstream, and collects the responses for its upstream.
 //!
 //! Reports are buffered only until the relay's follower takes them, so they are sent singly when idle and in batches
-//! under load. Without an upstream they are dropped, since the next upstream starts with a roll call.
+//! under load. Without an upstream they are dropped, because the next upstream first requests a report from every node.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -33,8 +33,8 @@ struct Inner {
     /// The last request from the current upstream.
     request: Option<proto::AckWanted>,
     counts: RequestCounts,
-    /// The newest report for each pair of node and upstream. Two machines with one identity follow different relays,
-    /// and the control node must get the reports of both.
+    /// The newest report for each pair of node and upstream. The upstream is part of the key because two machines with
+    /// one identity may use different relays, and the control node must get the reports of both.
     waiting: BTreeMap<(u64, u64), BufferedReport>,
     /// The id of the stream that ended last, for each registered node.
     ended: BTreeMap<u64, u64>,
@@ -72,7 +72,7 @@ impl Collector {
         self.requested.change(|()| ());
     }
 
-    /// Drops everything that belongs to the last upstream, because its challenges are valid nowhere else.
+    /// Drops the previous upstream's request and the responses to it, because no other upstream accepts its challenges.
     pub(super) fn forget_upstream(&self) {
         let mut inner = self.inner.lock();
         *inner = Inner { counts: inner.counts, ..Inner::default() };
@@ -87,7 +87,8 @@ impl Collector {
             reports.signed.push(buffered.signed);
         }
 
-        // The end of a stream must not overtake the stream's last report.
+        // Add closed streams only after all reports, so that a stream's last report arrives before the notice that it
+        // closed.
         while inner.waiting.is_empty()
             && reports.ended.len() < ENDED_MAX
             && let Some((node, stream)) = inner.ended.pop_first()
@@ -96,7 +97,7 @@ impl Collector {
         }
     }
 
-    /// Completes when [`Collector::fill`] has something. Safe to cancel.
+    /// Completes when reports or closed streams are waiting for [`Collector::fill`]. Safe to cancel.
     pub(super) async fn until_waiting(&self) {
         let mut reported = self.reported.changes();
         while self.is_empty() {
@@ -141,7 +142,8 @@ pub(crate) struct ChildStream {
     collector: Arc<Collector>,
     node: NodeId,
     stream: Option<u64>,
-    /// The counts when the node was last sent a request.
+    /// The collector's request counters when this node was last sent a request. If they have changed, another request
+    /// is due.
     last_sent: Mutex<Option<RequestCounts>>,
 }
 

@@ -46,7 +46,7 @@ impl Inbox {
         }
     }
 
-    /// Completes when [`Inbox::take_request`] has something. Safe to cancel.
+    /// Completes when [`Inbox::take_request`] has a request to return. Safe to cancel.
     pub(crate) async fn until_request(&self) {
         match self {
             Self::Closed => std::future::pending().await,

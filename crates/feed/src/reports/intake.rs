@@ -5,7 +5,7 @@
 //!
 //! **Invariants**
 //! 1. A report is verified only if its challenge is valid here, and its node is within its quota. So the work that a
-//!    relay can cause grows only with this node's requests, and with the nodes that really sign for it.
+//!    relay can cause is limited by the number of requests, and of nodes that really sign reports through it.
 //! 2. Requests are spaced in proportion to the number of nodes behind relays, so that responses never saturate a core.
 
 use std::{
@@ -39,7 +39,7 @@ const CHALLENGE_REUSE_WINDOW: Duration = Duration::from_millis(250);
 /// The minimum time between two requests, per node behind this control node's relays. A verification takes about half
 /// as long.
 const PAUSE_PER_NODE: Duration = Duration::from_micros(200);
-/// A shorter pause is not worth a timer.
+/// The shortest pause between two requests that is enforced. A shorter one is not worth a timer.
 const PAUSE_MIN: Duration = Duration::from_millis(5);
 /// Each request adds this much to every node's quota. An honest node sends up to two responses, and a few unsolicited
 /// reports.
@@ -58,19 +58,20 @@ pub(crate) struct Intake {
 
 #[derive(Default)]
 struct Inner {
-    /// None until the subscriber has shown itself to be a relay.
+    /// When to next request a report from all nodes behind this subscriber. `None` until it has identified itself as a
+    /// relay.
     next_roll_call: Option<Duration>,
-    /// Only a roll call may be sent before this time.
+    /// The earliest time for the next on-demand request. The periodic request to all nodes is exempt.
     not_before: Duration,
     /// The highest position requested so far.
     requested: Position,
-    /// Newest at the end.
+    /// The recently issued challenges, newest last.
     challenges: VecDeque<IssuedChallenge>,
     /// The quota: how many reports each node may have sent by now.
     allowed: u64,
     /// The nodes whose reports arrived on this stream, and how much of `allowed` each has used.
     below: BTreeMap<NodeId, u64>,
-    /// The nodes that these reports name as their upstream.
+    /// The relays that the nodes in `below` name as their upstream.
     relays: BTreeSet<NodeId>,
 }
 
@@ -123,7 +124,8 @@ impl Intake {
         })
     }
 
-    /// Closes the streams of nodes that have missed a roll call, and forgets nodes that have long been absent.
+    /// Marks nodes that have stopped responding to requests as disconnected, and forgets nodes that have long been
+    /// absent.
     fn forget_silent(&self, inner: &mut Inner) {
         self.acks.end_unresponsive(self.carrier, inner.below.keys().copied(), CHALLENGE_TTL);
         let unused = inner.allowed.saturating_sub(REPORT_BURST_MAX);
@@ -197,7 +199,8 @@ impl Intake {
         }
     }
 
-    /// Returns none for a report that is ignored. The cheap checks come first.
+    /// Verifies a signed report, or returns `None` if the report is to be ignored. The cheap checks come before the
+    /// signature.
     fn check_report(
         &self,
         signed: &proto::SignedReport,
@@ -285,6 +288,7 @@ fn find_counted_position(report: &proto::NodeReport, context: &VerifyContext<'_>
         return None;
     }
 
-    // The edges of a relay that has just switched from another control node may be ahead of this one.
+    // Do not count a position that this control node has not reached. Edges can be ahead if their relay has just
+    // switched from another control node.
     (!report.held_back && position <= context.state.position()).then_some(position)
 }

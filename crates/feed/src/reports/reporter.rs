@@ -27,10 +27,12 @@ use crate::{
     messages::{ChainPoint, hash_from_bytes},
 };
 
-/// A hello lists up to this many earlier streams. A follower tries far fewer upstreams before it returns to one.
+/// How many earlier streams a hello lists, so that an upstream does not mistake them for a second machine's. A follower
+/// tries far fewer upstreams before it returns to one.
 pub(crate) const EARLIER_STREAMS_MAX: usize = 16;
 
-/// An eviction is reported for this long, which covers the backoff that the relay requests.
+/// How long a node keeps reporting that another process with its identity evicted its stream. It exceeds the backoff
+/// that the relay requests.
 const EVICTION_MEMORY: Duration = Duration::from_secs(20);
 
 /// The ids of this process's most recent streams, newest first.
@@ -45,13 +47,14 @@ pub struct Reporter {
     sign: Option<SignReport>,
     /// Set if the node is a relay.
     collector: Option<Arc<Collector>>,
-    /// A change of the keepers or the condition counts as seen once it was sent.
+    /// The node's keeper report. Like `condition`, it is marked as seen when it is sent upstream.
     keepers: Option<watch::Receiver<KeeperReport>>,
     condition: Option<watch::Receiver<NodeCondition>>,
     sequence: u64,
     pub(crate) streams: StreamHistory,
-    /// The upstreams that have closed a stream in favour of another process, and when. An eviction is reported only
-    /// through the same upstream, or a lying relay could discredit a node that has left it.
+    /// When each upstream last closed this node's stream because another process connected with the same identity. An
+    /// eviction is reported only through that upstream. Otherwise a lying relay could make a node that has left it look
+    /// cloned.
     evictions: BTreeMap<u64, Duration>,
     stream: Stream,
 }
@@ -67,7 +70,7 @@ struct Stream {
     /// Receipts count this node up to this position.
     published: Option<ChainPoint>,
     is_ack_due: bool,
-    /// If set, a due acknowledgement waits for a checkpoint, unless `acknowledged` is still below `requested`.
+    /// If set, acknowledgements are sent only after a checkpoint, and while `acknowledged` is below `requested`.
     acks_on_demand: bool,
     has_new_checkpoint: bool,
     acknowledged: Option<Position>,
@@ -97,7 +100,8 @@ struct ReceivedChallenge {
 /// The range of positions in the outstanding requests.
 #[derive(Clone, Copy)]
 struct WantedRange {
-    /// Without this, a node that always lags slightly would never respond.
+    /// The node responds as soon as it reaches this position. If it waited for `highest`, a node that always lags
+    /// slightly would never respond.
     lowest: Position,
     highest: Position,
 }
@@ -157,7 +161,8 @@ impl Reporter {
         Self { sign: Some(sign), ..self }
     }
 
-    /// Forwards the reports of the nodes that follow this relay. `acks` is its table, after [`Acks::pass_reports`].
+    /// Forwards the reports of the nodes that replicate from this relay. `acks` is the relay's acknowledgement table,
+    /// on which [`Acks::pass_reports`] must have been called.
     #[must_use]
     pub fn passing(self, acks: &Acks) -> Self {
         let Some(ReportRole::Relay(collector)) = acks.report_role() else { return self };
@@ -310,7 +315,7 @@ impl Reporter {
         is_due.then_some(Up::Reports(reports))
     }
 
-    /// Completes when reports from below are ready for [`Reporter::take_message`]. Safe to cancel.
+    /// Completes when reports from downstream nodes are ready for [`Reporter::take_message`]. Safe to cancel.
     pub async fn until_due(&self) {
         match (&self.collector, self.stream.report_mode()) {
             (Some(collector), Some(ReportMode::Direct | ReportMode::Signed)) => collector.until_waiting().await,
@@ -351,7 +356,8 @@ impl Reporter {
             && (stream.is_roll_call_due || is_reached || has_changed(&self.keepers) || self.has_new_condition())
     }
 
-    /// Ignores the clock and the free disk space, because each roll call reports them anyway.
+    /// Whether the node's condition has changed since its last signed report. The clock and the free disk space are
+    /// ignored, because the periodic reports include them anyway.
     fn has_new_condition(&self) -> bool {
         if !has_changed(&self.condition) {
             return false;

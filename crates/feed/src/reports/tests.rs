@@ -72,7 +72,7 @@ impl Fixture {
         acks
     }
 
-    /// Opens the stream of a relay at a control node, and returns it with its first roll call.
+    /// Opens a relay's stream at a control node. Returns the stream and the control node's first request for reports.
     fn connect_relay(&self, control: &Arc<Acks>) -> (Inbox, proto::AckWanted) {
         let inbox = Inbox::open(control, RELAY, &proto::Hello::default());
         assert_eq!(next_request(&inbox), None, "a subscriber that forwards no reports gets no requests");
@@ -199,7 +199,7 @@ fn direct_edge_acknowledges_at_checkpoints_and_on_request() {
 }
 
 #[test]
-fn relayed_edge_reports_problems_immediately_but_not_free_space() {
+fn relayed_edge_reports_keeper_and_disk_failures_immediately() {
     let fixture = Fixture::new();
     let control = fixture.make_control();
     let (inbox, roll_call) = fixture.connect_relay(&control);
@@ -413,7 +413,7 @@ fn switching_upstream_raises_no_duplicate_alert() {
 }
 
 #[test]
-fn duplicate_identity_raises_alert_after_roll_calls() {
+fn duplicate_identity_behind_relays_raises_alert_after_periodic_reports() {
     for is_one_control_node in [true, false] {
         let fixture = Fixture::new();
         let first = fixture.make_control();
@@ -439,7 +439,7 @@ fn duplicate_identity_raises_alert_after_roll_calls() {
 }
 
 #[test]
-fn refresh_waits_briefly_but_not_for_stuck_edge() {
+fn status_refresh_waits_briefly_for_responsive_edges_to_report() {
     let fixture = Fixture::new();
     let control = fixture.make_control();
     let (inbox, roll_call) = fixture.connect_relay(&control);

@@ -39,7 +39,7 @@ pub(super) struct Greeting {
     pub(super) is_published: bool,
     pub(super) resume: Option<PartialSnapshot>,
     pub(super) level: FeatureLevel,
-    /// The key epochs that the subscriber has opened.
+    /// The key epochs whose KEKs the subscriber already has.
     pub(super) holds: Vec<proto::KeyEpoch>,
     /// Whether the subscriber supports messages about its position in the snapshot queue.
     pub(super) queues: bool,
@@ -148,7 +148,7 @@ pub(super) async fn check_subscriber(
 
     check_feature_level(fanout, greeting.level)?;
     if let Err(rejected) = check_membership(source, node) {
-        // Announce a newer generation first: the node needs its signers to check the proof of the revocation.
+        // Announce a newer generation first, because the node needs that generation's signers to verify its revocation.
         if let Some(held) = greeting.position().filter(|held| held.generation < fanout.head().generation) {
             announce_generations(sender, fanout, held).await?;
         }
@@ -193,9 +193,10 @@ pub(super) fn check_membership(source: &Source, node: NodeId) -> Result<(), Serv
 
     let is_revoked = match (record, source) {
         (Some(record), _) => record.revoked.is_some(),
-        // The transport of a control node decides about nodes without a record.
+        // On a control node, the transport has already decided whether to admit a node without a record.
         (None, Source::Control(_)) => false,
-        // The record of a revoked node is deleted after a while, and only the control plane remembers the node.
+        // A revoked node's record is deleted after a while, so a relay relies on the signed revocation from its
+        // upstream.
         (None, Source::Relay(relay)) if relay.find_proof(node).is_some() => true,
         (None, Source::Relay(relay)) => {
             let message =
@@ -215,13 +216,15 @@ pub(super) fn reject_loop(node: NodeId) -> ServeEnd {
 
 /// Rejects a subscriber whose history differs from this node's, however old the fork is, and whichever is ahead.
 ///
-/// Also rejects a subscriber in a newer generation, because a recovery has then replaced this control plane. A relay or
-/// a control node that has just started cannot conclude that: its state may be older than its own cluster's generation.
+/// Also rejects a subscriber in a newer generation, which means that a restore has replaced this control plane. A
+/// relay, or a control node that has just started, may merely lag behind its own cluster, so it reports itself as
+/// behind instead.
 fn check_history(source: &Source, greeting: &Greeting) -> Result<(), ServeEnd> {
     let fanout = source.fanout();
     let head = source.fanout().head();
 
-    // The chain points count too, because an edge that has lost its state may still have them.
+    // Include the old positions that the edge sends for fork detection, because it may keep them after losing its
+    // replica.
     let held = greeting.held.iter().chain(&greeting.chain_points).map(|(position, _)| *position).max();
     let newer = held.filter(|held| held.generation > head.generation);
     if let Some(held) = newer

@@ -1,5 +1,5 @@
-//! The loop that sends the chain to one subscriber: change sets from the window, checkpoints, and a snapshot if the
-//! window is too short.
+//! The loop that sends data to one subscriber: buffered change sets, checkpoints, and a snapshot if the subscriber is
+//! too far behind.
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
@@ -28,7 +28,8 @@ use crate::{
 
 /// How often a queued subscriber is sent its position in the queue.
 const QUEUE_UPDATE_INTERVAL: Duration = Duration::from_millis(800);
-/// After this time, a stream continues its snapshot, but the next stream in the queue starts too.
+/// How long one snapshot may hold up the queue. After this time it continues, but the next stream in the queue starts
+/// too.
 const TURN_MAX: Duration = Duration::from_secs(30);
 
 pub(super) struct Downward<'a> {
@@ -39,12 +40,12 @@ pub(super) struct Downward<'a> {
     upward: &'a Upward,
     greeting: Greeting,
     keys: KeySender<'a>,
-    /// The point up to which the chain was sent.
+    /// The position and chain hash up to which the subscriber has been sent everything.
     held: Option<ChainPoint>,
     last_checkpoint: u64,
     /// The event counters that this stream has handled.
     counters: Option<EventCounters>,
-    /// The path last sent to the subscriber.
+    /// The nodes from the control plane down to this one, as last sent to the subscriber.
     path: Vec<u64>,
 }
 
@@ -99,7 +100,8 @@ impl<'a> Downward<'a> {
                 self.upward.record_presented(self.greeting.position(), self.greeting.is_published);
             }
 
-            // A subscriber that has missed a key epoch could not open the tail, so it gets a snapshot instead.
+            // A subscriber that has missed a key epoch could not decrypt the values in these change sets, so it gets a
+            // snapshot instead.
             let skip_tail = self.keys.take_missed_epoch() && matches!(after, After::Tail(_));
             let is_caught_up = match &after {
                 After::Current => true,
@@ -158,7 +160,8 @@ impl<'a> Downward<'a> {
         self.sender.send(Message::Welcome(welcome)).await
     }
 
-    /// Sends the keys and the path if they have changed. A revoked node receives nothing of the state that revoked it.
+    /// Sends the key envelopes and the relay path if they have changed. Checks for a revocation first, so that a
+    /// revoked node receives no data from its revocation onwards.
     async fn send_keys_and_path(&mut self, counters: EventCounters) -> Result<(), ServeEnd> {
         let before = self.counters.replace(counters);
         if before.is_none_or(|before| before.keys != counters.keys) {
@@ -238,7 +241,8 @@ impl<'a> Downward<'a> {
 
         // Send the header.
         let first_chunk = resume.filter(|begun| cut.continues(begun)).map_or(0, |begun| begun.next_chunk);
-        // Chain points are not signed, so an edge accepts them only from a control node.
+        // Attach old chain hashes for fork detection. They are not signed, so an edge accepts them only from a control
+        // node.
         let marks = match source {
             Source::Control(_) => chain_points_to_proto(&fanout.chain_points_until(cut.position())),
             Source::Relay(_) => Vec::new(),
@@ -301,7 +305,7 @@ impl<'a> Downward<'a> {
 async fn make_chunk(source: &Source, cut: &Arc<Cut>, index: u32) -> Option<proto::SnapshotChunk> {
     match source {
         Source::Control(_) => cut.make_chunk(index),
-        // A relay reads large values from its disk.
+        // A relay reads large values from its disk, so build the chunk on a blocking thread.
         Source::Relay(relay) => {
             let cut = cut.clone();
             run_blocking(&*relay.fanout.offload, move || cut.make_chunk(index)).await.ok().flatten()

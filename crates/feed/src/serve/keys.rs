@@ -1,8 +1,9 @@
 //! Key envelopes on a stream: those of the subscriber, and if it is a relay, those of the nodes below it.
 //!
-//! An envelope is sealed to one node, and the chain has the commitment of its key. So a relay can forward it, but
-//! neither open nor forge it. Keys are sent before the change sets that need them. A stream looks them up only when the
-//! fanout signals that they may have changed, and at each tick for a node that still lacks one.
+//! An envelope is encrypted to one node, and the signed state has a commitment to the KEK inside. So a relay can
+//! forward an envelope, but neither open nor forge it. Keys are sent before the change sets that need them. A stream
+//! looks them up only when the fanout signals that they may have changed, and at each tick for a node that still lacks
+//! one.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -34,7 +35,8 @@ use crate::{
 /// A relay may request keys for this many nodes that are not in the local registry. Legitimate ones have just joined,
 /// or were revoked long ago.
 const UNKNOWN_NODES_MAX: usize = 1024;
-/// A relay forwards these requests, so it allows fewer. Otherwise one subscriber could exhaust the shared limit.
+/// Like `UNKNOWN_NODES_MAX`, but for requests to a relay. It is lower, so that one subscriber cannot exhaust the
+/// relay's own limit at its upstream.
 const UNKNOWN_NODES_AT_RELAY_MAX: usize = 64;
 /// The rate limit for key requests: one node per this time on average, with a burst of one second's worth.
 const TIME_PER_NODE: Duration = Duration::from_micros(100);
@@ -87,7 +89,7 @@ impl<'a> WantedKeys<'a> {
 
         for node in request.added.iter().take(NODES_BELOW_MAX).copied().map(NodeId::new) {
             if let Some(sent) = below.nodes.get_mut(&node) {
-                // The relay has dropped the node and its keys in between.
+                // The relay requests this node again, so it has dropped the node's keys meanwhile. Resend them.
                 *sent = None;
             } else {
                 let is_unknown = !matches!(state.node(node), Ok(Some(_)));
@@ -132,9 +134,9 @@ impl<'a> WantedKeys<'a> {
         self.grown.notified().await;
     }
 
-    /// On a relay, waits briefly for the keys that the subscriber is about to need. If they do not arrive, a subscriber
-    /// that has a replica is rejected: a new epoch wraps old data keys too, so it could no longer open what it serves
-    /// now.
+    /// On a relay, waits briefly for the key envelopes that the subscriber is about to need. If they do not arrive, a
+    /// subscriber that has a replica is rejected. Existing data keys are rewrapped with each new KEK, so replicating
+    /// without that KEK would make the subscriber's current values unreadable.
     pub(super) async fn wait_for_keys(&self, greeting: &Greeting) -> Result<(), ServeEnd> {
         let Source::Relay(relay) = self.source else { return Ok(()) };
 
@@ -188,7 +190,7 @@ impl<'a> WantedKeys<'a> {
         due
     }
 
-    /// Returns true if the relay wants these keys and does not have them yet.
+    /// Records `keys` as sent. Returns true if the relay has requested them and does not have them yet.
     fn record_sent(&self, keys: &proto::NodeKeys) -> bool {
         let checksum = crc32c::crc32c(&keys.encode_to_vec());
         self.below
@@ -238,8 +240,9 @@ impl<'a> KeySender<'a> {
         }
     }
 
-    /// Returns true once if an epoch was created and destroyed while the subscriber was behind. Its envelopes are gone,
-    /// so neither the subscriber nor the nodes below it could open the states in between, and they must skip them.
+    /// Returns whether a key epoch was created and destroyed while the subscriber was behind, and clears that flag. The
+    /// epoch's envelopes are gone, so the subscriber and the nodes below it need a snapshot to skip the states that
+    /// used it.
     pub(super) fn take_missed_epoch(&mut self) -> bool {
         std::mem::take(&mut self.has_missed_epoch)
     }
@@ -355,7 +358,8 @@ impl<'a> KeySender<'a> {
         Ok(())
     }
 
-    /// Closes the stream, because the subscriber would otherwise stay locked without an explanation.
+    /// Logs that the subscriber's envelopes are unreadable, and returns the rejection that closes the stream. Otherwise
+    /// the subscriber would stay locked without an explanation.
     fn reject_unreadable(&self, error: &RecordError) -> ServeEnd {
         tracing::error!(
             node = %self.node,

@@ -9,10 +9,11 @@ use wire::internal::RefusedKind;
 use super::session::{ServeEnd, reject};
 use crate::{Frame, fanout::Ticket};
 
-/// A subscriber that takes longer for one message loses its ticket in the snapshot queue.
+/// A subscriber that takes longer than this to accept one message loses its slot in the snapshot queue.
 pub(super) const STALLED_AFTER: Duration = Duration::from_secs(1);
 
-/// The deadline of a send grows by a second for this many bytes. Missing heartbeats expose a dead subscriber sooner.
+/// The slowest transfer rate that a send's deadline allows for. A dead subscriber is detected sooner, by its missing
+/// heartbeats.
 const BYTES_PER_SECOND_MIN: usize = 32 << 10;
 
 pub(super) struct Sender {

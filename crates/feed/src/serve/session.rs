@@ -13,7 +13,7 @@ use crate::fanout::CannotServe;
 pub struct Session {
     /// The node that the transport has authenticated.
     pub node: NodeId,
-    /// The stream lasts only while the registry has this key for the node.
+    /// The key with which the node authenticated. The stream closes if the registry lists a different key for the node.
     pub public_key: Option<Vec<u8>>,
     /// The first message must arrive within this time.
     pub hello_timeout: Duration,

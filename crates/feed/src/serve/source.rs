@@ -67,7 +67,8 @@ impl Source {
         matches!(self, Self::Relay(relay) if relay.path().contains(&node)) && !mutation::is_on(Mutation::LoopUnnoticed)
     }
 
-    /// Keeps a relay from following `node` until the result is dropped. Returns none if it follows that node already.
+    /// Registers `node` as a subscriber until the result is dropped, so that a relay does not choose it as its
+    /// upstream. Returns `None` if `node` is already upstream of the relay.
     pub(super) fn admit_child(&self, node: NodeId) -> Option<Option<Child<'_>>> {
         match self {
             Self::Control(_) => Some(None),

@@ -19,8 +19,8 @@ use crate::{
     sign::level_in_force,
 };
 
-/// A request covers this many revisions beyond the demand, so that a writer that waits for each change seldom causes a
-/// new request.
+/// A request for acknowledgements covers this many revisions beyond the one that is needed. So a client that waits for
+/// each of its writes seldom causes a new request.
 const REQUEST_AHEAD_REVISIONS: u64 = 16;
 
 /// Records what one subscriber reports.
@@ -72,7 +72,7 @@ impl Upward {
         reject_duplicate()
     }
 
-    /// Records the position that the subscriber presents, and raises an alert if it once acknowledged more.
+    /// Records the position in the subscriber's hello, and raises an alert if it previously acknowledged a higher one.
     pub(super) fn record_presented(&self, held: Option<Position>, is_published: bool) {
         if mutation::is_on(Mutation::BackupUnnoticed) {
             return;
@@ -103,7 +103,7 @@ impl Upward {
         Some(self.source.fanout().acks.wanted()).filter(|wanted| *wanted > requested)
     }
 
-    /// Completes when [`Upward::due_message`] has something. Safe to cancel.
+    /// Completes when [`Upward::due_message`] has a request to return. Safe to cancel.
     pub(super) async fn until_due(&self) {
         if self.requested.is_none() {
             return self.inbox.until_request().await;

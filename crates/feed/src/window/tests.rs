@@ -45,7 +45,7 @@ const fn at_zero() -> Position {
     Position::new(Generation::new(0), Revision::new(0))
 }
 
-/// Creates a window and pushes `sets` into it, one applied run after another. `runs` are the lengths of the runs.
+/// Creates a window and pushes `sets` into it in groups. `runs` has the size of each group.
 fn window(limits: WindowLimits, sets: &[Arc<ChangeSet>], runs: &[usize]) -> Window {
     let mut window = Window::new(limits, START);
     let mut rest = sets;
@@ -80,7 +80,7 @@ fn describe(after: &After) -> String {
 }
 
 #[test]
-fn after_classifies_each_subscriber_position() {
+fn window_classifies_subscriber_as_current_behind_ahead_or_forked() {
     let sets = chain(9, 10);
     let limits = WindowLimits { sets_max: 5, chain_point_every: 2, ..WindowLimits::default() };
     let window = window(limits, &sets, &[2, 2, 1, 2, 2]);
@@ -111,7 +111,7 @@ fn after_classifies_each_subscriber_position() {
 }
 
 #[test]
-fn tail_ends_at_signing_point_within_byte_limit() {
+fn batch_ends_at_last_signable_position_within_byte_limit() {
     let sets = chain(8, 1000);
     let window = window(WindowLimits::default(), &sets, &[1, 3, 1, 1, 2]);
     let from = |revision: u64, bytes| describe(&window.after(at(revision), sets[revision as usize - 1].hash, bytes));
@@ -130,7 +130,7 @@ fn tail_ends_at_signing_point_within_byte_limit() {
 }
 
 #[test]
-fn byte_limit_never_drops_newest_run() {
+fn window_keeps_last_pushed_change_sets_even_above_byte_limit() {
     let sets = chain(8, 1000);
     let one = sets[0].encoded().len();
     let limits = WindowLimits { bytes_max: 3 * one, ..WindowLimits::default() };
@@ -142,7 +142,7 @@ fn byte_limit_never_drops_newest_run() {
 }
 
 #[test]
-fn old_change_sets_are_dropped_down_to_bytes_kept() {
+fn expired_change_sets_are_dropped_until_window_reaches_minimum_size() {
     let sets = chain(8, 1000);
     let limits = WindowLimits {
         bytes_kept: 2 * sets[0].encoded().len(),
@@ -159,7 +159,7 @@ fn old_change_sets_are_dropped_down_to_bytes_kept() {
 }
 
 #[test]
-fn push_skips_replayed_sets_and_restarts_on_replaced_state() {
+fn window_skips_replayed_change_sets_and_empties_when_state_is_replaced() {
     let sets = chain(6, 10);
     let mut window = window(WindowLimits::default(), &sets[..4], &[4]);
 
@@ -179,7 +179,7 @@ fn push_skips_replayed_sets_and_restarts_on_replaced_state() {
 }
 
 #[test]
-fn restored_chain_points_detect_old_fork() {
+fn chain_hashes_restored_after_restart_detect_old_fork() {
     let sets = chain(8, 10);
     let limits = WindowLimits { chain_point_every: 4, ..WindowLimits::default() };
     let chain_points: Vec<_> = window(limits, &sets, &[8]).chain_points().collect();

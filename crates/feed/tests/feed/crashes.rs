@@ -9,8 +9,8 @@ use wire::internal::{SnapshotEnd, SubscribeDown, subscribe_down::Message};
 
 use crate::harness::{Edge, TestCluster, batch, checkpoint, down, position_and_state_root, put};
 
-/// The messages that take a core to revision `to`: change sets or a snapshot, and the newest tick that was applied by
-/// then. If `to` is before the tip, they come from a lagging control node that confirms old ticks.
+/// Returns the messages that advance `core` to revision `to`: change sets or a snapshot, and the newest checkpoint up
+/// to that revision. If `to` is not the newest revision, they simulate a lagging control node.
 fn catch_up(cluster: &TestCluster, core: &FollowerCore, to: u64, snapshot: bool) -> Vec<SubscribeDown> {
     let held = core.synced().map_or(0, |synced| synced.position.revision.get());
     let mut messages = Vec::new();
@@ -122,7 +122,8 @@ impl Run {
         }
     }
 
-    /// Corrupts one thing, but never the mark, which is the edge's only way to detect lost data.
+    /// Corrupts one part of the edge's storage. It spares the high-water mark, which is the edge's only way to detect
+    /// lost data.
     fn corrupt(&mut self) {
         self.corrupt = true;
         match self.pick(4) {
@@ -198,7 +199,7 @@ pub(crate) fn crashes_lose_no_acknowledged_change() {
 }
 
 #[test]
-fn corruption_heals_without_regressing_readers() {
+fn edge_recovers_from_corruption_without_serving_older_state() {
     for seed in seeds(1000) {
         run(seed, true);
     }

@@ -103,7 +103,7 @@ async fn advance_until(
 }
 
 #[tokio::test]
-async fn follower_acknowledges_on_demand_without_tick() {
+async fn follower_acknowledges_on_request_without_waiting_for_checkpoint() {
     let mut cluster = TestCluster::new();
     cluster.enable_on_demand_acks();
     let edge = Edge::new(&cluster.clock);
@@ -183,7 +183,7 @@ async fn follower_fails_over_to_another_node() {
     cluster.write(5);
     assert_eq!(edge.observer.position(), Some(at(1)), "the last good state is served meanwhile");
 
-    // The control node has restarted. Its window is empty, and the edge is behind it.
+    // Restart the control node. It loses its buffered change sets, so the lagging edge needs a snapshot.
     cluster.restart(options());
     let (link, _second) = served(&cluster.publisher, EDGE, 4);
     running.dialer.add(link);
@@ -293,7 +293,7 @@ async fn failed_follower_exits_only_after_background_writes_finish() {
 }
 
 #[tokio::test]
-async fn follower_updates_mark_while_disconnected() {
+async fn follower_updates_high_water_mark_while_disconnected() {
     use seams::Clock;
     let cluster = TestCluster::new();
     let edge = Edge::new(&cluster.clock);

@@ -166,7 +166,7 @@ pub(crate) fn invalid_batch_is_rejected_and_never_published() {
         assert_eq!(core.synced().map(|synced| synced.position), Some(at(3)), "{case}: nothing is held");
     }
 
-    // The good stream continues from here.
+    // After the rejections, the edge still accepts a valid batch.
     let handled = deliver(&mut core, batch(both, Some(&good)));
     assert_eq!(handled.acknowledge.map(|synced| synced.position), Some(at(5)));
     assert_eq!(
@@ -214,7 +214,7 @@ fn unsigned_change_sets_are_buffered_until_signed_or_disconnected() {
 }
 
 #[test]
-fn only_batches_before_invalid_one_are_applied() {
+fn valid_batches_before_an_invalid_batch_are_applied() {
     let (mut cluster, edge, mut core) = fixture();
     let good = batch(&cluster.sets[3..5], Some(&cluster.sign()));
     cluster.write(1);
@@ -291,8 +291,8 @@ pub(crate) fn only_authentic_newer_checkpoint_is_accepted() {
 
 #[test]
 fn signed_fork_is_rejected() {
-    // A control node signs a history that differs from the edge's. The edge rejects it because of the chain, though the
-    // signature is good.
+    // A control node signs a history that differs from the edge's. The signature is valid, but the edge rejects the
+    // batch because the hashes do not chain.
     let (cluster, edge, mut core) = fixture();
     let branch = Arc::new(next_set(&cluster.history[2], START_MS, vec![delete(1), put(2, "other")]));
     let signed = signed_after(&cluster.history[2], &branch);
@@ -301,7 +301,7 @@ fn signed_fork_is_rejected() {
 }
 
 #[test]
-fn server_rejection_is_distinguished_from_fork() {
+fn fork_rejection_returns_different_error_than_other_rejections() {
     let (_, _, mut core) = fixture();
     let rejected = |kind: wire::internal::RefusedKind| {
         crate::harness::down(Message::Refused(wire::internal::Refused {
@@ -328,7 +328,7 @@ fn set_changes(set: &state::record::SignerSetRecord) -> Vec<state::Change> {
 }
 
 #[test]
-fn signer_set_takes_effect_only_if_signed_by_predecessor() {
+fn new_signer_set_requires_signature_from_previous_set() {
     let (mut cluster, edge, mut core) = fixture();
     deliver(&mut core, batch(&cluster.sets[3..5], Some(&cluster.sign_with(&signing_key(), 1))));
 
@@ -376,7 +376,7 @@ fn signer_set_takes_effect_only_if_signed_by_predecessor() {
 }
 
 #[test]
-fn full_index_keeps_last_position_until_space_is_freed() {
+fn edge_at_memory_limit_serves_last_state_until_delete_frees_space() {
     let mut cluster = TestCluster::new();
     cluster.write(2);
     let mut edge = Edge::new(&cluster.clock);
@@ -412,7 +412,7 @@ fn revoked_signer_is_rejected_while_still_in_set() {
     let own_statement = signing_key().sign(next.batch_statement(CLUSTER), CONTROL, 1);
     assert_eq!(error_name(core.handle(vec![batch(&[Arc::new(revoked)], Some(&own_statement))])), "revoked_signer");
 
-    // The same applies to a snapshot.
+    // A snapshot from the revoked signer is rejected too.
     let cut = feed::Cut::new(next, own_statement.encode(), None, 1 << 20);
     let fresh = Edge::new(&cluster.clock);
     let chunks =
@@ -461,7 +461,7 @@ fn checkpoint_before_time_reset_is_ignored_even_after_restart() {
 }
 
 #[test]
-fn restart_keeps_former_signers_checkpoint_only_if_it_predates_change() {
+fn restart_discards_former_signers_checkpoint_dated_after_last_change() {
     for (time, is_kept) in [(START_MS, true), (START_MS + 60_000, false)] {
         let (mut cluster, edge, mut core) = fixture();
         deliver(&mut core, batch(&cluster.sets[3..], Some(&cluster.sign())));

@@ -91,7 +91,7 @@ fn previous_generation_is_never_accepted_again() {
     assert_eq!(error_name(core.handle(vec![batch(&old.sets[8..], Some(&old.sign()))])), "wrong_generation");
     assert_eq!(error_name(core.handle(snapshot(&old))), "wrong_generation");
 
-    // The edge has lost all its data, but its mark still says which generation it followed.
+    // The edge loses its replica, but its chain metadata still records the generation that it followed.
     drop(core);
     edge.remove_files("edge/log/");
     edge.remove_files("edge/snapshots");
@@ -105,7 +105,7 @@ fn previous_generation_is_never_accepted_again() {
 }
 
 #[test]
-fn generation_without_valid_statement_is_rejected() {
+fn generation_without_valid_recovery_key_statement_is_rejected() {
     let statement = |cluster: &mut TestCluster, key: &feed::SigningKey| cluster.recover(5, 40, NEW, key);
     let (mut cluster, edge, mut core) = fixture();
     let bad = statement(&mut cluster, &other_key());
@@ -119,7 +119,7 @@ fn generation_without_valid_statement_is_rejected() {
     let truncated = GenerationBegun { signed_encoded: bad.encode().slice(..100) };
     assert_eq!(error_name(core.handle(vec![down(Message::Generation(truncated))])), "malformed");
 
-    // The statement is good, but the state that follows contains another one.
+    // The announced generation statement is valid, but the snapshot that follows contains a different one.
     let (mut cluster, ..) = fixture();
     let good = statement(&mut cluster, &recovery_key());
     let (mut forged, ..) = fixture();
@@ -142,7 +142,7 @@ fn generation_without_valid_statement_is_rejected() {
 }
 
 #[test]
-fn first_verified_recovery_key_stays_pinned() {
+fn edge_keeps_trusting_first_recovery_key_it_verified() {
     let (mut cluster, edge, mut core) = fixture();
     cluster.set_recovery_key(&other_key());
     deliver(&mut core, batch(&cluster.sets[8..], Some(&cluster.sign())));
@@ -160,7 +160,7 @@ fn first_verified_recovery_key_stays_pinned() {
 }
 
 #[test]
-fn new_edge_trusts_generation_by_pinned_set_or_recovery_key() {
+fn new_edge_verifies_generation_with_pinned_signer_set_or_recovery_key() {
     let (mut cluster, ..) = fixture();
     let signed = cluster.recover(5, 40, NEW, &recovery_key());
     cluster.adopt(&[NEW, NodeId::new(3)], &[NEW]);
@@ -191,7 +191,7 @@ fn new_edge_trusts_generation_by_pinned_set_or_recovery_key() {
 }
 
 #[test]
-fn batch_statement_of_previous_generation_is_rejected() {
+fn batch_signature_from_previous_generation_is_rejected() {
     let (mut cluster, _, mut core) = fixture();
     let old = cluster.sign();
     let signed = cluster.recover(5, 40, NEW, &recovery_key());

@@ -96,7 +96,7 @@ fn large_values_are_served_from_table_not_memory() {
 
 /// A follower exits when its disk is full, but the edge keeps serving.
 #[test]
-fn large_values_are_served_after_core_is_dropped() {
+fn large_values_are_still_served_after_follower_exits() {
     for files in [false, true] {
         let (cluster, edge, core) = fixture_in(10, files);
         drop(core);
@@ -107,7 +107,7 @@ fn large_values_are_served_after_core_is_dropped() {
 }
 
 #[test]
-fn large_values_do_not_count_towards_index_limit() {
+fn large_values_do_not_count_towards_memory_limit() {
     let mut cluster = TestCluster::new();
     for number in 0..16 {
         cluster.commit(vec![put(number, bytes_of(number, 0, 32 << 10))]);
@@ -136,7 +136,7 @@ fn large_values_do_not_count_towards_index_limit() {
 }
 
 #[test]
-fn large_value_can_be_deleted_with_full_index_and_no_table() {
+fn edge_without_table_accepts_delete_of_large_value_above_memory_limit() {
     let (mut cluster, edge, core) = fixture(3);
     core.close().unwrap();
     edge.table.lose();
@@ -272,7 +272,7 @@ fn orphaned_large_value_is_removed_after_restart() {
 }
 
 #[test]
-fn corrupt_large_value_is_never_served_and_heals() {
+fn corrupt_large_value_is_never_served_and_is_restored_on_reopen() {
     type Tamper = fn(&mut Vec<u8>);
     let cases: [(&str, Tamper); 3] = [
         ("a flipped bit", |value| value[1000] ^= 1),
@@ -287,7 +287,7 @@ fn corrupt_large_value_is_never_served_and_heals() {
         let unreadable = served.state.records().filter(|(key, content)| content.bytes(key).is_err()).count();
         assert_eq!(unreadable, 1, "{case}");
 
-        // The follower fails at the next message or mark check. The core is then reopened.
+        // The follower fails at the next message, or when it next checks the high-water mark. It is then reopened.
         assert!(core.mark_due());
         assert!(matches!(core.write_mark_if_due(), Err(error @ FeedError::Table { .. }) if !error.retryable()));
         assert!(matches!(core.handle(vec![]), Err(FeedError::Table { .. })));
@@ -484,8 +484,8 @@ fn large_values_survive_random_crashes_and_corruption() {
 
 #[test]
 fn large_values_stay_readable_with_background_writer() {
-    // This test uses real threads. The writer lingers, so a new value is read from memory first and from the table
-    // later.
+    // This test uses real threads. The table writer delays its writes, so a new value is read from memory first and
+    // from the table later.
     let mut cluster = TestCluster::new();
     let mut edge = Edge::new(&cluster.clock);
     edge.inline_bytes_max = state::LARGE_VALUE_BYTES;

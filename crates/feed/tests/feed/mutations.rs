@@ -9,12 +9,15 @@ use super::{
     crashes::crashes_lose_no_acknowledged_change,
     forged::{invalid_batch_is_rejected_and_never_published, only_authentic_newer_checkpoint_is_accepted},
     recovery::restart_with_lost_log_publishes_nothing_until_caught_up,
-    serving::{hello_position_counts_only_if_on_chain_and_published, receipt_requires_acknowledgement},
+    serving::{
+        receipt_requires_acknowledgement,
+        subscribers_initial_position_must_be_verified_and_published_to_count_for_receipts,
+    },
     snapshots::{full_snapshot_removes_deleted_records, invalid_snapshot_chunk_is_rejected},
 };
 
 #[test]
-fn each_propagation_mutation_fails_a_test() {
+fn each_deliberate_replication_bug_fails_a_test() {
     let table: [(Mutation, fn()); 12] = [
         (Mutation::ChainUnchecked, invalid_batch_is_rejected_and_never_published),
         (Mutation::StatementUnchecked, invalid_batch_is_rejected_and_never_published),
@@ -26,7 +29,7 @@ fn each_propagation_mutation_fails_a_test() {
         (Mutation::PublishedBeforeDurable, crashes_lose_no_acknowledged_change),
         (Mutation::AcknowledgedBeforeDurable, crashes_lose_no_acknowledged_change),
         (Mutation::MarkForgotten, restart_with_lost_log_publishes_nothing_until_caught_up),
-        (Mutation::BackupUnnoticed, hello_position_counts_only_if_on_chain_and_published),
+        (Mutation::BackupUnnoticed, subscribers_initial_position_must_be_verified_and_published_to_count_for_receipts),
         (Mutation::ReceiptEarly, receipt_requires_acknowledgement),
     ];
 

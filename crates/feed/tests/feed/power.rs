@@ -34,7 +34,7 @@ impl PowerLossDisk {
         if self.syncs_left.load(Ordering::Relaxed) == 0 { Err(io::Error::other("no power")) } else { Ok(()) }
     }
 
-    /// The last remaining sync still succeeds.
+    /// Counts one sync towards the power loss. The sync that reaches the limit still succeeds.
     fn count_sync(&self) -> io::Result<()> {
         self.check_power()?;
         self.syncs_left.fetch_sub(1, Ordering::Relaxed);

@@ -23,7 +23,7 @@ const STEP_MS: u64 = 50;
 #[derive(Clone, Copy, Default)]
 struct Upstream {
     is_dead: bool,
-    /// Streams get each checkpoint this much later.
+    /// How long this upstream delays each checkpoint on its streams.
     delay_ms: u64,
     /// Whether probes get the newest checkpoint despite the delay.
     fresh_for_probes: bool,

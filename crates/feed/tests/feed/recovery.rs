@@ -51,7 +51,7 @@ fn offline_restart_serves_with_age_of_last_checkpoint() {
     let seen = edge.observer.checkpoint().unwrap();
     assert_eq!((seen.time, seen.restored_wall), (wall, Some(wall)));
 
-    // The mark keeps the wall clock's last value, so the edge can tell that the clock was set back.
+    // The high-water mark keeps the last wall time, so the edge detects that the clock was set back.
     core.close().unwrap();
     cluster.clock.set_wall(UnixMillis::new(wall.get() - 1));
     edge.open();
@@ -69,7 +69,7 @@ fn elapsed_offline_time_survives_crash_and_clock_rollback() {
     cluster.clock.advance(Duration::from_secs(6 * 86_400));
     assert!(core.mark_due());
 
-    // The wall clock is set back before the mark is written. The time since the checkpoint must still count.
+    // The wall clock is set back before the high-water mark is written. The time since the checkpoint must still count.
     cluster.clock.set_wall(wall);
     core.write_mark_if_due().unwrap();
     assert!(!core.mark_due());
@@ -89,7 +89,7 @@ fn first_checkpoint_survives_immediate_crash() {
     let time = cluster.clock.wall();
     deliver(&mut core, checkpoint(&cluster.checkpoint(time.get())));
 
-    // Crash before the next periodic write of the mark.
+    // Crash before the next periodic write of the high-water mark.
     edge.crash(core, &SimEntropy::new(1));
     cluster.clock.advance(Duration::from_secs(1));
 
@@ -132,7 +132,7 @@ fn restart_rebuilds_missing_or_corrupt_table_from_log() {
 }
 
 #[test]
-fn restart_discards_table_with_forged_statement() {
+fn restart_discards_table_with_forged_signature() {
     // An attacker with write access to the disk stores consistent records and a state root, signed with another key.
     let (cluster, edge) = fixture();
     let mut forged = cluster.propagated().clone();
@@ -179,7 +179,8 @@ pub(crate) fn restart_with_lost_log_publishes_nothing_until_caught_up() {
         core = edge.open();
         assert_eq!(core.published(), None, "{lost}, second start");
 
-        // The same state again proves nothing. Only a checkpoint with a later time does.
+        // Receiving the same state again does not prove that the replica is complete. Only a checkpoint with a later
+        // time does.
         let held = core.synced().map_or(0, |synced| synced.position.revision.get());
         if held < 21 {
             deliver(&mut core, batch(&cluster.sets[held as usize..], Some(&cluster.sign())));
@@ -202,7 +203,7 @@ pub(crate) fn restart_with_lost_log_publishes_nothing_until_caught_up() {
 }
 
 #[test]
-fn restart_with_corrupt_mark_serves_if_log_is_intact() {
+fn edge_with_corrupt_high_water_mark_and_intact_log_serves_after_restart() {
     let (cluster, edge) = fixture();
     for block in [0, 4096] {
         edge.disk.corrupt(std::path::Path::new("edge/mark"), block + 30, 1).unwrap();
@@ -257,7 +258,7 @@ fn truncated_log_supports_restart_from_either_snapshot() {
     assert_serves_all(&cluster, &edge, &core);
     core.close().unwrap();
 
-    // Without any of them the start of the log is missing, so the edge publishes nothing.
+    // Without the table and both snapshots, the truncated log is not enough, so the edge publishes nothing.
     edge.table.clear();
     edge.remove_files("edge/snapshots");
     let core = edge.open();
@@ -292,7 +293,7 @@ fn snapshot_in_newer_format_fails_startup_and_is_kept() {
 }
 
 #[test]
-fn sync_failure_publishes_nothing_until_reopened() {
+fn follower_publishes_nothing_after_fsync_failure_until_reopened() {
     let (mut cluster, edge) = fixture();
     let mut core = edge.open();
     cluster.commit(vec![Change { key: crate::harness::value_key(1), value: None }]);
@@ -314,7 +315,7 @@ fn sync_failure_publishes_nothing_until_reopened() {
 }
 
 #[test]
-fn threaded_core_recovers_after_restart() {
+fn follower_with_writer_threads_recovers_after_restart() {
     let mut cluster = TestCluster::new();
     let edge = Edge::new(&cluster.clock);
     let mut core = edge.open_with(storage::Drive::Thread);
@@ -333,7 +334,7 @@ fn threaded_core_recovers_after_restart() {
 }
 
 #[test]
-fn lagging_node_cannot_unblock_edge_with_lost_log() {
+fn edge_with_lost_log_does_not_serve_older_state_from_lagging_upstream() {
     let mut cluster = TestCluster::new();
     let edge = Edge::new(&cluster.clock);
     let mut core = edge.open();
@@ -349,8 +350,8 @@ fn lagging_node_cannot_unblock_edge_with_lost_log() {
     edge.remove_files("edge/log");
     edge.table.clear();
 
-    // A lagging node legitimately confirms old ticks. They precede the position that was published, so the edge
-    // withholds those states.
+    // A lagging control node sends valid checkpoints for old positions. Readers have already seen a later position, so
+    // the edge does not publish these states.
     let mut core = edge.open();
     for (to, (revision, time)) in (1..31).zip(cluster.ticks.clone()) {
         assert_eq!(revision, to);

@@ -229,7 +229,7 @@ async fn relay_forwards_new_signers_and_generation() {
 }
 
 #[tokio::test]
-async fn revoked_subscriber_gets_only_proof_even_after_record_removal() {
+async fn relay_sends_revoked_subscriber_its_signed_revocation_and_no_data() {
     let mut cluster = cluster_with_relays();
     let upper = RunningRelay::below(&cluster, UPPER, cluster.publisher.clone()).await;
     let lower = RunningRelay::below(&cluster, LOWER, upper.relay.clone()).await;
@@ -308,7 +308,7 @@ async fn relays_dialling_each_other_form_no_loop() {
 }
 
 #[tokio::test]
-async fn relay_cycle_carries_no_data_and_is_broken() {
+async fn replication_loop_of_three_relays_carries_no_data_and_is_closed() {
     let mut cluster = cluster_with_relays();
     let third = NodeId::new(22);
     register(&mut cluster, third, NodeRole::Relay);
@@ -330,7 +330,8 @@ async fn relay_cycle_carries_no_data_and_is_broken() {
         server.sender.send(follower.receiver.try_recv().unwrap()).await.unwrap();
     }
 
-    // Forward messages by hand, one hop per round, so that all three are welcomed before any of them knows it.
+    // Forward messages by hand, one hop per round, so that all three relays accept a subscriber before any of them can
+    // detect the loop.
     for path_length in [2, 1] {
         let mut in_flight = Vec::new();
         for (_, server) in &mut links {
@@ -434,7 +435,7 @@ async fn large_state_is_signed_on_first_subscription() {
 }
 
 #[test]
-fn superseded_signature_is_neither_verified_nor_stored() {
+fn merged_batches_verify_and_store_only_the_last_signature() {
     let mut cluster = TestCluster::new();
     let forged = cluster.sign_with(&crate::harness::other_key(), 1);
     cluster.write(1);
@@ -449,7 +450,7 @@ fn superseded_signature_is_neither_verified_nor_stored() {
     assert_eq!(edge.open().published(), Some(cluster.position()));
 }
 
-/// Never gets the keys that it needs.
+/// A key receiver that always reports missing KEKs.
 struct MissingKeys;
 
 impl KeyReceiver for MissingKeys {

@@ -36,14 +36,14 @@ async fn slow_subscriber_blocks_nobody_and_falls_back_to_snapshot() {
     slow.sender.send(hello(Some((at(5), cluster.history[5].chain_hash())))).await.unwrap();
     settle().await;
 
-    // Write far more than the window of 16 while the slow subscriber reads nothing.
+    // Write far more than the 16 change sets that the publisher buffers, while the slow subscriber reads nothing.
     for _ in 0..100 {
         cluster.write(1);
         settle().await;
     }
     quick.wait_until("the quick one", |status| status.published == Some(at(106))).await;
 
-    // Now it reads the messages that were already sent, then a snapshot, then the changes after it.
+    // The slow subscriber now reads the messages that were already sent, then a snapshot, then the later changes.
     let mut core = slow_edge.open();
     core.handle(vec![batch(
         &cluster.sets[..5],
@@ -200,9 +200,10 @@ async fn invalid_subscription_is_rejected_with_specific_kind() {
     }
 }
 
-/// The node may still reach the newer generation, because it may have started from data of the generation before.
+/// Until its first tick, a control node may only be lagging behind its cluster's generation. So it must not conclude
+/// that a restore has replaced it.
 #[tokio::test]
-async fn publisher_without_tick_reports_behind_for_newer_generation() {
+async fn just_started_control_node_reports_itself_behind_edge_in_newer_generation() {
     let mut cluster = TestCluster::new();
     cluster.write(9);
     let newer = Some((Position::new(types::Generation::new(4), types::Revision::new(3)), Hash::ZERO));
@@ -269,7 +270,7 @@ async fn silent_or_stalled_subscriber_times_out() {
 }
 
 #[tokio::test]
-async fn subscriber_limit_rejects_until_slot_is_freed() {
+async fn subscriber_over_limit_is_rejected_until_another_disconnects() {
     let mut small = options();
     small.subscribers_max = 1;
     let cluster = TestCluster::with(small);
@@ -365,7 +366,7 @@ async fn snapshot_resumes_on_new_stream_at_missing_chunk() {
 }
 
 #[tokio::test]
-async fn full_snapshot_resumes_after_delta_of_same_state_was_cut() {
+async fn full_snapshot_resumes_even_if_delta_snapshot_of_same_state_is_cached() {
     let mut cluster = TestCluster::new();
     cluster.write(60);
     let before = Some((cluster.position(), cluster.propagated().chain_hash()));
@@ -407,7 +408,7 @@ async fn full_snapshot_resumes_after_delta_of_same_state_was_cut() {
 }
 
 #[tokio::test]
-async fn checkpoint_is_signed_only_for_tick_near_local_clock() {
+async fn no_checkpoint_is_signed_for_time_over_one_second_from_local_clock() {
     let mut cluster = TestCluster::new();
     let (mut link, _serving) = served(&cluster.publisher, EDGE, 8);
     link.sender.send(hello(None)).await.unwrap();
@@ -502,7 +503,7 @@ async fn second_snapshot_for_slow_subscriber_is_delta() {
     link.sender.send(hello(None)).await.unwrap();
     settle().await;
 
-    // The window moves past the first snapshot while that is in flight.
+    // While the first snapshot is in flight, write more change sets than the publisher buffers.
     for _ in 0..40 {
         cluster.commit(vec![put(1, "again and again")]);
     }
@@ -574,7 +575,7 @@ async fn revoked_publisher_rejects_subscribers() {
 }
 
 #[tokio::test]
-pub(crate) async fn hello_position_counts_only_if_on_chain_and_published() {
+pub(crate) async fn subscribers_initial_position_must_be_verified_and_published_to_count_for_receipts() {
     let mut cluster = TestCluster::new();
     cluster.write(9);
     let own = cluster.history[4].chain_hash();

@@ -204,7 +204,7 @@ fn snapshot_with_invalid_header_or_signature_is_rejected() {
 }
 
 #[test]
-fn snapshot_from_unpinned_signer_set_is_rejected() {
+fn snapshot_from_untrusted_signer_set_is_rejected() {
     // The whole forged history is well-formed and signed by its own signer, but this signer set is not the pinned one.
     let (_, edge, mut core) = fixture();
     let forged = {
@@ -252,7 +252,7 @@ fn snapshot_resumes_after_disconnect() {
 }
 
 #[test]
-fn snapshot_on_full_disk_fails_core_and_installs_later() {
+fn snapshot_install_fails_on_full_disk_and_succeeds_after_reopen() {
     let (cluster, edge, mut core) = fixture();
     let cut = cut(&cluster);
     deliver(&mut core, begin(cut.begin(0)));
@@ -408,7 +408,7 @@ fn oversized_snapshot_is_rejected_early() {
 }
 
 #[test]
-fn snapshot_with_bad_signature_is_rejected_early_and_stale_one_dropped() {
+fn snapshot_with_bad_signature_is_rejected_before_its_chunks() {
     let (mut cluster, edge, mut core) = fixture();
     deliver(&mut core, batch(&cluster.sets, Some(&cluster.sign())));
     cluster.write(1);

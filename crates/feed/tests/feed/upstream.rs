@@ -144,7 +144,8 @@ async fn lagging_upstream_is_skipped_without_loss_or_repeats() {
     running.wait_until(&cluster, "the first", follows("ahead")).await;
     assert_eq!(edge.observer.position(), Some(at(10)));
 
-    // A second stream under the edge's name makes this node drop the edge. The two other nodes are of no use.
+    // Open a second stream with the edge's identity, so that `ahead` disconnects the edge. Of the other two nodes, one
+    // lags and one is down.
     let (mut duplicate, _) = served(&ahead, EDGE, 8);
     let hello = wire::internal::Hello {
         cluster: CLUSTER.as_bytes().to_vec().into(),
@@ -231,7 +232,7 @@ async fn edge_leaves_upstream_partitioned_from_quorum() {
 }
 
 #[tokio::test]
-async fn only_forked_upstream_is_avoided_for_a_minute() {
+async fn edge_switches_from_forked_upstream_and_avoids_it_for_a_minute() {
     let mut cluster = TestCluster::new();
     cluster.write(9);
     let good = cluster.publisher.clone();

@@ -19,8 +19,8 @@ use crate::harness::{self, CLUSTER, CONTROL, TestCluster, anchor, batch, deliver
 const VALUES: u64 = 1200;
 const VALUE_BYTES: usize = 32 << 10;
 const VALUES_PER_SET: u64 = 8;
-/// The process may grow by this much. The values are 37 MiB, and sled alone once took more than that with a cache limit
-/// of 8 MiB.
+/// The limit on the growth of resident memory. For comparison, the values total 37 MiB, and sled alone once used more
+/// than that despite a cache limit of 8 MiB.
 const GROWTH_KIB_MAX: u64 = 24 << 10;
 
 /// The table in the form that an edge uses.

@@ -211,8 +211,8 @@ fn set(state: &Propagated, changes: &BTreeMap<u8, Option<Vec<u8>>>) -> ChangeSet
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(40))]
 
-    /// A state that stores its large values elsewhere equals a state that holds all of them. It has the same state
-    /// roots and the same records, whenever values are written and however long old states are read.
+    /// A state with its large values in the table has the same state roots and records as a state with all values in
+    /// memory, regardless of when values are written and how long old states are kept.
     #[test]
     fn state_is_identical_with_inline_and_external_values(
         steps in proptest::collection::vec(
@@ -234,7 +234,8 @@ proptest! {
             let changes = lengths.iter().map(|(number, len)| (*number, len.as_ref().map(fill))).collect();
             let set = set(&inline, &changes);
 
-            // A change set may be rejected later, because its signed statement does not verify. It must leave no trace.
+            // Apply the change set to a clone and drop it, as when a signature fails to verify. That must leave no
+            // trace.
             elsewhere.clone().accept(&set).unwrap();
             inline.accept(&set).unwrap();
             elsewhere.accept(&set).unwrap();
@@ -280,7 +281,7 @@ proptest! {
         prop_assert_eq!(fixture.values.memory_bytes(), 0);
     }
 
-    /// A large value counts only with its fixed weight, because its bytes are not in memory.
+    /// A large value counts as a fixed number of bytes, because its content is not in memory.
     #[test]
     fn memory_accounting_excludes_large_value_bytes(lengths in proptest::collection::vec(0_usize..4000, 0..20)) {
         let values = Values::new(2048);

@@ -96,9 +96,9 @@ struct TestTableInner {
     pub resets: usize,
     /// While this is true, the disk rejects each write.
     fails: bool,
-    /// Not even an empty table can be opened.
+    /// While this is true, opening fails, even for an empty table.
     gone: bool,
-    /// A crash may lose any number of the newest batches, flushed or not.
+    /// If true, a crash may lose any number of the newest batches, flushed or not.
     lags: bool,
 }
 
@@ -234,7 +234,7 @@ impl Tables for TestTable {
     }
 }
 
-/// The table, but with large values in files on the edge's disk.
+/// Like the test table, but stores large values in files on the edge's disk.
 struct SplitTables {
     table: TestTable,
     disk: SimDisk,
@@ -275,7 +275,7 @@ pub struct Edge {
     pub snapshot_every_bytes: u64,
     pub segment_bytes: u64,
     pub anchor: Anchor,
-    /// Larger values are stored in the table instead of memory.
+    /// Values above this size are stored in the table instead of memory.
     pub inline_bytes_max: usize,
     /// Whether large values are stored in files, as on a real edge.
     pub files: bool,

@@ -163,19 +163,20 @@ impl TestCluster {
         cluster
     }
 
-    /// Restarts the control node's process, with an empty window.
+    /// Restarts the control node's process, which loses its buffered change sets.
     pub fn restart(&mut self, options: PublisherOptions) {
         let options = PublisherOptions { node: self.node, ..options };
         self.publisher = publisher(&self.clock, options, &self.state, Arc::new(NoHandover));
     }
 
-    /// Switches publishing to another control node, with an empty window.
+    /// Switches publishing to another control node, which has no buffered change sets.
     pub fn publish_by(&mut self, node: NodeId) {
         self.node = node;
         self.restart(PublisherOptions { node, ..options() });
     }
 
-    /// Adopts the next signer set, of `members` and signed by `by`. Registers members that are new.
+    /// Activates a new signer set that consists of `members` and is signed by the nodes in `by`. Registers members that
+    /// are new.
     pub fn adopt(&mut self, members: &[NodeId], by: &[NodeId]) {
         let settings = self.propagated().settings().unwrap().unwrap();
         let set = set_of(settings.signer_set + 1, members, by);
@@ -266,7 +267,7 @@ impl TestCluster {
         }
     }
 
-    /// Restarts the publisher with envelopes to hand over.
+    /// Restarts the publisher with `handover` as its source of key envelopes.
     pub fn restart_with_handover(&mut self, handover: Arc<dyn Handover>) {
         self.publisher = publisher(&self.clock, options(), &self.state, handover);
     }
@@ -294,7 +295,7 @@ impl TestCluster {
         self.commit_run(vec![changes]).remove(0)
     }
 
-    /// Applies several change sets as one run.
+    /// Applies several change sets, and passes them to the publisher in one call.
     pub fn commit_run(&mut self, run: Vec<Vec<Change>>) -> Vec<Arc<ChangeSet>> {
         let mut sets = Vec::new();
         for mut changes in run {
@@ -312,7 +313,7 @@ impl TestCluster {
         sets
     }
 
-    /// Commits `count` small change sets, each in a run of its own.
+    /// Commits `count` small change sets, and passes each to the publisher separately.
     pub fn write(&mut self, count: u64) {
         for _ in 0..count {
             let revision = self.position().revision.get();
@@ -375,7 +376,7 @@ pub fn next_set(state: &Propagated, time: u64, changes: Vec<Change>) -> ChangeSe
     ChangeSet::new(ChainId::new(0), position, UnixMillis::new(time), state.chain_hash(), changes)
 }
 
-/// A control node's state that has this propagated part.
+/// Builds a control node's state from `propagated`, the part that edges replicate.
 fn state_of(propagated: &Propagated) -> State {
     let head = propagated.head();
     let record = HeadRecord {

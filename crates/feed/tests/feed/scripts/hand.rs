@@ -174,7 +174,7 @@ fn snapshot_of(cluster: &TestCluster, held: u64, args: &mut Args<'_>) -> Result<
     let mut begin = cut.begin(0);
     let mut chunks: Vec<SnapshotChunk> = (0..cut.chunks()).filter_map(|index| cut.make_chunk(index)).collect();
 
-    // The edge reuses unchanged buckets that it already has, so the omitted bucket must be one that has changed.
+    // The edge reuses the buckets that it already has, so omit one that has changed.
     let changed =
         |bucket: &u16| before.bucket_hashes()[usize::from(*bucket)] != state.bucket_hashes()[usize::from(*bucket)];
     let lacking = move |chunk: &SnapshotChunk| buckets(chunk).into_iter().find(changed);
@@ -212,7 +212,8 @@ fn buckets(chunk: &SnapshotChunk) -> Vec<u16> {
     chunk.proof.chunks_exact(2).map(|pair| u16::from_le_bytes([pair[0], pair[1]])).collect()
 }
 
-/// Removes a bucket's records and its listing. The rest of the chunk is valid for the buckets that it still lists.
+/// Removes a bucket's records from a chunk, and its number from the chunk's bucket list. The chunk stays valid for the
+/// other buckets.
 fn without_bucket(chunk: &SnapshotChunk, gone: u16) -> SnapshotChunk {
     let mut rest = chunk.records.clone();
     let mut records = Vec::new();

@@ -91,7 +91,8 @@ impl Node {
         }
     }
 
-    /// Starts the process. It recovers, and then follows the side that the script connects it to.
+    /// Starts the edge's process. It recovers from disk, and then replicates from whichever upstream the script
+    /// connects.
     pub(super) fn open(&mut self, name: &str, out: &mut String) -> Result<(), Failure> {
         if self.running.is_some() {
             return Err("it is open already".into());
@@ -153,7 +154,7 @@ impl Node {
             let _ = ends.sender.try_send(SubscribeDown { message: Some(Down::Welcome(welcome)) });
         }
 
-        // There is always room, because each link is taken before the next one is made.
+        // The channel is never full, because the follower takes each link before the next one is created.
         let _ = running.links.try_send(link);
         self.stream = Some(Stream { down: Some(ends.sender), up: ends.receiver, control, peer, reads: u64::MAX });
     }
