@@ -23,14 +23,14 @@ pub enum AuditLine {
 /// The header line: identifies the cluster, the node and the start of the log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditBegin {
-    /// [`AUDIT_EXPORT_FORMAT`].
+    /// The format version. New exports use [`AUDIT_EXPORT_FORMAT`].
     pub format: u32,
     pub cluster: String,
     /// The node that exported the log.
     pub node: u64,
     pub node_name: String,
-    /// The sequence number at which the export starts, which is the oldest entry that the node holds. 0 if there is
-    /// none, or if the export starts at a point in time.
+    /// The sequence number of the oldest entry that the node holds, where the export starts. 0 if the log is empty, or
+    /// if the export has a start time.
     pub held_from: u64,
     /// True if the export has every entry of its time range: no other filter applied, and the caller could see
     /// everything. Only such an export can be verified.
@@ -112,7 +112,7 @@ pub struct AuditEntryLine {
     pub stored: Option<String>,
 }
 
-/// The caller of an entry.
+/// The authenticated caller that an audit entry records.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditPrincipalLine {
     pub kind: String,
@@ -190,8 +190,7 @@ pub struct AuditTargetLine {
     pub secret_names: Vec<String>,
 }
 
-/// Similar calls that led to no command: reads, and calls that were rejected early. They are counted, not logged one by
-/// one.
+/// A count of similar calls that wrote nothing to the Raft log: reads, and calls that were rejected early.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditCallLine {
     pub principal: AuditPrincipalLine,

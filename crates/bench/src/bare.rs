@@ -1,7 +1,7 @@
 //! Measures the cost of the Raft log, its fdatasync and `apply`. Runs a single voter, configured as in a control node
 //! but without listeners, keys or replication stream.
 //!
-//! The records hold random bytes instead of sealed values, because nothing here opens them.
+//! The records hold random bytes instead of encrypted values, because this benchmark never decrypts them.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -27,7 +27,7 @@ const NODE: NodeId = NodeId::new(1);
 const BOOTSTRAP_LEVEL: FeatureLevel = FeatureLevel::new(1);
 /// The hash of the operator's token.
 const OPERATOR: [u8; 32] = [7; 32];
-/// Keys, wrapped keys and envelopes have the lengths of real ones.
+/// The sizes of the fake keys, wrapped keys and envelopes. They match the real sizes.
 const KEY_BYTES: usize = 32;
 const WRAP_BYTES: usize = 61;
 const ENVELOPE_BYTES: usize = 1200;

@@ -20,7 +20,7 @@ pub(crate) enum FilePurpose {
     AuditLog,
     /// An edge's log. Acknowledgements wait for its syncs.
     EdgeLog,
-    /// Marks, snapshots and envelopes.
+    /// Any other file, such as a high-water mark, snapshot or envelope.
     Other,
 }
 
@@ -36,8 +36,8 @@ impl FilePurpose {
         }
     }
 
-    /// Returns the purpose of a file, according to the names of its directories. A new segment ends in `.new` until it
-    /// is renamed.
+    /// Classifies a file by the directories in its path. A `.new` file counts as a log segment, because new segments
+    /// have that extension until they are renamed.
     fn from_path(path: &Path) -> Self {
         let is_segment = path.extension().is_some_and(|extension| extension == "seg" || extension == "new");
         let is_under = |dir: &str| path.components().any(|part| part.as_os_str() == dir);
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn sync_is_counted_once_under_its_purpose() {
+    fn fdatasync_is_counted_once_by_file_purpose() {
         let dir = tempfile::tempdir().unwrap();
         let disk = CountingDisk::new(RealClock::new()).unwrap();
         let log = dir.path().join("feed");

@@ -64,7 +64,7 @@ impl Environment {
         self.dir.path()
     }
 
-    /// Starts a report with the facts that all benches share, and with the speed of the bare disk.
+    /// Starts a report with the setup that all benchmarks share, and the sync latency of the idle disk.
     pub(crate) fn report(&self, setup: impl IntoIterator<Item = (&'static str, String)>) -> Result<Report> {
         let mut report = Report::new([
             ("disk", format!("{}, one disk shared by all nodes", machine::file_system(self.dir.path()))),
@@ -101,7 +101,7 @@ impl Environment {
         cluster
     }
 
-    /// Starts voters of this binary as processes.
+    /// Starts a cluster in which each voter is a separate process of this binary.
     pub(crate) async fn fleet(&self, voters: u8) -> Result<Fleet> {
         let bar = self.bar("starting voters", u64::from(voters));
         let fleet = Fleet::start(&machine::own_program()?, self.dir.path(), voters).await;
@@ -145,7 +145,7 @@ impl Environment {
     }
 }
 
-/// A dedicated runtime for the callers. The nodes run on the main runtime.
+/// A dedicated tokio runtime for the tasks that generate load. The nodes run on the main runtime.
 pub(crate) struct Callers(Option<tokio::runtime::Runtime>);
 
 impl Callers {
@@ -208,7 +208,7 @@ impl Drop for Callers {
     }
 }
 
-/// One caller's results: the latencies within the span, and the total number of operations.
+/// One caller's results: the latencies within the measurement window, and the total number of operations.
 pub(crate) struct Tally {
     span: Span,
     clock: RealClock,
@@ -221,7 +221,7 @@ impl Tally {
         Ok(Self { span, clock, latencies: Latencies::new()?, operations: 0 })
     }
 
-    /// Records an operation that has just completed. Returns false once the span is over.
+    /// Records an operation that has just completed. Returns false once the measurement window has ended.
     pub(crate) fn record(&mut self, began: Duration) -> bool {
         let now = self.clock.monotonic();
         self.operations += 1;
@@ -232,10 +232,10 @@ impl Tally {
     }
 }
 
-/// The combined results of all callers in one span.
+/// The combined results of all callers in one measurement window.
 pub(crate) struct Tallies {
     pub(crate) latencies: Latencies,
-    /// Includes the operations of the warm-up.
+    /// The number of operations, including those during the warm-up.
     pub(crate) operations: u64,
     /// This process's CPU time per operation.
     pub(crate) cpu_us: f64,
@@ -249,7 +249,7 @@ pub(crate) struct Span {
 }
 
 impl Span {
-    /// Creates a span of `length`, preceded by a warm-up of a tenth of `length`, but at most a second.
+    /// Creates a window of `length` that follows a warm-up. The warm-up lasts a tenth of `length`, up to one second.
     pub(crate) fn starting(now: Duration, length: Duration) -> Self {
         let from = now + (length / 10).min(Duration::from_secs(1));
         Self { from, to: from + length }

@@ -32,7 +32,7 @@ use crate::{
     node::{self, Process},
 };
 
-/// `cluster init` writes this context.
+/// The name of the CLI context that `cluster init` saves.
 const CONTEXT: &str = "bench";
 /// The number of edges that are started concurrently.
 const EDGE_BATCH_SIZE: usize = 8;
@@ -66,7 +66,7 @@ struct Credentials {
 }
 
 pub struct Fleet {
-    /// The nodes come first, so that they are killed before their directory is removed.
+    /// Declared before `dir`, so that on drop the nodes are killed before their directory is removed.
     nodes: BTreeMap<String, Node>,
     dir: TempDir,
     program: PathBuf,
@@ -83,8 +83,8 @@ impl Fleet {
         Self::start_on(Arc::default(), program, parent, voters).await
     }
 
-    /// Like [`Fleet::start`], but each node that has a host in `namespaces` runs there. Voters are named `control-1`
-    /// and so on.
+    /// Like [`Fleet::start`], but runs each node in its network namespace, if `namespaces` has one for the node's name.
+    /// Voters are named `control-1` and so on.
     pub async fn start_on(namespaces: Arc<Namespaces>, program: &Path, parent: &Path, voters: u8) -> Result<Self> {
         let mut fleet = Self {
             nodes: BTreeMap::new(),
@@ -105,7 +105,8 @@ impl Fleet {
         Ok(fleet)
     }
 
-    /// Returns the id of an account that does not exist yet. Every edge lets the current uid read as its consumers.
+    /// Returns the id for the benchmark's account, which the caller must create. Every edge lets the current user read
+    /// as any consumer of that account.
     pub fn account(&self) -> &str {
         &self.account
     }
@@ -126,7 +127,7 @@ impl Fleet {
         self.start_node(&name).await.map(drop)
     }
 
-    /// Runs a command on a node's host, as the first administrator.
+    /// Runs a CLI command in a node's network namespace, as the first administrator.
     pub async fn run_command(&self, node: &str, arguments: &[&str]) -> Result<()> {
         node::run(self.namespaces.build_command(node, &self.program), arguments, &self.path("contexts", "toml")).await
     }
@@ -408,7 +409,7 @@ impl Fleet {
         Ok(file)
     }
 
-    /// Retries a membership change while it is rejected. A new node may not have contacted the cluster yet.
+    /// Retries a rejected membership change, because the new node may not have contacted the cluster yet.
     async fn retry_change<T, E>(&self, change: impl AsyncFn() -> Result<T, E>) -> Result<T>
     where
         E: std::error::Error + Send + Sync + 'static,

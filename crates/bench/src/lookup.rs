@@ -1,9 +1,8 @@
 //! Runs `cinnabar bench lookup`, which measures lookups at one edge, through its UNIX socket and inside it.
 //!
-//! Through the socket, callers make one lookup at a time over gRPC, over plain HTTP and in frames. They also use a
-//! pipelined stream each, and calls for several lookups at once. Over HTTP, they also compare a pod's token with a
-//! consumer's. Inside the edge, one thread of this process calls the lookup path without any transport. This measures
-//! the whole path and each of its stages.
+//! Through the socket, it measures single lookups over gRPC, plain HTTP and the framed protocol, as well as pipelined
+//! streams and batch calls. Over HTTP, it also compares authentication by pod token and by consumer token. Inside the
+//! edge, one thread calls the lookup path without any transport, to time the whole path and each of its stages.
 
 use std::{collections::BTreeMap, path::Path, sync::Arc, time::Duration};
 
@@ -151,7 +150,7 @@ fn begin_report(environment: &Environment, arguments: &BenchLookup) -> Result<Re
 enum Transport<'a> {
     Unary,
     Http,
-    /// The edge reads the token again on every request. All callers act as the first consumer.
+    /// HTTP with a token, which the edge checks on every request. All callers act as the first consumer.
     HttpWithToken {
         kind: &'static str,
         token: &'a str,
@@ -186,7 +185,7 @@ async fn wait_for_first_response(
     environment.callers().run(64, send_lookup).await.map(drop)
 }
 
-/// Runs all callers for one span.
+/// Runs all callers over one transport for one measurement window.
 async fn measure_transport(
     environment: &Environment,
     arguments: &BenchLookup,
@@ -238,12 +237,12 @@ async fn measure_transport(
     Ok(row.with_figure("cpu us", tallies.cpu_us / lookups_per_call as f64))
 }
 
-/// A caller and its requests, which it repeats in turn.
+/// A load generator that cycles through a list of lookup requests on the edge's socket.
 struct SocketCaller {
     client: Client,
     socket: Arc<Path>,
     requests: Arc<[v1::GetRequest]>,
-    /// Requests that are this far apart in `requests` belong to the same consumer.
+    /// The number of consumers. `requests[i]` and `requests[i + consumers]` belong to the same consumer.
     consumers: usize,
     next: usize,
     clock: RealClock,
@@ -335,7 +334,7 @@ impl SocketCaller {
         let mut tally = Tally::new(self.span, self.clock)?;
         let (requests, mut replies) = self.client.stream(depth).await.context("no stream was opened")?;
 
-        // Large values are read from the disk, so their responses come in any order.
+        // Match responses to requests by tag: large values are read from disk, so responses can arrive out of order.
         let mut sent = BTreeMap::new();
         let mut tag = 0;
         loop {
@@ -364,7 +363,7 @@ struct DirectLookups {
     lookup: Arc<Lookup>,
     /// Each secret with the caller who reads it.
     by_uid: Vec<(Caller, LookupTarget)>,
-    /// The secrets of the first consumer, with its own token and with a pod's.
+    /// Lookups of the first consumer's secrets, authenticated by its token. `by_pod_token` uses a pod's token instead.
     by_token: Vec<(Caller, LookupTarget)>,
     by_pod_token: Vec<(Caller, LookupTarget)>,
     clock: RealClock,

@@ -93,7 +93,7 @@ impl Milestones {
         self.base.store(position.revision.get(), Ordering::Release);
     }
 
-    /// Returns the number of a change among the measured ones.
+    /// Returns the zero-based index of the change at `position`, or `None` if the change precedes the measurement.
     pub(crate) fn number(&self, position: Position) -> Option<u64> {
         let base = self.base.load(Ordering::Acquire);
         position.revision.get().checked_sub(base)?.checked_sub(1)
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn milestones_record_batched_changes_after_begin() {
+    async fn each_change_in_a_batch_is_timestamped_once_measurement_begins() {
         let milestones = Milestones::new(RealClock::new(), 2, 3);
         let control = milestones.control();
         let edges = milestones.edges();

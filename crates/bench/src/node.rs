@@ -27,7 +27,7 @@ const LOWEST_PRIORITY: i32 = 19;
 /// Show this many lines of a node's log if the node fails.
 const TAIL_LINES: usize = 8;
 
-/// A running node. Dropping it kills it.
+/// A running node, which is killed on drop.
 pub(crate) struct Process {
     server: launcher::Process,
     health: SocketAddr,
@@ -89,7 +89,8 @@ impl Process {
         Ok(Metrics(text))
     }
 
-    /// Call this right after startup: it affects only the main thread and threads that are spawned later.
+    /// Lowers the node's CPU priority. Call this right after startup, because it affects only the main thread and
+    /// threads that are spawned later.
     pub(crate) fn lower_priority(&self) -> Result<()> {
         setpriority_process(Some(Pid::from_child(&self.server.child)), LOWEST_PRIORITY)
             .context("cannot lower the priority of a node")
@@ -141,7 +142,7 @@ pub(crate) async fn run(mut command: Command, arguments: &[&str], contexts: &Pat
 
 /// Returns how many bytes are allocated for a directory on its disk. Files that vanish meanwhile do not count.
 pub fn disk_bytes(dir: &Path) -> u64 {
-    /// `st_blocks` has this unit on every file system.
+    /// The unit of `st_blocks` in bytes, which is the same on every file system.
     const BLOCK: u64 = 512;
 
     let Ok(entries) = fs::read_dir(dir) else { return 0 };

@@ -52,7 +52,7 @@ pub(crate) async fn run(environment: &Environment, arguments: &BenchPropagate) -
     Ok(report)
 }
 
-/// The times of a write, and the number of its change.
+/// When a write was sent and acknowledged, and its index among the measured changes.
 struct Write {
     sent: Duration,
     acknowledged: Duration,
@@ -182,7 +182,7 @@ impl Writer<'_> {
         Ok(writes)
     }
 
-    /// Times each write with the wait for its receipt. Like `--wait`, this makes two calls.
+    /// Measures the time to write a value and wait until every edge has it. Like `--wait`, this takes two calls.
     async fn measure_receipts(&self, numbers: std::ops::Range<u32>) -> Result<Latencies> {
         let mut latencies = Latencies::new()?;
         for number in numbers {

@@ -27,12 +27,12 @@ use tokio::{
 };
 
 const READ_BUFFER_BYTES: usize = 32 << 10;
-/// Applies to each direction separately.
+/// The maximum number of delayed chunks that a connection queues in each direction.
 const MAX_READS_IN_FLIGHT: usize = 256;
-/// Connections come from the addresses of 127.1.0.0/16 in turn.
+/// A counter that gives each connection the next source address in 127.1.0.0/16.
 static NEXT_SOURCE: AtomicU32 = AtomicU32::new(1);
 
-/// Dropping it closes its port and all its connections.
+/// A running proxy. Its port and all its connections close on drop.
 pub(crate) struct Proxy {
     address: SocketAddr,
     bytes: Arc<AtomicU64>,
@@ -52,7 +52,8 @@ impl Proxy {
             let mut connections = JoinSet::new();
             while let Ok((client, _)) = listener.accept().await {
                 connections.spawn(link.clone().connect(client));
-                // Both ends see that a connection has failed, so its error needs no report.
+                // Reap finished connections. Errors are ignored, because the client and the server both see the
+                // failure.
                 while connections.try_join_next().is_some() {}
             }
         });
@@ -124,7 +125,7 @@ impl Link {
     }
 
     async fn wait_until(&self, due: Duration) {
-        // Even a zero-length sleep would last until the timer's next millisecond tick.
+        // Sleep only if time remains, because even a zero-length sleep lasts until the timer's next millisecond tick.
         if let Some(rest) = due.checked_sub(self.clock.monotonic()).filter(|rest| !rest.is_zero()) {
             self.clock.sleep(rest).await;
         }

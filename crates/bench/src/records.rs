@@ -22,7 +22,7 @@ pub(crate) const SECRETS_PER_CALL: u32 = 200;
 /// All edges must hold the records within this time.
 const LIVE_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// The records, and a client that can change them.
+/// A benchmark's account, store and secrets, with an operator client that writes to them.
 #[derive(Clone)]
 pub struct Records {
     operator: Client,
@@ -107,8 +107,8 @@ impl Records {
         self.run_for_each(secrets, bar, |records, number| async move { records.set(number).await.map(drop) }).await
     }
 
-    /// Binds the first `secrets` secrets to `consumers` consumers in turn, each under its own name. Returns the first
-    /// consumer's token.
+    /// Binds the first `secrets` secrets to `consumers` consumers, round-robin. Each binding is named after its secret.
+    /// Returns the first consumer's token.
     pub async fn bind(
         &mut self,
         secrets: u32,

@@ -103,7 +103,7 @@ impl Measurement {
         }
     }
 
-    /// Creates a row whose figures are all in [`Measurement::also`].
+    /// Creates a row without latencies or throughput. The caller adds its results to [`Measurement::also`].
     pub(crate) fn without_latencies(what: impl Into<String>) -> Result<Self, Failure> {
         Ok(Self::new(what, 1, &Latencies::new()?, None))
     }
@@ -170,7 +170,7 @@ pub(crate) fn median(mut figures: Vec<f64>) -> f64 {
     }
 }
 
-/// A fact about the set-up.
+/// One line of the setup description, such as the number of cores.
 #[derive(Debug, Serialize)]
 pub(crate) struct Fact {
     pub(crate) name: String,
@@ -179,7 +179,7 @@ pub(crate) struct Fact {
 
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct Report {
-    /// The facts about the machine and the bench.
+    /// Describes the machine and the benchmark's parameters.
     pub(crate) setup: Vec<Fact>,
     pub(crate) rows: Vec<Measurement>,
     /// The errors of failed measurements. The command prints the other results, then fails with these.
@@ -188,7 +188,7 @@ pub(crate) struct Report {
 }
 
 impl Report {
-    /// Starts a report with the facts that are true of every bench: the machine and the build.
+    /// Starts a report whose setup describes the machine and the build, followed by `setup`.
     pub(crate) fn new(setup: impl IntoIterator<Item = (&'static str, String)>) -> Self {
         let cores = std::thread::available_parallelism().map_or(0, usize::from);
         let build = if cfg!(debug_assertions) { "debug: do not quote these figures" } else { "release" };
@@ -204,7 +204,7 @@ impl Report {
         report
     }
 
-    /// Adds a fact about the set-up.
+    /// Adds a line to the setup description.
     pub(crate) fn fact(&mut self, name: impl Into<String>, fact: impl Into<String>) {
         self.setup.push(Fact { name: name.into(), fact: fact.into() });
     }
@@ -280,7 +280,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn human_us_picks_a_readable_unit() {
+    fn microseconds_are_formatted_in_a_readable_unit() {
         assert_eq!([0.5, 12.34, 1234.5, 2_500_000.0].map(human_us), ["500 ns", "12.3 us", "1.23 ms", "2.50 s"]);
     }
 

@@ -2,8 +2,8 @@
 //! start and bootstrap them, their memory and their disk.
 //!
 //! Every node is a separate process. With several voters, the benchmark measures and restarts a follower. A single
-//! voter must elect itself first, which is included in its startup time. An edge with an empty disk keeps its keys and
-//! certificate.
+//! voter must elect itself first, which is included in its startup time. To measure a bootstrap, the benchmark deletes
+//! all of the edge's data except its keys and certificate.
 
 use std::{collections::BTreeMap, fs, path::Path, sync::Arc, time::Duration};
 

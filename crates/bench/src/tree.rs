@@ -1,8 +1,8 @@
 //! Runs `cinnabar bench propagate --rows`, which measures trees of relays and what a change costs each node.
 //!
 //! Every node is a separate process, so its CPU time and memory can be measured in isolation. This also allows a
-//! comparison with another version in the same run (`--beside`). Each row uses its own cluster, and reports which of
-//! its components were real.
+//! comparison with another version in the same run (`--beside`). A *row* is one scenario. Each row uses its own
+//! cluster, and reports which nodes were real and which were simulated.
 
 mod bootstrap;
 mod costs;
@@ -61,7 +61,7 @@ pub(crate) async fn run(environment: &Environment, arguments: &BenchPropagate) -
             continue;
         }
 
-        // The other rows have taken minutes, so a failure must not lose them.
+        // Record a failure and continue, to keep the results of the other scenarios, which take minutes to measure.
         if let Err(error) = measure_row(row, &run, &mut report).await {
             report.failures.push(format!("the row `{name}` failed: {error:#}"));
         }

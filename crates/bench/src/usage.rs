@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, ffi::OsString, fs, time::Duration};
 /// A reading of the CPU time of some processes.
 pub(crate) struct Usage {
     pids: Vec<u32>,
-    /// The nanoseconds of each thread, by its id.
+    /// The CPU time of each thread in nanoseconds, by thread id.
     threads: BTreeMap<OsString, u64>,
     coarse: Duration,
 }
@@ -33,7 +33,7 @@ impl Usage {
             .iter()
             .map(|(thread, nanos)| nanos.saturating_sub(self.threads.get(thread).copied().unwrap_or(0)));
 
-        // User time and system time are each rounded to a tick.
+        // User time and system time are each rounded to a tick, so subtract two ticks per process to get a lower bound.
         let rounding = tick() * 2 * self.pids.len() as u32;
         Duration::from_nanos(fine.sum()).max(now.coarse.saturating_sub(self.coarse + rounding))
     }
@@ -46,7 +46,8 @@ pub fn coarse_cpu_time(pids: &[u32]) -> Duration {
     tick() * ticks
 }
 
-/// Adds user and system time, the 14th and 15th field. The 2nd field is the name in parentheses, and may hold anything.
+/// Adds user and system time, fields 14 and 15 of `/proc/PID/stat`. Parsing starts after field 2, the process name,
+/// which may contain spaces and parentheses.
 fn count_ticks(stat: &str) -> u32 {
     stat.rsplit_once(") ").map_or(0, |(_, rest)| rest.split(' ').skip(11).take(2).flat_map(str::parse::<u32>).sum())
 }
@@ -69,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stat_parser_skips_name_with_spaces_and_parentheses() {
+    fn proc_stat_parser_handles_process_name_with_spaces_and_parentheses() {
         assert_eq!(count_ticks("7 (a ) b) S 1 2 3 4 5 6 7 8 9 10 100 23 0 0"), 123);
         assert_eq!(count_ticks(""), 0);
     }

@@ -70,7 +70,7 @@ pub(crate) async fn run(environment: &Environment, arguments: &BenchWrite, voter
     Ok(report)
 }
 
-/// Runs all writers for one span, and measures what the voters do meanwhile.
+/// Runs all writers for one measurement window, and records the voters' syncs, commits and CPU time.
 async fn measure_span(
     environment: &Environment,
     fleet: &Fleet,
@@ -122,11 +122,11 @@ async fn measure_span(
 
 /// The counters of a voter since it started.
 struct Counts {
-    /// The fdatasyncs of its Raft log.
+    /// The number of fdatasyncs of the voter's Raft log.
     raft_syncs: f64,
-    /// All its fdatasyncs, including those of the audit log and of marks.
+    /// The number of fdatasyncs of all the voter's files, including the audit log and progress markers.
     syncs: f64,
-    /// The number of commands that it proposed, and the total time from proposal to apply.
+    /// The number of commands that the voter proposed. `commit_seconds` is their total time from proposal to apply.
     commits: f64,
     commit_seconds: f64,
     cpu: Duration,

@@ -84,7 +84,7 @@ pub(crate) async fn run_rounds(
     Ok(rounds)
 }
 
-/// Runs all writers for one span, and counts the fdatasyncs meanwhile.
+/// Runs all writers for one measurement window, and counts the fdatasyncs during it.
 async fn measure_span<F>(
     environment: &Environment,
     what: &str,
@@ -133,7 +133,7 @@ async fn write_bare(bare: Arc<BareVoter>, number: u32, clock: RealClock, span: S
     repeat_writes(clock, span, || bare.set(number)).await
 }
 
-/// Writes until the span is over.
+/// Writes until the measurement window ends.
 async fn repeat_writes<F: Future<Output = Result<()>>>(
     clock: RealClock,
     span: Span,

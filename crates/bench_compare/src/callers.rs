@@ -61,10 +61,10 @@ impl Latencies {
     }
 }
 
-/// The results of one caller or of all.
+/// The results of one caller, or the sum over all callers.
 pub(crate) struct Tally {
     pub(crate) times: Latencies,
-    /// Includes the warm-up, because CPU time is measured from the start and divided by this count.
+    /// The number of operations. It includes the warm-up, like the CPU time that is divided by it.
     pub(crate) operations: u64,
 }
 
@@ -116,7 +116,7 @@ pub(crate) struct Case<'a> {
 }
 
 impl Case<'_> {
-    /// Runs the callers for one span and returns their figures.
+    /// Runs the callers for one measurement window, and returns the results as a report row.
     pub(crate) async fn measure<F: Future<Output = Tally>>(&self, plan: &Plan, callers: impl FnOnce(Span) -> F) -> Row {
         let server_cpu_before = coarse_cpu_time(self.pids);
         let caller_cpu_before = cpu_time();

@@ -73,7 +73,7 @@ impl Cinnabar {
     }
 }
 
-/// Clones share the connections.
+/// A gRPC client for lookups at the edge. Clones share the connections.
 #[derive(Clone)]
 pub(crate) struct Reader {
     client: Client,

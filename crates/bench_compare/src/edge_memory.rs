@@ -13,7 +13,7 @@ use crate::{
 };
 
 const WRITERS: usize = 64;
-/// The size of a long password.
+/// The value size for secrets with many versions: about that of a long password.
 const HISTORY_VALUE_BYTES: u32 = 64;
 
 pub(crate) async fn measure(plan: &Plan, progress: &impl Fn(&str)) -> Section {
@@ -40,7 +40,7 @@ async fn measure_edges(plan: &Plan, system: &str, program: &Path, secrets: u32, 
     let write = async |number| _ = records.set(number % secrets).await.expect("a write");
     stream::iter(secrets..secrets * versions).for_each_concurrent(WRITERS, write).await;
 
-    // After a restart, the voters hold no recent changes, and must send a snapshot.
+    // Restart the voters to clear their cache of recent changes, so that they must send a snapshot.
     let voters = cinnabar.fleet.leader_first().await.expect("a leader");
     records.wait_live(records.set(0).await.expect("a write")).await.expect("a receipt");
     for name in &voters {

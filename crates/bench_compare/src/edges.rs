@@ -64,7 +64,7 @@ impl EdgeObserver for Watcher {
     }
 }
 
-/// Dropping them removes their data.
+/// A group of in-process edges. Their data is deleted on drop.
 pub(crate) struct Edges {
     edges: Vec<Edge>,
     seen: Vec<Arc<History>>,
@@ -97,7 +97,7 @@ impl Edges {
     }
 
     async fn start_edge(&self, cinnabar: &Cinnabar, number: u32, join_endpoint: &JoinEndpoint) -> (Edge, Arc<History>) {
-        /// A process can have only one recorder, so all edges share it.
+        /// A process can have only one metrics recorder, so all edges share it.
         static METRICS: OnceLock<telemetry::Metrics> = OnceLock::new();
         let metrics = METRICS.get_or_init(|| telemetry::init_metrics().expect("a recorder of metrics")).clone();
 

@@ -112,7 +112,7 @@ impl Etcd {
         self.wait_for_leader().await;
     }
 
-    /// Waits for a leader and moves it to the front of all lists.
+    /// Waits for a leader, then reorders the members and their addresses so that the leader is first.
     pub(crate) async fn wait_for_leader(&mut self) {
         let leader = wait_until("etcd to elect", async || {
             for member in &mut self.members {
@@ -140,7 +140,7 @@ impl Etcd {
         self.members.iter().map(Peer::pid).collect()
     }
 
-    /// The leader's host comes first.
+    /// Returns the members' host names, with the leader's first.
     pub(crate) fn list_hosts(&self) -> Vec<String> {
         self.launches.iter().map(|launch| launch.host.to_owned()).collect()
     }
@@ -219,7 +219,7 @@ fn write_certificates(dir: &Path, members: &[SocketAddr]) -> (Option<TlsConnecto
         .add(CertificateDer::from_pem_slice(authority_certificate.pem().as_bytes()).expect("a certificate"))
         .expect("a root");
 
-    // With a trusted CA configured, etcd requires client certificates.
+    // Present the members' certificate, because etcd requires client certificates once it has a trusted CA.
     let chain = vec![certificate.der().clone()];
     let own = PrivateKeyDer::try_from(member_key).expect("a key");
     let builder = rustls::ClientConfig::builder().with_root_certificates(roots);
@@ -228,7 +228,7 @@ fn write_certificates(dir: &Path, members: &[SocketAddr]) -> (Option<TlsConnecto
     (Some(TlsConnector::from(Arc::new(config))), arguments.to_vec())
 }
 
-/// Clones share the connections.
+/// An etcd client. Clones share the connections.
 #[derive(Clone)]
 pub(crate) struct Client {
     channels: Vec<Channel>,
@@ -239,7 +239,7 @@ impl Client {
         self.channels[number as usize % self.channels.len()].clone()
     }
 
-    /// `number` identifies the caller, and selects the connection.
+    /// Writes one key. `number` is the caller's index, which selects the connection.
     pub(crate) async fn put(&self, number: u32, key: String, value: Vec<u8>) {
         self.try_put(number, key, value).await.expect("a put of etcd");
     }

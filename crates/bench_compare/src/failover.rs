@@ -18,16 +18,16 @@ use crate::{
     report::{NEVER, RatioBasis, Row, Section},
 };
 
-/// A write that was forwarded to the old leader may hang for many seconds. Abandoning it early measures the election
-/// instead of that timeout.
+/// The timeout of one write attempt. It is short, because a write that was forwarded to the old leader may hang long
+/// after the election is over.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(100);
-/// A longer time without an acknowledged write is a pause.
+/// The longest gap between two acknowledged writes that does not count as an outage.
 const GAP_MAX: Duration = Duration::from_millis(500);
-/// After a partial fault, writes may work for a while, or between two slow syncs. They have recovered after this long
-/// without a pause.
+/// How long writes must succeed without an outage to count as recovered from a partial fault. One success is not
+/// enough, because it may fall between two slow syncs.
 const STEADY_FOR: Duration = Duration::from_secs(7);
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
-/// Partial faults take long to measure.
+/// The maximum number of rounds for faults that leave the leader sending heartbeats. These are slow to measure.
 const PARTIAL_ROUNDS_MAX: u32 = 3;
 const LARGE_VALUE_BYTES: u32 = 7000;
 const IMPORT_VALUES: u32 = 90;
@@ -200,7 +200,7 @@ async fn time_recovery(steady_for: Duration, attempt: impl AsyncFn() -> Result<(
         Some(clock.monotonic())
     };
 
-    // A signal takes a moment, and the old leader must not commit the write that is timed.
+    // Wait for the signal to take effect, so that the old leader cannot commit the timed write.
     clock.sleep(Duration::from_millis(10)).await;
     let mut recovered_at = next_success().await?;
     let mut last_success = recovered_at;

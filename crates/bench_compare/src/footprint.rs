@@ -32,7 +32,7 @@ struct Footprint {
     memory_after: f64,
 }
 
-/// Measures each footprint once. It takes long, and the figures vary little.
+/// Measures each system's memory and disk use. There is only one round, because it is slow and the results vary little.
 pub(crate) async fn measure(plan: &Plan, progress: &impl Fn(&str)) -> Vec<Section> {
     let mut sections = Vec::new();
     let mut rounds = Vec::new();

@@ -40,7 +40,7 @@ struct Summary {
     errors: u64,
 }
 
-/// The requests of one row.
+/// The requests that `wrk` sends for one row of the report.
 struct Load {
     system: String,
     promise: &'static str,
@@ -73,8 +73,8 @@ impl Load {
         Self { script, ..self }
     }
 
-    /// With its recommended timing, Vault can lose its leader when the load takes all cores. Such a run is repeated at
-    /// the new leader.
+    /// Measures Vault, and repeats a failed run against the current leader. With its recommended Raft timing, Vault can
+    /// lose its leader when the load saturates all cores.
     async fn measure_vault(
         &self,
         plan: &Plan,
@@ -91,7 +91,7 @@ impl Load {
         self.measure(plan, callers, vault.find_active().await).await
     }
 
-    /// Returns the output of `wrk` if a request fails.
+    /// Runs `wrk` once. If any request fails, returns the output of `wrk` as the error.
     async fn measure(&self, plan: &Plan, callers: u32, address: SocketAddr) -> Result<Row, String> {
         let dir = plan.dir();
         let script = dir.path().join("load.lua");
@@ -100,7 +100,7 @@ impl Load {
             .expect("a file");
 
         let mut wrk = tokio::process::Command::from(command(&plan.programs.join("wrk")));
-        // The time includes the TLS handshakes, which can take Vault a second for 64 callers on a busy machine.
+        // Run for at least two seconds, because Vault can spend one on 64 TLS handshakes on a busy machine.
         let seconds = plan.duration.max(Duration::from_secs(2)).as_secs();
         wrk.args(["-t1", &format!("-c{callers}"), &format!("-d{seconds}s"), "-H", "Content-Type: application/json"]);
 
@@ -182,13 +182,13 @@ pub(crate) async fn measure(plan: &Plan, program: &Path, progress: &impl Fn(&str
     }
     let writes = measure_rounds(plan, &writes, &mut vault, &|text| progress(&format!("https writes, {text}"))).await;
 
-    // The edges start only now, because in a real fleet they do not share the control nodes' cores.
+    // Start the edges after the writes are measured, because real edges do not share the control nodes' cores.
     let mut ports = Ports::default();
     for (system, cinnabar) in &mut clusters {
         let token = cinnabar.records.bind(1, 1, &ProgressBar::hidden()).await.expect("a binding");
         add_imported_secret(cinnabar, &value).await;
 
-        // Released builds have no listener for Vault's API.
+        // Skip the Vault API for the `--beside` build, because released builds do not have it.
         let vault_api = (*system != OTHER_CINNABAR).then(|| ports.claim().expect("a port"));
         let address = cinnabar.fleet.add_tls_edge("edge-1", vault_api).await.expect("an edge");
         let pids = cinnabar.fleet.pids(&["edge-1".to_owned()]).expect("the edge runs");

@@ -203,6 +203,6 @@ async fn interrupted() {
         _ = hangup.recv() => {}
     }
 
-    // The callers lose their servers now. Without this, each of them would print a panic.
+    // Silence panics: the servers are about to be killed, which makes every caller panic.
     std::panic::set_hook(Box::new(|_| {}));
 }

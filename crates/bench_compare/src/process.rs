@@ -15,7 +15,7 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(300);
 /// The readiness poll interval, which limits the precision of startup times.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Dropping it kills the server.
+/// A server process of etcd, Vault or Redis, which is killed on drop.
 pub(crate) struct Peer(Process);
 
 impl Peer {

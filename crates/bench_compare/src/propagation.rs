@@ -25,8 +25,8 @@ use crate::{
     report::{RatioBasis, Row, Section},
 };
 
-/// This directory is in memory. Real edges would each have a disk of their own, but here a hundred of them would have
-/// to share one.
+/// An in-memory directory for the edges' data. It keeps a hundred edges from contending for one disk, which real edges
+/// would not share.
 const TMPFS_DIR: &str = "/dev/shm";
 const WARM_UP_PUTS: u32 = 10;
 

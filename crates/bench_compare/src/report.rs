@@ -11,7 +11,7 @@ use serde::Serialize;
 /// The latency of an event that never happened. Serialised as null in JSON.
 pub(crate) const NEVER: f64 = f64::INFINITY;
 
-/// A fact about the machine or the set-up.
+/// One line of the setup description, such as the number of cores.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Fact {
     pub(crate) name: String,
@@ -26,7 +26,7 @@ pub(crate) enum RatioBasis {
     Rate,
     /// Median latency. Lower is better.
     Median,
-    /// Fewer are better.
+    /// Size in bytes. Lower is better.
     Bytes,
 }
 
@@ -51,7 +51,7 @@ pub(crate) struct Row {
     pub(crate) promise: String,
     /// The number of timed operations.
     pub(crate) count: u64,
-    /// None if the benchmark set the pace.
+    /// Throughput. `None` if the benchmark itself set the rate.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) per_second: Option<f64>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -69,10 +69,10 @@ pub(crate) struct Row {
     /// This row's figure divided by that of the reference system in the same case.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) ratio: Option<f64>,
-    /// The same ratio for `p99_us`.
+    /// This row's `p99_us` divided by that of the reference system.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) p99_ratio: Option<f64>,
-    /// The ratios to further systems, by their names.
+    /// The ratios to systems other than the reference, by system name.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) other_ratios: BTreeMap<String, f64>,
 }
@@ -84,9 +84,9 @@ pub(crate) struct Section {
     /// The facts that a reader needs to judge the figures.
     pub(crate) note: String,
     pub(crate) by: RatioBasis,
-    /// The system by whose figures the others are divided.
+    /// The name of the system that is the baseline for all ratios.
     pub(crate) reference: String,
-    /// Grouped by case.
+    /// The results, grouped by case.
     pub(crate) rows: Vec<Row>,
 }
 
@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn section_without_reference_has_no_ratios() {
+    fn section_without_reference_system_has_no_ratios() {
         let rounds: Vec<_> = rounds()
             .into_iter()
             .take(2)

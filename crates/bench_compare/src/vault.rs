@@ -27,7 +27,7 @@ pub(crate) struct Vault {
     /// The API address of the active node, which serves all requests.
     pub(crate) address: SocketAddr,
     root_token: String,
-    /// May read and write in the mount.
+    /// The benchmark's token, which may read and write in the KV mount.
     pub(crate) token: String,
     _ports: Ports,
 }

@@ -1,4 +1,4 @@
-//! Calls the public operations of the node in this process.
+//! An in-process gRPC client for the public API of the control node that hosts the dashboard.
 
 use axum::{Router, body::Body};
 use bytes::Bytes;
@@ -37,7 +37,7 @@ wire::with_services!(declare_rpcs);
 #[derive(Clone)]
 pub(crate) struct Api {
     operations: Router,
-    /// The audit log and the rate limits use the browser's address.
+    /// The browser's connection, passed on so that the audit log and the rate limits see the browser's address.
     peer: Option<Peer>,
     authorization: Option<HeaderValue>,
 }
@@ -47,7 +47,7 @@ impl Api {
         Self { operations, peer, authorization: None }
     }
 
-    /// Returns a client that authenticates with a session or token. The node rejects anything else.
+    /// Returns a client that sends `credential`, a session or token, with each call. The node validates it.
     pub(crate) fn with_credential(&self, credential: &str) -> Self {
         let mut bearer =
             HeaderValue::try_from(format!("Bearer {credential}")).unwrap_or(HeaderValue::from_static("Bearer -"));

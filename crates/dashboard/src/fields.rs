@@ -10,12 +10,13 @@ use zeroize::Zeroizing;
 
 use crate::problem::Problem;
 
-/// An import has a checkbox for each of its 1,000 names.
+/// The maximum number of fields to parse. It fits the import form, which has a checkbox for each of up to 1,000
+/// secrets.
 const FIELDS_MAX: usize = 1064;
 /// A browser has this long to send a form.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Any field may hold a secret value, so all are zeroed on drop.
+/// The name-value pairs of a query or form. Any value may be a secret, so all are zeroed on drop.
 #[derive(Default)]
 pub(crate) struct Fields(Vec<(String, Zeroizing<Vec<u8>>)>);
 
@@ -28,7 +29,7 @@ impl Fields {
         Self(pairs.map(|(name, value)| (name.into(), Zeroizing::new(value.into().into_bytes()))).collect())
     }
 
-    /// Reads a form in either of the encodings that browsers use.
+    /// Reads a URL-encoded or multipart form.
     pub(crate) async fn from_body(headers: &HeaderMap, body: Body, bytes_max: usize) -> Result<Self, Problem> {
         let timed_out = |_| Problem::new(ErrorKind::DeadlineExceeded, "The upload timed out. No changes were made.");
         let too_large = |_| {
@@ -74,7 +75,7 @@ impl Fields {
         String::from_utf8_lossy(self.bytes(name)).trim().to_owned()
     }
 
-    /// Returns the text of a textarea as it was typed. Browsers send each of its line breaks as CRLF.
+    /// Returns the text of a textarea as it was typed, by converting the browser's CRLF line breaks back to LF.
     pub(crate) fn lines(&self, name: &str) -> Vec<u8> {
         let sent = self.bytes(name);
         let is_added = |index: usize| sent[index..].starts_with(b"\r\n");
@@ -97,7 +98,7 @@ impl Fields {
         !self.bytes(name).is_empty()
     }
 
-    /// Returns `None` for an empty field.
+    /// Parses a field as a whole number. Returns `None` if the field is empty.
     pub(crate) fn number<N: std::str::FromStr>(&self, name: &'static str) -> Result<Option<N>, Problem> {
         let parse = |text: String| text.parse().map_err(|_| Problem::invalid(name, "Enter a whole number."));
         display::non_empty(self.text(name)).map(parse).transpose()
@@ -110,7 +111,7 @@ impl Fields {
     /// Reads a duration such as `90d`, in milliseconds. An empty field gives 0.
     pub(crate) fn duration(&self, name: &'static str) -> Result<u64, Problem> {
         let Some(text) = display::non_empty(self.text(name)) else { return Ok(0) };
-        // In a request, 0 means that there is no limit.
+        // Reject a zero duration, because the API would read 0 as "no limit".
         let millis = humantime::parse_duration(&text).ok().map(types::to_millis).filter(|millis| *millis > 0);
         millis.ok_or_else(|| Problem::invalid(name, "Enter a duration such as 90d or 12h, or leave the field empty."))
     }
@@ -131,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn textarea_converts_only_crlf_to_lf() {
+    fn textarea_converts_crlf_to_lf_and_keeps_other_whitespace() {
         let fields = Fields::from_query(b"value=+a%0D%0Ab%0Dc%0D%0A");
         assert_eq!(fields.lines("value"), b" a\nb\rc\n");
     }

@@ -12,7 +12,8 @@ pub(crate) struct Problem {
     /// The form field that the script highlights.
     field: String,
     request_id: String,
-    /// Rendered after the message and inside the form, so it can include a checkbox that overrides the error on retry.
+    /// Extra HTML that offers a way forward, such as a checkbox that overrides the error on retry. It is rendered
+    /// inside the form, after the message.
     offer: Markup,
 }
 

@@ -23,18 +23,18 @@ pub(crate) struct PageRequest {
     pub(crate) api: Api,
     /// The path prefix of every link in this session.
     pub(crate) base: String,
-    /// The path of this page, with the base.
+    /// The URL path of this page, including `base`.
     pub(crate) path: String,
     pub(crate) params: Fields,
     pub(crate) query: Fields,
     pub(crate) form: Fields,
     pub(crate) who: v1::WhoAmIReply,
-    /// The account in the path.
+    /// The account named in the URL.
     pub(crate) account: Option<v1::Account>,
     pub(crate) last_account: String,
     /// The operations that the user may perform in at least one account or store.
     allowed_anywhere: Vec<String>,
-    /// The operations that the user may perform on the account or store in the path.
+    /// The operations that the user may perform on the account or store named in the URL.
     allowed_here: v1::ListAllowedReply,
 }
 
@@ -136,13 +136,14 @@ impl PageRequest {
         }
     }
 
-    /// A form names its secret by id, so that it cannot change a later secret of the same name.
+    /// Returns the secret that a form targets. Prefers the form's id to the name in the URL, so that a stale form
+    /// cannot change a recreated secret of the same name.
     pub(crate) fn secret_in_form(&self) -> Option<v1::SecretRef> {
         let named = self.secret();
         Some(v1::SecretRef { secret: display::non_empty(self.form.text("id")).unwrap_or(named.secret), ..named })
     }
 
-    /// Returns the secret in the path as `STORE/NAME`.
+    /// Returns the secret named in the URL, as `STORE/NAME`.
     pub(crate) fn secret_path(&self) -> String {
         format!("{}/{}", self.params.text("store"), self.params.text("secret"))
     }
@@ -151,7 +152,7 @@ impl PageRequest {
         format!("{}{rest}", self.base)
     }
 
-    /// URLs identify accounts by id, because account names may contain any character.
+    /// Returns a URL within the current account. It uses the account's id, because names may contain any character.
     pub(crate) fn account_url(&self, rest: &str) -> String {
         self.url(&format!("/accounts/{}{rest}", encode(&self.account_id())))
     }
@@ -193,7 +194,7 @@ impl PageRequest {
         self.query.text("page").parse::<u64>().map_or(0, |page| page.saturating_sub(1).saturating_mul(ROWS.into()))
     }
 
-    /// Selects this page in a list with page tokens.
+    /// Returns the pagination parameters for a list call, with the page token from the URL.
     pub(crate) fn select_page(&self) -> Option<v1::Page> {
         Some(v1::Page { size: ROWS, token: self.query.text("after") })
     }
@@ -204,7 +205,8 @@ impl PageRequest {
     }
 }
 
-/// Redirects after a write. The next page shows the notice with this key, and the write's propagation to the edges.
+/// Redirects after a write. The next page shows the message that `notice` selects, and the write's propagation to the
+/// edges.
 pub(crate) fn finish(url: &str, notice: &str, receipt: Option<v1::Receipt>) -> PageResult {
     let position =
         receipt.and_then(|receipt| receipt.position).map(|position| types::Position::from(position).to_string());

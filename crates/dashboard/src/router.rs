@@ -33,7 +33,7 @@ const SECURITY_HEADERS: [(&str, &str); 6] = [
     ("content-security-policy", CONTENT_SECURITY_POLICY),
     ("cross-origin-opener-policy", "same-origin"),
     ("cross-origin-resource-policy", "same-origin"),
-    // With `no-referrer`, browsers would send the origin `null`.
+    // Not `no-referrer`, because browsers would then send `Origin: null`, which fails the origin check.
     ("referrer-policy", "same-origin"),
     ("x-content-type-options", "nosniff"),
 ];
@@ -137,7 +137,7 @@ async fn serve_page(site: Arc<Site>, route: &'static Route, params: RawPathParam
 fn require_sign_in(site: &Site, head: &Parts, base: &str) -> Response {
     // Do not navigate away from a form, which would lose the user's input.
     if head.method == Method::POST || head.headers.contains_key(FROM_SCRIPT) {
-        // On loopback, the new session will have a different base path.
+        // On loopback, the new session will have a different URL prefix, so the old form cannot be resubmitted.
         let then = if site.is_secure { "send this form again" } else { "copy what you typed into the form there" };
         let offer =
             maud::html! { p { a href="/sign-in" target="_blank" { "Sign in in a new tab" } ", and " (then) "." } };

@@ -11,15 +11,15 @@ use crate::{
     request::{PageRequest, PageResult},
 };
 
-/// Fits the largest value twice, because a form may contain both text and a file.
+/// The size limit of a form. It fits the largest value twice, because a form may contain both text and a file.
 const FORM_BYTES_MAX: usize = 512 << 10;
-/// One write holds at most 4 MiB of values.
+/// The size limit of an import form. It matches the 4 MiB of values that one write can hold.
 const IMPORT_BYTES_MAX: usize = 4 << 20;
 
 /// A page or form handler, with its URL and required permission.
 pub struct Route {
     pub method: Method,
-    /// Names in braces stand for one segment each.
+    /// The URL pattern. Each `{name}` matches one path segment.
     pub path: &'static str,
     /// The operation that the user must be allowed to perform. `None` allows any session.
     pub needs: Option<&'static str>,

@@ -1,8 +1,8 @@
 //! The dashboard's listener. It has a port and a certificate of its own, because browsers cannot use those of the API.
 //!
-//! It serves HTTP/1.1 with the limits of `[connections]`. A connection keeps its slot once an operation has succeeded
-//! on it, so unauthenticated clients cannot evict signed-in users. Each request has the connection's
-//! [`Peer`](runtime::listen::Peer) in its extensions.
+//! It serves HTTP/1.1 with the limits of `[connections]`. After its first successful operation, a connection cannot be
+//! evicted as unauthenticated, so a flood of new connections does not disconnect signed-in users. Each request has the
+//! connection's [`Peer`](runtime::listen::Peer) in its extensions.
 
 use std::{io, net::SocketAddr, pin::pin, time::Duration};
 
@@ -26,7 +26,8 @@ use tower::ServiceExt;
 
 /// The size of a connection's read buffer, which also limits the request head.
 const BUFFER_BYTES_MAX: usize = 64 << 10;
-/// The grace period for in-flight requests at shutdown. Some wait much longer for edges, and must not delay the node.
+/// The grace period for in-flight requests at shutdown. It is short, so that requests that wait for edges do not delay
+/// the shutdown.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 /// The certificate's file is read this often.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -157,7 +158,7 @@ async fn watch_certificate(tls: BrowserTls, mut is_failing: bool, stop: Cancella
     }
 }
 
-/// Returns true if loading failed.
+/// Reloads the certificate if it was renewed. Returns true if loading failed.
 fn reload_certificate(tls: &BrowserTls, was_failing: bool) -> bool {
     let loaded = tls.reload_if_renewed();
     match &loaded {

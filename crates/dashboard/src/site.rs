@@ -35,7 +35,7 @@ impl Site {
             .unwrap_or_default();
         let host = host.strip_suffix(if self.is_secure { ":443" } else { ":80" }).unwrap_or(host);
 
-        // Common proxy configurations drop the port.
+        // Over HTTPS, also accept the host without its port, because many proxies drop the port from `Host`.
         let is_own = |own: &str| {
             own.eq_ignore_ascii_case(host)
                 || self.is_secure && own.rsplit_once(':').is_some_and(|(name, _)| name.eq_ignore_ascii_case(host))
@@ -65,15 +65,15 @@ impl Site {
         if self.is_secure { String::new() } else { format!("/s/{}", types::to_hex(&OsEntropy::bytes::<12>())) }
     }
 
-    /// Returns the first match. Browsers send the cookie with the longest path first, so a cookie that another port set
-    /// for `/` cannot shadow ours.
+    /// Returns the first cookie with this name. Browsers send the cookie with the longest path first, so a cookie that
+    /// a server on another port set for `/` cannot shadow ours.
     pub(crate) fn read_cookie<'a>(&self, headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
         let prefix = format!("{}{name}=", if self.is_secure { "__Host-" } else { "" });
         let lines = headers.get_all(header::COOKIE).iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
         lines.filter_map(|cookie| str::from_utf8(cookie).ok()).find_map(|cookie| cookie.trim().strip_prefix(&prefix))
     }
 
-    /// Without `seconds`, the cookie expires when the browser closes.
+    /// Sets a cookie that expires after `seconds`, or when the browser closes if `seconds` is `None`.
     pub(crate) fn set_cookie(
         &self,
         response: &mut Response,
@@ -82,8 +82,8 @@ impl Site {
         value: &str,
         seconds: Option<u64>,
     ) {
-        // Safari drops secure cookies on plain loopback. With `Strict`, a link from another site would arrive signed
-        // out.
+        // `Secure` is set only for HTTPS, because Safari drops such cookies on plain loopback. `SameSite` is `Lax`,
+        // because with `Strict` a user who follows a link from another site would appear signed out.
         let (prefix, secure) = if self.is_secure { ("__Host-", "; Secure") } else { ("", "") };
         let max_age = seconds.map(|seconds| format!("; Max-Age={seconds}")).unwrap_or_default();
         if let Ok(cookie) = HeaderValue::try_from(format!(

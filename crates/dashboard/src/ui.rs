@@ -125,7 +125,7 @@ pub(crate) fn user_text(text: &str) -> Markup {
     }
 }
 
-/// Shows a person by name. The tooltip has their subject.
+/// Renders a person's name. The tooltip has the full identity, including the OIDC subject.
 pub(crate) fn principal(name: &str) -> Markup {
     html! {
         span title=(types::escape_invisible(name)) {
@@ -184,7 +184,7 @@ pub(crate) fn when(millis: u64) -> Markup {
     html! { time datetime=(exact) title=(exact) { (text) } }
 }
 
-/// Reads are recorded by the day, in UTC.
+/// Renders the day on which a secret was read. There is no time of day, because reads are recorded per UTC day.
 pub(crate) fn day_of_read(millis: u64) -> Markup {
     html! {
         @match (RealClock::wall_millis() / DAY_MS).saturating_sub(millis / DAY_MS) {

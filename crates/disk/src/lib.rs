@@ -120,13 +120,13 @@ impl DiskFile for RealFile {
             fchown(&self.0, owner, group)?;
         }
         self.0.set_permissions(fs::Permissions::from_mode(mode))?;
-        // fdatasync would not make the owner and mode durable.
+        // Use fsync, because fdatasync would not make the owner and mode durable.
         self.0.sync_all()
     }
 
     #[cfg(target_os = "linux")]
     fn evict_from_cache(&self, bytes: u64) {
-        // This is only advice. If it fails, the next read returns the cached bytes.
+        // Ignore errors: fadvise is only a hint, and if it fails, the next read comes from the page cache.
         let _ = rustix::fs::fadvise(&self.0, 0, std::num::NonZeroU64::new(bytes), rustix::fs::Advice::DontNeed);
     }
 
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn disk_list_is_sorted_and_rename_replaces() {
+    fn directory_listing_is_sorted_and_reflects_rename_and_removal() {
         let temporary = tempfile::tempdir().unwrap();
         for name in ["c", "a", "b"] {
             RealDisk.open(&temporary.path().join(name), OpenMode::CreateNew).unwrap();
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn unfinished_file_is_removed_and_keeps_old_content() {
+    fn unfinished_write_leaves_old_content_and_no_temporary_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("a.cbsnap");
         let write = |content: &[u8], finish: bool| {
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn replace_file_sets_mode_and_ignores_leftover_symlink() {
+    fn replace_file_does_not_follow_symlink_at_temporary_path() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("app.env");
         let other = dir.path().join("other");

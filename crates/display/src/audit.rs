@@ -6,11 +6,11 @@ use audit_file::{AuditCallLine, AuditEntryLine, AuditPrincipalLine, AuditTargetL
 use runtime::RealClock;
 use types::{join_first, to_millis};
 
-/// A table names at most this many calls of an entry.
+/// The maximum number of calls listed in an audit entry's table row.
 const CALLS_SHOWN: usize = 3;
-/// A table names at most this many secrets of an entry. JSON has them all.
+/// The maximum number of secrets listed in an audit entry's table row. JSON output lists all of them.
 const SECRETS_SHOWN: usize = 2;
-/// A write may end one rollout and start another.
+/// The maximum number of rollouts listed for an audit entry. One write may end a rollout and start another.
 const ROLLOUTS_SHOWN: usize = 2;
 
 /// Parses a date, a timestamp, or an age such as `2h`. The error is worded to follow the option or field name.
@@ -22,7 +22,7 @@ pub fn parse_past_time(text: &str) -> Result<u64, String> {
         }
     };
 
-    // In a filter, 0 means that there is no limit.
+    // Never return 0, which an audit filter would read as "no time limit".
     Ok(time.max(1))
 }
 

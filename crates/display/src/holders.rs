@@ -20,7 +20,7 @@ pub fn describe_holding(version: u64, current: u64, is_certain: bool, is_lost: b
     if notes.is_empty() { format!("v{version}") } else { format!("v{version} ({})", notes.join(", ")) }
 }
 
-/// Returns a line for each reason why the list may be incomplete.
+/// Returns a line for each reason why the list of holders may be incomplete.
 pub fn describe_missing_holders(reply: &v1::ListHoldersReply) -> Vec<String> {
     let mut nodes = BTreeMap::<&str, Vec<String>>::new();
     for gap in &reply.unreported {

@@ -4,7 +4,7 @@ use wire::v1::{self, rule::Gives};
 
 use crate::{format_consumer, format_duration};
 
-/// A preset decides which claims identify the holder of a token.
+/// The names of the issuer presets. A preset decides which JWT claims identify the caller.
 pub const PRESETS: [&str; 4] = ["github", "gitlab", "kubernetes", "generic"];
 
 /// Parses `NAME=VALUE`. The value may contain `=`.

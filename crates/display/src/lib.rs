@@ -52,7 +52,7 @@ pub fn time_or_none(millis: u64) -> Option<String> {
 /// Formats a duration for display, such as `30d`.
 pub fn format_duration(millis: u64) -> String {
     const DAY: u64 = 86_400_000;
-    // `humantime` would format 90 days as months plus a remainder.
+    // Format whole days here, because `humantime` would print 90 days as months plus a remainder.
     if millis > 0 && millis.is_multiple_of(DAY) {
         return format!("{}d", millis / DAY);
     }

@@ -7,7 +7,7 @@ use wire::v1::{FleetNode, MissingBehindRelay, NodeRole};
 /// The replication status of an edge or relay, ordered from worst to best.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SyncStatus {
-    /// No control node receives its reports. Its position and upstream are the last known ones.
+    /// No control node receives this node's reports, so its position and upstream may be out of date.
     Silent,
     Behind,
     UpToDate,
@@ -37,8 +37,8 @@ pub struct SubtreeSummary {
 #[derive(Clone, Copy, Debug)]
 pub struct Branch<'a> {
     pub node: &'a FleetNode,
-    /// The index of its upstream in the same list. Control nodes have none, and neither has a node whose upstream is
-    /// not known.
+    /// The index of the node's upstream in the list of branches. `None` for a control node, or if the upstream is
+    /// unknown.
     pub parent: Option<usize>,
     pub depth: usize,
     pub below: SubtreeSummary,
@@ -75,7 +75,8 @@ pub fn arrange(nodes: &[FleetNode]) -> Vec<Branch<'_>> {
 
     let mut tree = Vec::<Branch<'_>>::new();
     let mut visited = BTreeSet::new();
-    // Reports of different ages can form a cycle. A cycle has no root, so its first unvisited node becomes one.
+    // Stale reports can make nodes appear to replicate from each other in a cycle. The first unvisited node of a cycle
+    // is treated as a root.
     for root in followers.remove(&None).unwrap_or_default().into_iter().chain(sorted) {
         let mut stack = vec![(root, None)];
         while let Some((node, parent)) = stack.pop() {

@@ -12,7 +12,7 @@ use std::{
 use runtime::RealClock;
 use seams::Clock;
 
-/// Clones share the timestamp.
+/// The time at which data last flowed on a connection. Clones share the timestamp.
 #[derive(Clone, Default)]
 pub(crate) struct Activity {
     clock: RealClock,

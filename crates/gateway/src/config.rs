@@ -174,7 +174,7 @@ impl Default for GatewayLimits {
 }
 
 impl GatewayConfig {
-    /// Returns `None` if `edge` is a UNIX socket.
+    /// Returns the comma-separated URLs of remote edges, or `None` if `edge` is a UNIX socket.
     pub fn edge_urls(&self) -> Option<&str> {
         self.edge.to_str().filter(|text| text.contains("://"))
     }
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_config_error_names_the_key() {
+    fn invalid_config_error_names_the_setting() {
         assert!(parse("listen = '0.0.0.0:8788'").unwrap_err().contains("listen: is not a loopback"));
 
         for (keys, key) in [

@@ -14,7 +14,8 @@ use zeroize::Zeroizing;
 use self::{link::Link, remote::RemoteLink};
 use crate::{GatewayConfig, key::Key, response::RequestError};
 
-/// The lookups of a request are pipelined, so a change rarely falls between them twice in a row.
+/// The maximum number of attempts to read all of a request's keys at the same position. Retries are rare, because the
+/// lookups are pipelined.
 const READ_ATTEMPTS_MAX: usize = 16;
 
 enum Transport {
@@ -62,8 +63,8 @@ impl Edge {
 
     /// Returns the owner of a token, who must belong to the gateway's account.
     pub(crate) async fn identify(&self, token: &str) -> Result<ConsumerRef, RequestError> {
-        // For an empty token, the edge would return the gateway's own identity. For an oversized frame, it would close
-        // the connection that all callers share.
+        // Reject empty and oversized tokens here. For an empty token, the edge would return the gateway's own identity.
+        // For an oversized one, it would close the connection that all callers share.
         if !(1..=TOKEN_BYTES_MAX).contains(&token.len()) {
             return Err(RequestError::NoToken);
         }
@@ -77,7 +78,8 @@ impl Edge {
         read_consumer(owner).ok_or_else(|| RequestError::from_edge(version_mismatch_error()))
     }
 
-    /// Reads all keys from one state of the edge, so that secrets that changed together are never mixed.
+    /// Reads all keys at the same position, so that secrets that changed together are never a mix of old and new
+    /// values.
     pub(crate) async fn read_keys(&self, secrets: &[SecretName]) -> Result<Vec<Key>, RequestError> {
         for _ in 0..READ_ATTEMPTS_MAX {
             let read = try_join_all(secrets.iter().map(|secret| self.read_key(secret))).await?;
@@ -117,7 +119,8 @@ impl Edge {
         }
     }
 
-    /// Does nothing unless the key is a rollout candidate. If a report is lost, the next request repeats it.
+    /// Reports to the edge whether a rollout candidate worked. Does nothing if `candidate` is `None`. A lost report is
+    /// not retried, because the next request sends another.
     pub(crate) async fn report_result(
         &self,
         candidate: Option<&v1::GetRequest>,
@@ -142,7 +145,7 @@ impl Edge {
         let identify = v1::IdentifyRequest { consumer: Some(self.consumer.clone()), token: token.to_owned() };
         let reply = self.link.call(v1::StreamRequest { identify: Some(identify), ..Default::default() }).await?;
         reply.identity.ok_or_else(|| match reply.outcome.unwrap_or_default().into_result() {
-            // An older edge misreads the request as a lookup without a name.
+            // `InvalidArgument` means that the edge is too old: it misreads this request as a lookup without a name.
             Err(error) if error.kind != ErrorKind::InvalidArgument => error,
             _ => version_mismatch_error(),
         })

@@ -32,7 +32,7 @@ use crate::{
 
 /// The request handler of one serving thread. All threads share the upstreams and the per-caller limits.
 pub(crate) struct Gateway {
-    /// `/v1/ACCOUNT/GATEWAY/`.
+    /// The path prefix of requests: `/v1/ACCOUNT/GATEWAY/`.
     prefix: String,
     upstreams: Arc<RwLock<Upstreams>>,
     edge: Edge,
@@ -75,7 +75,7 @@ impl Gateway {
         }
     }
 
-    /// Dropping this future cancels the request at the upstream.
+    /// Handles one request from a caller. Dropping this future cancels the request at the upstream.
     pub(crate) async fn handle_request(
         &self,
         origin: &Origin,
@@ -134,7 +134,8 @@ impl Gateway {
         filter_response(response, keys, record).await
     }
 
-    /// Reports to the edge whether the upstream accepted a candidate key. Responses to other keys serve as a baseline.
+    /// Reports to the edge whether the upstream accepted a candidate key. Responses to other keys are counted too, so
+    /// that errors that already occurred are not blamed on the candidate.
     async fn report_to_rollouts(&self, upstream: &Upstream, keys: &[Key], response: &mut Response<PeekedBody>) {
         let health = &upstream.key_health;
         let status = response.status();
@@ -150,7 +151,8 @@ impl Gateway {
         }
     }
 
-    /// Validates the token first, so that an unauthenticated client learns nothing about the upstreams.
+    /// Authenticates the caller and finds the requested upstream. The token is validated first, so that an
+    /// unauthenticated client learns nothing about the upstreams.
     async fn admit_by_token<'a>(
         &self,
         peer: &Peer,

@@ -3,22 +3,22 @@
 use wire::v1;
 use zeroize::Zeroizing;
 
-/// Masking a shorter key would corrupt ordinary responses.
+/// The minimum length of an API key. A shorter key would match ordinary text, so masking it would corrupt responses.
 pub(crate) const KEY_BYTES_MIN: usize = 4;
 
-/// A stored value that fits into a header.
+/// An API key from the store, validated for use in an HTTP header.
 pub(crate) struct Key {
     bytes: Zeroizing<Vec<u8>>,
     pub(crate) version: u64,
-    /// If the key is the candidate of a rollout, this request selects it.
+    /// If the key is a rollout candidate, the lookup request that identifies it when reporting its result to the edge.
     pub(crate) candidate: Option<Box<v1::GetRequest>>,
 }
 
 impl Key {
-    /// Returns `None` if the value cannot be sent or cannot be masked.
+    /// Returns `None` if the value has control characters, or is too short to mask in responses.
     pub(crate) fn new(value: &[u8], version: u64) -> Option<Self> {
-        // Values read from files end in a newline. An upstream would also strip spaces, and then echo text that no
-        // longer matches the key being masked.
+        // Trim whitespace, such as the final newline of a file. Otherwise the upstream would trim the key itself, and
+        // the masker would not recognise the trimmed key in a response.
         let bytes = value.trim_ascii();
         if bytes.len() < KEY_BYTES_MIN || bytes.iter().any(u8::is_ascii_control) {
             return None;

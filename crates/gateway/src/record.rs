@@ -28,7 +28,8 @@ pub(crate) struct RequestRecord {
     /// Why the upstream failed, or the method and path that `allow` denied.
     pub(crate) cause: Option<String>,
     pub(crate) has_masked: bool,
-    /// Shared with the upload, which may outlive the response.
+    /// The request's permit under the caller's concurrency limit. Shared with the upload, which may outlive the
+    /// response.
     pub(crate) permit: Option<Arc<OpenRequest>>,
     /// Measures the time since the request began.
     clock: RealClock,
@@ -75,7 +76,7 @@ impl Drop for RequestRecord {
         let Self { outcome, key_version, ref cause, has_masked, .. } = *self;
 
         if caller.is_empty() {
-            // Unauthenticated clients must not be able to flood the log.
+            // Log at debug level, so that unauthenticated clients cannot flood the log.
             tracing::debug!(target: "gateway::request", status, outcome, "rejected an unauthenticated request");
         } else {
             tracing::info!(

@@ -1,8 +1,8 @@
 //! Decides whether an upstream's response may be forwarded, and removes the keys from it.
 //!
-//! Upstreams echo keys. An authentication error often contains part of the key, so everything but its error code is
-//! withheld. Only the status decides this, because the body may echo the caller's guess at the key. In all other
-//! responses, occurrences of the whole key are masked.
+//! An upstream may echo the key. An authentication error often contains part of the key, so everything but its error
+//! code is withheld. Such errors are recognised by status alone: searching the body for parts of the key would let a
+//! caller test guesses. In all other responses, occurrences of the whole key are masked.
 
 mod download;
 mod error_code;
@@ -46,7 +46,7 @@ pub(crate) async fn filter_response(
         return Err(RequestError::Redirected { status });
     }
 
-    // A key in a partial or compressed body could not be masked.
+    // Reject a partial or compressed body, because a key in it could not be masked.
     if status == StatusCode::PARTIAL_CONTENT || is_encoded(&headers) {
         return Err(RequestError::Encoded);
     }
@@ -54,7 +54,7 @@ pub(crate) async fn filter_response(
     let masker = Masker::new(keys);
     record.has_masked = filter_headers(&mut headers, &masker);
 
-    // Building a new response drops the upstream's reason phrase.
+    // Build a new response to drop the upstream's reason phrase, which is not masked.
     let mut response = Response::new(body);
     *response.status_mut() = status;
     *response.headers_mut() = headers;
@@ -68,7 +68,7 @@ fn is_encoded(headers: &HeaderMap) -> bool {
     has_other(header::CONTENT_ENCODING, "identity") || has_other(header::TRANSFER_ENCODING, "chunked")
 }
 
-/// Returns true if a header value was masked.
+/// Removes unsafe response headers, and masks keys in the others. Returns true if a value was masked.
 fn filter_headers(headers: &mut HeaderMap, masker: &Masker) -> bool {
     // A cookie would be a credential in itself, `alt-svc` advertises another route to the upstream, and range requests
     // are not supported.

@@ -208,15 +208,15 @@ async fn serve_connection(
 ) {
     let closed_cleanly = tokio::select! {
         biased;
-        // An error here was either caused by the caller or is already in the request's record.
+        // Errors are not logged here: the caller caused them, or the request's log line already has them.
         served = serve_requests(&gateway, &origin, &mut stream, &stop) => served.is_ok(),
         // Dropping the connection also cancels its upstream request.
         () = origin.activity.wait_until_idle(gateway.limits.idle_timeout + IDLE_CLOSE_DELAY) => false,
     };
 
     if closed_cleanly {
-        // The caller may still be sending a body that was rejected. Closing now would reset the connection, and hide
-        // the rejection.
+        // Discard remaining input before closing. If the caller is still sending a rejected body, closing now would
+        // reset the connection before the caller reads the error.
         let _ = tokio::time::timeout(LINGER, tokio::io::copy(&mut stream, &mut tokio::io::sink())).await;
     }
 }

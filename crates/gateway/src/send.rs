@@ -30,7 +30,7 @@ pub(crate) async fn send_once(
     record: &mut RequestRecord,
 ) -> Result<Response<Incoming>, RequestError> {
     if request.body().size_hint().exact().is_none() {
-        // Otherwise hyper would send a GET without its body.
+        // Request chunked encoding for a body of unknown length. Otherwise hyper would send a GET without its body.
         request.headers_mut().insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
     }
 
@@ -49,7 +49,8 @@ pub(crate) async fn send_once(
             record.cause = Some(types::with_causes(&error));
             match find_cause::<rustls::Error>(&error) {
                 Some(rustls::Error::InvalidCertificate(_)) => RequestError::BadCertificate,
-                // An upstream that rejects a body may close without a response.
+                // A failure in the middle of a large upload may mean that the upstream rejected the body without
+                // responding.
                 _ if is_midway.load(Ordering::Relaxed) => RequestError::UploadInterrupted,
                 _ => RequestError::Unreachable,
             }
@@ -67,7 +68,7 @@ pub(crate) async fn send_once(
 }
 
 fn find_cause<'a, E: Error + 'static>(error: &'a (dyn Error + 'static)) -> Option<&'a E> {
-    // The source of an `io::Error` skips the error that it wraps.
+    // Unwrap an `io::Error` with `get_ref`, because its `source` skips the wrapped error.
     match error.downcast_ref::<io::Error>().and_then(io::Error::get_ref) {
         Some(wrapped) => find_cause(wrapped),
         None => error.downcast_ref().or_else(|| find_cause(error.source()?)),

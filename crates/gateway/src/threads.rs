@@ -13,9 +13,9 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::{RunError, forward::Gateway};
 
-/// More threads would only hold more idle connections.
+/// The maximum number of serving threads. More would only hold more idle connections.
 const THREADS_MAX: usize = 8;
-/// Shorter than the timeout of a request to the edge.
+/// The period of the timer in `keep_short_timer_armed`. It must be shorter than the timeout of a request to the edge.
 const SHORT_TIMER_INTERVAL: Duration = Duration::from_secs(2);
 
 pub(crate) struct ServingThreads {
@@ -25,7 +25,8 @@ pub(crate) struct ServingThreads {
 }
 
 pub(crate) struct ServingThread {
-    /// Each open connection holds a clone.
+    /// The thread's request handler. Each open connection holds a clone, so the reference count measures the thread's
+    /// load.
     pub(crate) gateway: Arc<Gateway>,
     pub(crate) tasks: TokioSpawn,
 }
@@ -74,8 +75,8 @@ fn start_thread(stop: CancellationToken) -> io::Result<Handle> {
     started.recv().map_err(io::Error::other)?
 }
 
-/// tokio makes a system call whenever a new timer is the earliest. Keeping a short timer armed ensures that request
-/// timeouts never are.
+/// Keeps a short timer pending, so that a request's timeout is never the earliest timer. This saves the system call
+/// that tokio makes whenever a new timer becomes the earliest.
 async fn keep_short_timer_armed() {
     loop {
         RealClock::new().sleep(SHORT_TIMER_INTERVAL).await;

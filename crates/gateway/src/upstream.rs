@@ -28,15 +28,16 @@ pub(crate) struct Upstream {
     pub(crate) name: Arc<str>,
     pub(crate) key_health: key_health::KeyHealth,
     headers: HeaderRule,
-    /// Replaces `headers` below [`GOOGLE_OPENAI`].
+    /// The headers to use instead of `headers` for paths that start with [`GOOGLE_OPENAI`].
     bearer_headers: Option<HeaderRule>,
-    /// True if the headers come from a preset. They then carry only the provider's key, which a caller's own key can
-    /// replace.
+    /// Whether a caller may send its own provider key instead of the stored one. True if the headers come from a
+    /// preset, because those carry nothing but the key.
     pub(crate) takes_own_keys: bool,
     pub(crate) socket: Option<Socket>,
     callers: Vec<ConsumerPattern>,
     allow: Vec<AllowRule>,
-    /// Some clients begin their paths with one of these, and others leave it out.
+    /// Path prefixes, such as `/v1`, that only some clients send. They are stripped, because the URL already includes
+    /// them.
     optional_prefixes: Vec<String>,
     scheme: Scheme,
     authority: Authority,
@@ -44,7 +45,7 @@ pub(crate) struct Upstream {
     base: String,
 }
 
-/// A listener that needs no token.
+/// A UNIX socket on which members of a group can call one upstream without a token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Socket {
     pub(crate) path: PathBuf,
@@ -61,7 +62,8 @@ impl Upstreams {
     pub(crate) fn new(config: &GatewayConfig) -> Result<Self, InvalidSetting> {
         let mut upstreams: Vec<Arc<Upstream>> = Vec::new();
         for table in &config.upstream {
-            // The names have no `_`, so that each secret `GATEWAY_UPSTREAM_ALIAS` belongs to one upstream.
+            // Reject `_` in upstream names, so that a secret name `GATEWAY_UPSTREAM_ALIAS` identifies exactly one
+            // upstream.
             if NodeName::new(table.name.as_str()).is_err() {
                 return Err(("upstream.name", "must be 1 to 63 lowercase letters, digits and '-'".into()));
             }
@@ -150,13 +152,14 @@ impl Upstream {
         self.callers.iter().any(|pattern| pattern.matches(caller.kind, &caller.name))
     }
 
-    /// Returns the path as the rules and the upstream see it.
+    /// Removes an optional prefix such as `/v1`. The result is matched against the allowlist and appended to the URL.
     pub(crate) fn strip_optional_prefix<'a>(&self, path: &'a str) -> &'a str {
         let mut rests = self.optional_prefixes.iter().filter_map(|prefix| path.strip_prefix(prefix.as_str()));
         rests.find(|rest| rest.starts_with('/')).unwrap_or(path)
     }
 
-    /// The upstream may or may not decode `%2F` before routing, so both forms of the path must be allowed.
+    /// Whether the allowlist permits a request. Both the raw and the decoded path must match, because the upstream may
+    /// or may not decode `%2F` before routing.
     pub(crate) fn allows(&self, method: &Method, path: &SafePath<'_>) -> bool {
         path.raw_and_decoded().iter().all(|path| self.allow.iter().any(|rule| rule.matches(method, path)))
     }
@@ -168,8 +171,8 @@ impl Upstream {
         }
     }
 
-    /// Azure's newer APIs are outside the deployments path in `url`. They are reachable only through a rule that names
-    /// such an API explicitly.
+    /// Returns the base path for a request: normally the path of `url`. For Azure's newer APIs, `/openai/deployments`
+    /// is removed from it, provided that an `allow` rule names the API explicitly.
     fn choose_base(&self, method: &Method, path: &SafePath<'_>) -> &str {
         let allows_resource_api = |rule: &AllowRule| {
             rule.is_for_azure_resource() && path.raw_and_decoded().iter().all(|path| rule.matches(method, path))
@@ -197,7 +200,7 @@ impl Upstream {
     }
 }
 
-/// The errors do not repeat the URL, because someone may have put a key into it.
+/// Splits an upstream's URL into scheme, authority and path. Errors omit the URL, because it might contain a key.
 fn parse_url(url: &str) -> Result<(Scheme, Authority, String), &'static str> {
     let malformed = "use https://HOST[:PORT][/PATH], without user, password, query or {secret}";
     if url.contains(['@', '?', '#', '{']) {
@@ -208,7 +211,7 @@ fn parse_url(url: &str) -> Result<(Scheme, Authority, String), &'static str> {
     let (scheme, authority) =
         uri.scheme().zip(uri.authority()).filter(|(_, authority)| !authority.host().is_empty()).ok_or(malformed)?;
     let host = authority.host().trim_matches(['[', ']']);
-    // `Uri` accepts any text after the colon, and the client would then use the default port.
+    // Reject an invalid port. `Uri` accepts any text after the colon, and the client would then use the default port.
     if authority.port().is_none() && authority.as_str() != authority.host() {
         return Err(malformed);
     }
@@ -248,7 +251,7 @@ mod tests {
 
     /// The paths are those of Cloudflare's gateway and of the providers' SDKs.
     #[test]
-    fn presets_allow_inference_but_not_key_management() {
+    fn presets_allow_inference_and_deny_key_management() {
         for (name, path, url) in [
             ("openai", "/chat/completions", "https://api.openai.com/v1/chat/completions"),
             ("openai", "/v1/responses", "https://api.openai.com/v1/responses"),

@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn response_must_match_the_attempt_and_provider() {
+    fn sso_redirect_must_match_the_sign_in_attempt_and_provider() {
         let provider = v1::LoginProvider { url: "https://id.example".into(), ..Default::default() };
         let ours = SignIn::begin();
         let theirs = SignIn::begin();

@@ -20,7 +20,8 @@ impl RealClock {
         Self { start: since_boot() }
     }
 
-    /// Reads the wall clock directly. For interactive commands, which are not simulated.
+    /// Reads the wall clock without a `Clock`. Use it only in code that never runs in the simulator, such as CLI
+    /// commands.
     pub fn wall_millis() -> u64 {
         Self::new().wall().get()
     }
@@ -41,8 +42,8 @@ impl Default for RealClock {
 impl Clock for RealClock {
     #[expect(clippy::disallowed_methods, reason = "this is the one place where real time enters")]
     fn wall(&self) -> UnixMillis {
-        // A clock before 1970 was never set. Zero is earlier than every stored time, so after a restart no age is
-        // computed from it.
+        // Return zero for a clock before 1970, which was never set. Zero is earlier than every stored timestamp, so a
+        // restarted node does not compute an age from it.
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         UnixMillis::new(to_millis(since))
     }
@@ -72,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn wall_clock_is_plausible_and_monotonic_never_decreases() {
+    fn wall_clock_is_plausible_and_monotonic_clock_never_decreases() {
         let clock = RealClock::new();
         assert!(clock.wall() > UnixMillis::new(1_700_000_000_000));
 
@@ -86,7 +87,7 @@ mod tests {
         // A test cannot suspend the machine, so compare against another source of the boot time.
         let boot = |text: &str| text.split_whitespace().next().unwrap().parse::<f64>().unwrap();
         let Ok(uptime) = std::fs::read_to_string("/proc/uptime") else { return };
-        // This file counts suspended time too.
+        // `/proc/uptime` includes suspended time, so our clock must not be behind it.
         assert!(since_boot().as_secs_f64() + 0.02 >= boot(&uptime), "{:?} {uptime}", since_boot());
     }
 }

@@ -154,7 +154,8 @@ pub fn parse<C: Checks>(path: &Path, text: &str) -> Result<C, ConfigError> {
     Ok(config.resolved())
 }
 
-/// The TOML parser stops at the first error. To find them all, this blanks out the offending lines and parses again.
+/// Deserialises the file and collects its errors. The TOML parser stops at the first error, so this repeatedly blanks
+/// out the offending lines and parses again.
 fn deserialize_collecting_errors<C: Checks>(path: &Path, text: &str) -> Result<C, ConfigError> {
     let mut located = Vec::new();
     let mut blanked_keys = Vec::<String>::new();
@@ -253,7 +254,7 @@ fn blank_out(text: &str, span: std::ops::Range<usize>) -> Option<String> {
         return Some(without(end)).filter(|rest| rest != text && is_toml(rest));
     }
 
-    // The value of an unknown key may have several lines.
+    // A value may span several lines, so blank out one more line at a time until the rest is valid TOML.
     let ends = text[span.start..].match_indices('\n').map(|(at, _)| span.start + at).chain([text.len()]);
     ends.take(VALUE_LINES_MAX).map(without).find(|rest| rest != text && is_toml(rest))
 }

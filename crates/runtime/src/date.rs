@@ -30,13 +30,13 @@ impl From<jiff::Error> for TimeError {
 /// so it means the same on every machine. Times before 1970 are clamped to the UNIX epoch, because no record is older.
 pub fn parse_time(text: &str) -> Result<UnixMillis, TimeError> {
     let text = text.trim().to_ascii_uppercase();
-    // Only RFC 2822 names the month, and its date and time take at least five words.
+    // Tell the formats apart by word count: only RFC 2822, such as `22 Nov 2035 09:30 GMT`, has five or more.
     let since_1970 = if text.split_whitespace().count() >= 5 { parse_rfc2822(&text)? } else { parse_iso8601(&text)? };
     Ok(UnixMillis::new(u64::try_from(since_1970.as_millis()).unwrap_or(0)))
 }
 
 fn parse_rfc2822(text: &str) -> Result<SignedDuration, TimeError> {
-    // jiff treats an unknown zone, such as CEST, as UTC.
+    // Reject other zone names, such as CEST, because jiff would treat an unknown name as UTC.
     let zone = text.split_whitespace().next_back().unwrap_or_default();
     if !zone.starts_with(['+', '-']) && !["GMT", "UT", "UTC"].contains(&zone) {
         return Err(TimeError::Unreadable);
@@ -46,7 +46,7 @@ fn parse_rfc2822(text: &str) -> Result<SignedDuration, TimeError> {
 }
 
 fn parse_iso8601(text: &str) -> Result<SignedDuration, TimeError> {
-    // Git, Ruby and others write a space before the offset, or `UTC` instead of an offset.
+    // Also accept what Git, Ruby and others write: a space before the offset, or `UTC` instead of an offset.
     let text = normalise_fraction(text).replace(" +", "+").replace(" -", "-").replace(" UTC", "Z");
     let pieces = Pieces::parse(&text)?;
 
@@ -92,7 +92,7 @@ fn to_system_time(millis: u64) -> SystemTime {
 mod tests {
     use super::*;
 
-    // `tests/tests/process/times.rs` sends the forms that tools write through REST and the command line.
+    // The time formats of common tools are tested through REST and the CLI, in `tests/tests/process/times.rs`.
     #[test]
     fn parse_time_handles_boundary_values() {
         for (text, millis) in [

@@ -8,7 +8,7 @@ use seams::Entropy;
 pub struct OsEntropy;
 
 impl OsEntropy {
-    /// Random bytes for a program that is never simulated.
+    /// Returns random bytes straight from the OS. Use it only in code that never runs in the simulator.
     pub fn bytes<const N: usize>() -> [u8; N] {
         let mut bytes = [0; N];
         Self.fill(&mut bytes);
@@ -34,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn entropy_ids_differ() {
+    fn two_randomly_generated_ids_differ() {
         assert_ne!(OsEntropy.id(), OsEntropy.id());
         assert_ne!(OsEntropy.id(), [0; 16]);
     }

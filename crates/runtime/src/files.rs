@@ -94,7 +94,8 @@ pub fn read_secret_file(path: &Path) -> Result<Vec<u8>, SecretFileError> {
     let file = fs::File::open(path).map_err(failed("open"))?;
     let metadata = file.metadata().map_err(failed("read"))?;
 
-    // A device stores nothing that others could read, and advising `chmod` on one would be harmful.
+    // Skip the mode check for devices: they store nothing that others could read, and advising `chmod` would be
+    // harmful.
     if metadata.is_file() || metadata.file_type().is_fifo() {
         check_mode(path, metadata.mode() & 0o7777, metadata.gid(), || can_change_mode(&file, &metadata))?;
     }
@@ -130,7 +131,7 @@ fn check_mode(path: &Path, mode: u32, group: u32, can_change: impl FnOnce() -> b
     if mode & 0o037 != 0 {
         return Err(SecretFileError::Mounted { path: path.to_owned(), mode });
     }
-    // Kubernetes gives mounted files to the pod's own group.
+    // Do not warn about this process's own group, which Kubernetes assigns to mounted files.
     if group == rustix::process::getegid().as_raw() {
         return Ok(());
     }
@@ -146,8 +147,8 @@ fn check_mode(path: &Path, mode: u32, group: u32, can_change: impl FnOnce() -> b
     Ok(())
 }
 
-/// Lists `path` and the other keys in a node's identity directory that other users can read. One `chmod -R` exposes
-/// them all, so one command should fix them all.
+/// Lists `path` and the other keys in a node's identity directory that other users can read, so that the error can
+/// suggest one `chmod` command for all of them.
 fn list_exposed_keys(path: &Path) -> Vec<PathBuf> {
     let dir = path.parent().filter(|dir| dir.ends_with(crate::config::IDENTITY_DIR));
     let files = dir.and_then(|dir| fs::read_dir(dir).ok()).into_iter().flatten().flatten().map(|entry| entry.path());
@@ -177,7 +178,7 @@ pub fn write_secret_file(path: &Path, bytes: &[u8]) -> Result<(), SecretFileErro
     })
 }
 
-/// The prefix of the first line of a checked file.
+/// The prefix of the checksum line at the start of a file.
 const CHECKSUM_PREFIX: &str = "cinnabar-check: ";
 
 /// Writes a file like [`write_secret_file`], with a checksum before the content.
@@ -224,7 +225,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn exposed_node_keys_are_reported_together() {
+    fn node_keys_readable_by_others_are_listed_in_one_error() {
         let data = tempfile::tempdir().unwrap();
         let at = |name: &str| data.path().join("identity").join(name);
         fs::create_dir(at("")).unwrap();
@@ -241,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn first_entry_ignores_lost_and_found() {
+    fn directory_with_only_lost_and_found_counts_as_empty() {
         let dir = tempfile::tempdir().unwrap();
         let volume = dir.path().join("volume");
         let file = dir.path().join("volume/chain");
@@ -269,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn mounted_secret_may_be_group_but_not_world_readable() {
+    fn mounted_secret_file_may_be_group_readable() {
         let path = Path::new("/run/secrets/token");
         for mode in [0o400, 0o600] {
             check_mode(path, mode, 0, || true).unwrap();
@@ -285,15 +286,15 @@ mod tests {
     }
 
     #[test]
-    fn checked_file_detects_bit_flips_and_truncation() {
+    fn file_checksum_detects_bit_flips_and_truncation() {
         let temporary = tempfile::tempdir().unwrap();
         let path = temporary.path().join("ca.pem");
         write_checked_file(&path, b"what it holds\nand more").unwrap();
         assert_eq!(read_checked_file(&path).unwrap(), b"what it holds\nand more");
 
         let original = fs::read(&path).unwrap();
-        // A flipped bit in the prefix makes the line part of the content. The content after it is complete, and PEM
-        // readers skip the line. So these bits are left out.
+        // Skip the bits of the prefix. Flipping one makes the file look as if it had no checksum, which is harmless:
+        // the content is intact, and PEM readers ignore the extra line.
         for bit in CHECKSUM_PREFIX.len() * 8..original.len() * 8 {
             let mut bytes = original.clone();
             bytes[bit / 8] ^= 1 << (bit % 8);

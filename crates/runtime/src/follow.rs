@@ -48,8 +48,8 @@ impl<E: Cause> Follower<E> {
 
     /// Calls `read` until it succeeds, and returns the result. Cancel safe if `read` is.
     ///
-    /// The compiler cannot prove that a future with an async closure is `Send`. So a spawned task calls
-    /// [`Follower::try_next`] in its own loop.
+    /// A spawned task must call [`Follower::try_next`] in its own loop instead, because the compiler cannot prove that
+    /// a future with an async closure is `Send`.
     pub async fn next<T>(
         &mut self,
         mut read: impl AsyncFnMut() -> Result<T, E>,
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn follower_backs_off_and_reports_each_cause_once() {
+    async fn failed_reads_back_off_and_each_cause_is_reported_once() {
         let clock = Arc::new(RecordingClock::default());
         let mut follower = Follower::new(clock.clone(), Duration::from_secs(5));
 

@@ -135,7 +135,7 @@ impl Check {
     }
 }
 
-/// Enough concurrent connections for a scraper, a few probes and an operator.
+/// The connection limit of the health port: enough for a scraper, a few probes and an operator.
 const CONNECTIONS_MAX: usize = 32;
 
 /// Maximum connection lifetime. A scraper that uses keep-alive must reconnect after it.

@@ -45,9 +45,10 @@ pub type PooledClient<B> = Client<HttpsConnector<TcpConnector>, B>;
 pub type SocketClient<B> = Client<SocketConnector, B>;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Load balancers typically close idle connections after a minute. Closing earlier avoids racing a request with that.
+/// How long an idle connection stays in the pool. It is below the minute after which load balancers typically close
+/// connections, so that a request does not race with the close.
 const IDLE_MAX: Duration = Duration::from_secs(30);
-/// Without keepalive probes, a NAT drops a connection that is waiting for a slow response.
+/// The idle time before TCP keepalive probes. Without probes, a NAT drops a connection that waits for a slow response.
 const TCP_KEEPALIVE: Duration = Duration::from_secs(30);
 /// Bounds the memory per connection, and therefore the size of a response head.
 pub const BUFFER_BYTES_MAX: usize = 64 << 10;
@@ -87,7 +88,7 @@ pub fn pooled_client_from_pem<B: Body<Data: Send> + Send>(ca_pem: Option<&str>) 
 }
 
 fn build_pooled_client<B: Body<Data: Send> + Send>(roots: Arc<RootCertStore>) -> Result<PooledClient<B>, TrustError> {
-    // Our own provider lacks the key exchanges that older servers need.
+    // Use the default crypto provider, because Cinnabar's own lacks the key exchanges that older servers need.
     let tls = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
         .with_safe_default_protocol_versions()?;
     let tls = tls.with_root_certificates(roots).with_no_client_auth();
@@ -113,7 +114,7 @@ pub fn socket_client<B: Body<Data: Send> + Send>(path: &Path, idle_max: Option<D
 
 /// Describes a failed request, with advice if the server's certificate was rejected as unusable.
 pub fn describe_error(error: &hyper_util::client::legacy::Error) -> String {
-    // `io::Error::source` skips the error that it wraps.
+    // Unwrap an `io::Error` with `get_ref`, because its `source` skips the wrapped error.
     let mut causes = std::iter::successors(Some(error as &dyn std::error::Error), |&error| {
         error.downcast_ref::<io::Error>().and_then(|error| Some(error.get_ref()? as _)).or_else(|| error.source())
     });
@@ -258,7 +259,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for IgnoreBrokenPipe<S> {
 
 /// The proxy in `HTTPS_PROXY`, with the exceptions in `NO_PROXY`.
 struct Proxy {
-    /// `None` if the URL is invalid. Connections then fail instead of bypassing the proxy.
+    /// The proxy server, or `None` if its URL is invalid. Connections then fail instead of bypassing the proxy.
     server: Option<Intercept>,
     targets: Matcher,
 }

@@ -29,7 +29,8 @@ pub struct Job {
     pub backoff: Backoff,
     /// If set, shutdown waits for the current run instead of cancelling it.
     pub writes_files: bool,
-    /// A longer run is reported as hung. It is not cancelled, because that would not interrupt a blocked system call.
+    /// How long a run may take before it is reported as hung. The run is not cancelled, because cancelling would not
+    /// interrupt a blocked system call.
     pub hung_after: Duration,
 }
 
@@ -178,7 +179,7 @@ impl Jobs {
     }
 
     async fn repeat<S>(self, job: Job, mut state: S, mut run: impl FnMut(&mut S) -> Step<'_>) {
-        // Prometheus reserves the label `job`.
+        // The label is `name`, because Prometheus reserves `job`.
         let labels = [("node", self.node.clone()), ("name", job.name.to_owned())];
         let last_success = metrics::gauge!("cinnabar_job_last_success_timestamp_seconds", &labels);
         let failures = metrics::counter!("cinnabar_job_failures_total", &labels);
@@ -233,7 +234,7 @@ impl Jobs {
         }
     }
 
-    /// Returns the time of the retry.
+    /// Records a failed run, and returns the time at which to retry the job.
     fn record_failure(&self, job: &Job, streak: &mut Option<FailureStreak>, error: String) -> Duration {
         let now = self.clock.monotonic();
         let FailureStreak { since, backoff, logged } =

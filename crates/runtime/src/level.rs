@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn level_override_can_lower_but_not_raise() {
+    fn feature_level_override_cannot_exceed_the_build_level() {
         let build = FeatureLevel::new(2);
         assert_eq!(parse_level(build, Some("1")), Ok(FeatureLevel::new(1)));
         assert_eq!(parse_level(build, Some("2")), Ok(build));

@@ -152,7 +152,7 @@ fn accept_tcp<C: Send + 'static, F: Future<Output = io::Result<C>> + Send + 'sta
                 };
 
                 match finished {
-                    // When the server has stopped, the receiver is gone, and nobody is left to serve the connection.
+                    // Ignore a failed send: it means that the server has stopped, so the connection is dropped.
                     Some(Ok(Ok(connection))) => tokio::select! {
                         _ = ready.send(Ok(connection)) => {}
                         () = wait_for_stop_grace(&stop) => {}
@@ -217,7 +217,8 @@ async fn handshake_browser(
     Ok(Connection::new(stream, Transport::Tcp { address, certificate: None, is_nodes_only: false }, slot, None))
 }
 
-/// Logs only at debug level, so that unauthenticated clients cannot flood the log. Alert on the metric instead.
+/// Counts a rejected connection in a metric. Logs only at debug level, so that unauthenticated clients cannot flood the
+/// log.
 fn count_rejection(at: &'static str, address: &dyn std::fmt::Display, error: &io::Error) {
     metrics::counter!("cinnabar_connections_refused_total", "at" => at).increment(1);
     tracing::debug!(at, peer = %address, %error, "connection refused");
@@ -231,7 +232,7 @@ async fn next_tcp(
 ) -> Option<(TcpStream, SocketAddr, Slot)> {
     loop {
         let (stream, address) = accept_with_retries(cancel, slots, || listener.accept()).await?;
-        // This waits for at most one grace period, so it does not hold up a shutdown.
+        // `admit` need not be cancelled at shutdown, because it waits for at most one eviction grace period.
         match slots.admit(SlotOwner::from_address(address)).await {
             Some(slot) => return Some((stream, address, slot)),
             None => count_rejection("full", &address, &io::Error::other("all connections are in use")),

@@ -81,7 +81,8 @@ impl Hangups {
 
 /// Signals that start a graceful shutdown.
 const STOP_SIGNALS: [SignalKind; 3] = [SignalKind::terminate(), SignalKind::interrupt(), SignalKind::quit()];
-/// Signals that other servers treat as commands. Without a handler, each would kill the process.
+/// Signals that are logged and ignored. Other servers treat them as commands, and without a handler each would kill the
+/// process.
 const IGNORED_SIGNALS: [SignalKind; 7] = [
     SignalKind::user_defined1(),
     SignalKind::user_defined2(),
@@ -193,7 +194,7 @@ pub fn install_panic_hook(contained: &'static [&'static str]) {
     }));
 }
 
-/// A `&'static str` payload comes from the source code, so it cannot contain runtime data.
+/// Returns the panic message if it is a string literal, which cannot contain a secret, and otherwise a placeholder.
 fn safe_panic_message(info: &PanicHookInfo<'_>) -> &'static str {
     info.payload()
         .downcast_ref::<&'static str>()

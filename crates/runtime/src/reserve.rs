@@ -8,9 +8,9 @@ use std::{fs, io, path::Path};
 
 use rustix::fs::{FallocateFlags, StatVfsMountFlags, fallocate, statvfs};
 
-/// Enough for the index of a million records.
+/// The size of the placeholder file: enough for the index of a million records.
 const RESERVE_BYTES: u64 = 16 << 20;
-/// Relative to the data directory.
+/// The name of the placeholder file in the data directory.
 const RESERVE_FILE: &str = "reserve";
 
 #[derive(Clone, Copy, Debug, Default)]

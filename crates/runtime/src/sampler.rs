@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn hung_measurement_returns_last_result_without_restarting() {
+    async fn sampler_returns_last_result_while_a_measurement_hangs() {
         let (release, released) = std::sync::mpsc::sync_channel(1);
         let mut sampler = Sampler { last: 1, running: None };
 

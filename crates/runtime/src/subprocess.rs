@@ -58,12 +58,12 @@ pub async fn exchange(
     };
 
     let exited = async move {
-        // The child may fail without reading. Its exit status is then more informative than the broken pipe.
+        // Ignore a broken pipe. If the child failed without reading, its exit status is the more informative error.
         let _ = stdin.write_all(input).await;
         drop(stdin);
 
         let status = child.wait().await;
-        // A process that the program left behind would keep the pipes open.
+        // Kill the process group, because a leftover background process would keep the pipes open.
         drop(group);
         status
     };

@@ -40,7 +40,7 @@ pub fn init_logging(config: &LogConfig) -> Result<(), TelemetryError> {
     use tracing_subscriber::util::SubscriberInitExt;
     let filter = parse_filter(&config.filter)?;
 
-    // When the library cannot write a line, it reports that to standard error by default, and panics if that fails too.
+    // Disable `log_internal_errors`, which reports a failed write to stderr and panics if that fails too.
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .log_internal_errors(false)
@@ -167,7 +167,7 @@ pub struct Metrics {
     handle: PrometheusHandle,
     /// CPU time, memory and open files of this process.
     process: metrics_process::Collector,
-    /// Held by the one server in this process that folds samples on behalf of all.
+    /// Ensures that only one server in this process aggregates samples into histograms.
     folding: std::sync::Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -220,7 +220,8 @@ pub fn init_metrics() -> Result<Metrics, TelemetryError> {
     Ok(installed.insert(metrics).clone())
 }
 
-/// The manual has a row for each metric: name, type, unit, labels, meaning. Prometheus shows the meaning as help.
+/// The manual's table of metrics, with name, type, unit, labels and meaning. The meaning becomes the Prometheus help
+/// text.
 const MANUAL: &str = include_str!("../../../docs/reference/metrics.md");
 
 fn describe() {

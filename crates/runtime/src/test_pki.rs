@@ -139,7 +139,7 @@ impl TestPki {
         let key = load_or_generate_key(&files.key).map_err(failed)?;
         let public_key = rcgen::PublicKeyData::subject_public_key_info(&key);
 
-        // A control node would renew a certificate without this name at once.
+        // Include the control server name, or a control node would renew the certificate immediately.
         let names = &[types::CONTROL_SERVER_NAME.to_owned()];
         let leaf = Leaf { identity, role: None, public_key: &public_key, names, validity: self.validity() };
         let certificate = Issuer::open(&ca, &ca_key)?.issue(&leaf)?;

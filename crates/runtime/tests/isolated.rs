@@ -5,7 +5,7 @@ use rustix::process::Signal;
 use tokio::signal::unix::{SignalKind, signal};
 
 #[tokio::test]
-async fn sigterm_cancels_the_token() {
+async fn sigterm_cancels_the_shutdown_token() {
     let token = cancelled_by_signals(Hangup::Ignored).unwrap();
     rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::TERM).unwrap();
     token.cancelled().await;

@@ -33,7 +33,8 @@ struct Worker {
     /// The versions that are needed, and those that are known to fail, by id.
     slots: BTreeMap<String, Slot>,
     lead: Option<String>,
-    /// The versions that were deployed together with the lead. They are not newer than it.
+    /// The versions that were in the same deployment as the lead version. When choosing a fallback, they do not count
+    /// as newer than the lead.
     deployed_with_lead: Vec<String>,
 }
 
@@ -59,16 +60,16 @@ pub(crate) struct StartFailure {
 pub(crate) enum FailureKind {
     /// The edge is temporarily unable to serve a module or secret. The version still counts as starting.
     Transient,
-    /// The edge rejects one of the version's own secrets.
+    /// The edge denies access to one of the version's per-Worker secrets.
     Secret,
     Other,
 }
 
 /// The next step for a version that is needed.
 pub(crate) enum Step {
-    /// Its process runs the right program.
+    /// Do nothing, because the version's process already runs the right program.
     Keep,
-    /// A worker that it calls is about to change.
+    /// Start later, because a worker that this version calls is about to change versions.
     Wait,
     Start(Arc<Program>),
 }
@@ -136,7 +137,7 @@ impl Account {
             needed.into_iter().filter_map(|service| Some((service.clone(), self.next_step(&service)?))).collect();
 
         for (service, _) in steps.iter().filter(|(_, step)| matches!(step, Step::Keep)) {
-            // The program that failed is no longer wanted.
+            // The running program is the wanted one again, so forget any failure to start its replacement.
             if let Some(slot) = self.slot_mut(service) {
                 slot.failure = None;
             }
@@ -149,8 +150,8 @@ impl Account {
         let slot = self.slot(service)?;
         let must_stop = |member: &Service, plan: &VersionPlan| self.must_stop(member, plan);
 
-        // After a crash, or to remove a version, restart the last working program. Other changes follow once it is
-        // listening.
+        // If the process crashed or contains a version that must stop, restart the last working program without such
+        // versions. Other changes wait until it is listening.
         if let Some(started) = &slot.started
             && (!slot.is_listening || started.has_member(must_stop))
         {
@@ -164,7 +165,8 @@ impl Account {
             if name == service.worker {
                 calls.insert(name.to_owned(), service.clone());
             } else if called.is_about_to_change() && !self.reaches(name, &service.worker) {
-                // Workers that call each other cannot both wait. They start without each other, and are then restarted.
+                // Wait for the called worker's new version. Workers that call each other skip this to avoid a deadlock:
+                // they start without each other, and are then restarted.
                 return Some(Step::Wait);
             } else if let Some(lead) = called.running_lead() {
                 calls.insert(name.to_owned(), Service::new(name, lead));
@@ -266,7 +268,7 @@ impl Worker {
                 continue;
             }
 
-            // `cinnabar bind` changes the bindings of a version.
+            // A known version's plan can still change, because `cinnabar bind` edits its bindings.
             if let Some(planned) = self.plan.version(&id)
                 && *planned != *slot.plan
             {
@@ -287,7 +289,7 @@ impl Worker {
             self.lead = Some(lead);
         }
 
-        // Needed are the deployed versions, the lead, and the candidates up to the first that has not failed.
+        // Run the deployed versions, the lead, and the possible leads up to the first one that has not failed.
         let candidates = self.candidates();
         let tried = candidates.iter().position(|id| !self.has_failed(id)).map_or(candidates.len(), |first| first + 1);
         let deployed = self.plan.shares.iter().map(|share| share.version.as_str());
@@ -317,14 +319,15 @@ impl Worker {
         needed.iter().map(|id| Service::new(&self.plan.name, id)).collect()
     }
 
-    /// The versions that may be the lead, in the order of this module's header.
+    /// The versions that may become the lead, in the order of preference given in the module documentation.
     fn candidates(&self) -> Vec<&str> {
         let mut shares: Vec<&SharePlan> = self.plan.shares.iter().filter(|share| share.basis_points > 0).collect();
         shares.sort_by_key(|share| Reverse(share.basis_points));
         let mut deployed = shares.into_iter().map(|share| share.version.as_str());
         let largest = deployed.next();
 
-        // Deleting a secret must not bring back an earlier version, which has an earlier value or none.
+        // Do not fall back if the main deployed version lacks a secret. Otherwise deleting a secret would revive an
+        // earlier version, which has an old value or none.
         let may_fall_back = !largest.is_some_and(|id| self.lacks_secret(id));
         let replaced = self
             .plan
@@ -354,8 +357,8 @@ impl Worker {
         self.lead.as_deref().filter(|id| self.has_started(id))
     }
 
-    /// Whether this worker's callers should wait for a version that is starting. They do not wait for one fallback
-    /// version to replace another.
+    /// Whether workers that call this one should wait for its next version to start. False if the change would only
+    /// replace one fallback version with another.
     fn is_about_to_change(&self) -> bool {
         let next = self.candidates().into_iter().find(|id| !self.has_failed(id));
         next.is_some_and(|id| !self.has_started(id) && (self.plan.is_deployed(id) || self.running_lead().is_none()))

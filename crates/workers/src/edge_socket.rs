@@ -73,7 +73,7 @@ impl Cause for SocketError {
 }
 
 pub struct EdgeResponse {
-    /// Send this with the next request to wait for a change.
+    /// The response's ETag. Sending it with the next request makes that request wait for a change.
     pub etag: Option<String>,
     pub body: Bytes,
 }
@@ -96,7 +96,7 @@ impl EdgeSocket {
         Ok(response.map(|response| response.body).unwrap_or_default())
     }
 
-    /// Returns `None` if the resource still has the ETag `known` after `wait`.
+    /// Long-polls a resource. Returns `None` if it still has the ETag `known` after `wait`.
     pub async fn get_if_changed(
         &self,
         path: &str,

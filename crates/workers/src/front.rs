@@ -51,16 +51,16 @@ use crate::{
 pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// A request waits this long for a worker that is starting.
 const START_WAIT_TIMEOUT: Duration = Duration::from_secs(15);
-/// A caller who sends this header always gets the same version of a deployment.
+/// A request header for sticky routing: requests with the same value get the same version of a deployment.
 const VERSION_KEY: HeaderName = HeaderName::from_static("cloudflare-workers-version-key");
-/// Chooses a deployed version by its id: `shop="ID"`.
+/// A request header that selects a deployed version by its id: `shop="ID"`.
 const VERSION_OVERRIDES: HeaderName = HeaderName::from_static("cloudflare-workers-version-overrides");
 /// The response header that names the version that served the request.
 const SERVED_BY: HeaderName = HeaderName::from_static("cinnabar-worker-version");
-/// This stride visits each point from 0 to 9,999 once, in large jumps. So versions get their exact shares, evenly over
-/// time.
+/// Request number `n` selects its version by the point `n * POINT_STRIDE % 10_000`. This visits every point once, in
+/// large jumps, so versions get their exact traffic shares, spread evenly over time.
 const POINT_STRIDE: u32 = 6_181;
-/// Without this pause after a failed `accept`, a process that has no file descriptors left would spin.
+/// The pause after a failed `accept`. Without it, a process that has no file descriptors left would spin.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 type Body = BoxBody<Bytes, hyper::Error>;
@@ -83,7 +83,7 @@ pub(crate) struct Versions {
 }
 
 pub(crate) struct Front {
-    /// `None` while there is no plan from the edge.
+    /// The current routing table, or `None` while there is no plan from the edge.
     tables: watch::Receiver<Option<Table>>,
     limits: WorkersLimits,
     clock: Arc<dyn Clock>,
@@ -123,7 +123,7 @@ impl Front {
             }
         }
 
-        // All permits are free once the last connection has closed.
+        // Wait for the last connection to close, by acquiring all permits.
         drop(listener);
         timeout(&*self.clock, DRAIN_TIMEOUT, permits.acquire_many(self.limits.connections_max)).await;
     }
@@ -202,14 +202,14 @@ impl Front {
     async fn wait_for_target(&self, address: &Address, headers: &HeaderMap) -> Result<Target, ErrorResponse> {
         let point = match headers.get(VERSION_KEY) {
             Some(key) => point_of_key(key.as_bytes()),
-            // The remainder is below 10,000.
+            // The cast is lossless, because the remainder is below 10,000.
             None => {
                 (u64::from(self.request_count.fetch_add(1, Ordering::Relaxed)) * u64::from(POINT_STRIDE) % 10_000)
                     as u16
             }
         };
 
-        // While the worker is starting, try again with each new table.
+        // While the worker is starting, try again with each new routing table.
         let mut tables = self.tables.clone();
         let found = async {
             loop {
@@ -225,7 +225,7 @@ impl Front {
     }
 }
 
-/// Returns `None` while the worker is starting.
+/// Chooses the process that serves a request. Returns `None` while the worker is starting.
 fn choose_target(
     table: Option<&Table>,
     address: &Address,

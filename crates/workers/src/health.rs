@@ -7,7 +7,7 @@ use runtime::health::Check;
 
 use crate::account::WorkerStatus;
 
-/// The names in these lists are visible without authentication.
+/// The problems to report in `/readyz`. The worker and host names in these lists are visible without authentication.
 #[derive(Default)]
 pub(crate) struct Health<'a> {
     pub(crate) is_any_responding: bool,
@@ -18,7 +18,8 @@ pub(crate) struct Health<'a> {
 }
 
 impl<'a> Health<'a> {
-    /// `busy` has an entry for each listening process of the worker.
+    /// Adds one worker's status. `busy` yields, for each of its listening processes, whether that process is
+    /// unresponsive.
     pub(crate) fn add(&mut self, worker: &WorkerStatus<'a>, busy: impl Iterator<Item = bool>) {
         let busy: Vec<bool> = busy.collect();
         let is_restarting = busy.is_empty() && worker.lead.is_some();
@@ -65,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ready_unless_no_worker_responds() {
+    fn runner_is_ready_while_at_least_one_worker_responds() {
         let readiness = Readiness::new();
         let check = readiness.check("workers");
         let mut health = Health::default();

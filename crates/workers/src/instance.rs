@@ -16,8 +16,8 @@ use crate::{
 };
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
-/// An idle process is probed only once in this many intervals. Otherwise a machine with many idle workers would spend
-/// its time on probes.
+/// The number of `PROBE_INTERVAL`s between probes of an idle process. Probing more often would be costly on a machine
+/// with many idle workers.
 const IDLE_ROUNDS: u32 = 10;
 /// A process counts as busy when it has sent no response for this long.
 const BUSY_AFTER: Duration = Duration::from_secs(1);
@@ -34,9 +34,9 @@ pub(crate) enum Event {
     Exited,
 }
 
-/// A handle to the task. Dropping it kills the process.
+/// A handle to the task that owns one `workerd` process. Dropping it kills the process.
 pub(crate) struct Instance {
-    /// Sent with each of the instance's events.
+    /// Identifies this instance in the events that it sends.
     pub(crate) id: u64,
     pub(crate) program: Arc<Program>,
     /// The process is killed at this time of the monotonic clock.
@@ -110,7 +110,7 @@ struct InstanceTask {
 }
 
 impl InstanceTask {
-    /// Returns the last event.
+    /// Starts the process after `pause` and monitors it. Returns its final event, `Failed` or `Exited`.
     async fn run(&self, pause: Duration) -> Event {
         self.starter.clock.sleep(pause).await;
         match self.starter.start(&self.program).await {
@@ -166,7 +166,8 @@ impl InstanceTask {
             }
 
             let mut probe = std::pin::pin!(traffic.probe());
-            // Count rounds, not time: a machine that was suspended must not look like a hang.
+            // Count timeouts instead of reading the clock, so that a suspended machine does not look like a hung
+            // process.
             let mut responses = traffic.count_responses();
             let mut unresponsive_for = Duration::ZERO;
             let mut is_busy = false;
@@ -202,7 +203,7 @@ impl InstanceTask {
     }
 
     async fn send(&self, event: Event) {
-        // The supervisor is gone only during a shutdown.
+        // Ignore a failed send, which happens only during shutdown.
         drop(self.events.send((self.id, event)).await);
     }
 }

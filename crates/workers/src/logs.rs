@@ -3,8 +3,8 @@
 use serde::Deserialize;
 use tokio::io::{AsyncBufReadExt, AsyncRead, BufReader};
 
-/// Longer lines are skipped. `workerd` gives our log worker at most 256 KB per request, which fits even when escaped
-/// twice.
+/// The maximum length of a log line; longer lines are skipped. It fits the 256 KB that `workerd` logs per request, even
+/// when escaped twice.
 const LINE_BYTES_MAX: usize = 2 << 20;
 
 /// Reads the log of one `workerd`.
@@ -29,7 +29,8 @@ pub(crate) enum LogLine {
     Runtime {
         message: String,
     },
-    /// A worker's raw output, which the log worker repeats with the worker's name, or only a native stack trace.
+    /// A line that is not logged: a bare native stack trace, or a worker's raw output, which arrives again as a
+    /// `Worker` line.
     Ignored,
     TooLong,
 }
@@ -61,7 +62,7 @@ impl<R: AsyncRead + Unpin> Pipe<R> {
         Self { reader: BufReader::new(pipe), line: Vec::new() }
     }
 
-    /// Returns `None` only when the pipe is closed. Cancel-safe.
+    /// Returns the next line, or `None` once the pipe is closed. Cancel-safe.
     pub(crate) async fn next(&mut self, logs: &Logs) -> Option<LogLine> {
         loop {
             let bytes = self.reader.fill_buf().await.ok()?;
@@ -118,7 +119,7 @@ impl Logs {
                     _ => tracing::info!(target: "worker", worker, version, "{text}"),
                 }
             }
-            // The log worker reports the exception again, with the worker's name.
+            // Use debug level, because the log worker reports the same exception with the worker's name.
             LogLine::Runtime { message } if message.starts_with("Uncaught exception") => {
                 tracing::debug!(target: "workerd", worker, "{}", escape_controls(&message));
             }
@@ -182,7 +183,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn pipe_continues_after_long_line_and_invalid_utf8() {
+    async fn log_reader_continues_after_overlong_line_and_invalid_utf8() {
         let bytes = [&vec![b'x'; 2 * LINE_BYTES_MAX][..], b"\n\xff\nlast"].concat();
         let mut pipe = Pipe::new(&bytes[..]);
 

@@ -68,7 +68,7 @@ pub struct ModulePlan {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
 pub enum BindingPlan {
-    /// A secret of a store: an object with `get`.
+    /// A secret in a store. The script sees an object whose `get()` reads the value.
     Secret {
         name: String,
         store_id: String,
@@ -76,7 +76,7 @@ pub enum BindingPlan {
         /// The path at which the edge serves the value.
         path: String,
     },
-    /// A per-Worker secret: its value, as text.
+    /// A per-Worker secret. The script sees its value as a string.
     OwnSecret {
         name: String,
         /// The path at which the edge serves the value.
@@ -109,7 +109,7 @@ pub enum BindingPlan {
 /// [`Report::INTERVAL`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
-    /// Each version that has a share, and each replaced one that still serves new requests.
+    /// Each deployed version with a traffic share, and each replaced version that still serves new requests.
     pub versions: Vec<VersionReport>,
 }
 
@@ -135,7 +135,7 @@ pub enum VersionState {
 }
 
 impl Report {
-    /// An edge forgets a runner after three intervals without a report.
+    /// The longest time between two reports. An edge forgets a runner after three intervals without a report.
     pub const INTERVAL: std::time::Duration = std::time::Duration::from_secs(5);
 }
 
@@ -150,7 +150,7 @@ impl WorkerPlan {
 }
 
 impl VersionPlan {
-    /// The workers that its service bindings name.
+    /// The names of the workers that this version calls through service bindings.
     pub(crate) fn called_workers(&self) -> impl Iterator<Item = &str> {
         self.bindings.iter().filter_map(|binding| match binding {
             BindingPlan::Worker { worker, .. } => Some(worker.as_str()),

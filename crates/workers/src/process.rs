@@ -15,11 +15,12 @@ use tokio::process::{Child, ChildStderr, ChildStdout, Command};
 
 use crate::logs::{LogLine, Logs, Pipe};
 
-/// The sockets in a process's directory. One serves its main version, and the other our own probe service.
+/// The file names of a process's two sockets: one for requests to the worker, and one for liveness probes.
 pub(crate) const WORKER_SOCKET: &str = "worker";
 pub(crate) const PROBE_SOCKET: &str = "probe";
 const SOCKET_COUNT: usize = 2;
-/// A start takes about 100 ms, and longer on a busy machine or with more versions.
+/// The base timeout for `workerd` to start listening. A start takes about 100 ms, and longer on a busy machine or with
+/// more versions.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 const START_TIMEOUT_PER_VERSION: Duration = Duration::from_millis(50);
 /// The maximum number of `workerd` messages in a start error.
@@ -82,7 +83,7 @@ impl Process {
         timeout(clock, start_timeout, listening).await.ok_or(StartError::TimedOut(start_timeout))??;
 
         tokio::spawn(async move {
-            // Both pipes close when the process exits.
+            // Forward the output to our log until the process exits and closes both pipes.
             let out = logs.follow(out);
             let err = logs.follow(err);
             futures::join!(out, err);

@@ -28,29 +28,30 @@ pub(crate) struct Service {
     pub(crate) version: String,
 }
 
-/// The data of a version that the plan refers to but does not contain.
+/// What a version needs besides its plan: the modules and per-Worker secrets fetched from the edge.
 #[derive(Clone, Default)]
 pub(crate) struct Contents {
     /// The content of each module, by its hash.
     pub(crate) modules: HashMap<String, Bytes>,
     /// The worker's own secrets, by their names in `env`.
     pub(crate) secrets: HashMap<String, Zeroizing<Vec<u8>>>,
-    /// Earlier than the plan's date if `workerd` does not support that date.
+    /// The effective compatibility date. It is earlier than the plan's date if `workerd` does not support that date.
     pub(crate) compatibility_date: String,
 }
 
 #[derive(Clone)]
 pub(crate) struct Member {
     pub(crate) plan: Arc<VersionPlan>,
-    /// The versions behind its service bindings, by worker. A worker that does not run is missing here.
+    /// The version that each service binding calls, by worker name. Workers that are not running are omitted.
     pub(crate) calls: BTreeMap<String, Service>,
-    /// Set by the first successful start. Later starts need neither the edge nor a plan that still lists the version.
+    /// The modules and secrets, cached by the first successful start. A restart therefore works without the edge, and
+    /// after the plan has dropped the version.
     pub(crate) contents: Arc<OnceLock<Arc<Contents>>>,
 }
 
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Program {
-    /// The front's requests go to this member.
+    /// The version that receives incoming requests. The other members only serve service bindings.
     pub(crate) main: Service,
     pub(crate) members: BTreeMap<Service, Member>,
 }
@@ -67,7 +68,7 @@ impl fmt::Display for Service {
     }
 }
 
-/// The contents follow from the plan, so they are not compared.
+/// Ignores `contents`, which is determined by `plan`.
 impl PartialEq for Member {
     fn eq(&self, other: &Self) -> bool {
         self.plan == other.plan && self.calls == other.calls

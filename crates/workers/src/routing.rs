@@ -22,7 +22,7 @@ pub(crate) struct WorkerKey {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Miss {
     NoWorker,
-    /// Several accounts claim the host, and none came first.
+    /// Several accounts claim the host, and none clearly claimed it first.
     Contested,
 }
 
@@ -35,7 +35,7 @@ pub(crate) struct Routing {
     configured: Vec<ConfiguredRoute>,
     claims: Vec<Claim>,
     contested: BTreeSet<String>,
-    /// The number of plans so far.
+    /// The number of plans received so far. It serves as the clock for `Claim::since`.
     plan_count: u64,
 }
 
@@ -46,11 +46,11 @@ struct ConfiguredRoute {
     account: Option<String>,
 }
 
-/// A way to reach a worker.
+/// A worker's claim to a set of hosts, through a route or through its name.
 struct Claim {
     worker: WorkerKey,
     kind: ClaimKind,
-    /// The number of the plan since which the account has continuously claimed these hosts.
+    /// The value of `plan_count` when the account's uninterrupted claim to these hosts began. The oldest claim wins.
     since: u64,
 }
 
@@ -61,7 +61,7 @@ enum ClaimKind {
 }
 
 impl Routing {
-    /// The configuration was checked when it was loaded, so all its patterns parse.
+    /// Creates the routing from the configuration, whose patterns were validated when it was loaded.
     pub(crate) fn new(config: &WorkersConfig) -> Self {
         let hosts = config
             .account
@@ -126,7 +126,7 @@ impl Routing {
         let configured = self.configured.iter().filter(targets_worker).cloned().map(ClaimKind::Configured);
 
         let own = worker.routes.iter().filter_map(|route| {
-            // Only an earlier release of the control plane can have stored an invalid route.
+            // Skip invalid routes, which only an earlier release of the control plane can have stored.
             route
                 .parse()
                 .inspect_err(|error| tracing::debug!(worker = worker.name, %error, "skipped an invalid route"))
@@ -136,7 +136,7 @@ impl Routing {
         configured.chain(own.map(ClaimKind::Route)).chain((!worker.private).then_some(ClaimKind::Name)).collect()
     }
 
-    /// The host and the path must be normalised.
+    /// Returns the worker that serves a request. `host` and `path` must be normalised.
     pub(crate) fn find_worker(&self, host: &str, path: &str) -> Result<&WorkerKey, Miss> {
         let mut claims: Vec<&Claim> = self.claims_at(host).collect();
 
@@ -159,7 +159,7 @@ impl Routing {
         let account = choose_account(&claims, host)?;
         let rank = |claim: &Claim| match claim.pattern() {
             Some(pattern) => pattern.matches(host, path).then(|| Some(pattern.rank())),
-            // A name ranks below every route.
+            // A match by worker name ranks below every route.
             None => Some(None),
         };
         let matching = claims
@@ -190,7 +190,8 @@ fn choose_account<'a>(claims: &[&'a Claim], host: &str) -> Result<&'a str, Miss>
     let (own, rivals): (Vec<&Claim>, Vec<&Claim>) =
         claims.iter().partition(|claim| claim.worker.account == first.worker.account);
 
-    // Otherwise an early `*/*`, or a worker named `www`, would capture hosts that other accounts add later.
+    // A broad claim does not beat another account's claim to this specific host. Otherwise an early `*/*`, or a worker
+    // named `www`, would capture hosts that other accounts add later.
     let is_incidental =
         !own.iter().any(|claim| claim.is_specific_to(host)) && rivals.iter().any(|claim| claim.is_specific_to(host));
     if is_incidental || rivals.iter().any(|claim| claim.since == first.since) {
@@ -215,7 +216,8 @@ impl Claim {
         }
     }
 
-    /// Whether the claim explicitly targets `host`, which it must cover. A name or a `*` covers hosts in any domain.
+    /// Whether a claim that covers `host` targets it specifically. A `*` route does not, and a worker's name does so
+    /// only for `NAME.localhost`.
     fn is_specific_to(&self, host: &str) -> bool {
         self.pattern().map_or_else(|| host == self.sample_host(), |pattern| !pattern.hosts().is_any())
     }
@@ -228,8 +230,8 @@ impl Claim {
         )
     }
 
-    /// Claims with the same subject have the same age. So an account keeps a host when it changes a path or moves a
-    /// route.
+    /// The key under which a claim keeps its age across plans. It omits a route's path and worker, so an account keeps
+    /// a host when it changes a path or moves a route to another worker.
     fn subject(&self) -> (String, bool, String) {
         (self.worker.account.clone(), self.pattern().is_some(), self.sample_host())
     }
@@ -276,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn most_specific_route_wins_then_public_name() {
+    fn request_goes_to_the_worker_with_the_most_specific_route() {
         let routing = configure("[[route]]\npattern = \"old.example.com/*\"\nworker = \"shop\"\n");
         let workers = ["shop example.com/*", "api example.com/api/* *.example.com/*", "private private.org/public/*"];
         let routing = routing.with_plan(&plan(&workers, &[]));
@@ -298,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn contested_host_is_not_given_to_later_claimant() {
+    fn second_account_cannot_take_over_a_claimed_host() {
         let workers_b = ["shop shop.example.com/app*", "blog"];
         let both = plan(&["mine shop.example.com/app/login* */*", "blog"], &workers_b);
         let routing = configure("").with_plan(&plan(&[], &workers_b)).with_plan(&both);
@@ -316,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn account_with_assigned_hosts_serves_exactly_those() {
+    fn account_serves_exactly_the_hosts_assigned_to_it() {
         let text = format!(
             "[[account]]\nid = \"{B}\"\nhosts = [\"*.example.com\"]\n[[route]]\npattern = \"old.org/*\"\nworker = \
              \"shop\"\naccount = \"{B}\"\n"

@@ -24,7 +24,7 @@ use crate::{
     supervisor::{Outputs, supervise},
 };
 
-/// The edge responds after this time even if the plan has not changed.
+/// How long a request for the plan waits for a change before the edge responds anyway.
 const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Debug, thiserror::Error)]
@@ -49,7 +49,7 @@ pub struct Running {
 
 /// Starts running the workers in the edge's plan.
 pub async fn run(config: WorkersConfig, clock: Arc<dyn Clock>, metrics: Metrics) -> Result<Running, RunError> {
-    // systemd provides an in-memory directory for the unit.
+    // Prefer the in-memory directory that systemd provides for the unit.
     let parent = runtime::variable("RUNTIME_DIRECTORY").map_or_else(std::env::temp_dir, PathBuf::from);
     let dir = tempfile::Builder::new().prefix("cinnabar-workers-").tempdir_in(&parent);
     let dir = dir.map_err(|source| RunError::Dir { dir: parent, source })?;
@@ -156,7 +156,8 @@ async fn send_reports(edge: EdgeSocket, clock: Arc<dyn Clock>, mut reports: watc
         match edge.post_json("/v1/workers/report", json).await {
             Ok(()) if std::mem::take(&mut is_rejected) => tracing::info!("status reporting to the edge resumed"),
             Ok(()) => {}
-            // An older edge does not accept reports, and `follow_plans` already logs an unreachable or barred edge.
+            // Log nothing: a 404 only means that the edge is too old for reports, and `follow_plans` already logs an
+            // unreachable, revoked or stale edge.
             Err(SocketError::Rejected { status: StatusCode::NOT_FOUND, .. } | SocketError::Unreachable { .. }) => {}
             Err(error) if error.is_edge_barred() || std::mem::replace(&mut is_rejected, true) => {}
             Err(error) => tracing::warn!(%error, "cannot report running versions to the edge; retrying"),

@@ -1,6 +1,6 @@
 //! Splits traffic between the versions of a worker.
 
-/// Chooses a version by its share. `point` is 0 to 9,999.
+/// Returns the version whose traffic share contains `point`, a number from 0 to 9,999.
 pub(crate) fn choose_share<T>(shares: &[(u16, T)], point: u16) -> Option<&T> {
     let mut remaining = point;
     for (basis_points, chosen) in shares {
@@ -12,7 +12,7 @@ pub(crate) fn choose_share<T>(shares: &[(u16, T)], point: u16) -> Option<&T> {
     shares.last().map(|(_, chosen)| chosen)
 }
 
-/// Maps a caller's key to a fixed point from 0 to 9,999.
+/// Hashes a request's version key to a number from 0 to 9,999, so that the same key always selects the same share.
 pub(crate) fn point_of_key(key: &[u8]) -> u16 {
     // FNV-1a is enough: the hash only has to distribute evenly and be the same on every edge.
     let hash = key
@@ -26,7 +26,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn traffic_follows_shares_and_keys_are_sticky() {
+    fn traffic_is_split_in_proportion_to_version_shares() {
         let shares = [(1_000, 'a'), (9_000, 'b')];
         let chosen = (0..10_000).filter(|point| choose_share(&shares, *point) == Some(&'a')).count();
         assert_eq!(chosen, 1_000);

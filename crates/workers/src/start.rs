@@ -22,11 +22,12 @@ use crate::{
     workerd_config::{ConfigInputs, render_config},
 };
 
-/// With more concurrent starts, each would be so slow on a machine with many workers that it would appear to hang.
+/// The maximum number of `workerd` processes that start at once. With more, each start could be slow enough to look
+/// like a hang.
 const CONCURRENT_STARTS_MAX: usize = 8;
 const REASON_CHARS_MAX: usize = 500;
-/// Any fragment of a secret with at least this length is redacted from a failure reason. V8 quotes ten characters of a
-/// string that it cannot parse.
+/// The length of the shortest fragment of a secret that is redacted from an error. Fragments matter, because V8's parse
+/// errors quote ten characters of the input.
 const FRAGMENT_BYTES: usize = 6;
 
 pub(crate) struct Starter {
@@ -133,7 +134,7 @@ impl Starter {
             log_prefix,
         };
 
-        // Modules can be many megabytes, and rendering them must not block requests.
+        // Render on a blocking thread, because modules can be many megabytes and requests must not wait.
         let file = tokio::task::spawn_blocking(move || process::create_memory_file(&render_config(&parts))).await;
         let file = file.map_err(std::io::Error::from).flatten().map_err(StartError::Prepare)?;
 
@@ -194,7 +195,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_and_their_fragments_are_redacted() {
+    fn secret_values_and_their_fragments_are_redacted() {
         let values: [&[u8]; 3] = [b"postgres://app:hunter2@db", b"id", b""];
         let redact = |text| redact_values(text, values.into_iter());
 

@@ -27,13 +27,14 @@ use crate::{
     start::Starter,
 };
 
-/// Every failed start is retried, because the cause may be external: memory, a missing `workerd`, or the edge.
+/// The backoff after a failed start. Every failure is retried, because the cause may be external, such as low memory or
+/// a missing `workerd`.
 const FAILURE_BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(300));
-/// Applies while the edge cannot serve a module or secret, and between consecutive crashes.
+/// The backoff between consecutive crashes, and while the edge cannot serve a module or secret.
 const TRANSIENT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(5));
 /// After this many consecutive attempts, a transient failure is reported to users.
 const TRANSIENT_ATTEMPTS_MAX: u32 = 5;
-/// A process that has run for this long is restarted at once.
+/// A process that crashes after running for this long is restarted without backoff.
 const STABLE_AFTER: Duration = Duration::from_secs(10);
 /// How long in-flight requests may take if their process holds a withdrawn secret.
 const WITHDRAWN_DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -56,7 +57,8 @@ struct Supervisor {
     /// Retired processes, with their accounts.
     retired: Vec<(String, Instance)>,
     has_plan: bool,
-    /// Each version of the first plan has started or failed. Later deploys do not make the machine unready.
+    /// Whether every version in the first plan has started or failed. From then on, a starting version does not make
+    /// the machine unready.
     is_warm: bool,
 }
 
@@ -268,8 +270,8 @@ impl Supervisor {
 
         self.outputs.table.send_replace(self.has_plan.then(|| Table { routing: self.routing.clone(), workers }));
 
-        // After a restart, an early report would omit the fallback versions, and the control plane would revoke their
-        // access to secrets.
+        // Report nothing until startup is complete. An earlier report would omit the fallback versions, and the control
+        // plane would revoke their access to secrets.
         let report = self.is_warm.then_some(report);
         self.outputs.report.send_if_modified(|sent| std::mem::replace(sent, report) != *sent);
     }

@@ -25,14 +25,14 @@ use crate::{
 const EDGE_SECRETS: &str = include_str!("edge_secrets.js");
 const SECRET_BINDING: &str = include_str!("secret_binding.js");
 const HELPERS: &str = include_str!("helpers.js");
-/// Every supported `workerd` accepts this date.
+/// The compatibility date of our built-in helper workers. Every supported `workerd` accepts it.
 const HELPER_COMPATIBILITY_DATE: &str = "2025-01-01";
 
 /// The inputs to a configuration.
 pub(crate) struct ConfigInputs {
     pub(crate) config: Arc<WorkersConfig>,
     pub(crate) program: Arc<Program>,
-    /// This has an entry for each member of the program.
+    /// The modules and secrets of each version in the program.
     pub(crate) contents: BTreeMap<Service, Arc<Contents>>,
     /// The directory of the sockets.
     pub(crate) dir: PathBuf,
@@ -105,8 +105,8 @@ fn write_external_services(out: &mut String, config: &WorkersConfig) -> fmt::Res
             let allow: Vec<String> = config.workerd.network.iter().map(|network| Text(network).to_string()).collect();
             let tls = "tlsOptions = (trustBrowserCas = true)";
 
-            // For `workerd`, "private" includes this machine, where health ports and other unauthenticated services
-            // listen.
+            // Deny loopback unless it is explicitly allowed. For `workerd`, "private" includes this machine, where
+            // health ports and other unauthenticated services listen.
             let has = |name: &str| config.workerd.network.iter().any(|network| network == name);
             let deny = if has("private") && !has("local") && !has("127.0.0.0/8") { "\"local\"" } else { "" };
             writeln!(
@@ -155,12 +155,12 @@ fn write_version(out: &mut String, service: &Service, member: &Member, contents:
     out.push_str("      cacheApiOutbound = (name = \"helpers\", entrypoint = \"cache\"),\n");
 
     out.push_str("      modules = [\n");
-    // The first module handles requests.
+    // Write the main module first, because `workerd` uses the first module as the entry point.
     let (main, others): (Vec<_>, Vec<_>) =
         version.modules.iter().partition(|module| module.name == version.main_module);
     for module in main.into_iter().chain(others) {
         let bytes = contents.modules.get(&module.hash).map(Bytes::as_ref).unwrap_or_default();
-        // Imports are written `./NAME`, and found under NAME.
+        // Strip `./`, because `workerd` resolves an import of `./NAME` to the module `NAME`.
         let name = module.name.trim_start_matches("./");
         let field = match module.kind.as_str() {
             "commonjs" => "commonJsModule",
@@ -303,7 +303,7 @@ struct Data<'a>(&'a [u8]);
 
 impl fmt::Display for Data<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // `0x""` is not a valid literal, but an empty text is accepted as data.
+        // Write empty data as `""`, because `0x""` is not a valid literal.
         f.write_str(if self.0.is_empty() { "\"" } else { "0x\"" })?;
         self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))?;
         f.write_char('"')
@@ -315,7 +315,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_and_data_literals_are_escaped() {
+    fn capnp_text_and_data_literals_are_escaped() {
         assert_eq!(Text("a\"b\\c\nd\u{e9}\0").to_string(), r#""a\"b\\c\x0ad\xc3\xa9\x00""#);
         assert_eq!(Data(&[0, 255]).to_string(), r#"0x"00ff""#);
         assert_eq!(Data(&[]).to_string(), r#""""#);

@@ -31,7 +31,7 @@ impl Namespace {
     }
 
     fn create(flag: &'static str, script: &str, arguments: &[&str]) -> Result<Self> {
-        // `cat` exits when its input is closed.
+        // `cat` keeps the namespace alive until this process closes the pipe to its stdin.
         let script = format!("set -e\n{script}\necho ready\nexec cat");
         let holder = Command::new("unshare")
             .args([flag, "--", "/bin/sh", "-c", &script, "sh"])

@@ -11,9 +11,9 @@ use super::namespace::{Namespace, run_command};
 /// A fault in one direction of a link.
 #[derive(Clone, Copy, Debug)]
 pub enum LinkFault {
-    /// A token bucket with a queue of 50 ms.
+    /// Limits the bandwidth with a token bucket that queues packets for up to 50 ms.
     Throttle { kbit_per_second: u32 },
-    /// A path MTU black hole: the sender gets no ICMP message.
+    /// Drops large packets without sending an ICMP error, like a path MTU black hole.
     DropLargerThan { bytes: u32 },
 }
 
@@ -62,7 +62,7 @@ impl Namespaces {
         Ok(address)
     }
 
-    /// A node without a network of its own uses loopback.
+    /// Returns a node's IP address, or loopback if the node has no network namespace.
     pub fn find_address(&self, name: &str) -> Ipv4Addr {
         self.hosts.get(name).map_or(Ipv4Addr::LOCALHOST, |host| host.address)
     }
@@ -96,7 +96,7 @@ impl Namespaces {
     pub fn impair(&self, senders: &[&str], to: &str, fault: LinkFault) -> Result<()> {
         let bucket = match fault {
             LinkFault::Throttle { kbit_per_second } => format!("rate {kbit_per_second}kbit burst 32k"),
-            // A token bucket drops every packet that is larger than its burst.
+            // A token bucket drops every packet that is larger than its burst, so the burst acts as the size limit.
             LinkFault::DropLargerThan { bytes } => format!("rate 100mbit burst {}", bytes + ETHERNET_HEADER_BYTES),
         };
 

@@ -5,11 +5,12 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use anyhow::{Result, bail};
 use runtime::OsEntropy;
 
-/// Linux's ephemeral ports start at 32768. Browsers and Node reject some ports up to 10080.
+/// The ports to choose from: above those that browsers and Node block (up to 10080), and below Linux's ephemeral ports
+/// (from 32768).
 const PORTS: std::ops::Range<u16> = 10_081..30_000;
 const MAX_ATTEMPTS: u32 = 1000;
-/// A port is claimed by listening on it at this address, so that no other benchmark or test takes it while its server
-/// is down.
+/// A second loopback address, used as a lock. Listening on a port here stops other benchmarks and tests from choosing
+/// the same port on 127.0.0.1 while its server is down.
 const CLAIM_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
 
 /// Ports on 127.0.0.1 that stay claimed until this is dropped.

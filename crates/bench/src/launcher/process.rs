@@ -11,7 +11,7 @@ use std::{
 
 use rustix::process::{Pid, Signal, kill_process};
 
-/// Dropping it kills the process.
+/// A server process that is killed on drop.
 pub struct Process {
     pub child: Child,
     log: PathBuf,
@@ -29,7 +29,7 @@ impl Process {
         Ok(kill_process(Pid::from_child(&self.child), signal)?)
     }
 
-    /// Includes the output of earlier processes with the same log.
+    /// Returns the whole log file, including the output of earlier processes that appended to it.
     pub fn read_log(&self) -> String {
         String::from_utf8_lossy(&fs::read(&self.log).unwrap_or_default()).into_owned()
     }

@@ -18,7 +18,7 @@ const MAX_IDLE_CHECKS: u32 = 240;
 
 struct StartupCost {
     ready_seconds: f64,
-    /// Includes background work after the edge becomes ready.
+    /// The CPU time used, including background work after the edge becomes ready.
     cpu_seconds: f64,
     peak_mib: f64,
 }

@@ -14,17 +14,17 @@ use crate::{
     usage::{self, Usage},
 };
 
-/// Changes per second in the row `control`. At a higher rate, the 1,000 followers and their relays would saturate two
-/// cores.
+/// Changes per second in the `control` scenario. At a higher rate, the 1,000 followers and their relays would saturate
+/// two cores.
 const CONTROL_RATE: u32 = 10;
-/// Changes per second in the other rows: slow enough that no node can batch a change with the next.
+/// Changes per second in all scenarios except `control`: slow enough that no node can batch a change with the next.
 const UNBATCHED_RATE: u32 = 20;
-/// A control node spaces its receipt queries by this much per edge. Without the same pause, each receipt would queue
-/// behind the previous one.
+/// The pause between two timed receipts, per edge. A control node rate-limits its receipt queries by the same amount,
+/// so without the pause each receipt would queue behind the previous one.
 const RECEIPT_PAUSE_PER_EDGE: Duration = Duration::from_micros(200);
-/// The number of read reports over which their cost is averaged.
+/// The number of read reports sent to measure the average cost of one report.
 const READER_REPORTS: usize = 200;
-/// A node gets this long to return memory after its streams have caught up.
+/// How long to let a node free memory after its replication streams have caught up.
 const MEMORY_SETTLE_TIME: Duration = Duration::from_secs(1);
 
 /// The control plane's costs, in microseconds of CPU time summed over all voters.
@@ -43,7 +43,7 @@ pub(super) async fn measure_control(run: &Run<'_>, report: &mut Report) -> Resul
     };
     let (mut cluster, mut identities, direct) = measure_direct_edges(run, run.own).await?;
 
-    // The cost of a join.
+    // Measure the voters' CPU time per joining edge.
     let pids = cluster.voter_pids().await?;
     let usage = Usage::read(&pids);
     identities.grow(run, &cluster.fleet, edges).await?;
@@ -64,7 +64,7 @@ pub(super) async fn measure_control(run: &Run<'_>, report: &mut Report) -> Resul
     }
     let tree = measure_voters(run, &mut cluster, &followers, run.sizes.report_period).await?;
 
-    // The cost of a read report.
+    // Measure the voters' CPU time per read report.
     let usage = Usage::read(&pids);
     let calls = edges.min(READER_REPORTS);
     for (identity, relay) in identities.iter().zip(addresses.iter().cycle()).take(calls) {
@@ -124,8 +124,8 @@ async fn measure_voters(
     let clock = run.environment.clock;
     let bar = run.environment.bar("writing", 2);
 
-    // A cluster status request can trigger reports from all edges, so send it before the receipt that completes the
-    // setup.
+    // Finding the voters sends a cluster status request, which can trigger reports from all edges. Do so first, so that
+    // those reports are not part of the measurement.
     let pids = cluster.voter_pids().await?;
     let first = cluster.change_secret().await?;
     followers.wait_for(first).await?;
@@ -269,7 +269,7 @@ async fn measure_edge_cost(run: &Run<'_>, program: &Path) -> Result<EdgeCost> {
     cluster.fleet.grow_edges(1, &run.environment.bar("starting an edge", 1)).await?;
     let pids = cluster.fleet.pids(&[edge_name(0)])?;
 
-    // The edge may still be filling its table.
+    // Wait before measuring idle CPU time, because the edge may still be writing its on-disk table.
     run.environment.clock.sleep(run.sizes.round).await;
     let idle = cluster.measure_idle(&pids, run.sizes.round).await;
     let busy = run.measure_rounds(&mut cluster, &pids, UNBATCHED_RATE).await?;

@@ -37,7 +37,7 @@ use wire::{
 use super::setup::Run;
 use crate::{fleet::Fleet, records::Records};
 
-/// With higher concurrency, most joins would race for the same node id and have to retry.
+/// The number of edges that join at once. With more, most joins would race for the same node id and have to retry.
 const CONCURRENT_JOINS: usize = 2;
 const REDIAL_DELAY: Duration = Duration::from_millis(250);
 /// How long all followers may take to reach a position.
@@ -111,7 +111,7 @@ pub(super) enum Upstream {
     Relay(SocketAddr),
 }
 
-/// Dropping them closes their streams.
+/// A group of simulated edges. Their replication streams close on drop.
 pub(super) struct Followers {
     clock: RealClock,
     heads: Vec<Arc<Mutex<Option<ChainHead>>>>,
@@ -188,10 +188,10 @@ impl Followers {
         Ok(())
     }
 
-    /// Waits for a receipt that counts every follower.
+    /// Waits until the control plane reports that every follower has `position`.
     pub(super) async fn wait_for_receipt(&self, records: &Records, position: Position) -> Result<()> {
         let deadline = self.clock.monotonic() + TIMEOUT;
-        // A receipt omits edges whose first report has not arrived yet.
+        // Retry, because the control plane does not count an edge until its first report has arrived.
         while records.wait_live(position).await? < self.count() {
             ensure!(
                 self.clock.monotonic() < deadline,
@@ -208,8 +208,8 @@ impl Followers {
         self.log.dialled.load(Ordering::Relaxed)
     }
 
-    /// Fails if a stream was dialled since [`Followers::streams`] returned `streams`. Handshakes would spoil a
-    /// measurement.
+    /// Fails if a follower has reconnected, because the handshake would distort the measurement. `streams` is an
+    /// earlier result of [`Followers::streams`].
     pub(super) fn check_no_redials(&self, streams: u64) -> Result<()> {
         ensure!(self.streams() == streams, "a stream closed during the measurement: {}", self.log.last_error.lock());
         Ok(())

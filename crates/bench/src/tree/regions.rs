@@ -92,7 +92,8 @@ pub(super) async fn measure(run: &Run<'_>, report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-/// Builds the regions, and measures them under each disruption. Relays are only added if a disruption kills them.
+/// Builds the regions, and measures propagation during each disruption. The regions get relays only if one of the
+/// disruptions targets relays.
 async fn measure_program(
     run: &Run<'_>,
     program: &Path,
@@ -152,7 +153,7 @@ async fn measure_program(
 
 struct Write {
     sent: Duration,
-    /// Approximates the commit time, which is earlier only by the response's trip over loopback.
+    /// When the write's response arrived. This stands in for the commit time, which is only one loopback trip earlier.
     acknowledged: Duration,
     position: Position,
 }

@@ -1,4 +1,4 @@
-//! The setup that all rows share: their sizes, and a filled cluster that is written to at a steady rate.
+//! The setup that all scenarios share: their sizes, and a populated cluster that is written to at a steady rate.
 
 use std::{net::SocketAddr, path::Path, time::Duration};
 
@@ -22,13 +22,14 @@ const SETTLE_TIME: Duration = Duration::from_millis(300);
 #[derive(Clone, Copy)]
 pub(super) struct Sizes {
     pub(super) voters: u8,
-    /// The row `control` has this many relays, and compares them with as many direct edges.
+    /// The number of relays in the `control` scenario, and of the directly connected edges they are compared with.
     pub(super) relays: usize,
     pub(super) edges_behind_relays: usize,
-    /// Each edge behind a relay reports once in this time. A shorter measurement could miss all reports.
+    /// The interval at which each edge behind a relay reports. Measurements last this long, so that they include the
+    /// reports.
     pub(super) report_period: Duration,
     pub(super) receipts: u32,
-    /// The row `feeder` has this many streams, and each catches up this many secrets.
+    /// The number of replication streams in the `feeder` scenario. Each first replicates `caught_up_secrets` secrets.
     pub(super) streams: usize,
     pub(super) caught_up_secrets: u32,
     /// The duration of one round of a CPU time measurement.
@@ -185,8 +186,7 @@ pub(super) fn edge_name(number: usize) -> String {
     format!("edge-{}", number + 1)
 }
 
-/// Returns the list with the entry at `first` in front, so that nodes with different numbers prefer different
-/// upstreams.
+/// Rotates the list so that it starts at index `first`. This spreads nodes over different preferred upstreams.
 pub(super) fn rotate(addresses: &[SocketAddr], first: usize) -> Vec<SocketAddr> {
     addresses.iter().cycle().skip(first % addresses.len().max(1)).take(addresses.len()).copied().collect()
 }

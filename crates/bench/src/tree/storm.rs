@@ -21,7 +21,7 @@ use crate::{
     usage::Usage,
 };
 
-/// The load of the control plane during some work.
+/// The resources that the control plane used during a measurement.
 struct Load {
     seconds: f64,
     cpu_ms: f64,

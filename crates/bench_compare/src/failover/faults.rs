@@ -30,7 +30,7 @@ pub(super) const FAULTS: [(LeaderFault, &str); 7] = [
 
 pub(super) struct Target<'a> {
     pub(super) namespaces: &'a Namespaces,
-    /// The leader's host comes first.
+    /// The nodes' host names, with the leader's first.
     pub(super) hosts: Vec<String>,
     pub(super) leader_pid: u32,
     pub(super) programs: &'a Path,
@@ -45,7 +45,8 @@ impl LeaderFault {
 }
 
 impl Target<'_> {
-    /// Runs `measure` under the fault, and leaves the network intact for the next cluster.
+    /// Injects the fault and runs `measure`. Network faults are undone afterwards, so that the next cluster is
+    /// unaffected.
     pub(super) async fn inject<T>(&self, fault: LeaderFault, measure: impl Future<Output = T>) -> T {
         match fault {
             LeaderFault::Killed => self.signal(Signal::KILL, measure).await,
@@ -92,7 +93,8 @@ impl Target<'_> {
         measured
     }
 
-    /// Uses strace, because Go issues system calls directly and a preloaded library would not affect etcd.
+    /// Delays the leader's fsync calls while `measure` runs. Uses strace, because a preloaded library would not affect
+    /// etcd: Go issues system calls directly.
     async fn delay_syncs<T>(&self, delay: &str, measure: impl Future<Output = T>) -> T {
         let arguments =
             format!("-f -p {} -e trace=fsync,fdatasync -e inject=fsync,fdatasync:delay_enter={delay}", self.leader_pid);

@@ -82,7 +82,8 @@ fn listed() -> Option<v1::StoreRef> {
 }
 
 impl Bench {
-    /// All clients connect to the leader, because a follower would add latency by forwarding each write.
+    /// Starts the cluster. All clients connect to the leader, because a follower would add latency by forwarding
+    /// writes.
     async fn new() -> Self {
         let control = "\n[rates]\nwrites_per_second = 0\n".to_owned();
         let fleet = Fleet::start_with(3, 0, FleetOptions { control, direct: true, ..Default::default() }).await;

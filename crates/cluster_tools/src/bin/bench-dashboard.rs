@@ -55,7 +55,7 @@ async fn fill(operator: &Operator, count: usize) {
     }
 }
 
-/// Prints one row of the table. The time includes a new connection, and ends with the last byte.
+/// Times a page from connecting to its last byte, and prints the result as a table row.
 async fn measure(pages: &Pages, rounds: u16, what: &str, path: &str, expected: &str) {
     let clock = RealClock::new();
     let mut times = Vec::new();

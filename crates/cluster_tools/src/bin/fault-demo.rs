@@ -23,7 +23,7 @@ use tests::process::{Fleet, FleetOptions, Operator, Reader, Role};
 use types::Position;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// In the tour, a node is repaired once this many writes have succeeded without it.
+/// In the non-interactive demo, a faulty node is repaired after this many successful writes.
 const WRITES_BEFORE_REPAIR: u64 = 20;
 /// The secret that the writer writes and the readers read.
 const SECRET: &str = "COUNTER";

@@ -32,7 +32,7 @@ pub(crate) async fn open_quota(request: &PageRequest) -> PageResult {
 
 async fn redirect_to_account(request: &PageRequest, rest: &str) -> PageResult {
     let accounts = match fetch_all(request).await {
-        // Without a quorum, only the fleet page works, and it shows the cause.
+        // Redirect to the fleet page, which is the only page that works without a quorum and explains the outage.
         Err(problem) if problem.kind.retryable() && rest.is_empty() && request.may("fleet.list") => {
             return Ok(Redirect::to(&request.url("/fleet")).into_response());
         }

@@ -22,7 +22,8 @@ use crate::{
 
 /// The fields of the filter. The command line has an option of the same name for each.
 const FILTERS: [&str; 8] = ["account", "store", "secret", "action", "principal", "outcome", "since", "before"];
-/// Each call scans a limited part of the log. At most this many calls are made to fill a page.
+/// The maximum number of API calls to fill one page. One call may not be enough, because each scans only part of the
+/// log.
 const CALLS_MAX: usize = 8;
 
 /// Actions that the dashboard labels differently from the audit log.
@@ -68,7 +69,7 @@ fn read_filter(request: &PageRequest) -> Result<v1::AuditFilter, Problem> {
         before_ms: time("before")?,
         actions: display::non_empty(text("action")).map(find_action).into_iter().collect(),
         principal: text("principal"),
-        // Store names are unique only within an account.
+        // Store names are unique only within an account, so a store filter defaults to the user's last account.
         account: display::non_empty(text("account"))
             .unwrap_or_else(|| if store.is_empty() { String::new() } else { request.last_account.clone() }),
         store,
@@ -88,8 +89,8 @@ async fn fetch_page(request: &PageRequest) -> Result<v1::ListAuditReply, Problem
         let reply =
             request.call(v1::ListAuditRequest { filter: filter.clone(), oldest_first: false, cursor, limit }).await?;
 
-        // Every read is audited, including the dashboard's own. By default, hide those notes: they would bury the
-        // changes.
+        // By default, hide entries that record only successful reads. Every read is audited, including the dashboard's
+        // own, so they would bury the writes.
         let is_notable =
             |entry: &v1::AuditEntry| entry.calls.is_empty() || entry.calls.iter().any(|call| !call.refusal.is_empty());
         page.entries
@@ -209,7 +210,8 @@ pub(crate) async fn export(request: &PageRequest) -> PageResult {
 
 type Parts = Option<Streaming<v1::ExportAuditReply>>;
 
-/// Fails if the export stops before its last line, so that the browser does not treat the download as complete.
+/// Returns the next JSON line of an export. Fails if the export is truncated, so that the browser does not treat the
+/// download as complete.
 async fn write_next_line(parts: Parts) -> Result<Option<(String, Parts)>, BoxError> {
     let Some(mut parts) = parts else { return Ok(None) };
     let (line, rest) = match parts.message().await?.and_then(|reply| reply.part).ok_or("the export was truncated")? {

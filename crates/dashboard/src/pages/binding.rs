@@ -32,7 +32,7 @@ fn is_worker(request: &PageRequest) -> bool {
     request.params.has("worker")
 }
 
-/// Returns the scope that the service in the path needs.
+/// Returns the scope that a secret must have for the service named in the URL to read it.
 fn find_scope(request: &PageRequest) -> &'static str {
     Scope::of_kind(request.params.text("kind").parse().unwrap_or(ConsumerKind::Worker)).name()
 }

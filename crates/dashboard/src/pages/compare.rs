@@ -1,5 +1,5 @@
-//! Compares stores side by side. For a secret, only its presence is shown, because even equality would leak
-//! information.
+//! Compares stores side by side. The page shows only whether each store has a secret, because even showing that two
+//! values are equal would leak information.
 
 use maud::{Markup, html};
 use wire::v1;

@@ -15,7 +15,7 @@ use crate::{
     },
 };
 
-/// Returns the consumer in the path.
+/// Returns the consumer named in the URL.
 pub(crate) fn consumer_ref(request: &PageRequest) -> Result<Option<v1::ConsumerRef>, Problem> {
     refer_to_consumer(request, &request.params.text("kind"), request.params.text("name")).map(Some)
 }
@@ -33,7 +33,7 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
         page: request.select_page(),
     };
     let bindings = request.call(message).await?;
-    // A store-level role can see bindings, but not tokens.
+    // Skip the tokens for users who may see only the bindings, such as those with a store-level role.
     let tokens = if request.may("consumers.list_tokens") {
         Some(request.call(v1::ListConsumerTokensRequest { consumer }).await?.tokens)
     } else {

@@ -22,13 +22,13 @@ use crate::{
 
 /// The maximum number of edge tiles. Unhealthy edges come first.
 const TILES_MAX: usize = 1000;
-/// Up to this many edges, the tiles have room for their names.
+/// Tiles are labelled with edge names only if there are at most this many edges.
 const NAMED_MAX: usize = 30;
 /// Limits on the rows and the indentation depth of the replication tree.
 const FEEDERS_MAX: usize = 200;
 const INDENT_MAX: usize = 8;
 const CASES_SHOWN: usize = 5;
-/// Control nodes exchange heartbeats several times a second.
+/// A control node is shown as silent if it has not been seen for this long, which spans many heartbeats.
 const SILENCE_TIMEOUT_MS: u64 = 10_000;
 
 fn tabbed_page(request: &PageRequest, is_keys: bool) -> (Page<'_>, Markup) {

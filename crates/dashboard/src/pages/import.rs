@@ -118,7 +118,8 @@ fn render_errors(errors: &[ParseError]) -> Markup {
     }
 }
 
-/// `store` is `None` if it does not exist yet. `footer` is called with the number of values to write.
+/// Renders what an import would change. `store` is `None` if the store does not exist yet. `footer` is called with the
+/// number of values to write.
 pub(super) async fn preview(
     request: &PageRequest,
     store: Option<v1::StoreRef>,
@@ -155,8 +156,8 @@ pub(super) async fn preview(
                     @if let Some(scopes) = scopes { small { "Scopes: " (display::format_scopes(scopes, false)) } }
                 }
                 td {
-                    // Even an existing variable starts unticked: the user must confirm that the new value is not
-                    // secret.
+                    // The "plain" box starts unticked even for an existing plain variable, so that the user
+                    // must confirm that the new value is not secret.
                     @if existing.get(name).is_none_or(|secret| secret.plain && updates) {
                         input type="checkbox" name="plain" value=(name) aria-label={ (name) " is plain" }
                             checked[plain.contains(name)];
@@ -207,7 +208,8 @@ pub(super) async fn preview(
     show_outcome(request, "Import", outcome)
 }
 
-/// Checks the quota. A store-level role cannot read it, so such users get the error from the import itself.
+/// Describes the quota that the import would exceed, if any. Users with only store-level roles cannot read the quota,
+/// so they get the error from the import itself.
 async fn find_excess(request: &PageRequest, new: usize, longest: usize) -> Result<Option<String>, Problem> {
     if !request.sees_whole_account() {
         return Ok(None);
@@ -251,7 +253,7 @@ pub(super) async fn write(
     let mut message =
         v1::SetValuesRequest { store: Some(store), request_id: request.form.request_id(), ..Default::default() };
     for Entry { name, value, scopes, comment, .. } in entries {
-        // For a new secret, an empty list would mean "inherit the store's scopes".
+        // Send "no scopes" explicitly, because for a new secret an empty list means "inherit the store's scopes".
         let scopes =
             scopes.map(|scopes| if scopes.is_empty() { vec![wire::parse::SCOPES_NONE.to_owned()] } else { scopes });
         match seen.get(name.as_str()) {

@@ -11,7 +11,7 @@ use crate::{
     ui::{self, Tone, frame::show_part},
 };
 
-/// The node responds to a poll as soon as every edge has the change, or after this time.
+/// The long-poll timeout. The node responds earlier if every edge has the change.
 const WAIT_MS: u64 = 400;
 const NAMES_SHOWN: usize = 3;
 
@@ -23,7 +23,7 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
     show_part(describe(request, position, store, WAIT_MS).await?)
 }
 
-/// With a store, only the edges that hold its key domain count.
+/// Renders how many edges have reached `position`. If `store` is set, only edges that hold its key domain count.
 pub(crate) async fn describe(
     request: &PageRequest,
     position: Position,

@@ -101,7 +101,7 @@ fn member_ref(form: &Fields) -> Option<v1::MemberRef> {
     Some(v1::MemberRef { account: form.text("home"), name: form.text("member") })
 }
 
-/// The CLI takes a member's home account from `--account`.
+/// Returns the `cinnabar role` command for a member, with `--account` if the member belongs to an account.
 fn describe_command(member: &v1::RoleMember, verb: &str, role: &str) -> String {
     let home = if member.account_id.is_empty() { String::new() } else { format!(" --account {}", member.account_id) };
     format!("cinnabar role {verb} {}{role}{home}", quote(&member.name))
@@ -208,8 +208,9 @@ fn render_grant_dialog(request: &PageRequest, accounts: &[v1::Account]) -> Marku
     }
 }
 
-/// Finds the member among those of the role's account, and then among those of the cluster. A new member's home is the
-/// cluster, or the role's account if the user administers only accounts.
+/// Grants a role, creating the member if needed. The member is looked up first in the role's account, then
+/// cluster-wide. A new member is cluster-wide if the user administers all accounts, and otherwise belongs to the role's
+/// account.
 pub(crate) async fn grant(request: &PageRequest) -> PageResult {
     let form = &request.form;
     let role = read_role(&request.form);

@@ -59,11 +59,11 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
     })
 }
 
-/// Shows the newest rollout of the secret in the path, if it has had one.
+/// Renders the newest rollout, if any, of the secret named in the URL.
 pub(crate) async fn render_card(request: &PageRequest, secret_id: &str) -> Result<Markup, Problem> {
     let rollout = match request.api.call(v1::ShowRolloutRequest { secret: Some(request.secret()), id: None }).await {
         Ok(rollout) => rollout,
-        // The responding node may predate rollouts.
+        // Render nothing if there is no rollout, or if the node's release is too old to support rollouts.
         Err(error) if matches!(error.kind, ErrorKind::NotFound | ErrorKind::Unsupported) => {
             return Ok(Markup::default());
         }

@@ -95,7 +95,7 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
 async fn render_holders(request: &PageRequest) -> Result<Markup, Problem> {
     let message = v1::ListHoldersRequest { secret: Some(request.secret()), ..Default::default() };
     let reply = match request.api.call(message).await {
-        // A node of an earlier release may respond.
+        // Omit the section if the node's release is too old to list holders.
         Err(error) if error.kind == wire::ErrorKind::Unsupported => return Ok(Markup::default()),
         reply => reply?,
     };
@@ -188,7 +188,7 @@ fn render_destroy(request: &PageRequest, id: &str, version: u64) -> Markup {
     form.confirm("Destroy", &format!("Destroy version {version}?"), "You will not be able to roll back to it.")
 }
 
-/// Lists the bindings, followed by past readers that are no longer bound.
+/// Lists a secret's bindings, followed by consumers that have read the secret but are no longer bound to it.
 pub(crate) fn render_usage(request: &PageRequest, usage: &v1::ListUsageReply, readers: &[v1::SecretReader]) -> Markup {
     let is_only_page = usage.next_page.is_empty() && !request.query.has("after");
     let is_bound = |reader: &v1::SecretReader| {

@@ -192,8 +192,8 @@ fn read_plan(form: &Fields) -> Result<(Option<v1::RolloutPlan>, v1::Stage), Prob
     }
 }
 
-/// The form also submits its initial values. Only fields that differ from those become edits, so concurrent edits of
-/// different fields both succeed.
+/// Renders the form that edits a secret. The form also submits its initial values, so that only changed fields are
+/// written and concurrent edits of different fields both succeed.
 pub(crate) async fn show_edit(request: &PageRequest) -> PageResult {
     let (secret, store) = futures::try_join!(
         request.call(v1::ShowSecretRequest { secret: Some(request.secret()) }),

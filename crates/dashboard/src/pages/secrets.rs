@@ -87,8 +87,8 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
                 render_present(request, view, &found.secrets, &variables::fetch(request, &store.id, plain).await?);
             html! { (selection::add_actions(request, table)) (ui::pager::by_number(request, found.total)) }
         }
-        // The filter is rejected, for example because reads have not been recorded for that long. The user can
-        // choose another.
+        // Show a rejected filter within the page, so that the user can choose another. For example, "unused for 90
+        // days" needs 90 days of recorded reads.
         Err(problem)
             if matches!(problem.kind, ErrorKind::InvalidArgument | ErrorKind::Precondition | ErrorKind::Level) =>
         {

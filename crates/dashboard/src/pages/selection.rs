@@ -53,7 +53,7 @@ pub(super) fn add_actions(request: &PageRequest, table: Markup) -> Markup {
 }
 
 struct SelectedSecrets {
-    /// Forms submit ids, so that they cannot affect a later secret of the same name.
+    /// The ids of the selected secrets. Unlike a name, an id cannot match a secret that was recreated in the meantime.
     ids: Vec<String>,
     names: Vec<String>,
 }

@@ -98,7 +98,7 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
         })
 }
 
-/// Users with only store-level roles see just the services that are bound to their stores.
+/// Lists the services that are bound to the user's stores. Users with only store-level roles may see no others.
 async fn list_bound(request: &PageRequest) -> PageResult {
     let message =
         v1::ListBindingsRequest { account: request.account_id(), consumer: None, page: request.select_page() };
@@ -170,7 +170,7 @@ pub(crate) fn begin_page(request: &PageRequest, title: impl Into<String>) -> Pag
     Page::new(request, Section::Services, title).breadcrumb("Services", request.account_url("/services"))
 }
 
-/// Returns the URL of the Worker or consumer in the path, with `rest` appended.
+/// Returns the URL of the current page's Worker or consumer, with `rest` appended.
 pub(crate) fn make_url(request: &PageRequest, rest: &str) -> String {
     let part = |name| encode(&request.params.text(name));
     let path = if request.params.has("worker") {

@@ -29,7 +29,7 @@ use crate::{
     },
 };
 
-/// Small, because unauthenticated clients can submit this form.
+/// The size limit of the sign-in form. It is small, because unauthenticated clients can submit the form.
 const FORM_BYTES_MAX: usize = 4 << 10;
 /// Providers send the browser back to this path.
 pub(crate) const CALLBACK: &str = "/sign-in/callback";
@@ -189,7 +189,7 @@ fn set_attempt_cookie(site: &Site, response: &mut Response, attempt: &SignIn, co
     );
 }
 
-/// Starts a session, and sends the browser to its first page. A `notice` is shown before that.
+/// Exchanges a sign-in code for a session, and sends the browser to `next`. If there is a `notice`, shows it first.
 async fn redeem_code(site: &Site, api: &Api, code: String, next: &str, notice: Option<Markup>) -> PageResult {
     let started = api.call(v1::StartSessionRequest { code }).await.map_err(|error| match error.kind {
         ErrorKind::Unauthenticated => {

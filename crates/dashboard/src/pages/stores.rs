@@ -105,7 +105,7 @@ pub(crate) async fn create(request: &PageRequest) -> PageResult {
     finish(&request.account_url(&format!("/stores/{}", store.name)), "store-created", None)
 }
 
-/// The node rejects this if the store has secrets.
+/// Deletes an empty store. The node rejects the request if the store has secrets.
 pub(crate) async fn delete(request: &PageRequest) -> PageResult {
     let message =
         v1::DeleteStoreRequest { store: Some(request.store()), force: false, request_id: request.form.request_id() };

@@ -20,7 +20,7 @@ pub(crate) const VALUE: &str = "[ --file {file|FILE}][ --generate {length}]";
 /// The options that correspond to `scope_fields`.
 pub(crate) const SCOPES: &str = "[ --scope {scopes|none}]";
 pub(crate) const COMMENT: &str = "[ --comment {comment}]";
-/// What follows the role in the argument that corresponds to `role_fields`.
+/// The `@ACCOUNT/STORE` suffix of a role argument, filled from `role_fields`.
 pub(crate) const ROLE_TARGET: &str = "[@{account}][/{store}]";
 pub(crate) const ACCOUNT: &str = " --account {account_name}";
 
@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn expand_required_drops_groups_and_quotes_hidden_fields() {
+    fn expansion_without_script_drops_optional_groups_and_quotes_values() {
         let template = format!("create web/{{name}}{VALUE}{ACCOUNT}");
         assert_eq!(
             expand_required(&template, &[("account_name", "a [{b}]".into())]),

@@ -181,7 +181,7 @@ pub(crate) fn text_area(label: &str, name: &str, hint: &str) -> Markup {
     }
 }
 
-/// Each option has a value and a label.
+/// Renders a drop-down list. Each option is `(value, label)`.
 pub(crate) fn select<V: AsRef<str>, L: Render>(
     label: &str,
     name: &str,

@@ -9,7 +9,8 @@ use crate::{
     request::{PageRequest, PageResult, encode},
 };
 
-/// The URL selects a notice by key, so a crafted link cannot display arbitrary text.
+/// The confirmation messages shown after a write. The URL selects one by key, so a crafted link cannot display
+/// arbitrary text.
 const NOTICES: &[(&str, &str)] = &[
     ("account-created", "Account created."),
     ("store-created", "Store created."),
@@ -91,7 +92,7 @@ impl<'a> Page<'a> {
         }
     }
 
-    /// Begins a page about the store in the path, or about something in it.
+    /// Begins a page whose breadcrumbs lead to the store named in the URL.
     pub(crate) fn in_store(request: &'a PageRequest, title: impl Into<String>) -> Self {
         Self::new(request, Section::Secrets, title)
             .breadcrumb("Stores", request.account_url("/stores"))

@@ -11,8 +11,8 @@ use crate::{fields::Fields, problem::Problem};
 /// A generated value may have these lengths, as on the command line.
 const LENGTHS: std::ops::RangeInclusive<usize> = 16..=4096;
 
-/// A password field would strip line breaks, so this is a textarea that the stylesheet masks. Its attributes disable
-/// spell checkers and password managers.
+/// Renders a masked field for a secret value. It is a textarea, because a password field would strip line breaks. Its
+/// attributes disable spell checkers and password managers.
 pub(crate) fn masked_text(label: &str, example: &str, is_shown: bool) -> Markup {
     let id = make_id();
     html! {
@@ -47,12 +47,13 @@ pub(crate) fn value_fields(is_plain: bool) -> Markup {
 
     html! {
         (switch("Value", "source", "text", &tabs))
-        // Kept outside the error message, so that it stays ticked when another error replaces the message.
+        // This checkbox is outside the error message, so that it stays ticked when another error is shown.
         div data-override hidden { (checkbox("Save this value anyway", "verbatim", "yes", false)) }
     }
 }
 
-/// A value is never trimmed: an SSH key, for example, needs its last line break.
+/// Returns the value that the user typed, uploaded or asked to generate. It is never trimmed, because an SSH key, for
+/// example, needs its last line break.
 pub(crate) fn read_value(form: &Fields) -> Result<Vec<u8>, Problem> {
     match form.text("source").as_str() {
         "generate" => match form.required_number("length")? {
@@ -92,7 +93,7 @@ pub(crate) fn label_scope(scope: Scope) -> String {
     }
 }
 
-/// `own` is the secret's own scopes, or `None` if it inherits the store's.
+/// Renders the fields that choose a secret's scopes. `own` is `None` if the secret inherits the store's scopes.
 pub(crate) fn scope_fields(store_scopes: &[String], own: Option<&[String]>) -> Markup {
     let is_checked = |scope: Scope| own.unwrap_or(store_scopes).iter().any(|name| name == scope.name());
     let boxes = html! {

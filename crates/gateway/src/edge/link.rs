@@ -24,7 +24,7 @@ use tokio::{
 use wire::{ErrorKind, PublicError, frames, v1};
 use zeroize::{Zeroize, Zeroizing};
 
-/// Long enough for a socket-activated edge to restart and respond.
+/// The timeout of a request to the edge. It is long enough for a socket-activated edge to restart and respond.
 pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 const ATTEMPTS_MAX: usize = 3;
 /// Limits both the requests queued for the task and those in flight at the edge.
@@ -48,7 +48,7 @@ impl Link {
         Self(sender)
     }
 
-    /// Returns `Err` for connection errors. If the edge rejects the request, the rejection is in the reply.
+    /// Sends a request to the edge. Returns `Err` for connection errors; a rejection by the edge is inside the reply.
     pub(super) async fn call(&self, request: v1::StreamRequest) -> Reply {
         let with_retries = async {
             for _ in 1..ATTEMPTS_MAX {
@@ -112,7 +112,8 @@ pub(super) fn read_token(file: &Path) -> Result<Zeroizing<String>, PublicError> 
     Ok(text)
 }
 
-/// Whether the edge rejected the gateway's own token. A rejected caller token is reported in the identity instead.
+/// Whether the edge rejected the gateway's own token. The rejection of a caller's token arrives in the `Identity` reply
+/// instead.
 fn rejects_token(error: &PublicError) -> bool {
     matches!(error.kind, ErrorKind::Revoked | ErrorKind::Unauthenticated)
         || error.reason == wire::reason::SIGNING_KEY_UNKNOWN

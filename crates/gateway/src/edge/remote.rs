@@ -9,7 +9,8 @@ use wire::{ErrorKind, PublicError, ReaderKind, v1};
 use super::link::{RESPONSE_TIMEOUT, read_token};
 use crate::GatewayConfig;
 
-/// An edge allows a consumer 256 open streams, which several gateways may share.
+/// The maximum number of concurrent calls to the edge. Several gateways may share the 256 streams that an edge allows
+/// per consumer.
 const CALLS_MAX: usize = 64;
 
 pub(crate) struct RemoteLink {
@@ -19,7 +20,7 @@ pub(crate) struct RemoteLink {
 }
 
 impl RemoteLink {
-    /// Returns `None` if the edge is local.
+    /// Creates the client for remote edges. Returns `None` if the configured edge is a local socket.
     pub(crate) fn new(config: &GatewayConfig, port: u16) -> Result<Option<Arc<Self>>, String> {
         let Some(urls) = config.edge_urls() else { return Ok(None) };
 
@@ -41,7 +42,7 @@ impl RemoteLink {
         Ok(Some(Arc::new(Self { client, token_file, calls: Semaphore::new(CALLS_MAX) })))
     }
 
-    /// Rereads the token file on every call, which is cheap compared to the round trip.
+    /// Sends a request to the edge. Rereads the token file each time, which is cheap compared to the round trip.
     pub(super) async fn call(&self, request: v1::StreamRequest) -> Result<v1::StreamReply, PublicError> {
         let busy = |_| PublicError::new(ErrorKind::Unavailable, "too many requests are waiting for the edge");
         let _permit = tokio::time::timeout(RESPONSE_TIMEOUT, self.calls.acquire()).await.map_err(busy)?;

@@ -12,7 +12,8 @@ use hyper::{
 };
 use types::prefixes;
 
-/// Checked for the token first. A caller that uses this header may send its own provider key in another header.
+/// The first header searched for the caller's token. A caller that uses it may send its own provider key in another
+/// header.
 const GATEWAY_AUTHORIZATION: &str = "cf-aig-authorization";
 /// SDKs send their API key in these headers.
 const KEY_HEADERS: [&str; 4] = ["authorization", "x-api-key", "x-goog-api-key", "api-key"];
@@ -35,7 +36,8 @@ const NEVER_SENT: [&str; 11] = [
     "x-original-url",
     "x-rewrite-url",
 ];
-/// Range requests could return an echoed key in fragments, which are not masked.
+/// Range headers. They are removed, because a caller could use them to fetch an echoed key in fragments, which are not
+/// masked.
 const RANGES: [&str; 3] = ["range", "if-range", "request-range"];
 const NEVER_SENT_PREFIXES: [&str; 3] = ["cf-aig-", "x-forwarded-", "proxy-"];
 /// Headers that select the billing account. They are forwarded only with the caller's own key.
@@ -43,17 +45,19 @@ const BILLING_HEADERS: [&str; 3] = ["openai-organization", "openai-project", "x-
 
 const TOKEN_PREFIXES: [&str; 4] =
     [prefixes::CONSUMER_TOKEN, prefixes::OPERATOR_TOKEN, prefixes::JOIN_TOKEN, prefixes::RECOVERY_KEY];
-/// A prefix counts as a token if this many letters and digits follow. Words such as `aes_cbc_mode` do not.
+/// The number of letters and digits that must follow a prefix such as `cbc_` for the text to count as a token. This
+/// excludes words such as `aes_cbc_mode`.
 const TOKEN_CHARACTERS_MIN: usize = 20;
 
 /// How to treat credentials in [`KEY_HEADERS`] that are not Cinnabar tokens.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum KeyHeaders {
-    /// They are the caller's own key for the provider.
+    /// Forward the credential, because it is the caller's own key for the provider.
     OwnKey,
-    /// They are placeholders, and the provider might prefer them to the stored key.
+    /// Remove the credential, because it is a placeholder that the provider might prefer to the stored key.
     Removed,
-    /// They are forwarded along with a rule's headers, like a user's credential that accompanies a service token.
+    /// Forward the credential in addition to the configured headers, for example a user's credential beside a service
+    /// token.
     Kept,
 }
 
@@ -65,7 +69,8 @@ pub(crate) fn find_token(headers: &HeaderMap) -> Option<&str> {
     list_credentials(headers).find(|text| is_cinnabar_credential(text))
 }
 
-/// As in Cloudflare's AI Gateway, any key sent along with `cf-aig-authorization` overrides the stored key.
+/// Whether the caller sent its own provider key along with `cf-aig-authorization`. As in Cloudflare's AI Gateway, that
+/// key overrides the stored key.
 pub(crate) fn has_own_key(headers: &HeaderMap) -> bool {
     headers.contains_key(GATEWAY_AUTHORIZATION) && list_credentials(headers).any(|text| !has_token(text.as_bytes()))
 }
@@ -103,7 +108,7 @@ pub(crate) fn has_token(text: &[u8]) -> bool {
             && after.get(..TOKEN_CHARACTERS_MIN).is_some_and(|start| start.iter().all(u8::is_ascii_alphanumeric))
     };
 
-    // Each prefix ends with `_`.
+    // Every token prefix ends with `_`, so only underscores need checking.
     text.iter().enumerate().any(|(at, byte)| *byte == b'_' && is_token(at)) || has_signed_token(text)
 }
 
@@ -121,7 +126,7 @@ pub(crate) fn normalize_name(name: &str) -> Cow<'_, str> {
 pub(crate) fn clean_headers(headers: &mut HeaderMap, keys: KeyHeaders) {
     remove_hop_headers(headers, |name, value| must_withhold(name, value, keys));
 
-    // A compressed response could hide a key, and could stall a stream.
+    // Request an uncompressed response, because compression could hide a key from the masker and stall a stream.
     headers.insert(header::ACCEPT_ENCODING, HeaderValue::from_static("identity"));
 }
 

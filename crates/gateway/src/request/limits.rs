@@ -1,7 +1,7 @@
 //! Per-caller limits on concurrent requests and on requests per minute.
 //!
-//! A caller gets an entry only after an upstream has admitted it. The consumer quota therefore bounds the table, and
-//! unauthenticated clients cannot fill it.
+//! Only callers that are authenticated and allowed to use an upstream are tracked. The account's consumer quota
+//! therefore bounds memory use, and unauthenticated clients cannot increase it.
 
 use std::{collections::HashMap, num::NonZeroU32, sync::Arc, time::Duration};
 

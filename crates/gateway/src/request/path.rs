@@ -48,8 +48,8 @@ fn is_override_parameter(parameter: &str) -> bool {
     let encoded_name = parameter.split('=').next().unwrap_or_default();
     let name = percent_decode_str(encoded_name).decode_utf8_lossy().to_ascii_lowercase();
 
-    // Frameworks mark these names with `_` or `$`, and PHP reads a `.` as `_`. A plain `method` is an ordinary
-    // parameter.
+    // Only prefixed names such as `_method` or `$httpMethod` are overrides; a plain `method` is an ordinary parameter.
+    // Any punctuation counts as a prefix, because PHP reads `.` as `_`.
     let is_marked = !name.starts_with(|c: char| c.is_ascii_alphanumeric());
     match name.replace(|c: char| !c.is_ascii_alphanumeric(), "").as_str() {
         "method" | "httpmethod" | "userproject" => is_marked,
@@ -58,7 +58,8 @@ fn is_override_parameter(parameter: &str) -> bool {
     }
 }
 
-/// Some servers ignore what follows a `;` in a segment, and some ignore spaces at its end.
+/// Whether a server could read the segment as `.` or `..`. Some servers ignore trailing spaces, or everything after a
+/// `;`.
 fn is_dot_segment(segment: &str) -> bool {
     let name = segment.split(';').next().unwrap_or_default();
     name.contains('.') && name.chars().all(|c| matches!(c, '.' | ' '))

@@ -15,7 +15,7 @@ use hyper::body::{Body, Frame, Incoming, SizeHint};
 use super::OpenRequest;
 use crate::activity::Activity;
 
-/// Smaller bodies are cheap to resend.
+/// The size above which an interrupted upload is reported as not retryable. Smaller bodies are cheap to resend.
 const LARGE_BODY_BYTES: u64 = 64 << 10;
 
 pub(crate) struct Upload {
@@ -25,7 +25,7 @@ pub(crate) struct Upload {
     activity: Activity,
     /// Set while more than [`LARGE_BODY_BYTES`] have been forwarded and the body is not yet complete.
     pub(crate) is_midway: Arc<AtomicBool>,
-    /// An upstream may respond early and keep reading. The request counts as open until both bodies are finished.
+    /// Keeps the request counted as open until the upload ends, because an upstream may respond early and keep reading.
     _permit: Arc<OpenRequest>,
 }
 
@@ -35,7 +35,8 @@ impl Upload {
     }
 }
 
-/// After either error, the upstream sees an aborted connection rather than a shorter body.
+/// Why an upload failed. The connection is then aborted, so the upstream cannot mistake the partial body for a complete
+/// one.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum UploadError {
     #[error("the body is too large")]

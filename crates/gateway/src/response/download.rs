@@ -31,7 +31,8 @@ pub(crate) struct Download {
 enum DownloadState {
     Streaming,
     Finished,
-    /// hyper discards unwritten data when a body fails, so the error is deferred to the next poll.
+    /// The upstream failed. The error is returned on the next poll, because hyper discards unwritten data when a body
+    /// fails.
     Failing(hyper::Error),
 }
 

@@ -7,7 +7,7 @@
 use serde_json::Value;
 
 const CODE_BYTES_MAX: usize = 64;
-/// The most specific field comes first.
+/// JSON pointers to the fields in which providers put an error code, most specific first.
 const FIELDS: [&str; 7] =
     ["/error/code", "/error/details/0/reason", "/error/status", "/error/type", "/error", "/code", "/type"];
 const WORDS: &str = "\
@@ -32,7 +32,7 @@ pub(super) fn read_error_code(body: &[u8]) -> Option<String> {
         .map(str::to_owned)
 }
 
-/// Accepts `snake_case`, `UPPER_CASE`, `kebab-case` and `CamelCase`.
+/// Whether every word of an error code is in `WORDS`. Splits `snake_case`, `UPPER_CASE`, `kebab-case` and `CamelCase`.
 fn has_only_known_words(code: &str) -> bool {
     let is_same_word = |left: &u8, right: &u8| !(left.is_ascii_lowercase() && right.is_ascii_uppercase());
     let is_known = |word: &[u8]| WORDS.split(' ').any(|known| known.as_bytes().eq_ignore_ascii_case(word));

@@ -29,9 +29,9 @@ pub(crate) struct Masker {
     keys: Vec<Key>,
     /// Whether all keys consist of bearer token characters. If so, any other character terminates a possible key.
     has_only_token_chars: bool,
-    /// The unmasked tail of the previous chunk, held back because a key may start in it.
+    /// The last bytes of the previous chunk, unmasked. They are held back, because a key may start in them.
     held: Vec<u8>,
-    /// This many bytes of `held` belong to a match that began before them.
+    /// The number of leading bytes of `held` that must be masked, because they end a key that was already found.
     held_masked: usize,
     pub(super) has_masked: bool,
 }
@@ -42,7 +42,7 @@ impl Masker {
         Self { keys, has_only_token_chars, held: Vec::new(), held_masked: 0, has_masked: false }
     }
 
-    /// Returns `None` if the text has nothing to mask.
+    /// Returns a copy of the text with all keys masked, or `None` if it contains no key.
     pub(super) fn mask_text(&self, text: &[u8]) -> Option<Vec<u8>> {
         let matches = self.find_matches(text);
         (!matches.is_empty()).then(|| overwrite(text, &matches))
@@ -56,7 +56,7 @@ impl Masker {
             matches.push(0..self.held_masked);
         }
 
-        // Hold back the tail in which a key could start and continue into the next chunk.
+        // Hold back the last bytes if a key could start in them and continue into the next chunk.
         let cut = if is_last { text.len() } else { self.find_holdback_start(&text) };
         self.held = text[cut..].to_vec();
         self.held_masked = matches
@@ -78,7 +78,8 @@ impl Masker {
     fn find_matches(&self, text: &[u8]) -> Vec<Range<usize>> {
         let mut matches = Vec::new();
         for key in self.keys.iter().map(Key::expose) {
-            // Skip offsets whose first two bytes differ. The timing can reveal only those two bytes of a key.
+            // Skip offsets that do not match the key's first two bytes. Timing can therefore reveal at most those two
+            // bytes.
             let prefix = folded_prefix(key);
             let offset_count = (text.len() + 1).saturating_sub(key.len());
 

@@ -42,7 +42,8 @@ impl KeyErrorRule {
 
 pub(crate) struct KeyHealth {
     key_errors: Vec<KeyErrorRule>,
-    /// For each [`AMBIGUOUS`] status, how far it outnumbers all other recent responses to non-candidate keys.
+    /// A counter for each [`AMBIGUOUS`] status. A response to a non-candidate key increments the counter of its status
+    /// and decrements the others, so a high count means that the old key gets this error too.
     old_key_errors: [AtomicU8; 4],
 }
 

@@ -5,10 +5,10 @@
 
 pub(super) struct Preset {
     name: &'static str,
-    /// `None` for Azure, where each customer has its own host.
+    /// The provider's base URL. `None` for Azure, where each customer has its own host.
     pub(super) url: Option<&'static str>,
     pub(super) header: PresetHeader,
-    /// Groups of rules, each below a path prefix.
+    /// The allowed requests, as pairs of a path prefix and the rules relative to it.
     allow: &'static [(&'static str, &'static [&'static str])],
 }
 
@@ -20,7 +20,7 @@ pub(super) struct PresetHeader {
 }
 
 pub(super) const BEARER: PresetHeader = PresetHeader { name: "authorization", template: "Bearer {key}" };
-/// Google's OpenAI-compatible API takes the key as [`BEARER`].
+/// The path prefix of Google's OpenAI-compatible API, which takes the key as [`BEARER`].
 pub(super) const GOOGLE_OPENAI: &str = "/v1beta/openai";
 pub(super) const AZURE_DEPLOYMENTS: &str = "/openai/deployments";
 

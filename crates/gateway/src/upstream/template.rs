@@ -31,7 +31,7 @@ enum Part {
 }
 
 impl HeaderRule {
-    /// `prefix` is `GATEWAY_UPSTREAM`.
+    /// Parses the header templates. `prefix` is the `GATEWAY_UPSTREAM` part of the secret name that `{key}` expands to.
     pub(super) fn new(
         headers: &BTreeMap<String, String>,
         prefix: &str,
@@ -76,7 +76,7 @@ impl HeaderRule {
         Ok(Self { templates, secrets })
     }
 
-    /// Returns `None` if the configuration does not list the alias.
+    /// Returns the secrets that the headers need for an alias, or `None` if the alias is not configured.
     pub(crate) fn list_secrets(&self, alias: Option<&HeaderValue>) -> Option<&[SecretName]> {
         let alias = match alias {
             Some(alias) => alias.to_str().ok()?,
@@ -113,7 +113,7 @@ impl HeaderRule {
     }
 }
 
-/// Adds the placeholders of the template to `placeholders`.
+/// Splits a header template into text and placeholders, and adds the placeholder names to `placeholders`.
 fn parse_template(template: &str, placeholders: &mut Vec<SecretName>) -> Option<Vec<Part>> {
     HeaderValue::from_str(template).ok()?;
     let literal = |text: &str| (!text.contains('}')).then(|| Part::Text(text.to_owned()));

@@ -44,7 +44,7 @@ async fn caller_must_be_authenticated_and_allowed() {
 
 #[tokio::test]
 async fn pod_token_is_never_sent_upstream() {
-    // Its claims are `{"aud":["cinnabar:1:lookup"]}`.
+    // A JWT with the claims `{"aud":["cinnabar:1:lookup"]}`.
     const POD: &str = "eyJhbGciOiJFUzI1NiJ9.eyJhdWQiOlsiY2lubmFiYXI6MTpsb29rdXAiXX0.c2ln";
     let fixture = Fixture::start("").await;
     fixture.call_with(CHAT, &format!("x-api-key: {POD}\r\n")).await.expect_rejection(401, "bad_token").await;
@@ -57,7 +57,7 @@ async fn pod_token_is_never_sent_upstream() {
 }
 
 #[tokio::test]
-async fn alias_selects_stored_key_unless_caller_sends_its_own() {
+async fn request_headers_select_which_provider_key_is_sent() {
     let fixture = Fixture::start("").await;
     fixture.store("main_openai_team", "sk-of-the-team");
     fixture.store("main_openai_other", "sk-of-others");
@@ -83,8 +83,8 @@ async fn alias_selects_stored_key_unless_caller_sends_its_own() {
 }
 
 #[tokio::test]
-async fn socket_upstream_needs_no_token_and_masks_all_secrets() {
-    // Only root can give a file to a group that is not its own.
+async fn unix_socket_caller_needs_no_token_and_gets_masked_responses() {
+    // Use a foreign group only as root, because other users cannot `chgrp` the socket to one.
     let group = if nix::unistd::geteuid().is_root() { 4242 } else { nix::unistd::getgid().as_raw() };
     let fixture = Fixture::start(&format!("{BILLING}socket = 'DIR/billing'\ngroup = '{group}'")).await;
     fixture.store("ID", "first-value");
@@ -133,7 +133,7 @@ async fn concurrent_request_limit_is_per_caller() {
 }
 
 #[tokio::test]
-async fn upload_holds_its_permit_after_an_early_response() {
+async fn unfinished_upload_counts_as_open_request_after_early_response() {
     let fixture = Fixture::start("[limits]\nopen_requests_max = 1").await;
     let mut caller = fixture.call(CHAT, CHUNKED).await;
     let (mut upstream, _) = fixture.accept().await;
@@ -183,7 +183,7 @@ async fn rate_limit_is_per_caller() {
 async fn body_limit_applies_with_and_without_content_length() {
     let fixture = Fixture::start("[limits]\nbody_max = '8B'").await;
 
-    // Some clients read nothing before they have sent everything.
+    // Act like a client that sends the whole body before it reads the response.
     let mut caller = fixture.call(CHAT, "content-length: 16000000\r\n").await;
     caller.send(&"x".repeat(16_000_000)).await;
     caller.expect_rejection(413, "too_large").await;

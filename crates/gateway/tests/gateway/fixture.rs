@@ -13,7 +13,7 @@ use tokio::{
 use wire::{ErrorKind, PublicError, frames, v1};
 
 pub(crate) const KEY: &str = "sk-Q7vXw2LpZ9rTn4KdH8mB";
-/// The mock edge treats the letters before the zeros as the name of a container.
+/// The token of `container/shop`. The mock edge reads the consumer's name from the letters before the zeros.
 pub(crate) const SHOP: &str = "cbc_shop0000000000000000000000";
 pub(crate) const BLOG: &str = "cbc_blog0000000000000000000000";
 pub(crate) const CHAT: &str = "POST /openai/chat/completions";
@@ -107,7 +107,7 @@ impl Fixture {
         (caller, upstream)
     }
 
-    /// Checks that no earlier request has reached the upstream, by showing that the next one is the first.
+    /// Checks that no request has reached the upstream: sends a new request, and expects it to be the first to arrive.
     pub(crate) async fn assert_upstream_untouched(&self) {
         let _caller = self.call("GET /openai/models/first", "").await;
         let (_, head) = self.accept().await;
@@ -131,7 +131,7 @@ impl RawConnection {
         self.0.flush().await.unwrap();
     }
 
-    /// An empty chunk ends the body.
+    /// Sends one chunk of a chunked body. An empty chunk ends the body.
     pub(crate) async fn send_chunk(&mut self, text: &str) {
         self.send(&format!("{:x}\r\n{text}\r\n", text.len())).await;
     }

@@ -37,7 +37,7 @@ async fn key_echoed_in_an_error_never_reaches_the_caller() {
 }
 
 #[tokio::test]
-async fn candidate_fails_on_401_but_not_403() {
+async fn rollout_candidate_fails_on_401_and_survives_403() {
     for (key, status, next) in
         [(CANDIDATE, "401 No", KEY), (CANDIDATE, "403 No", CANDIDATE), ("sk-ordinary", "401 No", "sk-ordinary")]
     {
@@ -267,7 +267,7 @@ async fn chunks_are_streamed_unbuffered_in_both_directions() {
 }
 
 #[tokio::test]
-async fn idle_timeout_does_not_limit_total_duration() {
+async fn active_stream_outlives_the_idle_timeout() {
     let fixture = Fixture::start("[limits]\nidle_timeout = '1s'").await;
     let (mut caller, mut upstream) = fixture.open_stream().await;
     let stalled = fixture.call(CHAT, "").await;
@@ -347,7 +347,7 @@ async fn token_in_the_url_is_rejected() {
 }
 
 #[tokio::test]
-async fn stored_key_allows_no_control_bytes_except_trailing_newline() {
+async fn stored_key_with_embedded_control_bytes_is_rejected() {
     let fixture = Fixture::start("").await;
     for unusable in [format!("{KEY}\r\nx-more: 1"), format!("{KEY}\0"), "\n".to_owned()] {
         fixture.store("main_openai_default", &unusable);
@@ -390,7 +390,7 @@ async fn keys_are_read_from_one_consistent_state() {
 }
 
 #[tokio::test]
-async fn upstream_error_code_is_forwarded_only_with_known_words() {
+async fn upstream_error_code_made_of_known_words_is_forwarded() {
     let fixture = Fixture::start("").await;
     for (error, code) in [
         (r#""code": "model_not_found", "type": "invalid_request_error""#, "model_not_found"),
@@ -412,7 +412,7 @@ async fn upstream_error_code_is_forwarded_only_with_known_words() {
 }
 
 #[tokio::test]
-async fn allow_extra_keeps_preset_rules_and_headers() {
+async fn allow_extra_setting_keeps_preset_rules_and_headers() {
     let table = "[[upstream]]\nname = 'google-ai-studio'\nurl = 'http://127.0.0.1:PORT'\ncallers = ['*']";
     let fixture = Fixture::start(&format!("{table}\nallow_extra = ['POST /v1beta/cachedContents']")).await;
     fixture.store("main_google-ai-studio_default", KEY);

@@ -21,9 +21,9 @@ pub struct AuditConfig {
 const DEFAULT_BYTES_MAX: ByteSize = ByteSize::from_mib(1024);
 /// 90 days, which covers a quarterly review.
 const DEFAULT_AGE_MAX: DurationOrNever = DurationOrNever::after(Duration::from_secs(90 * 86_400));
-/// With a lower limit, a part of the log would hold only a few entries.
+/// The lowest allowed `bytes_max`. Below it, each log segment would hold only a few entries.
 const BYTES_MAX_FLOOR: ByteSize = ByteSize::from_mib(1);
-/// With a lower limit, entries would be removed before anyone has read them.
+/// The lowest allowed `age_max`. Below it, entries would be deleted before anyone could read them.
 const AGE_MAX_FLOOR: Duration = Duration::from_secs(3600);
 
 impl Default for AuditConfig {

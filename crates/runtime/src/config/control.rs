@@ -271,16 +271,17 @@ pub struct ControlLimits {
     pub deks_cached_max: usize,
 }
 
-/// 7 days, enough for a long weekend without a control plane.
+/// The default `edge_offline_max`: 7 days, enough for a long weekend without a control plane.
 const EDGE_OFFLINE_MAX: DurationOrNever = DurationOrNever::after(Duration::from_secs(7 * 86_400));
-/// 400 ms is longer than a round trip between continents, which takes about 300 ms.
+/// The default Raft heartbeat interval. It exceeds a round trip between continents, which takes about 300 ms.
 const HEARTBEAT: Duration = Duration::from_millis(400);
-/// 60 seconds, or sixty missed checkpoints.
+/// The default time for which a control node accepts operator tokens without a quorum: sixty missed checkpoints.
 const LEASE: Duration = Duration::from_secs(60);
-/// 24 hours: long enough for an overnight control plane outage, and short enough to limit the use of a stolen key.
+/// The default certificate lifetime, 24 hours: long enough for an overnight control plane outage, and short enough to
+/// limit the use of a stolen key.
 const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(86_400);
 
-/// Keys in the shared sections that are specific to one machine, and so are not inherited.
+/// Settings that a new control node does not inherit, because they are specific to one machine.
 const LOCAL_KEYS: [&str; 3] = ["folder", "moved", "names"];
 
 pub(super) const GRPC_PORT: u16 = 7400;
@@ -331,7 +332,7 @@ impl ControlConfig {
 
     /// Returns the settings that a new control node inherits, as TOML. Defaults are left out.
     pub fn render_shared_settings(&self) -> String {
-        // A dashboard URL that names this node's host would not reach the other nodes.
+        // Omit a dashboard URL that names this node's host, because it would be wrong for the new node.
         let mut own = self.clone();
         let host = self.advertise().host().to_owned();
         let names_this_host = |url: &mut String| {
@@ -376,7 +377,7 @@ impl Default for ControlCertificates {
     }
 }
 
-/// Certificates list DNS names without the optional trailing dot.
+/// Removes the optional trailing dot of a DNS name, because certificates list names without it.
 pub(super) fn strip_trailing_dot(mut name: String) -> String {
     if name.ends_with('.') {
         name.pop();
@@ -430,11 +431,11 @@ impl Default for ControlLimits {
             subscribers_max: 4096,
             // Each snapshot reads the whole state. More at a time would slow each other down.
             snapshots_sent_max: 8,
-            // A purge deletes only whole segments, so this bounds the space that awaits reclaiming.
+            // Log compaction deletes only whole segments, so up to this much obsolete data stays on disk.
             log_segment_bytes: ByteSize::from_mib(64),
             // Replaying this many entries takes about a second.
             snapshot_entries: 100_000,
-            // An account has one or two data keys.
+            // Enough for thousands of accounts, each of which has one or two data keys.
             deks_cached_max: 10_000,
         }
     }
@@ -443,7 +444,7 @@ impl Default for ControlLimits {
 /// The largest segment that the log accepts.
 pub(super) const LOG_SEGMENT_BYTES_MAX: ByteSize = ByteSize::from_mib(2048);
 
-/// The largest change set. A window must hold at least two.
+/// The maximum size of a change set. `window_bytes` must be at least twice this size.
 pub(super) const CHANGE_SET_BYTES_MAX: u64 = 8 << 20;
 
 impl Checks for ControlConfig {

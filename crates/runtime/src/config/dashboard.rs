@@ -66,7 +66,7 @@ impl DashboardConfig {
         }
     }
 
-    /// `taken` are the node's other addresses.
+    /// Validates the section. `taken` are the node's other listen addresses, which the dashboard must not reuse.
     pub(super) fn check(&self, taken: impl IntoIterator<Item = SocketAddr>) -> Result<(), InvalidSetting> {
         let overlaps = |other: SocketAddr| {
             other.ip() == self.listen.ip() || other.ip().is_unspecified() || self.listen.ip().is_unspecified()
@@ -98,7 +98,7 @@ impl DashboardConfig {
 }
 
 struct WebOrigin {
-    /// Lowercase, without a default port or a path.
+    /// The origin in lowercase, without a default port or a path.
     text: String,
     is_https: bool,
     is_loopback: bool,

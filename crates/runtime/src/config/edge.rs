@@ -161,15 +161,16 @@ pub struct EdgeLimits {
     pub watches_max: usize,
 }
 
-/// This many lookups take about a millisecond.
+/// The default limit on lookups per batch or stream. This many take about a millisecond.
 pub(super) const LOOKUPS_PIPELINED_MAX: usize = 256;
-/// Each watch costs a task and an entry in the list of waiters to wake on a state change.
+/// The default limit on open watches. Each costs a task, and an entry in the list of waiters to wake on a state change.
 pub(super) const WATCHES_MAX: usize = 4096;
-/// One minute. The control plane records reads only by the day.
+/// The default interval between read reports. A minute is enough, because the control plane records reads by the day.
 pub(super) const READS_INTERVAL: DurationOrNever = DurationOrNever::after(Duration::from_secs(60));
-/// Each report costs a connection or a command. Without a pause, a node would do nothing else.
+/// The lowest allowed `reads_every`. Each report costs a connection or a Raft command, so reporting without a pause
+/// would overload the node.
 const READS_INTERVAL_MIN_MS: u128 = 100;
-/// Checkpoints come once a second, so the edge must wait longer than that.
+/// The lowest allowed `silence_max`. It must exceed the one second between checkpoints.
 const SILENCE_MIN_MS: u128 = 1500;
 const GRPC_PORT: u16 = 7500;
 const HEALTH_PORT: u16 = 7501;
@@ -228,7 +229,8 @@ impl EdgeConfig {
 }
 
 impl ControlPlane {
-    /// An edge that lists only relays may have no route to the control nodes.
+    /// Whether the edge may connect to control nodes that it finds in its replica. False if only relays are configured,
+    /// because such an edge may have no route to the control nodes.
     pub const fn may_discover(&self) -> bool {
         self.discover && !self.endpoints.is_empty()
     }
@@ -279,14 +281,14 @@ impl Default for EdgeLimits {
             index_bytes_max: ByteSize::from_mib(1024),
             // 32 MiB, the size of four change sets of the maximum size.
             received_bytes_max: ByteSize::from_mib(32),
-            // An edge writes less than a voter. A purge deletes only whole segments, so this bounds the space that
-            // awaits reclaiming.
+            // Smaller than a voter's segments, because an edge writes less. Log compaction deletes only whole segments,
+            // so up to this much obsolete data stays on disk.
             log_segment_bytes: ByteSize::from_mib(16),
             // Replaying this much at startup takes a few seconds at most.
             log_bytes_max: ByteSize::from_mib(256),
-            // sled is read only at startup.
+            // A small cache is enough, because the on-disk table is read only at startup.
             table_cache_bytes: ByteSize::from_mib(1),
-            // An account has one or two data keys.
+            // Enough for thousands of accounts, each of which has one or two data keys.
             deks_cached_max: 10_000,
             lookups_pipelined_max: LOOKUPS_PIPELINED_MAX,
             watches_max: WATCHES_MAX,
@@ -376,7 +378,7 @@ impl Checks for EdgeConfig {
     }
 }
 
-/// Checks how often a node reports who read which secrets.
+/// Validates `reads_every`, the interval at which a node reports who read which secrets.
 pub(super) fn check_reads_every(key: &'static str, every: DurationOrNever) -> Result<(), InvalidSetting> {
     every.duration().map_or(Ok(()), |every| check_range_ms(key, every, READS_INTERVAL_MIN_MS, MAX_WAIT_MS))
 }

@@ -92,7 +92,7 @@ impl fmt::Display for KeeperKind {
     }
 }
 
-/// A TPM takes several seconds to derive a key, and a cloud provider's CLI takes several to start.
+/// The default timeout of a keeper call. It is long, because a TPM or a cloud provider's CLI can take several seconds.
 const fn default_timeout() -> Duration {
     Duration::from_secs(30)
 }

@@ -33,7 +33,7 @@ pub struct PeerRule {
 }
 
 impl PeerRule {
-    /// Returns `None` for an unknown user. May block on a directory service.
+    /// Returns the uid that the rule applies to, or `None` if the user does not exist. May block, for example on LDAP.
     pub fn find_uid(&self) -> Option<u32> {
         if self.uid.is_some() {
             return self.uid;

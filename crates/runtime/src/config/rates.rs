@@ -21,7 +21,7 @@ pub struct Rates {
     pub failed_logins_in_all_per_minute: u32,
 }
 
-/// The highest allowed value. Above it, a limit has no effect.
+/// The highest value allowed for any rate limit. A higher limit would never be reached.
 const RATE_MAX: u32 = 10_000_000;
 
 impl Default for Rates {
@@ -36,7 +36,7 @@ impl Default for Rates {
             // expired. The limit bounds queries to the leader and log volume. Tokens are protected from guessing by
             // their 256 random bits, not by this limit.
             failed_logins_per_minute: 300,
-            // A hundred a second. They take a few milliseconds of one core.
+            // A hundred a second, which cost only a few milliseconds of CPU time.
             failed_logins_in_all_per_minute: 6000,
         }
     }

@@ -46,7 +46,8 @@ const fn window_bytes() -> ByteSize {
     ByteSize::from_mib(32)
 }
 
-/// An edge that runs workers keeps one tunnel open. Its other calls are short.
+/// The default tunnel limit. A downstream edge needs one long-lived tunnel if it runs Workers, and otherwise only brief
+/// ones.
 const fn tunnels_max() -> usize {
     2048
 }

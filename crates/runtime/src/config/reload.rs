@@ -51,7 +51,7 @@ pub fn reload<C: Checks>(path: &Path, started: &C, apply: impl FnOnce(&C)) {
 }
 
 fn load_again<C: Checks>(path: &Path) -> Result<C, ConfigError> {
-    // Reading a terminal or a pipe could block the server's main task forever.
+    // Reload only regular files, because reading a terminal or a pipe could block the server's main task forever.
     if path == Path::new("-") || path.metadata().is_ok_and(|metadata| !metadata.is_file()) {
         return Err(ConfigError::ReadOnce { path: path.to_owned() });
     }

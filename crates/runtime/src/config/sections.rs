@@ -194,7 +194,7 @@ pub struct UnixListen {
     pub mode: FileMode,
 }
 
-/// Linux allows 107 bytes in a socket path, and the temporary name used during startup is four bytes longer.
+/// The maximum length of a socket path. Linux allows 107 bytes, and the temporary name used during startup adds four.
 const SOCKET_PATH_MAX: usize = 103;
 
 impl UnixListen {
@@ -209,7 +209,7 @@ impl UnixListen {
     }
 }
 
-/// Lets the owner and group connect. Service users are expected to be in the group.
+/// The default socket mode, which lets the owner and group connect. Service users are expected to be in the group.
 pub(super) const fn socket_mode() -> FileMode {
     FileMode::new(0o660)
 }
@@ -272,7 +272,7 @@ impl ConnectionLimits {
     }
 }
 
-/// 30 days. No wait in a server should be longer.
+/// The upper limit for configured timeouts and intervals: 30 days.
 pub(super) const MAX_WAIT_MS: u128 = 30 * 86_400_000;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -302,7 +302,8 @@ impl LogConfig {
     }
 }
 
-/// openraft is very verbose at `info`, and logs everything that matters to an operator as a warning.
+/// The default log filter. It limits openraft to warnings, because its `info` messages are verbose and of no use to an
+/// operator.
 const DEFAULT_FILTER: &str = "info,openraft=warn";
 
 impl Default for LogConfig {
@@ -319,7 +320,7 @@ pub struct Shutdown {
     pub deadline: Duration,
 }
 
-/// Accepted writes complete within milliseconds, so this leaves room for a slow disk.
+/// The default shutdown grace period. Accepted writes normally take milliseconds, so this leaves room for a slow disk.
 const SHUTDOWN_DEADLINE: Duration = Duration::from_secs(20);
 
 impl Default for Shutdown {

@@ -23,9 +23,9 @@ pub struct SnapshotsConfig {
     pub keep: u32,
 }
 
-/// Two weeks of daily backups.
+/// The default number of backups to keep: two weeks of daily backups.
 const KEEP: u32 = 14;
-/// With a shorter interval, the leader would write backups continuously.
+/// The shortest allowed backup interval. Below it, the leader would write backups continuously.
 const INTERVAL_MIN_MS: u128 = 1000;
 const INTERVAL_MAX_MS: u128 = 366 * 86_400_000;
 

@@ -10,8 +10,8 @@ fn parsed<C: Checks>(text: &str) -> Result<C, String> {
     parse(Path::new("x.toml"), text).map_err(|error| error.to_string())
 }
 
-/// Enables a sample's optional keys, which are the lines that start with `#` and no space. The sample's `[[keeper]]`
-/// lists the keys of every kind, so those of other kinds are moved into separate keepers.
+/// Uncomments a sample's optional settings: the lines that start with `#` and no space. The sample's single
+/// `[[keeper]]` mixes the settings of all keeper kinds, so it is split into one keeper per kind.
 fn uncommented(sample: &str) -> String {
     let mut text = String::new();
     let mut keepers = String::new();
@@ -326,7 +326,7 @@ fn missing_config_error_includes_path_and_hint() {
 }
 
 #[test]
-fn dashboard_url_is_shared_unless_it_names_this_node() {
+fn new_control_node_inherits_only_a_cluster_wide_dashboard_url() {
     for (advertise, url, is_shared) in [
         ("c1.example", "c1.example:7443", false),
         ("[fd00::1]", "[fd00::1]", false),

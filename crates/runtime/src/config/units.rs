@@ -102,7 +102,7 @@ pub(super) fn is_host(text: &str) -> bool {
             && !label.ends_with('-')
     };
 
-    // A name that ends in a number would be an address.
+    // Reject a name whose last label is a number, because it would be read as an IP address.
     let ends_in_number = labels.last().is_some_and(|last| last.bytes().all(|byte| byte.is_ascii_digit()));
     text.len() <= 253 && labels.iter().all(is_label) && !ends_in_number
 }
@@ -246,7 +246,7 @@ pub mod duration {
     pub(crate) fn parse(text: &str) -> Result<Duration, UnitError> {
         let parsed = humantime::parse_duration(text)
             .map_err(|_| UnitError::new("a duration such as \"500ms\", \"30s\", \"5m\", \"2h\" or \"7d\"", text))?;
-        // Durations are stored and sent in milliseconds. A finer one would silently be changed.
+        // Reject fractions of a millisecond, which would be lost when the duration is stored or sent.
         if parsed.subsec_nanos() % 1_000_000 != 0 {
             return Err(UnitError::new("a whole number of milliseconds", text));
         }
@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn duration_or_never_parses_both_forms() {
+    fn optional_limit_parses_a_duration_and_the_word_never() {
         assert_eq!("never".parse::<DurationOrNever>().unwrap().duration(), None);
         assert_eq!("7d".parse::<DurationOrNever>().unwrap(), DurationOrNever::after(Duration::from_secs(604_800)));
         assert_eq!("7d".parse::<DurationOrNever>().unwrap().to_string(), "7d");

@@ -108,9 +108,9 @@ pub struct WorkerRoute {
     pub account: Option<String>,
 }
 
-/// The port that `wrangler dev` uses.
+/// The default port for requests to Workers, the same as in `wrangler dev`.
 const HTTP_PORT: u16 = 8787;
-/// In the same range as the ports of the other servers.
+/// The default health port, close to the ports of the other Cinnabar servers.
 const HEALTH_PORT: u16 = 7601;
 const WEEK_MS: u128 = 7 * 24 * 3_600_000;
 
@@ -136,11 +136,11 @@ impl Default for Workerd {
 impl Default for WorkersLimits {
     fn default() -> Self {
         Self {
-            // Each takes two of the 65,536 file descriptors that the systemd unit allows.
+            // Each connection uses two of the 65,536 file descriptors that the systemd unit allows.
             connections_max: 16_384,
             // Long polls and slow uploads take minutes.
             answer_timeout: Duration::from_secs(600),
-            // Most callers have given up by then.
+            // Waiting longer for a hung process is pointless, because most clients have timed out by then.
             busy_max: Duration::from_secs(15),
             drain_max: Duration::from_secs(3600),
         }
@@ -182,7 +182,7 @@ impl WorkersConfig {
 
 impl Checks for WorkersConfig {
     fn resolved(mut self) -> Self {
-        // workerd may run in another working directory.
+        // Make the socket path absolute, because workerd may run in another working directory.
         if let Ok(absolute) = std::path::absolute(&self.edge.socket) {
             self.edge.socket = absolute;
         }

@@ -1,4 +1,4 @@
-//! The runner in virtual time.
+//! Tests the background job runner with a virtual clock.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
@@ -80,7 +80,7 @@ async fn failing_job_backs_off_and_is_reported_until_it_recovers() {
 }
 
 #[tokio::test]
-async fn leader_job_runs_and_is_reported_only_while_leading() {
+async fn leader_job_runs_only_while_the_node_is_leader() {
     let node = Node::new();
     let leads = Arc::new(AtomicBool::new(false));
     let reader = leads.clone();
@@ -97,7 +97,7 @@ async fn leader_job_runs_and_is_reported_only_while_leading() {
 }
 
 #[tokio::test]
-async fn shutdown_waits_only_for_a_run_that_writes_files() {
+async fn shutdown_waits_only_for_jobs_that_write_files() {
     let node = Node::new();
     for (name, writes_files) in [("calls", false), ("writes", true)] {
         node.jobs.start(Job { writes_files, ..Job::new(name, SECOND) }, (), |()| Box::pin(std::future::pending()));
@@ -110,7 +110,7 @@ async fn shutdown_waits_only_for_a_run_that_writes_files() {
 }
 
 #[tokio::test]
-async fn changed_error_is_logged_at_most_once_a_minute() {
+async fn job_error_that_keeps_changing_is_logged_at_most_once_a_minute() {
     let node = Node::new();
     let mut streak = None;
 

@@ -17,17 +17,18 @@ use tower::{Layer, Service};
 
 use super::Peer;
 
-/// Path prefixes of the gRPC and HTTP calls that count. Calls that anyone may make, such as the standard health
-/// service, do not.
+/// Path prefixes of the gRPC and HTTP calls whose success marks a connection as authenticated. They exclude public
+/// calls such as the standard health service.
 const API_PREFIXES: [&str; 2] = ["/cinnabar.", "/v1/"];
-/// These calls succeed without authentication.
+/// Exceptions to `API_PREFIXES`: these calls succeed without authentication.
 const PUBLIC_PREFIXES: [&str; 2] = ["/cinnabar.v1.Logins/Describe", "/v1/sys/"];
 /// The header that identifies a caller, unless its certificate does.
 const TOKEN: http::HeaderName = http::header::AUTHORIZATION;
-/// gRPC sets this header at once if a call has failed. A successful response does not have it.
+/// The response header that marks a failed gRPC call. A successful call sends its status in a trailer instead.
 const GRPC_STATUS: &str = "grpc-status";
 
-/// A layer around a listener's services. It must wrap every layer that can reject a call.
+/// A layer that marks a connection as authenticated after its first successful call. It must wrap every layer that can
+/// reject a call.
 #[derive(Clone, Debug)]
 pub struct KeepCallers {
     /// The server closes connections at this age.
@@ -40,7 +41,8 @@ impl<S> Layer<S> for KeepCallers {
     type Service = KeepCallersService<S>;
 
     fn layer(&self, inner: S) -> KeepCallersService<S> {
-        // Half the maximum, so that a client that calls at least this often is notified before the server closes.
+        // Send `Connection: close` from half the maximum age, so that an active client sees it before the server
+        // closes.
         KeepCallersService { inner, http1_age_max: self.connection_age_max / 2, stop: Arc::new(self.stop.clone()) }
     }
 }
@@ -51,7 +53,8 @@ pub struct KeepCallersService<S> {
     inner: S,
     /// From this age on, the next response closes an HTTP/1 connection.
     http1_age_max: Duration,
-    /// The service is cloned for each request, and cloning a token would take a lock.
+    /// The shutdown token. It is in an `Arc`, because the service is cloned per request and cloning the token takes a
+    /// lock.
     stop: Arc<CancellationToken>,
 }
 

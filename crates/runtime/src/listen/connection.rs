@@ -48,7 +48,7 @@ pub(super) enum Transport {
 }
 
 impl Peer {
-    /// True if a call of this peer has succeeded, so that it keeps its slot.
+    /// Whether a call on this connection has succeeded, which protects it from being evicted as unauthenticated.
     pub fn keeps_slot(&self) -> bool {
         self.0.slot.is_kept()
     }
@@ -108,7 +108,8 @@ impl Peer {
         }
     }
 
-    /// Returns `None` for a process outside this PID namespace, for which the kernel reports 0.
+    /// The process id of a UNIX socket's peer. `None` for a process outside this PID namespace, which the kernel
+    /// reports as 0.
     pub fn pid(&self) -> Option<i32> {
         match &self.0.transport {
             Transport::Tcp { .. } => None,
@@ -128,12 +129,12 @@ impl std::fmt::Display for Peer {
     }
 }
 
-/// A byte stream with its peer and its slot. Dropping it frees the slot.
+/// An accepted connection and its peer. It counts against the listener's connection limit until it is dropped.
 pub struct Connection<S> {
     stream: S,
     peer: Peer,
     _slot: Slot,
-    /// Completes when the slot was given to another connection.
+    /// Completes when this connection is evicted to make room for another.
     evicted: Pin<Box<WaitForCancellationFutureOwned>>,
     abort: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
     /// Completes when the CA that signed the peer's certificate is no longer trusted.
@@ -237,8 +238,9 @@ impl<S: Unpin> Connection<S> {
         Ok(())
     }
 
-    /// A server does not read while a write is blocked, so a blocked write must detect the abort. A write that does not
-    /// block still succeeds, which lets TLS send `close_notify`.
+    /// Polls a write, and fails it if it blocks on an aborted connection. A server does not read while a write is
+    /// blocked, so it would otherwise miss the abort. A write that does not block still succeeds, which lets TLS send
+    /// `close_notify`.
     fn write_unless_aborted<T>(
         &mut self,
         cx: &mut Context<'_>,

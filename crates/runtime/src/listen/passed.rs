@@ -22,7 +22,7 @@ use listenfd::ListenFd;
 /// Maximum number of connections drained from one backlog at a time. This is Linux's default backlog length.
 const QUEUE_MAX: usize = 4096;
 
-/// The passed sockets that have not been taken yet. Taking a socket does not remove it from clones.
+/// The sockets from systemd that no listener has taken yet. Taking a socket does not remove it from clones.
 #[derive(Clone, Debug, Default)]
 pub struct PassedSockets {
     unix: Vec<Arc<UnixListener>>,
@@ -57,7 +57,7 @@ impl PassedSockets {
 
     /// Takes the socket that is bound to this path, if there is one.
     pub fn take_unix(&mut self, path: &Path) -> io::Result<Option<UnixListener>> {
-        // `/var/run` is usually a link to `/run`.
+        // Resolve symlinks before comparing paths, because `/var/run` is usually a link to `/run`.
         let resolve = |path: &Path| fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
         let is_match = |listener: &Arc<UnixListener>| {
             listener
@@ -69,7 +69,7 @@ impl PassedSockets {
     }
 
     /// Takes the socket that is bound to this address, if there is one. `0.0.0.0` and `[::]` count as the same, because
-    /// systemd binds the second for a bare port.
+    /// systemd binds `[::]` if a unit gives only a port.
     pub fn take_tcp(&mut self, address: SocketAddr) -> io::Result<Option<TcpListener>> {
         let is_same = |bound: SocketAddr| {
             bound.port() == address.port()
@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn passed_socket_is_taken_once_by_address() {
+    fn systemd_socket_is_found_by_address_and_taken_once() {
         let dir = tempfile::tempdir().unwrap();
         std::os::unix::fs::symlink(dir.path(), dir.path().join("link")).unwrap();
         let tcp = TcpListener::bind("127.0.0.1:0").unwrap();

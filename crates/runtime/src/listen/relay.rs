@@ -52,16 +52,18 @@ use crate::{
     tls::{ALPN_FEED, ALPN_NODE, ServerTls},
 };
 
-/// A ClientHello with a hybrid key share has less than 2 KiB.
+/// The size limit of a ClientHello. A real one is under 2 KiB, even with a hybrid key share.
 const HELLO_BYTES_MAX: usize = 16 << 10;
 /// Each direction of a tunnel has a buffer of this size.
 const BUFFER_BYTES: usize = 8 << 10;
-/// Timeout for each upstream except the last. A client waits 5 s in total.
+/// How long to wait for an upstream before trying the next. It is short, because a client waits only 5 s in total.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1500);
 const LAST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// A tunnel is closed if no bytes have moved between two checks. Our own clients send a keepalive every second.
+/// The interval between idle checks. A tunnel is closed if no bytes have moved since the last check. Our own clients
+/// send a keepalive every second.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(60);
-/// A routing loop returns a ClientHello long before this many others have arrived.
+/// The number of ClientHellos remembered to detect routing loops. A looping one returns long before this many others
+/// arrive.
 const HELLOS_REMEMBERED: usize = 16_384;
 
 /// A relay's tunnel settings.
@@ -73,8 +75,8 @@ pub struct Tunnels {
     pub list_upstreams: Box<dyn Fn() -> Vec<HostPort> + Send + Sync>,
 }
 
-/// Accepts connections until the token of `tasks` is cancelled. It returns those for the feed, and serves the others as
-/// tunnels. `tls` must [offer the feed](ServerTls::with_feed).
+/// Accepts connections until the token of `tasks` is cancelled. Yields replication connections, and tunnels all others
+/// to an upstream. `tls` must [offer the feed](ServerTls::with_feed).
 pub fn accept_at_relay(
     listener: TcpListener,
     tls: ServerTls,

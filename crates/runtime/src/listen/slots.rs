@@ -44,7 +44,8 @@ const FLOOD_GRACE: Duration = Duration::from_millis(GRACE.as_millis() as u64 / 2
 /// How long `/readyz` reports a rejection. Rejections are also logged at most once per window.
 const REPORT_WINDOW: Duration = Duration::from_secs(60);
 
-/// The share of an address or caller is one in this many slots. It is enforced only when all slots are in use.
+/// Each address or caller has a fair share of `1 / SHARES` of the slots. Shares are enforced only when all slots are in
+/// use.
 const SHARES: usize = 4;
 
 /// File descriptors reserved for files and outgoing connections.
@@ -169,14 +170,14 @@ struct SlotEntry {
     /// Cancelling this token closes the connection.
     evicted: CancellationToken,
     from: SlotOwner,
-    /// The caller whose successful call kept the slot.
+    /// The caller that made the connection's first successful call.
     caller: Option<SlotOwner>,
 }
 
 #[derive(Default)]
 struct Table {
     next: u64,
-    /// Ids increase, so the first entry is the oldest, here and in the sets below.
+    /// The open connections by id. Ids increase, so the first is the oldest, here and in the sets below.
     entries: BTreeMap<u64, SlotEntry>,
     handshakes: BTreeSet<u64>,
     unauthenticated: BTreeSet<u64>,
@@ -220,7 +221,8 @@ impl Slots {
         }
     }
 
-    /// Returns `Ok(None)` if no connection can be evicted, or `Err` with the time at which one can.
+    /// Takes a slot, evicting another connection if necessary. Returns `Ok(None)` if none can be evicted, or `Err` with
+    /// the time at which to retry.
     fn try_admit(&self, from: SlotOwner) -> Result<Option<Slot>, Instant> {
         let mut table = self.0.lock();
         if table.entries.len() >= self.0.connections_max {
@@ -395,7 +397,7 @@ impl Slot {
         self.0.shared.freed.notify_waiters();
     }
 
-    /// Returns a handle that lets the client keep the slot.
+    /// Returns a handle for marking the connection as authenticated.
     pub(super) fn handle(&self) -> SlotHandle {
         SlotHandle(self.0.clone())
     }
@@ -408,7 +410,7 @@ impl Drop for Slot {
     }
 }
 
-/// Lets a client keep its slot. It does not hold the slot itself.
+/// A handle for marking a connection as authenticated. Holding the handle does not keep the slot occupied.
 #[derive(Clone)]
 pub(super) struct SlotHandle(Arc<SlotState>);
 
@@ -451,7 +453,7 @@ mod tests {
         })
     }
 
-    /// Each call uses another address.
+    /// Admits a connection from a new address.
     async fn admit(slots: &Slots) -> Option<Slot> {
         let number = u32::try_from(slots.0.lock().next).unwrap();
         admit_from(slots, number).await
@@ -470,7 +472,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn oldest_unauthenticated_connection_is_evicted_after_grace() {
+    async fn oldest_unauthenticated_connection_is_evicted_after_grace_period() {
         let slots = slots(2, 2);
         let first = admit(&slots).await.unwrap();
         let second = admit(&slots).await.unwrap();
@@ -488,7 +490,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn flood_from_one_address_gets_shorter_grace() {
+    async fn connection_flood_from_one_address_is_evicted_sooner() {
         let slots = slots(8, 8);
         let mut flood = Vec::new();
         for _ in 0..7 {
@@ -506,7 +508,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn new_connection_is_rejected_when_all_are_authenticated() {
+    async fn new_connection_is_rejected_when_authenticated_clients_fill_all_slots() {
         let slots = slots(2, 2);
         let held = [admit(&slots).await.unwrap(), admit(&slots).await.unwrap()];
         for slot in &held {
@@ -522,7 +524,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_address_over_its_share_is_evicted() {
+    async fn full_listener_evicts_from_the_address_with_too_many_connections() {
         let slots = slots(8, 8);
         let mut held = Vec::new();
         for number in 0..8 {
@@ -530,11 +532,11 @@ mod tests {
         }
         assert_eq!(slots.0.listener_health.describe_recent_rejections(), None);
 
-        // An address that leaks connections can continue, because it gives up its oldest ones.
+        // An address that leaks connections can still connect, because each new connection evicts its oldest.
         held.push(caller(&slots, 1, 100).await.unwrap());
         assert!(slots.0.listener_health.describe_recent_rejections().is_some());
 
-        // It loses slots until it has only its share, a quarter. Clients with less lose none.
+        // The leaking address loses slots until it has only its share, a quarter. Clients with fewer slots lose none.
         for number in 2..8 {
             held.push(caller(&slots, number, 100 + number as u8).await.unwrap());
         }
@@ -547,7 +549,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn caller_share_is_enforced_across_addresses() {
+    async fn connections_of_one_caller_are_counted_across_addresses() {
         let slots = slots(8, 8);
         let mut hog = Vec::new();
         for number in 0..8 {
@@ -606,7 +608,7 @@ mod tests {
     }
 
     #[test]
-    fn connections_leave_descriptors_for_files() {
+    fn connection_limit_reserves_descriptors_for_files() {
         for (wanted, files, got) in [
             (4096, None, 4096),
             (4096, Some(1 << 20), 4096),

@@ -58,7 +58,7 @@ async fn unix_socket_has_configured_mode_and_reports_peer_uid() {
 }
 
 #[tokio::test]
-async fn unix_connection_limit_rejects_until_slot_is_freed() {
+async fn full_unix_listener_rejects_connections_until_one_closes() {
     let temporary = tempfile::tempdir().unwrap();
     let listen = unix_listen(&temporary);
     let tasks = tasks();
@@ -76,7 +76,7 @@ async fn unix_connection_limit_rejects_until_slot_is_freed() {
 }
 
 #[tokio::test]
-async fn abort_fails_blocked_write_and_later_reads() {
+async fn aborting_a_connection_fails_blocked_write_and_later_reads() {
     let temporary = tempfile::tempdir().unwrap();
     let listen = unix_listen(&temporary);
     let tasks = tasks();
@@ -103,7 +103,8 @@ async fn abort_fails_blocked_write_and_later_reads() {
 
 #[tokio::test]
 async fn shutdown_serves_or_resets_every_unix_connection() {
-    // With one slot, the second connection waits for a slot. With many, the last ones wait for room in the stream.
+    // With one slot, the second connection waits for a slot. With many slots, the last connections wait because the
+    // queue of accepted connections is full.
     for (slots, handed_out) in [(1, 1), (2 * READY_MAX, READY_MAX)] {
         let temporary = tempfile::tempdir().unwrap();
         let listen = unix_listen(&temporary);
@@ -186,7 +187,7 @@ async fn removed_unix_socket_file_is_recreated() {
 }
 
 #[tokio::test]
-async fn passed_socket_is_adopted_or_rebound_if_stale() {
+async fn systemd_socket_is_reused_while_its_file_is_current() {
     let temporary = tempfile::tempdir().unwrap();
     let listen = unix_listen(&temporary);
     let held = std::os::unix::net::UnixListener::bind(&listen.path).unwrap();

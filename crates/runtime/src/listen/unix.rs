@@ -22,10 +22,10 @@ use super::{
 };
 use crate::{TokioSpawn, config::UnixListen};
 
-/// A bound socket. Dropping it removes its file, unless the socket was passed to this process.
+/// A bound UNIX socket. Its file is removed on drop, unless the socket came from systemd.
 #[derive(Debug)]
 pub struct UnixSocket {
-    // Must be dropped first: while the listener is still open, no new server can have taken the path.
+    // Declared before `listener`, so that the file is removed while no new server can have taken over the path.
     file: SocketFile,
     listener: UnixListener,
     listen: UnixListen,
@@ -38,7 +38,8 @@ pub struct UnixSocket {
 struct SocketFile {
     path: PathBuf,
     id: FileId,
-    /// Another process holds the socket for the next server, so the file must stay.
+    /// Whether the socket came from systemd, which keeps it open for the next server. If so, the file must not be
+    /// removed.
     is_passed: bool,
 }
 
@@ -253,9 +254,9 @@ pub fn accept_unix(
                 }
             };
 
-            // If the peer's user is unknown, the peer has already disconnected.
+            // Skip a peer whose credentials cannot be read, because it has already disconnected.
             let Ok(credentials) = stream.peer_cred() else { continue };
-            // This waits for at most one grace period, so it does not hold up a shutdown.
+            // `admit` need not be cancelled at shutdown, because it waits for at most one eviction grace period.
             let Some(slot) = slots.admit(SlotOwner::User(credentials.uid())).await else {
                 count_rejection(
                     "full",

@@ -46,7 +46,8 @@ impl BrowserTls {
         Err(TlsError::OwnFile { path: cert.to_owned(), problem, source: None })
     }
 
-    /// Reads no file yet. Handshakes fail until [`Self::reload_if_renewed`] has succeeded.
+    /// Creates the configuration without reading the files. Handshakes fail until [`Self::reload_if_renewed`] has
+    /// succeeded.
     pub fn new(cert: &Path, key: &Path) -> Result<Self, TlsError> {
         let files = Arc::new(Files { cert: cert.to_owned(), key: key.to_owned(), loaded: ArcSwapOption::empty() });
         let builder = ServerConfig::builder_with_provider(provider());
@@ -116,7 +117,7 @@ mod tests {
 
     const HOST: &str = "secrets.example";
 
-    /// Returns a root's certificate, a chain below it with one intermediate, and the key.
+    /// Returns a root CA certificate, a server chain with one intermediate CA, and the server's key.
     fn issue(algorithm: &'static SignatureAlgorithm) -> (CertificateDer<'static>, String, String) {
         let authority = |name: &str| {
             let mut params = CertificateParams::default();

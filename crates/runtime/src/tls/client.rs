@@ -54,7 +54,7 @@ pub trait ServerCheck: Send + Sync {
     /// because its CA is not trusted. Then accept the server only if its key is known.
     ///
     /// # Errors
-    /// The reason for the log.
+    /// Returns the reason for the rejection, which is logged.
     fn check_server(&self, server: &PeerCertificate, expired: bool) -> Result<(), String>;
 }
 
@@ -65,9 +65,11 @@ pub enum Expect {
     AcceptedBy(Arc<dyn ServerCheck>),
     /// This node of this cluster, whatever its host name is.
     Node { cluster: ClusterId, node: NodeId },
-    /// Any control node of the cluster whose chain contains the CA with this fingerprint. This is for a client that has
-    /// a join token, but no CA certificate yet. The dialled host may be a relay, so its name counts only if the
-    /// certificate names no role. Other nodes have neither the role nor the names of a control node, so they cannot
+    /// Any control node of the cluster whose chain contains the CA with this fingerprint. Used by a node that has a
+    /// join token but no CA certificate yet.
+    ///
+    /// A control node is recognised by the role in its certificate, because the dialled host may be a relay. If the
+    /// certificate has no role, it must contain the dialled host name. Other nodes fail both checks, so they cannot
     /// obtain the token.
     Authority {
         cluster: ClusterId,
@@ -213,7 +215,7 @@ impl ClientTls {
 
         let stream = TcpStream::connect((to.host(), to.port())).await.map_err(tcp)?;
         stream.set_nodelay(true).map_err(tcp)?;
-        // Some sandboxes lack this option, and only slow links need it.
+        // Ignore errors: some sandboxes lack this option, and only slow links need it.
         let _ = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
 
         let name = ServerName::try_from(to.host().to_owned()).map_err(|error| handshake(io::Error::other(error)))?;
@@ -244,8 +246,8 @@ pub fn channel_over(stream: ClientTlsStream, to: &HostPort) -> Channel {
     endpoint(&to.to_string()).connect_with_connector_lazy(connector)
 }
 
-/// The connector decides where to connect. The URI only sets the `:authority` header. Its scheme is `http`, because we
-/// do TLS ourselves, not tonic.
+/// Builds a tonic endpoint whose URI only sets the `:authority` header. The scheme is `http`, because our own connector
+/// opens the connection and handles TLS.
 fn endpoint(authority: &str) -> Endpoint {
     let uri = Uri::builder().scheme("http").authority(authority).path_and_query("/").build().unwrap_or_default();
     Endpoint::from(uri)
@@ -351,7 +353,8 @@ impl ServerCertVerifier for Handshaker {
         // A `ServerCheck` may recognise a server by its key, in which case the certificate need not be valid.
         let mut expired = peer.is_expired(to_unix_millis(now));
         match verify_chain(now) {
-            // The chain is untrusted for a reason other than expiry. Treat it as expired, and let the check decide.
+            // The chain is untrusted for a reason other than expiry. Treat it as expired, and let the `ServerCheck`
+            // decide.
             Err(error)
                 if matches!(self.expect, Expect::AcceptedBy(_))
                     && (!has_expired(&error) || verify_chain(last_valid_time(&peer)).is_err()) =>
@@ -362,7 +365,7 @@ impl ServerCertVerifier for Handshaker {
                     _ => error,
                 })?;
             }
-            // The chain was valid until it expired. The check decides below.
+            // The chain's only flaw is that it has expired, so the `ServerCheck` decides below.
             Err(error) if has_expired(&error) && matches!(self.expect, Expect::AcceptedBy(_)) => {}
             checked => checked?,
         }

@@ -1,9 +1,9 @@
 //! Lets peers recognise a node after it has replaced its identity key.
 //!
-//! Each previous key signs the new one, and the node's certificates carry these signatures. A peer whose registry still
-//! has an old key, such as an edge that was offline, accepts the key that it endorses. A peer that knows the new key
-//! accepts no old one, because endorsements only point forward. None of this depends on the CA, whose key an old disk
-//! may hold.
+//! Each previous key signs the new key, and the node's certificates carry these signatures, called *endorsements*. A
+//! peer that still knows an old key, such as an edge that was offline, therefore accepts the new key. A peer that knows
+//! the new key rejects old keys, because a new key never endorses an old one. The CA is not involved, because its key
+//! could be taken from an old disk.
 
 use rcgen::CustomExtension;
 use x509_parser::{certificate::X509Certificate, der_parser::der::parse_der_octetstring};
@@ -11,14 +11,16 @@ use x509_parser::{certificate::X509Certificate, der_parser::der::parse_der_octet
 use super::{TlsError, TlsIdentity, is_signed_by_node, signature::sign_with};
 
 const LABEL: &[u8] = b"cinnabar node key endorsement v1\0";
-/// How many key replacements a peer may miss.
+/// The maximum number of endorsements in a certificate, and so the number of key replacements that a peer may miss.
 const COUNT_MAX: usize = 16;
-/// The signature of an 8,192-bit RSA key.
+/// The maximum size of one signature, enough for an 8,192-bit RSA key.
 const BYTES_MAX: usize = 1024;
-/// A random GUID under Microsoft's public GUID arc. The arc 2.25 needs numbers that Go's parser rejects.
+/// The OID of the certificate extension: a random GUID under Microsoft's public GUID arc. The standard arc 2.25 needs
+/// numbers that Go's parser rejects.
 const OID: &[u64] = &[1, 2, 840, 113_556, 1, 8000, 2554, 49_617, 23_108, 7731, 19_342, 41_230, 9_412_667, 5_120_983];
 
-/// Signatures over one public key. They prove nothing until [`Endorsements::link`] has verified one.
+/// Signatures of a node's previous keys over its current key. They are untrusted until [`Endorsements::link`] has
+/// verified one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Endorsements(Vec<Vec<u8>>);
 

@@ -56,8 +56,8 @@ impl CertifiedRole {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerCertificate {
     pub identity: PeerIdentity,
-    /// The role for which the CA certified the node. A consumer has none. For a node without a role, only the registry
-    /// decides. If the registry does not know the node either, any role is accepted.
+    /// The role for which the CA certified the node. `None` for a consumer. If a node's certificate has no role, the
+    /// node registry decides, and a node that is not in the registry may act in any role.
     pub role: Option<CertifiedRole>,
     /// The public key as DER `SubjectPublicKeyInfo` (RFC 5280, section 4.1.2.7). The node registry compares it.
     pub public_key: Vec<u8>,
@@ -65,7 +65,8 @@ pub struct PeerCertificate {
     /// The DNS names and addresses in the certificate.
     pub names: Vec<String>,
     pub not_before: UnixMillis,
-    /// Zero if the registry vouches for the certificate but no trusted CA does: see [`super::Registered`].
+    /// The expiry time. It is zero, meaning expired, if the key is in the node registry but no trusted CA signed the
+    /// certificate: see [`super::Registered`].
     pub not_after: UnixMillis,
 }
 
@@ -165,7 +166,7 @@ impl PeerCertificate {
         Self::read(&super::first_certificate(path)?).map_err(std::io::Error::other)
     }
 
-    /// Reads a DER certificate. This proves nothing by itself: the handshake checks signature and validity.
+    /// Parses a DER certificate without verifying it. The TLS handshake checks its signature and validity.
     pub fn read(der: &[u8]) -> Result<Self, IdentityError> {
         let (rest, certificate) = X509Certificate::from_der(der).map_err(|_| IdentityError::NotX509)?;
         if !rest.is_empty() {

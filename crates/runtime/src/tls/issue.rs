@@ -36,7 +36,7 @@ pub struct Validity {
 
 /// The lifetime of a cluster's CA. Nodes do not check it: they trust the CA's key until an operator rotates it.
 pub const AUTHORITY_LIFETIME: Duration = Duration::from_secs(30 * 365 * 86_400);
-/// 2020-01-01.
+/// The date to which CA certificates are backdated: 2020-01-01.
 const AUTHORITY_NOT_BEFORE: UnixMillis = UnixMillis::new(1_577_836_800_000);
 /// Certificates are backdated by up to this much, to tolerate clock skew.
 const BACKDATED_MAX: Duration = Duration::from_secs(3600);
@@ -279,7 +279,7 @@ mod tests {
         Validity { not_before: UnixMillis::new(1_800_000_000_000), not_after: UnixMillis::new(1_800_086_400_000) };
 
     #[test]
-    fn reopened_issuer_signs_as_the_same_ca() {
+    fn reloaded_ca_issues_certificates_as_the_same_authority() {
         let (created, key) = Issuer::create("a CA", VALIDITY).unwrap();
         let opened = Issuer::open(created.certificate(), &key).unwrap();
         assert_eq!(opened.fingerprint(), created.fingerprint());
@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn issuer_rejects_mismatched_key_or_invalid_ca() {
+    fn loading_a_ca_rejects_mismatched_key_or_invalid_certificate() {
         let (one, key) = Issuer::create("one", VALIDITY).unwrap();
         let (other, _) = Issuer::create("two", VALIDITY).unwrap();
 

@@ -57,7 +57,7 @@ impl TlsError {
 #[derive(Clone)]
 pub struct TlsIdentity {
     pub files: TlsFiles,
-    /// PEM, shared by clones. After a key replacement it contains several keys, newest first.
+    /// The private key in PEM form, shared by clones. After a key replacement it contains several keys, newest first.
     key: Arc<ArcSwapOption<Zeroizing<Vec<u8>>>>,
 }
 
@@ -67,12 +67,12 @@ impl TlsIdentity {
         Self { files, key: Arc::new(ArcSwapOption::from_pointee(Zeroizing::new(pem.to_vec()))) }
     }
 
-    /// Takes effect when a certificate is next loaded.
+    /// Replaces the private key. The new key takes effect when a certificate is next loaded.
     pub fn set_key(&self, pem: &[u8]) {
         self.key.store(Some(Arc::new(Zeroizing::new(pem.to_vec()))));
     }
 
-    /// Returns at least one key.
+    /// Parses the private keys, newest first. Fails if there is none.
     pub(super) fn load_keys(&self) -> Result<Vec<Arc<dyn SigningKey>>, TlsError> {
         let pem = self.expose_key()?;
         let path = &self.files.key;
@@ -119,7 +119,7 @@ pub(super) fn load_own(identity: &TlsIdentity) -> Result<OwnCertificate, TlsErro
     let certificate =
         PeerCertificate::read(&chain[0]).map_err(|source| TlsError::Identity { path: files.cert.clone(), source })?;
 
-    // During a key replacement, the certificate may still be for the previous key.
+    // Try every key, because during a key replacement the certificate may still be for the previous one.
     let key = identity
         .load_keys()?
         .into_iter()
@@ -131,15 +131,15 @@ pub(super) fn load_own(identity: &TlsIdentity) -> Result<OwnCertificate, TlsErro
     Ok(OwnCertificate { key: Arc::new(key), certificate })
 }
 
-/// An edge's listeners present the certificate in this file. It is for server authentication only, and outlasts a
-/// control plane outage.
+/// Returns the path of the certificate that an edge's listeners present. That certificate is for server authentication
+/// only, and stays valid through a control plane outage.
 pub fn serving_certificate_path(files: &TlsFiles) -> PathBuf {
     files.cert.with_added_extension("serving")
 }
 
 impl TlsFiles {
-    /// Returns the serving certificate as DER, if it was issued together with `own`. An older release renews only the
-    /// node certificate.
+    /// Returns the serving certificate as DER, if it was issued together with the node certificate `own`. It can be
+    /// stale, because an older release renews only the node certificate.
     pub fn read_serving_certificate(&self, own: &PeerCertificate) -> Option<Vec<u8>> {
         let der = super::first_certificate(&serving_certificate_path(self)).ok()?;
         let serving = PeerCertificate::read(&der).ok()?;
@@ -180,7 +180,7 @@ pub(super) fn load_roots(path: &Path) -> Result<Arc<RootCertStore>, TlsError> {
     build_root_store(load_certificates(path)?, path)
 }
 
-/// `path` appears only in errors.
+/// Builds a trust store from CA certificates. `path` is used only in error messages.
 pub(super) fn build_root_store(
     authorities: Vec<CertificateDer<'_>>,
     path: &Path,

@@ -46,8 +46,8 @@ pub trait Registered: Send + Sync {
 /// A client that has connected with a certificate.
 pub(crate) struct VerifiedClient {
     pub(crate) certificate: PeerCertificate,
-    /// Cancelled when the CA behind the certificate is no longer trusted. `None` if the registry vouches for the client
-    /// instead.
+    /// Cancelled when the CA that signed the certificate is no longer trusted. `None` if the client was accepted
+    /// because its key is in the node registry.
     pub(crate) distrusted: Option<CancellationToken>,
 }
 
@@ -132,7 +132,7 @@ impl ServerTls {
         let peer = PeerCertificate::read(end_entity).map_err(|error| Error::Other(OtherError(Arc::new(error))))?;
         let material = self.current.material.load();
 
-        // Expiry is checked on each call. Only the issuer matters here.
+        // Find the CA that signed the certificate. Ignore expiry here, because each call checks it.
         let at = last_valid_time(&peer);
         let vouches =
             |authority: &&Authority| authority.verifier.verify_client_cert(end_entity, intermediates, at).is_ok();
@@ -169,10 +169,10 @@ impl fmt::Debug for ServerTls {
     }
 }
 
-/// The content of one set of files.
+/// The loaded certificate, key and CAs. A reload replaces them together.
 struct Material {
     own: material::OwnCertificate,
-    /// Trusts all authorities.
+    /// Accepts client certificates from any of the trusted CAs.
     verifier: Arc<dyn ClientCertVerifier>,
     /// Each authority with its own verifier. The one that issues new certificates comes first.
     authorities: Vec<Authority>,
@@ -200,7 +200,7 @@ impl Material {
             let roots = material::build_root_store(vec![certificate.clone()], &files.ca)?;
             let Some(fingerprint) = authority_fingerprint(&certificate) else { continue };
             if authorities.iter().all(|known| known.fingerprint != fingerprint) {
-                // Reuse the token of a CA that was already trusted, because open connections hold it.
+                // Reuse the cancellation token of a CA that was already trusted, because open connections wait on it.
                 let known = before.iter().find(|known| known.fingerprint == fingerprint);
                 let distrusted = known.map_or_else(CancellationToken::new, |known| known.distrusted.clone());
                 authorities.push(Authority { fingerprint, verifier: verifier(roots)?, distrusted });
@@ -223,7 +223,8 @@ struct Handshaker {
 }
 
 impl Handshaker {
-    /// True if the registry vouches for a node of this cluster. The handshake proves that the node holds the key.
+    /// Whether the peer is a node of this cluster whose key is in the registry. The handshake proves that it holds the
+    /// key.
     fn is_in_registry(&self, peer: &PeerCertificate, material: &Material) -> bool {
         peer.identity.node().is_some()
             && peer.identity.cluster() == material.own.certificate.identity.cluster()

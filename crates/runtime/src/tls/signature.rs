@@ -12,7 +12,7 @@ use x509_parser::prelude::{FromDer, SubjectPublicKeyInfo};
 
 use super::{TlsError, TlsIdentity, material::load_own, provider};
 
-/// Nodes generate P-256 keys. The other schemes are for keys that an operator provides.
+/// The supported signature schemes. Nodes generate P-256 keys; the others are for keys that an operator provides.
 const SCHEMES: [SignatureScheme; 4] = [
     SignatureScheme::ECDSA_NISTP256_SHA256,
     SignatureScheme::ED25519,

@@ -114,7 +114,7 @@ async fn tls_nodes_authenticate_each_other() {
 }
 
 #[tokio::test]
-async fn tls_client_without_certificate_needs_optional_mode() {
+async fn tls_client_without_certificate_connects_when_certificates_are_optional() {
     let (_keep, pki) = pki(CLUSTER);
     let files = pki.node(node(1)).unwrap();
     let client = ClientTls::without_certificate(&pki.ca(), Expect::Host { cluster: None }).unwrap();
@@ -178,7 +178,7 @@ async fn tls_both_sides_reject_another_ca_and_another_cluster() {
         "{error}"
     );
 
-    // Both CAs are trusted, but the cluster is another one.
+    // Both CAs are trusted, but the peer belongs to another cluster.
     let both = both_cas(&ours, &theirs);
     let client = ClientTls::load(&TlsFiles { ca: both.clone(), ..their_files.clone() }, expect_nodes(&[1])).unwrap();
     let trusting = server(&TlsFiles { ca: both.clone(), ..our_files.clone() }, required);
@@ -209,7 +209,7 @@ async fn tls_reload_takes_effect_at_the_next_handshake() {
     client.reload(&pki.node(node(102)).unwrap()).unwrap();
     assert_eq!(handshake(&server, &client, "localhost").await.unwrap().unwrap().node(), Some(node(102)));
 
-    // A bad file changes nothing.
+    // A failed reload keeps the current certificate.
     let bad = TlsFiles { cert: PathBuf::from("nowhere.pem"), ..pki.node(node(3)).unwrap() };
     assert_eq!(server.reload(&bad).unwrap_err().to_string(), "cannot read the certificates in nowhere.pem");
     assert_eq!(server.own_certificate().identity.node(), Some(node(2)));
@@ -224,7 +224,7 @@ fn expired_pki() -> (TempDir, TestPki) {
 }
 
 #[tokio::test]
-async fn tls_expired_server_is_accepted_only_by_server_check() {
+async fn tls_expired_server_certificate_needs_an_explicit_opt_in() {
     let (_keep, pki) = expired_pki();
     let files = pki.node(node(1)).unwrap();
     let server = server(&files, ClientCertificates::Optional);
@@ -252,7 +252,7 @@ async fn tls_expired_server_is_accepted_only_by_server_check() {
 }
 
 #[tokio::test]
-async fn tls_accepts_expired_node_but_not_expired_consumer() {
+async fn tls_accepts_expired_client_certificates_only_from_nodes() {
     let (_keep, old) = expired_pki();
     let ca = old.ca();
     let client = ClientTls::load(&old.node(node(101)).unwrap(), expect_nodes(&[1])).unwrap();

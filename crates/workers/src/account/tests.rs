@@ -1,5 +1,5 @@
-//! A version is written `ID` or `ID>WORKER`, if it calls that worker. A worker is its name and its versions, the
-//! deployed one first.
+//! In these tests, a version is written `ID`, or `ID>WORKER` if it calls that worker. A worker's versions are listed
+//! with the deployed one first.
 
 use super::*;
 use crate::plan::BindingPlan;
@@ -41,14 +41,14 @@ fn with_shares(mut plan: WorkerPlan, shares: &[(&str, u16)]) -> WorkerPlan {
     plan
 }
 
-/// The main version, then the others.
+/// Lists a program's versions, with the main version first.
 fn describe(program: &Program) -> String {
     let others = program.members.keys().filter(|service| **service != program.main);
     [&program.main].into_iter().chain(others).map(Service::to_string).collect::<Vec<_>>().join(" ")
 }
 
-/// Starts programs until nothing changes, and returns them. A version whose id begins with `bad` fails, and so does
-/// `web.1` with `api.thin`.
+/// Starts programs until nothing changes, and returns them. A start fails if the version's id begins with `bad`, or if
+/// `web.1` calls `api.thin`.
 fn start_until_stable(account: &mut Account) -> Vec<String> {
     let mut tried = Vec::new();
     let mut failed = Vec::new();
@@ -114,7 +114,7 @@ fn running_version_stays_until_replacement_listens() {
 }
 
 #[test]
-fn fallback_is_newest_version_that_starts() {
+fn failed_deploy_falls_back_to_newest_version_that_starts() {
     let mut account = Account::default();
     assert_eq!(deploy(&mut account, &[worker("a", &["bad2", "bad1", "2", "1"])]), ["a.bad2", "a.bad1", "a.2"]);
 
@@ -123,7 +123,7 @@ fn fallback_is_newest_version_that_starts() {
 }
 
 #[test]
-fn version_with_small_share_does_not_become_fallback() {
+fn version_with_small_traffic_share_does_not_become_fallback() {
     let mut account = Account::default();
     deploy(&mut account, &[with_shares(worker("a", &["2", "1"]), &[("2", 100), ("1", 9_900)])]);
     assert_eq!(list_running(&account), ["a.1", "a.2"]);
@@ -133,7 +133,7 @@ fn version_with_small_share_does_not_become_fallback() {
 }
 
 #[test]
-fn callers_start_after_callees_and_follow_their_leads() {
+fn worker_restarts_after_a_worker_that_it_calls_is_updated() {
     let mut account = Account::default();
     let plans =
         |c: &[&str]| [worker("a", &["1>b>a"]), worker("b", &["1>c>missing"]), worker("c", c), worker("d", &["1"])];
@@ -145,7 +145,7 @@ fn callers_start_after_callees_and_follow_their_leads() {
 }
 
 #[test]
-fn cyclic_bindings_start_and_release_replaced_versions() {
+fn workers_that_call_each_other_all_switch_to_a_new_version() {
     let mut account = Account::default();
     let plans = |a: &str| [worker("a", &[a]), worker("b", &["1>c>a"]), worker("c", &["1>a>b"])];
 
@@ -157,7 +157,7 @@ fn cyclic_bindings_start_and_release_replaced_versions() {
 }
 
 #[test]
-fn caller_that_fails_with_new_callee_keeps_old_one() {
+fn worker_keeps_old_dependency_when_it_fails_to_start_with_the_new_one() {
     let mut account = Account::default();
     let plans = |api: &[&str], top: &str| [worker("api", api), worker("web", &["1>api"]), worker("top", &[top])];
     deploy(&mut account, &plans(&["1"], "1>web"));
@@ -171,7 +171,7 @@ fn caller_that_fails_with_new_callee_keeps_old_one() {
 }
 
 #[test]
-fn withdrawn_secret_stops_version_everywhere_without_fallback() {
+fn withdrawing_a_secret_stops_every_copy_of_the_version_that_holds_it() {
     let mut account = Account::default();
     let plans = |api: &[&str], withdrawn| [with_secret(worker("api", api), withdrawn), worker("web", &["1>api"])];
     deploy(&mut account, &plans(&["2", "1"], false));

@@ -1,4 +1,4 @@
-//! The bodies that pass through the front.
+//! The request and response bodies that pass through the reverse proxy.
 
 use std::{
     pin::Pin,
@@ -28,7 +28,7 @@ pub(super) struct Upload {
     clock: Arc<dyn Clock>,
 }
 
-/// The body of a response. It holds its target, which keeps a retired process alive until the last byte.
+/// A response body that keeps the worker's process alive until the last byte, even if the process has been replaced.
 pub(super) struct Download {
     pub(super) body: Incoming,
     pub(super) _target: Target,

@@ -9,9 +9,10 @@ use hyper::{
     http::uri::Authority,
 };
 
-/// `workerd` takes `request.cf` from this header. Without it, it would put the front's process and user id there.
+/// The header from which `workerd` takes `request.cf`. It is always set, because `workerd` would otherwise expose the
+/// runner's pid and uid to scripts.
 pub(crate) const CF_HEADER: &str = "cinnabar-cf";
-/// Scripts read the caller's address here.
+/// The header that gives scripts the client's IP address.
 const CONNECTING_IP: HeaderName = HeaderName::from_static("cf-connecting-ip");
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 /// `workerd` uses this header as the scheme of `request.url`.
@@ -34,7 +35,8 @@ pub(super) struct Address {
     pub(super) path: String,
     /// The host with its port.
     authority: HeaderValue,
-    /// The path with its query. The client sends only these, and connects to the same socket for every authority.
+    /// The path and query to request from the worker. The URI's host is irrelevant, because the connection goes to a
+    /// UNIX socket.
     uri: Uri,
 }
 
@@ -97,7 +99,7 @@ pub(super) fn remove_hop_headers(headers: &mut HeaderMap) {
     }
 }
 
-/// The nearest proxy writes the last entry of a list.
+/// Returns the last entry of a comma-separated header, which is the one that the nearest proxy wrote.
 fn read_last_entry(headers: &HeaderMap, name: HeaderName) -> Option<&str> {
     Some(headers.get_all(name).iter().next_back()?.to_str().ok()?.rsplit(',').next()?.trim())
 }
@@ -115,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn worker_sees_normalised_routing_address() {
+    fn worker_sees_the_normalised_host_and_path_used_for_routing() {
         let seen = |target, hosts: &[&str]| {
             let request = rewrite("::1", target, &hosts.iter().map(|host| ("host", *host)).collect::<Vec<_>>())?;
             Some(format!("{}{}", request.headers()["host"].to_str().unwrap(), request.uri().path_and_query().unwrap()))
@@ -153,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn hop_by_hop_removal_keeps_the_fronts_headers() {
+    fn connection_header_cannot_remove_headers_that_the_proxy_sets() {
         let headers = [
             ("host", "a"),
             ("connection", "X-Hop, host, cinnabar-cf"),

@@ -1,4 +1,4 @@
-//! The connections from the front to one process.
+//! The connections from the reverse proxy to one `workerd` process.
 
 use std::{
     path::Path,
@@ -23,13 +23,14 @@ use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
 use super::bodies::Upload;
 use crate::process::{PROBE_SOCKET, WORKER_SOCKET};
 
-/// `workerd` closes idle connections after 5 s. A request that races with that close would fail.
+/// How long an idle connection stays in the pool. `workerd` closes it after 5 s, and a request that raced with that
+/// close would fail.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
-/// `workerd` closes a connection if the worker has left much of a body unread. So a connection is reused only after
-/// bodies up to this size.
+/// The largest request body after which a connection is reused. `workerd` closes a connection if the worker leaves much
+/// of a body unread.
 const REUSE_BYTES_MAX: u64 = 16 << 10;
 
-/// A listening version. Its process keeps running as long as a clone exists.
+/// A handle for sending requests to one version's process. The process keeps running as long as a clone exists.
 #[derive(Clone)]
 pub(crate) struct Target(Arc<Clients>);
 
@@ -55,7 +56,7 @@ struct Counts {
 }
 
 impl Target {
-    /// The process has its sockets in `dir`.
+    /// Creates the clients for a process whose sockets are in `dir`.
     pub(crate) fn connect(version: &str, dir: &Path) -> (Self, Traffic) {
         let socket = dir.join(WORKER_SOCKET);
         let probes = socket_client(&dir.join(PROBE_SOCKET), None);

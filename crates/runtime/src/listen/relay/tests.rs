@@ -16,7 +16,7 @@ fn server_node_id(stream: &ClientTlsStream) -> u64 {
 }
 
 #[tokio::test]
-async fn relay_loop_tunnels_once_and_terminates_only_feed_tls() {
+async fn tunnel_reaches_control_node_despite_relay_loop() {
     let dir = tempfile::tempdir().unwrap();
     let pki =
         TestPki::ensure(dir.path(), ClusterId::from_bytes([1; 16]), seams::Clock::wall(&RealClock::new())).unwrap();
@@ -58,7 +58,7 @@ async fn relay_loop_tunnels_once_and_terminates_only_feed_tls() {
 }
 
 #[tokio::test]
-async fn nodes_only_tunnel_opens_only_if_the_server_enforces_the_restriction() {
+async fn nodes_only_tunnel_requires_a_server_that_enforces_the_restriction() {
     let dir = tempfile::tempdir().unwrap();
     let pki =
         TestPki::ensure(dir.path(), ClusterId::from_bytes([1; 16]), seams::Clock::wall(&RealClock::new())).unwrap();
