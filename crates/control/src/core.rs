@@ -39,7 +39,7 @@ pub(crate) struct Core {
     pub(crate) audit: Audit,
     /// Connections to other control nodes.
     pub(crate) transport: Transport,
-    /// Cancelled when the node starts serving the public API.
+    /// Signals, by being cancelled, that the node has started serving the public API.
     pub(crate) opened: CancellationToken,
     pub(crate) ring: Arc<KeyRing>,
     pub(crate) node_keys: keeper::NodeKeys,
@@ -64,11 +64,11 @@ pub(crate) struct Core {
     pub(crate) entropy: Arc<dyn Entropy>,
     pub(crate) tasks: Arc<TokioSpawn>,
     pub(crate) jobs: Jobs,
-    /// Each change in progress holds a permit. When none is left, the next change is rejected with `busy`.
+    /// Limits concurrent writes. When no permit is left, the next write is rejected with `busy`.
     pub(crate) changes: Arc<Semaphore>,
     pub(crate) limits: RateLimits,
     pub(crate) sorted: SortCache,
-    /// Below feature level 8, the edit of scopes in progress holds the only permit.
+    /// Has one permit, which serializes edits of secrets' scopes below feature level 8.
     pub(crate) scope_edits: Semaphore,
     /// Each large upload in progress holds a permit.
     pub(crate) uploads: Arc<Semaphore>,
@@ -115,8 +115,8 @@ impl Core {
         }
     }
 
-    /// Returns the node of this cluster that a connection's certificate names. The certificate may have expired, and
-    /// the registry may have another key.
+    /// Returns the node id in a connection's certificate, if the certificate is for this cluster. Checks neither the
+    /// certificate's expiry nor whether its key matches the registry.
     pub(crate) fn certified_node<'a>(&self, peer: Option<&'a Peer>) -> Option<(NodeId, &'a PeerCertificate)> {
         let certificate = peer?.certificate().filter(|certificate| certificate.identity.cluster() == self.cluster)?;
         Some((certificate.identity.node()?, certificate))
@@ -150,7 +150,7 @@ impl Core {
         self.jobs.only_while(move || core.is_leader())
     }
 
-    /// Sleeps, and returns false as soon as the node stops.
+    /// Sleeps for `duration`. Returns false early if the node is shutting down.
     pub(crate) async fn pause(&self, duration: Duration) -> bool {
         timeout(&*self.clock, duration, self.tasks.token().cancelled()).await.is_none()
     }

@@ -80,7 +80,7 @@ impl From<ApiError> for tonic::Status {
 
 /// Converts a rejection by `apply`.
 pub(crate) fn from_rejection(rejection: Rejection) -> ApiError {
-    // Below feature level 8, the log returns a fixed message instead of a reason.
+    // Derive the reason from the message, because below feature level 8 `apply` returns only a fixed message.
     let rejection = rejection.with_reason();
     let kind = match rejection.kind {
         RejectionKind::NotFound => ErrorKind::NotFound,
@@ -136,8 +136,8 @@ pub(crate) fn not_read(error: ReadError) -> ApiError {
     }
 }
 
-/// Converts an error of sealing or opening a value. The log gets the details of the key hierarchy, and the caller does
-/// not.
+/// Converts an error from sealing or opening a value. Details of the key hierarchy are logged, but hidden from the
+/// caller.
 pub(crate) fn not_sealed(error: SealError) -> ApiError {
     match error {
         SealError::KeyUnavailable { .. } => ApiError::new(
@@ -190,9 +190,10 @@ mod tests {
 
     use super::*;
 
-    /// The page's diff also shows reviewers whether a released reason was changed.
+    /// Keeps the manual's list of error reasons current. Its diff also shows reviewers if a released reason was
+    /// changed.
     #[test]
-    fn reasons_page_matches_reason_tables() {
+    fn documented_error_reasons_match_the_code() {
         let list = |arguments: &[&str]| arguments.iter().map(|name| format!("`{name}`")).collect::<Vec<_>>().join(", ");
         let mut page = String::from(
             "# Reasons\n\nAn [error](errors.md#reasons) may include one of these reasons. This page is generated \

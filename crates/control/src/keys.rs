@@ -44,12 +44,12 @@ pub(crate) struct SealingKey {
     id: DekId,
     epoch: KekEpoch,
     wrapped: Vec<u8>,
-    /// The command must carry the data key if it is a new one.
+    /// Set if the data key was newly generated. The command must then include it.
     pub(crate) new_dek: Option<NewDek>,
 }
 
 impl SealingKey {
-    /// Chooses the key for the domain of a store that exists.
+    /// Chooses the data key for an existing store's key domain.
     pub(crate) fn for_store(
         core: &Core,
         state: &State,
@@ -69,7 +69,7 @@ impl SealingKey {
         domain: &KeyDomain,
         uses: usize,
     ) -> Result<Self, ApiError> {
-        // This also opens an epoch that has only just arrived.
+        // `active_epoch` also loads the KEK into the key ring if the epoch was only just created.
         let epoch = active_epoch(core, state, domain)?;
         match state.sealing_dek(account, domain, now(core, state))? {
             SealingDek::Use(dek) if Self::has_uses_left(state, &dek, uses)? => Self::from_record(&dek, domain),
@@ -156,7 +156,7 @@ pub(crate) fn active_epoch(core: &Core, state: &State, domain: &KeyDomain) -> Re
     Ok(active.n)
 }
 
-/// A node that holds only older epochs counts as locked, as in `/readyz`.
+/// Whether this node is locked. As in `/readyz`, that includes a node that holds only older key epochs.
 pub(crate) fn is_locked(core: &Core) -> bool {
     core.ring.is_locked() || lacks_active_epoch(core)
 }
@@ -301,7 +301,7 @@ impl Handover for Envelopes {
     }
 }
 
-/// Decrypts a value. Unless it is a plain variable's, no response may contain it.
+/// Decrypts a value. The plaintext must never appear in a response, unless it belongs to a plain variable.
 pub(crate) fn open_value(
     core: &Core,
     state: &State,
@@ -393,7 +393,8 @@ pub(crate) async fn make_next_epoch(
     run_blocking(generate).await?.map_err(not_sealed)
 }
 
-/// Runs work off the async threads. An envelope takes a tenth of a millisecond, and there can be thousands of them.
+/// Runs work on a blocking thread. For example, sealing an envelope takes a tenth of a millisecond, and there can be
+/// thousands of them.
 pub(crate) async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, ApiError> {
     tokio::task::spawn_blocking(work)
         .await
@@ -408,7 +409,7 @@ pub(crate) const fn stored_recipient(recipient: seal::Recipient) -> EnvelopeHold
     }
 }
 
-/// Returns the time for this node's pre-checks, which `apply` repeats using log time.
+/// Returns the current time for checks made before a command is proposed. `apply` repeats those checks using log time.
 pub(crate) fn now(core: &Core, state: &State) -> UnixMillis {
     core.consensus.time().max(state.last_time())
 }

@@ -19,12 +19,11 @@
 //!    must authenticate the caller and check that permission; a test tries every call with every role. `apply` checks
 //!    permissions again for each command.
 //! 3. Metadata reads use the latest state or return `unavailable`. A node without a quorum never returns "not found".
-//! 4. An accepted change runs in a separate task, so a client disconnect cannot cancel it between proposal and
-//!    response.
+//! 4. An accepted write runs in a separate task, so a client disconnect cannot cancel it between proposal and response.
 //! 5. Callers need a token or a node certificate. The exceptions are health checks, the OpenAPI description, and
 //!    enrolment, which has its own checks.
 //!
-//! **Failure**: [`Control::start`] returns a [`ControlError`] for a fatal startup error. If the voter stops later,
+//! **Failure**: [`Control::start`] returns a [`ControlError`] for a fatal startup error. If Raft stops later,
 //! [`Control::stopped`], the readiness checks and the log report it.
 
 mod api;

@@ -80,7 +80,7 @@ async fn heavy_audit_paging_has_no_empty_page_between_distant_events() {
 
     for page in 1..=3 {
         let events = rest.get(&format!("{account}/audit_logs?action.type=create&per_page=2&page={page}")).await;
-        // Account, store, secrets, consumer, binding and the last store make three full pages.
+        // The six events (account, store, secrets, consumer, binding and the last store) fill three pages of two.
         assert_eq!(events.result().as_array().unwrap().len(), 2, "page {page}: {events:?}");
     }
     assert_eq!(
@@ -101,6 +101,6 @@ async fn heavy_audit_paging_has_no_empty_page_between_distant_events() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn heavy_departures_from_12_000_edges_share_one_epoch() {
+async fn heavy_edges_leaving_fleet_of_12_000_cause_one_key_rotation() {
     share_one_epoch(12_000).await;
 }

@@ -34,7 +34,7 @@ use crate::{
 
 /// Client-streaming calls, which have no body timeout. They detect an idle caller themselves.
 const STREAMS: [&str; 2] = ["/cinnabar.internal.v1.Feed/Subscribe", "/cinnabar.internal.v1.Raft/Append"];
-/// A browser makes these calls before it has a credential.
+/// The sign-in calls, which a browser makes before it has a credential.
 const SIGN_IN: [&str; 3] =
     ["/cinnabar.v1.Sessions/Start", "/cinnabar.v1.Logins/Describe", "/cinnabar.v1.Logins/Create"];
 /// The internal services that edges call. A relay with `nodes_only` exposes nothing else.
@@ -76,7 +76,7 @@ impl CallingNode {
     }
 }
 
-/// Marks a request whose unknown token was over the rate limit. Services that need no token ignore this.
+/// Marks a request that exceeded the rate limit for unknown tokens. Services that need no token ignore the marker.
 #[derive(Clone)]
 struct OverLimit(ApiError);
 
@@ -88,7 +88,7 @@ pub(crate) fn guard_routes(core: &Arc<Core>, access: Access, routes: Router) -> 
 async fn admit(State((core, access)): State<(Arc<Core>, Access)>, request: Request, next: Next) -> Response {
     let (mut head, body) = request.into_parts();
     if head.extensions.get().is_some_and(Peer::is_nodes_only) && !is_node_call(head.uri.path()) {
-        // gRPC clients read this as PERMISSION_DENIED.
+        // gRPC clients map HTTP 403 to PERMISSION_DENIED.
         return http::StatusCode::FORBIDDEN.into_response();
     }
 
@@ -104,8 +104,8 @@ async fn admit(State((core, access)): State<(Arc<Core>, Access)>, request: Reque
         }
     }
 
-    // Set the body timeout. The route decides this, because the caller chooses the content type and gRPC services
-    // accept any.
+    // Set the body timeout. Exemptions depend on the route rather than the content type, because a caller can send any
+    // content type to a gRPC service.
     let has_own_timeout = matches!(access, Access::Rest) || STREAMS.contains(&head.uri.path());
     let body = if has_own_timeout { body } else { with_body_timeout(&core, body) };
 
@@ -117,7 +117,8 @@ fn is_node_call(path: &str) -> bool {
     call.is_some_and(|(service, method)| NODE_SERVICES.contains(&service) && (service, method) != ("Enrol", "Recover"))
 }
 
-/// The fast path for nearly all calls. It combines steps 1 and 2, so that the token is hashed and looked up only once.
+/// Returns the parsed call if this node already knows the caller. Nearly all calls take this fast path, which hashes
+/// and looks up the token only once.
 fn read_call_of_known_caller(core: &Core, access: Access, head: &Parts) -> Option<Call> {
     if !matches!(access, Access::Callers) || !core.is_open() {
         return None;
@@ -130,8 +131,8 @@ fn read_call_of_known_caller(core: &Core, access: Access, head: &Parts) -> Optio
     Caller::identify(&core.consensus.local_state(), &call, core.now()).is_ok().then_some(call)
 }
 
-/// An unknown token may have just been created on another node, and is then valid here too. Rate limits bound how often
-/// this node catches up for one. A caller over the limit gets a retry delay.
+/// Catches up with the cluster if the request's token is unknown, because another node may have just created the token.
+/// Catching up is rate limited, and a caller over the limit gets a retry delay.
 ///
 /// An expired token takes the same path as an unknown one, so that response time does not distinguish them.
 async fn catch_up_for_unknown_token(core: &Core, access: Access, head: &Parts) -> Result<(), ApiError> {
@@ -159,7 +160,7 @@ async fn catch_up_for_unknown_token(core: &Core, access: Access, head: &Parts) -
         && (session.is_some() || matches!(token, Credential::Token(_)))
         && let Some(_permit) = core.limits.try_acquire_catch_up_permit()
     {
-        // On error, admission decides on whatever state this node has by then.
+        // If catching up fails, the token is checked against this node's local state.
         let _ = core.newest_state().await;
     }
 
@@ -220,7 +221,7 @@ pub(crate) fn check_caller(core: &Core, call: &Call, extensions: &Extensions) ->
     }
 
     let result = Caller::identify(&core.consensus.local_state(), call, core.now()).map(drop);
-    // Rejections of expired tokens are audited, because their owner is known. Unknown callers are not.
+    // Audit the rejection of an expired token, whose owner is known. Rejections of unknown callers are not audited.
     result.inspect_err(|error| audit::note_rejection(core, call, "door", error))
 }
 
@@ -267,7 +268,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn streams_lists_every_client_streaming_rpc() {
+    fn every_client_streaming_rpc_is_exempt_from_body_timeout() {
         let files = prost_types::FileDescriptorSet::decode(wire::DESCRIPTORS).unwrap().file;
         let mut client_streaming: Vec<_> = files
             .iter()

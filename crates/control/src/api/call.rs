@@ -19,8 +19,8 @@ pub(crate) const LABEL_BYTES_MAX: usize = 64;
 #[derive(Clone)]
 pub(crate) enum Credential {
     None,
-    /// A bearer token was sent, but cannot be parsed. This must not count as `None`: after a typo, the call would run
-    /// as the node whose certificate the connection has.
+    /// A bearer token was sent, but cannot be parsed. This is distinct from `None`, so that a call with a mistyped
+    /// token does not fall back to the connection's node certificate.
     Malformed,
     /// The hash of a bearer token.
     Token([u8; 32]),
@@ -33,7 +33,7 @@ pub(crate) enum Credential {
     },
 }
 
-/// A change that was sent with a request id. A retry is recognised by that id.
+/// A write request that has a request id, by which its retries are recognised.
 #[derive(Clone)]
 pub(crate) struct IdempotentRequest {
     pub(crate) id: RequestId,
@@ -53,27 +53,29 @@ pub(crate) struct Browser {
 pub(crate) struct Call {
     pub(crate) credential: Credential,
     pub(crate) browser: Option<Browser>,
-    /// The key for the rate limits on unauthenticated clients.
+    /// The client's IP address, by which unauthenticated clients are rate limited.
     pub(crate) address: Option<IpAddr>,
     /// The permission that the running operation requires. Until it is set, every permission check fails.
     pub(crate) need: Option<Need>,
-    /// Recorded in the audit log.
+    /// The caller's address and request label, which are recorded in the audit log.
     pub(crate) origin: Origin,
-    /// A request id that the front end found outside the message.
+    /// A request id that is not part of the message, such as one from REST's `Idempotency-Key` header.
     pub(crate) request_id: Option<RequestId>,
-    /// Set once a change runs under a request id.
+    /// The id and content of the request. Set when a write that has a request id is dispatched.
     pub(crate) sent: Option<IdempotentRequest>,
     /// When the caller stops waiting, on the monotonic clock. `None` if it set no timeout.
     pub(crate) deadline: Option<Duration>,
     /// Whether another control node forwarded this call.
     pub(crate) handed_over: bool,
-    /// Shared by clones of the call and its `Caller`.
+    /// The details that the operation records for the audit log. Shared by clones of the call and its `Caller`.
     pub(crate) trace: Arc<Mutex<Trace>>,
-    /// Whether this is known to be the first attempt. A response recorded under its id then belongs to another request.
+    /// Whether the request is known not to be a retry. If so, any response already recorded for its request id belongs
+    /// to a different request.
     pub(crate) first_try: bool,
-    /// The call moves cluster time back, so only the clocks decide whether its token has expired.
+    /// Whether the call resets cluster time. If so, token expiry is checked against the clock alone, because cluster
+    /// time may be wrongly ahead.
     pub(crate) resets_time: bool,
-    /// Attached to every command that this call proposes.
+    /// The modifiers, such as preconditions, that are attached to every command that this call proposes.
     pub(crate) modifiers: Vec<Modifier>,
 }
 
@@ -82,7 +84,8 @@ pub(crate) struct Call {
 pub(crate) struct Trace {
     /// The scope that the call targets, or that contains its target.
     pub(crate) reach: Option<GrantScope>,
-    /// The call became a command or was forwarded, so this node writes no audit note for it.
+    /// Whether the call was proposed as a command or forwarded. Either is audited separately, so this node writes no
+    /// audit note for the call.
     pub(crate) audited_elsewhere: bool,
 }
 
@@ -174,8 +177,8 @@ impl Call {
         self.trace.lock()
     }
 
-    /// Counts a change against its token's rate limit. A forwarded call was already counted by the node that received
-    /// it.
+    /// Counts a write against its token's rate limit. Skips a forwarded call, which the forwarding node has already
+    /// counted.
     pub(crate) fn count_change(&self, core: &Core) -> Result<(), ApiError> {
         match &self.credential {
             Credential::Token(token) if !self.handed_over => core.limits.count_write(token),
@@ -206,7 +209,7 @@ fn read_credential(core: &Core, headers: &HeaderMap, peer: Option<&Peer>) -> Cre
 
     let certificate =
         peer.and_then(Peer::certificate).filter(|certificate| certificate.identity.cluster() == core.cluster);
-    // Check this at each call, because a connection may outlive the certificate that opened it.
+    // Check expiry on every call, because a connection may outlive the certificate that opened it.
     if certificate.is_some_and(|certificate| certificate.is_expired(core.now())) {
         return Credential::Expired;
     }
@@ -219,8 +222,8 @@ fn read_credential(core: &Core, headers: &HeaderMap, peer: Option<&Peer>) -> Cre
     Credential::None
 }
 
-/// Returns `None` if no token was sent. The token is in the `authorization` header, or in `x-auth-key`. Older clients
-/// send the latter together with an e-mail address, which is ignored.
+/// Reads the token from the `authorization` or `x-auth-key` header, or returns `None` if none was sent. Older clients
+/// send `x-auth-key` together with an e-mail address, which is ignored.
 pub(crate) fn read_token(headers: &HeaderMap) -> Option<Credential> {
     let text = match headers.get(http::header::AUTHORIZATION) {
         Some(header) => read_bearer(header),

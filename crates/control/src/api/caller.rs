@@ -128,8 +128,9 @@ impl Caller {
         ApiError::new(ErrorKind::Unauthenticated, message)
     }
 
-    /// `lead` is how far cluster time is ahead of the clock. The error mentions a large lead, because an operator whose
-    /// token expired early cannot run `doctor` to find out.
+    /// Builds the error for an unknown or expired token. `lead` is how far cluster time is ahead of the clock. A large
+    /// lead makes tokens expire early, so the error mentions it: without a valid token, the operator cannot run
+    /// `doctor` to find out.
     fn reject_token(lead: Duration) -> ApiError {
         if lead < Duration::from_secs(60) {
             return Self::unknown();
@@ -156,7 +157,7 @@ impl Caller {
         self.principal
     }
 
-    /// Returns the owner under whom the caller's request ids are remembered.
+    /// Returns the token or node to which the caller's request ids are scoped.
     pub(crate) fn owner(&self) -> RequestOwner {
         match self.identity {
             CallerIdentity::Operator { token, .. } => RequestOwner::Token(token),
@@ -202,8 +203,8 @@ impl Caller {
         self.needs.ok_or_else(|| ApiError::new(ErrorKind::Internal, message))
     }
 
-    /// Denies the call unless the caller has the required permission in at least one scope. Lists then show only what
-    /// is within its reach.
+    /// Denies the call unless the caller has the required permission in at least one scope. List operations use this
+    /// check, and then return only the items within the caller's reach.
     pub(crate) fn require_somewhere(&self) -> Result<(), ApiError> {
         let right = self.needed_right()?;
         let is_relevant = |grant: &&Grant| self.may(right, grant.scope) || self.rights.has_role(right, grant.scope);
@@ -218,8 +219,8 @@ impl Caller {
         }
     }
 
-    /// Denies the call unless the caller has the required permission on `target`. For a change this only saves work,
-    /// because `apply` checks again. For a read it is the only check.
+    /// Denies the call unless the caller has the required permission on `target`. For a read, this is the only
+    /// permission check. A write is checked again by `apply`.
     pub(crate) fn require(&self, target: GrantScope) -> Result<(), ApiError> {
         self.require_right(self.needed_right()?, target)
     }
@@ -231,7 +232,7 @@ impl Caller {
             return Ok(());
         }
 
-        // The role would allow it, but the token is read-only.
+        // Give a more specific error if the role allows the call, but the token is read-only.
         if matches!(self.identity, CallerIdentity::Operator { .. }) && self.rights.has_role(right, target) {
             let what = right.name();
             let needed = right.permission().name();
@@ -283,9 +284,8 @@ impl Caller {
 }
 
 impl Core {
-    /// Identifies the caller and runs `find`. The local state is tried first, because everything in it is committed. If
-    /// that fails, the newest state decides, because this node may be behind. Without a quorum, the newest state is
-    /// unknown and the call fails.
+    /// Identifies the caller and runs `find`. The local state is tried first, because everything in it is committed. On
+    /// failure, both steps are retried on the newest state, because this node may be behind. The retry needs a quorum.
     ///
     /// The future is boxed, like all futures that operations await here. The compiler must prove that each operation's
     /// future is `Send`. Without a box it inspects all inner futures each time, and this crate takes 50% longer to
@@ -299,16 +299,16 @@ impl Core {
             require_credential(call)?;
             let find_in = |state: &State| find(state, &Caller::identify(state, call, self.now())?);
 
-            // `apply` checks the token again, but not the session. Only the newest state shows a sign-out on another
-            // node.
+            // Check a session against the newest state, to catch a sign-out on another node. `apply` would not catch
+            // it, because it checks only the token.
             if call.session().is_some() {
                 return find_in(&self.newest_state_for(call).await?);
             }
 
             match find_in(&self.consensus.local_state()) {
-                // The local state may be stale, so it may only reject requests that are invalid on any state. An
-                // unknown caller may exist by now. A known one may have been revoked, and must not learn from the error
-                // what this node holds.
+                // The local state may be stale, so retry on the newest state unless the request itself is invalid. An
+                // unknown token may have been created since. A known token may have been revoked, and the error must
+                // not tell its owner what exists.
                 Err(error) if !matches!(error.kind, ErrorKind::InvalidArgument | ErrorKind::TooLarge) => {
                     find_in(&self.newest_state_for(call).await?)
                 }
@@ -326,8 +326,7 @@ impl Core {
         })
     }
 
-    /// Runs `read` on the newest state, then drops the state. Holding a state keeps all records that later changes
-    /// replace in memory.
+    /// Runs `read` on the newest state, then drops the state, which would otherwise keep overwritten records in memory.
     pub(crate) fn read<'a, T: Send + 'a>(
         &'a self,
         call: &'a Call,
@@ -367,7 +366,7 @@ impl Core {
         Box::pin(async { self.consensus.linearizable().await.map_err(error::not_read) })
     }
 
-    /// Returns the newest state, but waits no longer than the caller does.
+    /// Returns the newest state, or fails when the caller's deadline passes.
     async fn newest_state_for(&self, call: &Call) -> Result<State, ApiError> {
         let message = "too few control nodes responded in time for a quorum, so nothing was changed";
         timeout(&*self.clock, call.time_left(self), self.newest_state())

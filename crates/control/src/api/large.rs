@@ -27,7 +27,7 @@ pub(crate) const UPLOADS_MAX: usize = 4;
 const PERMIT_TIMEOUT: Duration = Duration::from_secs(5);
 const GRPC_UPLOAD: &str = "/cinnabar.v1.Workers/Upload";
 
-/// Waits until a large body may be read. Keep the permit as long as the body.
+/// Waits for a permit to read a large body. Hold the permit for as long as the body is in memory.
 pub(crate) async fn acquire_upload_permit(core: &Core) -> Result<OwnedSemaphorePermit, ApiError> {
     let permit = timeout(&*core.clock, PERMIT_TIMEOUT, core.uploads.clone().acquire_owned()).await.and_then(Result::ok);
     let busy = "this node is busy with other uploads: try again in a moment";
@@ -41,8 +41,9 @@ fn may_deploy(core: &Core, call: &Call) -> bool {
         .is_ok()
 }
 
-/// Middleware for the Workers gRPC service, which accepts large messages. The account is inside the message, so
-/// permission to deploy anywhere is enough here. All other calls and callers get the default size limit.
+/// Middleware for the Workers gRPC service, which accepts large uploads. The target account is unknown until the
+/// message is read, so permission to deploy in any account is enough here. All other calls and callers get the default
+/// size limit.
 pub(crate) async fn limit_grpc(State(core): State<Arc<Core>>, request: Request, next: Next) -> Response {
     let is_allowed_upload = request.uri().path() == GRPC_UPLOAD
         && request.extensions().get::<Call>().is_some_and(|call| may_deploy(&core, call));

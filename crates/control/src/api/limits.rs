@@ -1,10 +1,10 @@
-//! Rate limits. Changes are limited per token. Unknown tokens are limited per source address, and in total.
+//! Rate limits. Writes are limited per token. Unknown tokens are limited per source address, and in total.
 //!
-//! Each limit is a leaky bucket (GCRA, from the library `governor`) in this node's memory alone, so a rejection touches
-//! neither the log nor another node. The library's own tables grow without bound, so the table is ours ([`Buckets`]).
+//! Each limit is a leaky bucket (GCRA, from the library `governor`) in this node's memory, so a rejection touches
+//! neither the log nor another node. [`Buckets`] replaces the library's own tables, which grow without bound.
 //!
 //! **Invariants**
-//! 1. A token that this node knows is never rejected because of unknown tokens, whoever sends those.
+//! 1. Requests with unknown tokens never cause a request with a known token to be rejected.
 //! 2. The tables are bounded. A full table evicts the half of its keys that have used the least of their limit. The
 //!    total limit for all addresses still holds then.
 //! 3. Every rejection includes a retry delay.
@@ -31,7 +31,8 @@ use wire::ErrorKind;
 
 use crate::error::ApiError;
 
-/// The maximum number of tracked tokens, at 64 bytes each. Fewer tokens than this write within the same few seconds.
+/// The maximum number of tracked tokens, at 64 bytes each. It exceeds the number of tokens that write within any few
+/// seconds.
 const TOKENS_MAX: usize = 16_384;
 /// The maximum number of tracked addresses that sent unknown tokens.
 const ADDRESSES_MAX: usize = 16_384;
@@ -48,7 +49,8 @@ pub(crate) struct RateLimits {
 
 /// The maximum number of concurrent leader queries on behalf of callers with unknown tokens.
 const CATCH_UPS_MAX: usize = 64;
-/// Anybody can use up a fetch, so the next one must come well within a reader's default timeout.
+/// How often unknown signing keys may trigger a fetch of an issuer's keys. Any client can use up a fetch, so the wait
+/// for the next one must be well below a lookup's default timeout.
 const KEY_FETCHES_PER_MINUTE: NonZeroU32 = NonZeroU32::new(6).unwrap();
 /// At most this many sign-ins wait for a provider at once.
 const SIGN_INS_MAX: usize = 32;
@@ -103,12 +105,13 @@ impl RateLimits {
         self.key_fetch_lock.acquire().await.ok()
     }
 
-    /// Counts a key fetch triggered by an unknown key. Returns false if the issuer had one in the last ten seconds.
+    /// Counts a key fetch triggered by an unknown key. Returns false if such a fetch was already counted for this
+    /// issuer in the last ten seconds.
     pub(crate) fn may_fetch_keys(&self, issuer: &IssuerName) -> bool {
         self.key_fetches.count(issuer).is_ok()
     }
 
-    /// Counts a change against the limit of its token.
+    /// Counts a write against its token's rate limit.
     pub(crate) fn count_write(&self, token: &[u8; 32]) -> Result<(), ApiError> {
         let message = "this token has reached the write rate limit on this node (`rates` in the node's configuration): \
              wait, or batch changes into one request";
@@ -209,8 +212,8 @@ impl<K: Ord + Clone> StateStore for Buckets<K> {
     }
 }
 
-/// Evicts the keys with the emptiest buckets, because a new key starts with an empty one. This scans all keys, but only
-/// once per half table of new keys, so the amortized cost is constant.
+/// Evicts the half of the keys with the emptiest buckets. An evicted key restarts with an empty bucket, so these keys
+/// gain the least. The scan runs only once per half table of new keys, so its amortized cost is constant.
 fn evict_half<K: Ord>(cells: &mut BTreeMap<K, Nanos>) {
     let mut times: Vec<Nanos> = cells.values().copied().collect();
     let middle = times.len() / 2;

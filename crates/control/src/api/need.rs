@@ -14,14 +14,15 @@ pub enum Need {
     Of(Right),
     /// This permission cluster-wide.
     Everywhere(Right),
-    /// This permission in at least one scope. The caller sees only those scopes. Without it, the target is not even
-    /// looked up.
+    /// This permission in at least one scope. The caller sees only the scopes in which it has the permission. If there
+    /// are none, the call is denied before its target is looked up.
     Somewhere(Right),
     /// The first permission to see the target, and the second to change it.
     OfSeen(Right, Right),
     /// A valid token. The caller sees what is within its reach.
     Known,
-    /// The caller may be unauthenticated. The operation checks its own proof, such as a join token.
+    /// The caller may be unauthenticated. The operation itself checks a credential in the request, such as a join
+    /// token.
     OwnProof,
 }
 

@@ -62,7 +62,7 @@ pub struct Declaration {
     pub changes: bool,
 }
 
-/// How a change depends on the cluster's keys.
+/// How a write operation depends on the cluster's keys.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct KeyUse {
     /// The message carries a secret's value, so only a keyed hash of it may be remembered.
@@ -76,13 +76,13 @@ impl KeyUse {
     pub(crate) const COPIES_VALUE: Self = Self { holds_value: false, needs_keys: true };
 }
 
-/// Takes a message `M` and replies with `R`.
+/// An API operation that takes a message `M` and replies with `R`.
 pub(crate) struct Operation<M: 'static, R: 'static> {
     pub(crate) declaration: Declaration,
     function: &'static dyn Function<M, R>,
     /// Either [`run_attached`] or [`run_change`].
     runner: Runner<M, R, M, R>,
-    /// Set if another control node may forward the operation.
+    /// Runs the operation from an encoded message. Set only if another control node may forward the operation.
     encoded_runner: Option<Runner<M, R, Bytes, Bytes>>,
     key_use: fn(&M) -> KeyUse,
     map_field: MapField<M>,
@@ -107,8 +107,8 @@ impl<M: Send, R: Send> Operation<M, R> {
         }
     }
 
-    /// Declares an idempotent change, which needs no request id. It can be cancelled like a read, so its function must
-    /// pass any work that may not stop halfway to [`run_detached`].
+    /// Declares an idempotent write operation, which needs no request id. It can be cancelled like a read, so its
+    /// function must use [`run_detached`] for any work that must not stop halfway.
     pub(crate) const fn repeatable_change(
         name: &'static str,
         need: Need,
@@ -145,8 +145,8 @@ impl<M: Send, R: Send> Operation<M, R> {
 }
 
 impl<M: Message + Default, R: Message + Default> Operation<M, R> {
-    /// Declares a change. It runs in a task of its own, so a client that hangs up cannot stop it between proposal and
-    /// reply. A retry is recognised by its request id.
+    /// Declares a write operation. It runs in a task of its own, so a client that hangs up cannot stop it between
+    /// proposal and reply. A retry is recognised by its request id.
     pub(crate) const fn change(name: &'static str, need: Need, function: &'static dyn Function<M, R>) -> Self
     where
         M: Change,
@@ -156,7 +156,7 @@ impl<M: Message + Default, R: Message + Default> Operation<M, R> {
         Self { runner, ..Self::repeatable_change(name, need, function) }
     }
 
-    /// Declares which messages of this change need the cluster's keys.
+    /// Declares which requests to this write operation need the cluster's keys.
     pub(crate) const fn with_keys(self, key_use: fn(&M) -> KeyUse) -> Self {
         Self { key_use, ..self.open_to_hand_over() }
     }
@@ -226,7 +226,7 @@ async fn run_attached<M, R>(
     result
 }
 
-/// Runs a change in its own task, on this node or on one that has the keys.
+/// Runs a write operation in its own task, on this node or on one that has the keys.
 async fn run_change<M: Change, R: Message + Default>(
     operation: &'static Operation<M, R>,
     core: Arc<Core>,
@@ -243,7 +243,7 @@ async fn run_change<M: Change, R: Message + Default>(
         .inspect_err(|error| audit::note_rejection(&core, &received, name, error))
 }
 
-/// Applies the limits on changes, starts the change's task and waits for its result.
+/// Enforces the rate and concurrency limits on writes, starts the write's task and waits for its result.
 async fn dispatch_change<M: Change, R: Message + Default>(
     operation: &'static Operation<M, R>,
     core: &Arc<Core>,
@@ -259,11 +259,11 @@ async fn dispatch_change<M: Change, R: Message + Default>(
     let key_use = (operation.key_use)(&message);
     call.sent = id.map(|id| encode_request(id, name, &mut message, operation.map_field, key_use));
 
-    // Bound the number of concurrent changes. The task holds the permit until it finishes.
+    // Bound the number of concurrent writes. The task holds the permit until it finishes.
     let busy = "this node is busy with too many concurrent changes: try again in a moment";
     let permit = acquire_permit(&core.changes, busy, Duration::from_millis(50))?;
 
-    // Forward the change if this node lacks the keys. A call is forwarded at most once, so it cannot loop.
+    // Forward the write if this node lacks the keys. A call is forwarded at most once, so it cannot loop.
     let work = if key_use.needs_keys && !call.handed_over && keys::lacks_active_epoch(core) {
         // Send the id along, so that the other node recognises a retry as this one would.
         *message.request_id() = id.map(|id| id.to_string()).unwrap_or_default();
@@ -283,7 +283,8 @@ fn encode_request<M: Message>(
     map_field: MapField<M>,
     key_use: KeyUse,
 ) -> IdempotentRequest {
-    // A single entry stays in the message, so that older nodes compute the same fingerprint.
+    // Take the map out of the message to sort it. A map with one entry stays in the message, so that the fingerprint
+    // matches the one that older nodes compute.
     let map = map_field(message).filter(|map| map.len() > 1).map(std::mem::take);
     let sorted = map.as_ref().map(|map| serde_json::json!(BTreeMap::from_iter(map)).to_string()).unwrap_or_default();
 
@@ -291,7 +292,7 @@ fn encode_request<M: Message>(
     content.extend_from_slice(operation.as_bytes());
     content.extend_from_slice(sorted.as_bytes());
     content.push(0);
-    // The buffer has room for the message. So this cannot fail, and no copy of a value is left behind.
+    // The buffer is preallocated, so encoding cannot fail, and no reallocation leaves a copy of a secret in memory.
     let _ = message.encode(&mut *content);
 
     // Put the map back into the message.

@@ -10,7 +10,7 @@
 //!    agrees with the status.
 //! 2. A path without a route gets 404 with code 7003, unless it belongs to a Cloudflare feature that is rejected by
 //!    name. A node never returns 404 just because it cannot determine whether something exists.
-//! 3. No rule lives here: `operations` and `apply` decide what is allowed.
+//! 3. This module contains no business logic: `operations` and `apply` decide what is allowed.
 //!
 //! **Failure**: requests have a size limit and a timeout. A request that exceeds either is rejected before it is
 //! parsed.
@@ -104,7 +104,7 @@ pub(crate) fn router(core: &Arc<Core>) -> Router {
         .layer(middleware::from_fn_with_state(core.clone(), label_request))
         .with_state(core.clone());
 
-    // Clients join a base URL and a path without checking their slashes.
+    // Normalize slashes before routing, because clients may double them when joining a base URL and a path.
     let routes = Router::new().fallback(move |mut request: Request| {
         if let Some(uri) = normalize_slashes(request.uri()) {
             *request.uri_mut() = uri;
@@ -112,7 +112,8 @@ pub(crate) fn router(core: &Arc<Core>) -> Router {
         routes.clone().oneshot(request)
     });
 
-    // `RestRequest` checks the caller, so that a rejection comes in an envelope.
+    // `RestRequest` authenticates the caller instead of the admission layer, so that a rejection is wrapped in the REST
+    // response envelope.
     guard_routes(core, Access::Rest, routes)
 }
 
@@ -151,7 +152,7 @@ fn normalize_slashes(uri: &Uri) -> Option<Uri> {
     Uri::from_parts(parts).ok()
 }
 
-/// Labels a request and its response, and disables caching of the response.
+/// Assigns the request a label, returns the label in the response headers, and disables caching of the response.
 async fn label_request(State(core): State<Arc<Core>>, mut request: Request, next: Next) -> Response {
     let call = Call::from_headers(&core, request.headers(), request.extensions().get());
     let label = HeaderValue::from_str(&call.origin.request).ok();

@@ -57,9 +57,9 @@ mod tests {
         }
     }
 
-    /// Sessions, logins and read tokens are the exception: they need no permission.
+    /// Skips the operations on sessions, logins and read tokens, which write without needing a permission.
     #[test]
-    fn mutating_operations_are_declared_as_changes() {
+    fn operations_that_need_edit_permission_are_declared_as_writes() {
         let needs_right = |name: &str| {
             !name.starts_with("sessions.")
                 && !name.starts_with("logins.")

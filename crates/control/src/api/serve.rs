@@ -41,7 +41,7 @@ const SHUTDOWN_GRACE: Duration = Duration::from_secs(3);
 /// until that edge has reconnected elsewhere.
 const KEEPALIVE: Duration = Duration::from_secs(5);
 
-/// The maximum size of a join or login request. A certificate request, two keys and a signed token need half of it.
+/// The maximum size of a join or login request: twice the size of a certificate request, two keys and a signed token.
 const JOIN_BYTES_MAX: usize = 16 * 1024;
 
 /// Builds the public API, without the admission layer.
@@ -90,13 +90,14 @@ pub(crate) fn build_dashboard_routes(core: &Arc<Core>) -> Router {
     guard_routes(core, Access::Browsers, build_public_routes(core).merge(build_login_routes(core).into_axum_router()))
 }
 
-/// `Routes::default` has its own fallback, but REST must handle all unknown paths.
+/// Returns an empty set of gRPC routes. Unlike `Routes::default`, it has no fallback, so REST handles all unknown
+/// paths.
 fn routes() -> Routes {
     Routes::from(Router::new())
 }
 
-/// Returns both versions of reflection, and the names of the services that they list: those that an operator can call
-/// here.
+/// Builds both versions of the gRPC reflection service. Also returns the names of the listed services, which are those
+/// that an operator can call on a control node.
 fn build_reflection() -> Result<(Routes, Vec<String>), BoxError> {
     let api = wire::describe_public_api()?;
     let own = api.file.iter().flat_map(|file| &file.service).map(|service| format!("cinnabar.v1.{}", service.name()));
@@ -139,10 +140,10 @@ fn build_routes(
         .max_encoding_message_size(FEED_MESSAGE_BYTES_MAX);
     let for_all = routes()
         .add_service(peers.into_server())
-        // For clients with a join token or the recovery key, and nodes whose certificate has expired. Available before
-        // the node is up, if there is a quorum.
+        // Enrolment serves clients with a join token or the recovery key, and nodes whose certificate has expired. It
+        // is available before the node is up, if there is a quorum.
         .add_service(EnrolServer::new(services()).max_decoding_message_size(JOIN_BYTES_MAX))
-        // Available before the node is up, because no quorum can form without it.
+        // The Raft service is available before the node is up, because no quorum can form without it.
         .add_service(raft.into_server())
         .add_service(lookup_server::HealthService::build_server(service_names, readiness, core.tasks.token().clone()));
 

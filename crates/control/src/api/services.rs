@@ -1,5 +1,5 @@
-//! Connects the gRPC services to their operations. No rule lives here, and a new RPC of the public API needs no change
-//! here.
+//! Connects the gRPC services to their operations. This module contains no business logic, and need not be edited to
+//! add a public RPC.
 
 mod enrol;
 mod feed;
@@ -50,7 +50,8 @@ async fn run_grpc<M: Send, R: Send>(
     if let Some(left) = token.and_then(|token| expiry::check_long_lived(token.created, token.expires, core.now())) {
         response.metadata_mut().insert(wire::TOKEN_EXPIRY_METADATA, types::to_millis(left).into());
     }
-    // Lets a client with an outdated CA bundle fetch the new one while the old one is still valid.
+    // Send the CA bundle's version, so that a client with an outdated bundle can fetch the new one while the old one is
+    // still valid.
     if let Ok(Some(trust)) = core.consensus.local_state().trust() {
         response.metadata_mut().insert(wire::TRUST_METADATA, trust.version.into());
     }

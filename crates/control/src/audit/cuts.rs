@@ -1,5 +1,5 @@
-//! When old entries are truncated from the audit log, the node signs a record of the cut, with the same key that signs
-//! the chain of changes.
+//! A *cut* is a signed record that old entries were truncated from the audit log. The node signs it with the same key
+//! that signs the replication stream.
 
 use std::sync::Arc;
 

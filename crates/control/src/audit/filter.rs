@@ -11,7 +11,7 @@ use wire::{
 
 use crate::{api::caller::Caller, error::ApiError, operations::resolve};
 
-/// A caller may read entries about anything within these scopes.
+/// The accounts and stores, or the whole cluster, whose audit entries a caller may read.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Visibility(Vec<GrantScope>);
 
@@ -56,9 +56,9 @@ pub(crate) fn reach(entry: &AuditEntry) -> GrantScope {
     narrowest_scope(entry_account(entry), entry.target.store)
 }
 
-/// Returns the account that was acted on. Falls back to the member's home account, because before feature level 4 an
-/// entry had no other record of a member token's account. The last fallback is the account of the granted or revoked
-/// role.
+/// Returns the account that an entry is about: the target account, else the member's home account, else the account of
+/// the granted or revoked role. The home account is needed below feature level 4, where an entry about a member token
+/// names no other account.
 fn entry_account(entry: &AuditEntry) -> Option<AccountId> {
     let detail = entry.detail.as_ref();
     let home = detail.and_then(|detail| detail.member.as_ref()).and_then(|member| member.account);
@@ -145,8 +145,8 @@ fn parse_action(name: &str) -> Result<CommandKind, FieldError> {
     })
 }
 
-/// Returns an action and the commands that replace it at higher feature levels, so that a search for it finds those
-/// too.
+/// Returns `action` together with the commands that replace it at higher feature levels, so that a search for `action`
+/// matches all of them.
 fn with_successors(action: CommandKind) -> Vec<CommandKind> {
     let successors: &[CommandKind] = match action {
         CommandKind::SetValue => &[CommandKind::SetValues, CommandKind::SetValuesByPlan, CommandKind::SetVariables],
@@ -233,7 +233,7 @@ fn is_called(principal: &AuditPrincipal, name: &str) -> bool {
     }
 }
 
-/// Converts the principal of a row to that of an entry.
+/// Converts the principal in a note's row to the principal type that audit entries use.
 pub(crate) fn row_principal(row: &CallRow) -> AuditPrincipal {
     match &row.principal {
         NotedPrincipal::Operator { token, name } => AuditPrincipal::Operator { token: *token, name: name.clone() },

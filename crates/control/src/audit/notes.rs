@@ -47,7 +47,8 @@ const NOTE_INTERVAL: Duration = Duration::from_secs(1);
 /// A note with only reads is written after this many intervals, which is one minute.
 const READ_NOTE_INTERVALS: u32 = 60;
 
-/// Selects the rejections that are noted: the caller may not do something, or may not know of it.
+/// Maps an error to the kind of rejection that a note records. Only errors about a caller's access are recorded: an
+/// action was denied, or its target may be hidden.
 const fn noted_rejection(kind: ErrorKind) -> Option<RejectionKind> {
     match kind {
         ErrorKind::Denied => Some(RejectionKind::Denied),
@@ -57,7 +58,7 @@ const fn noted_rejection(kind: ErrorKind) -> Option<RejectionKind> {
     }
 }
 
-/// Returns the caller if it is known. That includes the holder of an expired token.
+/// Returns the caller's identity if it is known, even if the caller's token has expired.
 fn principal(core: &Core, call: &Call) -> Option<NotedPrincipal> {
     match &call.credential {
         Credential::Token(hash) => {
@@ -82,15 +83,16 @@ pub(crate) fn note_rejection(core: &Core, call: &Call, operation: &'static str, 
     if let Some(kind) = noted_rejection(error.kind)
         && !mutation::is_on(Mutation::RefusalUnnoted)
     {
-        // Checking whether a visible secret has a rollout is an ordinary read.
+        // Record "this secret has no rollout" as an ordinary read rather than a rejection, because the caller may see
+        // the secret.
         let is_rollout_check = operation == "rollouts.show" && error.subject == "rollout";
         let rejected = if is_rollout_check { None } else { Some(kind) };
         count_call(core, call, operation, rejected);
     }
 }
 
-/// Notes that the recovery key unlocked this node's keys. This cannot be a command, which would need a quorum right
-/// now, and a feature level that clusters reach only after they have keepers.
+/// Records in a note that the recovery key unlocked this node's keys. A dedicated command would not work: it would need
+/// a quorum during startup, and a higher feature level than keepers do.
 pub(crate) fn note_start_by_recovery_key(core: &Core) {
     let row = RowKey {
         principal: NotedPrincipal::Node { node: core.node },
@@ -103,7 +105,8 @@ pub(crate) fn note_start_by_recovery_key(core: &Core) {
     core.audit.notes.mark_urgent();
 }
 
-/// Notes a person whom the provider has authenticated, but no rule admits. They have no token, so its id is zero.
+/// Records a sign-in that the OIDC provider authenticated, but that matches no issuer rule. The person has no token, so
+/// the token id is zero.
 pub(crate) fn note_denied_sign_in(core: &Core, call: &Call, name: PrincipalName) {
     let principal = NotedPrincipal::Operator { token: TokenId::from_bytes([0; 16]), name };
     let row = RowKey {

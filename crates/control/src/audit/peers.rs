@@ -15,13 +15,13 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) async fn serve_entries(core: &Arc<Core>, range: Range<u64>) -> Result<ReadAuditReply, ApiError> {
     let read = read_log(core, move |log| {
-        // If this fails, the voter stops and logs why. The stored entries are still valid.
+        // Ignore a failed flush: the stored entries are still valid, and Raft stops and logs the error.
         let _ = log.flush_pending();
         log.read(range, REPLY_BYTES)
     });
     let stored = read.await?;
 
-    // The reply has only one sequence number, so it stops at the first gap.
+    // Stop at the first gap, because the reply carries only the first entry's sequence number.
     let start = stored.first().map_or(0, |(sequence, _)| *sequence);
     let entries = stored
         .into_iter()

@@ -10,8 +10,8 @@ use types::UnixMillis;
 
 /// This many entries are read from the disk at a time.
 const STEP: u64 = 64;
-/// One scan reads this many stored bytes, and returns entries of at most `KEPT_BYTES_MAX`. A message needs about twice
-/// as many bytes to show an entry.
+/// The maximum number of stored bytes that one scan reads. `KEPT_BYTES_MAX` limits the bytes that it returns. An entry
+/// is about twice as large in a response as on disk.
 const SEEN_BYTES_MAX: usize = 4 << 20;
 const KEPT_BYTES_MAX: usize = 1 << 20;
 
@@ -73,7 +73,7 @@ pub(crate) fn scan<T>(
             false => log.read(low..high.min(low.saturating_add(STEP)), usize::MAX)?,
         };
         if entries.is_empty() && !span.newest_first {
-            // The gap is longer than a step, so find the first entry after it.
+            // This node lacks every entry in the batch, so find the first entry after the gap.
             entries = log.read(low..high, 1)?;
         }
         if entries.is_empty() {

@@ -19,7 +19,8 @@ use super::{
 };
 use crate::{api::call::Call, core::Core, error::ApiError};
 
-/// Long enough to search a log of 1 GiB, the default limit, and shorter than clients' timeouts.
+/// The search timeout. It is long enough to search a log of 1 GiB, the default limit, and shorter than clients'
+/// timeouts.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Debug, PartialEq, Eq)]
@@ -56,7 +57,7 @@ pub(crate) async fn search<T: Send + 'static>(
             return Ok(found);
         }
 
-        // From the second scan on, this counts as a long reader.
+        // From the second scan on, the search needs one of the permits for long-running readers.
         if permits.is_none() {
             permits =
                 Some(Arc::new((acquire_reader_permit(&core.audit.long)?, acquire_reader_permit(&core.audit.readers)?)));
@@ -67,7 +68,7 @@ pub(crate) async fn search<T: Send + 'static>(
 struct Search<T> {
     span: Span,
     count_min: usize,
-    /// On the monotonic clock.
+    /// When the search times out, on the monotonic clock.
     deadline: Duration,
     items: Vec<T>,
 }

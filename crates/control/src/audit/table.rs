@@ -29,7 +29,7 @@ struct Count {
 struct Table {
     rows: BTreeMap<RowKey, Count>,
     left_out: u64,
-    /// True if a row must not wait as long as reads do.
+    /// Whether the rows should be written to a note right away, as after a rejection, instead of once a minute.
     is_urgent: bool,
 }
 
@@ -74,7 +74,7 @@ impl Notes {
         self.row_added.notify_one();
     }
 
-    /// Makes the rows due at once.
+    /// Requests that the rows be written to a note right away, instead of once a minute.
     pub(super) fn mark_urgent(&self) {
         self.table.lock().is_urgent = true;
     }

@@ -146,7 +146,7 @@ pub(crate) struct BootstrapOptions<'a> {
     pub(crate) signing_key: [u8; 32],
     pub(crate) settings: SettingsRecord,
     pub(crate) root: Option<&'a dyn RootProvider>,
-    /// This node comes first.
+    /// The nodes to register, starting with this one.
     pub(crate) nodes: &'a [NewNode],
     /// The data directory, which contains the file written by `cluster init`.
     pub(crate) data: &'a Path,

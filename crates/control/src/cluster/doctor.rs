@@ -51,23 +51,25 @@ use crate::{
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a node delays its exit after Raft has stopped, so that its last report reaches its peers.
 const LAST_REPORT_TIMEOUT: Duration = Duration::from_millis(500);
-/// A diagnosis examines every node, so the interval grows with the fleet.
+/// The shortest interval between exports of findings as metrics. A diagnosis examines every node, so the interval grows
+/// with the fleet.
 const PUBLISH_INTERVAL_MIN: Duration = Duration::from_secs(3);
 const PUBLISH_INTERVAL_MAX: Duration = Duration::from_secs(15);
 const PUBLISH_PAUSE_PER_EDGE: Duration = Duration::from_millis(15);
 /// A scan reads all secrets. The pause after a scan is its duration times this factor, and at least [`SCAN_INTERVAL`].
 const SCAN_PAUSE_FACTOR: u32 = 100;
 const SCAN_INTERVAL: Duration = Duration::from_secs(10);
-/// A request triggers a new scan only if the last one took no longer than this.
+/// A `doctor` request rescans all secrets only if the last scan took no longer than this.
 const QUICK_SCAN_MAX: Duration = Duration::from_millis(250);
 /// Secret counts are capped at this value, because a higher one would not be more useful.
 const COUNTED_MAX: usize = 10_000;
 
-/// The findings for a member that is not keeping up with the log. Raft itself does not log this.
+/// The kinds of finding for a control node that is not keeping up with the Raft log. The doctor logs them, because Raft
+/// does not.
 const LAGGING: [FindingKind; 3] =
     [FindingKind::ControlDiverged, FindingKind::ControlWentBack, FindingKind::ControlBehind];
 
-/// Runs on a blocking thread, because it examines every node.
+/// Diagnoses the cluster. Runs on a blocking thread, because it examines every node.
 pub(crate) async fn diagnose(
     core: &Arc<Core>,
     state: State,
@@ -107,7 +109,7 @@ pub(crate) async fn diagnose_voters(
     Ok(findings)
 }
 
-/// Repeats the scan if that is cheap, so that an operator sees the effect of a fix immediately.
+/// Rescans all tokens and secrets if the last scan was quick, so that an operator sees the effect of a fix immediately.
 pub(crate) async fn rescan_if_quick(core: &Arc<Core>, state: &State) -> Result<(), ApiError> {
     if core.doctor.scan().took > QUICK_SCAN_MAX {
         return Ok(());
@@ -193,14 +195,15 @@ impl ConditionSource {
                 &self.listener_health,
                 has_write_failed,
             )),
-            // A directory that cannot be listed is reported too.
+            // A directory that cannot be listed counts as one corrupt file.
             corrupt_files: corrupt_files.map_or(1, |files| files.len() as u32),
             ..ControlCondition::default()
         }
     }
 }
 
-/// Starts before the node serves requests, because a node that has lost log entries never reaches that point.
+/// Periodically reports this node's condition to its peers. Reporting begins during startup, because a node that has
+/// lost log entries never finishes starting.
 async fn report_condition(source: Arc<ConditionSource>) {
     let core = &source.core;
     let mut sampler = Sampler::default();
@@ -270,7 +273,8 @@ fn is_writable(dir: &Path) -> bool {
     fs::remove_file(&probe).and(written).is_ok()
 }
 
-/// If Raft has stopped by itself, waits for the reason to reach the peers. They would otherwise see only a timeout.
+/// If Raft has stopped by itself, waits briefly so that a report with the reason reaches the peers. Otherwise they
+/// would see only a timeout.
 pub(crate) async fn wait_for_last_report(core: &Core) {
     if core.consensus.stopped().now_or_never().is_some() && !core.peer_reports.connected_peers().is_empty() {
         core.pause(LAST_REPORT_TIMEOUT).await;
@@ -284,7 +288,7 @@ async fn refresh_scan(core: &Arc<Core>) -> JobResult {
 }
 
 async fn publish_findings(core: &Arc<Core>, lagging: &mut Vec<(String, FindingKind)>) -> JobResult {
-    // A node that is not serving yet has incomplete information.
+    // Skip the diagnosis until the node is serving, because its information is still incomplete.
     if !core.is_open() {
         return Ok(Outcome::Skipped);
     }

@@ -8,9 +8,9 @@ use types::{NodeId, UnixMillis};
 
 use crate::{core::Core, error::ApiError, keys};
 
-/// A receipt that waits only for a removed edge completes within this time.
+/// How often to check for removed nodes. This bounds how long a receipt keeps waiting for a removed edge.
 const INTERVAL: Duration = Duration::from_secs(2);
-/// The leader reads the whole registry this often.
+/// How often the leader scans the whole registry for former nodes to delete.
 const UNLIST_INTERVAL: Duration = Duration::from_secs(10 * 60);
 
 pub(crate) fn start_jobs(core: &Arc<Core>) {
@@ -32,7 +32,8 @@ fn count_gone(core: &Core) -> Result<u32, RecordError> {
     Ok(state.totals()?.nodes.saturating_sub(state.count_members()?))
 }
 
-/// Keeps rows with an open stream for now, because the stream is about to notify its node.
+/// Drops the acknowledgements of removed and revoked nodes. Skips a node that is still connected, because its stream is
+/// about to notify it of the removal.
 fn forget_acknowledgements(core: &Core) {
     let state = core.consensus.local_state();
     let acks = core.publisher.acks();
@@ -44,7 +45,7 @@ fn forget_acknowledgements(core: &Core) {
     }
 }
 
-/// Proposes at most one command.
+/// Deletes one batch of former edges and relays from the registry, a day after they left or were revoked.
 async fn unlist_due_nodes(core: &Core) -> Result<Outcome, ApiError> {
     let state = core.consensus.local_state();
     if !state.supports(Feature::NodeRemoval)? {

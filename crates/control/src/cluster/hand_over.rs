@@ -34,7 +34,7 @@ use crate::{
     error::ApiError,
 };
 
-/// The maximum overhead of forwarding a request.
+/// The maximum number of bytes that forwarding adds to a request.
 const ENVELOPE_BYTES_MAX: usize = 4096;
 pub(crate) const MESSAGE_BYTES_MAX: usize = REQUEST_BYTES_MAX + ENVELOPE_BYTES_MAX;
 /// How long the response waits for this node to apply the write, so that the caller can read it here.
@@ -42,7 +42,7 @@ const APPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Why forwarding to one node, or to all nodes, failed.
 enum HandOverError {
-    /// Every node would reject the request, unless this one is merely locked.
+    /// The node rejected the request. Trying another node helps only if the error is `Locked`.
     Rejected(ApiError),
     /// The node's response was lost, so it may have executed the request.
     Lost(NodeId, String),
@@ -63,13 +63,14 @@ pub(crate) async fn hand_over<M: Message, R: Message + Default>(
         ));
     };
 
-    // This is the first check of the caller. The node that seals the value makes the second one.
+    // Authenticate the caller before forwarding. The receiving node checks the caller again.
     core.find(&call, |_, _| Ok(())).await?;
 
     let is_idempotent = call.sent.is_some();
     match try_each_node(&core, &call, token, rank_members(&core), operation, message, is_idempotent).await {
         Ok(reply) => {
-            // Let the caller read its own write here, unless that takes too long. Reads consult the leader anyway.
+            // Wait briefly for this node to apply the write, so that the caller can read it here. A timeout is
+            // harmless, because reads consult the leader anyway.
             timeout(&*core.clock, APPLY_TIMEOUT.min(call.time_left(&core)), core.newest_state()).await;
             Ok(reply)
         }
@@ -180,7 +181,7 @@ async fn try_each_node<M: Message, R: Message + Default>(
             peer: call.origin.peer.clone(),
             request: call.origin.request.clone(),
             within_ms: u32::try_from(attempt_timeout.as_millis()).unwrap_or(u32::MAX),
-            // After a lost response, a stored outcome may belong to this same request.
+            // After a lost response, send the request as a retry, because it may already have been applied.
             first_try: call.first_try && !matches!(failure, HandOverError::Lost(..)),
         };
 

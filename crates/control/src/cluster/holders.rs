@@ -12,7 +12,8 @@ use wire::{PAGE_MAX, internal::HoldersReport, v1};
 use super::usage_reports::Received;
 use crate::core::Core;
 
-/// Nodes outside `domain` are not listed as unreported.
+/// Lists a secret's holders, and the nodes whose reports may be incomplete. If `domain` is set, the second list has
+/// only nodes in that key domain.
 pub(crate) fn collect_holders(
     core: &Core,
     state: &State,
@@ -41,7 +42,7 @@ pub(crate) fn collect_holders(
             .filter(|entry| entry.secret_id == secret.as_bytes()[..]);
         let entries = entries.filter_map(|entry| entry.holder.clone()).filter(is_wanted);
 
-        // Whether the processes on a silent node still run is unknown.
+        // If the node's report has expired, mark its holders as uncertain, because they may have exited since.
         let is_fresh = report.is_some_and(|report| core.clock.monotonic() < report.expires);
         holders.extend(entries.map(|holder| v1::SecretHolder {
             node: node.name.to_string(),
@@ -75,8 +76,8 @@ fn serves_lookups(node: &NodeRecord) -> bool {
     node.revoked.is_none() && matches!(node.role, NodeRole::Edge | NodeRole::Control)
 }
 
-/// Names the nodes that had joined by `joined_by` and have been silent for less than `time`. Silence is measured from
-/// this process's start at the earliest.
+/// Returns the names of the nodes that had joined by `joined_by` and have been silent for less than `time`. A node that
+/// has never reported to this process counts as silent since the process started.
 pub(crate) fn list_newly_silent(
     core: &Core,
     state: &State,

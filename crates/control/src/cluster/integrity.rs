@@ -31,14 +31,16 @@ pub(crate) fn build_options(config: &ControlConfig, node: NodeId, saved: &Peers,
 
     IntegrityOptions {
         marker_file: config.node.data_dir.join(IDENTITY_DIR).join(MARKER_FILE),
-        // A restored node also has audit entries but no log. It has no peers yet.
+        // Audit entries imply that a Raft log should exist. The exception is a node restored from a backup, which is
+        // recognised by having no peers yet.
         expects_log: next_audit_entry > 0 && others.clone().next().is_some(),
         peers: others.map(|peer| (peer.node, peer.address.clone())).collect(),
         scrub_interval: config.voters.scrub_every,
     }
 }
 
-/// Call this once the node has caught up, so that the saved membership never regresses.
+/// Starts the integrity jobs, such as saving the list of peers. Call this only once the node has caught up, so that an
+/// old membership never overwrites the saved one.
 pub(crate) fn start_jobs(core: &Arc<Core>, config: &ControlConfig) {
     let saver =
         PeerSaver { core: core.clone(), file: Layout::control(config).discovered_peers(), saved: Peers::default() };

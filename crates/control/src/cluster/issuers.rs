@@ -1,7 +1,7 @@
 //! Verifies the JWTs of unauthenticated clients, and keeps their issuers' keys current.
 //!
 //! Each control node fetches each issuer's keys once a minute, and immediately when it or an edge encounters an unknown
-//! key. So the keys stay current while any node can reach the issuer, and each node knows whether it can.
+//! key. So the keys stay current while any node can reach the issuer, and each node detects its own fetch failures.
 //!
 //! **Invariants**
 //! 1. The last good keys stay in force while a provider is down. A well-formed key set revokes every key that it lacks,
@@ -46,7 +46,7 @@ impl Identified {
     }
 }
 
-/// Identifies the holder of a token using the local state. If that fails, the newest state decides.
+/// Verifies a JWT and finds its matching rules in the local state. On failure, retries with the newest state.
 pub(crate) async fn identify_holder(
     core: &Arc<Core>,
     call: &Call,
@@ -112,7 +112,7 @@ fn report_unmatched_token(core: &Core, call: &Call, token: &ValidToken) -> Resul
     Ok(format!("no rule of the issuer {issuer} matches {holder}. {help}"))
 }
 
-/// Names a login after its holder, so that each audit entry shows who acted.
+/// Names a login after the subject of its JWT, so that each audit entry shows who acted.
 pub(crate) fn name_login(member: &str, token: &SignedToken) -> Result<PrincipalName, FieldError> {
     let login = format!("{member}/{}", token.describe_holder());
     let labelled = token
@@ -141,7 +141,8 @@ pub(crate) async fn verify_with_newest_keys(
     };
     drop(state);
 
-    // A caller that disconnects must not waste the one fetch that the rate limit allows.
+    // Fetch in a separate task, so that a caller who disconnects cannot cancel the one fetch that the rate limit
+    // allows.
     run_detached(core, "fetch keys", fetch_for_unknown_key(core.clone(), issuers).boxed()).await?;
     let state = core.newest_state().await?;
     Ok((verify_on(&state, text)?, state))
@@ -161,7 +162,7 @@ async fn fetch_for_unknown_key(core: Arc<Core>, issuers: Vec<IssuerName>) -> Res
     Ok(())
 }
 
-/// Fetches in the background, because the whole fleet may request keys at once.
+/// Fetches these issuers' keys in the background, because the whole fleet may request keys at once.
 pub(crate) fn request_keys(core: &Arc<Core>, issuers: impl IntoIterator<Item = IssuerName>) {
     for issuer in issuers {
         if let Ok(Some(record)) = core.consensus.local_state().issuer(&issuer)
@@ -186,7 +187,8 @@ async fn refresh_or_warn(core: Arc<Core>, issuer: IssuerName, record: IssuerReco
     }
 }
 
-/// Returns an error only if the fetch fails. A failure to store the keys is logged.
+/// Fetches and stores an issuer's keys. A failed fetch returns an error, while a failure to store the keys is only
+/// logged.
 async fn refresh_keys(core: &Core, issuer: &IssuerName, record: &IssuerRecord) -> Result<(), ApiError> {
     if !record.settings.fetches_keys {
         return Ok(());
@@ -221,7 +223,7 @@ async fn refresh_keys(core: &Core, issuer: &IssuerName, record: &IssuerRecord) -
 
 /// Starts the periodic refresh, which delivers new keys to edges and revokes withdrawn ones.
 pub(crate) fn start_job(core: &Arc<Core>) {
-    // After a restore or a long stop, the stored keys may be old.
+    // Fetch immediately at startup, because the stored keys may be old after a restore or long downtime.
     let has_issuers = core.consensus.local_state().issuers().is_ok_and(|issuers| !issuers.is_empty());
     let job = Job {
         delay: if has_issuers { Duration::ZERO } else { FETCH_INTERVAL },
@@ -230,7 +232,8 @@ pub(crate) fn start_job(core: &Arc<Core>) {
     core.jobs.start(job, core.clone(), |core| step(refresh_all(core)));
 }
 
-/// An issuer that is down has its own finding, and does not change the schedule of the others.
+/// Refreshes the keys of all issuers. A failed fetch is recorded for the doctor instead of failing the job, so the
+/// other issuers stay on schedule.
 async fn refresh_all(core: &Arc<Core>) -> Result<(), ApiError> {
     let issuers = core.consensus.local_state().issuers()?;
     let outcomes =
@@ -251,7 +254,8 @@ async fn refresh_all(core: &Arc<Core>) -> Result<(), ApiError> {
             _ => {}
         }
 
-        // Revoking keys modifies the record, which the doctor must not mistake for a fix.
+        // The doctor ignores a failure once the issuer's record has been modified. A failed fetch can itself modify the
+        // record by revoking keys, so store the latest modification time.
         let current = core.consensus.local_state().issuer(issuer).ok().flatten();
         let modified = current
             .filter(|current| current.settings == record.settings)

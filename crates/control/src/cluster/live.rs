@@ -1,4 +1,4 @@
-//! Counts the edges on which a position is live, and waits until it is live on all of them.
+//! A position is *live* on an edge that has acknowledged it. This module counts such edges, and waits for all of them.
 //!
 //! For a change in one store, only the edges of its key domain count. The functions here take that domain, or none for
 //! all edges.
@@ -20,14 +20,15 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) const DEPTH_MAX: usize = 64;
 
 impl Core {
-    /// Call this before showing a status that depends on which nodes hold `position`, because nodes report promptly
-    /// only on demand. The write path must not call it, or each change would cost a response from every node.
+    /// Requests fresh acknowledgements of `position`, which nodes send promptly only on demand. Call this before
+    /// returning a replication status. The write path must not call it, or each write would cost a response from every
+    /// node.
     pub(crate) async fn refresh_receipts(&self, position: Position) {
         self.publisher.acks().refresh(position).await;
     }
 
-    /// Waits until `position` is live on every edge that counts. Also waits while another running control node is
-    /// unreachable from here, because its edges are then unknown. Cancel safe.
+    /// Waits until every edge that counts for receipts has acknowledged `position`. Also waits while this node cannot
+    /// reach another running control node, because the positions of that node's edges are then unknown. Cancel safe.
     pub(crate) async fn wait_live(&self, position: Position, domain: Option<&KeyDomain>) -> Liveness {
         let mut peer_changes = self.peer_reports.subscribe();
         loop {
@@ -47,7 +48,8 @@ impl Core {
         }
     }
 
-    /// Lists the members that are silent here but connected to another node. Their subscribers' positions are unknown.
+    /// Lists the control nodes that send no reports to this node, but are connected to one of its peers. Their
+    /// subscribers' positions are unknown.
     pub(crate) fn connected_elsewhere(&self) -> Vec<NodeId> {
         let elsewhere = self.peer_reports.connected_elsewhere(self.node);
         if elsewhere.is_empty() {
@@ -62,8 +64,8 @@ impl Core {
         self.publisher.acks().count_live(position, |node| counts_for_receipts(&state, node, domain))
     }
 
-    /// Returns the lowest position among the edges that count. Returns `None` if there is no such edge, if one has not
-    /// reported yet, or if there may be edges unknown to this node.
+    /// Returns the lowest position among the edges that count for receipts. Returns `None` if there is no such edge, if
+    /// one has not reported yet, or if there may be edges unknown to this node.
     pub(crate) fn live_everywhere(&self, state: &State, domain: Option<&KeyDomain>) -> Option<Position> {
         if !self.connected_elsewhere().is_empty() {
             return None;
@@ -132,8 +134,9 @@ impl Core {
     }
 }
 
-/// Returns the key domain whose edges count for a change in this store, or `None` for all edges. All edges count while
-/// the store moves, because the edges of its former domain still serve some of its values.
+/// Returns the key domain whose edges must acknowledge a write to this store, or `None` if all edges must. While the
+/// store is moving to another domain, all edges must, because those of its former domain still serve some of its
+/// values.
 pub(crate) fn find_counted_domain(state: &State, store: StoreId) -> Option<KeyDomain> {
     if state.domains().len() < 2
         || state.reseals().ok()?.iter().any(|(of, job)| *of == Some(store) && job.ended.is_none())
@@ -143,8 +146,8 @@ pub(crate) fn find_counted_domain(state: &State, store: StoreId) -> Option<KeyDo
     state.domain_of_store(store).ok()
 }
 
-/// Whether receipts wait for this node, which must be a registered, unrevoked edge of the domain. Whether it was seen
-/// recently is tracked by the acknowledgements.
+/// Whether receipts wait for this node: true for a registered, unrevoked edge of the domain. The acknowledgement table
+/// separately excludes edges that were not seen recently.
 pub(crate) fn counts_for_receipts(state: &State, node: NodeId, domain: Option<&KeyDomain>) -> bool {
     let is_edge =
         state.node(node).ok().flatten().is_some_and(|record| record.revoked.is_none() && record.role == NodeRole::Edge);

@@ -19,8 +19,8 @@ const REPAIR_ADVICE: &str = "The repair is automatic, but needs a quorum of inta
      \"Recover from quorum loss\" in the manual";
 
 impl Core {
-    /// Whether the other members report that this node was removed. Its own log may end before the entry that removed
-    /// it.
+    /// Whether the other control nodes report that this node was removed. The local log cannot tell, because a removed
+    /// node may never receive the entry that removed it.
     pub(crate) fn is_removed(&self) -> bool {
         self.peer_reports.is_dropped(self.node, self.consensus.status().last_log.map_or(0, LogIndex::get))
     }

@@ -35,7 +35,7 @@ pub(crate) use registry::{PeerTrust, Registry};
 pub(crate) use service::RaftService;
 pub(crate) use transport::{Transport, classify_failure};
 
-/// An append to or from an older release may contain an entry of any size.
+/// The maximum size of a Raft message. It is large because older releases do not split large entries across messages.
 const MESSAGE_BYTES_MAX: usize = 16 << 20;
 
 /// The receiving half of a gRPC stream from another node.

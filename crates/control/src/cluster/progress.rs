@@ -1,5 +1,5 @@
-//! Shows in `/readyz` and `/livez` whether this node applies entries, and whether its disk responds. A sidelined node
-//! also stops serving lookups.
+//! Reports in `/readyz` and `/livez` whether this node applies entries, and whether its disk responds. If the disk
+//! stalls while the other voters form a healthy quorum, the node is *sidelined*, and also stops serving lookups.
 
 use std::{sync::Arc, time::Duration};
 
@@ -9,10 +9,11 @@ use types::roughly;
 
 use crate::core::Core;
 
-/// A tick is applied every second, and a stalled leader is replaced in less than this.
+/// A node counts as stalled if it applies no log entry for this long. A healthy node applies a tick every second, and
+/// the threshold leaves time to replace a stalled leader.
 pub(crate) const STALLED_AFTER: Duration = Duration::from_secs(6);
 const DISK_STALLED_AFTER: Duration = Duration::from_secs(3);
-/// `/livez` fails when a write has hung for this long, but only if the cluster does not need this node.
+/// `/livez` fails when a disk write has hung for this long, provided that the other voters form a quorum.
 const DEAD_AFTER: Duration = Duration::from_secs(30);
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -60,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_sidelined_node_fails_its_liveness_probe() {
+    fn hung_disk_fails_liveness_probe_when_other_voters_have_quorum() {
         let long = Duration::from_secs(100);
         let stalled = Health { idle_for: long, ..Health::default() };
         let probe = |health: Health| {

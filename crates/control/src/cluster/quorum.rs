@@ -16,7 +16,7 @@ use crate::{cluster::progress::is_disk_stalled, core::Core, error::ApiError};
 const REPORT_AFTER: Duration = Duration::from_secs(5);
 /// The maximum difference between two correct clocks, including a tick's network latency.
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(3);
-/// The timeout for querying the leader's contact with the members.
+/// The timeout for querying the leader about when it last reached each member.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// A member counts as silent after this long without contact with the leader. An election takes a fraction of that.
 const CONTACT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -26,8 +26,8 @@ const NOT_A_MEMBER: &str = "not a member of the cluster, so this node has no lea
 
 impl Core {
     /// Whether this node follows a leader that has a quorum. Heartbeats alone do not prove that, because both nodes may
-    /// be in a minority partition, so this queries the leader's contact with the members. A leader that does not
-    /// respond is assumed to have a quorum. A node with a stalled disk cannot follow any leader.
+    /// be in a minority partition, so the leader is queried about which members it reaches. A leader that does not
+    /// respond is assumed to have a quorum. Returns false if this node's disk has stalled.
     pub(crate) async fn has_leader_with_quorum(&self) -> bool {
         if is_disk_stalled(&self.consensus.health()) || self.leader().await.is_none() {
             return false;
@@ -46,10 +46,9 @@ impl Core {
     /// Returns this node's own state, if it is not older than the lease. A node that is cut off from its quorum does
     /// not learn of revocations, so it must not identify callers by an older state.
     ///
-    /// As on an edge, the age is the time since the last tick that a quorum accepted, by the wall clock. It is at least
-    /// as long as there has been no leader. Otherwise a clock that was set back would make the state look young. If the
-    /// clock is behind the last tick, for example after a restart with a wrong clock, the age is unknown, and the state
-    /// is not used.
+    /// As on an edge, the state's age is the wall-clock time since the last committed tick. The age is never less than
+    /// the time without a leader, so setting the clock back cannot make the state look fresh. If the clock is behind
+    /// the last tick, for example after a restart with a wrong clock, the age is unknown, and the state is not used.
     pub(crate) fn state_within_lease(&self) -> Result<State, ApiError> {
         let state = self.consensus.local_state();
         let lease = state.settings()?.map_or(Duration::ZERO, |settings| Duration::from_millis(settings.lease_ms));
@@ -92,7 +91,7 @@ async fn check_quorum(core: &Core, check: &Check) -> JobResult {
         metrics::gauge!("cinnabar_control_has_leader").set(1.0);
         check.ready();
     } else if core.is_removed() {
-        // The cluster may still have a leader, so this must not trigger an alert.
+        // A non-member exports NaN rather than 0, which would trigger an alert although the cluster may have a leader.
         metrics::gauge!("cinnabar_control_has_leader").set(f64::NAN);
         check.not_ready(NOT_A_MEMBER);
     } else if core.time_without_leader() >= REPORT_AFTER {

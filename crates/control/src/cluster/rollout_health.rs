@@ -10,10 +10,10 @@ use wire::{
 
 use crate::{core::Core, error::ApiError};
 
-/// Edges truncate reasons to far less than this.
+/// The maximum size of a reported failure reason. Edges truncate their reasons to a much smaller size.
 const REASON_BYTES_MAX: usize = 4096;
 
-/// Proposes the entries of an edge's report that add to the state.
+/// Proposes the entries of an edge's health report that the state has not recorded yet.
 pub(crate) async fn record_report(core: &Core, node: NodeId, entries: Vec<TrialReport>) -> Result<(), ApiError> {
     if entries.len() > HEALTH_REPORTS_MAX {
         return Err(FieldError::new("trials", format!("has more than {HEALTH_REPORTS_MAX} entries")).into());

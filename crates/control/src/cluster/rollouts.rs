@@ -1,7 +1,7 @@
 //! The leader's rollout jobs, which propose the next step of each rollout when it is due.
 //!
-//! Plans and failures are in the state, and every control node gets the evidence, so a new leader simply continues.
-//! Without a leader nothing moves, and each edge stays at its stage.
+//! Plans and failures are in the state, and every control node gets the edges' reports, so a new leader simply
+//! continues. Without a leader, every rollout stays at its current stage.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,9 +1,9 @@
-//! Determines what blocks the retirement of each old user in an automatic rotation. The same list is shown to operators
-//! and enforced at retirement.
+//! Determines what blocks the rotator from retiring an old user, such as a database account that it has replaced. The
+//! same list of blockers is shown to operators and enforced at retirement.
 //!
-//! Open sessions and running holders always block it. Uncertain holders, and silent or departed nodes, block it until
-//! the operator's deadline, if there is one. A node's deadline starts at its silence or departure, because it may have
-//! had a running holder until then.
+//! Open sessions and running holders always block the retirement. Holders that may have exited, and silent or departed
+//! nodes, block it until the operator's deadline, if there is one. For a node, the deadline counts from when it went
+//! silent or left, because it may have had a running holder until then.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -23,7 +23,7 @@ const REASONS_MAX: usize = 10;
 /// The holders that block a retirement, described for operators.
 #[derive(Default)]
 struct Blockers {
-    /// These block it regardless of the deadline.
+    /// The holders that are known to be running. They block the retirement even after the deadline.
     certain: BTreeSet<String>,
     uncertain: BTreeSet<String>,
 }
@@ -34,7 +34,7 @@ pub(crate) struct Rotation<'a> {
     state: &'a State,
     now: UnixMillis,
     pub(crate) record: RotatorRecord,
-    /// In the order of `record.secrets`, and never empty.
+    /// The rotated secrets, in the order of `record.secrets`. Never empty.
     secrets: Vec<SecretRecord>,
 }
 
@@ -114,7 +114,7 @@ impl<'a> Rotation<'a> {
         };
 
         let overlap = Duration::from_millis(self.record.schedule.overlap_ms);
-        // `old_since` is unset if the rotator stopped before it saw that this user is old.
+        // Fall back to the secret's modification time if the rotator stopped before it recorded `old_since`.
         let old_since = user.old_since.unwrap_or(self.secrets[0].modified);
         let blocked = match state {
             v1::UserState::Retired => true,
@@ -137,7 +137,8 @@ impl<'a> Rotation<'a> {
             name: name.to_owned(),
             state: v1::UserState::Unmanaged.into(),
             waiting_for: vec!["an operator to retire it".to_owned()],
-            // Before the first rotation, this is simply the application's user.
+            // Before the first rotation, the unmanaged user is simply the application's own, so do not report it as
+            // blocked.
             blocked: self.record.users.iter().all(|user| user.name != ORIGINAL_USER),
             ..Default::default()
         }
@@ -180,7 +181,7 @@ impl<'a> Rotation<'a> {
 
     /// Finds the holders of the user's credentials on registered nodes, and the nodes with incomplete reports.
     fn find_holders(&self, user: &RotatedUser, passed_deadline: Option<Duration>) -> Result<Blockers, RecordError> {
-        // Once the deadline has passed, uncertainty counts only on nodes that went silent recently.
+        // Once the deadline has passed, possible holders block the retirement only on nodes that went silent recently.
         let newly_silent = match (user.old_since, passed_deadline) {
             (Some(since), Some(deadline)) => Some(list_newly_silent(self.core, self.state, since, deadline)?),
             _ => None,
@@ -194,7 +195,8 @@ impl<'a> Rotation<'a> {
                 version: if user.name == ORIGINAL_USER { 0 } else { version.get() },
                 ..Default::default()
             };
-            // A silent edge outside the key domain may not know that the store has moved.
+            // Include the edges of all key domains, because a silent edge may not know that the store has left its
+            // domain.
             let found = collect_holders(self.core, self.state, secret, record, None, &request)?;
 
             let holders = found.holders.into_iter().filter(|holder| holder.version <= version.get());

@@ -40,7 +40,7 @@ struct Report {
     /// The monotonic time of arrival.
     received: Duration,
     accounts: Vec<AccountId>,
-    /// Version ids are unique across all Workers.
+    /// The status of each version. The key omits the Worker, because version ids are unique across all Workers.
     versions: BTreeMap<WorkerVersionId, (WorkerRunState, String)>,
 }
 
@@ -71,7 +71,8 @@ impl AccountRunners {
         self.0.len() as u32
     }
 
-    /// Finds a runner at which a deployed version fails to start, so that a replaced one serves. Returns its edge.
+    /// Finds a runner that still serves an older version of the Worker because the deployed version fails to start.
+    /// Returns that runner's edge.
     pub(crate) fn find_stand_in(
         &self,
         state: &State,
@@ -192,7 +193,8 @@ fn plan_retirements(core: &Core) -> Result<Vec<CommandBody>, state::RecordError>
     Ok(commands)
 }
 
-/// Returns the command for one worker, if anything should change.
+/// Builds the command that retires a Worker's replaced versions and records which are still served. Returns `None` if
+/// nothing would change.
 fn plan_retirement(
     account: AccountId,
     worker: WorkerName,
@@ -207,7 +209,8 @@ fn plan_retirement(
     let mut has_changed = false;
 
     for (index, old) in replaced.iter().enumerate() {
-        // After every deploy, the old version keeps serving briefly. That is not worth a command.
+        // Record an old version as still served only after half the drain time, because it keeps serving briefly after
+        // every deploy.
         let is_late = old.since.plus(WORKER_DRAIN / 2) <= now;
         let is_still_served = if reports.is_empty() {
             old.is_still_served
@@ -215,8 +218,8 @@ fn plan_retirement(
             is_late && reports.iter().any(|report| report.runs(old.version))
         };
 
-        // Until a successor is known to start, a runner that comes up may need the last version, or the last one known
-        // to be good.
+        // Until a newer version is known to start, keep two fallbacks for runners that start later: the most recently
+        // replaced version, and the last one known to be good.
         let is_fallback = !successor_starts && (index == 0 || index + 1 == replaced.len());
         if is_still_served {
             still_served.push(old.version);
@@ -243,8 +246,8 @@ mod tests {
         WorkerVersionId::from_bytes([number; 16])
     }
 
-    /// Version 4 has replaced 3, 2 and 1 at time 0. Each runner runs one version. Returns the retired versions and
-    /// those that stand in.
+    /// Plans a retirement `seconds` after version 4 replaced versions 3, 2 and 1. `runners` has the version that each
+    /// runner runs. Returns the retired versions, and the replaced versions that are still served.
     fn plan(runners: &[u8], seconds: u64) -> Option<(Vec<u8>, Vec<u8>)> {
         let since = UnixMillis::new(0);
         let shares = vec![VersionShare { version: version(4), basis_points: 10_000 }];
@@ -273,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn replaced_version_is_retired_after_drain_unless_needed() {
+    fn unused_worker_version_is_retired_after_drain_period() {
         assert_eq!(plan(&[4], 29), None);
         assert_eq!(plan(&[4], 30), Some((vec![3, 2, 1], vec![])));
         assert_eq!(plan(&[4, 2], 1), None);

@@ -1,8 +1,8 @@
 //! Stores Worker scripts on control nodes.
 //!
-//! The log and the state refer to a script by its hash, which saves their memory for secrets. The node that receives an
-//! upload stores the files on itself and a quorum of voters before it proposes the version. So a version in the state
-//! can always be fetched.
+//! The log and the state refer to a script only by its hash, which leaves more memory for secrets. The node that
+//! receives an upload stores the files on itself and a quorum of voters before it proposes the version. So a version in
+//! the state can always be fetched.
 //!
 //! **Failure**: a node that lacks a file fetches it from a peer, both on demand and every few seconds. Unreferenced
 //! files are kept for an hour, because an upload in progress may need them.
@@ -153,7 +153,7 @@ impl Core {
     /// Fetches missing scripts and removes unreferenced ones. `reported` holds the missing scripts that were already
     /// logged.
     async fn sync_scripts(&self, reported: &mut BTreeSet<Hash>) -> Result<(), ApiError> {
-        // The state of a node that awaits repair references no scripts.
+        // Do nothing while the node awaits repair. Its state references no scripts, so all files would look unused.
         if !self.consensus.is_intact() {
             return Ok(());
         }
@@ -197,7 +197,7 @@ pub(crate) fn start_job(core: &Arc<Core>) {
     core.jobs.start(job, (core.clone(), BTreeSet::new()), |(core, reported)| step(core.sync_scripts(reported)));
 }
 
-/// The cause has already been logged.
+/// Builds the error for an unusable script directory. The I/O error is dropped because it has already been logged.
 fn unusable(_: io::Error) -> ApiError {
     let message = "this control node cannot use its script directory: try another node, and check this node's log";
     ApiError::new(ErrorKind::Unavailable, message)

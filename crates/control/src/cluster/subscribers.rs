@@ -25,9 +25,9 @@ pub(crate) async fn identify_subscriber(
         return Err(Caller::expired());
     }
 
-    // The key in the registry identifies the node. The certificate is only a lease on that.
+    // A valid certificate is not enough: its key must also match the node's key in the registry.
     let record = match core.consensus.local_state().node_even_former(node)? {
-        // The node may have joined at another control node a moment ago.
+        // Check the newest state, because the node may have joined at another control node a moment ago.
         None => core.newest_state().await?.node_even_former(node)?,
         known => known,
     };

@@ -35,7 +35,8 @@ pub(crate) fn judge_rollout(
     let current = reports.iter().filter(|(_, report)| uptime < report.expires);
     let edges: BTreeMap<_, _> = current.filter_map(|(node, report)| Some((*node, report.content.get(&id)?))).collect();
 
-    // After a restart or an outage, the first edge that reports must not decide for all.
+    // After a restart or an outage, give all edges time to report, so that the rollout is not judged on the first
+    // report alone.
     let streak = core.usage.streak.lock().map_or(Duration::ZERO, |streak| uptime.saturating_sub(streak.since));
     let missed_stage_start = streak + EXPIRY_MARGIN / 4 < now.since(record.stage_began);
     let is_recovering = missed_stage_start && streak < state.report_interval() + EXPIRY_MARGIN && !edges.is_empty();
@@ -43,7 +44,8 @@ pub(crate) fn judge_rollout(
     state.judge_rollout(id, record, &Evidence { is_recovering, edges }, now)
 }
 
-/// Stores a node's report and forwards it to the peers. Evidence counts as delivered only if the leader has it.
+/// Stores a node's report and forwards it to the peers. Fails if the report has rollout evidence and does not reach the
+/// leader, which advances the rollouts.
 pub(crate) async fn publish(core: &Core, node: NodeId, report: UsageReport) -> Result<(), ApiError> {
     let report = UsageReport { node: node.get(), ..report };
     store_locally(core, report.clone())?;
@@ -64,7 +66,7 @@ pub(crate) fn store_locally(core: &Core, mut report: UsageReport) -> Result<(), 
     if let Some(evidence) = report.evidence.take() {
         usage.evidence.insert(&report, parse_evidence(evidence)?, now);
 
-        // A long gap between reports starts a new streak.
+        // Track since when rollout reports have been arriving without a long gap.
         let mut streak = usage.streak.lock();
         let since = match *streak {
             Some(current) if now < current.last + EXPIRY_MARGIN => current.since,
@@ -121,7 +123,7 @@ pub(crate) fn start_job(core: &Arc<Core>) {
     core.jobs.start(Job::new("maintain_usage", Duration::from_secs(3)), core.clone(), |core| step(maintain(core)));
 }
 
-/// Drops expired evidence, and the expired holder reports of nodes that are no longer registered.
+/// Drops expired rollout reports, and the expired holder reports of nodes that are no longer registered.
 async fn maintain(core: &Core) -> Result<(), ApiError> {
     core.usage.evidence.0.lock().retain(|_, report| core.clock.monotonic() < report.expires);
     for (node, report) in core.usage.holders.list() {

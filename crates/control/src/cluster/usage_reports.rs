@@ -17,7 +17,7 @@ pub(crate) struct UsageReports {
     pub(super) streak: Mutex<Option<EvidenceStreak>>,
 }
 
-/// The period, in monotonic time, during which evidence has arrived without a long gap.
+/// The period, in monotonic time, during which rollout reports have arrived without a long gap.
 #[derive(Clone, Copy)]
 pub(super) struct EvidenceStreak {
     pub(super) since: Duration,
@@ -27,7 +27,7 @@ pub(super) struct EvidenceStreak {
 #[derive(Default)]
 pub(crate) struct Reports<T>(pub(super) Mutex<BTreeMap<NodeId, Arc<Received<T>>>>);
 
-/// Times are those of this node's monotonic clock.
+/// A report with its arrival and expiry times, which are on this node's monotonic clock.
 pub(crate) struct Received<T> {
     pub(crate) content: T,
     pub(crate) at: Duration,

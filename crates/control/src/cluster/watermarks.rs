@@ -13,9 +13,9 @@
 //! 1. A node reports only its own subscribers. It never forwards reports, so they cannot loop.
 //! 2. A node that is silent for [`SILENCE_MAX`] counts as gone. Its subscribers keep their last reported positions and
 //!    age from then on. A receipt waits for them until they appear at another node or are ten minutes old.
-//! 3. If a node is silent here but connected to a peer that is connected here, nothing counts as live everywhere. The
-//!    silent node is running, and its subscribers' positions are unknown ([`PeerReports::connected_elsewhere`]). A node
-//!    that no peer can reach delays nothing.
+//! 3. If this node gets no reports from a control node that one of its peers still reaches, no receipt completes. That
+//!    control node is running, but its subscribers' positions are unknown ([`PeerReports::connected_elsewhere`]). A
+//!    control node that no peer can reach delays nothing.
 //! 4. A restarted node has lost its table, so it queries its peers for when they last saw each edge ([`mod@recall`]).
 //!
 //! **Concurrency**: one task listens to all other nodes, and each of them gets a stream of its own from this node.
@@ -57,7 +57,7 @@ use crate::core::Core;
 const ROWS_MAX: usize = 1000;
 /// The minimum interval between two messages with changes.
 const INTERVAL: Duration = Duration::from_millis(100);
-/// The minimum interval while a receipt is waiting.
+/// The minimum interval between two messages while a caller is waiting for a receipt.
 const INTERVAL_IN_DEMAND: Duration = Duration::from_millis(3);
 /// A message is sent this often even if nothing has changed.
 const HEARTBEAT: Duration = Duration::from_secs(1);
@@ -81,7 +81,7 @@ pub(crate) trait PeerCalls: Send + Sync + 'static {
     fn query_last_seen(&self, node: NodeId, edges: Vec<NodeId>) -> BoxFuture<'_, Result<Vec<LastSeen>, DialError>>;
 }
 
-/// The data that both sides of the exchange use.
+/// The state shared by the tasks that send reports to other control nodes and those that receive reports.
 pub(crate) struct Exchange {
     pub(crate) node: NodeId,
     pub(crate) acks: Arc<Acks>,
@@ -98,7 +98,7 @@ impl Exchange {
             applied: status_core.consensus.local_state().position(),
             level: status_core.level_max,
             unlocked: !crate::keys::is_locked(&status_core),
-            // Read this each time, because certificates are renewed while the node runs.
+            // Read the expiry for each report, because certificates are renewed while the node runs.
             certificate_ends: Some(tls.own_certificate().not_after),
         };
 
@@ -160,7 +160,8 @@ impl Exchange {
 
             match reported.wanted {
                 Some(wanted) => self.acks.want_for_other(wanted.into()),
-                // An older release does not report which position it is waiting for, so it may be any.
+                // An older release does not report which position it is waiting for, so assume its latest applied
+                // position.
                 None => self.acks.want_sparingly(status.applied),
             }
 

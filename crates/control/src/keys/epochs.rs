@@ -25,14 +25,15 @@ use crate::{
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// A follower checks for missing envelopes only after this many rounds. It must step in when the leader is locked.
+/// A follower checks for missing envelopes only after this many polling rounds. Followers must check too, because the
+/// leader may be locked.
 const FOLLOWER_SCAN_ROUNDS: u32 = 60;
 /// After this many rounds, every node does a full scan, even if nothing seems to have changed.
 const FULL_SCAN_ROUNDS: u32 = 120;
 /// A command has at most this many envelopes, which take about 300 KiB.
 pub(super) const ENVELOPES_AT_A_TIME: usize = 256;
 
-/// A summary of nodes and epochs. Envelopes can only go missing when it changes.
+/// A summary of nodes and key epochs. While it stays the same, no new envelopes are needed.
 #[derive(PartialEq)]
 struct Inventory {
     /// The number of nodes that were ever registered.
@@ -57,8 +58,8 @@ impl Inventory {
         Some(Self { nodes: state.totals().ok()?.nodes, highest: state.highest_node().ok()?, epochs })
     }
 
-    /// Returns the id up to which all nodes still have their envelopes, given that none was missing at `complete`. This
-    /// avoids scanning the whole fleet after each join.
+    /// Returns the node id up to which all nodes are known to have their envelopes. `complete` is an earlier inventory
+    /// at which no envelope was missing. After a join, only higher ids need to be scanned.
     fn find_served_since(&self, complete: &Self) -> Option<NodeId> {
         let joined = u64::from(self.nodes.saturating_sub(complete.nodes));
         let has_only_grown =
@@ -67,7 +68,8 @@ impl Inventory {
     }
 }
 
-/// `unlocked` reports whether this node holds the active epochs.
+/// Starts the jobs that load key epochs and distribute their envelopes. The readiness check `unlocked` reports whether
+/// this node holds the active epochs.
 pub(crate) fn start_jobs(core: &Arc<Core>, unlocked: Check) {
     let job = Job::new("distribute_keks", POLL_INTERVAL);
     core.jobs.start(job, (core.clone(), None, 0), |(core, complete, rounds)| {
@@ -94,8 +96,8 @@ pub(crate) fn start_jobs(core: &Arc<Core>, unlocked: Check) {
     });
 }
 
-/// `complete` is the last inventory at which no envelope was missing. `rounds` counts the runs since the last full
-/// scan.
+/// Adds missing envelopes if a scan is due. `complete` is the last inventory at which no envelope was missing. `rounds`
+/// counts the runs since the last full scan.
 async fn distribute_if_due(core: &Core, complete: &mut Option<Inventory>, rounds: &mut u32) -> Result<(), ApiError> {
     *rounds = rounds.saturating_add(1);
     let is_leader = core.is_leader();
@@ -106,7 +108,7 @@ async fn distribute_if_due(core: &Core, complete: &mut Option<Inventory>, rounds
         return Ok(());
     }
 
-    // The ring must hold the epochs of this inventory. The other job logs the problems.
+    // Load any new epochs first, so that they are distributed too. The `unlock_keks` job logs any errors.
     keys::refresh_ring(core, &core.consensus.local_state());
     if !holds_active(core, &core.consensus.local_state()) {
         return Ok(());

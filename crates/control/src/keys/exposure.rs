@@ -3,7 +3,8 @@
 //! While it is a member, a node receives every undestroyed key epoch of its domains. So it could decrypt each plaintext
 //! that was sealed for one of these domains before its revocation, even if it never served that value. For a node that
 //! has left, the exposure lasts until the next epoch. The age of a value's data key is irrelevant: a copy, a reseal or
-//! a move to another domain seals the same plaintext under a new key. So the list is based on each value's origin.
+//! a move to another domain seals the same plaintext under a new key. So the list is based on when and for which
+//! domains each plaintext was first sealed.
 //!
 //! Recoverable deleted secrets are listed last, because recovering them restores these values. The node could also
 //! decrypt values that have since been destroyed, but no record of those remains.
@@ -48,7 +49,7 @@ pub(crate) fn list_exposed(
         if page.next.is_some() {
             return Ok((exposed, page.next));
         }
-        // The page is full. The next page starts after its last secret, with the deleted ones.
+        // The page is full, so the deleted secrets start on the next page.
         if exposed.len() >= limit {
             return Ok((exposed, last.map(|key| key.encode())));
         }
@@ -106,8 +107,8 @@ fn show_exposed(
 /// The domains that a node holds or held, each with the time when it lost access.
 type HeldDomains = BTreeMap<KeyDomain, Option<UnixMillis>>;
 
-/// Lists the versions whose plaintext was sealed for a domain while the node held it, or before. `sealed` finds the
-/// value of a version.
+/// Lists the versions whose plaintext was sealed for one of the node's key domains before the node lost access to that
+/// domain. `sealed` looks up a version's encrypted value.
 fn list_exposed_versions(
     state: &State,
     record: &SecretRecord,
@@ -136,7 +137,8 @@ pub(crate) fn count_exposed(
     runners: &Runners,
     limit: usize,
 ) -> Result<BTreeMap<NodeId, usize>, state::RecordError> {
-    // The last node to lose a domain could decrypt everything that earlier ones could.
+    // Keep only the most recently revoked node of each domain, because it could decrypt everything that earlier ones
+    // could.
     let mut last_holders = BTreeMap::new();
     for domain in state.domains() {
         last_holders.extend(

@@ -22,7 +22,7 @@ const INTERVAL: Duration = Duration::from_millis(500);
 /// After a step, the jobs pause for as long as the step took, and at least this long. That leaves half of the log's
 /// capacity to other writers.
 const PAUSE_MIN: Duration = Duration::from_millis(25);
-/// Finding unused data keys reads the header of every value, so it runs rarely.
+/// How often unused data keys are deleted. The interval is long because finding them reads the header of every value.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(60 * 60);
 const BACKOFF: Backoff = Backoff::new(INTERVAL, Duration::from_secs(60));
 
@@ -54,7 +54,8 @@ struct KeyWork {
 }
 
 impl KeyWork {
-    /// `propose` returns whether it had something to do.
+    /// Runs one step of a key job, then pauses to let other writes through. `propose` returns whether it had something
+    /// to do.
     async fn take_step(&self, propose: impl Future<Output = Result<bool, ApiError>>) -> Result<Outcome, ApiError> {
         let _guard = self.step_lock.lock().await;
         let clock = &self.core.clock;
@@ -62,7 +63,8 @@ impl KeyWork {
 
         match propose.await {
             Ok(false) => return Ok(Outcome::Done),
-            // `Reseal` means that a writer has replaced the data key at the same moment. The next step uses that key.
+            // Ignore a `Reseal` error: a concurrent write has replaced the data key, and the next step uses the new
+            // one.
             Err(error) if error.kind != ErrorKind::Reseal => return Err(error),
             _ => clock.sleep(clock.monotonic().saturating_sub(began).clamp(PAUSE_MIN, INTERVAL)).await,
         }
@@ -70,7 +72,7 @@ impl KeyWork {
     }
 }
 
-/// Returns false if there is nothing to delete.
+/// Proposes the deletion of unused data keys. Returns false if there is nothing to delete.
 async fn delete_unused(core: &Core) -> Result<bool, ApiError> {
     let state = core.consensus.local_state();
     if !state.supports(Feature::UnusedDekDeletion)? {
@@ -86,7 +88,8 @@ async fn delete_unused(core: &Core) -> Result<bool, ApiError> {
     Ok(true)
 }
 
-/// Every control node reports these, so that an alert also fires if the leader itself is stuck.
+/// Exports the metrics of key rotations and reseals. Every control node exports them, so that an alert also fires if
+/// the leader itself is stuck.
 fn report_metrics(core: &Core) {
     let state = core.consensus.local_state();
     let (Ok(rotation), Ok(reseals)) = (state.kek_rotation(), state.reseals()) else { return };

@@ -1,8 +1,8 @@
 //! Maintains this node's keepers, and summarises how each node protects its private keys, based on its last report.
 //!
-//! An edge reports on its feed stream, and control nodes forward that with its acknowledgements. A control node
-//! includes the report in its status. Reports are kept only in memory, so that of a node that is down is lost once all
-//! control nodes have restarted.
+//! An edge sends its report on its feed stream, and control nodes forward it with the edge's acknowledgements. A
+//! control node includes its report in its status. Reports are kept only in memory, so an offline node's report is lost
+//! once all control nodes have restarted.
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
@@ -111,7 +111,8 @@ fn describe_nodes(
     Ok(nodes)
 }
 
-/// A node without keepers needs no root, but a running one may be adopting its first keeper.
+/// Whether a node has yet to apply the latest root rotation. A node without keepers has no root, so it counts only if
+/// it was seen recently and may be adopting its first keeper.
 fn is_lagging(report: &KeeperReport, rotation_ms: u64, unseen_for: Option<Duration>) -> bool {
     report.rotation_ms < rotation_ms
         && (!report.keepers.is_empty() || unseen_for.is_some_and(|time| time < RECONNECT_TIMEOUT))
@@ -138,7 +139,7 @@ fn summarize(nodes: Vec<v1::NodeKeepers>, all: bool) -> v1::KeeperOverview {
     for node in nodes {
         let mut is_shown = all || node.role() == v1::NodeRole::Control;
         for (count, applies) in [
-            // A relay's keys decrypt no secret.
+            // Do not count relays with unencrypted keys, because a relay's keys decrypt no secret.
             (&mut overview.clear, has_unencrypted_keys(&node) && node.role() != v1::NodeRole::Relay),
             (&mut overview.failing, !node.problem.is_empty()),
             (&mut overview.lagging, node.lags),
@@ -159,7 +160,8 @@ fn summarize(nodes: Vec<v1::NodeKeepers>, all: bool) -> v1::KeeperOverview {
     overview
 }
 
-/// Returns what must still happen before an old image of the node's disk is useless for new values.
+/// Returns the next pending step in replacing a node's keys. Once all steps are done, an old image of the node's disk
+/// cannot decrypt new values.
 pub(crate) fn find_replacement_step(
     state: &State,
     node: NodeId,
@@ -211,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn edge_without_keeper_lags_only_while_recently_seen() {
+    fn root_rotation_waits_for_recently_seen_edge_without_keeper() {
         let lags = |seconds: Option<u64>| is_lagging(&KeeperReport::default(), 1, seconds.map(Duration::from_secs));
         assert_eq!([Some(0), Some(2), Some(60), None].map(lags), [true, true, false, false]);
     }

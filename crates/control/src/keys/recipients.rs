@@ -76,7 +76,7 @@ pub(super) async fn has_all_envelopes(state: &State, epoch: &KekEpochRecord) -> 
     Ok(list_lacking(state, &epoch.domain, epoch.n, None, 1).await?.is_empty())
 }
 
-/// Returns `None` if the node may not hold this domain.
+/// Returns a node with its envelope key, or `None` if the node may not hold this domain's keys.
 fn find_node(state: &State, node: NodeId, domain: &KeyDomain) -> Result<Option<Addressee>, RecordError> {
     let Some(record) = state.node(node)?.filter(|record| record.revoked.is_none()) else { return Ok(None) };
     if record.role != NodeRole::Control && !state.domains_of_node(node)?.contains(domain) {
@@ -89,7 +89,8 @@ fn find_recovery(state: &State) -> Result<Option<Addressee>, RecordError> {
     Ok(state.recovery()?.and_then(|recovery| read_key(Recipient::Recovery, &recovery.envelope_key)))
 }
 
-/// A node whose key cannot be parsed gets no epoch. It must not block the others, especially during a revocation.
+/// Parses a recipient's envelope key. An invalid key is logged and skipped, so that it cannot block the envelopes of
+/// other nodes, especially during a revocation.
 fn read_key(of: Recipient, bytes: &[u8]) -> Option<Addressee> {
     let key = NodePublicKey::decode(bytes)
         .inspect_err(|error| tracing::error!(?of, %error, "cannot parse an envelope key in the node registry"));

@@ -28,7 +28,7 @@ const BYTES_AT_A_TIME: usize = 1 << 20;
 /// One step examines at most this many secrets, even if none of them needs resealing.
 const SECRETS_AT_A_TIME: u32 = 2_000;
 
-/// Proposes one command. Returns false if no job is open.
+/// Proposes the next step of an unfinished reseal. Returns false if there is none.
 pub(super) async fn propose_next_step(core: &Arc<Core>) -> Result<bool, ApiError> {
     let state = core.consensus.local_state();
     // A per-store job has priority, because the edges of the store's new domain are waiting for it.
@@ -83,7 +83,7 @@ fn plan_step(core: &Core, state: &State, within: Option<StoreId>, job: &ResealRe
     Ok(CommandBody::ResealValues(Box::new(ResealStep { new_dek, ..plan.step })))
 }
 
-/// A step under construction.
+/// Collects the re-encrypted values for one step of a reseal.
 struct Plan<'a> {
     core: &'a Core,
     state: &'a State,
@@ -120,8 +120,8 @@ impl Plan<'_> {
         Ok(true)
     }
 
-    /// Returns `None` if the value is corrupt. If only this node lacks its key, that is an error, and the step is tried
-    /// again.
+    /// Re-encrypts one value. Returns `None` if the value is corrupt. Returns an error if this node merely lacks the
+    /// key, so that the step is retried.
     fn reseal_value(
         &self,
         secret: &KeptSecret,

@@ -6,9 +6,9 @@
 //!
 //! **Invariants**
 //! 1. A data key moves to an epoch only when every node of its domain has an envelope of that epoch.
-//! 2. An epoch is kept as long as requests from its time are remembered, because their fingerprints need the key of
-//!    `global`. If there are too many epochs or envelopes, it is not kept that long, and those of other domains go
-//!    first.
+//! 2. An epoch is kept while requests from its time can be retried, because request fingerprints are keyed with the KEK
+//!    of the `global` domain. If there are too many epochs or envelopes, epochs are destroyed earlier, starting with
+//!    those of other domains.
 
 use state::{
     CommandBody, KekStep, Rewrap, State,
@@ -24,12 +24,14 @@ use crate::{
     keys::recipients,
 };
 
-/// Data keys move to an epoch only after it was active for this long. By then, the control nodes have opened it.
+/// How long an epoch must be active before data keys are rewrapped under it. This gives the control nodes time to load
+/// its KEK.
 const SETTLED_MS: u64 = 5_000;
-/// If more epochs than this are open, do not wait until their requests are forgotten.
+/// With more undestroyed epochs than this, retired ones are destroyed early, even if retried requests may still need
+/// them.
 const CROWDED: usize = OPEN_EPOCHS_MAX / 2;
-/// A fleet with churn retires an epoch every hour, with an envelope for every node. The oldest is destroyed early if
-/// the later ones have more envelopes than this, which take 60 MB.
+/// A retired epoch is destroyed early if the newer retired epochs have more envelopes than this (60 MB). The limit
+/// matters for a fleet with churn, which retires an epoch every hour, each with an envelope for every node.
 const RETIRED_ENVELOPES_MAX: u64 = 50_000;
 /// A command has at most this many data keys, which take about 100 KiB.
 const KEYS_AT_A_TIME: usize = 500;
@@ -102,8 +104,8 @@ fn rewrap_dek(
     Ok(Some(Rewrap { account: dek.account, dek: dek.id, from: retired.n, wrap }))
 }
 
-/// Finds the oldest epoch that is due, and the active epoch of its domain. A domain is skipped while one of its nodes
-/// lacks the active one.
+/// Finds the oldest retired epoch that is ready to be rewrapped or destroyed, and the active epoch of its domain. A
+/// domain is skipped while one of its nodes lacks the active epoch.
 async fn find_due(
     core: &Core,
     state: &State,
@@ -123,7 +125,7 @@ async fn find_due(
         let is_too_costly = later > 0 && later * u64::from(state.count_members()?) > RETIRED_ENVELOPES_MAX;
         let is_expired = next.is_some_and(|next| crowded || is_too_costly || next.created.plus(REQUEST_AGE) <= now);
 
-        // A rotation moves the data keys at once, although their epoch is kept.
+        // During a KEK rotation, rewrap the data keys right away, even though the old epoch is not destroyed yet.
         let is_rotated = rotation.replaces_epoch(&epoch.domain, epoch.n);
         if is_expired || is_rotated && state.epoch_uses(&epoch.domain, epoch.n)? > 0 {
             due.push(epoch);

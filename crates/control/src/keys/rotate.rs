@@ -7,7 +7,7 @@
 //! 3. [`retire`] wraps the existing data keys under the new epoch. That ends the rotation.
 //! 4. A day later, `retire` destroys the old epoch.
 //!
-//! Departures need only steps 1, 2 and 4. The edges that left had the data keys, so rewrapping them gains nothing.
+//! A rotation after edges have left skips step 3. Those edges had the data keys, so rewrapping the keys gains nothing.
 //!
 //! An offline edge does not block a rotation. Its envelope is in the state, and reaches it before any change that needs
 //! the key. If it missed an epoch that has since been destroyed, it gets a snapshot instead of the changes.
@@ -32,7 +32,7 @@ const ANNOUNCED_MS: u64 = 2_000;
 /// Multiplied by the number of nodes, this is the minimum interval between epochs caused by node key replacements.
 const PAUSE_PER_NODE: Duration = Duration::from_millis(50);
 
-/// Proposes one command. Returns false if there is nothing to do now.
+/// Proposes the next step of a KEK rotation. Returns false if there is nothing to do now.
 pub(super) async fn propose_next_step(core: &Core) -> Result<bool, ApiError> {
     let state = core.consensus.local_state();
     if !state.supports(Feature::KekRotation)? {
@@ -58,8 +58,8 @@ pub(super) async fn propose_next_step(core: &Core) -> Result<bool, ApiError> {
     Ok(true)
 }
 
-/// Activates an announced epoch that is ready. Retires one that a revocation or a restore has superseded, because the
-/// revoked nodes may have it.
+/// Activates an announced epoch once it is ready. If a revocation or a restore has superseded the epoch, retires it
+/// instead, because the revoked nodes may have its KEK.
 async fn advance_announced(
     core: &Core,
     state: &State,
@@ -80,7 +80,8 @@ async fn advance_announced(
     Ok(None)
 }
 
-/// Announces one epoch for all edges that have left a domain, once the first of them has waited long enough.
+/// Announces a new epoch after edges have left a domain. All departures within the batch window of the first one share
+/// that epoch.
 async fn follow_departures(
     core: &Core,
     state: &State,
@@ -97,7 +98,8 @@ async fn follow_departures(
     Ok(None)
 }
 
-/// Returns when the leader will announce the shared epoch for a domain's departures, or `None` if none is pending.
+/// Returns when the leader will announce a new epoch because edges have left this domain, or `None` if no departure is
+/// pending.
 pub(crate) fn find_departures_due(state: &State, domain: &KeyDomain) -> Result<Option<UnixMillis>, ApiError> {
     let waiting = state.list_waiting_departures(domain)?;
     Ok(waiting.iter().map(|(_, departures)| departures.first.plus(DEPARTURE_BATCH_WINDOW)).min())
@@ -127,7 +129,7 @@ async fn continue_rotation(
             continue;
         }
 
-        // When many epochs are open, the remaining capacity is reserved for revocations.
+        // Announce no epoch while too many are undestroyed, because the remaining capacity is reserved for revocations.
         if newest.is_some_and(|newest| newest.n <= *replaces && newest.state != KekState::Announced)
             && !retire::is_crowded(epochs)
         {
@@ -163,7 +165,8 @@ pub(crate) fn list_due_times(
     let settings = state.key_settings()?;
     let Some(interval_ms) = settings.kek_every_ms else { return Ok(Vec::new()) };
 
-    // Departures and revocations create epochs without a reseal. They must not postpone the rotation that includes one.
+    // If rotations include a reseal, count from the last reseal. Otherwise the epochs that departures and revocations
+    // create would keep postponing it.
     let resealed = if settings.reseal_after_rotation { find_last_reseal(state)? } else { None };
     let find_due = |epoch: &KekEpochRecord| {
         let since = resealed.map_or(epoch.created, |resealed| resealed.min(epoch.created));

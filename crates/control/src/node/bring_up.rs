@@ -51,7 +51,7 @@ pub(crate) struct Checks {
     pub(crate) progress: Check,
     pub(crate) clock: Check,
     pub(crate) accepting: Check,
-    /// The source of the connection rejections that `accepting` reports.
+    /// Tracks rejected connections, for the `accepting` check.
     pub(crate) listener_health: ListenerHealth,
     pub(crate) snapshot_file: Check,
     pub(crate) replayed: Check,
@@ -110,7 +110,7 @@ pub(crate) async fn bring_up(core: &Arc<Core>, parts: Startup) -> Result<(), Con
     add_recovery_slot(core).await;
 
     unlock_keys(core, root.as_ref(), &unlocked);
-    // Only unlocking needed the root key (P10).
+    // Drop the root key as soon as the node is unlocked (guarantee P10, external root of trust).
     drop(root);
 
     register_configured_nodes(core, &register, &serving).await?;
@@ -160,7 +160,8 @@ fn initial_settings(core: &Core, config: &NewCluster) -> SettingsRecord {
     }
 }
 
-/// A failure does not stop startup, because a locked node still serves metadata and the feed.
+/// Loads the KEKs into the key ring. A failure does not stop startup, because a locked node still serves metadata and
+/// the feed.
 fn unlock_keys(core: &Core, root: Option<&FileRoot>, unlocked: &Check) {
     match keys::unlock(core, root.map(|root| root as &dyn RootProvider)) {
         Ok(()) => unlocked.ready(),
@@ -176,7 +177,8 @@ fn unlock_keys(core: &Core, root: Option<&FileRoot>, unlocked: &Check) {
 
 async fn register_configured_nodes(core: &Core, nodes: &[NewNode], serving: &Check) -> Result<(), ControlError> {
     while let Err(error) = bootstrap::register(core, nodes).await {
-        // With other voters, the log may have no leader at the moment. A single voter gains nothing by waiting.
+        // Retry only if there are other voters, because an election may be in progress. A single voter gains nothing by
+        // waiting.
         if core.consensus.membership().voters.len() < 2 {
             return Err(error.into());
         }
@@ -204,7 +206,8 @@ fn start_jobs(core: &Arc<Core>, config: &ControlConfig, unlocked: Check) {
     integrity::start_jobs(core, config);
 }
 
-/// Lists the `[cluster]` keys that differ from both their default and the effective value, with the effective value.
+/// Lists the `[cluster]` settings that the configuration sets to a non-default value which is not in effect. Each comes
+/// with the value that the cluster actually uses.
 fn list_ignored_settings(config: &NewCluster, settings: &SettingsRecord) -> Vec<(&'static str, String)> {
     let defaults = NewCluster::default();
     let keys = [
@@ -227,8 +230,8 @@ fn list_ignored_settings(config: &NewCluster, settings: &SettingsRecord) -> Vec<
     ignored
 }
 
-/// Lets the recovery key decrypt this node's key file. A node that has just joined, or just adopted a keeper, can get
-/// that key only from the state.
+/// Lets the recovery key decrypt this node's key file. This has to wait for the state, because a node that has just
+/// joined or adopted a keeper has no other source for the public recovery key.
 async fn add_recovery_slot(core: &Core) {
     let add = async || -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
         let Some(recovery) = core.consensus.local_state().recovery()? else { return Ok(()) };

@@ -1,5 +1,5 @@
-//! Persists sparse chain points. They let the node detect an edge whose history has forked from its own, even after a
-//! restart, or if the edge is behind the window of recent changes.
+//! Persists chain points, which are the history's hashes at a sample of earlier positions. They let the node detect an
+//! edge whose history has forked, even after a restart, or if the edge is behind the window of recent changes.
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 

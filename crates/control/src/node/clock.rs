@@ -15,10 +15,12 @@ use types::roughly;
 use crate::core::Core;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The clock must be wrong in this many consecutive checks, because a correction takes a moment to be confirmed.
+/// How many consecutive checks must find the clock wrong before it is reported. A corrected clock takes a moment to be
+/// confirmed.
 const SKEWED_CHECKS_MIN: u32 = 3;
 
-/// If cluster time is ahead by less than this, the clocks catch up before anyone could react.
+/// Cluster time is reported as ahead of the clocks only from this difference. A smaller one disappears before anyone
+/// could react.
 const LEAD_MIN: Duration = Duration::from_secs(5);
 
 impl Core {
@@ -29,7 +31,7 @@ impl Core {
 
     pub(crate) fn describe_time_lead(&self, state: &State) -> Option<String> {
         let lead = self.measure_time_lead(state)?;
-        // Cluster time keeps running at a tenth of its speed.
+        // Cluster time keeps advancing at a tenth of normal speed, so the clocks need 10/9 of the lead to catch up.
         let until = runtime::date(self.now().plus(lead * 10 / 9).get());
         Some(format!(
             "cluster time is {} ahead of the clocks, so edges get no checkpoints until {until}",
@@ -53,7 +55,8 @@ pub(crate) fn watch(core: Arc<Core>, check: Check) {
             }
             ClockStatus::Agrees | ClockStatus::Split => {
                 skewed_checks = 0;
-                // The node stays ready, because the fix must get through a load balancer.
+                // Stay ready even if cluster time is ahead, so that `cluster reset-time` can reach the node through a
+                // load balancer.
                 match core.describe_time_lead(&core.consensus.local_state()) {
                     Some(lead) => check
                         .ready_with_limits(format!("{lead}: check the clocks, then run `cinnabar cluster reset-time`")),

@@ -29,7 +29,8 @@ pub(crate) fn start_jobs(core: &Arc<Core>) {
     core.jobs.clone().watch(job("count_overdue"), move || count_overdue(&core));
 }
 
-/// The remaining work is part of the state, so none is lost.
+/// Purges deleted stores and secrets, step by step. The remaining work is recorded in the state, so it survives a
+/// restart.
 async fn purge_deleted(core: &Core) -> Result<(), ApiError> {
     while let Some(job) = core.consensus.local_state().next_job() {
         core.propose_own(CommandBody::Step { job }).await?;
@@ -44,8 +45,8 @@ async fn continue_time_reset(core: &Core) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// Counts the secrets whose reminder is overdue: by kind, without names. The cost grows with their number, which is
-/// bounded.
+/// Exports the number of secrets with an overdue reminder, by kind of reminder. The count is capped, which bounds its
+/// cost.
 fn count_overdue(core: &Core) {
     let now = core.consensus.time();
     for (kind, count) in core.consensus.local_state().overdue(now, OVERDUE_MAX) {

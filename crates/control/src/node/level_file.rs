@@ -16,7 +16,7 @@ use crate::{core::Core, keys::run_blocking, node::error::ControlError};
 const FILE: &str = "level";
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The file only improves an error message, so a missing or corrupt one is ignored.
+/// Reads the recorded feature level. A missing or corrupt file is ignored, because it only improves an error message.
 fn read_level(data: &Path) -> Option<FeatureLevel> {
     let bytes = runtime::read_checked_file(&data.join(FILE)).ok()?;
     let text = String::from_utf8(bytes).ok()?;

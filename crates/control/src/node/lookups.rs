@@ -9,7 +9,7 @@
 //! 1. Nothing is served before the log is replayed and a quorum has confirmed it (`open_when_recovered`). From then on
 //!    the state is at least as new as before the restart, so the position that readers see never goes back (P3). Until
 //!    then the response is "not synced".
-//! 2. The age is unknown until the first tick after that, because a replayed tick says nothing about now.
+//! 2. The state's age is unknown until the first new tick, because a replayed tick does not prove freshness.
 //! 3. A control node that applies its own revocation serves nothing more.
 //!
 //! **Concurrency**: the task that applies commands calls [`Lookups::applied`] and [`Lookups::ticked`], so these return

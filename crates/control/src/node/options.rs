@@ -13,7 +13,7 @@ pub trait ControlObserver: Send + Sync + 'static {
     fn applied(&self, position: Position);
 }
 
-/// The process itself handles logging, the recorder of metrics, and signals.
+/// Options for starting a control node. The caller sets up logging, the metrics recorder and signal handling.
 pub struct ControlOptions {
     /// A validated configuration. If a port is 0, the system chooses one, and [`crate::Control::address`] returns it.
     pub config: ControlConfig,
@@ -26,7 +26,7 @@ pub struct ControlOptions {
     pub disk: Arc<dyn Disk>,
     /// Served at `/metrics`.
     pub metrics: Metrics,
-    /// Only measurements need this.
+    /// Notified of each applied position. Used only for measurements.
     pub observer: Option<Arc<dyn ControlObserver>>,
     /// Caps the supported feature level, which never exceeds the build's. If `None`, the environment sets the cap
     /// ([`runtime::feature_level_max`]).

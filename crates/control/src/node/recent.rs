@@ -18,12 +18,12 @@ pub(crate) struct RecentChanges(Mutex<Inner>);
 struct Inner {
     changed: BTreeMap<SecretId, Position>,
     by_position: BTreeSet<(Position, SecretId)>,
-    /// Every secret that is not remembered was last changed at this position or before.
+    /// Every untracked secret was last changed at or before this position.
     floor: Position,
 }
 
 impl RecentChanges {
-    /// Resets to a state whose individual changes are unknown.
+    /// Forgets all tracked secrets, and treats every secret as changed at `position`.
     pub(crate) fn start_at(&self, position: Position) {
         *self.lock() = Inner { floor: position, ..Inner::default() };
     }
@@ -39,7 +39,7 @@ impl RecentChanges {
                 _ => continue,
             };
             match inner.changed.insert(secret, position) {
-                // A write changes up to three records of its secret.
+                // The secret is already tracked at this position, because one write changes up to three of its records.
                 Some(before) if before == position => continue,
                 Some(before) => _ = inner.by_position.remove(&(before, secret)),
                 None => {}
@@ -54,7 +54,7 @@ impl RecentChanges {
         }
     }
 
-    /// Returns a position that certainly includes the newest change of `secret`.
+    /// Returns the position of the last write to `secret`, or an upper bound if the secret is not tracked.
     pub(crate) fn changed_at(&self, secret: SecretId) -> Position {
         let inner = self.lock();
         inner.changed.get(&secret).copied().unwrap_or(inner.floor)

@@ -161,8 +161,8 @@ impl Control {
         let listeners = lookups::bind(&config, rules.clone()).await.map_err(bind_error)?;
         let (address, listener) = listen(config.listen.grpc, "gRPC").await?;
 
-        // A node that knows others waits to be added or repaired. Any other node needs a log, or must bootstrap the
-        // cluster.
+        // A node with known peers may start without a Raft log, and waits to be added or repaired. Any other node needs
+        // a log, or must bootstrap the cluster.
         let join_peers = Peers::read(&data.join(IDENTITY_DIR).join("peers"))?;
         let bootstraps = node_keys.get(KeyName::Bootstrap).is_ok();
         let saved_peers = integrity::read_saved_peers(&config, &join_peers);
@@ -340,7 +340,7 @@ impl Control {
         self.core.consensus.local_state().position()
     }
 
-    /// Waits until the voter stops by itself or startup fails, and returns the reason. The process should then exit.
+    /// Waits until Raft stops by itself or startup fails, and returns the reason. The process should then exit.
     pub async fn stopped(&self) -> String {
         let mut failed = self.failed.clone();
         tokio::select! {
@@ -353,7 +353,7 @@ impl Control {
     /// Waits until the node serves.
     ///
     /// # Errors
-    /// The reason that it never will, as [`Control::stopped`] returns it.
+    /// Returns the reason from [`Control::stopped`] if the node stops before it serves.
     pub async fn ready(&self) -> Result<(), String> {
         tokio::select! {
             biased;
@@ -363,10 +363,10 @@ impl Control {
     }
 
     /// Transfers leadership, rejects new work, closes streams, and waits up to `deadline` for accepted work. Then stops
-    /// the voter and its disk threads. Returns true if everything finished in time.
+    /// Raft and its disk threads. Returns true if everything finished in time.
     pub async fn shutdown(&self, deadline: Duration) -> bool {
         doctor::wait_for_last_report(&self.core).await;
-        // Do this while the node still responds, because the next leader may need its vote.
+        // Step down while this node still responds, because the next leader may need its vote.
         self.core.consensus.step_down().await;
 
         let drained = self.core.tasks.drain(deadline).await;
@@ -477,7 +477,7 @@ fn start_status_exchange(core: &Arc<Core>, tls: ServerTls) -> Arc<Exchange> {
     let recalling = watermarks::recall(exchange.clone(), core.clone());
     core.spawn("ask when edges were seen", async move {
         let stop = recall_core.tasks.token().clone();
-        // The node does not know its edges until it is open.
+        // Query the peers about edges only after startup, because the node does not know its edges before then.
         let recall_when_open = async {
             recall_core.opened().await;
             recalling.await;
@@ -503,7 +503,8 @@ fn register_checks(readiness: &Readiness, serving: Check, listener_health: Liste
     }
 }
 
-/// A node that bootstraps the cluster is the only voter, even if its log does not record that yet.
+/// Whether this node is the only voter. That includes a node that is bootstrapping the cluster, whose log lists no
+/// voters yet.
 fn is_sole_voter(core: &Core, bootstraps: bool) -> bool {
     let voters = core.consensus.membership().voters;
     bootstraps || (!voters.is_empty() && voters.iter().all(|(voter, _)| *voter == core.node))
@@ -565,7 +566,7 @@ fn log_listener_exit(what: &str, result: Result<(), impl Into<Box<dyn std::error
     }
 }
 
-/// Shows in `/readyz` that the voter has stopped.
+/// Reports in `/readyz` when Raft has stopped on this node.
 async fn watch_voter(core: Arc<Core>, serving: Check) {
     tokio::select! {
         biased;

@@ -78,12 +78,12 @@ async fn bind(core: Arc<Core>, call: Call, message: v1::BindRequest) -> Result<v
     };
 
     let state = core.consensus.local_state();
-    // The same binding may have existed before. Its record then has the earlier time.
+    // Prefer the stored record, which has the original creation time if the same binding already existed.
     let record = state.binding(&consumer, &name)?.filter(|record| record.target == target);
     let record = record.unwrap_or(BindingRecord { target, created: reply.time });
     let mut binding = show::binding(&state, &consumer, &name, &record)?;
 
-    // The binding is committed, so a node that is too busy to count must still report success.
+    // Ignore a failure to count the excluded secrets, because the binding is already committed.
     let _ = add_exclusions(&state, std::slice::from_mut(&mut binding)).await;
     Ok(v1::BindReply { binding: Some(binding), receipt })
 }

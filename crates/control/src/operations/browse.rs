@@ -1,7 +1,7 @@
 //! Lists for people who page through secrets: sorted by name, with numbered pages and a total.
 //!
 //! An unfiltered page reads only its own entries. A filter or a comparison reads every secret, so it runs on a blocking
-//! thread like the other [scans](lists::run_aside).
+//! thread like the other [scans](lists::run_scan).
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -40,7 +40,7 @@ fn read_by_name(state: &State, store: StoreId) -> impl Iterator<Item = Result<(S
     state::read_all_pages(move |after| state.secrets(store, after, PAGE_MAX))
 }
 
-/// A secret is listed if it meets all of these.
+/// The conditions that a secret must all meet to be listed.
 struct Conditions {
     search: Search,
     unused: Option<UnusedSince>,
@@ -183,8 +183,8 @@ fn select_matching(
     Ok(CountedPage { items: lists::show_secrets(core, state, &page.items)?, total: page.total })
 }
 
-/// Deleted secrets are stored by id, so all are read and sorted. Quotas keep their number small. Of equal names, the
-/// newest comes first.
+/// Selects a page of deleted secrets, sorted by name and then newest first. They are stored by id, so all must be read
+/// and sorted. Quotas keep their number small.
 fn select_deleted(
     state: &State,
     store: StoreId,

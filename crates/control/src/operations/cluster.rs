@@ -75,7 +75,7 @@ fn show_member(state: &State, members: &Membership, leader: Option<NodeId>, node
     }
 }
 
-/// Shows a member after a change, as this node knows it now.
+/// Builds the response to a membership change from this node's current view of the member.
 fn show_changed_member(core: &Core, node: NodeId) -> v1::ClusterChangeReply {
     let state = core.consensus.local_state();
     let members = core.consensus.membership();
@@ -89,7 +89,7 @@ fn show_changed_member(core: &Core, node: NodeId) -> v1::ClusterChangeReply {
 /// Fetches each member's replication progress from the leader. Returns `None` if the leader does not respond, or if
 /// there has been no leader for longer than an election takes.
 async fn fetch_overview(core: &Core) -> Result<Option<Overview>, ApiError> {
-    // This node may not even know that it no longer leads.
+    // Fail if this node's disk has stalled, because the node may wrongly believe that it is still the leader.
     if core.consensus.health().is_sidelined {
         return Err(ApiError::new(ErrorKind::Unavailable, "this node's disk has stalled: use another control node"));
     }
@@ -100,8 +100,8 @@ async fn fetch_overview(core: &Core) -> Result<Option<Overview>, ApiError> {
     timeout(&*core.clock, ELECTION_TIMEOUT, core.consensus.overview()).await.transpose().map_err(not_read)
 }
 
-/// Removes a node from the Raft cluster, and then from the signer set. If an earlier command stopped halfway, for
-/// example because the node that ran it died, this one finishes it.
+/// Removes a node from the Raft cluster, and then from the signer set. Also completes an earlier removal that stopped
+/// halfway, for example because the node running it crashed.
 async fn remove_member(core: &Core, call: &Call, node: NodeId, force: bool) -> Result<(), ApiError> {
     let rejected = match core.consensus.remove(node, force).await {
         Ok(()) => None,
@@ -117,8 +117,8 @@ async fn remove_member(core: &Core, call: &Call, node: NodeId, force: bool) -> R
     };
 
     let was_signer = signers::remove_signer(core, call, node).await?;
-    // A node forwards its own removal only while it believes that it is a member. If it no longer is, an earlier
-    // attempt succeeded and its response was lost.
+    // Treat a forwarded removal of a non-member as a success. A node forwards its own removal only while it believes
+    // that it is a member, so an earlier attempt must have succeeded and its response was lost.
     let is_done = was_signer || call.handed_over;
     match rejected {
         Some(error) if !is_done => Err(from_change_error(error)),

@@ -190,8 +190,8 @@ async fn list_tokens(
     Ok(v1::ListConsumerTokensReply { tokens: tokens.iter().map(show_token).collect() })
 }
 
-/// Builds the reply for a new token, which is revealed only once. On a retry, the token generated now is not the stored
-/// one. The reply then has only the stored token's id, so that the caller can roll it.
+/// Builds the reply for a new token, which is revealed only once. A retry cannot recover the token that the first
+/// attempt created, so its reply has only that token's id, with which the caller can roll it.
 fn token_reply(
     core: &Core,
     token: &ConsumerToken,

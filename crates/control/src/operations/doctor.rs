@@ -23,7 +23,8 @@ async fn diagnose(core: Arc<Core>, call: Call, _: v1::DiagnoseRequest) -> Result
     let (caller, state) = core.identify_here(&call).await?;
     caller.require(GrantScope::Cluster)?;
 
-    // A node that the others have left behind would report that there is no leader.
+    // A node with a stalled disk would wrongly report that there is no leader, so fail unless it can get the newest
+    // state.
     if core.consensus.health().is_sidelined {
         core.newest_state().await?;
     }

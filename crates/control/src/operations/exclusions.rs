@@ -1,5 +1,5 @@
-//! Annotates store bindings with the number of secrets that scopes exclude. Such a binding is valid even if it can read
-//! nothing.
+//! For each binding to a whole store, counts the secrets that the consumer cannot read because they lack its scope.
+//! Such a binding is valid even if all secrets are excluded.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use wire::{parse, v1};
 use super::lists::run_scan;
 use crate::error::{ApiError, corrupt};
 
-/// Scans each store once for each kind of consumer.
+/// Fills in each store binding's number of excluded secrets. Scans each store once for each kind of consumer.
 pub(super) async fn add_exclusions(state: &State, bindings: &mut [v1::Binding]) -> Result<(), ApiError> {
     let read_target = |binding: &v1::Binding| {
         if !binding.secret_id.is_empty() {

@@ -85,8 +85,8 @@ fn show_node(
     Ok(shown)
 }
 
-/// Returns how many revisions `held` is behind `head`. Positions of two generations have no such distance, because a
-/// new generation starts far ahead.
+/// Returns how many revisions `held` is behind `head`. Returns `None` if their generations differ, because revision
+/// numbers jump far ahead in a new generation.
 pub(super) fn lag(head: Position, held: Position) -> Option<u64> {
     (head.generation == held.generation).then(|| head.revision.get().saturating_sub(held.revision.get()))
 }

@@ -25,7 +25,8 @@ use crate::{
     operations::{nodes, write},
 };
 
-/// These bounds keep an issuer within the size of a record.
+/// The maximum size of an issuer's CA certificates. Together with the limits below, it ensures that an issuer fits into
+/// one record.
 const CA_BYTES_MAX: usize = 16 << 10;
 const WORD_BYTES_MAX: usize = 255;
 const SCOPES_MAX: usize = 16;
@@ -55,8 +56,8 @@ fn show_issuer(state: &State, name: &IssuerName, record: IssuerRecord) -> Result
     })
 }
 
-/// Chooses the preset. A public service's URL always implies that service's preset, because `generic` would allow rules
-/// on names.
+/// Chooses the issuer's preset. The URL of a public service, such as GitHub Actions, always implies that service's
+/// preset, because `generic` would let rules match on names instead of ids.
 fn parse_preset(message: &v1::CreateIssuerRequest) -> Result<Preset, FieldError> {
     let matches_url = |preset: &Preset| {
         preset
@@ -135,7 +136,7 @@ async fn create(core: Arc<Core>, call: Call, message: v1::CreateIssuerRequest) -
     // Only an administrator may make this node call a URL.
     let existing = core.require_everywhere(&call).await?.1.issuer(&issuer)?;
 
-    // A retry must not depend on the provider being up.
+    // Replay a retry's response before calling the provider, which may be down by now.
     if let Some(reply) = core.first_response(&call).await? {
         return show_created(&core, &issuer, &reply);
     }

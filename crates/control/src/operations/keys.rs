@@ -57,7 +57,7 @@ fn list_domains(state: &State) -> Result<Vec<v1::DomainKeys>, RecordError> {
     keys::all_epochs(state)?.chunk_by(|one, next| one.domain == next.domain).map(show_domain).collect()
 }
 
-/// Returns `None` for a destroyed epoch.
+/// Converts a key epoch to its API message. Returns `None` for a destroyed epoch.
 fn show_epoch(state: &State, epoch: &KekEpochRecord) -> Result<Option<v1::EpochStatus>, RecordError> {
     let shown = match epoch.state {
         KekState::Announced => v1::EpochState::Announced,

@@ -38,8 +38,8 @@ fn list_node_levels(core: &Core, state: &State) -> Result<Vec<v1::NodeFeatureLev
         }
 
         let row = if record.role == NodeRole::Control { None } else { rows.get(&node) };
-        // The level reported on a node's stream is more recent than the registry's. A row without a stream has the
-        // default level, which means unknown.
+        // Prefer the level that the node reported on its stream, which is more recent than the registry's. Ignore the
+        // default level, which means that the node has not reported one.
         let reported = row.map(|row| row.level).filter(|level| *level > FeatureLevel::default());
         levels.push(v1::NodeFeatureLevel {
             node_id: node.get(),

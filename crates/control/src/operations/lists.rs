@@ -62,7 +62,7 @@ pub(crate) struct Window {
 }
 
 impl Window {
-    /// Counts all entries of a sorted list, and shows those in the window.
+    /// Counts all entries of a sorted list, and returns those on the requested page.
     pub(super) fn select<E, T>(
         &self,
         entries: impl Iterator<Item = Result<E, state::RecordError>>,
@@ -106,7 +106,7 @@ pub(super) async fn stores(
     };
 
     let mut all = list_with_default_store(&core, &call, target.as_ref(), all_stores).await?;
-    // The stores come sorted by name, and the sort is stable.
+    // Ties stay in name order, because the stores arrive sorted by name and the sort is stable.
     all.sort_by_key(|(_, record)| order(record));
     if query.window.descending {
         all.reverse();
@@ -122,9 +122,9 @@ fn all_stores(state: &State, caller: &Caller, account: AccountId) -> Result<Vec<
         .map_err(corrupt)
 }
 
-/// Reads a list of an account's stores. If the account has no store yet, the default store is created first, provided
-/// that the account's quota allows a store and the caller may create one. This is the same for gRPC and REST. Opening a
-/// page of the dashboard changes nothing.
+/// Lists an account's stores, for both gRPC and REST. If the account has no store yet, the default store is created
+/// first, provided that the account's quota allows a store and the caller may create one. Dashboard requests never
+/// create it.
 pub(crate) async fn list_with_default_store<T: Send>(
     core: &Core,
     call: &Call,
@@ -158,7 +158,7 @@ async fn create_default_store(core: &Core, call: &Call, account: AccountId) -> R
     let plan = |_: &State, _: &Caller| Ok(CommandBody::CreateStore { account, store, name: name.clone() });
 
     match write::commit_command(core, call, plan).await {
-        // Another list created it at the same moment, or another change used up the quota.
+        // Not an error: a concurrent request has created the default store, or used up the quota.
         Err(error) if matches!(error.kind, ErrorKind::AlreadyExists | ErrorKind::QuotaExceeded) => Ok(()),
         result => result.map(drop),
     }
@@ -167,10 +167,9 @@ async fn create_default_store(core: &Core, call: &Call, account: AccountId) -> R
 pub(crate) struct SecretsQuery {
     pub(crate) store: v1::StoreRef,
     pub(crate) window: Window,
-    /// Show only secrets whose name or comment contains this text, in upper or lower case. An empty text matches
-    /// everything.
+    /// Selects secrets whose name or comment contains this text, ignoring case. An empty text matches everything.
     pub(crate) search: String,
-    /// Show only secrets with at least one of these scopes. An empty list matches everything.
+    /// Selects secrets with at least one of these scopes. An empty list matches everything.
     pub(crate) scopes: Vec<String>,
 }
 
@@ -245,7 +244,7 @@ pub(super) async fn run_scan<T: Send + 'static>(
 
 pub(crate) struct DeletedQuery {
     pub(crate) store: v1::StoreRef,
-    /// The order is ignored: this list is always sorted by id.
+    /// The page to return. Its sort order is ignored, because this list is always sorted by id.
     pub(crate) window: Window,
 }
 
@@ -271,12 +270,12 @@ pub(super) async fn deleted(
 pub(crate) struct BindingsQuery {
     pub(crate) account: String,
     pub(crate) consumer: Option<v1::ConsumerRef>,
-    /// The order is ignored: this list is always sorted by consumer and name.
+    /// The page to return. Its sort order is ignored, because this list is always sorted by consumer and name.
     pub(crate) window: Window,
 }
 
-/// Lists bindings to stores that the caller may see. If it may not see all stores of the account, all bindings are read
-/// to count them.
+/// Lists the bindings to stores that the caller may see. If some of the account's stores are hidden from the caller,
+/// computing the total requires reading all bindings.
 pub(super) async fn bindings(
     core: Arc<Core>,
     call: Call,
@@ -306,7 +305,7 @@ fn select_bindings(
     if let BindingOwner::Account(account) = owner
         && caller.may_call(GrantScope::Account(*account))
     {
-        // The caller sees all of them, so those before the page need not be read.
+        // The caller may see every binding, so earlier pages can be skipped without reading them.
         let found = state.bindings_from(*account, to_usize(window.skip), to_usize(window.take))?;
         let items = found
             .iter()
@@ -338,7 +337,7 @@ pub(super) fn select_by_name(
     Ok(CountedPage { items: show_secrets(core, state, &found)?, total: total as u64 })
 }
 
-/// Shows secrets of one store.
+/// Converts secrets of one store to API messages.
 pub(super) fn show_secrets(
     core: &Core,
     state: &State,

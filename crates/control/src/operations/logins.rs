@@ -31,7 +31,8 @@ use crate::{
 pub(crate) static DESCRIBE: Operation<v1::DescribeLoginRequest, v1::DescribeLoginReply> =
     Operation::read("logins.describe", Need::OwnProof, &describe).polled();
 
-/// Reads only the local state, so that an unauthenticated client causes no work on other nodes.
+/// Describes the available ways to sign in. Reads only the local state, so that an unauthenticated client causes no
+/// work on other nodes.
 async fn describe(core: Arc<Core>, _: Call, _: v1::DescribeLoginRequest) -> Result<v1::DescribeLoginReply, ApiError> {
     let state = core.consensus.local_state();
     let issuers = state.issuers()?;
@@ -145,7 +146,7 @@ async fn identify_person(
     let record = core.consensus.local_state().issuer(&issuer)?;
     let record = record.ok_or_else(|| ApiError::new(ErrorKind::NotFound, format!("no issuer {issuer}")))?;
 
-    // The caller counts as unauthenticated until the provider has responded.
+    // Apply the rate limit for unknown tokens, because the caller is unauthenticated until the provider has responded.
     core.limits.count_unknown_token(call.address)?;
     let permit = core.limits.acquire_sign_in_permit()?;
     let options = core.consensus.local_state().issuer_options(&issuer)?;
@@ -201,7 +202,7 @@ fn complete_claims<'a>(token: &mut ValidToken, redeemed: &'a provider::Redeemed)
     }
 }
 
-/// Rehearses the login first, so that one that exceeds its rule's limits adds nothing to the log.
+/// Proposes a login after a dry run, so that a login that exceeds its rule's limits adds nothing to the log.
 async fn propose_login(core: &Core, call: &Call, login: NewLogin) -> Result<ReplyBody, ApiError> {
     let principal = Principal::Node { node: core.node };
     let body = CommandBody::LogIn(Box::new(login));
@@ -242,7 +243,8 @@ async fn log_out(core: Arc<Core>, call: Call, _: v1::LogOutRequest) -> Result<v1
     commit_revocation(&core, &call, CommandBody::LogOut).await
 }
 
-/// Rehearses the command first, to keep an unknown name out of the audit log: it may be a pasted token.
+/// Commits a revocation of logins after a dry run. The dry run keeps an unknown name, which may be a pasted token, out
+/// of the audit log.
 async fn commit_revocation(core: &Core, call: &Call, body: CommandBody) -> Result<v1::RevokeLoginsReply, ApiError> {
     let plan =
         |state: &State, caller: &Caller| write::rehearse_command(core, state, caller, &body).map(|()| body.clone());

@@ -42,8 +42,9 @@ impl MemberTarget {
         Self::read(field, parse::required(field, member)?)
     }
 
-    /// Resolves the member, and checks the call's permission in the member's home. The default home is the cluster for
-    /// cluster administrators, and otherwise the caller's only account.
+    /// Resolves the member, and checks the call's permission in the account or cluster that the member belongs to. If
+    /// the request names no account, the default is the cluster for cluster administrators, and otherwise the caller's
+    /// only account.
     pub(super) fn resolve(&self, state: &State, caller: &Caller) -> Result<MemberRef, ApiError> {
         let account = match &self.account {
             None if caller.may(Right::ReadTokens, GrantScope::Cluster) => None,
@@ -68,7 +69,7 @@ fn show_home(account: Option<AccountId>) -> String {
     account.map(|account| account.to_string()).unwrap_or_default()
 }
 
-/// Shows a member as it is now. Returns `None` if it has been deleted.
+/// Converts a member's current record to its API message. Returns `None` if the member has been deleted.
 fn show_member(state: &State, member: &MemberRef) -> Result<Option<v1::RoleMember>, ApiError> {
     let Some(record) = state.member(member)? else { return Ok(None) };
     Ok(Some(v1::RoleMember {
@@ -82,7 +83,7 @@ fn show_member(state: &State, member: &MemberRef) -> Result<Option<v1::RoleMembe
     }))
 }
 
-/// Runs a command on a member, and shows the member afterwards.
+/// Runs a command on a member, and returns the updated member.
 async fn change_member(
     core: &Core,
     call: &Call,

@@ -112,9 +112,9 @@ fn show_token(state: &State, token: JoinTokenRecord, now: UnixMillis) -> Result<
 
 /// Waits until this node has a certificate from the current certificate authority (CA), and returns the newest state.
 ///
-/// A join token names that CA, and a joining node must find it at this control node. After a control node was revoked,
-/// this node needs some seconds to get a certificate from the new CA. If the CA is about to be replaced, for example
-/// after a restore, it is replaced first, because the replacement voids all join tokens.
+/// A join token pins the current CA, so a joining node accepts this control node only with a certificate from that CA.
+/// After a control node was revoked, getting one from the new CA takes a few seconds. If a CA rotation is pending, for
+/// example after a restore, it runs first, because it invalidates all join tokens.
 async fn wait_for_current_certificate(core: &Core) -> Result<State, ApiError> {
     replace::rotate_if_exposed(core).await?;
 
@@ -158,7 +158,7 @@ async fn list(core: Arc<Core>, call: Call, message: v1::ListNodesRequest) -> Res
     let (_, state) = core.require_everywhere(&call).await?;
 
     let read_page = if message.former { State::unlisted_nodes } else { State::nodes_with_all_revoked };
-    // A page may have to skip very many nodes that have left.
+    // Use a blocking thread, because filling a page may require skipping very many nodes that have left.
     keys::run_blocking(move || {
         let found = read_page(&state, after.as_ref(), size)?;
         let nodes =

@@ -2,8 +2,9 @@
 //! If a retry returned another writer's version, the caller's next check-and-set would overwrite a value that it has
 //! never seen.
 //!
-//! `apply` stores these with the request id ([`OutcomeRecord`]). Other fields, such as the status, describe the
-//! present. Without a request id, and below feature level 9, the versions come from the command's reply.
+//! `apply` stores the ids, versions and tags with the request id ([`OutcomeRecord`]). Other fields, such as the status,
+//! come from the current state. Without a request id, and below feature level 9, the versions come from the command's
+//! reply.
 
 use state::{
     Feature, Reply, State,
@@ -30,14 +31,14 @@ fn recall_with_caller(core: &Core, state: &State, call: &Call) -> Result<Option<
     Ok(state.request_outcome(caller.owner(), sent.id)?.map(|outcome| (outcome, caller)))
 }
 
-/// Shows the secrets that a change has written, in the order of its command. Returns `None` if no outcome is stored.
+/// Returns the secrets that this call wrote, in the order of its command. Returns `None` if no outcome is stored.
 pub(super) fn recall_secrets(core: &Core, call: &Call, reply: &Reply) -> Result<Option<Vec<v1::Secret>>, ApiError> {
     let stored = recall_with_caller(core, &core.consensus.local_state(), call)?;
     let Some((OutcomeRecord::Secrets { account, store, secrets }, caller)) = stored else { return Ok(None) };
 
     let mut shown = Vec::with_capacity(secrets.len());
     for outcome in secrets {
-        // A caller who has lost access since learns nothing new.
+        // Omit the secret's current metadata if the caller has lost access since the write.
         let current = if caller.sees_store(account, store) {
             show::secret_after(core, store, outcome.id, reply.position)?
         } else {
@@ -62,8 +63,8 @@ fn overlay_outcome(current: v1::Secret, outcome: &SecretOutcome) -> v1::Secret {
     }
 }
 
-/// Shows the secret after a single-secret write. `found` is the secret that the request names now. `current` is the
-/// current version right after the write, if the reply includes it.
+/// Builds the secret's metadata for the response to a single-secret write. `found` is the secret that the request
+/// resolves to now. `current` is the current version right after the write, if the reply includes it.
 pub(super) fn show_secret(
     core: &Core,
     call: &Call,
@@ -78,7 +79,7 @@ pub(super) fn show_secret(
     let state = core.consensus.local_state();
     let Some((store, id)) = found else { return Ok(None) };
 
-    // Without a stored outcome, timestamps keep later secrets and versions out of the response.
+    // Without a stored outcome, compare timestamps to leave out secrets and versions that were created after the write.
     if !state.supports(Feature::RequestOutcomes)?
         && let Some(record) = state.secret(store, id)?
     {

@@ -1,4 +1,4 @@
-//! Receipts: on how many edges a write is live.
+//! Receipts: reports how many edges have received a write.
 
 use std::{sync::Arc, time::Duration};
 
@@ -29,7 +29,7 @@ const NAMES_MAX: usize = 100;
 pub(crate) static WAIT_LIVE: Operation<v1::WaitLiveRequest, v1::WaitLiveReply> =
     Operation::read("receipts.wait_live", Need::Known, &wait_live).polled();
 
-/// Waits until a position is live on all counted edges, or until the deadline.
+/// Waits until all edges that count for receipts have reached a position, or until the deadline.
 async fn wait_live(core: Arc<Core>, call: Call, message: v1::WaitLiveRequest) -> Result<v1::WaitLiveReply, ApiError> {
     let position = Position::from(required("position", message.position)?);
     let store: Option<StoreTarget> =

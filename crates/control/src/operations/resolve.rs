@@ -28,7 +28,7 @@ pub(crate) struct ResolvedStore {
 }
 
 impl ResolvedStore {
-    /// Returns the scope that a grant must cover.
+    /// Returns the scope that a grant must cover to give access to this store.
     pub(crate) fn reach(&self) -> GrantScope {
         GrantScope::Store(self.account, self.id)
     }
@@ -49,8 +49,8 @@ where
     T::try_from(message).map_err(|error| error.under(field).into())
 }
 
-/// The error for a caller who may see all resources of this kind. The reason is the one that `apply` would give:
-/// `no_account`, `no_store` or `no_secret`.
+/// The error that confirms that a resource does not exist, for a caller who may see all resources of its kind. The
+/// reason is the one that `apply` would give: `no_account`, `no_store` or `no_secret`.
 fn does_not_exist(subject: &'static str, what: impl std::fmt::Display) -> ApiError {
     ApiError::new(ErrorKind::NotFound, format!("there is no {what}"))
         .with_subject(subject)
@@ -138,7 +138,8 @@ pub(crate) fn account_record(state: &State, id: AccountId) -> Result<AccountReco
 pub(crate) fn store(state: &State, caller: &Caller, target: &StoreTarget) -> Result<ResolvedStore, ApiError> {
     let account = account(state, caller, target.account.as_ref())?;
 
-    // Ignore other accounts' stores. Otherwise the id of one could shadow a store in this account with that name.
+    // Ignore other accounts' stores. Otherwise a store in this account whose name equals a foreign store's id could not
+    // be found.
     let by_id = |id: StoreId| match state.store(id) {
         Ok(found) => found.filter(|record| record.account == account).map(|record| Ok((id, record))),
         Err(error) => Some(Err(error)),
@@ -349,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn hidden_and_missing_resources_give_same_error_and_reads() {
+    fn hidden_and_missing_resources_cause_same_error_and_same_state_reads() {
         let mut fixture = Fixture::new(1);
         let operator = Principal::Operator { token: TOKEN_HASH };
         fixture.apply(operator, CommandBody::CreateAccount { account: OTHER_ACCOUNT, name: "others".parse().unwrap() });
@@ -458,7 +459,7 @@ mod tests {
             fixture.apply(operator, CommandBody::CreateAccount { account, name: "theirs".parse().unwrap() });
         }
 
-        // One more account has the same name as the caller's own. The caller still finds its own.
+        // Add another account with the same name as the caller's. The name must still resolve to the caller's account.
         let account = AccountId::from_bytes([0x70; 16]);
         fixture.apply(operator, CommandBody::CreateAccount { account, name: own.parse().unwrap() });
         assert_eq!(names.map(|name| resolve_account(&fixture.state, name)), before);

@@ -49,10 +49,11 @@ use crate::{
 
 /// How many identical requests from one caller can be recorded at a time. Further ones are not recorded.
 const IDENTICAL_REQUESTS_MAX: u32 = 64;
-/// A client gives up on a request after a minute, and retries twice.
+/// How long after a request its retry is recognised. This covers a client that times out after a minute and retries
+/// twice.
 const WINDOW: Duration = Duration::from_secs(4 * 60);
 
-/// A request whose client counts its attempts.
+/// A request that has a retry count instead of a request id.
 pub(crate) struct CountedRequest {
     /// The operation, its target and the names in the request.
     pub(crate) what: Vec<String>,
@@ -63,7 +64,7 @@ pub(crate) struct CountedRequest {
 }
 
 pub(crate) enum Effect {
-    /// The created store exists. For secrets, they exist in the named store.
+    /// The created store still exists (`None`), or the created secrets still exist in this store (`Some`).
     Created(Option<v1::StoreRef>),
     /// The store exists, and none of these secrets is in it. A secret that was created again under the same name does
     /// not count as deleted.
@@ -82,14 +83,15 @@ pub(crate) enum Effect {
 enum Evidence {
     /// The store that must contain the created secrets, or `None` if it is gone.
     Created(Option<StoreId>),
-    /// True if everything is gone.
+    /// True if everything that the request deleted is still gone.
     Gone(bool),
     /// The current and previous versions of a secret, or `None` if it is gone.
     Versions(Option<(Version, Option<Version>)>),
 }
 
 impl CountedRequest {
-    /// Lists the ids of this request, one for each number. Its content may be long, so it is hashed only once.
+    /// Derives the candidate request ids, one for each sequence number. The request may be long, so it is hashed only
+    /// once.
     fn ids(&self) -> impl Iterator<Item = (u32, RequestId)> + use<> {
         let mut hash = Sha256::new_with_prefix(b"cinnabar counted request v1\0");
         for part in &self.what {
@@ -155,7 +157,7 @@ impl Effect {
                 Evidence::Created(resolve::store(state, caller, &parse_store(named)?).ok().map(|store| store.id))
             }
             Self::Deleted(named, secrets) => {
-                // The operation rejects a list that is too long for one command.
+                // Do not look up a list that is too long for one command, because the operation will reject it anyway.
                 if secrets.len() > ITEMS_MAX {
                     return Ok(Evidence::Gone(false));
                 }

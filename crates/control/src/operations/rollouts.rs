@@ -36,7 +36,7 @@ use crate::{
     },
 };
 
-/// A list names this many secrets of each rollout.
+/// The maximum number of secrets returned per rollout when listing rollouts.
 const SECRETS_LISTED: usize = 10;
 const CONSUMERS_LISTED: usize = 10;
 
@@ -165,7 +165,7 @@ async fn steer(
         })
     };
 
-    // Only the newest state knows which rollout is running.
+    // Plan on the newest state, because a stale node may not know which rollout is running.
     let (secret, reply) = commit_confirmed(&core, &call, find, |_| true, plan).await?;
     let ReplyBody::RolloutChanged { rollout: id } = reply.body else { return Err(unexpected()) };
 
@@ -244,7 +244,7 @@ async fn set_default(
     Ok(v1::SetDefaultPlanReply { receipt: Some(reply.position.into()) })
 }
 
-/// Shows a secret of a rollout, even if it has been deleted since.
+/// Converts one of a rollout's secrets to its API message, even if the secret has been deleted since.
 fn show_rollout_secret(
     state: &State,
     store: StoreId,
@@ -259,7 +259,7 @@ fn show_rollout_secret(
     Ok(v1::RolloutSecret { id: secret.to_string(), name, version: version.get(), ..Default::default() })
 }
 
-/// For a running rollout, this reads the whole registry.
+/// Converts a rollout to its API message. For a running rollout, this reads the whole node registry.
 pub(crate) fn show_rollout(
     core: &Core,
     state: &State,

@@ -95,7 +95,7 @@ async fn change(core: Arc<Core>, call: Call, message: v1::ChangeRotatorRequest) 
             secret: secret.id,
             change,
         };
-        // This keeps an unknown user, which may be a pasted password, out of the audit log.
+        // Dry-run the command to keep an unknown user name, which may be a pasted password, out of the audit log.
         write::rehearse_command(&core, state, caller, &body).map(|()| body)
     };
 
@@ -186,7 +186,8 @@ fn plan_publish(
     Ok(RotatorStep::Publish { user: parse_user(&publish.user)?, values, new_dek: key.new_dek })
 }
 
-/// Returns `None` unless the user has been superseded and nothing blocks its retirement.
+/// Plans the retirement of a user. Returns `None` if the user has not been superseded, or if something blocks the
+/// retirement.
 fn plan_retirement(
     core: &Core,
     state: &State,

@@ -32,8 +32,8 @@ impl Search {
 pub(super) struct UnusedSince(UnixMillis);
 
 impl UnusedSince {
-    /// Fails if the cluster has not recorded reads for that long, because an operator may delete secrets based on this
-    /// list.
+    /// Creates the filter. Fails if reads have been recorded for less than `unused_for_ms`, because secrets in use
+    /// could then be listed as unused, and an operator might delete them.
     pub(super) fn new(state: &State, now: UnixMillis, unused_for_ms: u64) -> Result<Self, ApiError> {
         let time = UnixMillis::new(now.get().saturating_sub(unused_for_ms));
         let message = match state.readers_since()? {
@@ -48,7 +48,7 @@ impl UnusedSince {
     }
 
     pub(super) fn matches(self, state: &State, id: SecretId, record: &SecretRecord) -> Result<bool, RecordError> {
-        // The cluster knows only the day of a read, so the read counts until that day is over.
+        // The cluster records only the day of a read, so assume that the read happened at the end of that day.
         const DAY: Duration = Duration::from_secs(24 * 60 * 60);
         Ok(record.modified < self.0
             && state.readers(record.store, id)?.iter().all(|reader| reader.last_read().plus(DAY) < self.0))

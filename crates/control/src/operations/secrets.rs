@@ -243,7 +243,8 @@ async fn set_value(core: Arc<Core>, call: Call, message: v1::SetValueRequest) ->
 
     let find = |state: &State, caller: &Caller| write.find_target(&core, state, caller);
     let plan = |state: &State, writer: Principal, target: &ValueTarget| write.plan(&core, state, writer, target);
-    // Only the newest state can prove that the value is unchanged: this write may have to replace a newer value.
+    // Confirm an unchanged value on the newest state, because a stale node may have missed a newer value that this
+    // write must replace.
     let needs_newest = |target: &ValueTarget| target.same_as.is_some();
     let (target, reply) = commit_confirmed(&core, &call, find, needs_newest, plan).await?;
 
@@ -318,8 +319,8 @@ impl ValueWrite {
 
         // An unchanged value needs only a metadata edit, with two exceptions:
         // - During a rollout, some edges serve another value, so the write must stop the rollout.
-        // - An edit's stored outcome could name the version of a concurrent write. So if outcomes are stored, `apply`
-        //   must compare the versions.
+        // - If outcomes are stored for retries, `apply` must compare the versions itself. A metadata edit could
+        //   otherwise store the version of a concurrent write as its outcome.
         let stores_outcomes = state.supports(Feature::RequestOutcomes)?;
         if same_as == Some(found.record.current) && state.staged(found.id)?.is_none() && !stores_outcomes {
             return edits::make_command(state, found, &self.metadata_edits);
@@ -424,7 +425,7 @@ fn find_same_version(
     record: &SecretRecord,
     value: &[u8],
 ) -> Option<Version> {
-    // The write is not redundant while a worker runs with another version.
+    // Treat the value as changed while a running Worker is pinned to another version of the secret.
     let pinned = state.list_pinned_values(store.id, id, |version| core.runners.is_running(version)).ok()?;
     if pinned.iter().any(|version| *version != record.current) {
         return None;
@@ -486,7 +487,7 @@ async fn list(core: Arc<Core>, call: Call, message: v1::ListSecretsRequest) -> R
 pub(crate) static SHOW: Operation<v1::ShowSecretRequest, v1::Secret> =
     Operation::read("secrets.show", Need::Of(Right::ReadMetadata), &show);
 
-/// Shows a secret without its value.
+/// Returns a secret's metadata, without its value.
 async fn show(core: Arc<Core>, call: Call, message: v1::ShowSecretRequest) -> Result<v1::Secret, ApiError> {
     let target: SecretTarget = parse_required("secret", message.secret)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;

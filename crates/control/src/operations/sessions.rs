@@ -70,8 +70,8 @@ async fn start(core: Arc<Core>, call: Call, message: v1::StartSessionRequest) ->
 }
 
 /// Finds the token that requested a sign-in code. An unknown code is treated like an unknown token: it counts against
-/// the client address's rate limit, and the node catches up, in case another node has just created it. It never reaches
-/// the log.
+/// the client address's rate limit, and the node catches up, in case another node has just created the code. An unknown
+/// code adds nothing to the log.
 async fn find_token_of_code(core: &Core, call: &Call, code: Option<[u8; 32]>) -> Result<Option<[u8; 32]>, ApiError> {
     let find = |state: &State| {
         code.map_or(Ok(None), |code| state.token_of_session(SessionStage::Code, code, core.now()).map_err(corrupt))
@@ -90,7 +90,8 @@ async fn find_token_of_code(core: &Core, call: &Call, code: Option<[u8; 32]>) ->
 pub(crate) static END: Operation<v1::EndSessionRequest, v1::EndSessionReply> =
     Operation::repeatable_change("sessions.end", Need::Known, &end);
 
-/// Exempt from rate limits: signing out must always work, and a session can do it only once.
+/// Signs out of the current session. This is exempt from rate limits, because it must always work, and each session can
+/// sign out only once.
 async fn end(core: Arc<Core>, call: Call, _: v1::EndSessionRequest) -> Result<v1::EndSessionReply, ApiError> {
     let Some(session) = call.session() else {
         return Err(ApiError::new(ErrorKind::Precondition, "this request has no session to sign out of"));

@@ -33,7 +33,7 @@ fn scope_names(scopes: ScopeSet) -> Vec<String> {
     v1::ScopeList::from(SecretScopes::Own(scopes)).scopes
 }
 
-/// Shows an existing store with its scopes, its key domain and its default plan.
+/// Builds the API message for an existing store, with its scopes, key domain and default rollout plan.
 pub(crate) fn present_store(state: &State, id: StoreId, record: &StoreRecord) -> Result<v1::Store, ApiError> {
     let scopes = state.store_scopes(id)?.unwrap_or(ScopeSet::WORKERS);
     let domain = state.domain_of_store(id)?.to_string();
@@ -41,7 +41,7 @@ pub(crate) fn present_store(state: &State, id: StoreId, record: &StoreRecord) ->
     Ok(v1::Store { scopes: scope_names(scopes), domain, default_plan, ..store(id, record) })
 }
 
-/// Shows a store without its scopes and its key domain.
+/// Builds the API message for a store, without its scopes and key domain.
 pub(crate) fn store(id: StoreId, record: &StoreRecord) -> v1::Store {
     v1::Store {
         id: id.to_string(),
@@ -53,7 +53,7 @@ pub(crate) fn store(id: StoreId, record: &StoreRecord) -> v1::Store {
     }
 }
 
-/// Shows a deleted store that can still be restored.
+/// Builds the API message for a deleted store that can still be restored.
 pub(crate) fn deleted_store(state: &State, id: StoreId, found: &DeletedStore) -> Result<v1::Store, ApiError> {
     Ok(v1::Store {
         domain: state.domain_of_store(id)?.to_string(),
@@ -64,8 +64,8 @@ pub(crate) fn deleted_store(state: &State, id: StoreId, found: &DeletedStore) ->
     })
 }
 
-/// Shows a secret's metadata and status. The status is pending until every recently seen edge in its key domain has the
-/// newest change.
+/// Builds the API message for a secret. Its status is pending until every recently seen edge in its key domain has the
+/// latest write to the secret.
 ///
 /// `live` is the position that all those edges have reached. `written` is the position of a write that has just
 /// committed, which `core.recent` may not include yet.
@@ -149,7 +149,7 @@ fn common_fields(
     })
 }
 
-/// Shows a deleted secret that can still be restored.
+/// Builds the API message for a deleted secret that can still be restored.
 pub(crate) fn deleted(state: &State, id: SecretId, record: &DeletedRecord) -> Result<v1::Secret, ApiError> {
     let store = state.store(record.secret.store)?;
     Ok(v1::Secret {
@@ -160,13 +160,13 @@ pub(crate) fn deleted(state: &State, id: SecretId, record: &DeletedRecord) -> Re
     })
 }
 
-/// Returns true if the secret has no running rollout, and every edge that counts holds its newest change; see
-/// [`secret`].
+/// Returns true if the secret has no running rollout, and its latest write has reached all relevant edges. [`secret`]
+/// explains `live` and `written`.
 pub(crate) fn is_active(core: &Core, state: &State, id: SecretId, live: Option<Position>, written: Position) -> bool {
     matches!(state.staged(id), Ok(None)) && live.is_some_and(|live| live >= core.recent.changed_at(id).max(written))
 }
 
-/// Shows a secret as it is now.
+/// Builds the API message for a secret, with its current replication status.
 pub(crate) fn secret_now(
     core: &Core,
     state: &State,
@@ -177,7 +177,8 @@ pub(crate) fn secret_now(
     secret(core, state, id, record, live, Position::default())
 }
 
-/// Shows a secret after a write. If it has been deleted since, the write still succeeded, and it is shown as deleted.
+/// Builds the API message for a secret after a successful write. If the secret has been deleted since, its status is
+/// `Deleted`.
 pub(crate) fn secret_after(
     core: &Core,
     store: StoreId,
@@ -194,7 +195,7 @@ pub(crate) fn secret_after(
     secret(core, &state, id, &record, live, written)
 }
 
-/// Shows a secret that was written at `written`, but is not among the live secrets in `state`.
+/// Builds the API message for a secret that was written at `written`, but is not among the live secrets in `state`.
 fn absent_secret(state: &State, store: StoreId, id: SecretId, written: Position) -> Result<v1::Secret, ApiError> {
     let is_applied = state.position() >= written;
     if let Some(record) = state.deleted_secret(store, id)?
@@ -203,14 +204,14 @@ fn absent_secret(state: &State, store: StoreId, id: SecretId, written: Position)
         return deleted(state, id, &record);
     }
 
-    // The leader has applied the write, but this node may not have by the caller's deadline. The secret is then
-    // pending, not deleted.
+    // If this node has not applied the write by the caller's deadline, the missing secret is pending rather than
+    // deleted.
     let status = if is_applied { v1::SecretStatus::Deleted } else { v1::SecretStatus::Pending };
     Ok(v1::Secret { id: id.to_string(), store_id: store.to_string(), status: status.into(), ..Default::default() })
 }
 
-/// Shows a secret with `version` as its current version. A retry must return the version that it wrote, not a later
-/// one.
+/// Builds the API message for a secret, with `version` as its current version. A retry must return the version that the
+/// first attempt wrote, not a later one.
 pub(crate) fn secret_at_version(
     core: &Core,
     store: StoreId,
@@ -229,8 +230,8 @@ pub(crate) fn secret_at_version(
     Ok(v1::Secret { current_version: version.get(), tag, modified_ms, ..shown })
 }
 
-/// Shows a secret that was just created. If this node has not applied the write yet, the response is built from the
-/// request. Otherwise clients such as Terraform would record empty fields as the secret's state.
+/// Builds the API message for a secret that was just created. If this node has not applied the write yet, the fields
+/// come from the request, so that clients such as Terraform do not record empty fields as the secret's state.
 pub(crate) fn created(
     core: &Core,
     store: StoreId,
@@ -292,14 +293,14 @@ pub(crate) fn versions(state: &State, id: SecretId, record: &SecretRecord) -> Re
     Ok(shown)
 }
 
-/// Shows a consumer that read a secret recently.
+/// Builds the API message for a consumer that read a secret recently.
 pub(crate) fn reader(state: &State, reader: &ReaderRecord) -> Result<v1::SecretReader, ApiError> {
     let name = |node: &NodeId| {
         let record = state.node_even_former(*node)?;
         Ok(record.map_or_else(|| node.to_string(), |record| record.name.to_string()))
     };
 
-    // An edge that has rejoined has a new id, but may have the same name.
+    // Remove duplicate names, because an edge that has rejoined has a new id but may have the same name.
     let mut nodes: Vec<String> = reader.nodes.iter().map(name).collect::<Result<_, ApiError>>()?;
     let mut seen = std::collections::BTreeSet::new();
     nodes.retain(|name| seen.insert(name.clone()));
@@ -321,7 +322,7 @@ pub(crate) fn consumer(consumer: &ConsumerRef, record: &ConsumerRecord) -> v1::C
     }
 }
 
-/// Shows a binding, and whether its target still exists.
+/// Builds the API message for a binding, including whether its target still exists.
 pub(crate) fn binding(
     state: &State,
     consumer: &ConsumerRef,
@@ -358,7 +359,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unapplied_secret_is_shown_as_requested() {
+    fn create_response_uses_request_fields_until_write_is_applied() {
         let name = "DB".parse().unwrap();
         let comment = Comment::new("of the shop").unwrap();
         let new =

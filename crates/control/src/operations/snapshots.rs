@@ -111,7 +111,7 @@ fn stream_backup(
     let bytes = draft.write(&mut |bytes| emit(Part::Data(bytes.into())))?;
 
     if !will_confirm {
-        // Record the backup before the last part, so that the status shows it as soon as the caller has it.
+        // Record the backup before sending the last part, so that the status is up to date when the download completes.
         note_saved(core, index);
     }
     let index = if will_confirm { index.get() } else { 0 };

@@ -28,14 +28,15 @@ pub(crate) enum Order {
 /// Everything on which the order of a list depends.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct SortQuery {
-    /// Each change of a secret or a store moves the state to another position.
+    /// The position of the state that was sorted. Every write to a secret or store advances the position, which
+    /// invalidates the cached order.
     pub(crate) at: Position,
     /// The position that all edges hold, if the list is sorted by status.
     pub(crate) live: Option<Position>,
     pub(crate) store: StoreId,
     pub(crate) order: Order,
     pub(crate) descending: bool,
-    /// The name that comes first.
+    /// The search text, if a secret with exactly this name should be sorted first.
     pub(crate) exact: Option<String>,
     pub(crate) filter: Filter,
 }

@@ -116,7 +116,8 @@ pub(crate) static WHO_AM_I: Operation<v1::WhoAmIRequest, v1::WhoAmIReply> =
     Operation::read("status.who_am_i", Need::Known, &who_am_i).polled();
 
 async fn who_am_i(core: Arc<Core>, call: Call, _: v1::WhoAmIRequest) -> Result<v1::WhoAmIReply, ApiError> {
-    // Every dashboard page calls this, and the fleet page is needed most when there is no quorum.
+    // For a dashboard session, do not require a quorum. Every page makes this call, including the fleet page, which is
+    // needed most during an outage.
     let (caller, state) = &if call.session().is_some() {
         core.identify_here(&call).await?
     } else {
@@ -142,7 +143,7 @@ async fn who_am_i(core: Arc<Core>, call: Call, _: v1::WhoAmIRequest) -> Result<v
     })
 }
 
-/// Shows a role with the names of its account and store, which people know better than the ids.
+/// Converts a grant to its API message, with the names of its account and store instead of their ids.
 fn named_grant(state: &State, grant: &Grant) -> Result<v1::TokenGrant, ApiError> {
     let shown = tokens::show_grant(state, grant)?;
     let name_or_id = |name: &String, id: &String| if name.is_empty() { id.clone() } else { name.clone() };

@@ -43,7 +43,8 @@ async fn create(
     let plan = |state: &State, caller: &Caller| {
         let account = resolve::account(state, caller, account.as_ref())?;
         match domain.clone() {
-            // If `global` is the only domain, naming it works at every feature level.
+            // If the request names `global` and no other domain exists, use the plain `CreateStore` command below,
+            // which every feature level supports.
             Some(domain) if !domain.is_global() || state.domains().len() > 1 => {
                 Ok(CommandBody::CreateStoreInDomain { account, store, name: name.clone(), domain })
             }
@@ -78,14 +79,15 @@ async fn create(
 const CLEAR_POLLS_MAX: u32 = 100;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Shows a store as it is after a change. Returns `None` if it is gone by now.
+/// Returns a store's API message after a write, or `None` if the store no longer exists.
 fn show_changed_store(core: &Core, store: StoreId) -> Result<Option<v1::Store>, ApiError> {
     let state = core.consensus.local_state();
     let record = state.store_even_deleting(store)?;
     record.map(|record| show::present_store(&state, store, &record)).transpose()
 }
 
-/// `planned` is the command that the request resolves to now. On a retry, it may target another store of the same name.
+/// Returns the store that this call edited. `planned` is the command that the request resolves to now, which on a retry
+/// may target another store of the same name.
 fn show_edited_store(core: &Core, call: &Call, planned: Option<CommandBody>) -> Result<Option<v1::Store>, ApiError> {
     let named = match planned {
         Some(CommandBody::EditStore { store, .. } | CommandBody::MoveStore { store, .. }) => Some(store),
@@ -206,8 +208,8 @@ async fn preview_delete(
     let (state, store) =
         core.read(&call, |state, caller| Ok((state.clone(), resolve::store(state, caller, &target)?))).await?;
 
-    // A secret that is named several times counts once. Otherwise a small request could have its bindings walked again
-    // and again.
+    // Deduplicate the secrets. Otherwise a small request that repeats one name could make the node scan the same
+    // bindings many times.
     let found = secrets
         .iter()
         .map(|secret| resolve::secret_in_store(&state, &store, secret))

@@ -109,8 +109,8 @@ impl GrantTarget {
     }
 }
 
-/// Shows a role with the names of its account and store. Whoever may see a role sees these too: it is their own role,
-/// or they administer everything that it reaches.
+/// Converts a grant to its API message, with the names of its account and store. The names leak nothing: a caller who
+/// may see a grant either holds it, or administers everything that it covers.
 pub(super) fn show_grant(state: &State, grant: &Grant) -> Result<v1::TokenGrant, ApiError> {
     let v1::TokenReach { account, store, account_name, store_name } = show_reach(state, grant.scope)?;
     Ok(v1::TokenGrant { role: grant.role.name().to_owned(), account, store, account_name, store_name })
@@ -145,7 +145,8 @@ fn show_token(state: &State, caller: &Caller, operator: &Operator) -> Result<v1:
     let Operator { token, terms, rights, .. } = operator;
     let reach = terms.iter().flat_map(|terms| &terms.reach).map(|scope| show_visible_reach(state, caller, *scope));
 
-    // A login with several rules can have members in accounts that the caller must not learn of.
+    // Hide accounts that the caller may not see. A login that matched several rules can have members in several
+    // accounts.
     let is_visible = |scope: GrantScope| {
         operator.members().count() < 2 || scope.account().is_none_or(|account| caller.sees_account(account))
     };
@@ -257,8 +258,8 @@ async fn create(core: Arc<Core>, call: Call, message: v1::CreateTokenRequest) ->
     show_new_token(&core, &token, id, &reply)
 }
 
-/// Builds the reply for a new token, which is revealed only once. On a retry, the token generated now is not the stored
-/// one, and the stored one cannot be recovered.
+/// Builds the reply for a new token, which is revealed only once. The reply to a retry omits the token, because the one
+/// that the first attempt created cannot be recovered.
 fn show_new_token(core: &Core, token: &OperatorToken, id: TokenId, reply: &Reply) -> Result<v1::TokenReply, ApiError> {
     let (stored_id, is_first_attempt) = match reply.body {
         ReplyBody::OperatorTokenCreated { token: stored_id } => (stored_id, stored_id == id),
@@ -291,8 +292,8 @@ async fn list(core: Arc<Core>, call: Call, message: v1::ListTokensRequest) -> Re
     Ok(v1::ListTokensReply { tokens, next_page: page_token(found.next) })
 }
 
-/// Finds the token that the request names. Returns `None` for a retry by name that was already applied, because no
-/// token may have that name any more.
+/// Finds the token that the request names. Returns `None` if the request uses a name and is a retry of an applied
+/// write, because the first attempt may have removed the token with that name.
 async fn find_token(core: &Core, call: &Call, text: String) -> Result<Option<TokenId>, ApiError> {
     let target: IdOrName<TokenId, PrincipalName> = IdOrName::parse("token_id", text)?;
     match (target.id, &target.name) {

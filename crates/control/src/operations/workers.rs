@@ -141,7 +141,7 @@ async fn deploy(
         _ => None,
     };
 
-    // By the time of a retry, the deployment may no longer be kept.
+    // Build a fallback response from the request, because the deployment may have been pruned by the time of a retry.
     let shares = shares
         .iter()
         .map(|share| v1::WorkerShare { version_id: share.version.to_string(), basis_points: share.basis_points.into() })
@@ -228,8 +228,8 @@ async fn edit(core: Arc<Core>, call: Call, message: v1::EditWorkerRequest) -> Re
     Ok(v1::EditWorkerReply { worker: shown, receipt: Some(reply.position.into()) })
 }
 
-/// Rejects routes that runners could not use. If `domains` is set, all routes (true) or none (false) must be whole
-/// domains.
+/// Rejects routes that runners could not use. If `domains` is `Some(true)`, every route must be a whole domain. If it
+/// is `Some(false)`, no route may be one.
 fn check_routes(field: &str, routes: Option<&Vec<String>>, domains: Option<bool>) -> Result<(), FieldError> {
     for route in routes.into_iter().flatten() {
         route.parse::<RoutePattern>().map_err(|error| FieldError::malformed(field, error))?;
@@ -376,11 +376,11 @@ async fn versions(
 
 pub(crate) struct ScriptQuery {
     pub(crate) worker: Option<v1::WorkerRef>,
-    /// Empty for the newest version.
+    /// The id of the version to read. Empty for the newest version.
     pub(crate) version_id: String,
 }
 
-/// Only those who may replace a script may read it.
+/// Reads a Worker's script, which requires the permission to upload one.
 pub(crate) static CONTENT: Operation<ScriptQuery, v1::WorkerScript> =
     Operation::read("workers.content", Need::Of(CommandKind::UploadWorker.right()), &script);
 

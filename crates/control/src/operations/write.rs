@@ -88,7 +88,7 @@ pub(crate) async fn commit_confirmed<T: Send>(
             }
         };
 
-        // Step 3: plan. Then drop the state, because it keeps every record that later writes replace in memory.
+        // Step 3: plan. Then drop the state, which would otherwise keep overwritten records in memory.
         let body = plan(&state, principal, &target)?;
         drop(state);
 
@@ -113,7 +113,7 @@ pub(crate) async fn commit_confirmed<T: Send>(
 
 /// Resolves the target of a write. Returns `None` instead if a response to the request `retry_of` is already recorded.
 ///
-/// Both checks share one read of the state, so that the caller is authenticated only once.
+/// The retry check and the lookup share one read of the state, so that the caller is authenticated only once.
 async fn find_target<T: Send>(
     core: &Core,
     call: &Call,
@@ -184,7 +184,7 @@ pub(crate) fn authorize_command(
     convert_check_result(state.authorize_body(caller.principal(), body, core.now()))
 }
 
-/// Rejects a command that `apply` would reject on this state, for whatever reason. Call this before work that is
+/// Dry-runs a command on this state, and returns any rejection that `apply` would give. Call this before work that is
 /// expensive to undo.
 pub(crate) fn rehearse_command(
     core: &Core,
@@ -244,7 +244,8 @@ impl Core {
             let reply =
                 self.consensus.propose_within(command, call.time_left(self)).await.map_err(error::not_proposed)?;
 
-            // If a first attempt gets back an id that it did not plan, `apply` has replayed another request's reply.
+            // If a first attempt gets back a different store or secret id than it generated, `apply` has replayed the
+            // reply to an identical concurrent request. Report a conflict.
             if call.first_try && planned != first_created_id(&reply.body) {
                 let message = "an identical concurrent request has already created this";
                 return Err(ApiError::new(ErrorKind::AlreadyExists, message));
@@ -315,14 +316,14 @@ impl Core {
             return Ok(seal::unkeyed_fingerprint(&[&sent.content]));
         }
 
-        // A retry is recognised before its store is looked up, so the key cannot depend on the store's domain.
+        // Always use the `global` domain's key, because a retry must be recognised before its store is looked up.
         let global = KeyDomain::global();
         let epoch = keys::active_epoch(self, state, &global)?;
         self.ring.fingerprint(&global, epoch, &[&sent.content]).map_err(error::not_sealed)
     }
 
-    /// Computes the fingerprint under the key epoch of a recorded one, because the epoch may have changed between two
-    /// attempts. Returns `None` if only one of the two requests holds a value.
+    /// Computes the request's fingerprint with the same key epoch as `recorded`, because the active epoch may have
+    /// changed between two attempts. Returns `None` if only one of the two requests contains a secret value.
     fn fingerprint_like(&self, recorded: &[u8; 32], sent: &IdempotentRequest) -> Result<Option<[u8; 32]>, ApiError> {
         let epoch = seal::fingerprint_epoch(recorded);
         match (epoch == seal::UNKEYED, sent.holds_value) {

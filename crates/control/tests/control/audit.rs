@@ -194,8 +194,8 @@ async fn audit_log_requires_super_administrator_and_respects_reach() {
         assert!(expected.len() >= 3, "the token that reads is among them");
         assert_eq!(sequences(&auditor, v1::AuditFilter::default()).await, expected, "{name}");
 
-        // An account outside of the caller's reach looks unknown by id and by name. Entries of tokens from there are
-        // not shown.
+        // An account outside the caller's reach looks unknown by id and by name. Entries for that account's tokens are
+        // hidden too.
         let (foreign_account, _) = account_entries(if name == "other" { ACCOUNT } else { "other" });
         rejected(
             auditor.list_audit(list_request(v1::AuditFilter { account: foreign_account, ..Default::default() })).await,
@@ -261,7 +261,7 @@ async fn grant_changes_are_audited_under_their_account() {
         .unwrap();
     token(&operator, "elsewhere", "admin", "other", "").await;
 
-    // Oldest first.
+    // Returns the audited grant changes, oldest first.
     let grant_history = async |client: &Client| {
         let filter = v1::AuditFilter { account: ACCOUNT.into(), ..Default::default() };
         let mut entries = client.list_audit(list_request(filter)).await.unwrap().entries;
@@ -283,7 +283,7 @@ async fn grant_changes_are_audited_under_their_account() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn export_includes_stored_bytes_and_flags_omissions() {
+async fn audit_export_is_hash_chained_and_states_whether_it_is_complete() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let operator = node.operator();
@@ -387,7 +387,7 @@ async fn flood_of_unknown_tokens_adds_no_log_entries() {
 
     let after = mark(&operator, "after").await;
     assert_eq!(after.sequence, before.sequence + 1 + noted, "the audit log has nothing of it");
-    // Only ticks came in between, one a second.
+    // The only log entries in between are the ticks, one per second.
     let ticks = (after.time_ms - before.time_ms) / 1000 + 2;
     let moved = after.index - before.index - 1 - noted;
     assert!(moved <= ticks, "{moved} entries in the Raft log, and at most {ticks} ticks");
@@ -576,7 +576,7 @@ async fn rest_audit_log_serves_v1_and_v2_formats() {
 
     let v1 = rest.get(&format!("{account}/audit_logs?per_page=100")).await;
     let mut older = v1.result().as_array().unwrap().clone();
-    // Notes of reads and rejections may come in between.
+    // Skip any notes of reads and rejections that were logged after the rejected write.
     older.drain(..older.iter().position(|event| event["id"] == rejected["id"]).unwrap());
     assert_eq!((&older[0]["action"]["result"], &older[1]["action"]["result"]), (&false.into(), &true.into()));
     assert_eq!(rest.get(&format!("{account}/audit_logs?per_page=2")).await.result().as_array().unwrap().len(), 2);

@@ -1,5 +1,5 @@
-//! The leader's work for a fleet that changes: one epoch for many departures, and the removal of edges that have
-//! vanished.
+//! Tests how the leader handles edges that leave: many departures cause one new key epoch, and vanished edges are
+//! removed.
 
 mod support;
 
@@ -11,13 +11,13 @@ use self::support::{MINUTE, advance_time, find_active_epoch, register_edges, rem
 use crate::harness::{Cluster, rejected, until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn departures_share_one_epoch_within_an_hour_across_restart() {
-    // More edges than the envelopes that fit in one command.
+async fn edges_leaving_within_an_hour_cause_one_key_rotation_despite_restart() {
+    // Use so many edges that their envelopes do not fit into one command.
     share_one_epoch(300).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn departure_epoch_does_not_postpone_scheduled_reseal() {
+async fn key_rotation_after_edge_leaves_does_not_postpone_scheduled_reseal() {
     let cluster = Cluster::new(1).await;
     register_edges(&cluster, 3).await;
     let node = cluster.start(1).await;

@@ -325,8 +325,8 @@ async fn node_revocation_rotates_keys_and_lists_exposed_secrets() {
     client.create_secrets(create(vec![item("C", "c1")])).await.unwrap();
     assert_eq!(names(operator.exposure("2").await), [row("A", &[1], false), row("B", &[1], true)]);
 
-    // Deleted secrets stay in the list, behind the others, because they could be restored with these values. Secrets
-    // that were created after the revocation are not in the list, deleted or not.
+    // Deleted secrets stay at the end of the list of exposed secrets, because they could be restored with the exposed
+    // values. Secrets that were created after the revocation are never listed.
     let deleted = async || -> Vec<(String, Vec<u64>, bool)> {
         let exposed = operator.exposure("2").await;
         exposed.into_iter().map(|secret| (secret.secret_name, secret.versions, secret.deleted_ms > 0)).collect()
@@ -392,10 +392,10 @@ async fn node_revocation_also_revokes_its_join_token() {
     node.stop().await;
 }
 
-/// Each revocation adds a key epoch, and only a limited number may be open. So nodes must close finished epochs by
-/// themselves.
+/// Each revocation adds a key epoch, and only a limited number may exist at once. So the cluster must destroy old
+/// epochs automatically.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn node_revocation_succeeds_at_open_epoch_limit() {
+async fn node_revocation_succeeds_after_key_epoch_limit_is_reached() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let operator = Operator(&node);
@@ -486,7 +486,7 @@ async fn recovery_key_creates_emergency_token() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn edge_replaces_silent_edge_only_on_request_with_same_labels() {
+async fn replacing_silent_edge_requires_replace_flag_and_same_labels() {
     const LATER: Duration = Duration::from_secs(11 * 60);
     let cluster = Cluster::new(1).await;
     cluster.register_edges(&[2]).await;

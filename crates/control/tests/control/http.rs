@@ -1,4 +1,4 @@
-//! A REST client that shares nothing with ours: plain hyper, and the cluster's CA.
+//! A REST client for tests. It uses plain hyper and the cluster's CA, and shares no code with Cinnabar's own client.
 
 use std::{net::SocketAddr, sync::Arc};
 
@@ -60,7 +60,7 @@ pub(crate) struct Rest {
 }
 
 impl Rest {
-    /// The first operator, over HTTP/1.1.
+    /// Creates an HTTP/1.1 client with the first operator's token.
     pub(crate) fn operator(fixture: &Fixture, node: &Node<'_>) -> Self {
         Self::new(fixture, node, &[b"http/1.1"]).with_token(&fixture.first_token())
     }
@@ -138,7 +138,7 @@ impl Rest {
             request = request.header("host", self.host);
         }
         if headers.iter().all(|(name, _)| *name != "content-type") {
-            // Wrangler sends this type.
+            // Use the same content type as wrangler.
             request = request.header("content-type", "text/plain;charset=UTF-8");
         }
         if let Some(token) = &self.token {

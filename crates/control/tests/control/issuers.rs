@@ -46,12 +46,12 @@ struct Provider {
     url: String,
     keys: Mutex<Keys>,
     fetches: AtomicUsize,
-    /// The response to the code `good` with the verifier `mine`.
+    /// The ID token that the provider returns for the authorization code `good` with the PKCE verifier `mine`.
     id_token: Mutex<String>,
 }
 
 impl Provider {
-    /// The server stops with the runtime of its test.
+    /// Starts the fake provider, which runs until the test's runtime shuts down.
     async fn start() -> Arc<Self> {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
@@ -182,7 +182,7 @@ async fn log_in(client: &Client, token: String) -> Result<v1::LoginReply, Client
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pipeline_login_is_audited_and_follows_key_rotation() {
+async fn pipeline_login_is_audited_and_survives_issuer_key_rotation() {
     let fixture = Fixture::new();
     let provider = Provider::start().await;
     let node = fixture.start().await;
@@ -217,7 +217,7 @@ async fn pipeline_login_is_audited_and_follows_key_rotation() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn unchanged_value_is_detected_across_job_runs_but_not_across_writers() {
+async fn same_value_from_later_run_of_same_job_adds_no_version() {
     let fixture = Fixture::new();
     let provider = Provider::start().await;
     let node = fixture.start().await;
@@ -285,7 +285,7 @@ async fn issuer_keys_refresh_in_background_and_doctor_reports_failure() {
     };
     *provider.keys.lock() = Keys::Failing;
 
-    // The new key is visible before its job has scheduled the next run, so one jump of the clock can come too early.
+    // Advance the clock repeatedly. A single jump could come before the refresh job has scheduled its next run.
     let skip_to_next_fetch = async || {
         cluster.advance_time(1, Duration::from_secs(60));
         tokio::time::timeout(Duration::from_secs(10), until("the doctor warns", &find_failure)).await.ok()
@@ -342,7 +342,7 @@ async fn tls_provider_is_trusted_only_with_its_ca() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn withdrawn_key_is_revoked_without_usable_replacement() {
+async fn withdrawn_issuer_key_is_revoked_even_if_new_key_set_is_unusable() {
     let cluster = Cluster::new(1).await;
     let provider = Provider::start().await;
     let node = cluster.start(1).await;

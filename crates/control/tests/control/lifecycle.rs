@@ -141,8 +141,8 @@ async fn node_with_wrong_keys_is_locked_but_serves_metadata() {
         v1::DuplicateSecretRequest { source: crate::harness::secret("A"), name: "C".into(), ..Default::default() };
     rejected(client.duplicate_secret(copy).await, ErrorKind::Locked);
 
-    // A change without a value needs no key. The client gives each change a request id, and a locked node recognises
-    // retries by it.
+    // A locked node accepts a write that contains no secret value, and recognises its retries by the request id that
+    // the client adds.
     let request =
         |id: &str| v1::CreateConsumerRequest { consumer: crate::harness::worker("locked"), request_id: id.repeat(32) };
     let created = client.create_consumer(request("a")).await.unwrap();
@@ -151,12 +151,12 @@ async fn node_with_wrong_keys_is_locked_but_serves_metadata() {
     let other = v1::CreateConsumerRequest { consumer: crate::harness::worker("other"), request_id: "a".repeat(32) };
     rejected(client.create_consumer(other).await, ErrorKind::RequestReused);
 
-    // Only a node with the keys can compare a repeated request that has a value.
+    // A locked node cannot check a retry that contains a secret value, because comparing the requests needs the keys.
     let with_value = v1::SetValueRequest { request_id: "a".repeat(32), ..set("A", "two") };
     rejected(client.set_value(with_value).await, ErrorKind::Locked);
     node.stop().await;
 
-    // One of two keys is enough: the root key, or the node's own key, because the KEK is sealed for that one too.
+    // Either the root key or the node's own key unlocks the node, because the KEK is sealed for both.
     let mut config = fixture.config();
     config.keys.root = fixture.at("no-root.key");
     let node = fixture.start_with(config).await;
@@ -186,7 +186,7 @@ async fn data_key_is_replaced_at_usage_limit() {
     let store = with_store(&client).await;
     client.create_secrets(create(vec![item("A", "a1"), item("B", "b1")])).await.unwrap();
 
-    // These two exceed the first key's remaining uses. Sequential and concurrent writes follow.
+    // These two secrets exceed the first data key's remaining uses. Sequential and concurrent writes follow.
     client.create_secrets(create(vec![item("C", "c1"), item("D", "d1")])).await.unwrap();
     for version in 2..=8 {
         assert_eq!(client.set_value(set("A", format!("a{version}"))).await.unwrap().version, version);
@@ -238,7 +238,7 @@ async fn wait_live(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn write_is_not_live_until_an_edge_reports() {
+async fn receipt_stays_pending_until_an_edge_reports() {
     for with_edge in [false, true] {
         let fixture = Fixture::new();
         let node = fixture.start_with(if with_edge { fixture.config_with_edge() } else { fixture.config() }).await;
@@ -299,7 +299,7 @@ async fn shutdown_aborts_waiting_calls_and_streams_within_deadline() {
     let wait_during_shutdown = async {
         let waiting = wait_live(&node, position, 60_000);
         let stopping = async {
-            // The wait has begun once the node has counted the call. A read that is sent after it shows that.
+            // Use a later read as a barrier: once it returns, the node has received the waiting call.
             status(&client).await;
             node.control.shutdown(Duration::from_secs(20)).await
         };

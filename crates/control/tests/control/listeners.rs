@@ -280,7 +280,7 @@ async fn show_by_id(node: &Node<'_>, id: &str) -> Result<v1::Secret, client::Cli
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bare_id_is_never_resolved_as_name() {
+async fn secret_id_without_store_is_never_resolved_as_name() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let client = node.operator();
@@ -322,7 +322,7 @@ async fn bare_id_is_never_resolved_as_name() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn node_call_connection_cannot_reach_other_routes() {
+async fn nodes_only_connection_is_denied_public_api_and_raft() {
     use runtime::tls::{ClientTls, Expect};
     use tower::ServiceExt;
 

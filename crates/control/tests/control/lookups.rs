@@ -130,7 +130,7 @@ async fn create_binding(client: &client::Client) -> (String, String) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn control_node_serves_bound_secrets_monotonically_across_restart() {
+async fn control_node_lookup_position_never_goes_back_after_restart() {
     let fixture = Fixture::new();
     let node = fixture.start_with(config(&fixture)).await;
     let client = node.operator();
@@ -156,7 +156,7 @@ async fn control_node_serves_bound_secrets_monotonically_across_restart() {
     assert_eq!(read(unix(&fixture), get("DB", Some(&operator_token))).await.unwrap_err(), ErrorKind::Unauthenticated);
     node.stop().await;
 
-    // Now a rule for the uid replaces the token. The new state is still shown after the restart.
+    // Restart, and authenticate by uid instead of by token. The lookup must still return the new value.
     let uid = std::fs::metadata(fixture.data()).unwrap().uid();
     let rule = PeerRule {
         user: None,
@@ -192,7 +192,7 @@ async fn control_node_without_ticks_enforces_staleness_limits() {
 
     test_clock.frozen.store(true, Ordering::SeqCst);
     test_clock.advance(Duration::from_secs(100));
-    // A tick that was already on its way may still arrive.
+    // Poll, because a tick that was already in flight may still reset the age.
     until("the age is past the bound", async || {
         if look_up(Some(50_000)).await != Err(ErrorKind::TooStale) {
             return None;

@@ -61,7 +61,7 @@ async fn member_roles_apply_to_its_tokens_within_permission_and_reach() {
     operator.grant_role(grant(ann.clone(), role("admin", ACCOUNT, ""))).await.unwrap();
     edits.create_secrets(create(vec![item("A", "a")])).await.unwrap();
 
-    // A caller who may not bind learns that first, even if the secret also lacks the scope.
+    // A caller who may not bind gets the permission error, even if the secret also lacks the scope.
     edits.create_secrets(create(vec![v1::NewSecret { scopes: vec!["dex".into()], ..item("D", "d") }])).await.unwrap();
     let message = rejected(edits.bind(bind("web", "D", "D")).await, ErrorKind::Denied);
     assert!(message.contains("may not bind"), "{message}");
@@ -119,7 +119,7 @@ async fn account_administrator_manages_only_own_members() {
     let everywhere = add_member(&operator, member("", "everywhere"), &[role("super-administrator", "", "")]).await;
     add_member(&operator, member("rival", "other"), &[role("admin", "", "")]).await;
 
-    // The request names no home account, so it defaults to the caller's only one. So does a role without a scope.
+    // Neither the member nor its role names an account, so both default to the caller's only account.
     let dev = add_member(&boss, member("", "dev"), &[role("admin", "", "")]).await;
     assert_eq!(dev.account_id, dev.roles[0].account);
     assert!(!dev.account_id.is_empty() && everywhere.account_id.is_empty());

@@ -35,7 +35,7 @@ async fn create_account(client: &Client, name: &str) -> String {
         .id
 }
 
-/// Tests one rule, with a name that was not used before. Fails if the rule does not hold.
+/// Panics if `rule` does not hold. `name` is used for the objects that the check creates, and must be new.
 async fn check_rule(rule: Mutation, fixture: &Fixture, node: &Node<'_>, name: &str) {
     let operator = node.operator();
     match rule {

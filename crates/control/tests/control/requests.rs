@@ -104,8 +104,8 @@ async fn retried_account_store_and_consumer_writes_replay_response() {
     let limited = client.set_quota(quota.clone()).await.unwrap();
     assert_eq!(client.set_quota(quota).await.unwrap(), limited);
 
-    // A rejection is a response too, and is repeated even if the request would succeed by now. Only "not found" is not
-    // remembered, because a node that is behind may have looked the object up.
+    // A retry replays a rejection too, even if the request would succeed by now. The exception is "not found", which is
+    // not stored because it may come from a stale node.
     let early = v1::BindRequest { request_id: id(7), ..bind("later", "DB", "A") };
     rejected(client.bind(early.clone()).await, ErrorKind::NotFound);
     create_consumer(&client, "later").await;
@@ -193,7 +193,7 @@ async fn retried_token_creation_returns_id_without_token() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn request_id_is_bound_to_content_and_scoped_to_token() {
+async fn request_id_cannot_be_reused_for_different_request_by_same_token() {
     let fixture = Fixture::new();
     fixture.start().await.stop().await;
     let [second] = fixture

@@ -91,7 +91,7 @@ pub(crate) fn names(response: &HttpResponse) -> Vec<&str> {
 }
 
 #[tokio::test]
-async fn listing_creates_default_store_if_caller_may() {
+async fn listing_stores_creates_default_store_for_authorized_caller() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let account = node
@@ -320,7 +320,7 @@ async fn value_is_set_only_if_expected_version_matches() {
 }
 
 #[tokio::test]
-async fn reminders_and_deleted_secrets_are_shown() {
+async fn rest_responses_include_reminders_and_deleted_secrets() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let (stores, secrets) = set_up_store(&node).await;
@@ -564,7 +564,8 @@ async fn user_endpoints_return_identity_and_accounts() {
     node.stop().await;
 }
 
-/// Terraform forgets an object when it gets a 404, so only a caller who may see the object gets one.
+/// Terraform drops an object from its state on 404, so a caller from whom the object may merely be hidden must not get
+/// that status.
 #[tokio::test]
 async fn missing_object_is_404_only_for_a_caller_who_would_see_it() {
     let fixture = Fixture::new();
@@ -599,7 +600,7 @@ async fn missing_object_is_404_only_for_a_caller_who_would_see_it() {
 }
 
 #[tokio::test]
-async fn name_and_store_of_a_secret_cannot_be_changed_but_may_be_sent() {
+async fn secret_edit_rejects_a_different_name_or_store() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let (_, secrets) = set_up_store(&node).await;
@@ -670,7 +671,7 @@ async fn routing_errors_use_json_envelope() {
 }
 
 #[tokio::test]
-async fn retry_replays_response_but_identical_new_request_does_not() {
+async fn request_marked_as_retry_replays_first_response() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let (_, secrets) = set_up_store(&node).await;

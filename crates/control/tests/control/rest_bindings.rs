@@ -9,7 +9,8 @@ use crate::{
     rest::{names, new_secret, set_up_store},
 };
 
-/// The node uses a different code path for a caller that sees the whole account. Both must paginate the same way.
+/// Callers who see the whole account and callers who see only some stores take different code paths. Both paths must
+/// paginate the same way.
 #[tokio::test]
 async fn binding_pages_contain_only_visible_bindings() {
     let fixture = Fixture::new();

@@ -13,7 +13,7 @@ const FIRST_TRY: &[(&str, &str)] = &[("x-stainless-retry-count", "0")];
 const RETRY: &[(&str, &str)] = &[("x-stainless-retry-count", "1")];
 
 #[tokio::test]
-async fn retried_delete_replays_response_unless_name_was_reused() {
+async fn retried_delete_replays_first_response() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let store = with_store(&node.operator()).await;

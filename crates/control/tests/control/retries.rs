@@ -29,7 +29,7 @@ macro_rules! list_methods {
 
 wire::with_services!(list_methods);
 
-/// These return no object of their own.
+/// The writes whose retries are not compared, because their responses contain no object.
 const UNCOMPARED: [&str; 8] = [
     "change_rotator",
     "step_rotator",
@@ -64,7 +64,7 @@ async fn retry_all(client: &Client, sent: &[Sent]) {
     }
 }
 
-/// Makes a change with a new request id, and keeps it in `$sent` for later retries.
+/// Sends a write with a new request id, and keeps it in `$sent` for later retries.
 macro_rules! send {
     ($client:ident, $sent:ident, $method:ident, $request:ident { $($field:ident: $value:expr),* }) => {
         send!($client, $sent, $method, v1::$request { $($field: $value.into(),)* ..Default::default() })
@@ -84,7 +84,7 @@ macro_rules! send {
     }};
 }
 
-/// A map's order changes each time it is decoded. Enough entries make that visible when it is encoded again.
+/// Returns a map with enough labels that decoding and re-encoding it almost certainly changes their order.
 fn many_labels() -> HashMap<String, String> {
     (0..6).map(|number| (format!("key{number}"), "value".to_owned())).collect()
 }
@@ -271,7 +271,7 @@ async fn retry_of_every_write_matches_first_response() {
     let client = &cluster.client(&[1]);
     send!(client, sent, create_account, CreateAccountRequest { name: ACCOUNT });
 
-    // The second round uses the names of the first for new objects.
+    // The second round creates new objects with the same names as in the first round.
     for restored_name in ["first", "second"] {
         change_secrets(client, sent).await;
         change_access(client, sent).await;
@@ -308,7 +308,7 @@ async fn retry_at_level_8_returns_no_later_version_or_secret() {
     for _ in 0..2 {
         assert_eq!(client.create_secrets(first.clone()).await.unwrap().secrets[0].current_version, 1);
         assert_eq!(client.set_value(same.clone()).await.unwrap().version, 1);
-        // This level tells writes apart by their millisecond.
+        // Let the clock advance, because feature level 8 tells writes apart only by their millisecond timestamps.
         crate::harness::pause().await;
         client.set_value(set("A", "theirs")).await.unwrap();
     }

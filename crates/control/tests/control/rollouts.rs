@@ -1,5 +1,5 @@
-//! The calls and the leader's job for rollouts. The crate `state` tests their rules. The edges here never connect, and
-//! only report.
+//! Tests the rollout API and the leader's rollout job. The `state` crate tests the rollout rules. The edges here only
+//! send reports, and never subscribe to the feed.
 
 use client::Client;
 use types::AccountId;
@@ -100,7 +100,7 @@ async fn rollout_advances_on_reports_survives_failover_and_reverts_on_failure() 
     report_until_applied(&cluster, 3, &[101, 102], health(reply.rollout.unwrap(), 2)).await;
     wait_for(&client, 2, RolloutState::Promoted).await;
 
-    // REST sends its writes like this one, without a plan.
+    // Write without a rollout plan, as REST does.
     client
         .set_default_plan(v1::SetDefaultPlanRequest {
             store: store("default"),

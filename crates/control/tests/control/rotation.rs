@@ -16,7 +16,7 @@ async fn read_status(client: &Client) -> v1::KeyStatusReply {
     client.key_status(v1::KeyStatusRequest::default()).await.unwrap()
 }
 
-/// The number, the state and the number of data keys of each epoch.
+/// Returns each key epoch's number, its state, and how many data keys it wraps.
 async fn list_epochs(client: &Client) -> Vec<(u32, EpochState, u64)> {
     read_status(client).await.domains[0]
         .epochs
@@ -82,7 +82,7 @@ async fn reseal_counts_a_corrupt_value_and_keeps_it_with_its_data_key() {
     let (id, record) = log.state().secret_by_name(store, &"A".parse().unwrap()).unwrap().unwrap();
     let good = log.state().value(id, record.versions[0].value_id).unwrap().unwrap();
 
-    // The seal binds a value to its id, so this one does not open.
+    // Corrupt a value by storing its ciphertext under another value id, so that it no longer decrypts.
     let sealed = SealedValue::from_bytes(good.sealed.as_bytes().to_vec()).unwrap();
     let value =
         SealedInput { value_id: ValueId::from_bytes([9; 16]), dek: good.dek, domain: KeyDomain::global(), sealed };
@@ -109,7 +109,7 @@ async fn reseal_counts_a_corrupt_value_and_keeps_it_with_its_data_key() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn exposure_follows_the_plaintext_through_copies_and_reseals() {
+async fn exposed_value_stays_exposed_after_copy_or_reseal() {
     let fixture = Fixture::new();
     let node = fixture.start_with(fixture.config_with_edge()).await;
     let client = node.operator();

@@ -9,7 +9,7 @@ fn names(reply: &v1::ListSecretsReply) -> Vec<&str> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn search_fills_pages_and_echoes_filter() {
+async fn search_returns_full_pages_and_echoes_its_filter() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let client = node.operator();

@@ -18,7 +18,7 @@ fn revoke(token: &str) -> v1::RevokeTokenRequest {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn token_is_revoked_by_name_only_if_unambiguous() {
+async fn revoking_token_by_name_requires_unique_name() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let operator = node.operator();
@@ -56,7 +56,7 @@ async fn token_is_revoked_by_name_only_if_unambiguous() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn unauthorized_token_change_is_not_proposed() {
+async fn unauthorized_token_operation_adds_nothing_to_raft_log() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let operator = node.operator();

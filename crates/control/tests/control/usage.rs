@@ -42,7 +42,7 @@ fn describe(lost: &v1::LostAccess) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn usage_and_previews_follow_bindings_and_scopes() {
+async fn usage_lists_bound_consumers_and_preview_lists_those_losing_access() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let client = node.operator();
@@ -119,7 +119,7 @@ async fn usage_and_previews_follow_bindings_and_scopes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn preview_counts_more_bindings_than_it_names() {
+async fn preview_with_truncated_binding_list_still_counts_all_bindings() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let client = node.operator();

@@ -81,7 +81,7 @@ async fn missing_script_is_fetched_while_cluster_is_idle() {
 
     let file =
         cluster.fixture(1).data().join("scripts").join(storage::scripts::hash_of_script(script.as_bytes()).to_string());
-    // The first round could pass only because the deploy has just changed the state.
+    // Run twice, because the first fetch might be triggered by the deploy rather than by an idle node.
     for _ in 0..2 {
         std::fs::remove_file(&file).unwrap();
         assert_eq!(until("the script to come back", async || std::fs::read_to_string(&file).ok()).await, script);
@@ -365,7 +365,7 @@ async fn per_worker_secret_stays_exposed_while_a_version_uses_it() {
     put_secret(&rest, &worker, "KEY", "stolen").await.result();
     let old = deploy("good").await;
     client.revoke_node(v1::RevokeNodeRequest { node: "edge-9".into(), ..Default::default() }).await.unwrap();
-    // A value from the millisecond of the revocation counts as exposed.
+    // Let the clock advance, because a value written in the same millisecond as the revocation counts as exposed.
     crate::harness::pause().await;
 
     let change = json!({"env": {"KEY": {"text": "fresh"}}}).to_string();

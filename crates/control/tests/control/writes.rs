@@ -91,7 +91,7 @@ async fn set_value_with_wrong_expected_version_changes_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pointers_move_without_a_new_value() {
+async fn rollback_and_promote_switch_versions_without_a_new_value() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let client = node.operator();
@@ -128,7 +128,7 @@ async fn pointers_move_without_a_new_value() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn unchanged_value_adds_no_version_unless_that_confirms_a_guess() {
+async fn rewriting_same_value_adds_no_version_for_its_original_writer() {
     let fixture = Fixture::new();
     fixture.start().await.stop().await;
     // These tokens may write, but not read.
@@ -247,7 +247,7 @@ async fn duplicate_is_independent_and_encrypted_separately() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn deleting_bound_secret_requires_force_and_marks_binding() {
+async fn deleting_bound_secret_requires_force_and_marks_binding_target_deleted() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let client = node.operator();

@@ -142,7 +142,7 @@ impl Fixture {
         config.keys.signing = self.at("signing.key");
         config.keys.node = self.at("node.key");
 
-        // All nodes are in one process, so a short time without heartbeats already means that the leader is gone.
+        // Use a short heartbeat interval for fast elections. That is safe because all nodes run in one process.
         config.voters.heartbeat = Duration::from_millis(150);
         // Each new segment is filled with zeros, so keep it small.
         config.limits.log_segment_bytes = ByteSize::from_mib(1);

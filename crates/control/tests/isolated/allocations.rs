@@ -1,5 +1,5 @@
-//! Counts what one write allocates in a node and its client. Each test runs in a process of its own, so nothing else
-//! counts.
+//! Counts what one write allocates in a node and its client. Each test runs in its own process, so other tests do not
+//! affect the count.
 
 use std::alloc::System;
 
@@ -10,9 +10,9 @@ use crate::harness::{Fixture, create, item, set, with_store};
 #[global_allocator]
 static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
-/// These are about a tenth above what a write takes, including the outcome that it stores for retries. The margin is
-/// needed because random ids decide how many nodes of the state's map are copied. Everything that is freed is wiped
-/// first, so the bytes matter too.
+/// The allocation budget of one write, including the outcome that it stores for retries. The budget is about 10% above
+/// the measured cost, because random ids decide how many nodes of the state's map are copied. Bytes have a budget too,
+/// because all memory is wiped before it is freed.
 const ALLOCATIONS_MAX: usize = 445;
 const BYTES_MAX: usize = 90_000;
 
@@ -25,8 +25,8 @@ async fn write_at_leader_stays_within_allocation_budget() {
     let names = ["A", "B", "C", "D", "E", "F", "G", "H"];
     client.create_secrets(create(names.map(|name| item(name, "first")).into())).await.unwrap();
 
-    // Background work only adds to a write, so the cheapest of many shows the write alone. The first hundred writes
-    // also fill the table of changed records, and a long history costs more, so there are several secrets.
+    // Take the minimum over many writes, to exclude background work and the first hundred writes, which also fill the
+    // table of changed records. Use several secrets, because a long version history makes a write cost more.
     let mut allocations = usize::MAX;
     let mut bytes = usize::MAX;
     for number in 0..160 {

@@ -5,7 +5,7 @@ use wire::v1;
 use crate::harness::{Fixture, create, item, metrics, secret, set, store, until, with_store};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn overdue_secret_is_reported_but_stays_writable() {
+async fn overdue_secret_is_reported_and_remains_writable() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let client = node.operator();

@@ -1,7 +1,7 @@
 //! Serves the audit log in both of Cloudflare's API formats: see `docs/reference/audit-events.md`.
 //!
-//! An entry is one event, but a note of calls has one event for each of its rows. Cloudflare's events also have a
-//! method, path, status and user agent. The log does not keep these, so they are left out.
+//! Each audit entry becomes one event, except that a note becomes one event per row. Cloudflare's events also have a
+//! method, path, status and user agent. The audit log does not record those fields, so they are left out.
 
 use std::sync::Arc;
 
@@ -216,8 +216,8 @@ fn classify_action(name: &str) -> &'static str {
     }
 }
 
-/// Returns the action type of a call in a note. Notes contain only rejected changes, because an accepted change has its
-/// own entry.
+/// Returns the action type of a call in a note. A write appears in a note only if it was rejected, because an accepted
+/// write has its own audit entry.
 fn classify_call(row: &CallRow) -> &'static str {
     let changes =
         row.rejected.is_some() && find_operation(&row.call).is_some_and(|operation| operation.declaration().changes);
@@ -657,7 +657,7 @@ pub(super) async fn list_v1(request: RestRequest) -> Result<Response, Failure> {
 
     let SearchResult { items: events, next } = request.run(&SEARCH_EVENTS, query).await?;
     let offset = usize::try_from(depth - per_page).unwrap_or(usize::MAX);
-    // A page past the end of the log is empty. If more events exist, an empty page would wrongly signal the end.
+    // Fail if there are events beyond the paging limit, because an empty page would wrongly signal the end of the log.
     if depth > DEPTH_MAX && next.is_some() {
         let text = format!(
             "is too high: paging reaches at most {DEPTH_MAX} events; narrow `since` and `before`, or use logs/audit"

@@ -16,16 +16,16 @@ use zeroize::Zeroizing;
 
 use crate::{core::Core, error::ApiError};
 
-/// A body must arrive within this time. A slower client can send less at once.
+/// The timeout for receiving a body. A client on a slow link can send smaller requests.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) fn malformed(reason: impl std::fmt::Display) -> ApiError {
     ApiError::new(ErrorKind::InvalidArgument, format!("the request body is not valid: {reason}")).with_subject("body")
 }
 
-/// How much more of an oversized body is drained.
+/// How many further bytes of an oversized body are read and discarded before the error is sent.
 const DRAIN_BYTES_MAX: usize = 64 << 20;
-/// How much is drained of a body that has no handler.
+/// How many bytes of the body are read and discarded if a request matches no route.
 const UNROUTED_DRAIN_BYTES_MAX: usize = 64 << 10;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -50,7 +50,7 @@ pub(super) async fn discard(core: &Core, mut body: Body) {
     timeout(&*core.clock, DRAIN_TIMEOUT, drain(&mut body, UNROUTED_DRAIN_BYTES_MAX)).await;
 }
 
-/// Discards the body of an upload that is rejected. Its sender is known.
+/// Discards the body of a rejected upload. The sender is authenticated, so the larger drain limit applies.
 pub(super) async fn discard_large(core: &Core, mut body: Body) {
     timeout(&*core.clock, DRAIN_TIMEOUT, drain(&mut body, DRAIN_BYTES_MAX)).await;
 }
@@ -151,7 +151,7 @@ fn is_empty(bytes: &[u8]) -> bool {
     bytes.iter().all(u8::is_ascii_whitespace)
 }
 
-/// Returns true if a body begins like a list.
+/// Returns true if a body starts with `[`, as a JSON array does.
 pub(super) fn is_list(bytes: &[u8]) -> bool {
     bytes.iter().find(|byte| !byte.is_ascii_whitespace()) == Some(&b'[')
 }

@@ -38,9 +38,9 @@ pub(super) struct Detail {
 }
 
 impl ErrorEntry {
-    /// Returns the errors of a response. Each has the code of `row`.
+    /// Builds the `errors` list of a response. Every entry gets the error code from `row`.
     pub(super) fn list(row: &RestCode, error: &PublicError) -> Vec<Self> {
-        // Only the first error gets the arguments, because they may list what all the others are about.
+        // Only the first entry gets the arguments, because they may be a long list that covers all entries.
         let mut arguments = error.arguments.clone();
         let details = advice::explain(error).into_iter();
         details.map(|detail| Self::from_detail(row, error, detail, std::mem::take(&mut arguments))).collect()
@@ -73,7 +73,7 @@ impl RestCode {
     }
 }
 
-/// No route has this path, or an id in it is malformed.
+/// The error code for a path that matches no route or contains a malformed id.
 pub(super) fn no_route(path: &str) -> RestCode {
     let shown: String = path.chars().take(200).collect();
     RestCode::new(404, 7003, format!("Could not route to {shown}, perhaps your object identifier is invalid?"))
@@ -87,7 +87,8 @@ fn not_found() -> RestCode {
     RestCode::new(404, 1000, "not_found")
 }
 
-/// The account is hidden from the token, or does not exist. On this code, wrangler advises checking the account id.
+/// The error code for an account that is missing or hidden from the token. It makes wrangler advise checking the
+/// account id.
 fn hidden_account() -> RestCode {
     RestCode::new(403, 10000, "Authentication error")
 }
@@ -96,17 +97,18 @@ fn denied() -> RestCode {
     RestCode::new(403, 9109, "Unauthorized to access requested resource")
 }
 
-/// Clients know only this code for a rejected binding, whatever the reason. Our own message gives the reason.
+/// The error code for a rejected binding. Clients know only one code for all reasons, so our own message gives the
+/// reason.
 fn not_bound() -> RestCode {
     RestCode::new(400, 10021, "secrets store binding authorization failed, check permissions and secret scopes")
 }
 
-/// A route has this path, but not for this method.
+/// The error code for a path that exists, but does not support the request's method.
 pub(super) fn no_method() -> RestCode {
     RestCode::new(405, 10405, "Method not allowed")
 }
 
-/// Wrangler has advice of its own for these reasons. Each row has the status and the code.
+/// The HTTP status and error code of each reason for which wrangler prints its own advice.
 pub(super) const WORKER_CODES: [(&str, u16, u32); 6] = [
     ("binding_named_twice", 400, 10053),
     ("binding_no_own_secret", 400, 10053),
@@ -135,7 +137,7 @@ pub(super) fn classify_error(operation: &str, error: &PublicError) -> RestCode {
         {
             RestCode::unnamed(status, code)
         }
-        // Wrangler knows these two codes. It prints the message of the second one as it is.
+        // Wrangler recognises the codes 10007 and 10021. For 10021, it prints our message unchanged.
         (K::NotFound, "worker") => RestCode::unnamed(404, 10007),
         (
             K::NotFound

@@ -117,7 +117,7 @@ fn edits(bytes: &[u8]) -> Result<Read, ApiError> {
 
     let said = format!("{scopes:?} {comment:?} {expect_version:?} {expires:?} {rotate_every_ms:?}");
     let mut again = json!({ "expect_version": expect_version, "expires": expires, "rotate_every_ms": rotate_every_ms });
-    // A `null` would change these, so leave them out.
+    // Omit `comment` and `scopes` if they are unchanged, because `null` would reset them.
     if let Some(comment) = comment {
         again["comment"] = json!(comment);
     }

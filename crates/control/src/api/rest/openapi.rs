@@ -39,7 +39,7 @@ pub(super) fn describe_api() -> OpenApi {
     );
     let key = SecurityScheme::ApiKey(ApiKey::Header(key));
 
-    // Only parameters refer to this schema, which does not register it automatically.
+    // Register the `Instant` schema by hand, because utoipa omits schemas that only parameters refer to.
     let components = utoipa::openapi::ComponentsBuilder::new().schema("Instant", Instant::schema());
     let components = components.security_scheme("token", token).security_scheme("key", key).build();
 
@@ -51,7 +51,7 @@ pub(super) fn describe_api() -> OpenApi {
         .build()
 }
 
-/// Every request may be rejected with one of these. A change may also be rejected with `CHANGE_REJECTED`.
+/// The error statuses that any request may get. A write may also get `CHANGE_REJECTED`.
 const REJECTED: [(&str, &str); 8] = [
     ("400", "The request is not valid, or exceeds a quota"),
     ("401", "The token is missing or not valid"),
@@ -70,7 +70,7 @@ const REJECTION: &str = "Envelope_Nothing";
 const LISTS: [(&str, usize); 3] =
     [("InKind_NewStore", 1), ("InKind_NewSecret", ITEMS_MAX), ("IdsInAnyForm", ITEMS_MAX)];
 
-/// Sets the bounds of the lists. The library has no attribute for that on a variant.
+/// Sets the minimum and maximum lengths of list bodies, because utoipa has no attribute for these on an enum variant.
 fn bound_lists(api: &mut OpenApi) {
     let Some(components) = &mut api.components else { return };
     for (name, items_max) in LISTS {
@@ -123,7 +123,7 @@ fn describe_path_parameters(path: &str, operation: &mut Operation) {
     }
 }
 
-/// Describes each success that has no description yet, because OpenAPI demands one.
+/// Adds a description to each success response that lacks one, because OpenAPI requires it.
 fn describe_success(operation: &mut Operation) {
     for response in operation.responses.responses.values_mut() {
         if let RefOr::T(response) = response

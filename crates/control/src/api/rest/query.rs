@@ -56,7 +56,8 @@ impl Query {
         }
     }
 
-    /// Parses a number, saturating at `u64::MAX`: such a page is past the end, and such a size is above all limits.
+    /// Parses a number, saturating at `u64::MAX`. Saturation is harmless: a page number that large is past the end of
+    /// any list, and a page size that large is above every limit.
     pub(super) fn number(&self, key: &str) -> Result<Option<u64>, ApiError> {
         let Some(text) = self.get(key) else { return Ok(None) };
         if !text.bytes().all(|byte| byte.is_ascii_digit()) {

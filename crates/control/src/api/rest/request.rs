@@ -39,7 +39,7 @@ pub(super) struct RestRequest {
 }
 
 impl RestRequest {
-    /// Runs an operation. A change runs under the request id, if there is one.
+    /// Runs an operation. Passes on the request id, if there is one, so that a retried write is recognised.
     pub(super) async fn run<M: Send, R: Send>(
         &self,
         operation: &'static Operation<M, R>,
@@ -63,14 +63,14 @@ impl RestRequest {
         })
     }
 
-    /// Whether a change was already applied under this request's id.
+    /// Whether a write with this request's id was already applied.
     pub(super) async fn is_remembered(&self) -> Result<bool, ApiError> {
         let Some(id) = self.retry.id else { return Ok(false) };
         self.core.read(&self.call, |state, caller| Ok(state.request(caller.owner(), id)?.is_some())).await
     }
 
-    /// Some clients send a retry count instead of a request id. For a change that must not be applied twice, this
-    /// derives an id that identifies the retry: see `operations::retries`.
+    /// Derives a request id for a write that must not be applied twice, if the client sends only a retry count. See
+    /// `operations::retries`.
     pub(super) async fn recognise_retry(
         &mut self,
         operation: &'static str,

@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{error::ApiError, operations::lists::CountedPage};
 
-/// This header names the position at which a change was made: see `docs/reference/rest.md`.
+/// The response header that carries a write's position: see `docs/reference/rest.md`.
 const RECEIPT_HEADER: &str = "cinnabar-receipt";
 
 /// A successful response.
@@ -81,7 +81,7 @@ impl<T> RestResponse<T> {
         Self { status: StatusCode::OK, result, info: None, receipt: None }
     }
 
-    /// Replaces the status 200.
+    /// Overrides the default HTTP status, which is 200.
     pub(super) fn with_status(self, status: StatusCode) -> Self {
         Self { status, ..self }
     }
@@ -166,7 +166,7 @@ impl Failure {
         self.error.kind
     }
 
-    /// A route has this path, but not for this method.
+    /// The error for a path that exists, but does not support `method`.
     pub(super) fn no_method(method: &Method) -> Self {
         let message = format!(
             "{method} is not supported on this path: docs/reference/permissions.md#rest-routes lists the methods"
@@ -174,7 +174,7 @@ impl Failure {
         Self::new(ApiError::new(wire::ErrorKind::InvalidArgument, message), codes::no_method())
     }
 
-    /// No route has this path.
+    /// The error for a path that matches no route.
     pub(super) fn no_route(path: &str) -> Self {
         let error = ApiError::new(
             wire::ErrorKind::NotFound,
@@ -215,7 +215,7 @@ impl IntoResponse for Failure {
         if let Some(seconds) = retry_after {
             headers.insert(header::RETRY_AFTER, seconds.into());
         }
-        // By default, the SDKs would retry twice, even a request that must not be retried.
+        // Tell the SDKs not to retry. By default they retry twice, even a request that must not be retried.
         if !self.error.kind.retryable() {
             headers.insert("x-should-retry", HeaderValue::from_static("false"));
         }

@@ -102,7 +102,8 @@ pub(super) fn scope_names(scopes: Option<Vec<String>>) -> Vec<String> {
     }
 }
 
-/// This is not called for an omitted field, which leaves the scopes unchanged.
+/// Deserializes the scopes of an edit. Serde skips this function if the field is omitted, so the scopes then stay
+/// unchanged.
 fn changed_scopes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Vec<String>>, D::Error> {
     Ok(Some(scope_names(Option::deserialize(deserializer)?)))
 }
@@ -261,7 +262,7 @@ pub(super) async fn edit(mut request: RestRequest) -> Result<RestResponse<Secret
     let scopes = scopes.map(|scopes| v1::ScopeList { scopes });
 
     let (changed, receipt) = match value {
-        // This would take two commands, and one of them could fail alone.
+        // Reject a value combined with a reminder. They would need two commands, so the edit could be half applied.
         Some(_) if expires_ms.is_some() || rotate_every_ms.is_some() => {
             let field = if expires_ms.is_some() { "expires" } else { "rotate_every_ms" };
             return Err(FieldError::new(
@@ -305,7 +306,7 @@ pub(super) async fn edit(mut request: RestRequest) -> Result<RestResponse<Secret
 /// Rejects a change of a secret's name or store. Some clients send the whole object back, so the current values are
 /// accepted.
 async fn reject_moves(request: &RestRequest, name: Option<String>, store_id: Option<String>) -> Result<(), Failure> {
-    // A retry has passed this check before, and the secret may be gone by now.
+    // Skip the check for a retry: the first attempt passed it, and the secret may have been deleted since.
     if name.is_none() && store_id.is_none() || request.is_remembered().await? {
         return Ok(());
     }
@@ -327,8 +328,8 @@ async fn reject_moves(request: &RestRequest, name: Option<String>, store_id: Opt
     Ok(())
 }
 
-/// Parses an expiry time. An empty string gives 0, which removes the reminder. The Unix epoch gives 1, so that it does
-/// not.
+/// Parses an expiry time into milliseconds. An empty string gives 0, which means "remove the reminder". The Unix epoch
+/// is therefore mapped to 1.
 pub(super) fn parse_expiry(text: &str) -> Result<u64, FieldError> {
     if text.is_empty() { Ok(0) } else { instant("expires", text).map(|expiry| expiry.get().max(1)) }
 }

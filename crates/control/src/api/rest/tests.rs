@@ -18,7 +18,7 @@ fn openapi_json_matches_served_description() {
     let committed = std::fs::read_to_string(&file).unwrap_or_default();
     assert!(committed == text, "docs/openapi.json is out of date: CINNABAR_REGENERATE=1 regenerates it");
 
-    // No response in the description may have a value.
+    // No response schema may have a field for a secret's value.
     let api: serde_json::Value = serde_json::from_str(&text).unwrap();
     assert!(api["components"]["schemas"]["Secret"]["properties"]["value"].is_null());
     for (name, items_max) in [("InKind_NewStore", 1), ("InKind_NewSecret", 1000), ("IdsInAnyForm", 1000)] {
@@ -110,7 +110,7 @@ async fn error_response_headers_match_retryability() {
         assert!((400..600).contains(&status), "{kind:?}");
         assert_eq!(headers.get("x-should-retry").is_none(), kind.retryable(), "{kind:?}");
         assert_eq!(headers.contains_key("retry-after"), matches!(status, 429 | 503), "{kind:?}");
-        // Terraform forgets a resource that is not found, so such a response must be final.
+        // Terraform drops a resource from its state on 404, so a temporary error must never have that status.
         assert!(status != 404 || !kind.retryable(), "{kind:?}");
         assert!(status != 409 || headers.contains_key("x-should-retry"), "{kind:?}");
 

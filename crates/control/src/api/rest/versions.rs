@@ -95,7 +95,7 @@ pub(super) async fn list(request: RestRequest) -> Result<RestResponse<Vec<Versio
 pub(super) async fn rollback(mut request: RestRequest) -> Result<RestResponse<Secret>, Failure> {
     let Rollback { version } = body::json_if_any(&request.body)?;
     if version.is_none() {
-        // This swaps the current and previous versions, so an unrecognised retry would undo it.
+        // A rollback swaps the current and previous versions, so an unrecognised retry would swap them back.
         request
             .recognise_secret_retry(operations::secrets::MOVE_POINTER.name(), &[], Effect::Versions(request.secret()))
             .await?;

@@ -64,7 +64,8 @@ async fn join(core: Arc<Core>, call: Call, mut message: JoinRequest) -> Result<J
     Box::pin(enrol::join::join(&core, &call, &proof.ok_or_else(invalid_join_token)?, message)).await
 }
 
-/// Checks only the local state, so that an unauthenticated client causes no work on other nodes.
+/// Whether a join token is usable. Checks only the local state, so that an unauthenticated client causes no work on
+/// other nodes.
 fn is_usable(core: &Core, token: [u8; 32]) -> bool {
     matches!(core.consensus.local_state().join_token(token), Ok(Some(record)) if record.is_usable(core.now()))
 }

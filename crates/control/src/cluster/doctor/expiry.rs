@@ -6,13 +6,13 @@ use state::{GrantScope, RecordError, Right, State, limits::PAGE_MAX, read_all_pa
 use types::{UnixMillis, roughly};
 
 pub(super) const NOTICE_MAX: Duration = Duration::from_secs(14 * 86_400);
-/// A token with this lifetime or less is meant to expire.
+/// A token with this lifetime or less is meant to be temporary, so it is not due for replacement when it expires.
 const SHORT_LIVED: Duration = Duration::from_secs(86_400);
 
 /// A description of each expiring token.
 #[derive(Clone, Default)]
 pub(super) struct ExpiringTokens {
-    /// The most urgent comes first.
+    /// The long-lived tokens that expire soon, most urgent first.
     pub(super) long_lived: Vec<String>,
     pub(super) last_administrator: Option<String>,
 }

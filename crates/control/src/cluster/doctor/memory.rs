@@ -11,14 +11,16 @@ use wire::internal::SetupReport;
 
 use super::expiry::ExpiringTokens;
 
-/// A node is behind if it lacks a change of this age. A threshold in entries would depend on the load.
+/// A node counts as behind if it lacks a write that is this old. The threshold is a time, because a number of entries
+/// would depend on the load.
 pub(super) const BEHIND_AFTER: Duration = Duration::from_secs(10);
-/// Unless a receipt is waiting, a node behind a relay reports its position only at the next roll call.
+/// The lag threshold for a node downstream of a relay. It is longer because such a node reports its position only at
+/// the periodic roll call, unless a receipt is waiting.
 const BEHIND_RELAY_AFTER: Duration = feed::ROLL_CALL_INTERVAL.saturating_add(Duration::from_secs(15));
 
 #[derive(Default)]
 pub(crate) struct DoctorState {
-    /// Oldest first. At most one sample is older than [`BEHIND_RELAY_AFTER`].
+    /// Samples of the cluster's progress, oldest first. At most one is older than [`BEHIND_RELAY_AFTER`].
     progress: Mutex<VecDeque<(Duration, Progress)>>,
     scan: Mutex<Scan>,
     pub(super) setup: Mutex<Option<SetupReport>>,
@@ -49,7 +51,8 @@ pub(super) struct Progress {
 pub(super) struct Scan {
     pub(super) is_first_token_valid: bool,
     pub(super) expiring: ExpiringTokens,
-    /// The number of secrets that each revoked node could decrypt. A secret counts only for the last such node revoked.
+    /// The number of secrets that each revoked node could decrypt. If several could decrypt a secret, it is counted
+    /// only for the most recently revoked node.
     pub(super) exposed: BTreeMap<NodeId, usize>,
     /// The findings about Workers and rollouts.
     pub(super) cases: Vec<(wire::v1::FindingKind, String)>,

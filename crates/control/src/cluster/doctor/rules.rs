@@ -19,7 +19,7 @@ use super::{
 
 /// A finding lists this many cases, and counts the rest.
 const CASES_MAX: usize = 1000;
-/// Distributing a new CA certificate to all external clients takes time.
+/// How long before its expiry the CA is reported. Distributing a new CA certificate to all external clients takes time.
 const AUTHORITY_NOTICE: Duration = Duration::from_secs(90 * 86_400);
 
 #[derive(Default)]
@@ -54,7 +54,7 @@ impl Cases {
 pub(super) fn list_findings(survey: &Survey) -> Vec<v1::Finding> {
     let mut cases = Cases::default();
     if survey.is_removed {
-        // Everything else that this node knows is out of date.
+        // Report only the removal, because everything else that this node knows is out of date.
         cases.add(FindingKind::Removed, &survey.own, "is not a member of the cluster");
         return cases.into_findings();
     }
@@ -121,7 +121,7 @@ fn is_up_to_date(survey: &Survey, node: &Node) -> bool {
     is_reachable && !has_bad_data && !is_stuck && !node.is_cloned
 }
 
-/// Returns none if there is no working quorum.
+/// Returns how many more voters can fail without losing the quorum, or `None` if there is no working quorum.
 fn count_spare_voters(survey: &Survey) -> Option<u32> {
     let (voters, up_to_date) = count_nodes(survey, ClusterRole::Voter);
     let quorum = voters / 2 + 1;
@@ -280,7 +280,7 @@ fn check_secrets(survey: &Survey, cases: &mut Cases) {
     }
 
     for Exposure { node, name, secrets } in &survey.exposed {
-        // The name may belong to a new node by now, so the case names the number.
+        // Identify the revoked node by its id, because its name may belong to a new node by now.
         let seen =
             format!("({name}) is revoked, and could decrypt the current value of {} of the secrets", count(*secrets));
         cases.add(FindingKind::SecretsExposed, &node.to_string(), seen);

@@ -1,5 +1,5 @@
-//! Checks the dashboard's certificate and the backup directory. A node runs without either, so a problem would
-//! otherwise show only at the next restart or failover.
+//! Checks the dashboard's certificate and the backup directory. A running node keeps working if either is broken, so
+//! the problem would otherwise go unnoticed until the next restart or failover.
 
 use std::{sync::Arc, time::Duration};
 
@@ -24,7 +24,7 @@ pub(super) fn watch(core: &Arc<Core>, config: Arc<ControlConfig>) {
         (core.clone(), config),
         |shared| {
             let (core, config) = shared.clone();
-            // Backups often go to a network mount, which can hang.
+            // Use a blocking thread, because the backup directory is often a network mount, which can hang.
             step(run_blocking(move || *core.doctor.setup.lock() = Some(check_setup(&core, &config))))
         },
     );
@@ -48,7 +48,8 @@ fn check_setup(core: &Core, config: &ControlConfig) -> SetupReport {
     } else if let Some((cert, key)) = dashboard.cert.as_ref().zip(dashboard.key.as_ref()) {
         match BrowserTls::check_files(cert, key, now) {
             Ok(validity) => {
-                // ACME clients usually renew when a third of the lifetime is left.
+                // Warn only in the last quarter of the certificate's lifetime, because ACME clients usually renew when
+                // a third is left.
                 let left = validity.not_after.since(now);
                 let notice = NOTICE_MAX.min(validity.not_after.since(validity.not_before) / 4);
                 report.dashboard_expires_in_ms = (left < notice).then(|| to_millis(left));

@@ -27,9 +27,9 @@ pub(super) struct Survey {
     pub(super) without_leader: Duration,
     /// This node's health, if there is a leader but no member applies entries.
     pub(super) stall: Option<Health>,
-    /// Describes how far cluster time is ahead, if it is.
+    /// Describes how far cluster time is ahead of the clocks. `None` if it is not ahead.
     pub(super) time_lead: Option<String>,
-    /// Revoked nodes are left out.
+    /// All nodes that are not revoked.
     pub(super) nodes: Vec<Node>,
     pub(super) member_addresses: Vec<String>,
     pub(super) level: FeatureLevel,
@@ -39,7 +39,7 @@ pub(super) struct Survey {
     pub(super) scan: Scan,
     /// The nodes in [`Scan::exposed`], with their names.
     pub(super) exposed: Vec<Exposure>,
-    /// `None` if another node may know of a newer backup.
+    /// The status of the newest backup. `None` if another node may know of a newer one.
     pub(super) backup: Option<v1::ArchiveStatus>,
     pub(super) backup_age: Option<Duration>,
     pub(super) unregistered: Vec<v1::UnregisteredNode>,
@@ -70,7 +70,7 @@ pub(super) enum Contact {
     Connected,
     /// Connected only to other control nodes, so its last report here may be stale.
     ConnectedElsewhere,
-    /// Holds the time since the last contact, if there was any.
+    /// Not connected. Holds the time since the last contact, if there was any.
     Silent(Option<Duration>),
     /// Not connected yet, but the node has only just joined or this process has only just started.
     Awaited,
@@ -88,7 +88,7 @@ pub(super) struct Node {
     /// If the node is behind, describes its actual and expected positions.
     pub(super) lag: Option<String>,
     pub(super) went_back: bool,
-    /// Releases up to 0.2.0 report only `went_back`.
+    /// What is wrong with the node's data, if anything. Releases up to 0.2.0 report only `went_back`.
     pub(super) data_fault: Option<DataFault>,
     pub(super) corrupt_files: u32,
     /// Whether this edge or relay may have a divergent history.
@@ -117,7 +117,7 @@ impl Node {
     }
 }
 
-/// A new edge has this long to connect.
+/// How long a new edge has to connect before it counts as silent.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Core {
@@ -168,7 +168,8 @@ pub(super) fn take(core: &Core, state: &State, leader: Option<NodeId>) -> Result
     let name = |node: NodeId| core.name_nodes([node]).concat();
     let level = state.feature_level()?;
     let backup = snapshots::describe(core, state)?;
-    // Below this feature level, a node knows only of its own backups. Scheduled backups run on the leader.
+    // Without `BackupTracking`, a node knows only of its own backups. Only the leader then reports the status, because
+    // it runs the scheduled backups.
     let has_backup_status = Feature::BackupTracking.is_enabled_at(level) || leader == Some(core.node);
 
     let mut failing_issuers = Vec::new();
@@ -210,7 +211,7 @@ pub(super) fn take(core: &Core, state: &State, leader: Option<NodeId>) -> Result
 
 fn find_stall(core: &Core) -> Option<Health> {
     let health = core.consensus.health();
-    // The other members' reports lag, so they get a shorter period.
+    // Check the other members' progress over half the period, because their reports arrive with a delay.
     let is_stalled = health.idle_for >= STALLED_AFTER
         && !core.doctor.has_progressed_within(STALLED_AFTER / 2, core.clock.monotonic());
     is_stalled.then_some(health)

@@ -18,7 +18,7 @@ const SHARED_OUTAGE_WINDOW: Duration = Duration::from_secs(30);
 pub(super) struct Blame {
     /// The nodes that are silent or behind only because an upstream relay is.
     pub(super) excused: BTreeSet<NodeId>,
-    /// The number of such nodes under each relay that is a root cause.
+    /// For each relay that is the root cause of an outage, the number of downstream nodes that it affects.
     pub(super) affected: BTreeMap<NodeId, usize>,
 }
 
@@ -29,7 +29,7 @@ pub(super) fn assign_blame(nodes: &[Node]) -> Blame {
     let mut blame = Blame::default();
     for node in nodes {
         let top = std::iter::successors(find_cause(&node), find_cause).take(DEPTH_MAX).last();
-        // A cycle has no root cause, so each of its nodes keeps its own case.
+        // Relays that appear to form a cycle have no root cause, so each of them is reported separately.
         if let Some(top) = top.filter(|top| find_cause(top).is_none()) {
             blame.excused.insert(node.id);
             *blame.affected.entry(top.id).or_default() += 1;

@@ -59,7 +59,7 @@ pub(super) fn share_key(
     Ok(AuthorityShare { number: issuing_number(state)?, envelope: EnvelopeRecord { bytes } })
 }
 
-/// Creates the CA that replaces the current one. The command is valid only for `state`.
+/// Builds the command that replaces the current CA with a new one. The command is valid only for `state`.
 pub(super) fn make_successor(core: &Core, state: &State, terms: TrustOverlap) -> Result<RotateAuthority, ApiError> {
     let (record, pkcs8) = open(core, state)?;
     let current = Issuer::open(&record.certificate, pkcs8.expose()).map_err(not_issued)?;
@@ -92,21 +92,21 @@ pub(super) fn make_successor(core: &Core, state: &State, terms: TrustOverlap) ->
 /// How long the previous CA stays trusted.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TrustOverlap {
-    /// The minimum, in log time.
+    /// The minimum time for which the previous CA stays trusted, measured in log time.
     pub(crate) keep_ms: u64,
-    /// The maximum. With `None`, the CA is trusted as long as a node needs it.
+    /// The maximum time for which the previous CA stays trusted. With `None`, it is trusted as long as a node needs it.
     pub(crate) drop_after_ms: Option<u64>,
 }
 
-/// Apple's TLS clients reject server certificates that last more than 825 days.
+/// The maximum lifetime of a serving certificate. Apple's TLS clients reject those that last more than 825 days.
 const SERVING_LIFETIME_MAX: Duration = Duration::from_secs(820 * 86_400);
 
 /// A node's certificates as DER.
 pub(super) struct Issued {
     /// The node certificate, the cross-signed certificates for former CAs, and finally the CA certificate.
     pub(super) chain: Vec<bytes::Bytes>,
-    /// The certificate for the listeners of an edge or relay. A control node needs none, because it renews its own
-    /// during an outage.
+    /// The long-lived certificate for the listeners of an edge or relay. A control node needs none, because it can
+    /// renew its node certificate by itself, even during an outage.
     pub(super) serving: bytes::Bytes,
 }
 

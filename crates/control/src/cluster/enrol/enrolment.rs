@@ -23,7 +23,7 @@ pub(crate) struct Enrolment {
     pub(crate) disk: Arc<dyn Disk>,
     /// The lifetime of the certificates that this node issues.
     pub(crate) lifetime: Duration,
-    /// This node's own names. Nodes of other roles do not get them in their certificates.
+    /// The host names in this node's certificate. Edges and relays never get certificates for these names.
     pub(crate) names: Vec<String>,
     /// The TOML that `Describe` returns to new control nodes.
     pub(crate) shared_settings: String,

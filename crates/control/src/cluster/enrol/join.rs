@@ -1,5 +1,5 @@
-//! The `Join` RPC: parses the request, checks its proof, prepares the node's record and keys, proposes them, and issues
-//! a certificate.
+//! The `Join` RPC: parses the request, checks its join token or pod token, prepares the node's record and keys,
+//! proposes them, and issues a certificate.
 
 use runtime::config::HostPort;
 use seal::NodePublicKey;
@@ -27,7 +27,7 @@ use crate::{
     keys,
 };
 
-/// A concurrent join invalidates the prepared command, which must then be rebuilt.
+/// How many times a join is attempted. A concurrent join invalidates the prepared command, which must then be rebuilt.
 const ATTEMPTS_MAX: u32 = 8;
 /// The reported software version is truncated to this length.
 const SOFTWARE_BYTES_MAX: usize = 64;
@@ -49,7 +49,7 @@ struct JoiningNode {
     replace: bool,
 }
 
-/// Admits a node that presents a valid proof. A retry by an admitted node gets the response again.
+/// Admits a node that presents a valid join token or pod token. A retry by an admitted node gets the response again.
 pub(crate) async fn join(core: &Core, call: &Call, proof: &Proof, message: JoinRequest) -> Result<JoinReply, ApiError> {
     let joining = JoiningNode::read(message)?;
 
@@ -70,7 +70,7 @@ pub(crate) async fn join(core: &Core, call: &Call, proof: &Proof, message: JoinR
         }
 
         match core.propose(call, Principal::Node { node: core.node }, proof.make_command(enrol)).await {
-            // Another node took the id, or the signer set or a key epoch has changed.
+            // Try again: another node took the id, or the signer set or a key epoch has changed.
             Err(error) if error.kind == ErrorKind::Precondition => continue,
             Err(error) if error.kind == ErrorKind::AlreadyExists => {
                 return Err(explain_conflict(&core.newest_state().await?, &name, role)?);
@@ -108,7 +108,7 @@ fn explain_conflict(state: &State, name: &NodeName, role: NodeRole) -> Result<Ap
     let step = if can_be_removed {
         format!("`cinnabar node remove {name}`, and restart this node")
     } else {
-        // A control node that is still a voter cannot be revoked.
+        // Advise removing a control node first, because a voter cannot be revoked.
         let first =
             if role == NodeRole::Control { format!("`cinnabar cluster remove {name}` and ") } else { String::new() };
         format!(
@@ -166,7 +166,8 @@ impl JoiningNode {
     }
 }
 
-/// Rejects a token whose role differs from the server's. Otherwise a node that cannot start would consume the token.
+/// Rejects a join token that is for a different role than the joining server has. Otherwise a node that cannot start
+/// would consume the token.
 fn check_role(terms: &JoinTerms, joining: &JoiningNode) -> Result<(), ApiError> {
     match joining.role {
         Some(role) if role != terms.role => Err(ApiError::new(
@@ -256,8 +257,8 @@ pub(super) fn role_name(role: NodeRole) -> &'static str {
     }
 }
 
-/// Wraps the KEKs of these domains for the new node. This node must hold the active epochs. Another node adds any
-/// missing ones later ([`epochs`](crate::keys::epochs)).
+/// Wraps the KEKs of these domains for the new node. This node must hold the active epochs. If it lacks other epochs,
+/// another node adds their envelopes later ([`epochs`](crate::keys::epochs)).
 fn seal_envelopes(
     core: &Core,
     state: &State,

@@ -11,11 +11,11 @@ use wire::{ErrorKind, internal::LeaveReply};
 use super::terms::{JoinTerms, Proof};
 use crate::{api::call::Call, core::Core, error::ApiError};
 
-/// An edge that was seen within this time may just be restarting.
+/// How long an edge must be silent before another may replace it. Until then, it may just be restarting.
 const SILENCE_MIN: Duration = Duration::from_secs(60);
 
 pub(crate) async fn leave(core: &Core, call: &Call, peer: Option<&Peer>) -> Result<LeaveReply, ApiError> {
-    // The handshake has proved the key, even if the certificate has expired.
+    // Accept an expired certificate: the TLS handshake still proves that the caller holds the private key.
     let Some((node, certificate)) = core.certified_node(peer) else {
         return Err(ApiError::new(
             ErrorKind::Unauthenticated,
@@ -40,8 +40,8 @@ pub(crate) async fn leave(core: &Core, call: &Call, peer: Option<&Peer>) -> Resu
     Ok(LeaveReply { name: record.name.to_string() })
 }
 
-/// Frees the name for a new edge. A token can replace only an edge that matches its terms and is not running. If the
-/// name stays taken, `apply` rejects the new edge.
+/// Removes the edge whose name a joining edge wants to take over. The old edge must not be running, and must have the
+/// role, labels and key domains that the join token grants. If the name stays taken, `apply` rejects the new edge.
 pub(super) async fn remove_predecessor(
     core: &Core,
     call: &Call,
@@ -52,8 +52,8 @@ pub(super) async fn remove_predecessor(
 ) -> Result<(), ApiError> {
     let Some((node, record)) = state.member_named(name)? else { return Ok(()) };
 
-    // Labels are ignored for a pod: rules assign none, so an operator has added them. A pod's token can claim only the
-    // name of its own machine.
+    // Ignore labels for a pod token: issuer rules assign none, so any labels were added by an operator. This is safe
+    // because a pod token can claim only the name of its own machine.
     let matches_terms =
         (proof.is_pod_token() || record.labels == terms.labels) && state.domains_of_node(node)? == terms.domains;
     if (terms.role, record.role) != (NodeRole::Edge, NodeRole::Edge) || !state.supports(Feature::NodeRemoval)? {

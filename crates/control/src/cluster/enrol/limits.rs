@@ -16,14 +16,16 @@ use crate::error::ApiError;
 const CONCURRENT_MAX: usize = 8;
 /// One address, or one IPv6 network, may send this many requests without a usable join token within [`WINDOW`].
 const PER_ADDRESS_MAX: u32 = 30;
-/// The limit per usable join token within [`WINDOW`]. These requests are exempt from the per-address limit, because all
-/// edges behind a relay share one address with each other and with its unauthenticated clients.
+/// The maximum number of requests per usable join token within [`WINDOW`]. These requests are exempt from the
+/// per-address limit, because everyone who connects through a relay has the relay's address, including unauthenticated
+/// clients.
 const PER_TOKEN_MAX: u32 = 2000;
 const WINDOW: Duration = Duration::from_secs(10);
 /// The number of addresses tracked. When the table is full, new addresses wait until the oldest window expires.
 const ADDRESSES_MAX: usize = 4096;
 
-/// The limit per node within [`RENEWALS_WINDOW`], on this control node. Even one-minute certificates need far fewer.
+/// The maximum number of certificate renewals per node within [`RENEWALS_WINDOW`], on this control node. Even
+/// one-minute certificates need far fewer.
 const RENEWALS_MAX: u32 = 20;
 const RENEWALS_WINDOW: Duration = Duration::from_secs(60);
 /// The number of nodes tracked, which matches the registry's limit. When the table is full, other nodes wait until the

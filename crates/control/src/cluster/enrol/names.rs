@@ -8,8 +8,8 @@ use state::{State, record::NodeRole};
 use super::registry::control_nodes;
 use crate::{core::Core, error::ApiError};
 
-/// Filters the requested names. A control node gets all of them, because it can issue certificates itself. Other nodes
-/// must not get a control node's name, or clients that check only the name would send them their tokens.
+/// Filters the requested names. A control node gets all of them, because it can issue certificates itself. An edge or
+/// relay must not get a control node's name, or it could collect tokens from clients that check only the name.
 pub(super) fn select_allowed(
     core: &Core,
     state: &State,
@@ -22,8 +22,8 @@ pub(super) fn select_allowed(
 
     let addresses = control_nodes(state)?.into_iter().filter_map(|node| HostPort::from_str(&node.address).ok());
     let hosts = addresses.map(|address| address.host().to_owned());
-    // A control node's additional names appear only in its own configuration. They are usually the same on all control
-    // nodes, so use this node's. They include `CONTROL_SERVER_NAME`.
+    // Also reserve this node's own names, which include `CONTROL_SERVER_NAME`. The other control nodes' additional
+    // names appear only in their own configurations, but are usually the same.
     let reserved: Vec<String> = hosts.chain(core.enrolment.names.iter().cloned()).collect();
 
     let (allowed, left_out) = partition_names(&reserved, requested);

@@ -71,8 +71,8 @@ pub(super) async fn register_own(
         .map(drop)
 }
 
-/// Records a rejected caller that claims to be a node whose keys were replaced. This means that two machines have held
-/// the node's keys, and the one that registered the new keys may be the attacker.
+/// Records that a rejected caller used a node's old, replaced key. Two machines must then have held the node's keys,
+/// and the one that registered the new keys may be the attacker.
 pub(crate) fn report_old_key(core: &Arc<Core>, certificate: &PeerCertificate, peer: &str) {
     let state = core.consensus.local_state();
     let Some(node) = certificate.identity.node() else { return };

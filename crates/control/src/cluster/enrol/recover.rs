@@ -16,7 +16,7 @@ use crate::{api::call::Call, core::Core, error::ApiError};
 
 /// How far the signing time may differ from this node's clock, in either direction. This limits replays.
 const SIGNATURE_AGE_MAX: Duration = Duration::from_secs(300);
-/// The maximum lifetime of a recovery token, which is enough to create a permanent one.
+/// The maximum lifetime of an emergency token. A day is enough for its owner to create a permanent token.
 const LIFETIME_MAX: Duration = Duration::from_secs(86_400);
 
 /// Adds the token, if the recovery key has signed the statement.
@@ -49,7 +49,8 @@ pub(crate) async fn recover(core: &Core, call: &Call, message: RecoverRequest) -
         return Err(ApiError::new(ErrorKind::InvalidArgument, message).with_reason(reason::RECOVERY_TOKEN_TOO_LONG));
     }
 
-    // The token must work even while cluster time is days ahead.
+    // If cluster time is ahead of the clocks, extend the expiry by the difference, so that the token does not expire at
+    // once.
     let expires = statement.expires.plus(core.measure_time_lead(&state).unwrap_or_default());
     let body = CommandBody::RecoverAccess { token: statement.token, hash: *statement.hash.as_bytes(), expires };
     core.propose(call, Principal::Node { node: core.node }, body).await?;

@@ -6,7 +6,7 @@ use wire::{ErrorKind, internal::ControlNode};
 
 use crate::error::ApiError;
 
-/// The most control nodes in a response. Each is a signer, so the same limit applies.
+/// The maximum number of control nodes in a response. Each is a signer, so this equals the limit on signers.
 const CONTROL_NODES_MAX: usize = state::limits::SIGNERS_MAX;
 
 /// Lists the control nodes that are not revoked.

@@ -30,14 +30,14 @@ pub(super) async fn identify_member<'a>(
     call: &Call,
     peer: Option<&'a Peer>,
 ) -> Result<(NodeId, NodeRecord, &'a PeerCertificate, State), ApiError> {
-    // The handshake has proved the key, even if the certificate has expired.
+    // Accept an expired certificate: the TLS handshake still proves that the caller holds the private key.
     let Some((node, certificate)) = core.certified_node(peer) else {
         let message = "only nodes can renew certificates: connect with a node certificate (an expired one is accepted)";
         return Err(ApiError::new(ErrorKind::Unauthenticated, message));
     };
 
-    // Count this against the node only if the caller has the registered key. Otherwise someone with a stolen CA key
-    // could stop the node from renewing.
+    // Count the request against the node's rate limit only if the caller has the registered key. Otherwise someone with
+    // a stolen CA key could use up the limit and stop the node from renewing.
     let registered =
         core.consensus.local_state().node(node)?.is_some_and(|record| certificate.continues(&record.public_key));
     core.enrolment.renewals.enter(registered.then_some(node), core.clock.monotonic())?;
@@ -86,7 +86,8 @@ pub(crate) async fn renew(
     let level = FeatureLevel::new(message.feature_level);
     if level > FeatureLevel::new(0) && level != record.feature_level {
         let update = CommandBody::UpdateNode { node, address: record.address.clone(), feature_level: level };
-        // The certificate does not depend on this. If it fails, the next renewal reports the level again.
+        // A failure to record the node's feature level does not fail the renewal. The next renewal reports the level
+        // again.
         if let Err(error) = core.propose(call, Principal::Node { node: core.node }, update).await {
             tracing::warn!(
                 %node,

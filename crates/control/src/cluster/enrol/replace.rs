@@ -19,7 +19,8 @@ use crate::{
     keys,
 };
 
-/// A concurrent registry change invalidates the new CA, which must then be recreated.
+/// How many times a CA rotation is attempted. A concurrent registry change invalidates the new CA, which must then be
+/// recreated.
 pub(crate) const ATTEMPTS_MAX: u32 = 4;
 /// How long a CA stays trusted at most after a node that held its key is revoked. During this time, an attacker with
 /// the key can impersonate any node or consumer.
@@ -38,7 +39,8 @@ pub(crate) async fn rotate_if_exposed(core: &Core) -> Result<(), ApiError> {
     Err(ApiError::new(ErrorKind::Busy, "the set of control nodes kept changing"))
 }
 
-/// Makes one attempt. Returns false if the state has changed meanwhile, so that another attempt may succeed.
+/// Makes one attempt to rotate the CA. Returns false if the state changed concurrently, in which case a retry may
+/// succeed.
 pub(crate) async fn try_rotate(
     core: &Core,
     call: &Call,

@@ -10,7 +10,7 @@ use wire::{ErrorKind, PublicError};
 
 use crate::{api::call::Call, core::Core, error::ApiError};
 
-/// A concurrent change invalidates the new signer set, which must then be rebuilt.
+/// How many times a new signer set is proposed. A concurrent change invalidates the set, which must then be rebuilt.
 const ATTEMPTS_MAX: u32 = 4;
 
 /// Builds and signs the next signer set. One signature is enough, because the threshold is currently always 1.
@@ -54,7 +54,8 @@ pub(crate) async fn remove_signer(core: &Core, call: &Call, node: NodeId) -> Res
     })
 }
 
-/// Returns a previously removed node to the signer set. A node that has just joined is already a signer.
+/// Adds a previously removed node back to the signer set. Does nothing for a node that has just joined, which is
+/// already a signer.
 pub(crate) async fn restore_signer(core: &Core, call: &Call, node: NodeId) -> Result<(), ApiError> {
     let result = adopt_set(core, call, |state, set| find_former_key(state, set, node), Vec::push).await;
     result.map(drop).map_err(|error| {
@@ -83,7 +84,7 @@ fn find_former_key(state: &State, set: &SignerSetRecord, node: NodeId) -> Result
     Ok(None)
 }
 
-/// Reports that the membership has changed but the signer set has not, which must not look like a success.
+/// Builds the error for a half-finished operation: the Raft membership has changed, but the signer set has not.
 fn partial_failure(error: &PublicError, progress: &str) -> ApiError {
     ApiError::new(error.kind, format!("{progress} ({}): run the same command again to finish", error.message))
 }

@@ -1,5 +1,5 @@
-//! A node may join because of a join token, or because a rule matches the token of its pod. Both lead to the same
-//! [`JoinTerms`].
+//! A node proves that it may join with either a join token, or a Kubernetes pod token that matches an issuer rule. Both
+//! are converted to [`JoinTerms`].
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -21,7 +21,7 @@ use crate::{
     operations::write::convert_check_result,
 };
 
-/// The attributes that a proof grants to a joining node.
+/// The role, name, labels and key domains that a join token or pod token grants to a joining node.
 #[derive(Clone)]
 pub(super) struct JoinTerms {
     pub(super) role: NodeRole,

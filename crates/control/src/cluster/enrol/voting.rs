@@ -28,7 +28,7 @@ use crate::{api::call::Call, core::Core, error::ApiError, operations::cluster};
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 
 pub(crate) fn start_job(core: &Arc<Core>, peers_at_join: Peers, check: Check) {
-    // Each failed promotion leaves audit entries.
+    // Back off, because each failed promotion adds entries to the audit log.
     let backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
     let job = Job { backoff, ..Job::new("become_voter", Duration::from_secs(1)) };
     core.jobs.start(job, (core.clone(), peers_at_join, check, false), |(core, peers_at_join, check, was_voter)| {
@@ -38,7 +38,8 @@ pub(crate) fn start_job(core: &Arc<Core>, peers_at_join: Peers, check: Check) {
 
 async fn request_next_role(core: &Core, peers_at_join: &Peers, check: &Check, was_voter: &mut bool) -> JobResult {
     let members = core.consensus.membership();
-    // An election can leave the promotion in joint consensus, where losing one of two old voters still loses quorum.
+    // The promotion is complete only once Raft has left joint consensus, which an election can delay. Until then,
+    // losing one of two old voters still loses the quorum.
     if members.votes(core.node) && (*was_voter || !members.joint) {
         *was_voter = true;
         check.ready();
@@ -68,7 +69,8 @@ async fn request_next_role(core: &Core, peers_at_join: &Peers, check: &Check, wa
                     core.advertised
                 ));
 
-                // Requests are rate limited, and another one would not help if a firewall blocks the leader.
+                // Wait for the leader instead of repeating the request. Requests are rate limited, and another one
+                // would not help if a firewall blocks the leader.
                 let deadline = core.clock.monotonic() + RESPONSE_TIMEOUT;
                 while !core.is_open() && core.clock.monotonic() < deadline {
                     core.clock.sleep(Duration::from_millis(100)).await;
@@ -111,7 +113,7 @@ pub(crate) async fn admit(
     if !request.voter && !members.votes(node) && members.address(node) != Some(&address) {
         cluster::add_on_own_request(core, call, node, address).await?;
     } else if request.voter && (members.joint || !members.votes(node)) {
-        // Two voters whose clocks disagree cannot tell which one is right.
+        // Reject a node with a skewed clock, because two voters whose clocks disagree cannot tell which one is right.
         if core.consensus.clocks().ahead_ms(node).is_some_and(|ahead| ahead.abs() > 1000) {
             return reject("this node's clock is more than a second off: synchronise the clocks with NTP");
         }

@@ -19,13 +19,15 @@ use wire::{ErrorKind, parse::FieldError, v1};
 use crate::{core::Core, error::ApiError, keys::client_secrets};
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(4);
-/// A code works only once, and a provider may query a directory for the token and for userinfo.
+/// The timeout for redeeming an authorization code. It is long because a code cannot be retried, and the provider may
+/// have to query a user directory.
 const REDEEM_TIMEOUT: Duration = Duration::from_secs(15);
 const RESPONSE_BYTES_MAX: usize = 256 << 10;
 
 pub(crate) struct FetchError {
     pub(crate) error: ApiError,
-    /// Set if the key set was well-formed. The issuer has withdrawn all other keys.
+    /// The keys that the issuer still publishes, if its key set was well-formed but unusable. All other keys count as
+    /// withdrawn.
     pub(crate) still_published: Option<Vec<IssuerKey>>,
 }
 
@@ -60,7 +62,8 @@ pub(crate) async fn fetch_keys(
     Ok((IssuerKeys { keys, endpoints }, discovery.scopes_supported.unwrap_or_default()))
 }
 
-/// The URL that receives this node's token comes only from its configuration, never from an issuer record.
+/// Fetches keys from a key source in this node's configuration. The request may carry this node's own token, so its URL
+/// never comes from an issuer record.
 async fn fetch_from_source(
     core: &Core,
     KeySource { url, token_file, ca_file, .. }: &KeySource,
@@ -78,7 +81,7 @@ async fn fetch_from_source(
 
 pub(crate) struct Redeemed {
     pub(crate) id_token: String,
-    /// An error here does not fail the sign-in, because the ID token may be enough.
+    /// The response of the userinfo endpoint. An error does not fail the sign-in, because the ID token may be enough.
     pub(crate) userinfo: Result<Option<Bytes>, ApiError>,
 }
 
@@ -101,7 +104,8 @@ pub(crate) async fn redeem_code(
         .append_pair("redirect_uri", &sign_in.redirect_uri)
         .finish();
 
-    // The code is still unused, so the client can try an unlocked node.
+    // If this node cannot decrypt the client secret, return `Unavailable`. The authorization code is still unused, so
+    // the client can try an unlocked node.
     let secret = options.client_secret.clone().map(|secret| client_secrets::decrypt(core, name, secret)).transpose();
     let secret = secret.map_err(|error| ApiError::new(ErrorKind::Unavailable, error.into_public().message))?;
 
@@ -130,7 +134,8 @@ pub(crate) async fn redeem_code(
     Ok(Redeemed { id_token, userinfo: userinfo.await })
 }
 
-/// The error is not `Unavailable`, because clients would then try the other control nodes, which call the same server.
+/// Builds the error for a failed request to a provider. It is not `Unavailable`, because clients would then try the
+/// other control nodes, which call the same provider.
 fn request_error(url: &str, reason: impl std::fmt::Display) -> ApiError {
     ApiError::new(ErrorKind::Precondition, format!("the control node's request to {url} failed: {reason}"))
 }
@@ -172,7 +177,8 @@ impl<'a> Provider<'a> {
                 .header(header::ACCEPT, "application/json")
                 .header(header::CONTENT_TYPE, "application/x-www-form-urlencoded");
             let (request, form) = match secret {
-                // Okta treats a client id in the form as a second credential.
+                // With Basic authentication, omit the client id from the form, because Okta treats it as a second
+                // credential.
                 Some(secret) if tries_basic => {
                     (request.header(header::AUTHORIZATION, format!("Basic {}", basic(secret))), form.to_owned())
                 }
@@ -181,7 +187,8 @@ impl<'a> Provider<'a> {
             };
             let (status, response) = self.send(url, request, form.into(), REDEEM_TIMEOUT).await?;
 
-            // Re-encoding removes optional escapes such as `\/`.
+            // Re-encode the JSON to remove optional escapes such as `\/`, which would hide the secret from the
+            // redaction below.
             let mut response =
                 serde_json::from_slice::<serde_json::Value>(&response).map(|json| json.to_string()).unwrap_or_default();
 
@@ -227,7 +234,7 @@ impl<'a> Provider<'a> {
         if let Some(token) = token {
             request = request.header(header::AUTHORIZATION, format!("Bearer {token}"));
         }
-        // Kubernetes returns 406 unless the type of a key set is accepted.
+        // Kubernetes returns 406 unless the request accepts `application/jwk-set+json`.
         let request = request.header(header::ACCEPT, "application/json, application/jwk-set+json");
 
         match self.send(url, request, Bytes::new(), time_limit).await? {
@@ -249,7 +256,8 @@ impl<'a> Provider<'a> {
         let exchange = async {
             let redeems_code = request.method() == Method::POST;
             let response = self.client.request(request).await.map_err(|error| {
-                // The code is still unused, and another control node may have a working route or proxy.
+                // If connecting failed, the authorization code is still unused. Return `Unavailable`, so that the
+                // client tries another control node, which may have a working route or proxy.
                 let kind =
                     if redeems_code && error.is_connect() { ErrorKind::Unavailable } else { ErrorKind::Precondition };
                 ApiError::new(kind, request_error(url, runtime::http::describe_error(&error)).into_public().message)

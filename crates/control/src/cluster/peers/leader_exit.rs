@@ -10,7 +10,8 @@ use tokio::sync::Notify;
 use super::transport::Probe;
 use crate::core::Core;
 
-/// The dying process may still have its listener when its other sockets are closed.
+/// How many times the leader's port is probed. A dying process may close its listener slightly later than its other
+/// sockets.
 const PROBES_MAX: u32 = 3;
 const PROBE_PAUSE: Duration = Duration::from_millis(20);
 

@@ -30,22 +30,22 @@ pub(crate) enum PeerTrust {
     Known,
     /// Trusted by its certificate alone, because it was registered after this node's newest state.
     CertificateOnly,
-    /// Like `CertificateOnly`, but this node is the only voter. It accepts only a report that its disk predates the
-    /// other voters.
+    /// Like `CertificateOnly`, but this node believes that it is the only voter. The caller may only report that this
+    /// node's disk is outdated, from before the other voters were added.
     Witness,
 }
 
-/// Authenticates peers against the newest applied state. The peers saved in the identity directory also count until
-/// that state contains this node, and during a repair, when the state may be older than they are.
+/// Authenticates peers against the newest applied state. The peer list saved in the identity directory is also trusted
+/// in two cases: until the state contains this node, and during a repair, when the state may be older than the list.
 pub(crate) struct Registry {
     cluster: ClusterId,
     saved_peers: Peers,
     /// The new addresses of nodes that moved while there was no quorum to record them (`[voters] moved`).
     moved: BTreeMap<NodeName, HostPort>,
-    /// Each moved node's address in the log when it was first called.
+    /// For each moved node, the address that the Raft log had when this node first called it.
     old_addresses: Mutex<BTreeMap<NodeId, String>>,
     consensus: OnceLock<Consensus>,
-    /// Provides the time without a leader. Weak, because the core owns this registry.
+    /// Used to find out how long there has been no leader. Weak, because the core owns this registry.
     core: OnceLock<Weak<Core>>,
 }
 
@@ -68,8 +68,8 @@ impl Registry {
         let _ = self.core.set(Arc::downgrade(core));
     }
 
-    /// Returns true if the registry contains this node itself. The peers from joining no longer count then: each of
-    /// them is in the registry now, or was removed from it.
+    /// Returns true if the registry contains this node itself. The peer list received at join is obsolete from then on,
+    /// because each of those peers is either in the registry or was removed from it.
     fn has_caught_up(&self) -> bool {
         let core = self.core.get().and_then(Weak::upgrade);
         core.is_some_and(|core| matches!(core.consensus.local_state().node(core.node), Ok(Some(_))))
@@ -151,7 +151,7 @@ impl Registry {
         let consensus = self.consensus.get()?;
         let known = consensus.membership().address(node).map(str::to_owned)?;
         if self.moved.is_empty() {
-            // During a repair, the membership in the log may be years old.
+            // Ignore the log's address during a repair, when the membership in the log may be years old.
             return consensus.is_intact().then_some(known);
         }
 

@@ -98,8 +98,9 @@ impl RaftService {
     }
 }
 
-/// Returns true if edges, lookups or writers at this node would notice a late commit. Reads would not: the leader
-/// confirms each one with a heartbeat, which carries the commit.
+/// Whether this node needs immediate commit notifications from the leader, because it serves edges or lookups, or
+/// recently forwarded a write. Metadata reads need none: the leader confirms each read with a heartbeat, which carries
+/// the commit index.
 fn is_waiting_for_commits(core: &Core) -> bool {
     core.publisher.subscribers() > 0 || core.lookups.is_some() || core.transport.has_forwarded_lately()
 }
@@ -149,7 +150,7 @@ fn parse_rpc(call: RaftCall) -> Result<PeerRpc, Status> {
 fn to_status(error: PeerError) -> Status {
     match error {
         PeerError::Malformed { .. } => Status::invalid_argument(error.to_string()),
-        // With this code, a leader of any release backs off.
+        // `FAILED_PRECONDITION` makes a leader of any release back off.
         PeerError::Fenced => Status::failed_precondition(error.to_string()),
         PeerError::Stopped | PeerError::Unreachable { .. } | PeerError::Failed { .. } => {
             Status::unavailable(error.to_string())

@@ -17,7 +17,8 @@ use wire::internal::RaftRequest;
 
 /// At most this many appends are in flight. That is enough for several round trips, and bounds the memory.
 const IN_FLIGHT_MAX: usize = 16;
-/// A peer on 0.2.0 or older receives a large entry in one message, so the deadline is extended at this rate.
+/// The slowest assumed transfer rate, used to extend the deadline for a large message. A peer on 0.2.0 or older
+/// receives a large entry in one message.
 const BYTES_PER_SECOND_MIN: usize = 64 << 10;
 
 type Responses = BoxStream<'static, Result<Bytes, PeerError>>;
@@ -35,7 +36,7 @@ enum Event {
 pub(super) struct Appends {
     to: NodeId,
     requests: BoxStream<'static, RaftRequest>,
-    /// `None` once the last request was sent.
+    /// The sending half of the stream. `None` once the last request was sent.
     send: Option<mpsc::Sender<RaftRequest>>,
     responses: Responses,
     /// The size of each request that has no response yet, oldest first.
@@ -113,7 +114,7 @@ impl Appends {
         None
     }
 
-    /// Each branch is cancel safe.
+    /// Waits for the next request, response or timeout. Each branch is cancel safe.
     async fn next_event(&mut self) -> Event {
         let has_capacity = self.send.is_some() && self.in_flight.len() < IN_FLIGHT_MAX;
         let transfer =
@@ -131,7 +132,7 @@ impl Appends {
 
     fn send(&mut self, request: RaftRequest) -> Option<Result<Bytes, PeerError>> {
         let bytes = request.body.len();
-        // The channel has room for as many requests as may be in flight.
+        // `try_send` fails only on a closed stream, because the channel has room for all requests in flight.
         let sent = self.send.as_ref().is_some_and(|send| send.try_send(request).is_ok());
         if !sent {
             return Some(Err(PeerError::Failed { to: self.to, reason: "the stream is closed".to_owned() }));
@@ -218,7 +219,7 @@ mod tests {
         let error = responses.next().await.unwrap().unwrap_err();
         assert!(matches!(error, PeerError::Failed { .. }), "{error}");
 
-        // If no request is in flight, this is no error, and openraft opens a new stream.
+        // Closing the stream with no request in flight is not an error. openraft simply opens a new stream.
         let mut responses = stream_to(requests(), Duration::from_secs(60), |sent| echo(sent).take(1).boxed());
         assert!(responses.next().await.unwrap().is_ok());
         assert!(responses.next().await.is_none());

@@ -33,10 +33,11 @@ use super::{
 /// For this long after forwarding a write, a node requests immediate commit notifications, because the writer waits
 /// until the entry is applied here.
 const RECENT_FORWARD_WINDOW: Duration = Duration::from_secs(10);
-/// After this long, Raft's own timeout is about to detect a dead leader.
+/// The timeout for probing whether the leader has exited. Waiting longer would not help, because Raft's own timeout is
+/// then about to expire.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Calls of the same lane share a connection.
+/// A class of calls that share one connection to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Lane {
     Entries,
@@ -216,7 +217,7 @@ impl Transport {
 
     fn link(&self, to: NodeId, address: &str, lane: Lane) -> Result<Channel, PeerError> {
         let unusable = |error: &dyn Error| PeerError::Unreachable { to, reason: types::with_causes(error) };
-        // A task that started before the peer moved still has the old address.
+        // Prefer the registry's address, because a task that started before the peer moved still passes the old one.
         let moved = self.0.registry.address(to).filter(|known| !known.is_empty());
         let address = moved.as_deref().unwrap_or(address);
 
@@ -323,8 +324,8 @@ impl PeerTransport for Transport {
     }
 }
 
-/// Decides whether a failed call may have been executed. It certainly was not only if there was no connection, or if
-/// the peer rejected the caller.
+/// Decides whether the peer may have executed a failed call. Only two failures rule that out: no connection was made,
+/// or the peer rejected the caller.
 pub(crate) fn classify_failure(to: NodeId, status: &Status) -> PeerError {
     if let Some(error) = types::list_causes(status).find(|cause| cause.is::<ConnectError>()) {
         return PeerError::Unreachable { to, reason: types::with_causes(error) };

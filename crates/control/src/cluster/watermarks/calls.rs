@@ -41,7 +41,8 @@ impl PeerCalls for Core {
                 failed(node, status.message())
             })?;
 
-            // A node that reconnects with a divergent history must not confirm a write with its first report.
+            // Compare histories before opening the stream, so that not even the first report of a diverged node can
+            // confirm a write.
             self.consensus.compare_history(node).await;
             integrity::distrust_diverged_peers(self);
 

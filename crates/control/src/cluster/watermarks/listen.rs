@@ -26,7 +26,7 @@ pub(crate) async fn listen(
     let mut listening: BTreeMap<NodeId, CancellationToken> = BTreeMap::new();
     let mut streams: FuturesUnordered<BoxFuture<'static, NodeId>> = FuturesUnordered::new();
     loop {
-        // This node's own certificate is renewed while it runs, too.
+        // Refresh the expiry of this node's own certificate, which may have been renewed.
         exchange.peer_reports.record_certificate(exchange.node, (exchange.own)().certificate_ends);
 
         // Start a listener for each new member, and stop those of former members.

@@ -17,24 +17,25 @@ use wire::internal::{ControlCondition, KeeperReport};
 /// A control node's report about itself.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ControlStatus {
-    /// The position up to which it has applied the log.
+    /// The position up to which the node has applied the log.
     pub(crate) applied: Position,
-    /// The highest feature level that it supports.
+    /// The highest feature level that the node supports.
     pub(crate) level: FeatureLevel,
-    /// True if it holds its keys.
+    /// True if the node holds its keys.
     pub(crate) unlocked: bool,
-    /// The time at which its certificate expires.
+    /// When the node's certificate expires.
     pub(crate) certificate_ends: Option<UnixMillis>,
 }
 
-/// Matches the size of the acknowledgement table. The certificates of further nodes are shown as unknown.
+/// The maximum number of tracked certificate expiry times, which matches the size of the acknowledgement table. For
+/// further nodes, the expiry is shown as unknown.
 const CERTIFICATES_MAX: usize = 100_000;
 /// Remember at most this many control nodes, which is far more than a cluster has.
 const CONTROLS_MAX: usize = 1000;
 
 pub(crate) struct PeerReports {
     inner: Mutex<Inner>,
-    /// Changes whenever a node reconnects or goes silent, here or at a peer.
+    /// A counter that is incremented whenever a control node reconnects or goes silent, as seen by this node or a peer.
     changed: Changing<u64>,
 }
 
@@ -99,7 +100,7 @@ impl PeerReports {
         let mut inner = self.lock();
         let Some(known) = inner.controls.get_mut(&node).filter(|known| known.is_connected) else { return };
         *known = LastReport { at, is_connected: false, ..*known };
-        // Discard its list of peers, because it may be the partitioned node.
+        // Discard the silent node's list of connected peers, because it may have been partitioned from them too.
         inner.peers.remove(&node);
         drop(inner);
         self.notify_change();
@@ -110,7 +111,8 @@ impl PeerReports {
         self.lock().controls.iter().filter(|(_, known)| known.is_connected).map(|(node, _)| *node).collect()
     }
 
-    /// Lists the nodes that are silent at this node (`own`), but connected to one of its connected peers.
+    /// Lists the control nodes that send no reports to this node (`own`), but are connected to one of its connected
+    /// peers.
     pub(crate) fn connected_elsewhere(&self, own: NodeId) -> BTreeSet<NodeId> {
         let inner = self.lock();
         let is_connected_here = |node: &NodeId| inner.controls.get(node).is_some_and(|known| known.is_connected);
@@ -187,7 +189,7 @@ impl PeerReports {
         self.lock().conditions.get(&node).cloned()
     }
 
-    /// Returns another control node's connected peers, or `None` if that node is silent here.
+    /// Returns another control node's connected peers, or `None` if this node currently receives no reports from it.
     pub(crate) fn peers_of(&self, node: NodeId) -> Option<BTreeSet<NodeId>> {
         self.lock().peers.get(&node).cloned()
     }

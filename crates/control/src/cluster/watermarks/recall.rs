@@ -25,7 +25,8 @@ const RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 const INTERVAL: Duration = Duration::from_secs(2);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Runs until no edge is expected any more. This terminates, because an edge is expected only for a limited time.
+/// Queries the peers until every edge that was expected at startup is accounted for. This terminates, because an edge
+/// is expected only for a limited time.
 pub(crate) async fn recall(exchange: Arc<Exchange>, calls: Arc<dyn PeerCalls>) {
     exchange.clock.sleep(RECONNECT_TIMEOUT).await;
 

@@ -23,7 +23,7 @@ pub(crate) struct Reporter {
 }
 
 impl Reporter {
-    /// Starts with all rows.
+    /// Creates a reporter that begins by sending the acknowledgements of all subscribers.
     pub(crate) fn new(exchange: Arc<Exchange>) -> Self {
         Self {
             changes: exchange.acks.subscribe_own(),
@@ -62,8 +62,8 @@ impl Reporter {
         reply
     }
 
-    /// Waits until the next message may follow the one that was sent at `last_sent`. A demand for receipts cuts the
-    /// pause short.
+    /// Waits out the minimum interval after the message that was sent at `last_sent`. The interval is shorter while a
+    /// caller is waiting for a receipt.
     async fn pause_after(&self, last_sent: Duration) {
         let acks = &self.exchange.acks;
         let clock = &self.exchange.clock;

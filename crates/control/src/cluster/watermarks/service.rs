@@ -50,7 +50,7 @@ impl Peers for PeersService {
                 reply = reporter.next() => reply,
             };
 
-            // Check this for every message, at least once a second, so that a revocation ends the stream.
+            // Authorise the peer again for every message, at least once a second, so that a revocation ends the stream.
             match service.admit(node, &key) {
                 Ok(()) => Some((Ok(reply), Some((service, reporter, node, key)))),
                 Err(rejection) => Some((Err(rejection.into()), None)),
@@ -88,8 +88,8 @@ impl Peers for PeersService {
             .into());
         }
         if !self.core.is_open() {
-            // Until it is open, this node does not know which edges to expect, and would report each of them as never
-            // seen.
+            // Until startup completes, this node does not know which edges to expect, and would report each of them as
+            // never seen.
             return Err(ApiError::new(ErrorKind::Unavailable, "this control node is not ready yet").into());
         }
 

@@ -185,7 +185,7 @@ async fn receipt_completes_on_acknowledgement_at_another_node() {
 }
 
 #[tokio::test]
-async fn receipt_demand_reaches_all_nodes_without_delay() {
+async fn awaited_receipt_position_reaches_all_nodes_without_delay() {
     let (cluster, stop) = TestCluster::start();
     let behind_relay = Some(internal::BehindRelay { relay: 100, stream: 1, signed_ms_ago: 0 });
     let row = internal::Watermark { node: EDGE.get(), connected: true, behind_relay, ..Default::default() };
@@ -203,7 +203,7 @@ async fn receipt_demand_reaches_all_nodes_without_delay() {
         .await;
     assert_eq!(cluster.acks(B).wanted_here(), Position::default(), "a demand is not passed on");
 
-    // An older release reports no demand, so its applied position is assumed.
+    // An older release does not report which position it is waiting for, so its applied position is assumed.
     let older = internal::ControlStanding { applied: Some(at(9).into()), wanted: None, ..Default::default() };
     cluster.exchanges[&A]
         .merge_report(NodeId::new(4), internal::WatermarksReply { rows: Vec::new(), standing: Some(older) });
@@ -212,7 +212,7 @@ async fn receipt_demand_reaches_all_nodes_without_delay() {
 }
 
 #[tokio::test]
-async fn silent_peer_keeps_edge_positions_until_it_reconnects() {
+async fn edges_of_silent_peer_keep_their_last_reported_positions() {
     let (cluster, stop) = TestCluster::start();
     cluster.acknowledge(A, EDGE, 5);
     cluster.until("it counts", Duration::from_secs(5), || cluster.acks(B).count_live(at(5), |_| true).live == 1).await;
@@ -254,7 +254,7 @@ async fn partially_partitioned_peer_counts_as_running() {
 
     cluster.clock.advance(PAST_AGE);
     cluster.until("C is heard again after the leap", Duration::from_secs(5), noticed).await;
-    // By its own rows alone, A would report that all edges hold what its own edge holds.
+    // B's edge has aged out of A's table, so the table alone would wrongly show that all edges have revision 6.
     assert_eq!(
         cluster.acks(A).count_live(at(6), |_| true),
         Liveness { live: 1, of: 1 },
@@ -304,7 +304,7 @@ async fn removed_member_reports_are_ignored() {
 }
 
 #[tokio::test]
-async fn reporter_sends_batches_then_changes_and_heartbeats() {
+async fn reporter_sends_full_table_in_batches_then_updates_and_heartbeats() {
     let (cluster, stop) = TestCluster::start();
     stop.cancel();
     for number in 0..2500 {

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use futures::TryFutureExt;
 use lookup::{Lookup, SecretReader};
-use lookup_server::{Configured, AccessLog, HolderReports, ListenAddresses, LookupLimits, LookupServices, Rules};
+use lookup_server::{AccessLog, Configured, HolderReports, ListenAddresses, LookupLimits, LookupServices, Rules};
 use runtime::{
     config::ControlConfig,
     health::{Check, Readiness},
@@ -48,11 +48,10 @@ pub(crate) fn open(
         let _ = lookups.address.set(address);
     }
 
-    // A node that has just joined has no state, so it cannot have served anything.
+    // An earlier process may have served lookups until now, unless the node has just joined and has no state yet.
     let serving = lookups.serving();
     let served_until = (core.consensus.local_state().applied_index().get() > 0).then(|| core.clock.wall());
-    let log =
-        AccessLog::start(&config.access_log, &config.node, "control", serving.clone(), served_until, &core.jobs);
+    let log = AccessLog::start(&config.access_log, &config.node, "control", serving.clone(), served_until, &core.jobs);
     let _ = lookups.access_log.set(log);
 
     let lookup = Arc::new(Lookup::new(serving.clone(), &core.name));

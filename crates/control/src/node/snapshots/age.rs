@@ -11,7 +11,8 @@ use crate::{core::Core, error::ApiError};
 
 /// Without a schedule, a backup is overdue at this age.
 const UNSCHEDULED_AGE_MAX: Duration = Duration::from_secs(7 * 86_400);
-/// With any schedule, a backup may get this old, because a save or an election takes time.
+/// The minimum age at which a scheduled backup is overdue, however short the schedule's interval. It leaves time for a
+/// slow save or an election.
 const SCHEDULED_AGE_MIN: Duration = Duration::from_secs(60);
 
 /// Records that this node has saved the state at `index`, and replicates that to the other control nodes.

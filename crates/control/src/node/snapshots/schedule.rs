@@ -41,7 +41,7 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(300);
 /// After a save, an extra backup waits for this multiple of the save's duration, so that a series of revocations cannot
 /// keep the leader busy.
 const COOLDOWN_FACTOR: u32 = 10;
-/// The time in a file's name may differ this much from the time of the log.
+/// The tolerance when comparing the time in a backup's file name with the clock or with log time.
 const NAME_TIME_TOLERANCE: Duration = Duration::from_secs(5);
 
 /// A backup in the directory. They sort by age, the oldest first.
@@ -77,7 +77,7 @@ enum ScheduleError {
 pub(crate) fn start_jobs(core: &Arc<Core>, config: SnapshotsConfig) {
     let Some(every) = config.every.duration() else { return };
 
-    // An alert detects the first failure only if the counter was exported before.
+    // Export the counters as zero, because an alert needs an earlier sample to detect the first failure.
     for outcome in ["ok", "failed"] {
         metrics::counter!("cinnabar_control_snapshots_saved_total", "outcome" => outcome).increment(0);
     }
@@ -112,7 +112,7 @@ pub(crate) fn start_jobs(core: &Arc<Core>, config: SnapshotsConfig) {
     };
     core.leader_jobs().start(job, schedule, |schedule| step(schedule.save_if_due()));
 
-    // The directory may disappear or hang. The reported age of the last known backup must keep growing regardless.
+    // Export the backup's age from a separate job, so that it keeps growing even if the directory disappears or hangs.
     core.jobs.clone().watch(Job::new("backup_age", POLL_INTERVAL), move || {
         if let Some(saved) = *newest.lock() {
             let age = if core.is_leader() { core.clock.wall().since(saved).as_secs_f64() } else { f64::NAN };
@@ -138,7 +138,7 @@ impl Schedule {
         let now = core.clock.wall();
         let began = core.clock.monotonic();
 
-        // A network mount can block for any length of time.
+        // List the directory on a blocking thread, because a network mount can hang indefinitely.
         let dir = self.config.folder.clone();
         let mut warned = self.warned.clone();
         let (files, warned) = run_blocking(move || (list_past_backups(&dir, now, &mut warned), warned)).await?;
@@ -167,7 +167,7 @@ impl Schedule {
             "outcome" => if saved.is_ok() { "ok" } else { "failed" }
         )
         .increment(1);
-        // Released alert rules tell operators to search for this line.
+        // Do not reword this log message: released alert rules tell operators to search for it.
         let (path, position) = saved.inspect_err(|error| {
             tracing::error!(
                 error = types::with_causes(error),
@@ -183,7 +183,8 @@ impl Schedule {
     }
 }
 
-/// On error, `corrupt` logs it and regular backups continue.
+/// Returns the last change that made earlier backups outdated. A read error is logged and ignored, so that regular
+/// backups continue.
 fn find_invalidation(core: &Core) -> Option<BackupInvalidationRecord> {
     core.consensus.local_state().last_backup_invalidation().map_err(corrupt).ok().flatten()
 }
@@ -321,7 +322,7 @@ fn parse(name: &str) -> Option<BackupFile> {
     let (time, position) = name.strip_prefix(PREFIX)?.strip_suffix(SUFFIX)?.split_once('-')?;
     let (position, is_extra) = position.strip_suffix(EXTRA).map_or((position, false), |position| (position, true));
     let file = BackupFile { saved: runtime::parse_time(time).ok()?, position: position.parse().ok()?, is_extra };
-    // Old backups are deleted, so accept only the exact name that this node would generate.
+    // Accept only the exact name that this node would generate, so that pruning never deletes an unrelated file.
     (file_name(file) == name).then_some(file)
 }
 
@@ -356,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn extra_backup_evicts_only_earlier_extra_backups() {
+    fn unscheduled_backup_evicts_only_earlier_unscheduled_backups() {
         let file = |second: u64, is_extra| BackupFile {
             saved: UnixMillis::new(second * 1000),
             position: Position::default(),

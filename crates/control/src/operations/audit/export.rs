@@ -134,7 +134,8 @@ fn send_all(
 
     let head = state.audit_head().map_err(corrupt)?;
     let end = head.sequence + 1;
-    // After a reset of cluster time, the entries before a time need not be consecutive.
+    // After cluster time was reset, timestamps are out of order, so filtering by `before` may leave gaps in the
+    // sequence.
     let is_consecutive = filter.before.is_none_or(|time| log.is_sorted_at(time));
     let whole = visibility.is_whole() && filter.is_whole() && is_consecutive;
 

@@ -35,7 +35,7 @@ async fn create_app(
     let name: StoreName = parse::name("name", target.name.to_string())?;
     call.count_change(&core)?;
 
-    // Several machines may do this at once, and each step can lose that race.
+    // Several clients may create the same app at once, so plan again whenever a step loses the race.
     'plan: for _ in 0..4 {
         let plan = |state: &State, caller: &Caller| {
             Ok((caller.principal(), plan_steps(&core, state, caller, &target, &name)?))
@@ -91,7 +91,7 @@ fn plan_steps(
         );
         return Err(ApiError::new(ErrorKind::AlreadyExists, message));
     } else if !scopes.contains(scope) {
-        // An existing store keeps its scopes. A new one gets only the consumer's.
+        // Add the consumer's scope to an existing store's scopes. A new store gets only the consumer's scope.
         let kept = if existing.is_some() { scopes } else { ScopeSet::default() };
         steps.push(CommandBody::EditStore { account, store, scopes: kept.iter().chain([scope]).collect() });
     }

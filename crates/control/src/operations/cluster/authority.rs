@@ -60,7 +60,7 @@ async fn rotate(
 pub(crate) static FINISH_AUTHORITY: Operation<v1::FinishAuthorityRequest, v1::ShowAuthorityReply> =
     Operation::change("cluster.finish_authority", Need::Everywhere(CommandKind::FinishAuthority.right()), &finish);
 
-/// Drops the former CAs.
+/// Finishes a CA rotation by dropping the former CAs.
 async fn finish(
     core: Arc<Core>,
     call: Call,
@@ -79,7 +79,7 @@ fn describe_authority(number: u32, certificate: &[u8]) -> Result<v1::Authority, 
     Ok(v1::Authority { number, certificate: certificate.to_vec().into(), fingerprint, ..Default::default() })
 }
 
-/// Shows the CAs. If `is_admin` is true, the response also names the nodes that still need a new certificate.
+/// Describes the CAs. If `is_admin` is true, the response also names the nodes that still need a new certificate.
 fn show_authorities(state: &State, is_admin: bool) -> Result<v1::ShowAuthorityReply, ApiError> {
     let unavailable = || ApiError::new(ErrorKind::Unavailable, "the cluster is not initialised yet");
     let first = state.authority()?.ok_or_else(unavailable)?.certificate;

@@ -20,13 +20,14 @@ use crate::{
     error::ApiError,
 };
 
-/// A note keeps at most this many bytes of a reason.
+/// The maximum size of the failure reason in an audit entry.
 const REASON_BYTES_MAX: usize = 255;
 
-/// The response waits at most this long for the note that follows the change.
+/// How long the response waits for the outcome of a membership change to be audited.
 const OUTCOME_NOTE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Runs `work` between its two notes. It runs to completion even if the caller disconnects.
+/// Audits the request for a membership change, runs `work`, and audits the outcome. Runs to completion even if the
+/// caller disconnects.
 pub(super) async fn note_change<T: Send + 'static>(
     core: &Arc<Core>,
     call: &Call,
@@ -82,8 +83,8 @@ async fn run_between_notes<T>(
         }
     };
 
-    // Write the note even if the change used up the caller's deadline. Keep the wait short, though: a node that has
-    // just removed itself can no longer reach a quorum.
+    // Audit the outcome even if the caller's deadline has passed. Keep the wait short, though: a node that has just
+    // removed itself can no longer reach a quorum.
     let without_deadline = Call { deadline: None, ..call.clone() };
     let outcome_note = MemberNote { phase, ..request_note };
     match timeout(&*core.clock, OUTCOME_NOTE_TIMEOUT, propose_note(core, &without_deadline, by_node, outcome_note))

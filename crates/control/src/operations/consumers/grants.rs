@@ -1,4 +1,4 @@
-//! Grants that let a member's logins read as a consumer, and the tokens that they obtain.
+//! Manages the grants that let a logged-in member read secrets as a consumer, and issues the tokens for such reads.
 
 use std::sync::Arc;
 

@@ -28,8 +28,8 @@ async fn create(
     let domain: KeyDomain = parse::name("name", message.name)?;
     let (_, state) = core.require_everywhere(&call).await?;
 
-    // No edge holds a new domain. If the name is taken, `apply` rejects the command or replays the first response, so
-    // no envelopes are needed.
+    // A new domain has no edges yet, so no edge gets an envelope. If the domain already exists, skip all envelopes,
+    // because `apply` rejects the command or replays the first response.
     let recipients =
         if state.has_domain(&domain) { Vec::new() } else { keys::recipients::list_first(&state, &domain, 0)? };
     let (epoch, _) = keys::make_next_epoch(&core, &state, &domain, recipients).await?;

@@ -1,5 +1,5 @@
-//! Requests a rotation of KEKs or a reseal, changes their settings, and shows their part of the key status. The leader
-//! does the work, in [`keys::jobs`].
+//! Operations that request a KEK rotation or a reseal, configure them, and report their progress. The leader does the
+//! work, in [`keys::jobs`].
 
 use std::sync::Arc;
 
@@ -66,7 +66,7 @@ fn show_reseal(state: &State, store: Option<StoreId>, job: &ResealRecord) -> Res
         store_name: record.map(|record| record.name.to_string()).unwrap_or_default(),
         began_ms: job.began.get(),
         ended_ms: job.ended.map_or(0, UnixMillis::get),
-        // Secrets may be created or deleted while the job runs.
+        // Keep the total consistent with the progress, because secrets may be created or deleted while the job runs.
         secrets: if job.ended.is_some() { job.secrets_done } else { job.secrets.max(job.secrets_done) },
         secrets_done: job.secrets_done,
         values_resealed: job.values_resealed,

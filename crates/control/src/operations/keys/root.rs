@@ -1,4 +1,4 @@
-//! Begins a rotation of the root, and shows the root's part of the key status.
+//! Starts a root rotation, and adds the status of the roots to the key status.
 
 use std::sync::Arc;
 
@@ -34,7 +34,8 @@ pub(crate) static ROTATE_ROOT: Operation<v1::RotateRootRequest, v1::RotateRootRe
 async fn rotate_root(core: Arc<Core>, call: Call, _: v1::RotateRootRequest) -> Result<v1::RotateRootReply, ApiError> {
     let plan = |state: &State, caller: &Caller| {
         caller.require(GrantScope::Cluster)?;
-        // The rotation would be complete at once, and the operator would believe that a root was replaced.
+        // Reject the rotation if no node has a keeper. It would complete at once, and the operator would wrongly
+        // believe that a root was replaced.
         if keepers::list_nodes(&core, state)?.iter().all(keepers::has_unencrypted_keys) {
             let message =
                 "no node has a keeper, so there is no root to rotate: add a [[keeper]] to each node, and restart it";

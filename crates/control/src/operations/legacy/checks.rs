@@ -23,7 +23,8 @@ pub(crate) fn check_and_strip_preconditions(
 
 /// Before [`Feature::OwnedSecretGuard`], rejects a direct write to a worker's own secret.
 pub(crate) fn reject_own_secret_write(state: &State, command: &Command) -> Result<(), ApiError> {
-    // Before workers own their secrets, an upload itself writes those secrets with ordinary commands.
+    // Skip the check below `WorkerOwnedSecrets`, where an upload itself writes per-Worker secrets with ordinary
+    // commands.
     if Feature::WorkerOwnedSecrets.is_enabled_at(command.level)
         && !Feature::OwnedSecretGuard.is_enabled_at(command.level)
         && let Some(reason) = state.check_own_secret_write(&command.body)?

@@ -1,8 +1,8 @@
 //! Edits of a secret's metadata before [`Feature::SecretEditLists`].
 //!
 //! The older commands can only replace all scopes. To add or remove some, the leader computes the result from the
-//! newest state, and runs its scope edits one at a time. It cannot hold back a request that replaces the scopes at
-//! another node, or one that changes the store's scopes.
+//! newest state, and runs its scope edits one at a time. Such an edit can still race with a request that replaces the
+//! scopes at another node, or that changes the store's scopes.
 
 use state::{CommandBody, Feature, ReminderEdit, SecretEdit, State};
 use tokio::sync::SemaphorePermit;
@@ -21,7 +21,8 @@ fn has_edit_lists(state: &State) -> Result<bool, ApiError> {
     state.supports(Feature::SecretEditLists).map_err(corrupt)
 }
 
-/// Returns the leader if it must compute the new scopes and is not this node.
+/// Returns the leader if this edit must be forwarded to it to compute the new scopes. Returns `None` on the leader
+/// itself.
 pub(crate) async fn find_leader_to_forward_to(
     core: &Core,
     call: &Call,

@@ -1,6 +1,6 @@
-//! Uploads while the cluster is still at feature level 7. That level has no command for a whole change, so this node
-//! takes the steps one by one: it stores each value, adds the version, and deploys it. Two changes of one worker at the
-//! same time can undo each other.
+//! Worker uploads at feature level 7. That level has no single command for a whole upload, so this node takes the steps
+//! one by one: it stores each value, adds the version, and deploys it. Two concurrent uploads of one Worker can undo
+//! each other.
 
 use std::sync::Arc;
 

@@ -38,7 +38,7 @@ async fn label(core: Arc<Core>, call: Call, message: v1::LabelNodeRequest) -> Re
         return Err(FieldError::too_large("remove", format_args!("has more than {LABELS_MAX} entries")).into());
     }
 
-    // Wait for the newest state. In an older one, the name may still belong to the machine's predecessor.
+    // Wait for the newest state. In a stale one, the name may still refer to a node that has since been replaced.
     core.require_everywhere(&call).await?;
 
     let plan = |state: &State, caller: &Caller| {

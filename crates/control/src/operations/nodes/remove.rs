@@ -27,9 +27,10 @@ use crate::{
     operations::write,
 };
 
-/// An edge that was seen within this time still counts for receipts, so it has not vanished.
+/// The minimum absence after which an edge may be removed as vanished. Until then, receipts still wait for the edge.
 const UNSEEN_MIN: Duration = Duration::from_secs(10 * 60);
-/// Each removal is a command, so that the audit log names each node. One call proposes at most this many.
+/// The maximum number of nodes that one call removes. Each removal is a separate command, so that the audit log names
+/// each node.
 const REMOVALS_PER_CALL_MAX: usize = 100;
 
 pub(crate) static REMOVE: Operation<v1::RemoveNodeRequest, v1::RemoveNodeReply> =
@@ -37,7 +38,7 @@ pub(crate) static REMOVE: Operation<v1::RemoveNodeRequest, v1::RemoveNodeReply> 
 
 async fn remove(core: Arc<Core>, call: Call, message: v1::RemoveNodeRequest) -> Result<v1::RemoveNodeReply, ApiError> {
     let target = IdOrName::parse("node", message.node)?;
-    // Wait for the newest state. In an older one, the name may still belong to the machine's predecessor.
+    // Wait for the newest state. In a stale one, the name may still refer to a node that has since been replaced.
     core.require_everywhere(&call).await?;
 
     let plan = |state: &State, caller: &Caller| {
@@ -57,8 +58,8 @@ async fn remove(core: Arc<Core>, call: Call, message: v1::RemoveNodeRequest) -> 
     })
 }
 
-/// Returns when the leader will start rotating the last of the key epochs that a node held when it left, or 0 if none
-/// is still in use.
+/// Returns the time by which the leader will have started rotating every key epoch that a departed node held. Returns 0
+/// if none of those epochs is still in use.
 pub(super) fn find_new_keys_ms(state: &State, node: NodeId) -> Result<u64, ApiError> {
     let mut latest = None;
     if state.has_left(node)? {

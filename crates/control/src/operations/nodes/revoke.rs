@@ -74,7 +74,8 @@ pub(crate) async fn revoke(
         };
         let reply = match core.propose(call, caller.principal(), body).await {
             Ok(reply) => reply,
-            // A command is invalid if it lacks an epoch for a domain that was created meanwhile.
+            // Retry after a concurrent change. That includes `InvalidArgument`, which `apply` returns if the command
+            // lacks an epoch for a newly created domain.
             Err(error)
                 if matches!(error.kind, ErrorKind::Precondition | ErrorKind::InvalidArgument)
                     && has_concurrent_change(&core.newest_state().await?, &state, node)? =>
@@ -117,12 +118,12 @@ pub(crate) async fn revoke_successor(core: &Core, call: &Call, former: NodeId) -
     let Some(successor) = state.find_successor(former, &record.name)? else { return Ok(None) };
     drop(state);
 
-    // The request id belongs to the first revocation.
+    // Omit the request id, which the revocation of `former` has already used.
     revoke(core, &Call { sent: None, ..call.clone() }, &IdOrName::parse("node", successor.to_string())?, false).await?;
     Ok(Some(successor))
 }
 
-/// Lists the join tokens with which a node has joined. Whoever has its disk may have these tokens, too.
+/// Lists the join tokens with which a node has joined. Whoever has the node's disk may have these tokens, too.
 pub(crate) fn list_join_tokens(
     state: &State,
     node: NodeId,
@@ -155,7 +156,8 @@ pub(crate) fn find_node(state: &State, target: &IdOrName<NodeId, NodeName>) -> R
     found.ok_or_else(|| ApiError::new(ErrorKind::NotFound, "no such node").with_reason(reason::UNKNOWN_NODE))
 }
 
-/// Finds the node that a call has changed. By the time of a retry, its name may belong to a successor.
+/// Finds the node that a call has modified. The name alone is not enough, because by the time of a retry it may belong
+/// to a new node.
 pub(super) fn find_changed_node(
     core: &Core,
     call: &Call,

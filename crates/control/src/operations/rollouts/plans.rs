@@ -15,7 +15,8 @@ pub(crate) fn parse_plan(message: v1::RolloutPlan) -> Result<RolloutPlan, FieldE
         stages.push(stage);
     }
 
-    // Without stages, the value would go live everywhere at once. A caller who sets a soak time does not intend that.
+    // Reject settings without stages. The value would go live everywhere at once, which a caller who sets a soak time
+    // does not intend.
     if stages.is_empty() && message != v1::RolloutPlan::default() {
         return Err(FieldError::new("plan.stages", "is empty, but the plan has other settings: specify the stages"));
     }

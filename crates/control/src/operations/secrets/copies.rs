@@ -48,7 +48,8 @@ fn seal_copy(
     let plaintext = keys::open_value(core, state, source, record, current.value_id)?;
     let location = SecretLocation { store, secret: id, name };
 
-    // Use a random id without a writer mark, because the caller may not know the value.
+    // Use a fully random value id, so that the caller is not recorded as the value's writer. A writer can test guesses
+    // of the value, and the caller may not know it.
     let value = key.seal(core, location, ValueId::from_bytes(core.entropy.id()), plaintext.expose())?;
     let copy = NewSecret { id, name: name.clone(), scopes: record.scopes, comment: record.comment.clone(), value };
     Ok(CopiedSecret { source, version: current.version, copy })
@@ -183,7 +184,8 @@ fn plan_copy(
     for (id, record) in secrets {
         let mut item = seal_copy(core, state, &key, to.id, *id, record, name.unwrap_or(&record.name))?;
 
-        // Inheriting the target store's scopes must not admit more kinds of consumer.
+        // If inheriting the target store's scopes would admit more kinds of consumer, give the copy the source's
+        // effective scopes instead.
         let before = record.scopes.within(read_scopes(*from)?);
         let widens = !record.scopes.within(read_scopes(to.id)?).without(before).is_empty();
         item.copy.scopes = scopes.unwrap_or(if widens { before.into() } else { record.scopes });

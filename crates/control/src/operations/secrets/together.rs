@@ -1,7 +1,8 @@
 //! Changes secrets that belong together, such as a certificate and its key, with one command.
 //!
-//! Every value is sealed, even an unchanged one. `apply` skips it only if the version that it was compared with is
-//! still current. Otherwise a concurrent write could leave half of the secrets with another writer's values.
+//! Every value is sealed and included in the command, even if it equals the stored version. `apply` skips such a value
+//! only if that version is still current. If unchanged values were omitted, a concurrent write could leave half of the
+//! secrets with another writer's values.
 
 use std::sync::Arc;
 
@@ -131,8 +132,8 @@ pub(super) async fn set_values(
 
     let store = match found {
         Some((store, _)) => store.id,
-        // This is a retry, and something was deleted since the first attempt. The other secrets are still shown as they
-        // are.
+        // This is a retry, and something was deleted since the first attempt. Resolve just the store, so that the
+        // remaining secrets can still be returned.
         None => {
             let found = core.find(&call, |state, caller| find_writable_store(state, caller, &target)).await;
             found.map_or(StoreId::from_bytes([0; 16]), |store| store.id)
@@ -153,7 +154,7 @@ pub(super) async fn set_values(
     })
 }
 
-/// Without a plan, `apply` follows the store's default.
+/// Builds the command that sets several values. Without a rollout plan, `apply` uses the store's default plan.
 pub(super) fn make_command(
     store: &ResolvedStore,
     values: Vec<NewValue>,
@@ -181,7 +182,8 @@ fn parse_value(message: v1::NewValue) -> Result<RequestedValue, FieldError> {
     })
 }
 
-/// Keeps the command out of the log while older nodes may be running, because they halt on an unknown command.
+/// Rejects the write if the feature level is too low. Older nodes may then be running, and they halt on an unknown
+/// command.
 fn check_level(state: &State) -> Result<(), ApiError> {
     let needed = Feature::AtomicSecretWrites.level();
     let level = state.feature_level()?;

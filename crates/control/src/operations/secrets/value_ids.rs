@@ -1,9 +1,10 @@
 //! Value ids that mark who wrote the value.
 //!
 //! A job may set the same value every night. That must not evict older versions, so the node has to detect that the
-//! value is unchanged. It may reveal this only to the original writer, because any other caller could use it to guess
-//! the value. Half of each id is therefore derived from the writer's token. Each run of a job has its own login, so all
-//! logins of one rule count as one writer. People who share a rule do not.
+//! value is unchanged. Only the original writer may learn the result, because any other caller could use it to test
+//! guesses. Half of each id, the *writer mark*, is therefore derived from the writer's token. Each run of a job has its
+//! own login, so all of a job's logins through one issuer rule count as one writer. People who sign in through the same
+//! rule count as separate writers.
 //!
 //! ```text
 //! offset  bytes  content of the id
@@ -12,7 +13,7 @@
 //!                SHA-256 of the writer's token
 //! ```
 //!
-//! For a login, a hash of its rule's index and time replaces the token's hash.
+//! For a login, a hash of the log index and time of its rule's creation replaces the token's hash.
 //!
 //! Edges know these ids, but no hash of an operator's token. At most they could find out which rule has written a
 //! value.
@@ -40,7 +41,8 @@ fn has_mark_of(id: ValueId, secret: SecretId, writer: Principal) -> bool {
     compute_mark(*id.as_bytes(), secret, writer).is_some_and(|mark| id.as_bytes()[8..] == mark)
 }
 
-/// Returns the same writer for all logins of a rule. If a record cannot be read, the only harm is one more version.
+/// Maps all logins of one issuer rule to the same writer. Read errors are ignored, because at worst an unchanged value
+/// gets a new version.
 fn merge_logins(state: &State, writer: Principal) -> Principal {
     let Principal::Operator { token } = writer else { return writer };
     let Ok(Some(rule)) = state.rule_of_login(token) else { return writer };
@@ -48,7 +50,8 @@ fn merge_logins(state: &State, writer: Principal) -> Principal {
     Principal::Operator { token: hash.finalize().into() }
 }
 
-/// Computes the second half of an id. Only operators can recognise their values, so this returns `None` for others.
+/// Computes the second half of a value id, which identifies the writer. Returns `None` if the writer is not an
+/// operator.
 fn compute_mark(id: [u8; 16], secret: SecretId, writer: Principal) -> Option<[u8; 8]> {
     let Principal::Operator { token } = writer else { return None };
     let hash = Sha256::new()
@@ -64,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn writer_mark_matches_only_same_writer_and_secret() {
+    fn value_id_is_recognised_only_for_same_writer_and_secret() {
         let secret = SecretId::from_bytes([1; 16]);
         let other_secret = SecretId::from_bytes([2; 16]);
         let writer = Principal::Operator { token: [3; 32] };

@@ -63,7 +63,8 @@ pub(crate) static UPLOAD: Operation<v1::UploadWorkerRequest, v1::UploadWorkerRep
 fn key_use(message: &v1::UploadWorkerRequest) -> KeyUse {
     let mut bindings = message.script.iter().flat_map(|script| &script.bindings);
     let holds_value = bindings.any(|binding| matches!(binding.target, Some(v1::worker_binding::Target::OwnValue(_))));
-    // A larger upload cannot be forwarded, so the client gets an error and must use another node.
+    // An upload above `REQUEST_BYTES_MAX` cannot be forwarded, so a locked node returns an error and the client must
+    // use another node.
     KeyUse { holds_value, needs_keys: holds_value && prost::Message::encoded_len(message) <= wire::REQUEST_BYTES_MAX }
 }
 
@@ -87,7 +88,7 @@ async fn upload(
         Ok(CommandBody::ChangeWorker { account, worker: upload.target.name.clone(), upload: Box::new(planned) })
     };
     if !contents.is_empty() && core.first_response(&call).await?.is_none() {
-        // Rehearse first, so that no script file is written for an upload that will be rejected.
+        // Dry-run the command first, so that no script file is written for an upload that will be rejected.
         core.find(&call, |state, caller| write::rehearse_command(&core, state, caller, &plan(state, caller)?)).await?;
         core.replicate_scripts(contents).await?;
     }
@@ -95,7 +96,8 @@ async fn upload(
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
     let ReplyBody::WorkerChanged { version, number } = reply.body else { return Err(unexpected()) };
 
-    // By the time of a retry, the version may be gone, and its number may belong to a new worker of the same name.
+    // Prepare a fallback response. By the time of a retry, the version may be gone, and its number may belong to a new
+    // Worker of the same name.
     let fallback =
         v1::WorkerVersion { id: version.to_string(), number, created_ms: reply.time.get(), ..Default::default() };
     let shown = show_uploaded(&core, &call, &upload.target, number)
@@ -105,7 +107,7 @@ async fn upload(
     Ok(v1::UploadWorkerReply { version: Some(shown), receipt: Some(reply.position.into()) })
 }
 
-/// Shows the version that an upload created. It may be gone by the time of a late retry.
+/// Returns the version that an upload created, if it still exists. It may be gone by the time of a late retry.
 pub(crate) async fn show_uploaded(
     core: &Core,
     call: &Call,
@@ -168,7 +170,7 @@ fn parse_upload(core: &Core, message: v1::UploadWorkerRequest) -> Result<(Upload
 
 fn generate_version_id(core: &Core) -> WorkerVersionId {
     let mut id = core.entropy.id();
-    // Clients show the id as a UUID, and some check that it is one.
+    // Set the UUID version and variant bits, because some clients check that the id is a valid UUID.
     id[6] = id[6] & 0x0f | 0x40;
     id[8] = id[8] & 0x3f | 0x80;
     WorkerVersionId::from_bytes(id)
@@ -266,8 +268,8 @@ impl Upload {
     }
 }
 
-/// Rejects a change of own secrets that would only add another version that fails. `apply` cannot decide this, because
-/// the reports of runners are not in the state.
+/// Rejects a change to per-Worker secrets while the deployed code fails to start, because the new version would fail
+/// too. `apply` cannot check this, because the runners' reports are not in the state.
 fn check_code_starts(core: &Core, state: &State, account: AccountId, worker: &WorkerName) -> Result<(), ApiError> {
     if core.runners.of_account(account).find_stand_in(state, account, worker)?.is_none() {
         return Ok(());
@@ -311,8 +313,9 @@ impl Planner<'_> {
         Ok(BindingSource::Value { store: self.store, secret, name, value })
     }
 
-    /// Returns the newest version's secret if it already has this value, so that a pipeline that sets it on every run
-    /// adds no versions. This leaks nothing: anyone who may deploy a worker can read its secrets.
+    /// Returns the per-Worker secret of the Worker's newest version if it already has this value, so that a pipeline
+    /// that sets the secret on every run adds no versions. The comparison leaks nothing: anyone who may deploy a Worker
+    /// can read its secrets.
     fn find_equal_value(&self, binding: &str, value: &[u8]) -> Option<WorkerTarget> {
         let (_, (store, secret, version)) = self.newest.as_ref()?.own_values().find(|(name, _)| *name == binding)?;
         let record = self.state.secret(store, secret).ok()??;
@@ -361,7 +364,7 @@ impl Planner<'_> {
     }
 
     fn find_own_secret(&self, binding: &str) -> Result<(SecretId, SecretRecord), ApiError> {
-        // Below feature level 8, each `$` of a binding became a `-` in the name of its secret.
+        // Also try the secret's name from below feature level 8, in which each `$` of the binding became a `-`.
         let legacy_name = SecretName::new(format!("{}--{}", self.worker, binding.replace('$', "-"))).ok();
         for name in [name_own_secret(self.worker, binding)?].into_iter().chain(legacy_name) {
             if let Some((secret, record)) = self.state.secret_by_name(self.store, &name)?

@@ -7,7 +7,7 @@ use wire::v1;
 use super::create_secret;
 use crate::harness::{Cluster, leader, show, until, with_store};
 
-/// Far above the allowed clock skew, but within the lifetime of the certificates.
+/// The injected clock skew: far above the allowed skew, but within the lifetime of the certificates.
 const SKEW_MS: i64 = 600_000;
 
 #[tokio::test(flavor = "multi_thread")]

@@ -38,7 +38,7 @@ async fn removals(operator: &Client) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn signer_set_follows_member_removals() {
+async fn removed_control_node_is_dropped_from_signer_set() {
     let cluster = Cluster::new(3).await;
     let mut nodes = cluster.start_three_voters().await;
     let operator = cluster.client(&[1, 2]);

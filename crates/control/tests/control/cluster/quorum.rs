@@ -13,9 +13,9 @@ use wire::{
 use super::{comment, create_secret};
 use crate::harness::{Cluster, Node, files, leader, rejected, until, with_store};
 
-/// Half of the time that a call waits for a leader.
+/// A response within this time shows that the call did not wait for a leader, which takes twice as long.
 const PROMPT_RESPONSE_MAX: Duration = Duration::from_secs(15);
-/// Longer than an election takes, and shorter than the lease, which is a minute.
+/// Half of the one-minute lease, which is still longer than an election takes.
 const HALF_LEASE: Duration = Duration::from_secs(30);
 
 /// Collects the leader's name from every response that contains one.
@@ -56,8 +56,8 @@ async fn reporter(operator: &Client, name: &str) -> String {
         .token
 }
 
-/// Waits until a call of this principal is on the node's disk. The node keeps it there for the audit log, because no
-/// quorum can write now.
+/// Waits until the node has spooled an audit note about this principal to disk. Without a quorum, the note cannot reach
+/// the audit log yet.
 async fn until_noted(cluster: &Cluster, node: u64, principal: &str) {
     let dir = cluster.fixture(node).data().join("notes");
     let holds = |(_, content): &(_, Vec<u8>)| content.windows(principal.len()).any(|part| part == principal.as_bytes());
@@ -156,7 +156,7 @@ async fn node_without_quorum_serves_local_view_until_lease_expires() {
             "{without_quorum:?}"
         );
 
-        // The node would miss a revocation, so it accepts no token once its lease has expired.
+        // Without a quorum, the node cannot learn of revocations, so it accepts no token once its lease has expired.
         cluster.advance_time(survivor, HALF_LEASE * 2);
         for response in own_view(&operator).await {
             let (kind, message) = response.expect("a token that may be revoked is believed");
@@ -171,7 +171,7 @@ async fn node_without_quorum_serves_local_view_until_lease_expires() {
             .join(", ");
         until_reported(&node, &format!("; unreachable from this node: {missing}")).await;
 
-        // The rejections must survive a kill.
+        // Wait until the rejections are on disk, so that they are audited even though the node is killed.
         until_noted(&cluster, survivor, name).await;
         node.kill();
         for node in 1..=3 {
@@ -191,7 +191,7 @@ async fn node_without_quorum_serves_local_view_until_lease_expires() {
     nodes.push(Some(cluster.start(4).await));
     let operator = cluster.client(&[1]);
     if leader(&operator).await != 1 {
-        // The new node knows only the address of node 1.
+        // Make node 1 the leader, because the new node knows no other address.
         operator.cluster_transfer(v1::ClusterTransferRequest { node: "control-1".into() }).await.unwrap();
     }
     cluster.add_voter(&operator, 4).await;

@@ -1,4 +1,4 @@
-//! Sessions in the dashboard, through the routes that a control node offers to it. `state` tests their rules.
+//! Tests dashboard sessions through the control node's dashboard routes. The `state` crate tests the session rules.
 
 use axum::Router;
 use tonic::{Code, Request};
@@ -32,7 +32,7 @@ async fn principal_name(routes: &Router, credential: &str) -> Result<String, Cod
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn session_is_valid_only_at_dashboards_until_sign_out_or_revocation() {
+async fn session_grants_dashboard_access_until_sign_out_or_token_revocation() {
     let cluster = Cluster::new(3).await;
     let nodes = cluster.start_three_voters().await;
     let routes: Vec<_> = nodes.iter().map(|node| node.control.open_to_dashboard("https://secrets.example")).collect();
@@ -72,7 +72,7 @@ async fn session_is_valid_only_at_dashboards_until_sign_out_or_revocation() {
         );
     }
 
-    // This is how a pasted token signs in.
+    // Sign in as the dashboard does when a user pastes a token.
     let session = sign_in(&routes[0], &request_code(&routes[0], &created.token).await.unwrap().code).await.unwrap();
     operator.revoke_token(v1::RevokeTokenRequest { token_id: created.token_id, ..Default::default() }).await.unwrap();
     for dashboard in &routes {

@@ -11,7 +11,7 @@ use wire::{ErrorKind, v1};
 use super::{create_secret, quorum::own_view};
 use crate::harness::{Cluster, leader, show, with_store};
 
-/// Longer than a node takes to reject an unknown token.
+/// How long the lagging node's state machine stays paused. It is longer than a node takes to reject an unknown token.
 const APPLY_DELAY: Duration = Duration::from_millis(500);
 
 fn new_token() -> v1::CreateTokenRequest {

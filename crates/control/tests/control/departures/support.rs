@@ -76,7 +76,7 @@ pub(crate) async fn share_one_epoch(last: u64) {
         clock.sleep(Duration::from_millis(last / 10)).await;
     }
 
-    // Two departures share one due time, and start no epoch yet.
+    // Removing two edges schedules a single key rotation, which does not start yet.
     let due_ms = remove(&client, "edge-2").await.new_keys_ms;
     assert_eq!(remove(&client, "edge-3").await.new_keys_ms, due_ms);
     client.create_secrets(create(vec![item("MEANWHILE", "two")])).await.unwrap();
@@ -110,7 +110,7 @@ pub(crate) async fn share_one_epoch(last: u64) {
     client.create_secrets(create(vec![item("AFTER", "three")])).await.unwrap();
     assert_eq!(list_exposed(&client, "edge-3").await, ["BEFORE", "MEANWHILE"]);
 
-    // A day later the registry no longer lists the two, but they can still be looked up and revoked.
+    // A day later the registry no longer lists the two removed edges, but they can still be looked up and revoked.
     advance_time(&cluster, MINUTE * 24 * 60, MINUTE * 52);
     let list_former =
         async || client.list_nodes(v1::ListNodesRequest { page: None, former: true }).await.unwrap().nodes;

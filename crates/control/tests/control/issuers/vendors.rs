@@ -5,7 +5,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 
 use super::*;
 
-/// Entra ID's secrets contain characters that must be encoded.
+/// The client secret. Like Entra ID's secrets, it contains characters that must be URL-encoded.
 const SECRET: &str = "aB8Q~x+y/z";
 const ENCODED: &str = "aB8Q%7Ex%2By%2Fz";
 
@@ -92,7 +92,8 @@ impl Vendor {
         self.operator.edit_issuer(v1::EditIssuerRequest { name: "idp".into(), ..request }).await.unwrap()
     }
 
-    /// The rule and its member are named after the role.
+    /// Adds an issuer rule that grants `role` to tokens with these claims. The rule and its member are named after the
+    /// role.
     async fn add_rule(&self, role: &str, claims: &[(&str, &str)]) {
         self.add_rule_in("", role, claims).await;
     }
@@ -168,7 +169,8 @@ async fn google_sign_in_matches_domain_and_verified_email() {
     let mixed = google.sign_in(json!({"sub": "4", "email_verified": true, "hd": "acme.example"})).await.unwrap();
     assert_eq!(google.list_roles(&mixed).await, "reporter");
 
-    // A private Google account can have a company's address, but not its `hd`.
+    // A private Google account can have a company's email address, but lacks the `hd` (hosted domain) claim, so it is
+    // rejected.
     google.sign_in(json!({"sub": "3", "email": "ana@acme.example", "email_verified": true})).await.unwrap_err();
     for principal in ["ana@acme.example", "3"] {
         let filter = v1::AuditFilter { principal: principal.into(), outcome: "denied".into(), ..Default::default() };
@@ -192,7 +194,7 @@ async fn google_sign_in_matches_domain_and_verified_email() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn multi_account_login_is_revocable_by_each_account_without_revealing_others() {
+async fn each_account_can_revoke_shared_login_without_seeing_other_accounts() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let vendor = Vendor::register(node.operator(), true).await;

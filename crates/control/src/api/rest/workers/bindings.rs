@@ -22,8 +22,9 @@ pub(super) struct Binding {
 }
 
 impl Binding {
-    /// Converts a binding in an edit. A binding with only a name and a type is inherited, except that an own secret is
-    /// omitted, because those are always kept. A text without a type is a secret.
+    /// Converts a binding in a request that edits a Worker's settings. A binding with only a name and a type is
+    /// inherited from the newest version. If it is a per-Worker secret, this returns `None`, because those are always
+    /// kept. A binding with `text` but no type is treated as a secret.
     pub(super) fn into_edit(mut self, account: &str) -> Option<Result<v1::WorkerBinding, Failure>> {
         if self.fields.values().all(Value::is_null) {
             if self.kind == "secret_text" {

@@ -19,14 +19,15 @@ const BOUNDARY: &str = "cinnabar-5f1d0e7bb5c44a2f9c8e2f1f6f0a7d35";
 /// Names the part of a response that is the main module.
 const ENTRYPOINT: HeaderName = HeaderName::from_static("cf-entrypoint");
 
-/// Each module may come with a source map.
+/// The maximum number of parts in a body: two per module, because each module may come with a source map.
 const PARTS_MAX: usize = 2 * WORKER_MODULES_MAX;
-/// Parsed JSON takes up to forty times its size in memory, so the part with the settings has a limit of its own.
+/// The maximum size of the JSON part with the settings. It has its own limit because parsed JSON takes up to forty
+/// times its size in memory.
 const HEAD_BYTES_MAX: usize = 1 << 20;
 
 pub(super) struct Part {
     pub(super) name: String,
-    /// May be empty.
+    /// The part's file name, which may be empty.
     pub(super) file_name: String,
     pub(super) content_type: String,
     pub(super) content: Bytes,

@@ -46,7 +46,7 @@ pub(super) struct Changes {
     annotations: BTreeMap<String, Option<String>>,
 }
 
-/// The part `settings` of an edit.
+/// The `settings` part of a multipart request that edits a Worker.
 #[derive(Deserialize)]
 struct Settings {
     bindings: Vec<Binding>,
@@ -156,7 +156,7 @@ pub(super) async fn edit_bindings(mut request: RestRequest) -> JsonResult {
     let edits = bindings.into_iter().filter_map(|binding| binding.into_edit(&account));
     let script = Some(v1::WorkerScript { bindings: edits.collect::<Result<_, _>>()?, ..Default::default() });
 
-    // The client's list may be stale. A secret that was set since the client read it must not be lost.
+    // Keep all per-Worker secrets, because one may have been set since the client read its list of bindings.
     let keep_bindings = vec![BindingKind::OwnSecret.name().to_owned()];
     let message = v1::UploadWorkerRequest { script, patch: true, keep_bindings, deploy: true, ..Default::default() };
     let (version, receipt) = upload_version(&request, message).await?;

@@ -113,8 +113,8 @@ pub(super) async fn disable_subdomain(request: RestRequest) -> JsonResult {
 async fn set_private(request: &RestRequest, private: bool) -> JsonResult {
     let worker =
         match edit_worker(request, v1::EditWorkerRequest { private: Some(private), ..Default::default() }).await {
-            // Wrangler sends this before setting a Worker's routes. Those deploys must keep working until the feature
-            // level is raised.
+            // Only warn if the feature level is too low. Wrangler sends this request before setting a Worker's routes,
+            // so an error would break the deploy.
             Err(failure) if failure.kind() == ErrorKind::Level => {
                 tracing::warn!(
                     worker = request.param("worker"),
@@ -163,7 +163,7 @@ pub(super) async fn set_schedules(request: RestRequest) -> JsonResult {
 )]
 pub(super) async fn routes(request: RestRequest) -> JsonResult {
     let requested: Vec<Route> = body::list(&request.body)?;
-    // Cinnabar would treat a pattern without a slash as a domain.
+    // Append a slash to a pattern that has none, because Cinnabar would otherwise treat it as a domain.
     let pattern = |route: Route| {
         if WorkerEdit::is_domain(&route.pattern) { format!("{}/", route.pattern) } else { route.pattern }
     };

@@ -132,9 +132,9 @@ async fn add_version(
         ..Default::default()
     };
 
-    // An upload keeps the own secrets, whether or not it requests that. The one exception is
-    // `wrangler versions secret delete` in 4.86: it lists the remaining secrets, and requests to keep only the other
-    // type of secret.
+    // An upload keeps the per-Worker secrets, even if `keep_bindings` omits them. The exception is
+    // `wrangler versions secret delete` in 4.86, which lists the remaining secrets itself. It is recognised by keeping
+    // `secret_key` bindings but not `secret_text` ones.
     let keeps = |kind: &str| keep_bindings.iter().any(|kept| kept == kind);
     let keep_own_secrets = deploy || keeps("secret_text") || !keeps("secret_key");
     upload_version(
@@ -144,9 +144,9 @@ async fn add_version(
     .await
 }
 
-/// Converts parts to modules. Cloudflare's SDKs send all modules in fields named `files`, so the file name is used. But
-/// if a field is named after the main module, field names are used: curl, for example, strips directories from file
-/// names.
+/// Converts parts to modules. A module is normally named after its part's file name, because Cloudflare's SDKs call
+/// every field `files`. If a field is named after the main module, field names are used instead, because clients such
+/// as curl strip directories from file names.
 fn read_modules(parts: Vec<Part>, main_module: &str) -> Result<Vec<v1::WorkerModule>, Failure> {
     let by_field = parts.iter().any(|part| part.name == main_module);
 

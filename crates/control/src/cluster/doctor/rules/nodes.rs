@@ -13,19 +13,20 @@ use crate::cluster::doctor::{
     tree::assign_blame,
 };
 
-/// An edge fails over to another control node in less than this time.
+/// An edge is reported as silent after this long without contact. Failing over to another control node takes less time.
 const EDGE_SILENT_AFTER: Duration = Duration::from_secs(5);
-/// Without a leader, edges receive no checkpoints, so they cycle through the control nodes with backoff.
+/// The longer silence threshold for edges while there is no leader. Edges then receive no checkpoints, so they cycle
+/// through the control nodes with backoff.
 const EDGE_SILENT_WITHOUT_LEADER_AFTER: Duration = Duration::from_secs(30);
-/// A control node with a larger clock error gives up leadership.
+/// The largest tolerated clock error of a control node. A leader with a larger error steps down.
 const CONTROL_CLOCK_ERROR_MS_MAX: u64 = 1000;
-/// The measurement of an edge's clock includes network latency.
+/// The largest tolerated clock error of an edge. It is generous because the measurement includes network latency.
 const EDGE_CLOCK_ERROR_MS_MAX: u64 = 10_000;
-/// The use of a replaced key is a finding for this long.
+/// How long the doctor keeps reporting that someone used a node's replaced key.
 pub(super) const OLD_KEY_ALERT_FOR: Duration = Duration::from_secs(86_400);
 /// A disk with less free space counts as full.
 const DISK_FULL_BYTES: u64 = 1 << 20;
-/// A disk is low if less than a tenth is free, and also less than this.
+/// A disk is reported as low on space if its free space is below both this size and a tenth of its capacity.
 const DISK_LOW_BYTES: u64 = 5 << 30;
 
 pub(super) fn check_nodes(survey: &Survey, cases: &mut Cases) {
@@ -64,7 +65,7 @@ fn check_keys(node: &Node, cases: &mut Cases) {
     }
 }
 
-/// Returns true if the node's data or disk is the reason why it is silent or behind.
+/// Adds the findings about a node's data and disk. Returns true if they explain why the node is silent or behind.
 fn check_data(survey: &Survey, node: &Node, cases: &mut Cases) -> bool {
     let name = &node.name;
     if node.corrupt_files > 0 {
@@ -93,7 +94,8 @@ fn check_data(survey: &Survey, node: &Node, cases: &mut Cases) -> bool {
     true
 }
 
-/// `affected` is the number of downstream nodes that have the same problem.
+/// Adds the findings about a node's membership, connectivity and lag. `affected` is the number of downstream nodes that
+/// have the same problem.
 fn check_contact(survey: &Survey, node: &Node, affected: usize, cases: &mut Cases) {
     let name = &node.name;
     let is_edge = node.role == ClusterRole::Edge;
@@ -109,7 +111,8 @@ fn check_contact(survey: &Survey, node: &Node, affected: usize, cases: &mut Case
         ClusterRole::Voter | ClusterRole::Edge => {}
     }
 
-    // An edge without checkpoints keeps reconnecting, so its last report stays valid between two streams.
+    // Trust an edge's last report during a brief disconnect, because an edge that gets no checkpoints keeps
+    // reconnecting.
     let is_gone = matches!(node.contact, Contact::Silent(time) if time.is_none_or(|time| time >= EDGE_SILENT_AFTER));
     if node.machine.stale
         && survey.leader.is_some()
@@ -152,7 +155,7 @@ fn check_contact(survey: &Survey, node: &Node, affected: usize, cases: &mut Case
         let kind = if is_edge { FindingKind::EdgeBehind } else { FindingKind::ControlBehind };
         cases.add(kind, name, add_affected(format!("{lag}, and is more than {} behind", roughly(BEHIND_AFTER))));
     } else if node.is_locked {
-        // Not reported for a lagging node, which may simply not have received its keys yet.
+        // A lagging node is not reported as locked, because it may simply not have received its keys yet.
         cases.add(FindingKind::ControlLocked, name, "cannot encrypt or decrypt values");
     }
 
@@ -207,7 +210,7 @@ fn check_machine(survey: &Survey, node: &Node, cases: &mut Cases) {
             format!("has a certificate that becomes valid in {}", roughly(node.certificate_begins_in)),
         );
     }
-    // A node renews its certificate when a third of the lifetime is left.
+    // Warn when a sixth of the certificate's lifetime is left, because the node should have renewed it at a third.
     if let Some(left) = node.certificate_expires_in.filter(|left| *left < survey.certificate_lifetime / 6) {
         cases.add(FindingKind::CertificateEnds, name, format!("has a certificate that {}", describe_expiry(left)));
     }
@@ -230,7 +233,8 @@ fn check_machine(survey: &Survey, node: &Node, cases: &mut Cases) {
 }
 
 fn check_files(node: &Node, cases: &mut Cases) {
-    // Without a keeper, the disk holds the node's own keys anyway.
+    // Report a leftover root key or join token only on a node with a keeper. Without one, the node's own keys are on
+    // the same disk anyway.
     let keepers = node.keepers.as_ref().filter(|report| !report.keepers.is_empty());
     let files = [
         (

@@ -167,8 +167,8 @@ fn each_problem_produces_exactly_its_findings() {
 }
 
 #[test]
-fn dead_relay_and_its_downstream_nodes_are_one_case() {
-    // n3 feeds n4, and n4 feeds the rest. n9 was gone long before.
+fn dead_relay_is_reported_once_for_all_its_downstream_nodes() {
+    // n3 is the upstream of n4, which is the upstream of the other edges. n9 went silent long before the relay died.
     let mut survey = make_survey(7);
     for (number, node) in survey.nodes.iter_mut().enumerate().skip(3) {
         node.contact = Contact::Silent(Some(if number == 9 { HOUR } else { Duration::from_secs(20) }));
@@ -190,7 +190,7 @@ fn dead_relay_and_its_downstream_nodes_are_one_case() {
 }
 
 #[test]
-fn finding_truncates_cases_but_counts_all() {
+fn finding_with_truncated_node_list_still_counts_all_nodes() {
     let mut survey = make_survey(1500);
     for node in &mut survey.nodes[3..] {
         node.contact = Contact::Silent(None);
