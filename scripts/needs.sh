@@ -71,9 +71,10 @@ use_clippy() {
     export RUSTC_WORKSPACE_WRAPPER CLIPPY_ARGS=-D__CLIPPY_HACKERY__warnings__CLIPPY_HACKERY__
 }
 
-# Selects every test target, including those with `test = false`, which `cargo test` and `--all-targets` omit.
+# Selects every test target, including those with `test = false`, which `cargo test` omits. Do not add `--tests` or
+# `--all-targets`: cargo would then silently ignore `--test`.
 # shellcheck disable=SC2034
-all_tests=(--tests --test '*')
+all_tests=(--lib --bins --test '*')
 
 # Builds cargo-nextest, which runs the tests, below target/clients if the machine does not have it.
 need_nextest() {
