@@ -92,7 +92,7 @@ fn to_system_time(millis: u64) -> SystemTime {
 mod tests {
     use super::*;
 
-    // The time formats of common tools are tested through REST and the CLI, in `tests/tests/process/times.rs`.
+    // The time formats of common tools are tested through REST and the CLI, in `tests/tests/whole/process/times.rs`.
     #[test]
     fn parse_time_handles_boundary_values() {
         for (text, millis) in [

@@ -66,14 +66,18 @@ pub const SEEN: &[(Mutation, Plan)] = &[
 
 /// The deliberate bugs that the simulation does not catch, each with the crate and the test that do.
 pub const SEEN_ELSEWHERE: &[(Mutation, &str, &str)] = &[
-    (Mutation::AppendAcknowledgedEarly, "consensus", "early_append_acknowledgement_is_caught"),
-    (Mutation::AuditLeftBehind, "consensus", "snapshot_ahead_of_the_audit_log_is_caught"),
-    (Mutation::PurgedEarly, "consensus", "early_log_purge_is_caught"),
-    (Mutation::EndBelieved, "storage", "trusting_block_end_is_caught_with_reordered_writes"),
-    (Mutation::FailedSyncBelieved, "storage", "skipping_rewrite_after_failed_sync_is_caught"),
-    (Mutation::OwnClockBelieved, "consensus", "leader_trusting_own_clock_is_caught"),
+    (Mutation::AppendAcknowledgedEarly, "consensus", "tests_catch_append_acknowledged_before_sync"),
+    (Mutation::AuditLeftBehind, "consensus", "tests_catch_snapshot_written_before_audit_log_sync"),
+    (Mutation::PurgedEarly, "consensus", "tests_catch_log_purged_before_snapshot_is_durable"),
+    (Mutation::EndBelieved, "storage", "crash_test_catches_mutation_that_checks_only_last_byte_of_block"),
+    (Mutation::FailedSyncBelieved, "storage", "recovery_test_catches_mutation_that_skips_rewrite_after_failed_sync"),
+    (Mutation::OwnClockBelieved, "consensus", "tests_catch_leader_that_trusts_its_own_clock"),
     (Mutation::SnapshotMerged, "consensus", "received_snapshot_replaces_entire_state"),
-    (Mutation::BackupUnnoticed, "feed", "hello_position_counts_only_if_on_chain_and_published"),
+    (
+        Mutation::BackupUnnoticed,
+        "feed",
+        "subscribers_initial_position_must_be_verified_and_published_to_count_for_receipts",
+    ),
     (Mutation::ReadPermissionIgnored, "control", RULES),
     (Mutation::ReachIgnored, "control", RULES),
     (Mutation::QuotaIgnored, "control", RULES),

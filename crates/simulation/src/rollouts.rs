@@ -200,20 +200,20 @@ impl RolloutDriver {
         };
         let Some(record) = state.rollout(ACCOUNT, rollout).expect("a rollout") else { return };
         let edges = reports.iter().filter_map(|(node, report)| Some((*node, report.evidence.get(&rollout)?))).collect();
-        let judgement =
-            state.judge_rollout(rollout, &record, &Evidence { edges, is_recovering: false }, state.last_time());
-        let Some(judgement) = judgement.expect("a sound state") else { return };
+        let evaluation =
+            state.evaluate_rollout(rollout, &record, &Evidence { edges, is_recovering: false }, state.last_time());
+        let Some(evaluation) = evaluation.expect("a sound state") else { return };
 
         // A revoked edge may still serve lookups, but the rollout ignores it. So `in_use` is reliable only while no
         // edge is revoked.
-        let has_all_edges = judgement.edges as usize == EDGES.len();
-        if let Ok(decision) = &judgement.next {
+        let has_all_edges = evaluation.edges as usize == EDGES.len();
+        if let Ok(decision) = &evaluation.next {
             let in_use = if has_all_edges { in_use } else { BTreeSet::new() };
             self.check_decision(decision, &record, &in_use);
         }
         drop(state);
 
-        if let Some(command) = judgement.into_command(ACCOUNT, rollout, &record) {
+        if let Some(command) = evaluation.into_command(ACCOUNT, rollout, &record) {
             leader.attempt(Intent::Other, command).await;
         }
     }

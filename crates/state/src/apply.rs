@@ -303,7 +303,7 @@ fn dispatch(view: &mut View<'_>, identity: &Identity, body: &CommandBody) -> Ver
             Ok(reply)
         }
         CommandBody::PurgeCandidates => dropped::purge(view),
-        CommandBody::RecordRolloutHealth { node, trials } => rollouts::record_rollout_health(view, *node, trials),
+        CommandBody::RecordRolloutHealth { node, reports } => rollouts::record_rollout_health(view, *node, reports),
         CommandBody::LabelNode { node, set, remove } => nodes::label(view, *node, set, remove),
         CommandBody::EditSecret { account, store, secret, scopes, comment } => {
             let at = SecretRef { account: *account, store: *store, secret: *secret };

@@ -124,7 +124,7 @@ fn table_of_contents_lists_every_page() {
 }
 
 /// A word counts as a path if it begins with a top-level directory or names a source file. Leading directories may be
-/// omitted, as in `api/run.rs`.
+/// omitted, as in `api/serve.rs`.
 #[test]
 fn file_paths_mentioned_in_markdown_exist() {
     let files = list_files();

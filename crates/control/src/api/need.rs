@@ -2,7 +2,7 @@
 //! `caller.require(store.reach())`. An operation that proposes a command takes the permission from the command's kind,
 //! so it cannot differ from what `apply` requires.
 //!
-//! `docs/reference/permissions.md` is generated from the declarations, and `tests/tests/clients/matrix.rs` tests every
+//! `docs/reference/permissions.md` is generated from the declarations, and `tests/src/support/matrix.rs` tests every
 //! call and route with every role.
 
 use state::Right;

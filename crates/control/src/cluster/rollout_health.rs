@@ -28,7 +28,7 @@ pub(crate) async fn record_report(core: &Core, node: NodeId, entries: Vec<TrialR
     }
 
     if !new_reports.is_empty() {
-        core.propose_own(CommandBody::RecordRolloutHealth { node, trials: new_reports }).await?;
+        core.propose_own(CommandBody::RecordRolloutHealth { node, reports: new_reports }).await?;
     }
     Ok(())
 }

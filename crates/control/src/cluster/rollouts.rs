@@ -74,7 +74,7 @@ fn list_due_steps(
             continue;
         };
 
-        if let Some(evaluation) = usage::judge_rollout(core, state, rollout, &record, now)? {
+        if let Some(evaluation) = usage::evaluate_rollout(core, state, rollout, &record, now)? {
             steps.extend(evaluation.into_command(account, rollout, &record));
         } else if state.find_rollout_step(rollout, &record, now)?.is_due() {
             steps.push(CommandBody::StepRollout { account, rollout });

@@ -23,7 +23,7 @@ use crate::{core::Core, error::ApiError};
 const HOLDER_BYTES_MAX: usize = 64 << 20;
 
 /// Evaluates a running rollout against the unexpired reports. Returns `None` for a rollout from feature level 8.
-pub(crate) fn judge_rollout(
+pub(crate) fn evaluate_rollout(
     core: &Core,
     state: &State,
     id: Position,
@@ -41,7 +41,7 @@ pub(crate) fn judge_rollout(
     let missed_stage_start = streak + EXPIRY_MARGIN / 4 < now.since(record.stage_began);
     let is_recovering = missed_stage_start && streak < state.report_interval() + EXPIRY_MARGIN && !edges.is_empty();
 
-    state.judge_rollout(id, record, &Evidence { is_recovering, edges }, now)
+    state.evaluate_rollout(id, record, &Evidence { is_recovering, edges }, now)
 }
 
 /// Stores a node's report and forwards it to the peers. Fails if the report has rollout evidence and does not reach the

@@ -295,7 +295,7 @@ pub(crate) fn show_rollout(
 
     let show_stage =
         |count: &StageCount| v1::RolloutStage { edges: count.edges, healthy: count.healthy, failed: count.failed };
-    if let Some(evaluation) = usage::judge_rollout(core, state, id, record, now)? {
+    if let Some(evaluation) = usage::evaluate_rollout(core, state, id, record, now)? {
         shown.set_state(match evaluation.next {
             Err(Obstacle::Paused) => v1::RolloutState::Paused,
             _ if now < record.soak_end() => v1::RolloutState::Soaking,

@@ -329,7 +329,7 @@ pub enum CommandBody {
     /// applied.
     StepRollout { account: AccountId, rollout: Position },
     /// Records rollout health reports, which the proposer received directly from the edge. Not audited.
-    RecordRolloutHealth { node: NodeId, trials: Vec<HealthReport> },
+    RecordRolloutHealth { node: NodeId, reports: Vec<HealthReport> },
     /// Removes labels of a node, and then sets others.
     LabelNode { node: NodeId, set: BTreeMap<String, String>, remove: Vec<String> },
     /// Adds an OIDC issuer. With `replace`, an existing issuer gets the new keys and settings, and keeps its rules.

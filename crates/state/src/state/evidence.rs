@@ -397,7 +397,7 @@ impl Survey<'_> {
 impl State {
     /// Evaluates a running rollout. Returns `None` if it follows the rules of feature level 8. This reads the whole
     /// registry.
-    pub fn judge_rollout(
+    pub fn evaluate_rollout(
         &self,
         rollout: Position,
         record: &RolloutRecord,

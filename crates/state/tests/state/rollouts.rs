@@ -108,9 +108,9 @@ fn list_reached(fixture: &Fixture, name: &str) -> Vec<u64> {
 
 fn report(fixture: &mut Fixture, rollout: Position, stage: u32, edges: &[u64], outcome: &HealthOutcome) {
     for edge in edges {
-        let trials = vec![HealthReport { account: account("acme"), rollout, stage, outcome: outcome.clone() }];
+        let reports = vec![HealthReport { account: account("acme"), rollout, stage, outcome: outcome.clone() }];
         fixture
-            .apply(LEADER, None, CommandBody::RecordRolloutHealth { node: NodeId::new(*edge), trials })
+            .apply(LEADER, None, CommandBody::RecordRolloutHealth { node: NodeId::new(*edge), reports })
             .result
             .unwrap();
     }

@@ -80,8 +80,10 @@ async fn import_over_slow_links() {
 
 #[test]
 #[ignore = "needs root: it gives each node its own network"]
-fn heavy_leader_losing_large_packets_yields_only_to_quorum() {
-    if reexec_in_network_namespace("cluster::network::heavy_leader_losing_large_packets_yields_only_to_quorum") {
+fn heavy_leader_losing_large_packets_resigns_once_the_others_have_a_quorum() {
+    if reexec_in_network_namespace(
+        "cluster::network::heavy_leader_losing_large_packets_resigns_once_the_others_have_a_quorum",
+    ) {
         tokio::runtime::Runtime::new().unwrap().block_on(lose_large_packets());
     }
 }

@@ -56,7 +56,7 @@ impl RolloutFixture {
             .collect();
         let evidence = Evidence { edges, is_recovering: false };
         let now = UnixMillis::new(self.fixture.clock);
-        self.fixture.state.judge_rollout(self.id, &record, &evidence, now).unwrap().unwrap()
+        self.fixture.state.evaluate_rollout(self.id, &record, &evidence, now).unwrap().unwrap()
     }
 
     fn decide(&mut self) -> Result<CommandBody, Obstacle> {
