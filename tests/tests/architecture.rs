@@ -478,8 +478,7 @@ fn scripts_can_be_run_from_any_checkout() {
     assert!(violations.is_empty(), "{}", violations.join("\n"));
 }
 
-/// `scripts/test` runs no Rust examples in doc comments, so they are forbidden. The exception is the public `client`
-/// crate, whose `no_run` examples are compiled by `cargo test`.
+/// Only the public `client` crate has its doc examples compiled, so other crates must have none.
 #[test]
 fn doc_comments_contain_no_untested_examples() {
     let mut violations = Vec::new();

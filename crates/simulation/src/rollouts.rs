@@ -189,7 +189,7 @@ impl RolloutDriver {
             |edge: &Arc<Edge>| Some((edge.node, edge.lookup()?.serving().evaluate_rollouts().expect("a sound copy")));
         let reports: Vec<_> = self.edges.iter().filter_map(evaluate).collect();
         for (node, report) in reports.iter().filter(|(_, report)| !report.health.is_empty()) {
-            leader.report(CommandBody::RecordRolloutHealth { node: *node, trials: report.health.clone() }).await;
+            leader.report(CommandBody::RecordRolloutHealth { node: *node, reports: report.health.clone() }).await;
         }
 
         // Evaluate the rollout as the leader would.

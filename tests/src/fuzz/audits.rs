@@ -162,7 +162,7 @@ fn fuzz_export(bytes: &[u8]) -> Outcome {
     let read: Vec<AuditEntryLine> = read.collect();
     assert!(signed_by.is_some() && signed_logs().contains(&read), "no fault is found in what nobody signed: {read:?}");
     assert_eq!(
-        (entries, first, last.map(|(last, _)| last)),
+        (entries, first, last.map(|head| head.sequence)),
         (read.len() as u64, read[0].sequence, read.last().map(|entry| entry.sequence))
     );
 

@@ -238,9 +238,7 @@ fn statement(bytes: &[u8]) -> Outcome {
 
     let read = all.iter().position(|outcome| matches!(outcome, Outcome::Read(_)));
     match read {
-        Some(index) => {
-            Outcome::Read(["batch", "checkpoint", "acknowledgement", "archive", "generation"][index].to_owned())
-        }
+        Some(index) => Outcome::Read(["batch", "checkpoint", "backup", "generation"][index].to_owned()),
         None => Outcome::Rejected(format!("{:?}", all[0])),
     }
 }

@@ -202,7 +202,7 @@ fn list_named_tests(text: &str) -> impl Iterator<Item = &str> {
     let is_name = |span: &&str| {
         span.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_') && !span.starts_with("cinnabar_")
     };
-    text.split('`').filter(is_name).filter(|name| name.matches('_').count() >= 4)
+    text.split('`').filter(is_name).filter(|name| name.matches('_').count() >= 3)
 }
 
 #[test]
